@@ -1,5 +1,7 @@
-//! A scheduler pass over 1,000 nodes and 10,000 waiting tasks, beside its limits: steady under
-//! 10 ms, from cold under 200 ms. Steady: all devices are taken and nothing starts. Cold: the fleet is empty and fills up in the one pass.
+//! Benchmarks a scheduling pass over 1,000 nodes and 10,000 waiting tasks against its time limits.
+//!
+//! * Steady state (under 10 ms): all devices are allocated and nothing starts.
+//! * Cold start (under 200 ms): the fleet is empty and fills up in a single pass.
 
 use std::time::{Duration, Instant};
 
@@ -12,7 +14,8 @@ const TASKS: usize = 10_000;
 const STEADY_MAX: Duration = Duration::from_millis(10);
 const COLD_MAX: Duration = Duration::from_millis(200);
 const RUNS: usize = 7;
-/// As the leader asks for it; of one task, `why` tells the reasons.
+/// The options that the leader uses. Wait reasons are off, because `why` computes them on demand
+/// for one task.
 const LIMITS: PassOptions = PassOptions { now_ms: 0, reserve_after_ms: 600_000, reasons: false };
 
 fn main() {
@@ -21,7 +24,7 @@ fn main() {
     beside_limit("cold, one shape", &cluster(false), &queue(1), COLD_MAX);
     beside_limit("cold, 24 shapes", &cluster(false), &queue(24), COLD_MAX);
 
-    // The worst case for classes of equal demands: every task has a shape of its own.
+    // Worst case for grouping demands into classes: every task has a different shape.
     beside_limit("cold, 10,000 shapes", &cluster(false), &queue(TASKS), COLD_MAX);
     beside_limit("steady, 10,000 shapes", &cluster(true), &queue(TASKS), COLD_MAX);
     divan::main();
@@ -53,7 +56,8 @@ fn beside_limit(what: &str, cluster: &ClusterSnapshot, queue: &[Demand], limit: 
     println!("{what:<22} median {median:>10.2?}   limit {limit:?}   ratio {ratio:.2}");
 }
 
-/// Half the nodes have 8 devices, a quarter 4 of another model, a quarter none.
+/// Builds a fleet in which half the nodes have 8 devices, a quarter have 4 of another model, and a
+/// quarter have none.
 fn cluster(full: bool) -> ClusterSnapshot {
     let nodes = (0..NODES).map(|n| {
         let (count, model, memory) = match n % 4 {

@@ -1,4 +1,4 @@
-//! The nodes that a class fits, cheapest first, kept current as placements change them.
+//! An index of the nodes that fit a demand class, ordered by cost and updated as tasks are placed.
 
 use std::collections::BTreeSet;
 
@@ -7,19 +7,21 @@ use crate::predicate::fits;
 use crate::score::{TypicalWorkload, cost};
 use crate::view::ClusterView;
 
-/// Built at the first use by one scan; later uses look only at nodes touched since.
+/// The nodes that fit one demand class. The first use scans all nodes; later uses re-evaluate only
+/// the nodes that have changed.
 #[derive(Default)]
 pub(crate) struct CandidateNodes {
-    /// (price, node).
+    /// Pairs of cost and node index.
     ranked: BTreeSet<(i64, usize)>,
-    /// By node, its price while it is in `ranked`.
+    /// The cost of each node that is in `ranked`, by node index.
     prices: Vec<Option<i64>>,
-    /// How far `ClusterView::touched` was read.
+    /// Number of entries of `ClusterView::touched` already processed.
     read_to: usize,
 }
 
 impl CandidateNodes {
-    /// Nodes for a gang of `class`: the cheapest that share one network; `None` if there are too few.
+    /// Returns the cheapest nodes that share a network for a gang of `class`, or `None` if there
+    /// are too few.
     pub(crate) fn pick(
         &mut self,
         view: &ClusterView<'_>,
@@ -37,7 +39,7 @@ impl CandidateNodes {
                 self.price(view, number, class, typical);
             }
         } else {
-            // One node is often touched many times; more touches than nodes cost one scan.
+            // A node is often touched many times. Deduplicating limits the work to one full scan.
             let new: BTreeSet<usize> = view.touched[self.read_to..].iter().copied().collect();
             for number in new {
                 self.price(view, number, class, typical);
@@ -64,7 +66,8 @@ impl CandidateNodes {
     }
 }
 
-/// The cheapest place of a single worker that has a class to itself: a scan without an index.
+/// Returns the cheapest nodes for a demand by scanning all nodes. Used for classes with a single
+/// member, which need no index.
 pub(crate) fn pick_once(
     view: &ClusterView<'_>,
     class: &DemandClass,
@@ -80,7 +83,8 @@ pub(crate) fn pick_once(
     first_gang(view, class, ranked.into_iter().map(|(_, number)| number))
 }
 
-/// Of nodes in order of preference, the gang that one network completes first.
+/// Walks `ranked` in order of preference and returns the first complete gang whose nodes share a
+/// network.
 pub(crate) fn first_gang(
     view: &ClusterView<'_>,
     class: &DemandClass,
@@ -92,12 +96,12 @@ pub(crate) fn first_gang(
             return Some(vec![number]);
         }
         for &network in &view.nodes[number].networks {
-            // With a wish for a network only its own list counts.
+            // If the demand names a network, only that network counts.
             if class.network.is_some_and(|wanted| wanted != Some(network)) {
                 continue;
             }
             let gang = &mut by_network[network];
-            // A label that a node lists twice must not count it twice.
+            // Do not count a node twice if it lists the same network twice.
             if gang.last() != Some(&number) {
                 gang.push(number);
             }

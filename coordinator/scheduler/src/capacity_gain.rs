@@ -1,4 +1,4 @@
-//! What more room would be good for.
+//! Determines which waiting tasks would benefit from freeing capacity.
 
 use std::collections::BTreeSet;
 
@@ -6,8 +6,8 @@ use runyard_types::TaskKey;
 
 use crate::{ClusterSnapshot, Demand, PassOptions, schedule};
 
-/// The demands that find no room in `now` and would in `then`, the same fleet with something gone from it; in the
-/// order of the queue.
+/// Returns the tasks that cannot be placed in `now` but could be placed in `then`, in queue order.
+/// `then` is the same fleet with some allocations removed.
 pub fn gain(
     now: &ClusterSnapshot,
     then: &ClusterSnapshot,

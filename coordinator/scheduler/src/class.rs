@@ -1,4 +1,4 @@
-//! Classes of demands that are alike: what holds for one holds for all, so each is tried once.
+//! Groups equivalent demands into classes, so that the scheduler evaluates each class only once.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -9,7 +9,8 @@ use crate::constraints::{DeviceFilter, HostMismatch};
 use crate::view::{ClusterView, DeviceState, NodeState};
 use crate::{Demand, reserve};
 
-/// All by which a demand's place is judged. Demands with equal shapes are of one class.
+/// All the properties of a demand that affect its placement. Demands with equal shapes form one
+/// class.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct DemandShape<'a> {
     devices: u32,
@@ -52,7 +53,7 @@ impl<'a> DemandShape<'a> {
     }
 }
 
-/// A class with its names resolved against a view.
+/// The requirements of a class of demands, with names resolved to indexes in a `ClusterView`.
 #[derive(Clone)]
 pub(crate) struct DemandClass {
     pub(crate) devices: usize,
@@ -60,28 +61,29 @@ pub(crate) struct DemandClass {
     pub(crate) memory: u64,
     pub(crate) gang: usize,
     pub(crate) device_memory: std::ops::RangeInclusive<u64>,
-    /// By kind of device: will its model do.
+    /// For each device kind, whether its model is acceptable.
     pub(crate) models: Vec<bool>,
-    /// The same of its driver's version and what it can do.
+    /// For each device kind, whether its driver version, CUDA version and compute capability are
+    /// acceptable.
     pub(crate) versions: Vec<bool>,
-    /// What keeps it from nodes on these terms.
+    /// For each entry of `ClusterView::terms`, the mismatch that excludes such hosts, if any.
     pub(crate) bars: Vec<Option<HostMismatch>>,
-    /// `Some(None)`: a network that no node is on.
+    /// The required network. `Some(None)` means that no node is on it.
     pub(crate) network: Option<Option<usize>>,
-    /// Nodes that its other workers would not reach.
+    /// Nodes that the other workers of the gang could not reach.
     pub(crate) apart: BTreeSet<usize>,
-    /// Nodes that do not give all that it reads.
+    /// Nodes that do not provide all required mounts.
     pub(crate) lack_mounts: BTreeSet<usize>,
-    /// It needs a node that runs containers.
+    /// Whether the node must have a container runtime.
     pub(crate) container: bool,
-    /// Nodes that leave before it is sure to have ended.
+    /// Nodes whose end time comes before the task is certain to have finished.
     pub(crate) outlasts: BTreeSet<usize>,
-    /// Nodes that close before it is likely to have ended.
+    /// Nodes whose maintenance window starts before the task is expected to finish.
     pub(crate) overruns: BTreeSet<usize>,
     pub(crate) avoid_nodes: BTreeSet<usize>,
-    /// Node number and place of the device on it.
+    /// Devices to avoid, as pairs of node index and device index.
     pub(crate) avoid_devices: BTreeSet<(usize, usize)>,
-    /// Bytes in the cache of the node with this number.
+    /// Bytes of input already cached on each node, by node index.
     pub(crate) bytes: BTreeMap<usize, u64>,
 }
 
@@ -157,14 +159,15 @@ impl DemandClass {
         class.where_it_could_start(view)
     }
 
-    /// Whether a device is of a kind that will do, whoever has it.
+    /// Returns whether `device` meets the requirements, regardless of whether it is free.
     pub(crate) fn suits(&self, device: &DeviceState<'_>) -> bool {
         self.models[device.kind]
             && self.versions[device.kind]
             && self.device_memory.contains(&device.memory)
     }
 
-    /// Avoids nothing for which there is no other place: one that waits for ever is worse than one that fails again.
+    /// Clears the nodes to avoid, and then the devices, if the task could not run anywhere else.
+    /// Failing again is better than waiting forever.
     fn where_it_could_start(mut self, view: &ClusterView<'_>) -> Self {
         let avoids =
             |class: &Self| !class.avoid_nodes.is_empty() || !class.avoid_devices.is_empty();

@@ -1,119 +1,126 @@
-//! The snapshot of the fleet that a pass reads.
+//! The snapshot of the fleet that is the input to a scheduling pass.
 
 use std::collections::BTreeMap;
 
 use runyard_types::{Arch, ByteSize, CpuMilli, DeviceVersions, NodeName, ProjectName, Taint};
 
-/// The network of a node that names none.
+/// The network of a node that has no network labels.
 pub const DEFAULT_NETWORK: &str = "default";
 
-/// All nodes that the state knows, whatever their condition.
+/// All nodes in the replicated state, regardless of availability, and the GPU quotas.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ClusterSnapshot {
     pub nodes: BTreeMap<NodeName, Node>,
-    /// Of projects that may not have any number of GPUs.
+    /// Quotas of the projects that have a GPU limit.
     pub gpu_quotas: BTreeMap<ProjectName, GpuQuota>,
 }
 
-/// How many GPUs a project has and may have at one time, wherever they are.
+/// A project's current GPU usage and its limit on concurrent GPUs, across all nodes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct GpuQuota {
     pub held: u32,
-    /// Those of them that are not given back by themselves: replicas of deployments have them.
+    /// The part of `held` used by deployment replicas, which do not finish and release their GPUs.
     pub served: u32,
     pub most: u32,
 }
 
-/// Whether new work may be put on a node.
+/// Whether new work may be placed on a node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum Availability {
     #[default]
     Open,
-    /// An operator closed it; the text is the operator's reason, possibly empty.
+    /// An operator cordoned the node. Holds the operator's reason, which may be empty.
     Cordoned(String),
-    /// It takes nothing new and is being emptied.
+    /// The node accepts no new work and is being drained.
     Draining(String),
-    /// Its agent says that nothing new should run there, and why.
+    /// The agent reports that the node should get no new work. Holds the reason.
     Unwell(String),
-    /// Silent for a while; its attempts are unknown.
+    /// The agent has been silent for a while, so the state of its attempts is unknown.
     Unreachable,
-    /// Silent for so long that its attempts may be placed again elsewhere.
+    /// The agent has been silent for so long that its attempts may be rescheduled elsewhere.
     Lost,
-    /// Back after a silence; its devices wait until it has reconciled.
+    /// The agent has reconnected. Its devices are unavailable until it has reconciled.
     Reconciling,
 }
 
-/// A host with an agent.
+/// A host that runs an agent.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Node {
     pub cpu: CpuMilli,
     pub memory: ByteSize,
-    /// Held by workers not yet released; may exceed `cpu` where the inventory shrank.
+    /// CPU allocated to workers that have not been released. May exceed `cpu` if the inventory has
+    /// shrunk.
     pub cpu_used: CpuMilli,
     pub memory_used: ByteSize,
     pub devices: Vec<Device>,
     pub availability: Availability,
-    /// The network labels over which it reaches its neighbours. If empty, those are its neighbours that name none either, and
-    /// are behind the same NAT, or none.
+    /// Labels of the networks over which the node reaches other nodes. If empty, it reaches the
+    /// nodes that also have no labels and are behind the same NAT (or, like it, behind none).
     pub networks: Vec<String>,
-    /// The address that it has outside, if it is behind NAT.
+    /// The node's external address, if it is behind NAT.
     pub behind: Option<String>,
-    /// Why no gang spans it, by the network that is wanted; under no name where none is.
+    /// Why the node cannot be part of a multi-node gang, by requested network. The empty key
+    /// applies to gangs that request no network.
     pub apart: BTreeMap<String, String>,
-    /// Host paths that it gives to stages, with all below them.
+    /// Host paths that stages may mount, including everything below them.
     pub mounts: Vec<String>,
-    /// It has podman or docker.
+    /// Whether the node has Podman or Docker.
     pub containers: bool,
-    /// `None` where nobody knows.
+    /// The CPU architecture, or `None` if unknown.
     pub arch: Option<Arch>,
-    /// Each keeps away what does not tolerate it.
+    /// Taints, each of which excludes the tasks that do not tolerate it.
     pub taints: Vec<Taint>,
-    /// What it is known by.
+    /// Labels by which tasks can select the node.
     pub labels: BTreeMap<String, String>,
-    /// How long it will still be there; `None`: it stays.
+    /// Time until the node's end time, or `None` if it has none.
     pub left_ms: Option<u64>,
-    /// How long until it is closed for a while, and has to be empty; `None`: nobody means to.
+    /// Time until the next maintenance window, when the node must be empty. `None` if none is
+    /// scheduled.
     pub closes_ms: Option<u64>,
-    /// Who has `cpu_used` and `memory_used`: only for the reasons, and left empty where nobody asks for them.
+    /// The workers that account for `cpu_used` and `memory_used`. Used only in wait reasons, and
+    /// left empty if those are not requested.
     pub tenants: Vec<WorkerAllocation>,
 }
 
-/// A worker and what it holds of a node beside devices.
+/// The CPU and memory allocated to one worker on a node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct WorkerAllocation {
-    /// The worker or attempt.
+    /// The name of the worker or attempt.
     pub name: String,
     pub cpu: CpuMilli,
     pub memory: ByteSize,
 }
 
 impl Node {
-    /// The address that it has outside, if it is behind NAT and names no network: nothing else is known of who reaches it.
+    /// Returns the external address if the node is behind NAT and has no network labels. The
+    /// address is then the only indication of which nodes can reach it.
     pub(crate) fn unnamed_nat(&self) -> Option<&str> {
         self.behind.as_deref().filter(|_| self.networks.is_empty())
     }
 
-    /// The network of those that name none: each NAT has one of its own behind it.
+    /// Returns the network to assume if the node has no network labels. Each NAT counts as a
+    /// separate network.
     pub fn unnamed_network(&self) -> &str {
         self.behind.as_deref().unwrap_or(DEFAULT_NETWORK)
     }
 }
 
-/// A GPU, given to one worker at a time.
+/// A GPU, which is allocated to one worker at a time.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Device {
     pub uuid: String,
     pub model: String,
     pub memory: ByteSize,
     pub versions: DeviceVersions,
-    /// The worker or attempt that has it until its release; `None` if free.
+    /// The worker or attempt that holds the device until it is released, or `None` if unallocated.
     pub holder: Option<String>,
-    /// Why it is not offered although nobody of ours has it: unhealthy, wedged, a foreign process.
+    /// Why the device is unavailable even if no worker holds it: it is unhealthy, wedged or in use
+    /// by a foreign process.
     pub withheld: Option<String>,
 }
 
 impl Device {
-    /// May be given to a worker now.
+    /// Returns whether the device can be allocated now.
     pub fn is_free(&self) -> bool {
         self.holder.is_none() && self.withheld.is_none()
     }

@@ -1,4 +1,5 @@
-//! What a request accepts of hardware and hosts: the same for a pass, and for what is said at submission.
+//! Matches resource requests against devices and hosts. Shared by the scheduling pass and the
+//! feasibility check at submission.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,10 +7,10 @@ use runyard_types::{Arch, ByteSize, Constraints, DeviceVersions, Resources, Tain
 
 use crate::{Device, Node};
 
-/// The devices that will do.
+/// Selects the devices that satisfy a resource request.
 pub(crate) struct DeviceFilter<'a> {
     resources: &'a Resources,
-    /// Parts of a device's model name, compared without case; any if none.
+    /// Lowercase substrings of acceptable model names. If empty, any model is accepted.
     models: Vec<String>,
 }
 
@@ -33,16 +34,17 @@ impl<'a> DeviceFilter<'a> {
         wanted.min.is_none_or(|min| memory >= min) && wanted.max.is_none_or(|max| memory <= max)
     }
 
-    /// Whether a device will do, whoever has it.
+    /// Returns whether `device` satisfies the request, regardless of whether it is free.
     pub(crate) fn suits(&self, device: &Device) -> bool {
         self.model(&device.model) && self.memory(device.memory) && self.versions(&device.versions)
     }
 }
 
-/// What a host is beside its room. Whoever is kept from one is kept from all that are alike in this.
+/// The properties of a host other than its capacity. A request excluded from one host is excluded
+/// from all hosts with equal attributes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct HostAttributes<'a> {
-    /// `None`: nobody knows.
+    /// `None` if unknown.
     pub(crate) arch: Option<Arch>,
     pub(crate) taints: &'a [Taint],
     pub(crate) labels: &'a BTreeMap<String, String>,
@@ -53,7 +55,7 @@ impl<'a> HostAttributes<'a> {
         Self { arch: node.arch, taints: &node.taints, labels: &node.labels }
     }
 
-    /// What keeps a worker from it, whatever room there is.
+    /// Returns the mismatch that excludes a worker from this host regardless of capacity, if any.
     pub(crate) fn bar(self, wanted: &Resources) -> Option<HostMismatch> {
         if let Some(constraints) = wanted.constraints.as_deref() {
             if constraints.arch.is_some_and(|arch| self.arch != Some(arch)) {
@@ -66,12 +68,12 @@ impl<'a> HostAttributes<'a> {
         self.untolerated(wanted).next().map(|_| HostMismatch::Taint)
     }
 
-    /// The taints that keep a worker away.
+    /// Returns the host's taints that `wanted` does not tolerate.
     pub(crate) fn untolerated(self, wanted: &Resources) -> impl Iterator<Item = &'a Taint> {
         self.taints.iter().filter(|taint| !wanted.tolerates(taint))
     }
 
-    /// The labels that it lacks, with the values that would do.
+    /// Returns the required labels that the host lacks, each with its acceptable values.
     pub(crate) fn lacks(
         self,
         wanted: &Constraints,
@@ -80,17 +82,17 @@ impl<'a> HostAttributes<'a> {
     }
 }
 
-/// Why a worker can't go to a host.
+/// Why a worker cannot run on a host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum HostMismatch {
-    /// Its processors are of another architecture, or of one that nobody knows.
+    /// The host's CPU architecture is different or unknown.
     Arch,
-    /// It lacks one, or has it with another value.
+    /// A required label is missing or has a different value.
     Label,
     Taint,
 }
 
-/// The versions that devices must have, as `CUDA 12.4 or newer`.
+/// Formats the device version requirements, for example `CUDA 12.4 or newer`.
 pub(crate) fn versions(constraints: &Constraints) -> Vec<String> {
     let unmet = constraints.unmet(&DeviceVersions::UNKNOWN);
     unmet.map(|one| format!("{} {}", one.what, one.wanted)).collect()

@@ -1,44 +1,49 @@
-//! What waits for a place.
+//! The queued tasks and the options that are the input to a scheduling pass.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use runyard_types::{ByteSize, NodeName, Resources, TaskKey};
 
-/// A ready task in the queue.
+/// A task that is ready and waiting for placement.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Demand {
     pub key: TaskKey,
-    /// Higher goes first.
+    /// Demands with a higher priority are placed first.
     pub priority: i32,
-    /// When it became ready; among equals of priority the older goes first.
+    /// When the task became ready. Among demands of equal priority, the oldest is placed first.
     pub since_ms: u64,
-    /// Wanted on each of the nodes.
+    /// The resources required on each node.
     pub resources: Resources,
-    /// Size of the gang, counted in nodes; zero is read as one.
+    /// The number of nodes in the gang. Zero is treated as one.
     pub nodes: u32,
-    /// The network that the nodes must be on. A gang without a wish goes on any one network.
+    /// The network that the nodes must be on. If `None`, a gang may use any single network.
     pub network: Option<String>,
-    /// Host paths that it reads: it goes only where all of them are given.
+    /// Host paths that the task reads. A node must provide all of them.
     pub mounts: Vec<String>,
-    /// It runs in a container: it goes only where podman or docker is.
+    /// Whether the task runs in a container, and so needs a node with Podman or Docker.
     pub container: bool,
-    /// Nodes (`None`) and devices (`Some(uuid)`) on which it has just failed. It goes there again only where no other
-    /// open node would do, even with nothing on it: first to the nodes, last to the devices.
+    /// Nodes (`None`) and devices (`Some(uuid)`) on which the task has just failed. They are reused
+    /// only if no other open node could run the task, even when empty. The nodes are allowed again
+    /// first, and the devices only as a last resort.
     pub avoid: BTreeSet<(NodeName, Option<String>)>,
-    /// Bytes of its inputs that lie in a node's cache already.
+    /// Bytes of the task's inputs that are already in each node's cache.
     pub preferred: BTreeMap<NodeName, ByteSize>,
-    /// How long it may take at most; `None` if nobody knows. It goes to no node that leaves before.
+    /// The task's maximum duration, or `None` if unknown. The task is not placed on a node whose
+    /// end time comes sooner.
     pub lasts_ms: Option<u64>,
-    /// How long it is likely to take, as far as it minds being interrupted. It goes to no node that closes before.
+    /// The task's expected duration, or 0 if it can be interrupted at any time. The task is not
+    /// placed on a node whose maintenance window starts sooner.
     pub expected_ms: u64,
-    /// Nodes that others leave for it, or have left: they are kept free for nobody else who has waited long.
+    /// Nodes that are being or have been freed for this demand by preemption. They are never
+    /// reserved for another long-waiting demand.
     pub promised: BTreeSet<NodeName>,
-    /// Some have not left yet. Until then, those nodes take nothing from behind it.
+    /// Whether some preempted attempts are still stopping. Until they have, the promised nodes
+    /// accept no demand that is later in the queue.
     pub is_made_room: bool,
 }
 
 impl Demand {
-    /// One worker that wants these resources, and nothing else.
+    /// Creates a single-worker demand for `resources` with no other requirements.
     pub fn new(key: TaskKey, resources: Resources) -> Self {
         Self {
             key,
@@ -58,26 +63,27 @@ impl Demand {
         }
     }
 
-    /// The size of the gang, at least one.
+    /// Returns the gang size, which is at least one.
     pub fn gang(&self) -> usize {
         self.nodes.max(1) as usize
     }
 }
 
-/// What bounds a pass.
+/// Options for a scheduling pass.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PassOptions {
-    /// The instant of the pass, on the clock of [`Demand::since_ms`].
+    /// The time of the pass, on the same clock as [`Demand::since_ms`].
     pub now_ms: u64,
-    /// A demand that has waited this long, and that its nodes' hardware suits, has nodes kept free
-    /// for it; one demand at a time, the first in order.
+    /// How long a demand waits before nodes with suitable hardware are reserved for it. Only the
+    /// first such demand in queue order gets a reservation.
     pub reserve_after_ms: u64,
-    /// Whether the plan says why the rest waits: that costs a look at each node for each shape.
+    /// Whether to compute wait reasons for unplaced demands. This costs a check of every node for
+    /// every demand shape.
     pub reasons: bool,
 }
 
 impl Default for PassOptions {
-    /// Reservations after ten minutes; reasons are told.
+    /// Reserves nodes after ten minutes, and computes wait reasons.
     fn default() -> Self {
         Self { now_ms: 0, reserve_after_ms: 600_000, reasons: true }
     }

@@ -1,4 +1,4 @@
-//! Why a demand waits, in full: what `why` shows.
+//! Explains in detail why a task is waiting, for `runyard why`.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,34 +12,37 @@ use crate::reason::count_reasons;
 use crate::suggestion::{SuggestedChange, cheapest};
 use crate::{ClusterSnapshot, Demand, Node, PassOptions, Placement, ReasonCount};
 
-/// What a pass over this queue does with one demand, and why.
+/// The outcome of a scheduling pass for one demand, with the reasons.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Explanation {
     pub task: TaskKey,
-    /// Set if it is placed; then the rest is empty.
+    /// The placement, if the demand was placed. The fields that describe waiting are then empty.
     pub placement: Option<Placement>,
-    /// 1 for the first of those that wait.
+    /// The position among the waiting demands, starting at 1.
     pub position: Option<usize>,
     pub nodes_total: usize,
-    /// Each node once, under the first thing in the way; they add up to `nodes_total`.
+    /// Node counts by reason. Each node is counted once, under its first blocker, so the counts add
+    /// up to `nodes_total`.
     pub reasons: Vec<ReasonCount>,
-    /// `None` also where no single change would do, or its project's quota of GPUs is in the way.
+    /// The cheapest change that would let the task start. `None` if no single change is enough, or
+    /// if the project's GPU quota blocks the task.
     pub change: Option<SuggestedChange>,
-    /// The node that comes nearest to what is asked for.
+    /// The node that comes closest to satisfying the request.
     pub largest: Option<NodeSummary>,
 }
 
-/// The hardware of a node in a line.
+/// A one-line summary of a node's hardware.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeSummary {
     pub name: NodeName,
-    /// Devices by model.
+    /// Device counts by model.
     pub devices: BTreeMap<String, usize>,
     pub cpu: CpuMilli,
     pub memory: ByteSize,
 }
 
-/// Runs the pass and says what becomes of `task` in it; `None` if it is not in the queue.
+/// Runs a scheduling pass and explains its outcome for `task`. Returns `None` if `task` is not in
+/// the queue.
 pub fn explain(
     cluster: &ClusterSnapshot,
     queue: &[Demand],
@@ -66,13 +69,14 @@ pub fn explain(
     Some(explanation)
 }
 
-/// The node with the most devices that will do, then devices, CPUs and memory.
+/// Returns the node with the most suitable devices. Ties are broken by total devices, then CPUs,
+/// then memory.
 pub(crate) fn largest(cluster: &ClusterSnapshot, wanted: &Resources) -> Option<NodeSummary> {
     let size = |node: &Node| {
         let devices = if wanted.gpu.count > 0 { node.devices.len() } else { 0 };
         (suitable(node, wanted), devices, node.cpu, node.memory)
     };
-    // Of equals the first by name: `max_by` would take the last.
+    // `max_by_key` returns the last of equal elements, so reverse to get the first by name.
     let (name, node) = cluster.nodes.iter().rev().max_by_key(|(_, node)| size(node))?;
     Some(summary(name, node))
 }
@@ -85,7 +89,7 @@ fn summary(name: &NodeName, node: &Node) -> NodeSummary {
     NodeSummary { name: name.clone(), devices, cpu: node.cpu, memory: node.memory }
 }
 
-/// Devices of the node that will do, whoever has them.
+/// Counts the node's devices that satisfy `wanted`, regardless of whether they are free.
 pub(crate) fn suitable(node: &Node, wanted: &Resources) -> usize {
     let wanted = DeviceFilter::new(wanted);
     node.devices.iter().filter(|device| wanted.suits(device)).count()

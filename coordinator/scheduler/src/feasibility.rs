@@ -1,4 +1,4 @@
-//! Whether a request could be met at all by the hosts there are.
+//! Checks whether the current fleet could ever satisfy a resource request.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -10,10 +10,10 @@ use crate::explain::{NodeSummary, largest, suitable};
 use crate::format::{cpus, label, list};
 use crate::{ClusterSnapshot, Node};
 
-/// Nodes that are named beside what keeps a stage from them.
+/// Maximum number of nodes listed by name, with their exclusion reasons, in an error.
 const NAMED_MAX: usize = 3;
 
-/// Why a request waits for ever unless the fleet changes.
+/// Why a request cannot be scheduled unless the fleet changes.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Unschedulable {
     #[error("there are no nodes yet")]
@@ -21,20 +21,20 @@ pub enum Unschedulable {
     /// No node is large enough.
     #[error("no node has {wanted}; the largest has {largest}")]
     NoNode { wanted: String, largest: NodeSummary },
-    /// Nodes are large enough, and something else keeps it from each of them.
+    /// Some nodes are large enough, but another constraint excludes each of them.
     #[error("no node can run it: {0}")]
     Kept(NodeExclusions),
-    /// Enough for a smaller gang.
+    /// There are suitable nodes, but too few on one network for the gang.
     #[error("{wanted} nodes on one network with {each} are wanted; {have} have it")]
     TooFewNodes { wanted: usize, have: usize, each: String },
 }
 
-/// What keeps a stage from nodes that are large enough, with what helps.
+/// Why a stage is excluded from the nodes that are large enough, and a suggested remedy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeExclusions {
-    /// The first of them, each with what is in the way.
+    /// The first few excluded nodes, each with its reason.
     pub nodes: Vec<(NodeName, String)>,
-    /// How many others there are.
+    /// The number of excluded nodes that are not listed.
     pub more: usize,
     pub remedy: &'static str,
 }
@@ -50,8 +50,9 @@ impl fmt::Display for NodeExclusions {
     }
 }
 
-/// Checks `nodes` workers with `resources` each against the hosts of all nodes, whatever their
-/// condition and whoever uses them: a warning at submission, or with `--strict` a refusal.
+/// Checks whether `nodes` workers, each needing `resources`, could ever be placed, ignoring node
+/// availability and current allocations. A failure is a warning at submission, or an error with
+/// `--strict`.
 pub fn ever_fits(
     cluster: &ClusterSnapshot,
     resources: &Resources,
@@ -87,6 +88,7 @@ pub fn ever_fits(
     }
 }
 
+/// Formats a request, for example
 /// `8 × H100 (80 GB or more) with CUDA 12.4 or newer, 16 CPUs and 64 GB of memory on x86_64, labelled disk=nvme`.
 fn words(resources: &Resources) -> String {
     let gpu = &resources.gpu;
@@ -126,7 +128,8 @@ fn is_large_enough(node: &Node, resources: &Resources) -> bool {
         && node.memory >= resources.memory
 }
 
-/// What keeps it from the nodes that are large enough; `None` if there are none.
+/// Explains why the request is excluded from the nodes that are large enough. Returns `None` if no
+/// node is large enough.
 fn kept(cluster: &ClusterSnapshot, resources: &Resources) -> Option<NodeExclusions> {
     let amounts = Resources { constraints: None, ..resources.clone() };
     let large = cluster.nodes.iter().filter(|(_, node)| is_large_enough(node, &amounts));
@@ -137,7 +140,8 @@ fn kept(cluster: &ClusterSnapshot, resources: &Resources) -> Option<NodeExclusio
     Some(NodeExclusions { nodes: named, more: nodes.count(), remedy })
 }
 
-/// What is wrong with a node that is large enough, and what helps. `amounts`: the request without its constraints.
+/// Returns the reason why a large enough node is excluded, and a remedy. `amounts` is the request
+/// without its constraints.
 fn in_the_way(node: &Node, amounts: &Resources, resources: &Resources) -> (String, &'static str) {
     let constraints = resources.constraints.as_deref();
     let terms = HostAttributes::of(node);

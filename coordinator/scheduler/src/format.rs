@@ -1,26 +1,26 @@
-//! Counts and lists as people write them.
+//! Formats counts and lists for messages.
 
 use std::collections::BTreeSet;
 
 use runyard_types::CpuMilli;
 
-/// `1 CPU`, `0.5 CPUs`, `8 CPUs`.
+/// Formats a CPU amount: `1 CPU`, `0.5 CPUs`, `8 CPUs`.
 pub(crate) fn cpus(cpu: CpuMilli) -> String {
     format!("{cpu} CPU{}", if cpu.get() == 1_000 { "" } else { "s" })
 }
 
-/// `1 GPU`, `8 GPUs`.
+/// Formats a GPU count: `1 GPU`, `8 GPUs`.
 pub(crate) fn gpus(count: usize) -> String {
     format!("{count} GPU{}", if count == 1 { "" } else { "s" })
 }
 
-/// `disk=nvme or ssd`.
+/// Formats a label requirement: `disk=nvme or ssd`.
 pub(crate) fn label((key, values): (&String, &BTreeSet<String>)) -> String {
     let values: Vec<&str> = values.iter().map(String::as_str).collect();
     format!("{key}={}", values.join(" or "))
 }
 
-/// `a`, `a and b`, `a, b and c`.
+/// Formats a list: `a`, `a and b`, `a, b and c`.
 pub(crate) fn list(parts: &[String]) -> String {
     match parts {
         [] => String::new(),

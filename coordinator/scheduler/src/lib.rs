@@ -1,10 +1,12 @@
-//! Placement: snapshot in, placements and reasons out. Pure.
+//! The scheduler: a pure function from a cluster snapshot and a task queue to placements and wait
+//! reasons.
 //!
-//! A pass is a line of named values: the [`Demand`]s in order of priority and age, the candidate
-//! nodes of each class of equal demands, the [`Placement`]s, and for what waits the [`WaitReason`]s,
-//! which come from the same predicate.
+//! A pass sorts the [`Demand`]s by priority and age, finds the candidate nodes for each class of
+//! equivalent demands, and produces [`Placement`]s. Demands that cannot be placed get
+//! [`WaitReason`]s, which come from the same predicate that placement uses.
 //!
-//! Invariant: no clock, I/O, randomness or hash order; the same inputs give the same plan.
+//! Invariant: the scheduler uses no clock, I/O, randomness or hash order, so the same inputs give
+//! the same plan.
 
 mod candidates;
 mod capacity_gain;

@@ -1,7 +1,9 @@
-//! Nodes that are alike: what a worker without preferences fits on one, at one price, it does on all.
+//! Groups equivalent nodes. A worker without node preferences that fits one node of a group fits
+//! all of them, at the same cost.
 //!
-//! Where each task of a long queue has a shape of its own, this is what keeps a pass from looking at every node for
-//! every task: a fleet has few kinds of machines, and best fit leaves few of them half full.
+//! When every task in a long queue has a different shape, this keeps a pass from checking every
+//! node for every task. There are few groups, because a fleet has few machine types and best-fit
+//! placement leaves few nodes partly full.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,8 +14,8 @@ use crate::predicate::fits;
 use crate::score::{TypicalWorkload, cost};
 use crate::view::{ClusterView, DeviceOccupant, NodeState};
 
-/// All of a node by which a class without preferences is judged. The free devices come first: those with too few
-/// are passed over at once.
+/// All the properties of a node that affect the placement of a class without node preferences. The
+/// free device count is the first sort key, so that a range query skips nodes with too few.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct NodeShape {
     free: usize,
@@ -22,12 +24,12 @@ struct NodeShape {
     networks: Vec<usize>,
     containers: bool,
     terms: usize,
-    /// Kind, memory, and whether it is free or held, in the order in which they are chosen from.
+    /// Kind, memory and allocation state of each device, in the order in which devices are chosen.
     devices: Vec<(usize, u64, u8)>,
 }
 
 impl NodeShape {
-    /// `None` for a node that takes nothing.
+    /// Returns the shape of `node`, or `None` if it is not open or is reserved.
     fn of(node: &NodeState<'_>) -> Option<Self> {
         if *node.availability != Availability::Open || node.reserved > 0 {
             return None;
@@ -54,18 +56,20 @@ impl NodeShape {
     }
 }
 
-/// The open nodes by kind. Built at the first use; later uses look only at nodes touched since.
+/// The open nodes, grouped by shape. The first use scans all nodes; later uses regroup only the
+/// nodes that have changed.
 #[derive(Default)]
 pub(crate) struct NodeGroups {
     by_kind: BTreeMap<NodeShape, BTreeSet<usize>>,
-    /// By node.
+    /// The current shape of each node, by node index.
     kinds: Vec<Option<NodeShape>>,
-    /// How far `ClusterView::touched` was read.
+    /// Number of entries of `ClusterView::touched` already processed.
     read_to: usize,
 }
 
 impl NodeGroups {
-    /// Whether the class has no preference among nodes that are alike.
+    /// Returns whether groups can be used for `class`, which requires that it treats all nodes of
+    /// one shape alike.
     pub(crate) fn serve(class: &DemandClass) -> bool {
         class.avoid_nodes.is_empty()
             && class.avoid_devices.is_empty()
@@ -76,7 +80,8 @@ impl NodeGroups {
             && class.bytes.is_empty()
     }
 
-    /// The cheapest place of a class that they serve, the same as by a scan of all nodes.
+    /// Returns the cheapest nodes for a class that `serve` accepts. The result equals that of a
+    /// full scan.
     pub(crate) fn pick(
         &mut self,
         view: &ClusterView<'_>,

@@ -1,4 +1,5 @@
-//! A pass over the queue: demands in order, candidates, placements.
+//! The scheduling pass: sorts the queue, finds candidate nodes, and places demands or reserves
+//! nodes for them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,10 +18,10 @@ use crate::{
     WaitingDemand, WorkerPlacement,
 };
 
-/// Places what fits, in order of priority, age and key, and says of the rest why it waits.
+/// Places the demands that fit, in order of priority, age and key, and reports why the others wait.
 ///
-/// What does not fit is passed over; see [`PassOptions::reserve_after_ms`] for what keeps it from
-/// starving. Equal demands are tried once: the cost is classes × nodes, not demands × nodes.
+/// A demand that does not fit is skipped; [`PassOptions::reserve_after_ms`] keeps it from starving.
+/// Equivalent demands are evaluated once, so the cost is classes × nodes, not demands × nodes.
 pub fn schedule(
     cluster: &ClusterSnapshot,
     queue: &[Demand],
@@ -29,30 +30,30 @@ pub fn schedule(
     SchedulingPass::run(cluster, queue, limits).plan(limits.reasons)
 }
 
-/// A pass after its last placement.
+/// The state of a scheduling pass. After `run`, it reflects all placements of the pass.
 pub(crate) struct SchedulingPass<'a> {
     pub(crate) view: ClusterView<'a>,
     pub(crate) queue: &'a [Demand],
     classes: Vec<ClassEntry>,
     placements: Vec<Placement>,
-    /// Places in the queue, in order.
+    /// The demands that were not placed, in queue order.
     pub(crate) waiting: Vec<UnplacedDemand>,
-    /// Demands with the nodes that are kept for them, in the order of the queue.
+    /// Reservations as pairs of demand index and node indexes, in queue order.
     pub(crate) reserved: Vec<(usize, Vec<usize>)>,
-    /// One of them has nodes because it has waited too long.
+    /// Whether a reservation has already been made for a long-waiting demand.
     has_waited: bool,
     groups: NodeGroups,
     pub(crate) quotas: QuotaTracker<'a>,
 }
 
-/// A demand that got no place.
+/// A demand that the pass could not place.
 #[derive(Clone, Copy)]
 pub(crate) struct UnplacedDemand {
     pub(crate) demand: usize,
     pub(crate) class: usize,
-    /// For how many of those ahead of it nodes are kept.
+    /// The number of reservations made for demands ahead of this one.
     pub(crate) behind: usize,
-    /// Its project's quota of GPUs is in the way, whatever room there is.
+    /// Whether the project's GPU quota blocks the demand, regardless of free capacity.
     pub(crate) is_over_quota: bool,
 }
 
@@ -60,7 +61,8 @@ struct ClassEntry {
     class: DemandClass,
     members: usize,
     candidates: CandidateNodes,
-    /// In a pass room only shrinks: what has failed once fails to the end.
+    /// Whether placement has failed for this class. Free capacity only shrinks during a pass, so it
+    /// would fail again.
     exhausted: bool,
     unreservable: bool,
 }
@@ -98,7 +100,7 @@ impl<'a> SchedulingPass<'a> {
         for (&demand, &class) in order.iter().zip(&class_of) {
             let entry = &mut classes[class];
             let behind = pass.reserved.len();
-            // No nodes are kept free for it either: it would not take them.
+            // A demand over its quota gets no node reservation, because it could not use the nodes.
             if !pass.quotas.admits(&queue[demand]) {
                 pass.waiting.push(UnplacedDemand { demand, class, behind, is_over_quota: true });
                 pass.keep_quota(demand, entry, limits);
@@ -174,7 +176,8 @@ impl<'a> SchedulingPass<'a> {
         self.placements.push(Placement { task: self.queue[demand].key.clone(), workers });
     }
 
-    /// Keeps nodes for the demand if others leave them for it, or if it is the first that has waited long enough.
+    /// Reserves nodes for the demand if they are being preempted for it, or if it is the first
+    /// demand that has waited long enough.
     fn reserve(&mut self, demand: usize, entry: &mut ClassEntry, limits: &PassOptions) {
         let wanted = &self.queue[demand];
         let waited = limits.now_ms.saturating_sub(wanted.since_ms);
@@ -198,8 +201,9 @@ impl<'a> SchedulingPass<'a> {
         }
     }
 
-    /// Keeps the rest of its project's quota for the demand, if it has waited long enough and could start when others have
-    /// ended. Else those behind it would wait for nothing.
+    /// Reserves the rest of the project's quota for the demand if it has waited long enough and
+    /// could start once other tasks finish. If it could not, the reservation would block later
+    /// demands for nothing.
     fn keep_quota(&mut self, demand: usize, entry: &mut ClassEntry, limits: &PassOptions) {
         let wanted = &self.queue[demand];
         let waited = limits.now_ms.saturating_sub(wanted.since_ms);
@@ -231,7 +235,8 @@ impl<'a> SchedulingPass<'a> {
         &self.classes[unplaced.class].class
     }
 
-    /// The nodes and quotas as they stand, the classes, and what got no place in the order of the queue.
+    /// Returns the nodes and quotas after the pass, the classes, and the unplaced demands in queue
+    /// order.
     pub(crate) fn into_parts(
         self,
     ) -> (ClusterView<'a>, QuotaTracker<'a>, Vec<DemandClass>, Vec<UnplacedDemand>) {
@@ -239,7 +244,7 @@ impl<'a> SchedulingPass<'a> {
         (self.view, self.quotas, classes, self.waiting)
     }
 
-    /// The demand for which a node is kept.
+    /// Returns the demand for which node `number` is reserved, if any.
     pub(crate) fn keeper(&self, number: usize) -> Option<&Demand> {
         let place = self.view.nodes[number].reserved.checked_sub(1)?;
         Some(&self.queue[self.reserved.get(place)?.0])
@@ -250,7 +255,8 @@ impl<'a> SchedulingPass<'a> {
     }
 
     fn plan(self, with_reasons: bool) -> SchedulingPlan {
-        // Equal demands behind the same reservations share their reasons; those over a quota, with others of their project.
+        // Demands of the same class behind the same reservations share their wait reasons. Demands
+        // over a quota share them only within their project.
         let mut known = BTreeMap::<_, Arc<[ReasonCount]>>::new();
         let queue = self.queue;
         let none: Arc<[ReasonCount]> = Arc::new([]);
@@ -279,7 +285,8 @@ impl<'a> SchedulingPass<'a> {
     }
 }
 
-/// Places in the queue: higher priority first, then the older, then by key.
+/// Returns the queue's indexes in scheduling order: highest priority first, then oldest, then by
+/// key.
 fn in_order(queue: &[Demand]) -> Vec<usize> {
     let mut order: Vec<usize> = (0..queue.len()).collect();
     order.sort_by(|&a, &b| {
@@ -292,7 +299,7 @@ fn in_order(queue: &[Demand]) -> Vec<usize> {
     order
 }
 
-/// The classes in order of first appearance, and the class of each demand of `order`.
+/// Returns the classes in order of first appearance, and the class index of each demand in `order`.
 fn classify(
     queue: &[Demand],
     order: &[usize],

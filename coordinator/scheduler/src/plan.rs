@@ -1,4 +1,4 @@
-//! What a pass decides.
+//! The result of a scheduling pass: placements, waiting demands and reservations.
 
 use std::sync::Arc;
 
@@ -6,45 +6,46 @@ use runyard_types::{NodeName, TaskKey};
 
 use crate::ReasonCount;
 
-/// The outcome of a pass: every demand is in exactly one of the two lists.
+/// The outcome of a scheduling pass. Every demand is in exactly one of `placements` and `waiting`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SchedulingPlan {
-    /// In the order in which they were decided.
+    /// The placements, in the order in which they were decided.
     pub placements: Vec<Placement>,
-    /// In the order of the queue.
+    /// The unplaced demands, in queue order.
     pub waiting: Vec<WaitingDemand>,
-    /// Nodes kept free: for the demand that has waited too long, and for those that others make room for.
+    /// Nodes reserved for the demand that has waited too long, and for demands whose preemption is
+    /// in progress.
     pub reservations: Vec<Reservation>,
 }
 
-/// A gang with all its workers.
+/// The placement of all workers of one task.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Placement {
     pub task: TaskKey,
-    /// By rank; at least one, each on a node of its own.
+    /// The workers in rank order. There is at least one, and each is on a different node.
     pub workers: Vec<WorkerPlacement>,
 }
 
-/// The part of a gang on one node.
+/// The node and devices assigned to one worker.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WorkerPlacement {
     pub node: NodeName,
-    /// UUIDs, as many as were asked for.
+    /// Device UUIDs, as many as were requested.
     pub devices: Vec<String>,
 }
 
-/// A demand that got no place.
+/// A demand that could not be placed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WaitingDemand {
     pub task: TaskKey,
-    /// 1 for the first of those that wait.
+    /// The position among the waiting demands, starting at 1.
     pub position: usize,
-    /// Why, as the nodes stand after the placements of this pass; each node counts once. Empty where
-    /// [`crate::PassOptions::reasons`] does not ask for them.
+    /// Why the demand waits, given the state of the nodes after this pass. Each node is counted
+    /// once. Empty unless [`crate::PassOptions::reasons`] is set.
     pub reasons: Arc<[ReasonCount]>,
 }
 
-/// Nodes that take nothing from behind `task` until it is placed.
+/// Nodes reserved for `task`. They accept no demand that is later in the queue until it is placed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reservation {
     pub task: TaskKey,

@@ -1,17 +1,19 @@
-//! The one test of whether a worker can go on a node: placement asks it for yes or no, `why` for
-//! everything in the way.
+//! The single predicate for whether a worker can run on a node. Placement uses it as a yes-or-no
+//! test, and `why` uses it to list every blocker.
 
 use crate::Availability;
 use crate::class::DemandClass;
 use crate::constraints::HostMismatch;
 use crate::view::{ClusterView, DeviceOccupant, NodeState};
 
-/// One thing in the way of a worker on a node; the figure is what the node has or has free.
+/// One reason why a worker cannot run on a node. The number is the amount that the node has, or has
+/// free.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Blocker {
     TooFewDevices(usize),
     WrongModel(usize),
-    /// Of a wanted model, and without the driver, CUDA or compute capability that is wanted.
+    /// Too few devices of an accepted model have the required driver, CUDA version or compute
+    /// capability.
     Versions(usize),
     DeviceMemory(usize),
     Cpu(u64),
@@ -36,16 +38,16 @@ pub(crate) enum Blocker {
 }
 
 impl Blocker {
-    /// It goes away when running work ends.
+    /// Returns whether the blocker is transient, meaning that it clears when running work finishes.
     pub(crate) fn passes(self) -> bool {
         matches!(self, Self::DevicesBusy(_) | Self::CpuBusy(_) | Self::MemoryBusy(_))
     }
 }
 
-/// Whether a worker of `class` can start on the node now.
+/// Returns whether a worker of `class` can start on the node now.
 pub(crate) fn fits(view: &ClusterView<'_>, number: usize, class: &DemandClass) -> bool {
     let node = &view.nodes[number];
-    // The commonest of all blockers, and the cheapest to find.
+    // Fast path for the most common blockers, which are also the cheapest to check.
     if node.cpu_free < class.cpu || node.memory_free < class.memory {
         return false;
     }
@@ -57,9 +59,10 @@ pub(crate) fn fits(view: &ClusterView<'_>, number: usize, class: &DemandClass) -
     clear
 }
 
-/// All that is in the way on the node, the lasting before the passing.
+/// Returns all blockers on the node, persistent ones before transient ones.
 ///
-/// `behind`: how many reservations were made for what is ahead of it; the others don't count.
+/// `behind` is the number of reservations made for demands ahead in the queue. Later reservations
+/// are ignored.
 pub(crate) fn blockers(
     view: &ClusterView<'_>,
     number: usize,
@@ -74,7 +77,7 @@ pub(crate) fn blockers(
     all
 }
 
-/// The first of [`blockers`]: the one by which the node is counted.
+/// Returns the first of [`blockers`], under which the node is counted in wait reasons.
 pub(crate) fn first_blocker(
     view: &ClusterView<'_>,
     number: usize,
@@ -89,12 +92,12 @@ pub(crate) fn first_blocker(
     first
 }
 
-/// Whether one of the first so many reservations keeps the node.
+/// Returns whether one of the first `behind` reservations covers the node.
 fn is_kept(view: &ClusterView<'_>, number: usize, behind: usize) -> bool {
     (1..=behind).contains(&view.nodes[number].reserved)
 }
 
-/// Calls `found` for each blocker until it answers false.
+/// Calls `found` for each blocker until it returns `false`.
 fn visit(
     view: &ClusterView<'_>,
     number: usize,
@@ -143,18 +146,18 @@ fn visit(
     }
 }
 
-/// How many devices of a node pass each test, one after the other.
+/// How many of a node's devices pass each successive filter.
 #[derive(Default)]
 struct DeviceFilterCounts {
     model: usize,
-    /// Of a wanted model, and with a driver and what else is wanted of that kind.
+    /// Devices of an accepted model that also meet the version requirements.
     versions: usize,
-    /// With the wanted memory as well.
+    /// Devices that meet the model, version and memory requirements.
     fit: usize,
     avoided: usize,
-    /// Fit, not avoided and free.
+    /// Devices that fit, are not avoided and are free.
     free: usize,
-    /// Fit, not avoided, and a worker's.
+    /// Devices that fit, are not avoided and are allocated to a worker.
     held: usize,
 }
 
@@ -216,8 +219,9 @@ impl DeviceFilterCounts {
     }
 }
 
-/// The free devices that a worker of `class` would get on the node: the least memory that will do,
-/// so that large devices stay for those who need them. Fewer than asked for if it does not fit.
+/// Chooses free devices on the node for a worker of `class`. Prefers the least memory that
+/// suffices, to leave large devices for tasks that need them. Returns fewer than requested if the
+/// worker does not fit.
 pub(crate) fn choose_devices(
     view: &ClusterView<'_>,
     number: usize,

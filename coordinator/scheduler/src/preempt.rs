@@ -1,5 +1,8 @@
-//! Who gives way: a demand of a higher class takes the place of what runs, where it finds none otherwise. Those leave that
-//! lose least by it, whole gangs, and no more of them than it needs.
+//! Preemption: chooses running attempts to evict for a demand of a higher priority class that
+//! cannot be placed otherwise.
+//!
+//! Victims are the attempts that lose the least work. Gangs are preempted whole, and no more
+//! attempts are preempted than the demand needs.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,42 +16,46 @@ use crate::predicate::{blockers, choose_devices};
 use crate::view::{ClusterView, DeviceOccupant};
 use crate::{ClusterSnapshot, Demand, PassOptions, WorkerPlacement};
 
-/// Demands for which room is made in one look: the others see first what has become of that.
+/// Maximum number of demands to preempt for in one pass. The others wait until the effect of those
+/// preemptions is known.
 const PREEMPTIONS_PER_PASS_MAX: usize = 16;
 
-/// The work that is lost with an attempt: since its last checkpoint, or since it began. Devices count before CPUs.
+/// The work that an attempt loses if preempted: since its last checkpoint, or else since it
+/// started. Ordered by device time, then CPU time.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PreemptionCost {
-    /// Milliseconds of one device.
+    /// Lost device time in milliseconds, summed over devices.
     pub device_ms: u64,
-    /// Milliseconds of one CPU.
+    /// Lost CPU time in milliseconds, summed over CPUs.
     pub cpu_ms: u64,
 }
 
-/// An attempt that can be asked to leave.
+/// A running attempt that may be preempted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PreemptibleAttempt {
     pub attempt: AttemptKey,
-    /// Only a demand of a higher class may have its place.
+    /// The priority class. Only a demand of a higher class may preempt the attempt.
     pub class: i32,
     pub workers: Vec<WorkerPlacement>,
-    /// Of each worker.
+    /// CPU allocated to each worker.
     pub cpu: CpuMilli,
     pub memory: ByteSize,
     pub loss: PreemptionCost,
 }
 
-/// Room for a demand.
+/// A decision to preempt attempts for one demand.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Preemption {
     pub task: TaskKey,
-    /// Where it goes when the others have left.
+    /// The nodes on which the demand will be placed once the victims have stopped.
     pub nodes: Vec<NodeName>,
     pub victims: Vec<AttemptKey>,
 }
 
-/// For which demands others are to leave, and who. `cluster` is as it will be when those have gone that leave already:
-/// nobody leaves for what finds room then. `class` tells that of a demand.
+/// Decides which demands preempt which running attempts.
+///
+/// `cluster` must already exclude the attempts that are stopping, so that nothing is preempted for
+/// a demand that will fit once they are gone. `class` returns a demand's priority class.
 pub fn preempt(
     cluster: &ClusterSnapshot,
     queue: &[Demand],
@@ -63,18 +70,19 @@ pub fn preempt(
     let mut found = Vec::new();
     for unplaced in waiting {
         let (demand, shape) = (&queue[unplaced.demand], &classes[unplaced.class]);
-        // Its quota would not let it take the room.
+        // The project's quota would not let the demand use the freed capacity.
         if unplaced.is_over_quota || !quotas.has_room(demand) {
             continue;
         }
         let rank = class(demand);
-        // Whoever leaves takes from the room that could be made: what was in vain once is so to the end.
+        // Each preemption only reduces the capacity that can still be freed, so a search that has
+        // failed would fail again.
         if !hopeless.contains(&(unplaced.class, rank, unplaced.behind)) {
             match floor.clear(shape, unplaced.behind, rank) {
                 Some((nodes, victims)) => {
                     floor.change(unplaced.demand, shape, &nodes, &victims);
                     quotas.take(demand);
-                    // What the others left may be enough for it, too.
+                    // Earlier preemptions may already have freed enough for this demand too.
                     if !victims.is_empty() {
                         found.push(Preemption {
                             task: demand.key.clone(),
@@ -96,13 +104,13 @@ pub fn preempt(
     found
 }
 
-/// The nodes with those on them who can be asked to leave. Both go by their numbers.
+/// The nodes and the preemptible attempts on them, both identified by index.
 struct PreemptionPlanner<'a> {
     view: ClusterView<'a>,
     running: &'a [PreemptibleAttempt],
-    /// What each has: nodes, with the places of its devices there.
+    /// For each attempt, its device indexes by node index.
     rooms: Vec<BTreeMap<usize, Vec<usize>>>,
-    /// Who is on a node and has not been asked yet, those first who lose least.
+    /// For each node, the attempts not yet chosen as victims, cheapest to preempt first.
     on: BTreeMap<usize, Vec<usize>>,
 }
 
@@ -125,7 +133,8 @@ impl<'a> PreemptionPlanner<'a> {
         Self { view, running, rooms, on }
     }
 
-    /// The nodes for a demand, and who has to leave them; `None` if that would not help.
+    /// Returns the nodes for a demand and the attempts to preempt on them, or `None` if preemption
+    /// would not help.
     fn clear(
         &self,
         class: &DemandClass,
@@ -145,12 +154,13 @@ impl<'a> PreemptionPlanner<'a> {
         let nodes = first_gang(&self.view, class, ranked.iter().map(|(_, _, number, _)| *number))?;
         let chosen = ranked.into_iter().filter(|(_, _, number, _)| nodes.contains(number));
         let victims: BTreeSet<usize> = chosen.flat_map(|(.., victims)| victims).collect();
-        // Who was asked for one node may have left enough on another.
+        // A gang preempted for one node may also free enough capacity on another.
         let victims = self.needed(class, &nodes, victims.into_iter().collect());
         Some((nodes, victims))
     }
 
-    /// Who has to leave a node for a worker: none where it has room as it is.
+    /// Returns the attempts to preempt so that a worker fits on the node. The list is empty if it
+    /// already fits, and `None` means that preemption would not help.
     fn victims_on(&self, number: usize, class: &DemandClass, rank: i32) -> Option<Vec<usize>> {
         let there = self.on.get(&number).into_iter().flatten().copied();
         let mut others = there.filter(|&one| self.running[one].class < rank);
@@ -161,7 +171,8 @@ impl<'a> PreemptionPlanner<'a> {
         Some(self.needed(class, &[number], victims))
     }
 
-    /// Those without whom there would not be room on all of the nodes; whoever loses most is spared first.
+    /// Reduces `victims` to those that must be preempted for the demand to fit on all `nodes`. The
+    /// attempts that would lose the most work are spared first.
     fn needed(&self, class: &DemandClass, nodes: &[usize], mut victims: Vec<usize>) -> Vec<usize> {
         victims.sort_by_key(|&one| Reverse((self.running[one].loss, &self.running[one].attempt)));
         let mut at = 0;
@@ -175,7 +186,8 @@ impl<'a> PreemptionPlanner<'a> {
         victims
     }
 
-    /// Whether a worker has room on a node when these have left. All else is in its favour.
+    /// Returns whether the node has capacity for a worker once the attempts in `gone` have stopped.
+    /// Assumes that there are no other blockers.
     fn would_fit(&self, number: usize, class: &DemandClass, gone: &[usize]) -> bool {
         let node = &self.view.nodes[number];
         let (mut cpu, mut memory, mut freed) = (node.cpu_free, node.memory_free, Vec::new());
@@ -206,7 +218,7 @@ impl<'a> PreemptionPlanner<'a> {
         )
     }
 
-    /// The victims leave, and the demand goes to the nodes.
+    /// Releases the victims' resources and allocates the nodes to the demand.
     fn change(&mut self, demand: usize, class: &DemandClass, nodes: &[usize], victims: &[usize]) {
         for &victim in victims {
             for (&number, devices) in &self.rooms[victim] {

@@ -1,4 +1,5 @@
-//! GPUs by project: what would take more than its quota gives waits, whatever room there is.
+//! Enforces per-project GPU quotas. A demand that would exceed its project's quota waits,
+//! regardless of free capacity.
 
 use std::collections::BTreeMap;
 
@@ -6,14 +7,15 @@ use runyard_types::{ProjectName, TaskKey};
 
 use crate::{ClusterSnapshot, Demand, GpuQuota, WaitReason};
 
-/// The quotas as a pass goes on: what it places counts as held.
+/// Tracks quota usage during a pass. GPUs placed in the pass count as held.
 pub(crate) struct QuotaTracker<'a>(BTreeMap<&'a ProjectName, ProjectQuotaUsage<'a>>);
 
 struct ProjectQuotaUsage<'a> {
     quota: GpuQuota,
-    /// So many more are kept for those who have waited too long: what is smaller would starve them.
+    /// Additional GPUs reserved for demands that have waited too long, which smaller demands would
+    /// otherwise starve.
     kept: u32,
-    /// The first of those.
+    /// The first task for which quota was reserved.
     kept_for: Option<&'a TaskKey>,
 }
 
@@ -34,15 +36,16 @@ impl<'a> QuotaTracker<'a> {
         Self(cluster.gpu_quotas.iter().map(|(project, quota)| (project, share(quota))).collect())
     }
 
-    /// Whether a demand may be placed; to be asked in the order of the queue.
+    /// Returns whether the quota allows `demand` to be placed. Must be called in queue order.
     pub(crate) fn admits(&self, demand: &Demand) -> bool {
         let wanted = gpus_of(demand);
         let share = self.0.get(&demand.key.project).filter(|_| wanted > 0);
         share.is_none_or(|share| share.has_room(share.kept, wanted))
     }
 
-    /// Whether all that is left is of use to a demand that was not admitted: it is not kept yet, and is enough when what
-    /// ends by itself has ended.
+    /// Returns whether reserving the remaining quota would help a demand that was not admitted. It
+    /// helps if the quota is not already fully reserved and will suffice once everything but
+    /// deployment replicas has finished.
     pub(crate) fn may_keep_rest(&self, demand: &Demand) -> bool {
         self.0.get(&demand.key.project).is_some_and(|share| {
             let GpuQuota { served, most, .. } = share.quota;
@@ -50,14 +53,14 @@ impl<'a> QuotaTracker<'a> {
         })
     }
 
-    /// All that is left is kept for a demand.
+    /// Reserves all of the project's remaining quota for `demand`.
     pub(crate) fn keep_rest(&mut self, demand: &'a Demand) {
         if let Some(share) = self.0.get_mut(&demand.key.project) {
             share.keep(share.quota.most, &demand.key);
         }
     }
 
-    /// Nodes are kept for a demand, and so is its part of the quota.
+    /// Reserves the share of the quota that `demand` needs, to go with its node reservation.
     pub(crate) fn keep(&mut self, demand: &'a Demand) {
         let wanted = gpus_of(demand);
         if let Some(share) = self.0.get_mut(&demand.key.project).filter(|_| wanted > 0) {
@@ -71,14 +74,15 @@ impl<'a> QuotaTracker<'a> {
         }
     }
 
-    /// Whether its project could have what an admitted demand wants, after what was taken since.
+    /// Returns whether an admitted demand still fits its project's quota, given the GPUs taken
+    /// since it was admitted.
     pub(crate) fn has_room(&self, demand: &Demand) -> bool {
         let wanted = gpus_of(demand);
         let share = self.0.get(&demand.key.project).filter(|_| wanted > 0);
         share.is_none_or(|share| share.has_room(0, wanted))
     }
 
-    /// Why a demand waits that was not admitted.
+    /// Returns the wait reason for a demand that was not admitted.
     pub(crate) fn reason(&self, demand: &Demand) -> Option<WaitReason> {
         let (wanted, share) = (gpus_of(demand), self.0.get(&demand.key.project)?);
         let GpuQuota { held, most, .. } = share.quota;
@@ -89,7 +93,7 @@ impl<'a> QuotaTracker<'a> {
     }
 }
 
-/// Of the whole gang.
+/// Returns the number of GPUs that the whole gang needs.
 fn gpus_of(demand: &Demand) -> u32 {
     demand.resources.gpu.count.saturating_mul(demand.nodes.max(1))
 }

@@ -1,4 +1,4 @@
-//! Why a demand waits: as data, counted over nodes, and in plain words.
+//! Wait reasons: why a demand cannot be placed, aggregated over nodes and formatted for users.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -13,15 +13,16 @@ use crate::pass::{SchedulingPass, UnplacedDemand};
 use crate::predicate::{Blocker, first_blocker};
 use crate::view::DeviceOccupant;
 
-/// Nodes named beside a reason.
+/// Maximum number of example nodes listed with a reason.
 const EXAMPLES_MAX: usize = 3;
-/// Holders and other texts named beside a reason.
+/// Maximum number of holders, or reasons for withheld devices, listed with a wait reason.
 const HOLDERS_MAX: usize = 8;
 
-/// What is in the way on some nodes. `most` is the best of those nodes.
+/// Why a demand cannot be placed on some of the nodes. In variants about node resources, `most` is
+/// the largest amount that any of those nodes offers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum WaitReason {
-    /// The cluster has no node at all.
+    /// The cluster has no nodes.
     NoNodes,
     TooFewDevices {
         wanted: usize,
@@ -32,7 +33,7 @@ pub enum WaitReason {
         count: usize,
         most: usize,
     },
-    /// Driver, CUDA or compute capability are not those that are wanted.
+    /// The devices lack the required driver version, CUDA version or compute capability.
     Versions {
         wanted: Vec<String>,
         count: usize,
@@ -55,67 +56,69 @@ pub enum WaitReason {
     Network {
         wanted: String,
     },
-    /// They are in no network by name, and too few others are behind the same NAT.
+    /// The nodes have no network label, and too few other nodes are behind the same NAT.
     BehindNat,
-    /// The workers of a gang would not reach each other there, as was tried.
+    /// A connectivity probe showed that the workers of a gang could not reach each other on these
+    /// nodes.
     Apart {
         why: String,
     },
-    /// Not all of these host paths are given there.
+    /// The nodes do not provide all of these host paths.
     Mount {
         wanted: Vec<String>,
     },
-    /// No podman or docker there that works.
+    /// The nodes have no working Podman or Docker.
     Container,
-    /// Their processors are of another architecture.
+    /// The nodes have a different CPU architecture.
     Arch {
         wanted: Option<Arch>,
     },
-    /// They lack this label, or have it with another value.
+    /// The nodes lack this label, or have it with a different value.
     Unlabelled {
         wanted: String,
     },
-    /// They keep away what does not tolerate this.
+    /// The nodes have this taint, which the task does not tolerate.
     Tainted {
         taint: String,
     },
-    /// They are to be closed for a while before the task is likely to have ended.
+    /// A maintenance window starts on the nodes before the task is expected to finish.
     Closes {
         expected_ms: u64,
     },
-    /// Their hosts go before the task is sure to have ended, as at the end of a Slurm job.
+    /// The nodes reach their end time, such as the end of a Slurm job, before the task is certain
+    /// to have finished.
     Leaves {
         lasts_ms: Option<u64>,
     },
-    /// Closed by an operator, with the operator's words, possibly none.
+    /// An operator cordoned the nodes. The reason may be empty.
     Cordoned {
         reason: String,
     },
     Draining {
         reason: String,
     },
-    /// By the word of its agent; it opens again by itself.
+    /// The agents report that the nodes should get no new work. The nodes reopen automatically.
     Unwell {
         reason: String,
     },
     Unreachable,
     Lost,
     Reconciling,
-    /// Kept free for a demand ahead that has waited long.
+    /// The nodes are reserved for a long-waiting demand that is ahead in the queue.
     Reserved {
         task: String,
     },
-    /// What runs there leaves for a demand ahead.
+    /// Work on the nodes is being preempted for a demand that is ahead in the queue.
     Emptied {
         task: String,
     },
-    /// The task has just failed there, or on too many of its devices.
+    /// The task has just failed on the nodes, or on too many of their devices.
     Avoided,
     DevicesBusy {
         wanted: usize,
         most: usize,
     },
-    /// Devices that nobody of ours has, but that are not offered either.
+    /// Devices are withheld from scheduling although no worker holds them.
     DevicesWithheld {
         wanted: usize,
         most: usize,
@@ -129,32 +132,33 @@ pub enum WaitReason {
         wanted: ByteSize,
         most: ByteSize,
     },
-    /// Its project would have more GPUs than its quota gives.
+    /// The project would exceed its GPU quota.
     Quota {
         wanted: u32,
         held: u32,
         most: u32,
     },
-    /// The last of its project's GPUs are kept for another of its tasks, which has waited long.
+    /// The rest of the project's GPU quota is reserved for another of its tasks, which has waited
+    /// long.
     QuotaKept {
         task: String,
     },
-    /// These nodes would do, but there are too few of them on one network.
+    /// The nodes are suitable, but too few of them share a network.
     GangIncomplete {
         wanted: usize,
         fit: usize,
     },
 }
 
-/// A reason with the nodes on which it is the first in the way.
+/// A wait reason, with the nodes on which it is the first blocker.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReasonCount {
     pub reason: WaitReason,
     pub nodes: usize,
-    /// The first three, by name.
+    /// The first three of those nodes, in name order.
     pub examples: Vec<NodeName>,
-    /// Up to eight of those who have what is missing; empty where that is not the question or,
-    /// for CPU and memory, where the snapshot has no [`crate::WorkerAllocation`]s.
+    /// Up to eight holders of the missing resource. Empty if the reason is not a busy resource or,
+    /// for CPU and memory, if the snapshot has no [`crate::WorkerAllocation`]s.
     pub holders: Vec<String>,
 }
 
@@ -279,7 +283,7 @@ fn with_words(f: &mut fmt::Formatter<'_>, what: &str, words: &str) -> fmt::Resul
     if words.is_empty() { f.write_str(what) } else { write!(f, "{what} ({words})") }
 }
 
-/// What the best of the nodes has left.
+/// Formats the largest free amount among the nodes.
 fn free(most: &impl fmt::Display, is_none: bool) -> String {
     if is_none { "none free".to_owned() } else { format!("at most {most} free") }
 }
@@ -300,18 +304,19 @@ impl fmt::Display for ReasonCount {
     }
 }
 
-/// The nodes that one reason keeps away.
+/// Accumulates the nodes that are blocked for one reason.
 #[derive(Default)]
 struct BlockedNodes {
     most: u64,
     nodes: usize,
     examples: Vec<NodeName>,
     holders: BTreeSet<String>,
-    /// The number of the first of them.
+    /// The index of the first such node.
     first: usize,
 }
 
-/// Counts each node once, under the first thing in the way of it.
+/// Returns the wait reasons of an unplaced demand. Each node is counted once, under its first
+/// blocker.
 pub(crate) fn count_reasons(
     pass: &SchedulingPass<'_>,
     unplaced: UnplacedDemand,
@@ -327,7 +332,8 @@ pub(crate) fn count_reasons(
         let (examples, holders) = (Vec::new(), Vec::new());
         return vec![ReasonCount { reason, nodes: view.nodes.len(), examples, holders }];
     }
-    // Keyed by kind, by an operator's words or the label's key where there are any, and by the reservation that is in the way.
+    // Group by kind of blocker, by its detail text if any (such as an operator's reason or a label
+    // key), and by the blocking reservation.
     let mut groups: BTreeMap<(u8, &str, usize), (Option<Blocker>, BlockedNodes)> = BTreeMap::new();
     let resources = &pass.queue[unplaced.demand].resources;
     for (number, node) in view.nodes.iter().enumerate() {
@@ -379,7 +385,7 @@ pub(crate) fn count_reasons(
         .collect()
 }
 
-/// The order of reasons, and the figure of which the best node's is shown.
+/// Returns the display order of a blocker, and the amount whose maximum over the nodes is shown.
 fn rank(blocker: Option<Blocker>, availability: &Availability) -> (u8, u64) {
     match blocker {
         None => (0, 0),
@@ -498,7 +504,8 @@ fn reason(
     }
 }
 
-/// Adds who has what is missing on the node, or, of withheld devices, why.
+/// Adds the holders of the missing resource on the node to `to`. For withheld devices, adds the
+/// reasons instead.
 fn add_holders(
     pass: &SchedulingPass<'_>,
     number: usize,
@@ -542,7 +549,7 @@ fn add_holders(
     }
 }
 
-/// How many of the nodes that would do share one network.
+/// Returns the largest number of suitable nodes that share one network.
 pub(crate) fn largest_gang(pass: &SchedulingPass<'_>, unplaced: UnplacedDemand) -> usize {
     let (view, class) = (&pass.view, pass.class_of(unplaced));
     let mut on = vec![0; view.networks.len()];

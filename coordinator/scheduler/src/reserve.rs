@@ -1,18 +1,21 @@
-//! Nodes kept free for a demand that has waited too long.
+//! Reserves nodes for a demand that has waited too long, to prevent starvation.
 //!
-//! Everything that fits is placed although something before it does not fit, so that a large gang
-//! blocks nobody; in exchange the first demand that has waited longer than the limit has the nodes
-//! it will take first withheld from all behind it, so that it is not starved by a stream of small
-//! ones. There is one reservation at a time, and it is chosen afresh in each pass: nodes that are
-//! emptying come out ahead, so the choice holds. Nodes that others leave for a demand are kept for it beside these.
+//! The scheduler backfills: it places every demand that fits even if an earlier one does not, so a
+//! large gang does not block the queue. To keep a stream of small tasks from starving the gang, the
+//! first demand that has waited longer than the limit reserves the nodes that are closest to
+//! fitting it, and later demands cannot use them.
+//!
+//! There is one such reservation at a time, recomputed in each pass. The choice is stable because
+//! nodes that are emptying rank first. Nodes being preempted for a demand are reserved in addition.
 
 use crate::candidates::first_gang;
 use crate::class::DemandClass;
 use crate::predicate::blockers;
 use crate::view::{ClusterView, DeviceOccupant};
 
-/// Of the nodes that `may_be`, those on which only running work is in the way, the ones least occupied first; `None` if a
-/// gang can't be had even when all work has ended.
+/// Chooses the nodes to reserve for a gang of `class`, least occupied first, among those that pass
+/// `may_be` and are blocked only by running work. Returns `None` if the gang would not fit even
+/// after all work has finished.
 pub(crate) fn nodes_for(
     view: &ClusterView<'_>,
     class: &DemandClass,
@@ -27,7 +30,8 @@ pub(crate) fn nodes_for(
     first_gang(view, class, ranked.into_iter().map(|(_, number)| number))
 }
 
-/// How much must end on the node before the worker fits, in thousandths of what it asks for.
+/// Returns how much must be released on the node before the worker fits, in thousandths of the
+/// request, summed over devices, CPU and memory.
 fn missing(view: &ClusterView<'_>, number: usize, class: &DemandClass) -> u64 {
     let node = &view.nodes[number];
     let free = node.devices.iter().enumerate().filter(|(place, device)| {

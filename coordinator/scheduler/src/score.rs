@@ -1,32 +1,34 @@
-//! The price of a place; the lowest wins.
+//! Scores candidate placements. The lowest cost wins.
 //!
-//! Three parts, in integers so that all machines agree:
-//! * **fragmentation**: how many devices, in thousandths, the placement makes useless to the typical
-//!   demands of this queue (the gradient of expected fragmentation, after Weng et al., "Beware of
-//!   Fragmentation", USENIX ATC 2023, for whole devices);
-//! * **best fit**: what stays free on the node, as thousandths of the node;
-//! * **bytes**: what of the inputs is in the node's cache already.
+//! The cost uses integers, so that all machines agree, and has three parts:
+//!
+//! * **Fragmentation**: how many devices, in thousandths, the placement makes unusable for the
+//!   typical demands of this queue. This is the gradient of expected fragmentation from Weng et
+//!   al., "Beware of Fragmentation", USENIX ATC 2023, restricted to whole devices.
+//! * **Best fit**: the capacity left free on the node, in thousandths of the node.
+//! * **Data locality**: how much of the input is already in the node's cache.
 
 use crate::class::DemandClass;
 use crate::predicate::choose_devices;
 use crate::view::{ClusterView, DeviceOccupant, NodeState};
 
-/// A device lost to fragmentation weighs as much as four nodes' whole leftover.
+/// One device lost to fragmentation costs as much as the entire free capacity of four nodes.
 const FRAGMENT_WEIGHT: i64 = 4;
-/// All inputs present outweigh half a node's leftover.
+/// Having all inputs cached offsets half a node of free capacity.
 const BYTES_WEIGHT: i64 = 500;
-/// Work without devices goes on a node with devices only when nothing else is left.
+/// Keeps tasks that need no devices off nodes that have some, unless no other node fits.
 const DEVICE_NODE_PENALTY: i64 = 2_000;
-/// As many of the commonest classes stand for the typical demand.
+/// Number of most common classes that represent the typical workload.
 const TYPICAL_MAX: usize = 8;
 
-/// The commonest classes that want devices, with their share of the queue in thousandths.
+/// The most common classes that request devices, each with its share of the queue in thousandths.
 pub(crate) struct TypicalWorkload {
     classes: Vec<(DemandClass, i64)>,
 }
 
 impl TypicalWorkload {
-    /// `counted`: the classes with the number of demands in each, in order of first appearance.
+    /// Builds the workload from `counted`, which yields each class and its number of demands in
+    /// order of first appearance.
     pub(crate) fn new<'c>(counted: impl Iterator<Item = (&'c DemandClass, usize)>) -> Self {
         let mut classes: Vec<_> = counted.filter(|(class, _)| class.devices > 0).collect();
         classes.sort_by_key(|&(_, count)| std::cmp::Reverse(count));
@@ -37,8 +39,8 @@ impl TypicalWorkload {
         Self { classes: classes.into_iter().map(share).collect() }
     }
 
-    /// Free devices of the node that the typical demand could not use if `taken`, `cpu` and
-    /// `memory` were gone, in thousandths.
+    /// Returns how many of the node's free devices, in thousandths, the typical workload could not
+    /// use after `taken`, `cpu` and `memory` are allocated.
     pub(crate) fn fragments(
         &self,
         node: &NodeState<'_>,
@@ -66,7 +68,7 @@ impl TypicalWorkload {
     }
 }
 
-/// The price of a worker of `class` on a node that it fits.
+/// Returns the cost of placing a worker of `class` on a node that it fits.
 pub(crate) fn cost(
     view: &ClusterView<'_>,
     number: usize,

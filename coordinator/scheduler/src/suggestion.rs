@@ -1,4 +1,4 @@
-//! The cheapest change by which a waiting demand would start now.
+//! Suggests the cheapest change that would let a waiting demand start now.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -16,26 +16,27 @@ use crate::reason::largest_gang;
 use crate::reserve;
 use crate::view::DeviceOccupant;
 
-/// A single change; the earlier in this list, the cheaper.
+/// A single change that would let a demand start. Variants are ordered from cheapest to most
+/// expensive.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SuggestedChange {
-    /// Open these nodes, which an operator closed.
+    /// Uncordon these nodes.
     Uncordon { nodes: Vec<NodeName> },
-    /// Ask for so much CPU per node.
+    /// Reduce the CPU request per node to this amount.
     LessCpu { to: CpuMilli },
-    /// Ask for so much memory per node.
+    /// Reduce the memory request per node to this amount.
     LessMemory { to: ByteSize },
     /// Accept other device models.
     AcceptModels { models: Vec<String> },
-    /// Ask for so many devices per node.
+    /// Reduce the number of devices per node to this count.
     FewerDevices { to: usize },
-    /// Ask for so many nodes.
+    /// Reduce the number of nodes to this count.
     FewerNodes { to: usize },
     /// Tolerate these taints.
     Tolerate { taints: Vec<Taint> },
-    /// Nothing can start it now; it starts when enough of what runs there has ended.
+    /// No change would start the task now. It starts once enough work on these nodes has finished.
     Wait { nodes: Vec<NodeName>, holders: Vec<String> },
-    /// It starts nowhere before these nodes have a newer driver.
+    /// The task cannot start anywhere until these nodes have a newer driver.
     UpdateDriver { nodes: Vec<NodeName> },
 }
 
@@ -69,7 +70,8 @@ fn names(nodes: &[NodeName]) -> String {
     nodes.iter().map(NodeName::as_str).collect::<Vec<_>>().join(", ")
 }
 
-/// Tries the changes from the cheapest on, against the nodes as they stand after the pass.
+/// Returns the cheapest change that would help, evaluated against the state of the nodes after the
+/// pass.
 pub(crate) fn cheapest(
     pass: &SchedulingPass<'_>,
     unplaced: UnplacedDemand,
@@ -139,7 +141,8 @@ impl SuggestionFinder<'_, '_> {
         (to < self.class.memory).then_some(SuggestedChange::LessMemory { to: ByteSize(to) })
     }
 
-    /// The most that a gang can have of what `free` counts, where it would start `without` any.
+    /// Returns the largest per-node amount of a resource with which the gang could start now.
+    /// `free` gives a node's free amount, and `without` is the class with that request set to zero.
     fn lowered(&self, without: &DemandClass, free: impl Fn(usize) -> u64) -> Option<u64> {
         let mut ranked: Vec<usize> = (0..self.pass.view.nodes.len())
             .filter(|&number| free(number) > 0 && self.blockers(number, without).is_empty())
@@ -225,7 +228,8 @@ impl SuggestionFinder<'_, '_> {
                     DeviceOccupant::Nobody | DeviceOccupant::Withheld(_) => {}
                 }
             }
-            // What waits for CPU or memory waits for those who have it; who waits for devices, for theirs.
+            // A task that requests devices waits for the device holders. Any other task waits for
+            // the holders of CPU and memory.
             if self.class.devices == 0 {
                 holders.extend(node.tenants.iter().map(|tenant| tenant.name.clone()));
             }

@@ -1,4 +1,5 @@
-//! The cluster as a pass works on it: compact, indexed by number, changed by each placement.
+//! The scheduler's working copy of the cluster: compact, addressed by index and updated by each
+//! placement.
 
 use std::collections::BTreeMap;
 
@@ -9,17 +10,20 @@ use crate::{Availability, ClusterSnapshot, Node, WorkerAllocation};
 
 pub(crate) struct ClusterView<'a> {
     pub(crate) nodes: Vec<NodeState<'a>>,
-    /// Those that leave, with how long each will still be there.
+    /// Nodes that have an end time, as pairs of node index and remaining milliseconds.
     pub(crate) leaving: Vec<(usize, u64)>,
-    /// Those that are to be closed for a while, with how long until then.
+    /// Nodes with an upcoming maintenance window, as pairs of node index and milliseconds until it
+    /// starts.
     pub(crate) closing: Vec<(usize, u64)>,
-    /// Distinct models of devices, with what they and their drivers can do; a device's kind is its place here.
+    /// The distinct combinations of device model and versions. `DeviceState::kind` indexes this
+    /// list.
     pub(crate) kinds: Vec<(&'a str, &'a DeviceVersions)>,
-    /// Distinct ones; a node's terms are a place here.
+    /// The distinct host attributes. `NodeState::terms` indexes this list.
     pub(crate) terms: Vec<HostAttributes<'a>>,
-    /// Distinct network labels; a node's networks are places here.
+    /// The distinct network labels. `NodeState::networks` holds indexes into this list.
     pub(crate) networks: Vec<&'a str>,
-    /// Numbers of the nodes that changed, in order; candidate lists read it from where they stopped.
+    /// Append-only log of the indexes of changed nodes. Each candidate list resumes reading where
+    /// it stopped.
     pub(crate) touched: Vec<usize>,
 }
 
@@ -32,20 +36,22 @@ pub(crate) struct NodeState<'a> {
     pub(crate) memory_free: u64,
     pub(crate) devices: Vec<DeviceState<'a>>,
     pub(crate) networks: Vec<usize>,
-    /// How many are behind its NAT, itself included, if that is all that others know of its way; else 0.
+    /// The number of nodes behind this node's NAT, including itself. 0 if the node has a network
+    /// label or is not behind NAT.
     pub(crate) behind_one_nat: usize,
     pub(crate) apart: &'a BTreeMap<String, String>,
     pub(crate) mounts: &'a [String],
     pub(crate) containers: bool,
     pub(crate) terms: usize,
     pub(crate) tenants: &'a [WorkerAllocation],
-    /// Others leave it, or have left it, for a demand that waits.
+    /// Whether the node is being or has been freed for a waiting demand by preemption.
     pub(crate) promised: bool,
-    /// The first reservation that it is kept by, counted from 1; 0 if none does.
+    /// The 1-based number of the first reservation that covers the node, or 0 if there is none.
     pub(crate) reserved: usize,
-    /// Devices that typical demands could not use, in thousandths; see `score`.
+    /// Free devices that the typical workload could not use, in thousandths. See `score`.
     pub(crate) fragments: i64,
-    /// Places in the queue of what this pass put here for its CPU and memory.
+    /// Queue indexes of the demands that this pass placed on the node, which hold its CPU and
+    /// memory.
     pub(crate) given_to: Vec<usize>,
 }
 
@@ -59,9 +65,9 @@ pub(crate) struct DeviceState<'a> {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum DeviceOccupant<'a> {
     Nobody,
-    /// A worker from before this pass.
+    /// Held by a worker that was placed before this pass.
     Worker(&'a str),
-    /// The demand at this place of the queue got it in this pass.
+    /// Allocated in this pass to the demand at this queue index.
     Demand(usize),
     Withheld(&'a str),
 }
@@ -132,18 +138,18 @@ impl<'a> ClusterView<'a> {
         }
     }
 
-    /// The number of the node called `name`.
+    /// Returns the index of the node called `name`.
     pub(crate) fn number(&self, name: &NodeName) -> Option<usize> {
-        // The nodes come from a BTreeMap, so they are in the order of their names.
+        // The nodes come from a `BTreeMap`, so they are sorted by name.
         self.nodes.binary_search_by(|node| node.name.cmp(name)).ok()
     }
 }
 
-/// Gives what is equal one number.
+/// Assigns the same index to equal values.
 struct Interner<T> {
     places: BTreeMap<T, usize>,
     known: Vec<T>,
-    /// Of the last one: what stands behind each other is mostly equal.
+    /// The index last returned. Consecutive values are usually equal, so this saves a lookup.
     last: usize,
 }
 

@@ -1,4 +1,4 @@
-//! What the state stands on in the blob store.
+//! Enumerates the blobs that the state references, which are the roots for garbage collection.
 
 use std::fmt;
 
@@ -7,7 +7,7 @@ use runyard_types::{DeploymentName, Digest, ModelName, ProjectName, RunName, Tas
 use crate::entity::ResolvedSource;
 use crate::state::State;
 
-/// Something in the blob store that the state names.
+/// A reference from the state to an object in the blob store.
 #[derive(Debug, Clone, Copy)]
 pub struct BlobRef<'a> {
     pub project: &'a ProjectName,
@@ -16,18 +16,18 @@ pub struct BlobRef<'a> {
     pub owner: BlobOwner<'a>,
 }
 
-/// How it lies there.
+/// How a referenced object is stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BlobKind {
     /// The root of a tree.
     Tree,
-    /// One blob.
+    /// A single blob.
     Blob,
-    /// A blob that lists the segments of a log, or of metrics.
+    /// A blob that lists the segments of a log or metrics stream.
     Manifest,
 }
 
-/// Whose it is.
+/// The entity that holds a blob reference.
 #[derive(Debug, Clone, Copy)]
 pub enum BlobOwner<'a> {
     Run(&'a RunName),
@@ -50,8 +50,11 @@ impl fmt::Display for BlobOwner<'_> {
 }
 
 impl State {
-    /// Visits all that the store must hold for this state; what several things name comes as often. What archived runs
-    /// name is told by the archive, of which this tells the newest part only.
+    /// Calls `visit` for every object that the blob store must hold for this state, once per
+    /// reference.
+    ///
+    /// Objects that only archived runs reference are not visited. They are listed in the archive,
+    /// of which only the newest manifest is visited.
     pub fn for_each_blob_ref(&self, mut visit: impl FnMut(BlobRef<'_>)) {
         for ((project, name), run) in self.runs.iter() {
             let owner = BlobOwner::Run(name);

@@ -1,32 +1,35 @@
-//! Time as the log carries it.
+//! The state's clock, which is derived from the timestamps of log entries.
 
 use runyard_planted::{Bug, planted};
 use runyard_types::{DurationMs, TimestampMs};
 use serde::{Deserialize, Serialize};
 
-/// When the leader proposed an entry.
+/// The time at which the leader proposed an entry.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EntryTimestamp {
     /// The leader's wall clock.
     pub wall: TimestampMs,
-    /// Monotonic time since the leader's previous entry; zero for its first.
+    /// Monotonic time since the leader's previous entry, or zero for its first.
     pub delta: DurationMs,
 }
 
-/// The clock of the state: it moves only by stamps.
+/// The replicated clock. It advances only with the timestamps of applied entries.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StateClock {
-    /// For display, cron and expiry. Never goes back, whatever the leader's clock does.
+    /// Wall time for display, cron schedules and expiry. Never goes backwards, even if the leader's
+    /// clock does.
     pub wall: TimestampMs,
-    /// The wall time of the newest stamp as it is: a clock that was wrong and is put right goes back.
+    /// The unadjusted wall time of the newest entry. Goes backwards when a clock that was ahead is
+    /// corrected.
     #[serde(default)]
     pub newest: TimestampMs,
-    /// Sum of all deltas: timeouts, leases and backoff run on it. It stands still without a leader.
+    /// The elapsed clock: the sum of all entry deltas, used for timeouts, leases and backoff. It
+    /// does not advance while there is no leader.
     pub elapsed: DurationMs,
 }
 
 impl StateClock {
-    /// Takes in an entry's stamp.
+    /// Advances the clock by an entry's timestamp.
     pub(crate) fn advance(&mut self, at: EntryTimestamp) {
         self.wall = if planted(Bug::TimeGoesBack) { at.wall } else { self.wall.max(at.wall) };
         self.newest = at.wall;

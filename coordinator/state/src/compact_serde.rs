@@ -1,4 +1,5 @@
-//! The written forms of what a state has most of: tasks and their keys. Whoever starts again reads them all.
+//! Compact serialization for tasks and task keys, which make up most of the state and are all read
+//! on every restart.
 
 use std::fmt;
 use std::sync::Arc;
@@ -10,12 +11,13 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::entity::Task;
 
-/// Whether a field says nothing: whoever does not find it makes the same of it.
+/// Returns whether `value` is the default, so that the field can be omitted when serializing.
 pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
-/// Tasks by their keys, which they have themselves. Those of a matrix mostly differ from the one before in little.
+/// Serializes the task map as a sequence, since each task contains its key. Matrix tasks usually
+/// differ little from their predecessor and are delta-encoded.
 pub(crate) mod tasks {
     use runyard_types::Digest;
 
@@ -28,12 +30,12 @@ pub(crate) mod tasks {
     enum TaskRow<T, L, V> {
         #[serde(rename = "t")]
         Whole(T),
-        /// As the one before, but for these: index, label, values and content key.
+        /// Equal to the previous task except for its index, label, matrix values and content key.
         #[serde(rename = "l")]
         Like(Option<u32>, L, V, Option<Digest>),
     }
 
-    /// The next one of the same stage, if no more than that is new.
+    /// Returns a copy of `before` with the given index, label, matrix values and content key.
     fn like(
         before: &Task,
         index: Option<u32>,
@@ -49,7 +51,8 @@ pub(crate) mod tasks {
         let mut before = None::<&Task>;
         to.collect_seq(tasks.values().map(|task| {
             let Task { key, label, values_in, content_key, .. } = &**task;
-            // Only of those that have not begun there are many that say the same.
+            // Only tasks that have not started are commonly identical, so skip the comparison for
+            // the others.
             let is_plain = task.attempts.is_empty() && is_default(&task.result);
             let before = before.replace(task).filter(|_| is_plain);
             let is_like = before.is_some_and(|before| {
@@ -80,7 +83,8 @@ pub(crate) mod tasks {
             while let Some(row) = from.next_element::<TaskRow<Task, String, CompactMap>>()? {
                 let task = match (row, &before) {
                     (TaskRow::Whole(mut task), Some(before)) => {
-                        // What most tasks have in common is in memory once, as it was when they were made.
+                        // Share the names that most tasks have in common, as they were shared when
+                        // the tasks were created.
                         if before.key.project == task.key.project {
                             task.key.project = before.key.project.clone();
                         }
@@ -106,7 +110,7 @@ pub(crate) mod tasks {
     }
 }
 
-/// Keys of tasks, those of one parent together.
+/// Serializes a set of task keys, grouped by project and parent.
 pub(crate) mod keys {
     use super::*;
 

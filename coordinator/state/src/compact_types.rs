@@ -1,4 +1,5 @@
-//! Forms for what there is a lot of in memory: fields that few use take a pointer's room, and short maps no tree.
+//! Memory-efficient types for entities that exist in large numbers: rarely used fields take one
+//! pointer, and small maps need no tree.
 
 use std::fmt;
 use std::ops::{Deref, DerefMut};
@@ -6,13 +7,14 @@ use std::ops::{Deref, DerefMut};
 use serde::de::{MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// What has one plain value, to be shown wherever nothing else was said.
+/// A type whose default value can be borrowed for `'static`.
 pub trait DefaultRef: Default + PartialEq + 'static {
-    /// The same as the default.
+    /// Returns a reference to a value equal to `Default::default()`.
     fn plain() -> &'static Self;
 }
 
-/// A value that mostly is the default one, and takes no room then. It reads and writes as the value itself.
+/// A value that is usually the default and then needs no allocation. It dereferences and serializes
+/// as `T`.
 #[derive(Debug, Clone)]
 pub struct BoxedDefault<T>(Option<Box<T>>);
 
@@ -66,24 +68,24 @@ impl<'de, T: DefaultRef + Deserialize<'de>> Deserialize<'de> for BoxedDefault<T>
     }
 }
 
-/// A few texts by their names, in the order of these; written as a map.
+/// A small string map stored as a slice sorted by name. It serializes as a map.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct CompactMap(Box<[(Box<str>, Box<str>)]>);
 
 impl CompactMap {
-    /// The value of that name.
+    /// Returns the value for `name`.
     pub fn get(&self, name: &str) -> Option<&str> {
         self.iter().find(|(known, _)| *known == name).map(|(_, value)| value)
     }
 
-    /// Names and values.
+    /// Iterates over the names and values in name order.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
         self.0.iter().map(|(name, value)| (&**name, &**value))
     }
 }
 
 impl<N: Into<Box<str>>, V: Into<Box<str>>> FromIterator<(N, V)> for CompactMap {
-    /// Of a name that comes twice the last value counts.
+    /// Builds the map. If a name occurs more than once, its last value wins.
     fn from_iter<I: IntoIterator<Item = (N, V)>>(all: I) -> Self {
         let mut all: Vec<(Box<str>, Box<str>)> =
             all.into_iter().map(|(name, value)| (name.into(), value.into())).collect();

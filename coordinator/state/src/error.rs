@@ -1,8 +1,9 @@
-//! Why a command was refused. A refusal changes nothing and makes no event.
+//! The errors with which commands are rejected. A rejected command changes nothing and emits no
+//! events.
 
 use serde::{Deserialize, Serialize};
 
-/// The answer to a command that the state does not allow.
+/// Why the state rejected a command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum CommandError {
     #[error("there is no {what} `{name}`")]
@@ -11,7 +12,7 @@ pub enum CommandError {
     Conflict { what: String },
     #[error("{what}")]
     Precondition { what: String },
-    /// An attempt that is not its task's current one tried to change it.
+    /// An attempt other than the task's current one tried to change the task.
     #[error("attempt {attempt} is not the current one of its task (that is {current})")]
     Stale { attempt: String, current: String },
     #[error("{what}")]

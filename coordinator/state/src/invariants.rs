@@ -1,4 +1,5 @@
-//! What must hold in every state that the log can produce, recomputed from scratch.
+//! Checks the invariants that every reachable state must satisfy, recomputing indexes and counters
+//! from scratch.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,11 +12,11 @@ use crate::entity::{
 };
 use crate::state::State;
 
-/// An invariant that does not hold, in words.
+/// A description of a violated invariant.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StateViolation(pub String);
 
-/// Walks the whole state and its indexes; empty when all is well.
+/// Checks the whole state and its indexes, and returns all violations.
 pub fn check_invariants(state: &State) -> Vec<StateViolation> {
     let mut found = Vec::new();
     check_allocations(state, &mut found);
@@ -32,7 +33,8 @@ pub fn check_invariants(state: &State) -> Vec<StateViolation> {
     found
 }
 
-/// Devices, CPU and memory: what nodes say is held is what unreleased workers hold, and within capacity.
+/// Checks that the devices, CPU and memory recorded as allocated on each node match its unreleased
+/// workers, and that no device is held twice.
 fn check_allocations(state: &State, found: &mut Vec<StateViolation>) {
     let mut used: BTreeMap<NodeName, AllocatedResources> = BTreeMap::new();
     let mut workers: BTreeMap<NodeName, BTreeSet<WorkerKey>> = BTreeMap::new();
@@ -91,8 +93,8 @@ fn check_allocations(state: &State, found: &mut Vec<StateViolation>) {
     );
 }
 
-/// Who waits for another's room waits for a worker that is still there, alone, with the same needs and on the
-/// same node; the node's list says the same.
+/// Checks that each prefetched attempt waits for an unreleased single-worker attempt with the same
+/// resources on the same node, and that the node's `next` map agrees.
 fn check_chains(state: &State, found: &mut Vec<StateViolation>) {
     let mut next: BTreeMap<&NodeName, BTreeMap<AttemptKey, AttemptKey>> = BTreeMap::new();
     for task in state.tasks.values() {
@@ -194,7 +196,8 @@ fn check_tasks(state: &State, found: &mut Vec<StateViolation>) {
     }
 }
 
-/// So many are kept as the stage says, parts wait for others only while these can come, and who begins from one comes later.
+/// Checks that a task retains no more checkpoints than its stage allows, that only live attempts
+/// have partial checkpoints, and that attempts resume only from earlier ones.
 fn check_checkpoints(state: &State, task: &crate::entity::Task, found: &mut Vec<StateViolation>) {
     let key = &task.key;
     let mut kept = 0;
@@ -222,7 +225,8 @@ fn check_checkpoints(state: &State, task: &crate::entity::Task, found: &mut Vec<
     }
 }
 
-/// Who may be replaced lives, was not asked to end, and has a worker on a lost node.
+/// Checks that each replaceable attempt is live, has no stop request and has a worker on a lost
+/// node.
 fn check_lost(state: &State, found: &mut Vec<StateViolation>) {
     for key in state.replaceable.keys() {
         let task = state.tasks.get(key).filter(|task| task.state == TaskState::Active);
@@ -237,7 +241,7 @@ fn check_lost(state: &State, found: &mut Vec<StateViolation>) {
     }
 }
 
-/// Room is made only for what waits.
+/// Checks that only queued tasks have preemption reservations.
 fn check_rooms(state: &State, found: &mut Vec<StateViolation>) {
     for key in state.rooms.keys().filter(|key| !state.queued.contains(*key)) {
         found.push(StateViolation(format!(
@@ -246,7 +250,8 @@ fn check_rooms(state: &State, found: &mut Vec<StateViolation>) {
     }
 }
 
-/// A task that ran is succeeded only by an attempt that succeeded.
+/// Checks that a succeeded task with attempts either has a successful last attempt or was restored
+/// from the cache.
 fn check_success(task: &crate::entity::Task, found: &mut Vec<StateViolation>) {
     let Some(last) = task.attempts.last() else { return };
     let by_attempt = last.outcome.as_ref() == Some(&runyard_types::Outcome::Succeeded);
@@ -356,8 +361,8 @@ fn check_deployments(state: &State, found: &mut Vec<StateViolation>) {
     }
 }
 
-/// What was rolled back from is known as such for as long as it stands in for a better one. Else nothing serves, and
-/// gateways go back to nothing, whose model was rolled back from.
+/// Checks that a rolled-back revision is marked as `leaving` until a better one replaces it.
+/// Otherwise, neither the serving revision nor the gateways' fallback may have a rolled-back model.
 fn check_verdicts(state: &State, deployment: &Deployment, found: &mut Vec<StateViolation>) {
     let name = &deployment.name;
     if let Some(bad) = deployment.leaving {
@@ -380,8 +385,8 @@ fn check_verdicts(state: &State, deployment: &Deployment, found: &mut Vec<StateV
     }
 }
 
-/// Whether a revision's model bears the mark of a rollback. Where other deployments have served it as well, the
-/// mark may be theirs, and says nothing here.
+/// Returns whether the revision's model version is marked as rolled back. Returns `false` if
+/// another deployment has also used that version, since the mark may come from there.
 fn is_marked(state: &State, deployment: &Deployment, revision: &Revision) -> bool {
     let spec = &revision.spec;
     let is_theirs = state.deployments.values().any(|other| {
@@ -397,7 +402,7 @@ fn is_marked(state: &State, deployment: &Deployment, revision: &Revision) -> boo
     !is_theirs && version.is_some_and(|version| version.status == VersionStatus::RolledBack)
 }
 
-/// An alias names a version of its own model.
+/// Checks that each alias points to an existing version of its model.
 fn check_aliases(state: &State, found: &mut Vec<StateViolation>) {
     for ((_, name), model) in state.models.iter() {
         for (alias, to) in &model.aliases {
@@ -411,7 +416,8 @@ fn check_aliases(state: &State, found: &mut Vec<StateViolation>) {
     }
 }
 
-/// What was archived is not here, and its numbers are told in the shortest way.
+/// Checks that no archived run is still in the state, and that the ranges of archived run numbers
+/// are valid and fully merged.
 fn check_archives(state: &State, found: &mut Vec<StateViolation>) {
     for (project, name) in state.runs.keys() {
         if state.is_archived(project, name) {

@@ -1,7 +1,7 @@
 //! The replicated state: commands, entities and `apply`.
 //!
-//! Invariant: `apply` is a pure function of the log. It reads no clock, file, archive or random source,
-//! and iterates in key order only, so that the same log gives the same state on every peer.
+//! Invariant: `apply` is a pure function of the log. It reads no clock, file, archive or random
+//! source and iterates only in key order, so the same log gives the same state on every peer.
 
 mod apply;
 mod blob_refs;

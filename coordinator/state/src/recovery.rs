@@ -1,5 +1,7 @@
-//! What a state becomes when a group begins anew from it: after a restore, or when its other coordinators are lost
-//! for good. Not a command: no log holds it, it is what the next log begins with.
+//! Re-bootstraps a cluster from a saved state, after a restore or after the permanent loss of the
+//! other coordinators.
+//!
+//! This is not a command and appears in no log. It produces the initial state of the new log.
 
 use std::collections::BTreeSet;
 
@@ -8,17 +10,22 @@ use runyard_types::{AttemptKey, NodeName, WorkerKey};
 use crate::entity::{BackupStatus, Deployment, Liveness, Peer, Task, TokenKind};
 use crate::state::State;
 
-/// Runs of a pipeline that may have been submitted since the state was saved, and may still work on some node. Their
-/// names are not given again: a node would take the new run's worker for the one that it has.
+/// How many run numbers to skip for each pipeline. Runs submitted after the state was saved may
+/// still be running on some node, which would mistake a new run's worker for the old one if the
+/// name were reused.
 const RUNS_LOST_MAX: u64 = 10_000;
-/// The same of revisions of a deployment: gateways remember by its number what they rolled back and how each one is.
+/// How many revision numbers to skip. Gateways track rollbacks and revision status by number, so
+/// lost numbers must not be reused.
 const REVISIONS_LOST_MAX: u32 = 10_000;
 
 impl State {
-    /// Makes this the first state of a group of one. Its coordinator is `own`, or one that the state does not know.
+    /// Turns this state into the initial state of a single-coordinator cluster. That coordinator is
+    /// `own`, or a new one if `None`.
     ///
-    /// Other coordinators are removed for ever: they may have gone on without it, and enter again as new ones. It stays,
-    /// though the others had agreed to remove it. Join tokens are revoked: who used them since is not known here.
+    /// All other coordinators are removed permanently, because they may have continued without this
+    /// one; they must rejoin as new members. `own` stays even if the others had agreed to remove
+    /// it. Unused join tokens are revoked, because they may have been used after the state was
+    /// saved.
     pub fn rebootstrap(&mut self, own: Option<u64>) {
         let is_other = |peer: &u64| Some(*peer) != own;
         let others: Vec<u64> = self.peers.keys().copied().filter(is_other).collect();
@@ -43,7 +50,8 @@ impl State {
             self.numbers.insert_mut(key, last.saturating_add(RUNS_LOST_MAX));
         }
         self.numbers_floor = self.numbers_floor.saturating_add(RUNS_LOST_MAX);
-        // An older program that follows would not keep it, and give other numbers once it is upgraded.
+        // Gated on the state version: a follower with an older binary would drop the floor and
+        // assign different numbers after its upgrade.
         if self.tells_attempts_apart() {
             let newest = self.deployments.values().map(|deployment| deployment.newest()).max();
             let newest = newest.unwrap_or(0).max(self.revisions_floor);
@@ -51,13 +59,15 @@ impl State {
         }
         self.wait_for_leases();
         self.wait_for_hellos();
-        // Those of its former life are no copies of this one.
+        // Backups from before the re-bootstrap are not copies of this state.
         self.backups = BackupStatus::default();
-        // Nobody knows how far it came since, nor whether its program is still in the store.
+        // The upgrade's later progress is unknown, and its binary may no longer be in the blob
+        // store.
         self.upgrade = None;
     }
 
-    /// Nothing new is placed on a node before it has said what it has.
+    /// Marks all ready nodes as unreachable, so that nothing is placed on a node until it has
+    /// reported its workers.
     fn wait_for_hellos(&mut self) {
         let (now, has_leases) = (self.clock.elapsed, self.has_leases());
         let is_heard = |name: &&NodeName| self.nodes[*name].liveness == Liveness::Ready;
@@ -70,26 +80,29 @@ impl State {
         }
     }
 
-    /// Whether the group began anew once, and there may be work that it has forgotten.
+    /// Returns whether the cluster was ever re-bootstrapped, so that nodes may be running work that
+    /// the state does not know.
     pub(crate) fn may_have_forgotten(&self) -> bool {
         self.numbers_floor > 0 && self.tells_attempts_apart()
     }
 
-    /// Of the workers that a node has, the attempts that the state does not know.
+    /// Returns the attempts of `workers` that the state lost in a re-bootstrap.
     pub(crate) fn forgotten_of(&self, workers: &[WorkerKey]) -> BTreeSet<AttemptKey> {
         let keys = workers.iter().map(|worker| &worker.attempt);
         let forgotten = keys.filter(|key| self.may_have_forgotten() && self.attempt(key).is_none());
         forgotten.cloned().collect()
     }
 
-    /// The number that a deployment's next revision gets: none that the group has forgotten.
+    /// Returns the number for a deployment's next revision, skipping any that may have been lost in
+    /// a re-bootstrap.
     pub(crate) fn next_revision(&self, deployment: &Deployment) -> u32 {
         let floor = if self.tells_attempts_apart() { self.revisions_floor } else { 0 };
         deployment.newest().max(floor) + 1
     }
 
-    /// The attempt that the task gets next. Where the group has forgotten one and its node has something of it yet, that
-    /// one's number is left out: the node would take the old worker, its log and its result for the new one's.
+    /// Returns the key of the task's next attempt. Skips the numbers of forgotten attempts that a
+    /// node still has, because the node would mistake the old worker, log and result for the new
+    /// attempt's.
     pub fn next_attempt(&self, task: &Task) -> AttemptKey {
         let mut next = AttemptKey { task: task.key.clone(), number: task.newest() + 1 };
         if self.may_have_forgotten() {

@@ -1,4 +1,4 @@
-//! The state itself, its indexes, and the entry point of `apply`.
+//! The `State` type, its indexes, and the entry point of `apply`.
 
 use std::sync::Arc;
 
@@ -22,26 +22,27 @@ use crate::error::CommandError;
 use crate::event::{Event, EventKind, EventNumber};
 use crate::version;
 
-/// A run by its project and name.
+/// Identifies a run by project and name.
 pub type RunRef = (ProjectName, RunName);
-/// A stage of a run.
+/// Identifies a stage by project, run and name.
 pub type StageRef = (ProjectName, RunName, StageName);
 
-/// Bounds on what a project may hold live, and on the state.
+/// Limits on unfinished work and on the size of the state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StateLimits {
-    /// Runs of a project that are not at their end.
+    /// Maximum number of unfinished runs per project.
     pub live_runs: u32,
-    /// Tasks of the whole state that are not at their end.
+    /// Maximum number of unfinished tasks in the whole state.
     pub open_tasks: u32,
-    /// Events that may wait to be archived; older ones are given up.
+    /// Maximum number of events in the state. Beyond it the oldest are dropped, even if they are
+    /// not archived yet.
     pub events: u32,
-    /// Of the archived ones so many stay for watchers.
+    /// Number of recent events that remain in the state for watchers after being archived.
     #[serde(default = "events_kept")]
     pub events_kept: u32,
     /// How long an idempotency key is remembered.
     pub idempotency: DurationMs,
-    /// How old a key's ULID may be.
+    /// Maximum age of the timestamp in an idempotency key's ULID.
     pub key_age: DurationMs,
 }
 
@@ -62,7 +63,7 @@ fn events_kept() -> u32 {
     10_000
 }
 
-/// What an idempotency key was answered with.
+/// The run that a submission with an idempotency key created.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SubmissionRecord {
     pub(crate) request: Digest,
@@ -70,21 +71,24 @@ pub(crate) struct SubmissionRecord {
     pub(crate) until: DurationMs,
 }
 
-/// What a change was answered with that may be asked for again.
+/// The cached reply to an idempotent command.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct CachedReply {
     pub(crate) reply: CommandReply,
-    /// By the summed clock.
+    /// When the command was applied, on the elapsed clock.
     pub(crate) at: DurationMs,
-    /// Of a coordinator that has come in: it keeps its key on disk, and a person may have it ask again hours later.
+    /// Whether the command was a coordinator's join. The coordinator stores its key on disk, and an
+    /// operator may retry hours later.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) is_join: bool,
 }
 
-/// The truth. Cloning it is O(1): maps share structure, entities are behind `Arc`.
+/// The replicated state. Cloning is O(1), because the maps share structure and entities are behind
+/// `Arc`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct State {
-    /// Of what `apply` does. It rises by the operators' word, never by an upgrade alone.
+    /// The state version, which determines the behaviour of `apply`. It rises only when an operator
+    /// finalizes an upgrade, never through a new binary alone.
     pub version: u32,
     pub clock: StateClock,
     pub limits: StateLimits,
@@ -95,85 +99,90 @@ pub struct State {
     pub models: RedBlackTreeMapSync<(ProjectName, ModelName), Arc<Model>>,
     pub deployments: RedBlackTreeMapSync<(ProjectName, DeploymentName), Arc<Deployment>>,
     pub tokens: RedBlackTreeMapSync<String, Token>,
-    /// A state of a time before there were users has none; see [`State::adopt_users`].
+    /// Users by name. Empty in a state that predates users; see [`State::adopt_users`].
     #[serde(default)]
     pub users: RedBlackTreeMapSync<String, User>,
-    /// Coordinators that ever were in the group; a group that was always alone has none.
+    /// All current and former coordinators. Empty if the cluster has only ever had one.
     #[serde(default)]
     pub peers: RedBlackTreeMapSync<u64, Peer>,
-    /// Sealed: see [`Secret`].
+    /// Encrypted project secrets; see [`Secret`].
     #[serde(default)]
     pub secrets: RedBlackTreeMapSync<(ProjectName, SecretName), Arc<Secret>>,
-    /// Projects that are not here may hold as much as any.
+    /// Project quotas. Projects without an entry have only the default limits.
     #[serde(default)]
     pub quotas: RedBlackTreeMapSync<ProjectName, Quota>,
-    /// Projects that have stored all that their quota gives them, as far as that was told.
+    /// Projects that were reported to have reached their storage quota.
     #[serde(default, skip_serializing_if = "RedBlackTreeSetSync::is_empty")]
     pub full: RedBlackTreeSetSync<ProjectName>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub settings: ClusterSettings,
     #[serde(default, skip_serializing_if = "is_default")]
     pub backups: BackupStatus,
-    /// `None`: the authority that the group began with, which each coordinator has beside its log.
+    /// The trusted CAs. `None` means the cluster's initial CA, which each coordinator stores next
+    /// to its log.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub authorities: Option<Arc<CaBundle>>,
-    /// `None`: the sealing key that the group began with.
+    /// The chain of rotated encryption keys. `None` means that the initial key is still in use.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sealing: Option<Arc<EncryptionKeyChain>>,
-    /// Times for which nodes are to be empty, by their numbers.
+    /// Maintenance windows by number.
     #[serde(default, skip_serializing_if = "RedBlackTreeMapSync::is_empty")]
     pub maintenance: RedBlackTreeMapSync<u64, Arc<Maintenance>>,
-    /// The newest of these numbers.
+    /// The highest maintenance window number assigned.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) maintenance_number: u64,
-    /// The newest upgrade of agents.
+    /// The most recent agent upgrade.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub upgrade: Option<Arc<Upgrade>>,
     pub events: RedBlackTreeMapSync<EventNumber, Arc<Event>>,
-    /// Events up to and including this number are no longer here.
+    /// Events up to and including this number are no longer in the state.
     pub events_floor: EventNumber,
-    /// The newest event that was given up before it was archived; (0, 0) if none was.
+    /// The newest event that was dropped before it was archived, or (0, 0) if none was.
     #[serde(default)]
     pub events_lost: EventNumber,
-    /// What left the state, by project.
+    /// The archive metadata of each project.
     #[serde(default)]
     pub archives: RedBlackTreeMapSync<ProjectName, Arc<Archive>>,
-    /// The highest run number given, by pipeline.
+    /// The highest run number assigned for each pipeline.
     pub(crate) numbers: RedBlackTreeMapSync<(ProjectName, PipelineName), u64>,
-    /// Runs of pipelines that are not in `numbers` begin behind this: 0, until the group began anew.
+    /// Run numbers of pipelines that are not in `numbers` start after this. 0 until the cluster is
+    /// re-bootstrapped.
     #[serde(default)]
     pub(crate) numbers_floor: u64,
-    /// Revisions of all deployments begin behind this: 0, until the group began anew.
+    /// New revision numbers of all deployments start after this. 0 until the cluster is
+    /// re-bootstrapped.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) revisions_floor: u32,
     pub(crate) remembered: RedBlackTreeMapSync<(String, Uid), SubmissionRecord>,
-    /// The newest date of a key that was forgotten: what is as old may have been used.
+    /// The newest timestamp among the forgotten idempotency keys. A key at least this old may
+    /// already have been used.
     #[serde(default)]
     pub(crate) keys_floor: TimestampMs,
-    /// The same keys in the order in which they are forgotten.
+    /// The keys of `remembered`, in order of expiry.
     pub(crate) forgotten_at: RedBlackTreeSetSync<(DurationMs, String, Uid)>,
-    /// By the digests of their callers' keys. They are forgotten a day later, or sooner where there are very many.
+    /// Cached replies by the digest of the client's idempotency key. They expire after a day, or
+    /// sooner if there are very many.
     #[serde(default, skip_serializing_if = "RedBlackTreeMapSync::is_empty")]
     pub(crate) answers: RedBlackTreeMapSync<Digest, CachedReply>,
-    /// Stages with waiting tasks whose needs are at their end.
+    /// Stages that have waiting tasks and whose dependencies have finished.
     pub resolvable: RedBlackTreeSetSync<StageRef>,
     #[serde(with = "compact_serde::keys")]
     pub queued: RedBlackTreeSetSync<TaskKey>,
     #[serde(with = "compact_serde::keys")]
     pub active: RedBlackTreeSetSync<TaskKey>,
-    /// Active tasks whose attempt is on a lost node for longer than it is waited for, and why: another may take its
-    /// place. It is kept if its node returns before.
+    /// Active tasks whose attempt has been on a lost node past its timeout and may be replaced,
+    /// each with the reason. The attempt is kept if its node returns first.
     #[serde(default)]
     pub replaceable: RedBlackTreeMapSync<TaskKey, String>,
-    /// Queued tasks to which others leave their places.
+    /// Preemption reservations, by the queued task that they are for.
     #[serde(default, skip_serializing_if = "RedBlackTreeMapSync::is_empty")]
     pub rooms: RedBlackTreeMapSync<TaskKey, PreemptionReservation>,
-    /// Attempts with a worker that still holds something, or whose log is not sealed.
+    /// Attempts that have a worker that is unreleased or whose log is not completely sealed.
     pub unsettled: RedBlackTreeSetSync<AttemptKey>,
     pub(crate) open_tasks: u32,
-    /// Runs that are not at their end, by project.
+    /// The number of unfinished runs of each project.
     pub(crate) live_runs: RedBlackTreeMapSync<ProjectName, u32>,
-    /// The same of tasks.
+    /// The number of unfinished tasks of each project.
     #[serde(default)]
     pub(crate) project_tasks: RedBlackTreeMapSync<ProjectName, u32>,
 }
@@ -226,7 +235,7 @@ impl Default for State {
     }
 }
 
-/// What a command was answered with.
+/// The reply to a successful command.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum CommandReply {
     Done,
@@ -235,26 +244,26 @@ pub enum CommandReply {
         uid: Uid,
         existed: bool,
     },
-    /// For each item: the attempt, or why not.
+    /// For each placement, the new attempt or the error.
     Placed(Vec<Result<AttemptKey, CommandError>>),
-    /// For each item: done, or why not.
+    /// The result of each item in a batch.
     Items(Vec<Result<(), CommandError>>),
     Tasks(Vec<TaskKey>),
     Version(u64),
     Revision(u32),
-    /// The number of what was planned.
+    /// The number of the scheduled maintenance window.
     Maintenance(u64),
     Sealed(u64),
 }
 
-/// What applying a command gave.
+/// The reply and events that result from applying a command.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ApplyResult {
     pub outcome: Result<CommandReply, CommandError>,
     pub events: Vec<Arc<Event>>,
 }
 
-/// What a command sees of the entry it came with.
+/// The log index of the command being applied, and the events that it has emitted.
 #[derive(Debug)]
 pub(crate) struct ApplyContext {
     pub(crate) index: u64,
@@ -263,12 +272,12 @@ pub(crate) struct ApplyContext {
 }
 
 impl State {
-    /// Applies one command. `index` is its entry's; several commands of an entry follow each other, and
-    /// their events are numbered on.
+    /// Applies one command of the log entry at `index`. An entry's commands are applied in order,
+    /// and their events are numbered consecutively.
     pub fn apply(&mut self, index: u64, at: EntryTimestamp, command: Command) -> ApplyResult {
         self.clock.advance(at);
         self.count_tasks_of_older();
-        // The newest number given, whether its event is still here or not.
+        // Find the newest event number assigned, even if that event has since been removed.
         let newest = self.events.last().map_or(self.events_floor, |(number, _)| *number);
         let next = if newest.0 == index && newest > (0, 0) { newest.1 + 1 } else { 0 };
         let mut ctx = ApplyContext { index, next, events: Vec::new() };
@@ -305,13 +314,14 @@ impl State {
         ctx.events.push(Arc::new(event));
     }
 
-    /// A run by name.
+    /// Returns a run by name.
     pub fn run(&self, project: &ProjectName, name: &RunName) -> Option<&Arc<Run>> {
-        // A tuple of owned names is the key; the clones are two reference counts.
+        // The map's key is a tuple of owned names. Cloning them only increments two reference
+        // counts.
         self.runs.get(&(project.clone(), name.clone()))
     }
 
-    /// A deployment by name.
+    /// Returns a deployment by name.
     pub fn deployment(
         &self,
         project: &ProjectName,
@@ -320,31 +330,31 @@ impl State {
         self.deployments.get(&(project.clone(), name.clone()))
     }
 
-    /// A model by name.
+    /// Returns a model by name.
     pub fn model(&self, project: &ProjectName, name: &ModelName) -> Option<&Arc<Model>> {
         self.models.get(&(project.clone(), name.clone()))
     }
 
-    /// An attempt and its task.
+    /// Returns an attempt together with its task.
     pub fn attempt(&self, key: &AttemptKey) -> Option<(&Arc<Task>, &Attempt)> {
         let task = self.tasks.get(&key.task)?;
         Some((task, task.attempt(key.number)?))
     }
 
-    /// A worker and its attempt.
+    /// Returns a worker together with its attempt.
     pub fn worker(&self, key: &WorkerKey) -> Option<(&Attempt, &Worker)> {
         let (_, attempt) = self.attempt(&key.attempt)?;
         Some((attempt, attempt.workers.get(key.rank as usize)?))
     }
 
-    /// What the pipeline says that the task is for; `None` for a replica.
+    /// Returns the kind of the task's pipeline stage, or `None` for a replica.
     pub fn kind_of(&self, key: &TaskKey) -> Option<&StageKind> {
         let run = self.runs.get(&(key.project.clone(), key.run()?.clone()))?;
         let stage = self.tasks.get(key)?.stage.as_ref()?;
         run.pipeline.stage(stage.as_str()).map(|stage| &stage.kind)
     }
 
-    /// The revision that a deploy stage has made, by deployment and number.
+    /// Returns the deployment name and revision number that a deploy task created.
     pub fn revision_of(&self, task: &Task) -> Option<(&DeploymentName, u32)> {
         match self.kind_of(&task.key)? {
             StageKind::Deploy(deploy) => Some((&deploy.name, task.revision?)),
@@ -352,19 +362,21 @@ impl State {
         }
     }
 
-    /// The replicas of the revision that a deploy stage has made; none of any other task.
+    /// Returns the replicas of the revision that a deploy task created. Empty for any other task.
     pub fn replicas_of(&self, task: &Task) -> Vec<&Task> {
         let Some((name, number)) = self.revision_of(task) else { return Vec::new() };
         self.replicas(&task.key.project, name, number).map(|task| &**task).collect()
     }
 
-    /// Whether every earlier attempt of the task has let go of what it held, as far as that can be known: a
-    /// worker on a lost node is fenced, and one that can't be killed keeps its devices for itself.
+    /// Returns whether no attempt of the task blocks the next one by holding resources. A worker on
+    /// a lost node does not block, because it is fenced. Nor does an unkillable worker, which keeps
+    /// its own devices. Exclusive stages are stricter; see `holding`.
     pub fn is_let_go(&self, task: &Task) -> bool {
         self.holding(task).is_none()
     }
 
-    /// An attempt for which the next one has to wait.
+    /// Returns an attempt that must be released before the task's next attempt can be placed. For
+    /// an exclusive stage, that is any attempt that might still be running.
     pub fn holding<'a>(&self, task: &'a Task) -> Option<&'a Attempt> {
         if !task.attempts.is_empty() && self.lease_of(&task.key).is_some() {
             return task.attempts.iter().find(|attempt| {
@@ -374,14 +386,14 @@ impl State {
         task.attempts.iter().find(|attempt| attempt.workers.iter().any(|worker| self.holds(worker)))
     }
 
-    /// Whether a worker has something that it will let go of.
+    /// Returns whether the worker holds resources that it can be expected to release.
     pub(crate) fn holds(&self, worker: &Worker) -> bool {
         worker.phase != WorkerPhase::Released
             && worker.wedged.is_none()
             && self.nodes.get(&worker.node).is_some_and(|n| n.liveness != Liveness::Lost)
     }
 
-    /// The tasks of a stage, in order of index.
+    /// Returns the tasks of a stage in index order.
     pub fn stage_tasks<'a>(
         &'a self,
         project: &ProjectName,
@@ -399,7 +411,7 @@ impl State {
             .map(|(_, task)| task)
     }
 
-    /// The replicas of a revision, in order.
+    /// Returns the replicas of a revision in index order.
     pub fn replicas<'a>(
         &'a self,
         project: &ProjectName,

@@ -1,19 +1,23 @@
-//! The version of what `apply` does, and what is gated on it.
+//! State versions, and the behaviour of `apply` that is gated on them.
 //!
-//! Peers of two versions of the program share a log while a group is upgraded. All of them must make the same of each
-//! entry, so `apply` goes by [`State::version`], which rises by `SetVersion` alone, and never by what a program knows.
+//! During a rolling upgrade, peers with different binaries share one log and must all apply each
+//! entry identically. `apply` therefore depends on [`State::version`], which only `SetVersion`
+//! raises, and never on what the binary supports.
 //!
-//! **Versions 1 to 3 are frozen.** Release 0.1.0 has version 3, so what `apply` does under these versions never changes, not even
-//! to fix a bug. New behaviour of `apply` goes under version 4:
+//! **Versions 1 to 3 are frozen.** Release 0.1.0 has version 3, so what `apply` does under these
+//! versions never changes, not even to fix a bug. New behaviour of `apply` goes under version 4:
 //!
-//! 1. If `V4` does not exist yet, add `pub(crate) const V4: u32 = 4` below `V3` and set `NEWEST` to it. List the change in its doc comment.
-//! 2. Give a new command `since V4` in the table in `command/mod.rs`. For a new field of an existing command, add an arm to
-//!    `Command::fields_version`. [`State::admits`] then refuses it until `runyard cluster finalize` has raised the version.
-//! 3. For a different effect of an existing command, add a predicate `self.version >= V4` to [`State`] below, and keep the old
-//!    code for when it is false.
-//! 4. Give new serialized fields `#[serde(default, skip_serializing_if = …)]`, so that a version 3 state encodes to the same bytes.
+//! 1. If `V4` does not exist yet, add `pub(crate) const V4: u32 = 4` below `V3` and set `NEWEST` to
+//!    it. List the change in its doc comment.
+//! 2. Give a new command `since V4` in the table in `command/mod.rs`. For a new field of an
+//!    existing command, add an arm to `Command::fields_version`. [`State::admits`] then rejects it
+//!    until `runyard cluster finalize` has raised the version.
+//! 3. For a different effect of an existing command, add a predicate `self.version >= V4` to
+//!    [`State`] below, and keep the old code for when it is false.
+//! 4. Give new serialized fields `#[serde(default, skip_serializing_if = …)]`, so that a version 3
+//!    state encodes to the same bytes.
 //!
-//! Version 4 collects all such changes until a release has it. Then it is frozen too.
+//! Version 4 collects all such changes until it ships in a release. Then it is frozen too.
 
 use runyard_pipeline::StageKind;
 use runyard_types::{DurationMs, Launch};
@@ -22,38 +26,44 @@ use crate::command::{Command, WorkerStep};
 use crate::error::CommandError;
 use crate::state::State;
 
-/// That of the first program. A new state begins with it, whatever program makes it: its log may be read by another.
-/// Users, roles and their tokens are of it, too, though an older build can't read their commands: none was released.
-pub(crate) const V1: u32 = 1;
-/// Projects have secrets and quotas.
-pub(crate) const V2: u32 = 2;
-/// The version of release 0.1.0. It adds:
+/// The initial state version. Every new state starts with it, whichever binary creates it, because
+/// another binary may read its log.
 ///
-/// * Stages may be exclusive, run in containers, save checkpoints, ask for drivers, architectures and tainted nodes, and say what
-///   becomes of devices that they leave idle.
-/// * Attempts that leave their place go on elsewhere, and give way to what goes first. They know what they made of their devices and
-///   what these cost. How long they have had their room goes by the summed clock. One of a group that began anew has no name of one
-///   that it has forgotten, and so with revisions.
-/// * It is noted since when a node is silent, how its devices are, when its host goes, when it will be away, how others reach it,
-///   and since when a worker can't be ended. Operators give it labels.
-/// * A log that was closed before its worker began can be opened again; one that was closed before its attempt ended for a lost shim
-///   stays closed. A stage that runs again after it was restored from the cache has its events.
-/// * The list of a long log's segments names the one before it.
-/// * Peers compare their states, and one that has another stops. One can take another's place.
-/// * The group has settings, saves its state by itself, and upgrades its agents. It forgets tokens that have been over for long.
-///   Its certificate authority and its sealing key can be replaced.
-/// * What users change is made once, however often they ask for it.
-/// * Quotas bound stored bytes and GPUs, too, and it is noted who has stored all that he may.
-/// * A deploy stage that failed says what serves in place of its revision.
-/// * An alias keeps its last move, and no others.
+/// Users, roles and their tokens also belong to version 1. Earlier builds cannot read those
+/// commands, but none of them was released.
+pub(crate) const V1: u32 = 1;
+/// Adds project secrets and quotas.
+pub(crate) const V2: u32 = 2;
+/// The state version of release 0.1.0. It adds:
+///
+/// * Stages can be exclusive, run in containers, save checkpoints, require drivers and
+///   architectures, tolerate taints, and set a policy for idle devices.
+/// * Attempts can be evicted or preempted and resume elsewhere. They record device utilization and
+///   cost, and their allocation time uses the elapsed clock. After a re-bootstrap, the numbers of
+///   forgotten attempts and revisions are not reused.
+/// * Nodes record since when they are silent, device health, their end time, maintenance windows,
+///   reachability, and since when a worker is unkillable. Operators can label them.
+/// * A log that was closed before its worker started can be reopened. A log that was closed before
+///   its attempt ended because of a lost shim stays closed. A stage that reruns after being
+///   restored from the cache emits its events.
+/// * The manifest of a long log links to the previous manifest.
+/// * Peers compare their states, and a diverged peer halts. A peer can be replaced.
+/// * The cluster has settings, scheduled backups and agent upgrades, and purges long-invalid
+///   tokens. Its CA and encryption key can be rotated.
+/// * User requests that change the state are idempotent.
+/// * Quotas also limit stored bytes and GPUs, and reaching the storage quota is recorded.
+/// * A failed deploy stage reports which revision serves instead.
+/// * An alias retains only its last move.
 pub(crate) const V3: u32 = 3;
 /// The newest version. It stays [`V3`] until a change needs version 4.
 const NEWEST: u32 = V3;
-/// The newest state version that this program knows. The feature `next-version` makes one that claims to be the next.
+/// The newest state version that this binary supports. With the `next-version` feature, the binary
+/// claims to support one more.
 pub const STATE_VERSION: u32 = if cfg!(feature = "next-version") { NEWEST + 1 } else { NEWEST };
 
 impl Command {
-    /// The state version that it came with: an older program can't read it, or would make something else of it.
+    /// Returns the minimum state version for this command. An older binary could not read it or
+    /// would apply it differently.
     fn since(&self) -> u32 {
         self.variant_version().max(self.fields_version())
     }
@@ -115,10 +125,11 @@ fn is_idle(step: &WorkerStep) -> bool {
 }
 
 impl State {
-    /// Whether a command may be proposed: a peer that runs an older program must be able to follow.
+    /// Checks that the state version allows `command`, so that peers with an older binary can still
+    /// apply the log.
     ///
     /// # Errors
-    /// That the upgrade has to be ended first.
+    /// Fails if the upgrade must be finalized first.
     pub fn admits(&self, command: &Command) -> Result<(), CommandError> {
         if command.since() <= self.version {
             return Ok(());
@@ -130,117 +141,125 @@ impl State {
         )))
     }
 
-    /// The summed clock, for what is noted of attempts beside the wall time, which may jump.
+    /// Returns the elapsed clock, which attempts record in addition to the wall time because that
+    /// may jump. `None` before version 3.
     pub(crate) fn steady(&self) -> Option<DurationMs> {
         (self.version >= V3).then_some(self.clock.elapsed)
     }
 
-    /// Whether the list of a log's segments may name another before it: older programs read none but the newest.
+    /// Returns whether a log's manifest may link to a previous one. Older binaries read only the
+    /// newest.
     pub fn chains_lists(&self) -> bool {
         self.version >= V3
     }
 
-    /// Whether runs know who had them done again.
+    /// Returns whether runs record who retried them.
     pub fn knows_who_retried(&self) -> bool {
         self.version >= V3
     }
 
-    /// Whether replicas leave for the archive, and runs can be deleted.
+    /// Returns whether replicas can be archived and runs can be deleted.
     pub fn archives_all(&self) -> bool {
         self.version >= V3
     }
 
-    /// Whether the group saves its state by itself.
+    /// Returns whether the cluster makes scheduled backups.
     pub fn saves_itself(&self) -> bool {
         self.version >= V3
     }
 
-    /// Whether it is heard what becomes of a node's devices during its session, and what attempts made of them.
+    /// Returns whether device changes during a session, and the device utilization of attempts, are
+    /// recorded.
     pub fn hears_devices(&self) -> bool {
         self.version >= V3
     }
 
-    /// Whether attempts know what their devices cost.
+    /// Returns whether attempts record the cost of their devices.
     pub(crate) fn notes_prices(&self) -> bool {
         self.version >= V3
     }
 
-    /// Whether stages may run in containers, and it is known which nodes can do that.
+    /// Returns whether stages may run in containers and nodes report their container runtime.
     pub fn runs_containers(&self) -> bool {
         self.version >= V3
     }
 
-    /// Whether attempts can be asked to leave their place.
+    /// Returns whether attempts can be evicted.
     pub fn evicts(&self) -> bool {
         self.version >= V3
     }
 
-    /// Whether nodes may say when their hosts go.
+    /// Returns whether nodes may report an end time.
     pub fn knows_ends_of_nodes(&self) -> bool {
         self.version >= V3
     }
 
-    /// Whether it is known how other nodes reach one, beside its address, and whether they do.
+    /// Returns whether node reachability details and the results of connectivity probes are
+    /// recorded.
     pub fn knows_ways_between_nodes(&self) -> bool {
         self.version >= V3
     }
 
-    /// Whether nodes have taints.
+    /// Returns whether nodes can have taints.
     pub fn has_taints(&self) -> bool {
         self.version >= V3
     }
 
-    /// Whether it is noted which workers of a node can't be ended, and why as it is now.
+    /// Returns whether nodes record their unkillable workers and keep the reasons up to date.
     pub(crate) fn notes_wedged(&self) -> bool {
         self.version >= V3
     }
 
-    /// Whether there may be exclusive stages.
+    /// Returns whether exclusive stages are supported.
     pub(crate) fn has_leases(&self) -> bool {
         self.version >= V3
     }
 
-    /// Whether the names of forgotten attempts and revisions are left out, and the workers of such attempts stopped.
+    /// Returns whether the numbers of forgotten attempts and revisions are skipped, and the workers
+    /// of such attempts are stopped.
     pub(crate) fn tells_attempts_apart(&self) -> bool {
         self.version >= V3
     }
 
-    /// Whether a stage that was restored from the cache and is done again counts as any other.
+    /// Returns whether a task that was restored from the cache and is then rerun is treated like
+    /// any other task.
     pub(crate) fn tells_reruns(&self) -> bool {
         self.version >= V3
     }
 
-    /// Whether a seal of no bytes that is no end takes back that the log has ended.
+    /// Returns whether an empty, incomplete seal reopens a completed log.
     pub(crate) fn takes_ends_back(&self) -> bool {
         self.version >= V3
     }
 
-    /// Whether a log that is closed with something in it stays so when its attempt's end can't say how long it is.
+    /// Returns whether a completed, non-empty log stays complete when the attempt's result does not
+    /// know its length.
     pub(crate) fn keeps_known_ends(&self) -> bool {
         self.version >= V3
     }
 
-    /// Whether it is noted when a token ends, and such are forgotten.
+    /// Returns whether tokens record when they became invalid and are eventually purged.
     pub(crate) fn forgets_tokens(&self) -> bool {
         self.version >= V3
     }
 
-    /// Whether answers are remembered, so that a change is made once though it is asked for again.
+    /// Returns whether replies are cached, which makes retried commands idempotent.
     pub fn remembers_answers(&self) -> bool {
         self.version >= V3
     }
 
-    /// Whether a deploy stage that failed says what serves in place of its revision.
+    /// Returns whether a failed deploy stage reports which revision serves instead.
     pub(crate) fn tells_what_serves(&self) -> bool {
         self.version >= V3
     }
 
-    /// Whether an alias has all its moves, however many.
+    /// Returns whether aliases retain their full history of moves.
     pub(crate) fn keeps_moves(&self) -> bool {
         self.version < V3
     }
 
-    /// How it is said that somebody cancelled a run: what the next version changes, for tests of upgrades.
+    /// Returns the word used in a run's cancellation reason. The `next-version` feature changes it,
+    /// so that upgrade tests have a behaviour change to observe.
     pub(crate) fn cancelled_word(&self) -> &'static str {
         let is_next = cfg!(feature = "next-version") && self.version > NEWEST;
         if is_next { "called off" } else { "cancelled" }

@@ -1,27 +1,27 @@
-//! Every combination, in order.
+//! Grid search, which enumerates every combination of hyperparameter values in order.
 
 use runyard_types::Name;
 
 use crate::{Dimension, HyperparamValue, SearchPoint, SearchSpace};
 
-/// A stage has at most this many tasks.
+/// Maximum number of grid points, which is the limit on tasks per stage.
 pub const POINTS_MAX: u64 = 4_096;
 
-/// Why a space has no grid.
+/// Why a search space cannot be enumerated as a grid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum GridError {
-    /// A range of floats has no end of values.
+    /// A float range is continuous and cannot be enumerated.
     #[error(
         "`{0}` is a range of floats, which a grid cannot list; give its values, or sample at random"
     )]
     Continuous(Name),
-    /// Too many combinations.
+    /// There are more than `POINTS_MAX` combinations.
     #[error("the grid has more than {POINTS_MAX} points; give fewer values, or sample at random")]
     TooLarge,
 }
 
-/// All combinations of a space. The last hyperparameter by name varies fastest, like the digits of a
-/// number.
+/// Enumerates all combinations in a search space. The last hyperparameter in name order varies
+/// fastest, like the last digit of a number.
 #[derive(Debug, Clone, PartialEq)]
 pub struct GridSampler {
     axes: Vec<(Name, Vec<HyperparamValue>)>,
@@ -29,7 +29,7 @@ pub struct GridSampler {
 }
 
 impl GridSampler {
-    /// The grid of `space`.
+    /// Builds the grid for `space`.
     pub fn new(space: &SearchSpace) -> Result<Self, GridError> {
         let mut axes = Vec::new();
         let mut len = 1_u64;
@@ -39,7 +39,7 @@ impl GridSampler {
                 Dimension::Int { min, max } => max.abs_diff(*min).saturating_add(1),
                 Dimension::Float { .. } => return Err(GridError::Continuous(name.clone())),
             };
-            // Counted before it is listed: a range may have 2^64 values.
+            // Check the size before listing the values, because a range may have 2^64 of them.
             len = len.saturating_mul(count);
             if len > POINTS_MAX {
                 return Err(GridError::TooLarge);
@@ -54,13 +54,13 @@ impl GridSampler {
         Ok(Self { axes, len })
     }
 
-    /// How many points there are; at least one.
+    /// Returns the number of points, which is at least one.
     #[expect(clippy::len_without_is_empty, reason = "a grid is never empty")]
     pub fn len(&self) -> u64 {
         self.len
     }
 
-    /// Point `number`, from 0; `None` past the end.
+    /// Returns the point at the zero-based index `number`, or `None` if it is out of range.
     pub fn point(&self, number: u64) -> Option<SearchPoint> {
         if number >= self.len {
             return None;

@@ -1,7 +1,7 @@
-//! Samplers of hyperparameters. Pure.
+//! Pure samplers for hyperparameter search.
 //!
-//! Invariant: no clock, no I/O, no random source. A point is a function of space, seed and number, so
-//! that a sweep goes on after a failover with the trials that it would have had.
+//! Invariant: the samplers use no clock, I/O or external randomness. A point is a function of the
+//! space, the seed and the trial number, so a sweep resumes with the same trials after a failover.
 
 mod grid;
 mod random;

@@ -1,4 +1,4 @@
-//! Independent uniform draws.
+//! Random search, with independent uniform draws.
 
 use rand_chacha::ChaCha20Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};
@@ -6,12 +6,14 @@ use runyard_types::{Digest, Name};
 
 use crate::{Dimension, HyperparamValue, Scale, SearchPoint, SearchSpace};
 
-/// Points drawn at random. Each hyperparameter has a generator of its own, from seed and name, and
-/// each trial a stream of it: adding a hyperparameter changes none of the others' values, and trial
-/// 7 is the same whether or not 0 to 6 were asked for.
+/// Samples points at random.
 ///
-/// A logarithmic draw goes through the platform's `ln` and `exp`, whose last bit may differ between
-/// machines: the leader draws, and what is proposed is the value.
+/// Each hyperparameter has its own generator, derived from the seed and its name, and each trial
+/// uses its own stream of that generator. Adding a hyperparameter therefore does not change the
+/// others' values, and trial 7 is the same whether or not trials 0 to 6 were sampled.
+///
+/// Log-scale draws use the platform's `ln` and `exp`, whose last bit may differ between machines.
+/// The leader therefore samples and proposes the resulting value.
 #[derive(Debug, Clone)]
 pub struct RandomSampler {
     space: SearchSpace,
@@ -19,12 +21,12 @@ pub struct RandomSampler {
 }
 
 impl RandomSampler {
-    /// Draws from `space`, as `seed` determines.
+    /// Creates a sampler for `space` whose draws are determined by `seed`.
     pub fn new(space: SearchSpace, seed: u64) -> Self {
         Self { space, seed }
     }
 
-    /// The point of trial `number`, from 0.
+    /// Returns the point for the zero-based trial `number`.
     pub fn point(&self, number: u64) -> SearchPoint {
         let draw = |(name, dimension): (&Name, &Dimension)| {
             let mut generator = self.generator(name, number);
@@ -46,7 +48,7 @@ impl Dimension {
     fn draw(&self, generator: &mut ChaCha20Rng) -> HyperparamValue {
         match self {
             Self::Choice(values) => {
-                // A checked space has a value in each choice, and no more than memory holds.
+                // In a validated space every choice is non-empty, and its length fits in `usize`.
                 let index = below(generator, values.len() as u64) as usize;
                 values[index].clone()
             }
@@ -55,12 +57,12 @@ impl Dimension {
                     Some(count) => below(generator, count),
                     None => generator.next_u64(),
                 };
-                // At most `max` by construction, so the sum does not wrap.
+                // The sum is at most `max` by construction, so it does not wrap.
                 HyperparamValue::Int(min.wrapping_add_unsigned(offset))
             }
             Self::Float { min, max, scale: Scale::Linear } => {
                 let unit = unit(generator);
-                // The halves do not overflow where the difference would.
+                // Interpolate with two products, because `max - min` could overflow.
                 HyperparamValue::Float((min * (1.0 - unit) + max * unit).clamp(*min, *max))
             }
             Self::Float { min, max, scale: Scale::Log } => {
@@ -72,13 +74,13 @@ impl Dimension {
     }
 }
 
-/// Uniform in [0, 1), with 53 bits.
+/// Draws uniformly from `[0, 1)` with 53 bits of precision.
 fn unit(generator: &mut ChaCha20Rng) -> f64 {
     (generator.next_u64() >> 11) as f64 * (1.0 / (1_u64 << 53) as f64)
 }
 
-/// Uniform below `count`, without bias: the draws that fall into the incomplete last block are thrown
-/// away.
+/// Draws uniformly from `0..count`. Rejects draws in the incomplete last block to avoid modulo
+/// bias.
 fn below(generator: &mut ChaCha20Rng, count: u64) -> u64 {
     let complete = u64::MAX - u64::MAX % count;
     loop {
@@ -147,7 +149,7 @@ mod tests {
         let share = |hit: &dyn Fn(&SearchPoint) -> bool| {
             points.iter().filter(|point| hit(point)).count() as f64 / points.len() as f64
         };
-        // Four standard errors of a share of 4,000 draws are at most 0.032.
+        // Four standard errors of a proportion over 4,000 draws are at most 0.032.
         let near = |share: f64, expected: f64| (share - expected).abs() < 0.032;
         assert!(near(share(&|p| float(p, "momentum") < 0.25), 0.25));
         assert!(near(share(&|p| float(p, "lr") < 1e-3), 0.5), "half of the decades");
@@ -159,12 +161,12 @@ mod tests {
 
     #[test]
     fn the_draws_of_a_release_are_those_of_the_next() {
-        // A sweep may outlive an upgrade; whoever changes these numbers changes running sweeps.
+        // A sweep may outlive an upgrade, so changing these numbers would change running sweeps.
         let point = RandomSampler::new(example(), 42).point(0);
         assert_eq!(point[&name("depth")], HyperparamValue::Int(7));
         assert_eq!(point[&name("momentum")], HyperparamValue::Float(0.07330012010210729));
         assert_eq!(point[&name("nesterov")], HyperparamValue::Bool(true));
-        // Logarithms differ in their last bit between platforms.
+        // Logarithms may differ in their last bit between platforms.
         assert!((float(&point, "lr") / 0.0004906774130413484 - 1.0).abs() < 1e-12);
     }
 

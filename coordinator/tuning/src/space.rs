@@ -1,4 +1,4 @@
-//! What is searched.
+//! Hyperparameter search spaces and their validation.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -15,7 +15,7 @@ pub enum HyperparamValue {
 }
 
 impl fmt::Display for HyperparamValue {
-    /// As a stage gets it in its environment. Floats read back as the same number.
+    /// Formats the value as a stage receives it in its environment. Floats round-trip exactly.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Bool(value) => write!(f, "{value}"),
@@ -26,55 +26,55 @@ impl fmt::Display for HyperparamValue {
     }
 }
 
-/// How a range of floats is spread.
+/// How values are distributed over a float range.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Scale {
-    /// Equal differences are equally likely.
+    /// Uniform: intervals of equal width are equally likely.
     Linear,
-    /// Equal ratios are equally likely; both ends must be above zero.
+    /// Log-uniform: intervals of equal ratio are equally likely. Both bounds must be positive.
     Log,
 }
 
-/// The values of one hyperparameter.
+/// The possible values of one hyperparameter.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Dimension {
-    /// One of these.
+    /// One of the listed values.
     Choice(Vec<HyperparamValue>),
-    /// A whole number from `min` to `max`, both included.
+    /// An integer from `min` to `max`, inclusive.
     Int { min: i64, max: i64 },
-    /// A number from `min` up to `max`.
+    /// A float from `min` up to `max`.
     Float { min: f64, max: f64, scale: Scale },
 }
 
 /// A chosen value for each hyperparameter.
 pub type SearchPoint = BTreeMap<Name, HyperparamValue>;
 
-/// Why a space was refused.
+/// Why a search space is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SearchSpaceError {
-    /// There is nothing to search.
+    /// The space has no hyperparameters.
     #[error("the search space has no hyperparameter")]
     Empty,
-    /// A choice among nothing.
+    /// A choice has no values.
     #[error("`{0}` has no value to choose from")]
     NoValues(Name),
-    /// The range is empty or upside down.
+    /// A range is empty or its bounds are reversed.
     #[error("`{name}` goes from {min} to {max}; the first must be below the second")]
     Range { name: Name, min: String, max: String },
-    /// An end of the range, or a choice, is no number.
+    /// A range bound or a choice is NaN or infinite.
     #[error("`{0}` has a value that is not finite")]
     NotFinite(Name),
-    /// A logarithmic range must be above zero.
+    /// A logarithmic range has a lower bound that is not positive.
     #[error("`{name}` is logarithmic, so it must begin above zero, not at {min}")]
     LogOfZero { name: Name, min: String },
 }
 
-/// A checked search space; its hyperparameters are in the order of their names.
+/// A validated search space, with its hyperparameters in name order.
 #[derive(Debug, Clone, PartialEq)]
 pub struct SearchSpace(BTreeMap<Name, Dimension>);
 
 impl SearchSpace {
-    /// Checks every dimension.
+    /// Creates a search space, validating every dimension.
     pub fn new(dimensions: BTreeMap<Name, Dimension>) -> Result<Self, SearchSpaceError> {
         if dimensions.is_empty() {
             return Err(SearchSpaceError::Empty);
@@ -85,7 +85,7 @@ impl SearchSpace {
         Ok(Self(dimensions))
     }
 
-    /// The hyperparameters by name.
+    /// Iterates over the hyperparameters in name order.
     pub fn dimensions(&self) -> impl Iterator<Item = (&Name, &Dimension)> {
         self.0.iter()
     }
@@ -109,7 +109,7 @@ fn check(name: &Name, dimension: &Dimension) -> Result<(), SearchSpaceError> {
                 Err(SearchSpaceError::NotFinite(name.clone()))
             }
         }
-        // One value alone is a fixed hyperparameter, which is fine.
+        // `min == max` is allowed and fixes the hyperparameter to one value.
         Dimension::Int { min, max } if min > max => Err(range(min, max)),
         Dimension::Int { .. } => Ok(()),
         Dimension::Float { min, max, .. } if !min.is_finite() || !max.is_finite() => {

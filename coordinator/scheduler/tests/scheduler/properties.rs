@@ -1,4 +1,4 @@
-//! What must hold of every pass, over random fleets and queues.
+//! Property tests of the invariants of a scheduling pass, over random fleets and queues.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -135,7 +135,7 @@ fn queue() -> impl Strategy<Value = Vec<Demand>> {
 const LIMITS: PassOptions =
     PassOptions { now_ms: 1_000_000, reserve_after_ms: 600_000, reasons: true };
 
-/// The fleet after the placements, checking each as it goes.
+/// Applies the plan's placements, checking each one, and returns the resulting fleet.
 fn carry_out(
     cluster: &ClusterSnapshot,
     queue: &[Demand],
@@ -171,7 +171,7 @@ fn carry_out(
     Ok(after)
 }
 
-/// The fleet with all work ended.
+/// Returns the fleet with all allocations released.
 fn emptied(cluster: &ClusterSnapshot) -> ClusterSnapshot {
     let mut all = cluster.clone();
     for node in all.nodes.values_mut() {
@@ -183,12 +183,13 @@ fn emptied(cluster: &ClusterSnapshot) -> ClusterSnapshot {
     all
 }
 
-/// Whether there is no place for the demand but those that it avoids.
+/// Returns whether the demand avoids some nodes or devices and could not run anywhere else.
 fn in_vain(cluster: &ClusterSnapshot, demand: &Demand) -> bool {
     !demand.avoid.is_empty() && !could_start(&emptied(cluster), demand, &[])
 }
 
-/// Whether the gang could start on this fleet: written apart from the scheduler, and naively.
+/// Returns whether the gang could start on this fleet. A naive reference implementation,
+/// independent of the scheduler.
 fn could_start(cluster: &ClusterSnapshot, demand: &Demand, kept: &[NodeName]) -> bool {
     let wanted = &demand.resources;
     let mut on: BTreeMap<String, usize> = BTreeMap::new();
@@ -235,7 +236,7 @@ fn could_start(cluster: &ClusterSnapshot, demand: &Demand, kept: &[NodeName]) ->
     on.values().any(|&count| count >= demand.nodes.max(1) as usize)
 }
 
-/// An attempt for each device that is held; the first loses least.
+/// Returns one preemptible attempt for each held device, in increasing order of preemption cost.
 fn running(cluster: &ClusterSnapshot) -> Vec<PreemptibleAttempt> {
     let devices = cluster.nodes.iter().flat_map(|(name, node)| {
         let held = node.devices.iter().filter(|device| device.holder.is_some());
@@ -256,7 +257,7 @@ fn running(cluster: &ClusterSnapshot) -> Vec<PreemptibleAttempt> {
     (0..).zip(devices).map(one).collect()
 }
 
-/// The fleet when these have left.
+/// Returns the fleet after the attempts in `gone` have released their devices.
 fn left(cluster: &ClusterSnapshot, gone: &[&PreemptibleAttempt]) -> ClusterSnapshot {
     let mut after = cluster.clone();
     for worker in gone.iter().flat_map(|one| &one.workers) {
@@ -280,7 +281,8 @@ proptest! {
         let mut kept = Vec::new();
         for (n, waiting) in plan.waiting.iter().enumerate() {
             let demand = queue.iter().find(|d| d.key == waiting.task).expect("of the queue");
-            // Each of these avoids one thing: in vain, it avoids nothing.
+            // A generated demand avoids at most one node or device, so it avoids nothing if there
+            // is no alternative.
             let avoid =
                 if in_vain(&cluster, demand) { BTreeSet::new() } else { demand.avoid.clone() };
             let demand = Demand { avoid, ..demand.clone() };
@@ -304,7 +306,8 @@ proptest! {
         let demand = queue.iter().find(|demand| demand.key == room.task).expect("of the queue");
         prop_assert!(!victims.is_empty());
         prop_assert!(victims.iter().all(|victim| victim.class < demand.priority));
-        // What has found room takes it before they leave, and the demand is told where it goes.
+        // Apply the placements before the victims stop, and promise the freed nodes to the
+        // preempting demand.
         let plan = schedule(&cluster, &queue, &LIMITS);
         let after = carry_out(&cluster, &queue, &plan)?;
         let mut queue = queue.clone();
@@ -320,7 +323,7 @@ proptest! {
         for spared in 0..victims.len() {
             let mut others = victims.clone();
             others.remove(spared);
-            // On other nodes fewer might do, where nodes are in several networks.
+            // If nodes are on several networks, fewer victims might be enough on other nodes.
             let is_there = goes_to(&others).is_some_and(|placement| {
                 placement.workers.iter().all(|worker| room.nodes.contains(&worker.node))
             });

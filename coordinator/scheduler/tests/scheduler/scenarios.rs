@@ -1,4 +1,5 @@
-//! Scenario in, decisions out. Each file of `scenarios/` says in its first line what it shows.
+//! Snapshot tests that run each file in `scenarios/` and record the decisions. The first line of
+//! each file says what it tests.
 
 macro_rules! scenarios {
     ($($name:ident)*) => {

@@ -1,4 +1,4 @@
-//! Aliases moved by hand.
+//! Applies manual changes to model aliases, and moves aliases back on rollback.
 
 use std::sync::Arc;
 
@@ -82,7 +82,7 @@ impl State {
         Ok(CommandReply::Version(version.unwrap_or(0)))
     }
 
-    /// Moves the alias that a revision follows back to what another one served, as a rollback does.
+    /// Rolls the alias that `spec` follows back to the model version that `good` served.
     pub(super) fn move_alias_back(
         &mut self,
         ctx: &mut ApplyContext,
@@ -92,7 +92,7 @@ impl State {
     ) {
         let Some(name) = &spec.alias else { return };
         let to = good.model_version;
-        // The versions of another model are none of this one's.
+        // Version numbers of different models are unrelated.
         if good.model != spec.model || to == spec.model_version {
             return;
         }
@@ -103,7 +103,7 @@ impl State {
             return;
         };
         let Some(alias) = model.aliases.get_mut(name) else { return };
-        // Somebody may have moved it on meanwhile: then it is not the bad version that it names.
+        // If the alias has been moved since, it no longer points to the bad version.
         if alias.version != spec.model_version {
             return;
         }

@@ -1,4 +1,5 @@
-//! Finished runs and old events that leave the state. Whoever proposes it has made their segment durable.
+//! Removes archived runs and old events from the state. The proposer must first have made their
+//! archive segment durable.
 
 use std::sync::Arc;
 
@@ -11,14 +12,17 @@ use crate::error::CommandError;
 use crate::event::Event;
 use crate::state::{CommandReply, State};
 
-/// An agent closes the metrics of a worker soon after its log. One that never does holds nothing up for longer.
+/// How long archiving waits for a worker's metrics to be sealed. An agent normally seals them soon
+/// after the log.
 const METRICS_SEAL_TIMEOUT: DurationMs = DurationMs(10 * 60_000);
 
-/// Tasks that are put into memory anew at one time, in some milliseconds: as many as stay, unless a last run is larger.
+/// Maximum number of tasks reallocated at once, which takes a few milliseconds. This covers all
+/// tasks that remain after archiving, unless a last run is larger.
 const REALLOCATED_TASKS_MAX: usize = 5_000;
 
 impl State {
-    /// All of them go, or none: they are in one segment.
+    /// Applies `ArchiveRuns`. The runs share one segment, so either all of them are removed or
+    /// none.
     pub(crate) fn archive_runs(
         &mut self,
         command: ArchiveRuns,
@@ -73,23 +77,25 @@ impl State {
         Ok(CommandReply::Done)
     }
 
-    /// Whether a run is over, all that its workers held is free, and their logs and metrics are sealed.
+    /// Returns whether `run` can be archived: it has finished, its workers' resources are released,
+    /// and their logs and metrics are sealed.
     pub fn may_leave(&self, run: &Run) -> bool {
         let mut tasks = self.tasks_of(run);
         run.state.is_final()
             && tasks.all(|task| task.attempts.iter().all(|a| self.is_past(task, a)))
     }
 
-    /// The same of an attempt.
+    /// Returns whether `attempt` can be archived: it has ended and is released, and its logs and
+    /// metrics are sealed.
     pub(super) fn is_past(&self, task: &Task, attempt: &Attempt) -> bool {
-        // Those of before this was noted have their end.
+        // Attempts stored before the settle time was recorded fall back to their end time.
         let by_wall = attempt.settled_at.or(attempt.ended_at);
         let since = match attempt.settled {
             Some(at) => Some(DurationMs(self.clock.elapsed.0.saturating_sub(at.0))),
             None => by_wall.map(|at| self.clock.wall.since(at)),
         };
         let late = since.is_some_and(|since| since > METRICS_SEAL_TIMEOUT);
-        // Metrics that were never written are never closed.
+        // A metrics stream that was never written is never sealed.
         let has_none = |sealed: &SealProgress| sealed.to == 0 && task.result.metrics.is_empty();
         let metrics = |sealed: &SealProgress| sealed.complete || late || has_none(sealed);
         attempt.outcome.is_some()
@@ -97,9 +103,12 @@ impl State {
             && attempt.workers.iter().all(|w| w.log.complete && metrics(&w.metrics))
     }
 
-    /// Tells whether finished runs are still what they were: another digest once one was begun again, or bytes of a
-    /// worker were sealed. Nothing else of them changes. All peers must find the same, whatever fields their programs
-    /// know: it goes by these alone.
+    /// Returns a digest that detects whether finished runs have changed since they were copied to
+    /// the archive.
+    ///
+    /// The digest changes when a run is retried or more of a worker's output is sealed; nothing
+    /// else in a finished run changes. It covers only those fields, because all peers must compute
+    /// the same value whichever fields their binaries know.
     pub fn copy_of(&self, project: &ProjectName, runs: &[RunName]) -> Digest {
         let mut known = Vec::new();
         for run in runs.iter().filter_map(|name| self.run(project, name)) {
@@ -109,28 +118,30 @@ impl State {
         Digest::of(&known)
     }
 
-    /// The tasks of a run, in order of their keys.
+    /// Returns the tasks of `run` in key order.
     pub fn tasks_of<'a>(&'a self, run: &'a Run) -> impl Iterator<Item = &'a Arc<Task>> {
         run.stages.keys().flat_map(|stage| self.stage_tasks(&run.project, &run.name, stage))
     }
 
-    /// Tasks of runs that are at their end; replicas are counted by themselves.
+    /// Returns the number of finished tasks of runs. Deployment replicas are counted separately.
     pub fn finished_tasks(&self) -> usize {
         let stages = self.runs.values().flat_map(|run| run.stages.values());
         stages.map(|stage| (stage.total() - stage.open()) as usize).sum()
     }
 
-    /// Whether a run has left the state, and is in the archive.
+    /// Returns whether `run` has been moved from the state to the archive.
     pub fn is_archived(&self, project: &ProjectName, run: &RunName) -> bool {
         self.archives.get(project).is_some_and(|archive| archive.has(run))
     }
 
-    /// Whether the archive has an event. Those of the group are with those of the project `default`.
+    /// Returns whether `event` is in the archive. Cluster-wide events are archived with the project
+    /// `default`.
     pub fn has_archived(&self, event: &Event) -> bool {
         self.archives.get(&event.home()).is_some_and(|archive| event.number <= archive.events_to)
     }
 
-    /// Why a run can't be changed that is not here.
+    /// Returns the error for a command on a run that is not in the state, because it is archived or
+    /// does not exist.
     pub(super) fn missing(&self, project: &ProjectName, run: &RunName) -> CommandError {
         match self.is_archived(project, run) {
             true => CommandError::precondition(format!(
@@ -154,7 +165,8 @@ impl State {
         self.runs.remove_mut(&(project.clone(), name.clone()));
     }
 
-    /// The newest stay, archived or not: whoever watches resumes by them.
+    /// Drops the oldest archived events. The newest `events_kept` always remain, so that watchers
+    /// can resume from them.
     fn drop_archived_events(&mut self) {
         while self.events.size() > self.limits.events_kept as usize {
             let Some((number, event)) = self.events.first() else { return };
@@ -167,14 +179,15 @@ impl State {
         }
     }
 
-    /// Puts what stays of the events into memory anew. Each was made beside the tasks of its time, and those have gone: a few
-    /// events in each page would keep all of it.
+    /// Reallocates the remaining events to defragment the heap. They were allocated among tasks
+    /// that have now been freed, and a few events on each page would keep all those pages resident.
     fn gather_events(&mut self) {
         let anew = |(number, event): (&_, &Arc<Event>)| (*number, Arc::new(Event::clone(event)));
         self.events = self.events.iter().map(anew).collect();
     }
 
-    /// The same for the finished runs that stay of a project: their tasks lie in the gaps between those that have gone.
+    /// Reallocates the tasks of the project's remaining finished runs to defragment the heap, since
+    /// they lie between freed tasks.
     fn gather_tasks(&mut self, project: &ProjectName) {
         let over = self.runs.values().filter(|run| run.project == *project && run.state.is_final());
         let anew: Vec<Arc<Task>> = over
@@ -188,7 +201,7 @@ impl State {
     }
 }
 
-/// How far the bytes of all workers are sealed.
+/// Appends the seal progress of every worker's log and metrics to the digest input `known`.
 pub(super) fn add_sealed(known: &mut Vec<u8>, attempts: &[Attempt]) {
     for worker in attempts.iter().flat_map(|attempt| &attempt.workers) {
         for sealed in [&worker.log, &worker.metrics] {

@@ -1,4 +1,4 @@
-//! Another certificate authority in place of the group's, step by step.
+//! Applies the steps of rotating the cluster's certificate authority (CA).
 
 use crate::command::SetCaBundle;
 use crate::error::CommandError;

@@ -1,4 +1,4 @@
-//! Stopping a run.
+//! Applies `CancelRun`: stops a run and its tasks.
 
 use runyard_types::{AttemptKey, Cause, ProjectName, RunName, StageName, TaskKey};
 
@@ -43,7 +43,8 @@ impl State {
         Ok(CommandReply::Tasks(stopped))
     }
 
-    /// Ends what has not begun and asks what runs to stop; answers with the latter.
+    /// Cancels the run's unfinished tasks, or only those of `stage`. Tasks with a live attempt are
+    /// asked to stop, and their keys are returned; the others are cancelled immediately.
     pub(super) fn cancel_tasks(
         &mut self,
         ctx: &mut ApplyContext,

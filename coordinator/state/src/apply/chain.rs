@@ -1,8 +1,11 @@
-//! Attempts that wait on a node for the room of another.
+//! Prefetched placement: chains of attempts that wait on a node to inherit another attempt's
+//! allocation.
 //!
-//! A freed room is given out by a commit, and taken by another. Short tasks would spend their time between the
-//! two, so some are placed ahead, each behind an attempt that is like it: it takes no room, and inherits that of
-//! the one before when this is released. If it goes first, those on both sides of it close up.
+//! Releasing an allocation takes one commit and reusing it takes another, so short tasks would
+//! spend most of their time between the two. To avoid that, some attempts are placed in advance,
+//! each behind an equivalent attempt. A waiting attempt holds no resources and inherits its
+//! predecessor's allocation when that is released. If it is released first, its predecessor and
+//! successor are linked directly.
 
 use runyard_types::{AttemptKey, Cause, NodeName, Parent, TaskKey};
 
@@ -11,12 +14,13 @@ use crate::entity::{Attempt, StageProgress, Task};
 use crate::error::CommandError;
 use crate::state::{ApplyContext, State};
 
-/// Attempts that may wait one behind the other for one room. How many do is the leader's to say: as many as are over
-/// in a moment.
+/// Maximum number of attempts that may wait in a chain for one allocation. The leader chooses the
+/// actual length, chaining only as many attempts as will finish shortly.
 pub const CHAIN_MAX: usize = 16;
 
 impl State {
-    /// Whether `placement` may wait for the room of `before`. Node and devices were checked.
+    /// Checks that `placement` may wait for the allocation of `before`. The caller has already
+    /// checked the node and devices.
     pub(super) fn check_chain(
         &self,
         task: &Task,
@@ -29,7 +33,8 @@ impl State {
                 "task {key} can't wait for the room of {before}: {why}"
             )))
         };
-        // The new attempt would end the lost one, which may run on, and have no room itself.
+        // The new attempt would supersede the lost one, which may still be running, without having
+        // an allocation itself.
         if self.replaceable.contains_key(key) {
             return refuse("its attempt on a lost node is replaced by one with a room".to_owned());
         }
@@ -73,8 +78,9 @@ impl State {
         }
     }
 
-    /// What a released attempt leaves to those behind it; whether there is no room to give back: the next one
-    /// has it now, or it never had any.
+    /// Unlinks a released attempt from its chain and passes its allocation, if any, to its
+    /// successor. Returns `true` if the caller has nothing to free, because the successor took the
+    /// allocation or the attempt never had one.
     pub(super) fn hand_over(&mut self, node: &NodeName, released: &AttemptKey) -> bool {
         let after = self.attempt(released).and_then(|(_, attempt)| attempt.after.clone());
         let Ok(entity) = self.node_mut(node) else { return false };
@@ -99,7 +105,7 @@ impl State {
         true
     }
 
-    /// Asks all that wait on a node to end, so that they are queued again.
+    /// Asks all prefetched attempts on `node` to stop, so that their tasks are requeued.
     pub(super) fn give_back_all(&mut self, ctx: &mut ApplyContext, node: &NodeName, why: &str) {
         let Some(entity) = self.nodes.get(node) else { return };
         let behind: Vec<AttemptKey> = entity.next.values().cloned().collect();
@@ -108,7 +114,7 @@ impl State {
         }
     }
 
-    /// Asks all that wait behind an attempt, one after the other, to end.
+    /// Asks all attempts chained behind `first` to stop, so that their tasks are requeued.
     pub(super) fn give_back_behind(
         &mut self,
         ctx: &mut ApplyContext,
@@ -124,7 +130,7 @@ impl State {
         }
     }
 
-    /// Asks an attempt that waits to end, so that its task is queued again.
+    /// Asks a prefetched attempt that is still waiting to stop, so that its task is requeued.
     pub(super) fn give_back(&mut self, ctx: &mut ApplyContext, key: &AttemptKey, why: &str) {
         let waits = |(_, attempt): (_, &Attempt)| attempt.is_behind() && attempt.stop.is_none();
         if !self.attempt(key).is_some_and(waits) {
@@ -133,7 +139,7 @@ impl State {
         self.wish_end(ctx, key, Cause::Error, &format!("given back: {why}"), true);
     }
 
-    /// How the stage of a task stands; replicas have none.
+    /// Returns the progress counters of the task's stage, or `None` for a replica.
     pub(super) fn progress_mut(&mut self, key: &TaskKey) -> Option<&mut StageProgress> {
         let Parent::Stage { run, stage } = &key.parent else { return None };
         self.run_mut(&key.project, run).ok()?.stages.get_mut(stage)

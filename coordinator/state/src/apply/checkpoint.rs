@@ -1,7 +1,7 @@
-//! Checkpoints: what an attempt leaves while it runs, and what the next one begins from.
+//! Records the checkpoints that an attempt saves, from which the next attempt resumes.
 //!
-//! They are kept with the attempt that saved them, and only that can add one while it is its task's current one. So
-//! what is reported late, or by a worker that was replaced, is refused.
+//! Checkpoints are stored with the attempt that saved them, and only a task's current attempt can
+//! add one. Late reports and reports from a superseded worker are therefore rejected.
 
 use runyard_pipeline::{self as pipeline, Collect};
 use runyard_types::{AttemptKey, Cause, DurationMs, Outcome, TaskKey};
@@ -11,7 +11,7 @@ use crate::entity::{Attempt, Checkpoint, CheckpointPart, CheckpointRef, Task};
 use crate::error::CommandError;
 use crate::state::{ApplyContext, CommandReply, State};
 
-/// The longest name of a file.
+/// Maximum length of a checkpoint's name, which is the limit for a file name.
 const STEP_BYTES_MAX: usize = 255;
 
 impl State {
@@ -54,7 +54,8 @@ impl State {
             )));
         }
         let progress = attempt.progress.get_or_insert_default();
-        // The parts of a gang's belong together by their name. Alone, a worker may save under one name again and again.
+        // The parts of a gang's checkpoint are matched by name. A single writer may save under the
+        // same name repeatedly.
         let begun = progress.saved.iter().position(|one| parts > 1 && one.step == step);
         if parts > 1 && begun.is_none() && progress.is_crowded(saved_at) {
             return Err(CommandError::precondition(format!(
@@ -85,7 +86,9 @@ impl State {
         Ok(CommandReply::Done)
     }
 
-    /// The next attempt begins from the one before it, and that this one found nothing to begin from was no try.
+    /// Applies `LoseCheckpoint`: drops the checkpoint that the attempt could not resume from, and
+    /// stops the attempt without counting a retry. The next attempt resumes from the previous
+    /// checkpoint.
     pub(crate) fn lose_checkpoint(
         &mut self,
         ctx: &mut ApplyContext,
@@ -110,24 +113,27 @@ impl State {
         Ok(CommandReply::Done)
     }
 
-    /// How the stage of a task saves checkpoints, if it does.
+    /// Returns the checkpoint configuration of the task's stage, if it has one.
     pub fn checkpoint_of(&self, key: &TaskKey) -> Option<&pipeline::Checkpoint> {
         let run = self.runs.get(&(key.project.clone(), key.run()?.clone()))?;
         run.pipeline.stage(self.tasks.get(key)?.stage.as_ref()?.as_str())?.checkpoint.as_ref()
     }
 
-    /// Of how many parts each checkpoint of an attempt is; 0: its stage saves none.
+    /// Returns the number of parts in each of the attempt's checkpoints, or 0 if its stage saves
+    /// none.
     pub fn checkpoint_parts(&self, key: &TaskKey, attempt: &Attempt) -> usize {
         self.checkpoint_of(key).map_or(0, |rule| parts(rule, attempt.workers.len()))
     }
 
-    /// Notes with an attempt's end how much of its work is lost. Parts that nobody can complete any more go.
+    /// Records how much work is lost when an attempt ends, and drops partial checkpoints, which can
+    /// no longer be completed.
     pub(super) fn note_progress(&mut self, key: &AttemptKey, outcome: &Outcome) {
         if self.checkpoint_of(&key.task).is_none() {
             return;
         }
         let Some((_, attempt)) = self.attempt(key) else { return };
-        // Nobody knows what a node does that is not heard: it may have died when it fell silent.
+        // A silent node may have died as soon as it fell silent, so do not count the time since
+        // then.
         let silent = attempt.workers.iter().filter_map(|worker| self.silence(worker)).max();
         let until = self.clock.wall.0.saturating_sub(silent.unwrap_or_default().0);
         let Ok(task) = self.task_mut(&key.task) else { return };
@@ -144,7 +150,7 @@ impl State {
     }
 }
 
-/// One of each worker that saves.
+/// Returns the number of parts in a checkpoint: one for each worker that saves.
 fn parts(rule: &pipeline::Checkpoint, ranks: usize) -> usize {
     match rule.from {
         Collect::First => 1,
@@ -156,7 +162,7 @@ fn is_at(checkpoint: &Checkpoint, point: &CheckpointRef) -> bool {
     checkpoint.step == point.step && checkpoint.saved_at == point.saved_at
 }
 
-/// What the next attempt of a task begins from.
+/// Returns the newest complete checkpoint, from which the task's next attempt resumes.
 pub(super) fn newest_checkpoint(task: &Task) -> Option<CheckpointRef> {
     task.attempts.iter().rev().find_map(|attempt| {
         let saved = &attempt.progress.as_ref()?.saved;
@@ -166,14 +172,15 @@ pub(super) fn newest_checkpoint(task: &Task) -> Option<CheckpointRef> {
     })
 }
 
-/// The task is to be done with something else: what it had learnt of the old is worth nothing.
+/// Discards the task's checkpoints. Called when its inputs or variables change, which invalidates
+/// them.
 pub(super) fn forget_checkpoints(task: &mut Task) {
     for progress in task.attempts.iter_mut().filter_map(|attempt| attempt.progress.as_mut()) {
         progress.saved.clear();
     }
 }
 
-/// Lets go of all that is older than the newest `keep` whole ones, of whichever attempts.
+/// Drops every checkpoint older than the newest `keep` complete ones, across all attempts.
 fn keep_newest(task: &mut Task, keep: usize) {
     let mut kept = 0;
     for attempt in task.attempts.iter_mut().rev() {
@@ -191,7 +198,7 @@ fn keep_newest(task: &mut Task, keep: usize) {
 }
 
 impl Task {
-    /// The checkpoint that an attempt begins from, as long as it is kept.
+    /// Returns the checkpoint that `point` refers to, if it is still retained.
     pub fn checkpoint(&self, point: &CheckpointRef) -> Option<&Checkpoint> {
         let progress = self.attempt(point.attempt)?.progress.as_ref()?;
         progress.saved.iter().find(|one| is_at(one, point))

@@ -1,4 +1,4 @@
-//! Runs that nobody wants to keep.
+//! Deletes finished runs, and replaces the archive once it has been rewritten without them.
 
 use std::sync::Arc;
 
@@ -11,7 +11,8 @@ use crate::event::{Event, EventKind, EventNumber};
 use crate::state::{ApplyContext, CommandReply, State};
 
 impl State {
-    /// What the archive's log has of it stays there until that is written anew, and is not found meanwhile.
+    /// Applies `DeleteRun`. The run's archived records remain until the archive is rewritten, but
+    /// lookups no longer find them.
     pub(crate) fn delete_run(
         &mut self,
         ctx: &mut ApplyContext,
@@ -44,7 +45,8 @@ impl State {
         if let Some(past) = archive.pipelines.get_mut(&name.pipeline) {
             past.remove(name.number);
         }
-        // Also where there is no archive yet: the first part may be on its way, with events of this run.
+        // Record the deletion even if there is no archive yet: the first segment may be in flight
+        // and contain this run's events.
         let known = archive.deleted;
         archive.deleted = Some(DeletedRuns {
             since: known.map_or(created_at, |known| known.since.min(created_at)),
@@ -53,7 +55,8 @@ impl State {
         });
         self.archives.insert_mut(project.clone(), Arc::new(archive));
         self.forget_events_of(&project, &name);
-        // Numbers go on behind this one, so none is given again.
+        // Event numbering continues after this event, so the numbers of the removed events are not
+        // reused.
         self.emit(ctx, Some(&project), EventKind::RunDeleted { run: name, principal });
         Ok(CommandReply::Done)
     }
@@ -81,17 +84,20 @@ impl State {
             )));
         };
         archive.manifest = Some(to);
-        // What was deleted meanwhile is still in it.
+        // Runs deleted during the rewrite are still in the archive, so keep the marker in that
+        // case.
         archive.deleted = archive.deleted.filter(|newer| *newer != deleted);
         Ok(CommandReply::Done)
     }
 
-    /// Whether there was such a run, and it was deleted. Of one that never was nothing is known either.
+    /// Returns whether `run` is in neither the state nor the archive. A deleted run cannot be
+    /// distinguished from one that never existed.
     pub fn is_deleted(&self, project: &ProjectName, run: &RunName) -> bool {
         self.run(project, run).is_none() && !self.is_archived(project, run)
     }
 
-    /// What people name that came of a run: a model by its alias, a deployment.
+    /// Describes a model alias or serving deployment that depends on a model version produced by
+    /// `run`, if there is one.
     fn stands_on(&self, project: &ProjectName, run: &RunName) -> Option<String> {
         let made = |model, number| {
             let version = self.model(project, model)?.version(number)?;

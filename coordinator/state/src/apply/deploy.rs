@@ -1,4 +1,4 @@
-//! New revisions of deployments.
+//! Creates revisions of deployments, and removes deployments.
 
 use std::sync::Arc;
 
@@ -63,7 +63,8 @@ impl State {
         Ok(CommandReply::Revision(self.new_revision(ctx, key, spec, task)?))
     }
 
-    /// Starts the next revision of the deployment, and the deployment with it if it is new.
+    /// Starts the deployment's next revision and returns its number. Creates the deployment if it
+    /// does not exist.
     pub(super) fn new_revision(
         &mut self,
         ctx: &mut ApplyContext,
@@ -126,8 +127,12 @@ impl State {
         Ok(number)
     }
 
-    /// The revision that serves exactly this: model, code, environment, command, variables and all. One that was
-    /// started anew is to serve before anything of it runs, and one that is being left will not serve for long.
+    /// Returns the serving revision if its spec (model, code, environment, command, variables and
+    /// so on) equals `spec`.
+    ///
+    /// The revision must have a running replica, because a recreated revision is marked as serving
+    /// before anything runs. It must also not be being rolled back, because it would not serve for
+    /// long.
     fn serves_already(
         &self,
         key: &(ProjectName, DeploymentName),
@@ -168,7 +173,7 @@ impl State {
     }
 }
 
-/// Whether a replica runs, as far as its node has said.
+/// Returns whether a replica is running, according to its node's last report.
 fn is_up(replica: &Task) -> bool {
     let live = replica.attempts.last().filter(|attempt| attempt.outcome.is_none());
     live.is_some_and(|attempt| attempt.workers.iter().all(|w| w.phase == WorkerPhase::Running))
@@ -184,7 +189,7 @@ fn replica(key: TaskKey, spec: &RevisionSpec) -> Task {
         resources: spec.resources.clone(),
         nodes: 1,
         network: None,
-        // What serves goes before what trains.
+        // Serving replicas are scheduled ahead of training.
         priority: 2_000_000,
         attempts: Vec::new(),
         failures: 0,
@@ -193,7 +198,8 @@ fn replica(key: TaskKey, spec: &RevisionSpec) -> Task {
         queued_at: None,
         ended_at: None,
         content_key: None,
-        // By it the scheduler knows that it needs a node with podman or docker.
+        // The scheduler infers from the image input that the replica needs a node with Podman or
+        // Docker.
         inputs: spec.image.iter().map(|image| ResolvedInput::image(image.clone(), image)).collect(),
         env: spec.env.clone(),
         variant: None,

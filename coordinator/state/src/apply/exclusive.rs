@@ -1,8 +1,10 @@
-//! Exclusive stages: of their tasks never two attempts live at one time, whatever is known of their nodes.
+//! Exclusive stages, whose tasks never have two live attempts at once, whatever the state of their
+//! nodes.
 //!
-//! The attempt stops by itself when its node can't reach the group for most of its lease. Here the rest of that is
-//! waited for, by the state's own clock. What is known of a worker otherwise counts for less: that its node is lost, or
-//! that its processes can't be killed.
+//! An exclusive attempt stops itself when its node has been unable to reach the cluster for most of
+//! the lease. This module waits for the full lease to expire on the state's elapsed clock. Unlike
+//! for other stages, it is not enough that the node is lost or that the worker's processes cannot
+//! be killed.
 
 use runyard_types::{AttemptKey, DurationMs, TaskKey};
 
@@ -11,14 +13,15 @@ use crate::error::CommandError;
 use crate::state::State;
 
 impl State {
-    /// The lease of the task's stage; `None`: the stage is not exclusive.
+    /// Returns the lease of the task's stage, or `None` if the stage is not exclusive.
     pub fn lease_of(&self, key: &TaskKey) -> Option<DurationMs> {
         let run = self.run(&key.project, key.run()?)?;
         run.pipeline.stage(self.tasks.get(key)?.stage.as_ref()?.as_str())?.lease
     }
 
-    /// Notes that the lease of an exclusive attempt is over, whether it has ended or not. Answers whether that was all
-    /// there is to do.
+    /// Marks the lease of an exclusive attempt on a lost node as expired, whether or not the
+    /// attempt has ended. Returns `true` if it has ended, which leaves the caller nothing more to
+    /// do. Fails if the lease has not expired yet.
     pub(super) fn end_lease(&mut self, key: &AttemptKey) -> Result<bool, CommandError> {
         let Some(lease) = self.lease_of(&key.task) else { return Ok(false) };
         let Some((_, attempt)) = self.attempt(key).filter(|_| self.is_on_lost_node(key)) else {
@@ -39,20 +42,21 @@ impl State {
         Ok(has_ended)
     }
 
-    /// For how long a worker's node has not been heard.
+    /// Returns how long the worker's node has been silent, or `None` if the node is unknown.
     pub(super) fn silence(&self, worker: &Worker) -> Option<DurationMs> {
         let since = self.nodes.get(&worker.node)?.silent_since.unwrap_or(self.clock.elapsed);
         Some(DurationMs(self.clock.elapsed.0.saturating_sub(since.0)))
     }
 
-    /// Whether a worker of an exclusive task may be alive, for all that is known.
+    /// Returns whether a worker of an exclusive task might still be running.
     pub(crate) fn may_live(&self, worker: &Worker, lease_over: bool) -> bool {
         let node = self.nodes.get(&worker.node);
         let is_lost = node.is_none_or(|node| node.liveness == Liveness::Lost);
         worker.phase != WorkerPhase::Released && !(is_lost && lease_over)
     }
 
-    /// An attempt of an exclusive stage that may be alive on the node; nobody can say that it is not, but time.
+    /// Returns an exclusive attempt that might still be running on `node`, with its lease. If the
+    /// node does not report, only lease expiry can rule that out.
     pub(super) fn exclusive_on(&self, node: &Node) -> Option<(AttemptKey, DurationMs)> {
         node.workers.iter().find_map(|key| {
             let lease = self.lease_of(&key.attempt.task)?;
@@ -61,7 +65,9 @@ impl State {
         })
     }
 
-    /// A group that begins anew does not know what was placed since: what it does not name stops by itself within its lease.
+    /// Delays every exclusive task by one lease after a re-bootstrap. The cluster does not know
+    /// which attempts were placed after the state was saved, and such attempts stop themselves
+    /// within their lease.
     pub(crate) fn wait_for_leases(&mut self) {
         let exclusive: Vec<(TaskKey, DurationMs)> =
             self.tasks.keys().filter_map(|key| Some((key.clone(), self.lease_of(key)?))).collect();

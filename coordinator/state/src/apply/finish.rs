@@ -1,4 +1,4 @@
-//! The ends of attempts, and whether another follows.
+//! Stops and ends attempts, and decides whether and when to retry them.
 
 use std::cmp::Ordering;
 
@@ -12,17 +12,19 @@ use crate::error::CommandError;
 use crate::event::EventKind;
 use crate::state::{ApplyContext, CommandReply, State};
 
-/// The longest wait before another attempt.
+/// Maximum backoff before a retry.
 const BACKOFF_MS_MAX: u64 = 5 * 60_000;
-/// How often a replica is tried again for faults that are not its own, before its revision has served.
+/// Maximum number of times a replica is retried after infrastructure errors before its revision has
+/// served.
 const ROLLOUT_ERRORS_MAX: u32 = 3;
 
-/// How an attempt ended, as it was noted.
+/// The recorded end of an attempt.
 pub(super) struct AttemptEnd {
     pub(super) outcome: Outcome,
-    /// Why, in words; empty where it succeeded.
+    /// The reason as text. Empty if the attempt succeeded.
     pub(super) reason: String,
-    /// Its turn had not come: that was no try of the task's.
+    /// Whether the attempt was requeued through no fault of its own, so that it does not count as a
+    /// try.
     pub(super) given_back: bool,
 }
 
@@ -55,10 +57,12 @@ impl State {
             let worker_key = WorkerKey { attempt: key.clone(), rank: rank as u32 };
             self.worker_mut(&worker_key, |worker| {
                 worker.phase = worker.phase.max(WorkerPhase::Finished);
-                // The end that comes with the result outweighs what was said of an earlier start.
+                // The log end in the result overrides one that was reported for an earlier start of
+                // the worker.
                 let log = &worker.log;
                 worker.log.complete = match log.to.cmp(end) {
-                    // Where a shim was lost, nobody knows the end but who has read all that it left.
+                    // If the shim was lost, the result has no log end (`u64::MAX`). Only a seal
+                    // made after reading all the output knows it, so trust that.
                     Ordering::Less if *end == u64::MAX && log.to > 0 && keeps_known_ends => {
                         log.complete
                     }
@@ -75,7 +79,7 @@ impl State {
         if command.outcome == Outcome::Succeeded {
             self.task_mut(&key.task)?.result = command.result.into();
         } else {
-            // Metrics and values help to see why; outputs of an attempt that failed are nobody's.
+            // Keep metrics and values for diagnosis, but discard the outputs of a failed attempt.
             let task = self.task_mut(&key.task)?;
             task.result =
                 crate::entity::TaskResult { outputs: Default::default(), ..command.result }.into();
@@ -95,7 +99,8 @@ impl State {
             self.request_stop(ctx, &command.attempt, command.cause, &command.reason);
             return Ok(CommandReply::Done);
         }
-        // Its turn may have come meanwhile: then it runs.
+        // The attempt may have inherited its allocation in the meantime. In that case it keeps
+        // running.
         if !self.attempt(&command.attempt).is_some_and(|(_, attempt)| attempt.is_behind()) {
             return Err(CommandError::precondition(format!(
                 "attempt {} waits for nobody's room",
@@ -116,7 +121,8 @@ impl State {
         Ok(CommandReply::Done)
     }
 
-    /// Only the current attempt of a task, and only while it lives, can change the task.
+    /// Checks that `key` is its task's current attempt and has not ended. No other attempt may
+    /// change the task.
     pub(super) fn check_current(&self, key: &AttemptKey) -> Result<(), CommandError> {
         let (task, attempt) =
             self.attempt(key).ok_or_else(|| CommandError::not_found("attempt", key))?;
@@ -133,9 +139,10 @@ impl State {
         Ok(())
     }
 
-    /// Notes the wish that an attempt ends; the first wish stands, but for one to cancel.
+    /// Records a request to stop an attempt. The first request wins, except that a cancellation
+    /// overrides other causes.
     ///
-    /// One that another may replace ends here: nobody is heard who could say that it did.
+    /// A replaceable attempt ends immediately, because its node is lost and cannot report the end.
     pub(super) fn request_stop(
         &mut self,
         ctx: &mut ApplyContext,
@@ -146,7 +153,8 @@ impl State {
         self.wish_end(ctx, key, cause, reason, false);
     }
 
-    /// The same; with `given_back` because it is no fault of the task's, so that it does not count as a try.
+    /// Records a stop request as `request_stop` does. If `given_back` is set, the task is not at
+    /// fault: it is requeued and the attempt does not count as a try.
     pub(super) fn wish_end(
         &mut self,
         ctx: &mut ApplyContext,
@@ -160,7 +168,7 @@ impl State {
         let Some(attempt) = task.attempt_mut(key.number) else {
             return;
         };
-        // That somebody does not want it at all outweighs that it can't go on: no other follows.
+        // Cancellation overrides other causes, so that the task is not retried.
         let asked = attempt.stop.as_ref().map(|stop| stop.cause);
         if asked.is_some_and(|asked| asked == Cause::Cancelled || cause != Cause::Cancelled) {
             return;
@@ -183,12 +191,12 @@ impl State {
         );
         if self.replaceable.contains_key(&key.task) {
             let outcome = Outcome::Ended { cause, reason: reason.to_owned() };
-            // It is there: its wish was just noted.
+            // Cannot fail: the attempt was just looked up.
             let _ = self.end_attempt(ctx, key, outcome, None);
         }
     }
 
-    /// Ends an attempt, and with it the task, unless another attempt is due.
+    /// Ends an attempt, then requeues its task if a retry is due or finishes it otherwise.
     pub(super) fn end_attempt(
         &mut self,
         ctx: &mut ApplyContext,
@@ -204,7 +212,7 @@ impl State {
             Some(wait) => {
                 let not_before = DurationMs(self.clock.elapsed.0.saturating_add(wait.0));
                 let task = self.task_mut(&key.task)?;
-                // A later one stands only where the group began anew.
+                // The existing value can only be later after a re-bootstrap.
                 task.not_before = task.not_before.max(not_before);
                 self.move_task(
                     ctx,
@@ -223,7 +231,7 @@ impl State {
         Ok(())
     }
 
-    /// Notes how an attempt ended. What becomes of its task is the caller's to say.
+    /// Records how an attempt ended. The caller decides what happens to its task.
     pub(super) fn close_attempt(
         &mut self,
         ctx: &mut ApplyContext,
@@ -238,7 +246,8 @@ impl State {
         let Some(attempt) = task.attempt_mut(key.number) else {
             return Err(CommandError::not_found("attempt", key));
         };
-        // Whatever it ended by, nobody wants it any more: it is not tried again.
+        // If the attempt was cancelled, record any unsuccessful end as a cancellation, so that it
+        // is not retried.
         let outcome = match (&attempt.stop, outcome) {
             (Some(stop), Outcome::Ended { .. })
                 if stop.cause == Cause::Cancelled && !planted(Bug::CancelForgotten) =>
@@ -247,7 +256,8 @@ impl State {
             }
             (_, outcome) => outcome,
         };
-        // Taken back before its turn, or from a place that is wanted: that is no try of the task's.
+        // An attempt that was requeued before it started, or was evicted or preempted, does not
+        // count as a try.
         let given_back = attempt.stop.as_ref().is_some_and(|stop| stop.given_back)
             && matches!(outcome, Outcome::Ended { cause: Cause::Error, .. });
         let behind = attempt.after.is_some();
@@ -262,7 +272,7 @@ impl State {
             Outcome::Ended { cause: Cause::Error, reason } => ("error", reason.clone()),
             Outcome::Ended { cause: Cause::Cancelled, reason } => ("cancelled", reason.clone()),
         };
-        // The rest of a gang has nothing left to do.
+        // The other workers of a gang must be stopped.
         let gang = attempt.workers.len() > 1 && !attempt.is_released();
         self.emit(
             ctx,
@@ -298,8 +308,8 @@ impl State {
         Ok(AttemptEnd { outcome, reason, given_back })
     }
 
-    /// The wait before another attempt, if the outcome calls for one. `more`: ends of that cause that the task
-    /// does not count yet.
+    /// Returns the backoff before the next attempt, or `None` if the outcome is not retried. `more`
+    /// is the number of ends with this cause that the task has not counted yet.
     pub(super) fn retry_after(
         &self,
         key: &AttemptKey,
@@ -327,7 +337,7 @@ impl State {
             .then_some(DurationMs(doubled.min(BACKOFF_MS_MAX)))
     }
 
-    /// Cancels the rest of a matrix whose file says so.
+    /// Cancels the remaining tasks of a matrix stage that sets `fail_fast`.
     fn fail_fast(&mut self, ctx: &mut ApplyContext, key: &AttemptKey) {
         let Parent::Stage { run, stage } = &key.task.parent else { return };
         let wanted = self
@@ -347,13 +357,13 @@ impl State {
     }
 }
 
-/// The wait before a replica is started again, while its revision should serve.
+/// Returns the backoff before a replica is restarted, or `None` if it should not be restarted.
 fn restart_after(state: RevisionState, attempts: u32, outcome: &Outcome) -> Option<DurationMs> {
     let again = match (state, outcome) {
         (_, Outcome::Ended { cause: Cause::Cancelled, .. }) => false,
-        // It is to serve until it is stopped: one that ends well has ended all the same.
+        // A replica must serve until it is stopped, so restart it even after a successful exit.
         (RevisionState::Serving | RevisionState::Warm, _) => true,
-        // A fault of ours says nothing of the model that is on trial.
+        // An infrastructure error says nothing about the model being rolled out.
         (RevisionState::Starting | RevisionState::Canary, Outcome::Ended { cause, .. }) => {
             *cause == Cause::Error && attempts <= ROLLOUT_ERRORS_MAX
         }

@@ -1,4 +1,4 @@
-//! Verdicts and what they move.
+//! Applies gate verdicts and approvals, and promotes the models that pass.
 
 use std::sync::Arc;
 
@@ -139,7 +139,8 @@ impl State {
         Ok(CommandReply::Done)
     }
 
-    /// Ends a gate or deploy stage that has no attempts and could not be carried out.
+    /// Applies `FailTask`: ends a gate or deploy task that has no attempts and that the leader
+    /// could not execute.
     pub(crate) fn fail_task(
         &mut self,
         ctx: &mut ApplyContext,
@@ -168,8 +169,8 @@ impl State {
         Ok(())
     }
 
-    /// Whether the gate's verdict is due: it has none, or waits for an approver with one against a champion that
-    /// was replaced meanwhile.
+    /// Returns whether the gate needs a verdict: it has none, or it awaits approval of a verdict
+    /// against a champion that has since been replaced.
     pub fn is_undecided(&self, gate: &Task) -> bool {
         gate.gate.as_ref().is_none_or(|outcome| {
             outcome.decision == GateDecision::Waiting
@@ -177,8 +178,8 @@ impl State {
         })
     }
 
-    /// The model that a gate compares with, as things stand; `None` where it compares with nothing, or there is
-    /// none yet.
+    /// Returns the digest of the model that the gate currently compares against. `None` if the gate
+    /// has no comparison or that model does not exist yet.
     pub fn champion_of(&self, gate: &TaskKey) -> Option<Digest> {
         let Some(StageKind::Gate(definition)) = self.kind_of(gate) else { return None };
         let against = &definition.against.as_ref()?.model;
@@ -190,7 +191,9 @@ impl State {
         Some(model.version(number)?.root)
     }
 
-    /// Of two candidates judged against one champion, the first that passes is the champion of the second.
+    /// Checks that the champion is still the one that the gate was evaluated against. If two
+    /// candidates were compared with the same champion, the first to pass becomes the champion for
+    /// the second.
     fn check_champion(
         &self,
         gate: &TaskKey,
@@ -209,7 +212,8 @@ impl State {
         )))
     }
 
-    /// What is promoted must be what the gate's file names, and what that task left, to the digest.
+    /// Checks that `promotion` matches the gate's definition, and that its digest is the source
+    /// task's output and was evaluated.
     fn check_promotion(&self, gate: &TaskKey, promotion: &Promotion) -> Result<(), CommandError> {
         let Some(StageKind::Gate(definition)) = self.kind_of(gate) else {
             return Err(CommandError::precondition(format!("{gate} is no gate")));
@@ -251,7 +255,7 @@ impl State {
         Ok(())
     }
 
-    /// Whether the evaluation had this very model, in each of its tasks.
+    /// Returns whether every task of the `evaluation` stage had the model `root` as an input.
     fn is_judged(&self, gate: &TaskKey, evaluation: &StageName, root: Digest) -> bool {
         let Some(run) = gate.run().and_then(|run| self.run(&gate.project, run)) else {
             return false;
@@ -266,8 +270,9 @@ impl State {
         })
     }
 
-    /// The version that the alias names already, if it is the promoted one to the digest. A run that was
-    /// restored from the cache brings nothing new: no version, no move, nothing to deploy.
+    /// Returns the alias's current version if it already has the promoted digest, and marks the
+    /// alias as protected. A run restored from the cache then causes no new version, alias move or
+    /// deployment.
     fn already_named(
         &mut self,
         key: &(ProjectName, ModelName),
@@ -286,8 +291,8 @@ impl State {
         Some(number)
     }
 
-    /// Registers the promoted output as a new version and moves the alias, which is protected from now on.
-    /// The version, where the alias names that very output already: then nothing is done.
+    /// Registers the promoted output as a new version, then moves and protects the alias. If the
+    /// alias already points to that output, registers nothing and returns the existing version.
     fn promote(
         &mut self,
         ctx: &mut ApplyContext,
@@ -361,7 +366,7 @@ impl State {
     }
 }
 
-/// What is added to a gate's sentence where its candidate is the champion itself.
+/// Formats the suffix of a gate's summary for a candidate that is already the champion.
 fn already(promotion: &Promotion, version: u64) -> String {
     format!("; it is {}@{} already (version {version})", promotion.model, promotion.alias)
 }

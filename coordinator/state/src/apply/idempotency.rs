@@ -1,4 +1,5 @@
-//! Changes that are asked for again because their answer was lost.
+//! Makes commands idempotent by caching their replies, so that a client can safely retry after a
+//! lost response.
 
 use std::ops::Bound;
 
@@ -8,15 +9,18 @@ use crate::command::{Command, IdempotentCommand};
 use crate::error::CommandError;
 use crate::state::{ApplyContext, CachedReply, CommandReply, State};
 
-/// For so long an answer is remembered. Whoever tries again gives up within a minute; but his machine may sleep meanwhile.
+/// How long a reply is cached. Clients stop retrying within a minute, but their machine may be
+/// suspended in between.
 const REPLY_TTL: DurationMs = DurationMs(86_400_000);
-/// Beyond so many answers, a megabyte or two, memory goes before sleepers.
+/// Number of cached replies (one or two megabytes) above which the shorter TTL applies, saving
+/// memory at the expense of suspended clients.
 const REPLIES_SOFT_MAX: usize = 10_000;
-/// For so long one is remembered among many: no flood of changes takes the answer from somebody who is still trying.
+/// How long a reply is cached when the cache is large. Even a flood of commands cannot evict the
+/// reply of a client that is still retrying.
 const REPLY_TTL_UNDER_LOAD: DurationMs = DurationMs(300_000);
-/// Of the tasks that a change was about, so many are remembered: a sweep may have ten thousand.
+/// Maximum number of task keys in a cached reply. A sweep may have ten thousand.
 const TASKS_MAX: usize = 1_000;
-/// Answers that are looked at with each new one.
+/// Number of cached replies checked for expiry on each insertion.
 const EXPIRY_SCAN_BATCH: usize = 16;
 
 impl State {
@@ -29,7 +33,7 @@ impl State {
             return Ok(answered.reply.clone());
         }
         let is_join = matches!(once.command, Command::EnterPeer(_));
-        // What is refused has changed nothing: it may be asked for again.
+        // Errors are not cached: a rejected command changed nothing and may be retried.
         let reply = self.dispatch(ctx, once.command)?;
         self.forget_answers(&once.key);
         let mut answered = CachedReply { reply: reply.clone(), at: self.clock.elapsed, is_join };
@@ -41,13 +45,14 @@ impl State {
         Ok(reply)
     }
 
-    /// Whether the change that came under this key was made, and is remembered.
+    /// Returns whether the command with this idempotency key was applied and its reply is still
+    /// cached.
     pub fn has_answered(&self, key: &Digest) -> bool {
         self.answers.contains_key(key)
     }
 
-    /// Lets go of some that are old. Keys are random, so that those behind a `new` one are a sample of all: where many are
-    /// old, more go than come.
+    /// Evicts the expired replies among those that follow `new` in key order. Keys are random, so
+    /// this is a random sample: when many replies have expired, more are removed than added.
     fn forget_answers(&mut self, new: &Digest) {
         let now = self.clock.elapsed;
         let are_many = self.answers.size() >= REPLIES_SOFT_MAX;

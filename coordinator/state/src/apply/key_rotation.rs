@@ -1,4 +1,4 @@
-//! Another sealing key in the place of the group's, and what is sealed anew with it.
+//! Rotates the cluster's encryption key (the sealing key) and re-encrypts secrets with it.
 
 use std::sync::Arc;
 
@@ -11,16 +11,17 @@ use crate::error::CommandError;
 use crate::event::EventKind;
 use crate::state::{ApplyContext, CommandReply, State};
 
-/// A coordinator that was away while more keys than these came can't come to the one of now; another takes its place.
+/// Maximum number of wrapped keys in the chain. A coordinator that missed more rotations than this
+/// cannot recover the current key and must be replaced.
 const WRAPPED_KEYS_MAX: usize = 32;
 
 impl State {
-    /// The number of the group's sealing key; 0: the one that it began with.
+    /// Returns the number of the current encryption key. 0 is the cluster's initial key.
     pub fn sealing_key(&self) -> u64 {
         self.sealing.as_ref().map_or(0, |keys| keys.number)
     }
 
-    /// Secrets that are sealed with a key before that of now.
+    /// Returns the secrets that are still encrypted with an older key.
     pub fn sealed_before(
         &self,
     ) -> impl Iterator<Item = (&(ProjectName, SecretName), &Arc<Secret>)> {
@@ -28,8 +29,8 @@ impl State {
         self.secrets.iter().filter(move |(_, secret)| secret.key < now)
     }
 
-    /// What of the state a backup has: nothing that leads from one sealing key to the next. Whoever had the one before would
-    /// come to that of now by it.
+    /// Returns a copy of the state for a backup, without the chain of wrapped keys. With the chain,
+    /// anyone holding an old encryption key could recover the current one.
     #[must_use]
     pub fn without_keys(&self) -> Self {
         let mut state = self.clone();
@@ -39,7 +40,8 @@ impl State {
         state
     }
 
-    /// Refuses what was sealed with another key than that of now: it was on its way when that came.
+    /// Rejects data that was not encrypted with the current key, which happens if the key was
+    /// rotated while the command was in flight.
     pub(super) fn check_sealing_key(&self, number: u64) -> Result<(), CommandError> {
         if number == self.sealing_key() {
             return Ok(());
@@ -71,7 +73,7 @@ impl State {
         Ok(CommandReply::Done)
     }
 
-    /// The secret is what it was, so nobody is told.
+    /// Applies `ReencryptSecret`. The secret's value does not change, so no event is emitted.
     pub(crate) fn reencrypt_secret(
         &mut self,
         command: ReencryptSecret,
@@ -79,7 +81,8 @@ impl State {
         let ReencryptSecret { project, name, sealed, key } = command;
         self.check_sealing_key(key)?;
         let known = self.secrets.get_mut(&(project, name.clone()));
-        // One that was set since has the key of now, and another value.
+        // A secret that was set in the meantime has the current key and a different value, which
+        // must not be overwritten.
         let secret = known.filter(|secret| secret.key < key);
         let secret =
             secret.ok_or_else(|| CommandError::not_found("secret of an older key", &name))?;
@@ -112,7 +115,7 @@ mod tests {
             applied.outcome.map_err(|refusal| refusal.to_string())
         }
 
-        /// Sets the one secret that there is.
+        /// Sets the fixture's only secret.
         fn set(&mut self, value: &str, key: u64) -> Result<CommandReply, String> {
             let (project, name) = place();
             let (sealed, principal) = (Ciphertext(value.into()), "ada".to_owned());
@@ -161,13 +164,13 @@ mod tests {
         assert!(world.replace(1, None).expect_err("two at once").contains("try again"));
         assert_eq!(world.state.sealed_before().count(), 1);
 
-        // It was on its way when the key came.
+        // This command was in flight when the key was rotated.
         world.set("two", 0).expect_err("whoever has the old key could read it");
         world.anew("one anew", 1).expect("the same value");
         assert_eq!((world.sealed().as_str(), world.state.sealed_before().count()), ("one anew", 0));
         world.replace(2, None).expect("the next");
         world.anew("late", 1).expect_err("there is a newer key");
-        // Set anew, or removed and set, since somebody read it to seal it anew.
+        // The secret is set again, or removed and recreated, after it was read for re-encryption.
         world.set("three", 2).expect("set");
         world.anew("one anew", 2).expect_err("it would come back");
         let ((project, name), principal) = (place(), "ada".to_owned());

@@ -1,4 +1,5 @@
-//! Labels that operators give to nodes. They stay when an agent starts anew, and go before its own.
+//! Applies operator labels to nodes. They survive agent restarts and override the agent's own
+//! labels.
 
 use crate::command::LabelNode;
 use crate::error::CommandError;
@@ -7,7 +8,7 @@ use crate::state::{ApplyContext, CommandReply, State};
 
 use super::taint::from_token;
 
-/// Labels of one node at most that operators give.
+/// Maximum number of operator labels per node.
 const LABELS_MAX: usize = 64;
 
 impl State {

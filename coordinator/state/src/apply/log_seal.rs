@@ -1,4 +1,4 @@
-//! How far a worker's bytes are in the blob store.
+//! Records how much of a worker's log and metrics has been sealed into the blob store.
 
 use crate::command::{SealChannel, SealSegment};
 use crate::entity::WorkerPhase;
@@ -6,7 +6,8 @@ use crate::error::CommandError;
 use crate::state::{CommandReply, State};
 
 impl State {
-    /// Logs belong to their attempt: its node may seal them however old the attempt is.
+    /// Applies `SealSegment`. Logs belong to their attempt, so a node may seal them even if the
+    /// attempt is no longer current.
     pub(crate) fn seal(&mut self, command: &SealSegment) -> Result<CommandReply, CommandError> {
         let (attempt, worker) = self
             .worker(&command.worker)
@@ -26,16 +27,18 @@ impl State {
                 command.worker, sealed.to, command.from, command.to
             )));
         }
-        // While the attempt lives, a worker that was given up unstarted may yet be started by another life
-        // of its agent, and then it has a log after all.
+        // While the attempt is live, a worker that was abandoned before it started may still be
+        // started by a restarted agent, and then has a log after all.
         if sealed.complete && command.to > sealed.to && attempt.outcome.is_some() {
             return Err(CommandError::precondition(format!(
                 "worker {} ended its bytes at {}, nothing can follow",
                 command.worker, sealed.to
             )));
         }
-        // A start that came to nothing said that there is no log. The worker began later, and nobody heard of that before
-        // its attempt was given up. One that is gone says nothing more, though others of its gang may live.
+        // An empty, incomplete seal reopens the log. This covers a failed start that reported an
+        // empty log, followed by a successful start that was not reported before the attempt was
+        // abandoned. A released worker writes nothing more, even if others in its gang are still
+        // running.
         let may_write = attempt.outcome.is_none() || worker.phase != WorkerPhase::Released;
         let is_taken_back = command.from == command.to
             && !command.complete

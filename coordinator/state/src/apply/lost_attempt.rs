@@ -1,4 +1,5 @@
-//! Attempts on lost nodes. What runs there may run on, so it is kept until another has its place.
+//! Handles attempts on lost nodes. Such an attempt may still be running, so it stays live until a
+//! replacement is placed.
 
 use runyard_planted::{Bug, planted};
 use runyard_types::{AttemptKey, Cause, NodeName, Outcome, TaskKey};
@@ -10,7 +11,8 @@ use crate::event::EventKind;
 use crate::state::{ApplyContext, CommandReply, State};
 
 impl State {
-    /// The time for which an attempt on a lost node is waited is over: another may take its place.
+    /// Applies `LoseAttempt`: the timeout for an attempt on a lost node has expired, so it may be
+    /// replaced.
     pub(crate) fn lose_attempt(
         &mut self,
         ctx: &mut ApplyContext,
@@ -27,7 +29,8 @@ impl State {
         if self.replaceable.contains_key(&key.task) {
             return Ok(CommandReply::Done);
         }
-        // What was asked to end, and what no other may follow, has nothing to wait for.
+        // An attempt that was asked to stop, or that would not be retried, ends now instead of
+        // waiting for a replacement.
         if self.may_be_followed(&key, &reason) {
             self.replaceable.insert_mut(key.task.clone(), reason.clone());
             let (attempt, task) = (key.to_string(), key.task.clone());
@@ -41,7 +44,7 @@ impl State {
         Ok(CommandReply::Done)
     }
 
-    /// Ends the attempt in whose place another is put now.
+    /// Ends the task's replaceable attempt, if any, because its replacement is being placed.
     pub(super) fn supersede(
         &mut self,
         ctx: &mut ApplyContext,
@@ -57,11 +60,11 @@ impl State {
         self.close_attempt(ctx, &key, outcome, None).map(drop)
     }
 
-    /// Notes for its agent, should that come back, that nobody waits for the attempt any more. Its end is the
-    /// caller's to note.
+    /// Records a stop request for an abandoned attempt, so that its agent stops it if it
+    /// reconnects. The caller must end the attempt.
     pub(super) fn write_off(&mut self, ctx: &mut ApplyContext, key: &AttemptKey, reason: &str) {
         self.replaceable.remove_mut(&key.task);
-        // One that waits for another's room has not begun, as far as is known: that was no try.
+        // As far as is known, a prefetched attempt has not started, so it does not count as a try.
         if self.attempt(key).is_some_and(|(_, attempt)| attempt.is_behind()) {
             self.give_back(ctx, key, reason);
         } else {
@@ -69,7 +72,8 @@ impl State {
         }
     }
 
-    /// A node is heard again: what nobody has replaced there goes on, unless others of its gang are still lost.
+    /// Keeps the attempts on a reconnected node that have not been replaced yet, unless another
+    /// node of their gang is still lost.
     pub(super) fn keep_attempts(&mut self, ctx: &mut ApplyContext, node: &NodeName) {
         let Some(entity) = self.nodes.get(node).filter(|_| !self.replaceable.is_empty()) else {
             return;
@@ -102,7 +106,7 @@ impl State {
         })
     }
 
-    /// Whether another attempt would follow if this one ended by the loss of its node.
+    /// Returns whether the attempt would be retried if it ended because its node was lost.
     fn may_be_followed(&self, key: &AttemptKey, reason: &str) -> bool {
         let Some((_, attempt)) = self.attempt(key) else { return false };
         let outcome = Outcome::Ended { cause: Cause::Error, reason: reason.to_owned() };

@@ -1,5 +1,5 @@
-//! Times for which nodes are to be empty: planned by operators, begun and ended by the leader when the log's clock has come
-//! so far.
+//! Maintenance windows, during which nodes must be empty. Operators schedule them, and the leader
+//! begins and ends them when the state's clock reaches their times.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,9 +12,9 @@ use crate::error::CommandError;
 use crate::event::EventKind;
 use crate::state::{ApplyContext, CommandReply, State};
 
-/// The longest time for which nodes may be away, and the longest that they may be drained before.
+/// Maximum duration of a maintenance window, and of the drain period before it.
 const DURATION_MAX: DurationMs = DurationMs(366 * 86_400_000);
-/// Times that may be planned.
+/// Maximum number of scheduled maintenance windows.
 const PLANNED_MAX: usize = 1_000;
 
 impl State {
@@ -40,7 +40,7 @@ impl State {
         let (closed, opened) = (None, BTreeSet::new());
         let first =
             Maintenance { whom, from, until, lead, reason, principal, closed, opened, every };
-        // Of one that comes again, the first may have been long ago.
+        // The first occurrence of a recurring window may be far in the past.
         let planned = match until > self.clock.wall {
             true => Some(first),
             false => first.next(self.clock.wall),
@@ -87,7 +87,8 @@ impl State {
         Ok(CommandReply::Done)
     }
 
-    /// Drains its nodes that are open; also those that came since it had begun.
+    /// Applies `BeginMaintenance`: drains the window's open nodes, including those that joined
+    /// after it began.
     pub(crate) fn begin_maintenance(
         &mut self,
         ctx: &mut ApplyContext,
@@ -110,8 +111,8 @@ impl State {
         Ok(CommandReply::Done)
     }
 
-    /// What is open here though other maintenance has closed it, somebody has opened by hand. That one does not say any more until
-    /// when it is to be empty.
+    /// Records which of `nodes` are open although another window drained them, which means that an
+    /// operator reopened them. That window no longer sets their drain deadline.
     fn note_opened(&mut self, nodes: &[NodeName]) {
         let is_open = |name: &&NodeName| {
             self.nodes.get(*name).is_some_and(|node| node.eligibility == Eligibility::Open)
@@ -130,7 +131,8 @@ impl State {
         }
     }
 
-    /// Another node of this name is closed like any that comes.
+    /// Removes `node` from all windows' records, so that a later node with the same name is drained
+    /// like any new node.
     pub(super) fn forget_in_plans(&mut self, node: &NodeName) {
         let plans = self.maintenance.iter().filter(|(_, planned)| planned.has_closed(node));
         let plans: Vec<u64> = plans.map(|(number, _)| *number).collect();
@@ -161,13 +163,14 @@ impl State {
         Ok(CommandReply::Done)
     }
 
-    /// Whether nodes are to be closed for it at `wall`.
+    /// Returns whether the window must begin, or has more nodes to drain, at time `wall`.
     pub fn is_due(&self, planned: &Maintenance, wall: TimestampMs) -> bool {
         let is_time = (planned.drains_at()..planned.until).contains(&wall);
         is_time && (planned.closed.is_none() || self.to_close(planned).next().is_some())
     }
 
-    /// Its nodes that take work or are closed for other maintenance, and that nobody has opened since it closed them.
+    /// Returns the nodes that the window still has to drain: those that are open or drained for
+    /// another window, excluding any that it has drained before.
     fn to_close<'a>(
         &'a self,
         planned: &'a Maintenance,
@@ -179,7 +182,8 @@ impl State {
         })
     }
 
-    /// Whether a node is closed as planned, and nobody has closed it by hand since.
+    /// Returns whether `node` is draining for a maintenance window and has not been cordoned or
+    /// drained manually since.
     pub fn is_maintained(&self, node: &Node) -> bool {
         let is_why = |planned: &Arc<Maintenance>| {
             planned.holds(&node.name) && planned.words() == node.reason
@@ -187,7 +191,8 @@ impl State {
         node.eligibility == Eligibility::Draining && self.maintenance.values().any(is_why)
     }
 
-    /// When a node is to be empty next. Of what has closed it already nothing is told, nor where somebody has opened it again.
+    /// Returns when `node` must next be empty. Skips an occurrence that has already drained the
+    /// node, even if an operator has reopened it.
     pub fn closes_at(&self, node: &Node) -> Option<TimestampMs> {
         let meant = self.maintenance.values().filter(|planned| planned.whom.is(node));
         let next =
@@ -198,8 +203,8 @@ impl State {
         next.min()
     }
 
-    /// When planned maintenance of a node began or begins next, and when that ends. Where somebody has opened the node again
-    /// since, it is over for it.
+    /// Returns the start and end of the node's current or next maintenance window. If an operator
+    /// has reopened the node, the current occurrence no longer counts.
     pub fn maintained(&self, node: &Node) -> Option<(TimestampMs, TimestampMs)> {
         let meant = self.maintenance.values().filter(|planned| planned.whom.is(node));
         let times = meant.filter_map(|planned| {
@@ -214,8 +219,9 @@ impl State {
         times.min()
     }
 
-    /// Forgets it, or has it come again as `next`. What it has closed is open then, unless other maintenance wants it closed, or
-    /// somebody has closed it by hand since.
+    /// Removes the window, or replaces it with its `next` occurrence. Reopens the nodes that it
+    /// drained, unless another window needs them drained or an operator has since cordoned or
+    /// drained them.
     fn give_nodes_back(
         &mut self,
         ctx: &mut ApplyContext,
@@ -223,7 +229,7 @@ impl State {
         next: Option<Maintenance>,
         principal: &str,
     ) -> Result<(), CommandError> {
-        // Whoever is due as well takes over first, so that no node is open for a moment.
+        // Begin the other due windows first, so that no node is briefly open in between.
         let wall = self.clock.wall;
         let others = self.maintenance.iter().filter(|(other, _)| **other != number);
         let due = others.filter(|(_, planned)| self.is_due(planned, wall));
@@ -246,7 +252,8 @@ impl State {
         Ok(())
     }
 
-    /// Has a node drained until the first maintenance begins of all that have closed it; opens it where there is none.
+    /// Drains `node` with the earliest start among the windows that hold it as the deadline.
+    /// Reopens it if no window holds it.
     fn follow_plans(
         &mut self,
         ctx: &mut ApplyContext,

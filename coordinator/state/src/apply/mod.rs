@@ -1,4 +1,4 @@
-//! One command a file, and the steps they share.
+//! The command handlers, with one file per command or subject, and the steps that they share.
 
 mod alias;
 mod archive;

@@ -1,4 +1,4 @@
-//! Nodes: joining, sessions, liveness, eligibility.
+//! Applies node commands: joining, sessions, health, liveness and eligibility.
 
 use std::sync::Arc;
 
@@ -153,7 +153,8 @@ impl State {
         Ok(CommandReply::Done)
     }
 
-    /// What runs there runs on: a gang that has found together may not notice.
+    /// Applies `SetUnreachableNodes`. Running work is not stopped, because a gang that has already
+    /// connected may be unaffected.
     pub(crate) fn set_apart(
         &mut self,
         ctx: &mut ApplyContext,
@@ -162,7 +163,7 @@ impl State {
         let SetUnreachableNodes { node: name, apart } = command;
         let node = self.node_mut(&name)?;
         let before = std::mem::replace(&mut node.apart, apart.clone());
-        // Its words may change without being told.
+        // A change in the reason text alone emits no event.
         if !before.keys().eq(apart.keys()) {
             let why = apart.into_values().next().unwrap_or_default();
             self.emit(ctx, None, EventKind::NodeApart { node: name, why });
@@ -170,8 +171,8 @@ impl State {
         Ok(CommandReply::Done)
     }
 
-    /// Tells of devices that fell ill or are well again, and of what those show that are offered. Work on them is the
-    /// leader's to stop.
+    /// Emits events for devices that became unhealthy or recovered, and for changed warnings on
+    /// healthy devices. The leader is responsible for stopping work on unhealthy devices.
     fn tell_devices(&self, ctx: &mut ApplyContext, name: &NodeName, before: &[NodeDevice]) {
         let Some(node) = self.nodes.get(name) else { return };
         for device in &node.devices {
@@ -186,7 +187,8 @@ impl State {
             if was_ill != device.unhealthy.is_some() {
                 self.emit(ctx, None, tell(&device.unhealthy, false));
             }
-            // Why it is withheld says more.
+            // Skip warnings for an unhealthy device: the reason why it is withheld is more
+            // informative.
             let had_sign = was.and_then(|other| other.sign.as_ref());
             if device.unhealthy.is_none() && had_sign != device.sign.as_ref() {
                 self.emit(ctx, None, tell(&device.sign, true));
@@ -194,17 +196,19 @@ impl State {
         }
     }
 
-    /// Notes a trouble that came or went; its words may change without being told.
+    /// Records the health problem that the agent reports. Emits an event only when a problem
+    /// appears or clears, not when its text changes.
     fn note_health(&mut self, ctx: &mut ApplyContext, name: NodeName, trouble: Option<String>) {
         self.note_unwell(ctx, name, |node| node.trouble = trouble);
     }
 
-    /// Whether a node's agent is one that is served. What runs under one that is too old runs to its end.
+    /// Marks the node as outdated if its agent is older than the minimum version, and clears the
+    /// mark otherwise. Work that is already running there continues.
     pub(super) fn hold_to_oldest(&mut self, ctx: &mut ApplyContext, name: &NodeName) {
         let oldest = self.settings.oldest_agent;
         self.note_unwell(ctx, name.clone(), |node| {
             let is_older = |oldest: &ReleaseVersion| {
-                // One that only joined has not said it.
+                // A node that has joined but not yet connected has no version.
                 !node.version.is_empty()
                     && ReleaseVersion::parse(&node.version).is_none_or(|own| own < *oldest)
             };
@@ -212,7 +216,8 @@ impl State {
         });
     }
 
-    /// Changes why a node takes nothing new, and tells where it takes something now that did not, or the other way round.
+    /// Applies `change` to the node, and emits an event if the node becomes unhealthy or recovers
+    /// as a result.
     fn note_unwell(
         &mut self,
         ctx: &mut ApplyContext,
@@ -228,7 +233,7 @@ impl State {
         }
         let why = trouble.clone().unwrap_or_default();
         self.emit(ctx, None, EventKind::NodeHealth { node: name.clone(), trouble: why });
-        // What only waits there can as well run elsewhere.
+        // Requeue prefetched attempts, which can just as well run elsewhere.
         if let Some(trouble) = trouble {
             self.give_back_all(ctx, &name, &format!("node {name} takes no new work: {trouble}"));
         }
@@ -258,7 +263,7 @@ impl State {
         Ok(CommandReply::Done)
     }
 
-    /// Who leaves when is the leader's to say.
+    /// Applies `DrainNode`. The leader decides which attempts to evict and when.
     pub(crate) fn drain_node(
         &mut self,
         ctx: &mut ApplyContext,
@@ -298,7 +303,7 @@ impl State {
                 principal,
             },
         );
-        // What only waits there can as well run elsewhere.
+        // Requeue prefetched attempts, which can just as well run elsewhere.
         if eligibility != Eligibility::Open {
             self.give_back_all(ctx, &name, &format!("node {name} is {word}"));
         }

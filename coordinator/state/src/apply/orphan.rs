@@ -1,6 +1,9 @@
-//! Workers that a node has and nobody knows. Absence never kills: they run until an operator says otherwise. Only
-//! attempts of tasks that the group does know are stopped by itself: they could never end these, and hold what the next
-//! attempt needs.
+//! Tracks orphans: workers that a node reports but the state does not know.
+//!
+//! Being absent from the state never kills a worker, so an orphan runs until an operator stops it.
+//! The exception is a forgotten attempt of a task that the cluster does know, which is stopped
+//! automatically: it could never complete the task, and it holds resources that the next attempt
+//! needs.
 
 use runyard_types::{Cause, NodeName, WorkerKey};
 
@@ -17,7 +20,7 @@ impl State {
         command: SetOrphans,
     ) -> Result<CommandReply, CommandError> {
         let SetOrphans { node: name, orphans } = command;
-        // One that was placed meanwhile is known after all.
+        // A worker that was placed in the meantime is not an orphan.
         let unknown = |key: &WorkerKey| {
             !self.worker(key).is_some_and(|(_, worker)| {
                 worker.node == name && worker.phase != WorkerPhase::Released
@@ -42,7 +45,8 @@ impl State {
         Ok(CommandReply::Done)
     }
 
-    /// Workers that a node has of tasks that go on without them, and that nobody has stopped yet.
+    /// Returns the node's orphans that belong to known tasks and have not been asked to stop yet.
+    /// Empty unless the cluster was re-bootstrapped.
     pub fn forgotten_orphans(&self, node: &NodeName) -> Vec<WorkerKey> {
         let Some(listed) = self.nodes.get(node).filter(|_| self.may_have_forgotten()) else {
             return Vec::new();

@@ -1,4 +1,5 @@
-//! Coordinators that enter, tell where they are, and leave.
+//! Applies membership commands: coordinators join, announce their addresses, and are halted,
+//! replaced or removed.
 
 use crate::command::{HaltPeer, JoinPeer, RemovePeer, ReplacePeer, SetPeer};
 use crate::entity::{JoinedMember, Peer, PendingReplacement, TokenKind};
@@ -29,7 +30,7 @@ impl State {
         Ok(CommandReply::Done)
     }
 
-    /// The founder of a group enters by this, too.
+    /// Applies `SetPeer`. The cluster's first coordinator is also added this way.
     pub(crate) fn set_peer(&mut self, command: SetPeer) -> Result<CommandReply, CommandError> {
         let SetPeer { peer, address, addresses, version, state_version } = command;
         let known = self.peers.get(&peer);
@@ -38,7 +39,7 @@ impl State {
                 "peer {peer:016x} was removed for ever"
             )));
         }
-        // One that was halted and speaks again has taken over the others' state.
+        // A halted peer that announces itself again has adopted the other peers' state.
         let known = Peer {
             address,
             addresses,
@@ -52,7 +53,8 @@ impl State {
         Ok(CommandReply::Done)
     }
 
-    /// The peer itself never comes this far: its program stops before the entry.
+    /// Applies `HaltPeer`. The halted peer never applies this entry, because its process stops
+    /// before it.
     pub(crate) fn halt_peer(
         &mut self,
         ctx: &mut ApplyContext,
@@ -77,9 +79,10 @@ impl State {
         if known.removed {
             return Ok(CommandReply::Done);
         }
-        // Whoever asks for it again is told that it is done.
+        // Keep a completed replacement, so that a repeated request can report success.
         let replacement = known.replacement.clone().filter(|it| it.by.is_some());
-        // One that never told where it is has a token's word only, and may never come.
+        // A peer without an address has only redeemed a join token and may never start, so it does
+        // not count.
         let others = |(id, other): &(&u64, &Peer)| {
             **id != *peer && !other.removed && !other.address.is_empty()
         };
@@ -89,14 +92,15 @@ impl State {
             ));
         }
         self.peers.insert_mut(*peer, Peer { removed: true, replacement, ..Peer::default() });
-        // Whose place it was to take stays.
+        // If the removed peer was a replacement, the peer that it was meant to replace stays.
         self.each_replacement(|replacement| replacement.by != Some(*peer));
         let kind = EventKind::PeerRemoved { peer: *peer, principal: principal.clone() };
         self.emit(ctx, None, kind);
         Ok(CommandReply::Done)
     }
 
-    /// Asked again with another token, only that one counts.
+    /// Applies `ReplacePeer`. If the command is repeated with another token, only the newer token
+    /// counts.
     pub(crate) fn replace_peer(
         &mut self,
         command: ReplacePeer,
@@ -113,7 +117,8 @@ impl State {
         Ok(CommandReply::Done)
     }
 
-    /// Changes what is said of who replaces whom; what `keep` refuses is forgotten. Of peers that have left, it is history.
+    /// Calls `keep` on each pending replacement, and drops those for which it returns `false`.
+    /// Records of removed peers are left unchanged.
     fn each_replacement(&mut self, mut keep: impl FnMut(&mut PendingReplacement) -> bool) {
         let replaced =
             self.peers.iter().filter(|(_, peer)| !peer.removed && peer.replacement.is_some());

@@ -1,4 +1,5 @@
-//! Giving a task's next attempt its nodes and devices, all or nothing.
+//! Applies placements, which create a task's next attempt and allocate all of its nodes and devices
+//! atomically.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -66,7 +67,7 @@ impl State {
             placed_at: wall,
             started_at: None,
             ended_at: None,
-            // A gang of one has nobody to wait for: it saves a round trip.
+            // A single worker has no gang to wait for, so starting at once saves a round trip.
             go: placement.workers.len() == 1 && placement.after.is_none(),
             outcome: None,
             exit: None,
@@ -114,7 +115,8 @@ impl State {
         Ok(key)
     }
 
-    /// What an hour of these devices costs, as far as their nodes say it. A price that changes later changes nothing here.
+    /// Returns the hourly cost of the workers' devices, for nodes that have a price. Later price
+    /// changes do not affect the attempt.
     fn hour_costs(&self, workers: &[WorkerPlacement]) -> BTreeMap<String, u64> {
         let mut costs = BTreeMap::new();
         if !self.notes_prices() {
@@ -151,7 +153,7 @@ impl State {
                 task.nodes
             )));
         }
-        // Not only the last one: a node that was lost may be back with an older one.
+        // Check all attempts, not only the last: a lost node may have returned with an older one.
         if let Some(before) = self.holding(task) {
             return Err(CommandError::precondition(format!(
                 "attempt {key}.{} is not released",
@@ -203,7 +205,7 @@ impl State {
         let fits = |used: u64, wanted: u64, all: u64| {
             used.checked_add(wanted).is_some_and(|sum| sum <= all)
         };
-        // What waits for another's room gets that.
+        // A prefetched attempt inherits its predecessor's allocation, so it needs no free capacity.
         if !behind && !fits(node.used.cpu.0, task.resources.cpu.0, node.cpu.0) {
             return Err(CommandError::precondition(format!("node {name} has too little CPU left")));
         }

@@ -1,5 +1,5 @@
-//! Attempts that leave their places to a task that goes before them. Who they are is the leader's to say; here it is checked
-//! that they may be asked at all.
+//! Applies preemption, which stops attempts in favour of a higher-priority task. The leader chooses
+//! the victims; this module checks that they may be preempted.
 
 use runyard_types::{AttemptKey, Cause, Parent};
 
@@ -9,12 +9,15 @@ use crate::error::CommandError;
 use crate::event::EventKind;
 use crate::state::{ApplyContext, CommandReply, State};
 
-/// The classes of the pipeline file are so far apart; what a submission adds stays within its class.
+/// The distance between the priority classes of the pipeline file. The priority that a submission
+/// adds stays within a class.
 const CLASS: i32 = 1_000_000;
 
 impl Task {
-    /// The class by which it is judged who gives way to whom: only a lower one does. What serves goes first in the queue, and
-    /// takes the places of low work alone: a new model is no reason to end a training.
+    /// Returns the task's priority class. A task can preempt only tasks of a lower class.
+    ///
+    /// Replicas come first in the queue but have the normal class, so they preempt only
+    /// low-priority work: deploying a model is no reason to stop training.
     pub fn class(&self) -> i32 {
         match self.key.parent {
             Parent::Stage { .. } => (self.priority + CLASS / 2).div_euclid(CLASS),
@@ -76,7 +79,7 @@ impl State {
         Err(CommandError::precondition(format!("attempt {key} does not give way: {why}")))
     }
 
-    /// Whether some have not left yet who are to make room.
+    /// Returns whether any victim of the preemption still holds resources.
     pub fn is_being_made(&self, room: &PreemptionReservation) -> bool {
         let holds = |victim: &AttemptKey| {
             let attempt = self.attempt(victim).map(|(_, attempt)| attempt);

@@ -1,4 +1,4 @@
-//! What projects may hold at one time, and what they hold.
+//! Enforces per-project quotas and tracks usage.
 
 use std::collections::BTreeMap;
 
@@ -10,23 +10,25 @@ use crate::error::CommandError;
 use crate::event::EventKind;
 use crate::state::{ApplyContext, CommandReply, State};
 
-/// Admins that a refusal names.
+/// Maximum number of admins named in a quota error.
 const NAMED_MAX: usize = 3;
 
 impl State {
-    /// What a project holds now: its runs and its tasks that are not at their end.
+    /// Returns the numbers of unfinished runs and unfinished tasks of `project`.
     pub fn held_by(&self, project: &ProjectName) -> (u32, u32) {
         let runs = self.live_runs.get(project).copied().unwrap_or(0);
         (runs, self.project_tasks.get(project).copied().unwrap_or(0))
     }
 
-    /// The GPUs that each project's workers have: of a gang all, and of deployments, too. Not those on lost nodes, which may be
-    /// given anew elsewhere, nor those that a process keeps which can't be ended.
+    /// Returns the number of GPUs held by each project, including all gang workers and deployment
+    /// replicas. Excludes GPUs on lost nodes, whose work may be placed elsewhere, and GPUs held by
+    /// unkillable processes.
     pub fn gpus_held(&self) -> BTreeMap<&ProjectName, u32> {
         self.gpus_of(|_| true)
     }
 
-    /// Those of them that replicas of deployments have, which don't end by themselves.
+    /// Returns the number of GPUs held by each project's deployment replicas, which do not finish
+    /// on their own.
     pub fn gpus_served(&self) -> BTreeMap<&ProjectName, u32> {
         self.gpus_of(|task| matches!(task.parent, Parent::Revision { .. }))
     }
@@ -43,7 +45,9 @@ impl State {
         held
     }
 
-    /// Whether a project ever had a run, or has secrets or a user of its own. A quota makes none: its name may be a slip.
+    /// Returns whether `project` is the default project, has ever had a run, or has a secret or a
+    /// user with a role in it. A quota alone does not count, because the project name in it may be
+    /// a typo.
     pub fn knows_project(&self, project: &ProjectName) -> bool {
         let has_run = || self.numbers.keys().any(|(own, _)| own == project);
         let has_secret = || self.secrets.keys().any(|(own, _)| own == project);
@@ -52,7 +56,7 @@ impl State {
         *project == ProjectName::default_project() || has_run() || has_secret() || has_user()
     }
 
-    /// The projects that hold anything.
+    /// Returns the projects that have unfinished runs or tasks. A project may appear twice.
     pub fn holders(&self) -> impl Iterator<Item = &ProjectName> {
         self.live_runs.keys().chain(self.project_tasks.keys())
     }
@@ -69,7 +73,7 @@ impl State {
         let Quota { runs, tasks, stored, gpus } = quota;
         let kind = EventKind::QuotaSet { runs, tasks, stored, gpus, principal };
         self.emit(ctx, Some(&project), kind);
-        // Whether it is full by this one is told anew.
+        // Clear the flag, so that reaching the new quota emits an event again.
         self.full.remove_mut(&project);
         if quota == Quota::default() {
             self.quotas.remove_mut(&project);
@@ -79,7 +83,8 @@ impl State {
         Ok(CommandReply::Done)
     }
 
-    /// Tells once that a project has stored all that its quota gives it. When it has room again, that is forgotten.
+    /// Applies `RecordStorageUsage`: emits one event when a project reaches its storage quota, and
+    /// resets when usage falls below it.
     pub(crate) fn note_stored(
         &mut self,
         ctx: &mut ApplyContext,
@@ -100,7 +105,7 @@ impl State {
         CommandReply::Done
     }
 
-    /// Whether a project may hold another run, and so many tasks more.
+    /// Checks that the project's quota allows one more run and `count` more tasks.
     pub(super) fn check_quota(
         &self,
         project: &ProjectName,
@@ -120,11 +125,11 @@ impl State {
         Err(self.exhausted(project, &over, "wait for runs to end, cancel some, or "))
     }
 
-    /// Whether a project that has so much in the blob store may be given more to store. What it runs may always store its
-    /// logs and results.
+    /// Checks that a project that stores `has` bytes in the blob store may upload more. Running
+    /// tasks may always store their logs and results.
     ///
     /// # Errors
-    /// That its quota is used up, and whom to ask.
+    /// Fails if the quota is used up. The message names admins to ask.
     pub fn check_stored(&self, project: &ProjectName, has: ByteSize) -> Result<(), CommandError> {
         match self.quotas.get(project).and_then(|quota| quota.stored) {
             Some(most) if has >= most => {
@@ -146,7 +151,8 @@ impl State {
         }
     }
 
-    /// Keeps the counts of open tasks: of a project, and of all.
+    /// Updates the per-project and total counts of unfinished tasks, adding `begin` and subtracting
+    /// `end`.
     pub(super) fn count_open_tasks(&mut self, project: &ProjectName, begin: u32, end: u32) {
         self.open_tasks = (self.open_tasks + begin).saturating_sub(end);
         let own = self.project_tasks.get(project).copied().unwrap_or(0);
@@ -156,7 +162,8 @@ impl State {
         }
     }
 
-    /// A program that did not count by project leaves a state without these counts.
+    /// Fills in the per-project task counts of a state written by an older binary that did not
+    /// maintain them.
     pub(crate) fn count_tasks_of_older(&mut self) {
         if self.open_tasks > 0 && self.project_tasks.is_empty() {
             self.project_tasks = open_tasks(self).into_iter().collect();
@@ -164,7 +171,7 @@ impl State {
     }
 }
 
-/// The same counted anew.
+/// Recounts the unfinished tasks of each project from scratch.
 fn open_tasks(state: &State) -> BTreeMap<ProjectName, u32> {
     let mut counts = BTreeMap::new();
     for task in state.tasks.values().filter(|task| !task.state.is_final()) {
@@ -173,7 +180,7 @@ fn open_tasks(state: &State) -> BTreeMap<ProjectName, u32> {
     counts
 }
 
-/// What is counted by project is what is there.
+/// Checks the invariant that the per-project task counts match the actual tasks.
 pub(crate) fn check_quotas(state: &State, mut found: impl FnMut(String)) {
     let counted: BTreeMap<ProjectName, u32> =
         state.project_tasks.iter().map(|(project, count)| (project.clone(), *count)).collect();
@@ -212,7 +219,7 @@ mod tests {
             outcome.map_err(|refusal| refusal.to_string())
         }
 
-        /// Of four tasks.
+        /// Submits a run with four tasks.
         fn submit(&mut self, place: &str) -> Result<String, String> {
             let parsed = runyard_pipeline::parse("runyard.yaml", GRID).expect("a pipeline");
             let key = Uid(ulid::Ulid::from_parts(WALL_MS, self.index.into()));
@@ -267,7 +274,7 @@ mod tests {
             assert!(full.contains(part), "`{part}` is missing in {full}");
         }
         env.submit("speech").expect("another's quota");
-        // What is there stays when the quota falls below it, and may always end.
+        // Existing work is unaffected when the quota is lowered below it, and may always finish.
         env.set(None, Some(7)).expect("set");
         let full = env.submit("vision").expect_err("full");
         assert!(full.contains("8 open tasks, and with 4 more"), "{full}");

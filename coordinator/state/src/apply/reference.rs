@@ -1,4 +1,5 @@
-//! A task that judges another model by a run's own evaluation.
+//! Adds a reference task, which runs a run's own evaluation stage on another model for comparison
+//! in a gate.
 
 use std::sync::Arc;
 

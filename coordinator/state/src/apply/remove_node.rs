@@ -1,4 +1,4 @@
-//! Nodes that are taken out of the group.
+//! Removes nodes from the cluster.
 
 use runyard_types::{Cause, Outcome, WorkerKey};
 
@@ -9,8 +9,9 @@ use crate::event::EventKind;
 use crate::state::{ApplyContext, CommandReply, State};
 
 impl State {
-    /// Nothing of a removed node may come back: what it held is free, and what it ran is given up. The rest of its
-    /// logs is lost: the leader closes them, with the cut in them.
+    /// Applies `RemoveNode`. The node cannot return, so its resources are released and its attempts
+    /// are abandoned. The unsealed parts of its logs are lost; the leader closes those logs with a
+    /// truncation marker.
     pub(crate) fn remove_node(
         &mut self,
         ctx: &mut ApplyContext,
@@ -39,7 +40,8 @@ impl State {
         }
         let workers: Vec<WorkerKey> = node.workers.iter().cloned().collect();
         let reason = format!("node {name} was removed by {principal}");
-        // All ends before anything is released: a freed room must not pass to one that waits there.
+        // End all attempts before releasing any, so that no freed allocation passes to a prefetched
+        // attempt on this node.
         for key in &workers {
             if self.attempt(&key.attempt).is_some_and(|(_, attempt)| attempt.outcome.is_none()) {
                 self.write_off(ctx, &key.attempt, &reason);

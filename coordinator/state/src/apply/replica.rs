@@ -1,4 +1,5 @@
-//! Replicas that leave the state: with their revision, or attempt by attempt where they are often started anew.
+//! Archives replicas, either whole once their revision has ended, or attempt by attempt if they
+//! restart often.
 
 use runyard_types::{Digest, Parent, ProjectName, TaskKey, encode};
 
@@ -9,8 +10,8 @@ use crate::error::CommandError;
 use crate::state::State;
 
 impl State {
-    /// The last attempt of a replica that may leave for the archive; with the newest, the replica itself may. `None` if
-    /// nothing may.
+    /// Returns the number of the replica's last attempt that can be archived, or `None` if there is
+    /// nothing to archive. If it is the newest attempt, the replica itself can be archived.
     pub fn replica_may_leave(&self, task: &Task) -> Option<u32> {
         let Parent::Revision { deployment, revision } = &task.key.parent else { return None };
         let revision = self.deployment(&task.key.project, deployment)?.revision(*revision)?;
@@ -19,13 +20,14 @@ impl State {
         if is_over && past == task.attempts.len() {
             return Some(task.newest());
         }
-        // Whoever asks for a replica asks for its newest attempt.
+        // Keep the newest attempt, because queries about a replica need it.
         let past = past.min(task.attempts.len().saturating_sub(1));
         let last = task.attempts.get(past.checked_sub(1)?)?;
         Some(last.number)
     }
 
-    /// Tells whether the attempts of a replica up to that number are still what they were.
+    /// Returns a digest that detects whether the replica's attempts up to number `to` have changed
+    /// since they were copied to the archive.
     pub fn copy_of_attempts(&self, task: &Task, to: u32) -> Digest {
         let leaving = task.attempts.iter().take_while(|attempt| attempt.number <= to).count();
         let mut known = encode(&(&task.key, &task.earlier, to));

@@ -1,4 +1,4 @@
-//! Forward steps of workers, as their node reports them.
+//! Applies the worker progress that nodes report. A worker's phase only moves forward.
 
 use runyard_types::{Cause, NodeName, Outcome, WorkerKey};
 
@@ -54,7 +54,8 @@ impl State {
             WorkerStep::Finished => self.forward(key, phase, WorkerPhase::Finished, 0, false)?,
             WorkerStep::Released => self.release_worker(key, phase)?,
             WorkerStep::Wedged { reason } => {
-                // Reports are whole: the same word comes again with each. What is seen of it may change.
+                // Each report carries the full status, so the same step arrives repeatedly. Only
+                // its reason may change.
                 let is_news = !wedged || notes_wedged && worker.wedged.as_ref() != Some(&reason);
                 if phase == WorkerPhase::Released || !is_news {
                     return Err(backward(key, phase));
@@ -79,7 +80,7 @@ impl State {
                 );
             }
             WorkerStep::Idle { reason } => {
-                // Reports are whole here, too.
+                // Reports repeat the idle status too, so accept only a transition.
                 if phase != WorkerPhase::Running || ended || idle != reason.is_empty() {
                     return Err(backward(key, phase));
                 }
@@ -102,7 +103,8 @@ impl State {
         port: u16,
         ended: bool,
     ) -> Result<(), CommandError> {
-        // A gang's worker whose attempt has ended may not start; it may only finish and release.
+        // Once its attempt has ended, a gang's worker may not start. It may only finish and be
+        // released.
         if from >= to || ended {
             return Err(backward(key, from));
         }
@@ -145,7 +147,7 @@ impl State {
         Ok(())
     }
 
-    /// What follows for the attempt as a whole.
+    /// Updates the attempt as a whole after one of its workers has advanced.
     fn after_step(&mut self, ctx: &mut ApplyContext, key: &WorkerKey) -> Result<(), CommandError> {
         let wall = self.clock.wall;
         let task = self.task_mut(&key.attempt.task)?;
@@ -153,7 +155,8 @@ impl State {
         if attempt.outcome.is_some() {
             return Ok(());
         }
-        // One that ended before its gang was prepared is no part of a whole gang.
+        // Require exactly `Prepared`: a worker that has already finished leaves the gang
+        // incomplete.
         let prepared = |worker: &Worker| worker.phase == WorkerPhase::Prepared;
         if !attempt.go
             && attempt.after.is_none()
@@ -172,7 +175,8 @@ impl State {
             self.emit(ctx, Some(&key.attempt.task.project), kind);
             return Ok(());
         }
-        // A worker that is gone without a result, as when it never started, ends the attempt.
+        // If all workers were released without a result, for example because they never started,
+        // the attempt ends.
         if attempt.is_released() {
             let outcome = match &attempt.stop {
                 Some(stop) => Outcome::Ended { cause: stop.cause, reason: stop.reason.clone() },
@@ -183,7 +187,7 @@ impl State {
             };
             return self.end_attempt(ctx, &key.attempt, outcome, None);
         }
-        // A gang runs whole or not at all: without one of its workers, the rest works for nothing.
+        // A gang runs whole or not at all, so stop the other workers once one is gone.
         if attempt.workers.iter().any(|worker| worker.phase == WorkerPhase::Released) {
             let reason = format!("worker {key} was released before the gang's end");
             self.request_stop(ctx, &key.attempt, Cause::Error, &reason);
@@ -205,7 +209,8 @@ impl State {
         Ok(())
     }
 
-    /// Drops the attempt from the unsettled ones once nothing of it is held or unsealed.
+    /// Removes the attempt from `unsettled` once it has ended, its workers are released and their
+    /// logs are complete.
     pub(super) fn settle(&mut self, key: &runyard_types::AttemptKey) {
         let settled = self.attempt(key).is_none_or(|(_, attempt)| {
             attempt.outcome.is_some()

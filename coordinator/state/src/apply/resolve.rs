@@ -1,4 +1,5 @@
-//! What becomes of tasks whose needs are at their end.
+//! Applies resolutions, which queue, restore, start, skip or fail tasks whose dependencies have
+//! finished.
 
 use runyard_pipeline::StageKind;
 use runyard_types::{Cause, TaskKey};
@@ -110,7 +111,8 @@ impl State {
     }
 }
 
-/// Whether a task gets what it got before, as far as anybody can tell: a mount that nobody could look into is no other one.
+/// Returns whether a task's inputs are unchanged, as far as is known. A mount whose fingerprint is
+/// unknown counts as unchanged.
 fn is_alike(before: &[ResolvedInput], now: &[ResolvedInput]) -> bool {
     let is_same = |(before, now): (&ResolvedInput, &ResolvedInput)| {
         let (mut before, mut now) = (before.clone(), now.clone());

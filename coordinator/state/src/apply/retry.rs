@@ -1,4 +1,4 @@
-//! Running again what did not succeed.
+//! Applies `RetryRun`, which reruns the tasks of a finished run that did not succeed.
 
 use std::collections::BTreeSet;
 
@@ -83,7 +83,8 @@ impl State {
             }
             task.gate = None;
             task.revision = None;
-            // What the earlier try left is told by its attempt and its log, not as if it were this one's.
+            // Clear the previous result so that it is not mistaken for the retry's. The earlier
+            // attempt and its log remain.
             task.result = Default::default();
             task.cached &= !tells_reruns;
             task.cache_reason.clear();
@@ -91,7 +92,8 @@ impl State {
         }
         let entity =
             self.run(project, name).ok_or_else(|| CommandError::not_found("run", name))?.clone();
-        // Also the stages that a gate asked for, which the file does not name.
+        // Iterate over the run's stages to include those added by a gate, which are not in the
+        // pipeline file.
         for (stage, progress) in &entity.stages {
             let needs = run.pipeline.stage(stage.as_str()).map_or(&[][..], |stage| &stage.needs);
             let ready =
@@ -103,11 +105,13 @@ impl State {
         Ok(CommandReply::Tasks(keys.into_iter().collect()))
     }
 
-    /// The stages that are done again before a deploy stage: the run's own gate that had moved the alias which
-    /// the stage follows, if that has gone back meanwhile, and what stands between the two.
+    /// Returns the stages to rerun before retrying a deploy stage. If a gate of this run moved the
+    /// alias that the stage follows, and the alias has since moved back, these are that gate and
+    /// the stages between the two.
     ///
-    /// The alias names the model that serves: the stage alone would deploy that and call it a success. And only a
-    /// gate may move the alias on, against the champion of now.
+    /// The alias then points to the model that is already serving, so the deploy stage alone would
+    /// redeploy that model and report success. Only a gate may move the alias forward, by comparing
+    /// against the current champion.
     fn gates_again(&self, run: &Run, deploy: &TaskKey) -> Vec<StageName> {
         let Some(StageKind::Deploy(deployment)) = self.kind_of(deploy) else { return Vec::new() };
         let Parent::Stage { stage: serve, .. } = &deploy.parent else { return Vec::new() };
@@ -128,7 +132,7 @@ impl State {
                 && !left.any(|root| Some(root) == named)
         };
         let gates = run.pipeline.stages.iter().filter(gone_back);
-        // A gate that the stage does not stand behind is none of its business.
+        // Ignore gates that the deploy stage does not depend on.
         gates
             .filter_map(|gate| run.pipeline.stages_between(gate.name.as_str(), serve.as_str()).ok())
             .flatten()
@@ -136,7 +140,7 @@ impl State {
     }
 }
 
-/// Whether `stage` needs `other`, directly or through others.
+/// Returns whether `stage` depends on `other`, directly or transitively.
 fn needs(
     pipeline: &runyard_pipeline::Pipeline,
     stage: &runyard_types::StageName,

@@ -1,4 +1,5 @@
-//! The life of a revision: the leader moves it on, a gateway only ever back.
+//! The lifecycle of a revision. The leader advances a revision; a gateway can only fail it or roll
+//! it back.
 
 use runyard_pipeline::StageKind;
 use runyard_types::{AttemptKey, Cause, DeploymentName, ProjectName, TaskKey};
@@ -39,7 +40,8 @@ impl State {
                 let entity = self.deployment_mut(project, name)?;
                 entity.serving = Some(*number);
                 entity.made_room = None;
-                // It may have been stopped to make room, and is then not what serves.
+                // The revision being rolled back may have been stopped to free capacity, so it can
+                // differ from `before`.
                 let left = entity.leaving.take();
                 if let Some(bad) = left {
                     let (to, why) = (RevisionState::RolledBack, "rolled back");
@@ -132,8 +134,8 @@ impl State {
         Ok(CommandReply::Done)
     }
 
-    /// Ends a revision that has never served, and goes on without it. `what` it was, for the record of the alias, and
-    /// why.
+    /// Fails a revision that has never served, and continues without it. `what` describes the event
+    /// in the alias history, and `reason` explains it.
     pub(super) fn fail_start(
         &mut self,
         ctx: &mut ApplyContext,
@@ -145,11 +147,13 @@ impl State {
         self.go_on_without(ctx, (project, name), number, what)
     }
 
-    /// What follows when a revision does not come to serve. Its alias goes back to what the next candidate is judged
-    /// against: what serves, as a rule. What was stopped to make room is started anew.
+    /// Recovers after revision `number` fails to reach serving.
     ///
-    /// Where what serves was itself rolled back from, it is neither a measure nor wanted: another one takes its place,
-    /// if there is one.
+    /// Its alias moves back to the baseline for the next candidate, which is normally the serving
+    /// revision. A revision that was stopped to free capacity is recreated.
+    ///
+    /// If the serving revision is itself being rolled back, it is not a valid baseline, and another
+    /// revision replaces it if one is available.
     pub(super) fn go_on_without(
         &mut self,
         ctx: &mut ApplyContext,
@@ -184,9 +188,11 @@ impl State {
         }
     }
 
-    /// Starts a revision anew while nothing is up: the one that was stopped to make room, or another in its place. It
-    /// has proved itself: it serves as soon as it can, however often its replicas must be started, and the next
-    /// rollout need not wait for it.
+    /// Recreates `next` as a new revision while nothing is running. `next` is either `stopped`,
+    /// which was stopped to free capacity, or its replacement.
+    ///
+    /// The revision has served before, so it is marked as serving immediately: its replicas restart
+    /// as often as needed, and the next rollout does not wait for it.
     fn start_at_once(
         &mut self,
         ctx: &mut ApplyContext,
@@ -201,7 +207,7 @@ impl State {
         let is_bad = entity.leaving.take().is_some();
         let is_same = next.number == stopped.number;
         if is_bad && is_same {
-            // There is nothing better. What was said of it holds for its new number.
+            // There is no better revision, so carry the rolled-back status over to the new number.
             entity.leaving = Some(number);
             entity.latch = entity.latch.max(number);
         }
@@ -217,7 +223,8 @@ impl State {
         Ok(())
     }
 
-    /// Ends a revision that does not serve: its replicas stop, its stage fails, what served goes on.
+    /// Ends a revision: sets its `state`, stops its replicas, and fails the deploy task that is
+    /// waiting for it. Other revisions are unaffected.
     pub(super) fn give_up_revision(
         &mut self,
         ctx: &mut ApplyContext,
@@ -242,7 +249,8 @@ impl State {
         Ok(())
     }
 
-    /// Why a deploy stage failed, behind what its users want to know first: who answers them now.
+    /// Returns a deploy task's failure reason, prefixed with what users want to know first: which
+    /// revision serves now.
     fn with_what_serves(
         &self,
         (project, name): (&ProjectName, &DeploymentName),
@@ -254,7 +262,8 @@ impl State {
         let Some(deployment) = deployment else { return reason.to_owned() };
         let told = match (state, deployment.serving) {
             (RevisionState::RolledBack, Some(to)) => format!("rolled back to revision {to}"),
-            // One that was itself rolled back from may give way to another at once.
+            // Do not name a revision that is itself being rolled back, because it may be replaced
+            // at once.
             (RevisionState::Failed, Some(to)) if deployment.leaving != Some(to) => {
                 format!("revision {number} did not come to serve, revision {to} goes on")
             }
@@ -263,14 +272,15 @@ impl State {
         if reason.is_empty() { told } else { format!("{told}: {reason}") }
     }
 
-    /// Whether the deploy stage waits for this revision; one that was retried waits for another.
+    /// Returns whether the deploy task is waiting for `revision`. A retried task waits for a
+    /// different one.
     fn is_carrying_out(&self, task: &TaskKey, revision: u32) -> bool {
         self.tasks
             .get(task)
             .is_some_and(|task| task.state == TaskState::Active && task.revision == Some(revision))
     }
 
-    /// Takes back what a cancelled deploy stage has begun and not brought to its end.
+    /// Aborts the unfinished rollout of a cancelled deploy task.
     pub(super) fn withdraw_revision_of(
         &mut self,
         ctx: &mut ApplyContext,
@@ -287,7 +297,7 @@ impl State {
         let to = RevisionState::Failed;
         self.set_revision_state(ctx, &task.project, &name, number, to, reason);
         self.stop_replicas(ctx, &task.project, &name, number, reason);
-        // It is there: it was looked up above.
+        // Cannot fail: the deployment was looked up above.
         let _ = self.go_on_without(ctx, (&task.project, &name), number, "cancelled rollout");
     }
 
@@ -344,8 +354,8 @@ impl State {
         }
     }
 
-    /// Says what became of a revision's model. The last word holds: what was rolled back once may serve again, with
-    /// other code or because a person wants it.
+    /// Sets the status of a revision's model version. The latest status wins, because a rolled-back
+    /// model may serve again with different code or at a user's request.
     pub(super) fn mark_version(
         &mut self,
         project: &ProjectName,

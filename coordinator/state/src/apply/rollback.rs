@@ -1,4 +1,4 @@
-//! Going back: by a gateway's watch, or by a person.
+//! Rolls deployments back, either at a user's request or after a gateway's automatic rollback.
 
 use runyard_types::{DeploymentName, ProjectName};
 
@@ -29,13 +29,15 @@ impl State {
         };
         let is_way_back = deployment.rolling().is_some_and(|it| is_way_back(&deployment, it));
         if is_way_back || deployment.made_room.is_some() {
-            // What it was to replace goes on, or is started anew: as after a failed start.
+            // Treat this like a failed start: the revision that was to be replaced keeps serving or
+            // is recreated.
             let standing = deployment.standing().map(|standing| standing.number);
             if to.is_some() && *to != standing {
                 return Err(no_way_back(name, standing, *to));
             }
             if let Some(left) = deployment.leaving.filter(|_| is_way_back || to.is_some()) {
-                // Whoever takes a rollback back has nothing against that one any more.
+                // Undoing a rollback also clears the rolled-back status of the revision that it was
+                // leaving.
                 self.deployment_mut(project, name)?.leaving = None;
                 self.mark_version(project, name, left, VersionStatus::Served);
             }
@@ -49,7 +51,8 @@ impl State {
             Some(number) == target || revision.is_some_and(|r| r.state == RevisionState::Warm)
         };
         let Some(wanted) = to.or(target).filter(|wanted| is_up(*wanted)) else {
-            // A canary goes back to what serves beside it, and to nothing else that is not there.
+            // The target is not running and must be recreated. That is not allowed during a
+            // rollout: a canary can only roll back to a running revision.
             let earlier = self.earlier(&deployment, from, *to);
             let earlier = earlier
                 .filter(|_| deployment.rolling().is_none())
@@ -59,15 +62,15 @@ impl State {
             return Ok(CommandReply::Revision(from));
         };
         if to.is_some() {
-            // Whoever names a revision wants just that, whatever was said of it.
+            // An explicitly named revision is used even if it was rolled back before.
             self.deployment_mut(project, name)?.leaving = None;
         }
         let beside = target.filter(|beside| deployment.rolling().is_some() && wanted != *beside);
         let names = (project, name);
         match beside {
             None => self.go_back(ctx, names, (from, wanted), principal, reason, 0)?,
-            // Further back than to what serves beside the canary: that goes as well, and first, for the canary's
-            // model may be the wanted one's.
+            // The target is older than the revision that serves beside the canary, so roll that one
+            // back too. Do it first, because the canary may have the same model as the target.
             Some(serving) => {
                 self.go_back(ctx, names, (serving, wanted), principal, reason, 0)?;
                 self.go_back(ctx, names, (from, wanted), principal, reason, 0)?;
@@ -76,8 +79,9 @@ impl State {
         Ok(CommandReply::Revision(from))
     }
 
-    /// Takes in that a gateway has gone back from a revision by itself. What it went back to may be gone meanwhile,
-    /// if the gateway was cut off: then an earlier one is started anew.
+    /// Records that a gateway has automatically rolled back from revision `from`. If the gateway
+    /// was partitioned, its fallback may have been stopped since; an earlier revision is then
+    /// recreated.
     pub(super) fn follow_back(
         &mut self,
         ctx: &mut ApplyContext,
@@ -99,7 +103,7 @@ impl State {
             }
             self.pass_verdict(ctx, names, bad, earlier);
         }
-        // The next one is on its way, or there is none.
+        // Either another revision is already rolling out, or there is nothing to roll back to.
         let entity = self.deployment_mut(project, name)?;
         entity.latch = entity.latch.max(from);
         entity.leaving = Some(from);
@@ -108,7 +112,8 @@ impl State {
         Ok(())
     }
 
-    /// Goes back to a revision whose replicas are gone: it is started anew, and `bad` serves until it is ready.
+    /// Rolls back to `earlier`, whose replicas have stopped, by recreating it as a new revision.
+    /// `bad` serves until that is ready.
     pub(super) fn start_earlier(
         &mut self,
         ctx: &mut ApplyContext,
@@ -142,8 +147,8 @@ impl State {
         Ok(())
     }
 
-    /// Takes `from` out of service for good, and gives its traffic to what served before. If that was rolled back from
-    /// as well, another one is to take over.
+    /// Takes revision `from` out of service permanently and shifts its traffic to `to`. If `to` is
+    /// being rolled back as well, looks for another revision to take over.
     pub(super) fn go_back(
         &mut self,
         ctx: &mut ApplyContext,
@@ -192,7 +197,8 @@ impl State {
         }
         match self.measure(&deployment, good, bad) {
             Some(measure) => self.pass_verdict(ctx, names, bad, measure),
-            // All that has served was rolled back from. The alias stays: it could only name another bad one.
+            // Every revision that has served was rolled back. Leave the alias, which could only
+            // move to another bad version.
             None => {
                 self.mark_version(project, name, from, VersionStatus::RolledBack);
                 self.retire_alike(ctx, names, bad, good);
@@ -202,8 +208,9 @@ impl State {
         if both_bad { self.go_on_without(ctx, names, from, "rollback") } else { Ok(()) }
     }
 
-    /// Marks the model of `bad`, and moves the alias that it follows back to that of `good`, so that the next candidate
-    /// is not judged against the bad one. Where code or settings alone were changed, the model is not what was bad.
+    /// Marks the model version of `bad` as rolled back and moves its alias back to that of `good`,
+    /// so that the next candidate is not compared with the bad model. If only code or settings
+    /// differed, the model is not marked.
     pub(super) fn pass_verdict(
         &mut self,
         ctx: &mut ApplyContext,
@@ -212,14 +219,15 @@ impl State {
         good: &Revision,
     ) {
         self.mark_version(project, name, bad.number, VersionStatus::RolledBack);
-        // The last word, where both have the same.
+        // Must come second, so that it wins if both revisions have the same model version.
         self.mark_version(project, name, good.number, VersionStatus::Served);
         let by = format!("rollback of {name} revision {}", bad.number);
         self.move_alias_back(ctx, project, (&bad.spec, &good.spec), &by);
         self.retire_alike(ctx, (project, name), bad, good);
     }
 
-    /// Stops what else is warm with the model of `bad`: gateways would go back to it by themselves.
+    /// Retires the other warm revisions that have the model of `bad`, because gateways would fall
+    /// back to them automatically.
     fn retire_alike(
         &mut self,
         ctx: &mut ApplyContext,
@@ -246,11 +254,12 @@ impl State {
         }
     }
 
-    /// What takes the place of a revision that was rolled back from, when `ended` does not: what is warm, else an
-    /// earlier one that is started anew.
+    /// Returns the revision that should replace `bad` now that `ended` has failed to: a warm
+    /// revision, or else an earlier one to recreate.
     ///
-    /// None after a way back that failed: what is bad answers at least. And none that has not come to serve when it
-    /// was last started: it may fail again and again, perhaps with nothing else up.
+    /// Nothing is recreated if `ended` was itself a rollback target, because `bad` at least answers
+    /// requests. Revisions that failed to serve when last started are skipped, because they might
+    /// fail repeatedly, possibly while nothing else is running.
     pub(super) fn instead<'a>(
         &self,
         deployment: &'a Deployment,
@@ -264,9 +273,11 @@ impl State {
         self.proven(deployment, bad.number).find(|earlier| has_served_last(deployment, earlier))
     }
 
-    /// What the next candidate is judged against when `ended` does not take the place of `standing`: that one. If it
-    /// is being left, what is to follow it, else the newest that was good; itself only where nothing was said of its
-    /// model. None if all were rolled back from.
+    /// Returns the baseline for the next candidate after `ended` has failed to replace `standing`.
+    ///
+    /// Normally this is `standing`. If that is being rolled back, it is its replacement, or else
+    /// the newest good revision, or else `standing` if its model is not marked as bad. Returns
+    /// `None` if all were rolled back.
     pub(super) fn measure<'a>(
         &self,
         deployment: &'a Deployment,
@@ -282,7 +293,8 @@ impl State {
             .or_else(|| Some(standing).filter(|it| !self.is_known_as_bad(deployment, it)))
     }
 
-    /// The revision before `from` that can be started anew: the one wanted, else the newest that is proven.
+    /// Returns the retired revision before `from` to recreate: `wanted` if given, otherwise the
+    /// newest proven one.
     fn earlier<'a>(
         &self,
         deployment: &'a Deployment,
@@ -295,8 +307,8 @@ impl State {
         }
     }
 
-    /// The revisions before `from` that have served, are not just what it is, and have a model that was not rolled
-    /// back from; the newest first.
+    /// Returns the retired revisions before `from` that differ from it and whose model was not
+    /// rolled back, newest first.
     fn proven<'a>(
         &self,
         deployment: &'a Deployment,
@@ -315,21 +327,22 @@ impl State {
     }
 }
 
-/// The revisions before `from` that have served and are gone, the newest first.
+/// Returns the revisions before `from` that have served and been stopped, newest first.
 fn retired(deployment: &Deployment, from: u32) -> impl Iterator<Item = &Revision> {
     let newest_first = deployment.current().iter().rev();
     newest_first
         .filter(move |earlier| earlier.number < from && earlier.state == RevisionState::Retired)
 }
 
-/// Whether all that a revision is has come to serve when it was last started, under whatever number.
+/// Returns whether the newest revision with the same spec as `revision` reached serving.
 fn has_served_last(deployment: &Deployment, revision: &Revision) -> bool {
     let spec = revision.spec.anew();
     let mut newest_first = deployment.current().iter().rev();
     newest_first.find(|other| other.spec.anew() == spec).is_some_and(|last| last.state.has_served())
 }
 
-/// Whether a revision is an earlier one, started anew to take the place of the one that is being left.
+/// Returns whether `revision` is a rollback target: an earlier revision recreated to replace the
+/// one being rolled back.
 fn is_way_back(deployment: &Deployment, revision: &Revision) -> bool {
     let Some(left) = deployment.leaving.filter(|_| revision.task.is_none()) else { return false };
     let mut earlier = deployment.current().iter().filter(|earlier| earlier.number < left);

@@ -1,4 +1,4 @@
-//! Secrets of projects, sealed before they come here.
+//! Stores and removes project secrets, which are encrypted before they are proposed.
 
 use crate::command::{RemoveSecret, SetSecret};
 use crate::entity::Secret;
@@ -6,7 +6,8 @@ use crate::error::CommandError;
 use crate::event::EventKind;
 use crate::state::{ApplyContext, CommandReply, State};
 
-/// Secrets of one project. Each may take as much as a pipeline, and all are in memory.
+/// Maximum number of secrets per project. Each can be as large as a pipeline, and all are held in
+/// memory.
 pub const SECRETS_MAX: usize = 256;
 
 impl State {
@@ -20,7 +21,7 @@ impl State {
         let key = (project, name);
         let before = self.secrets.get(&key).map_or(0, |secret| secret.revision);
         let project = &key.0;
-        // A new value needs no room.
+        // Updating an existing secret does not count against the limit.
         if before == 0 {
             let own = self.secrets.keys().filter(|(other, _)| other == project).count();
             if own >= SECRETS_MAX {

@@ -1,4 +1,4 @@
-//! Settings of the group, and backups by schedule.
+//! Applies cluster settings and records the results of scheduled backups.
 
 use runyard_types::{DurationMs, NodeName};
 
@@ -8,10 +8,10 @@ use crate::error::CommandError;
 use crate::event::EventKind;
 use crate::state::{ApplyContext, CommandReply, State};
 
-/// The shortest and the longest time from one backup to the next.
+/// Minimum and maximum interval between scheduled backups.
 const BACKUP_INTERVAL_RANGE: (DurationMs, DurationMs) =
     (DurationMs(1_000), DurationMs(366 * 86_400_000));
-/// Backups that may be kept.
+/// Maximum number of backups that a schedule may retain.
 const KEEP_MAX: u32 = 10_000;
 
 fn check(schedule: &BackupSchedule) -> Result<(), CommandError> {
@@ -61,7 +61,8 @@ impl State {
         Ok(CommandReply::Done)
     }
 
-    /// A leader may tell again what the one before it told, or come too late.
+    /// Applies `RecordBackup`. Duplicates emit no event, since a leader may repeat its
+    /// predecessor's report or report late.
     pub(crate) fn note_backup(
         &mut self,
         ctx: &mut ApplyContext,
@@ -105,7 +106,7 @@ mod tests {
     }
 
     impl SettingsFixture {
-        /// What the command was answered with, and how many events it made.
+        /// Applies `command` and returns its reply and the number of events that it emitted.
         fn apply(&mut self, command: Command) -> (Result<CommandReply, String>, usize) {
             self.index += 1;
             let at = EntryTimestamp { wall: TimestampMs(self.index), delta: DurationMs(1) };

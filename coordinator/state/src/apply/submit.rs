@@ -1,4 +1,4 @@
-//! Accepting a run.
+//! Applies `SubmitRun`: checks the idempotency key and limits, and creates the run and its tasks.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -94,17 +94,20 @@ impl State {
         Ok(CommandReply::Run { name, uid: key.1, existed: false })
     }
 
-    /// Whether a submission with this key of this principal was accepted, and is remembered: it is answered as before.
+    /// Returns whether a submission from `principal` with this idempotency key was accepted and is
+    /// still remembered. A retry then gets the original reply.
     pub fn has_accepted(&self, principal: &str, key: Uid) -> bool {
         self.remembered.contains_key(&(principal.to_owned(), key))
     }
 
-    /// A key is remembered for longer than it is accepted, so that no age of it runs a request twice.
+    /// Checks the timestamp in an idempotency key. Keys are remembered for longer than they are
+    /// accepted, so that no request runs twice, whatever the age of its key.
     ///
-    /// Its date is held against the newest stamp as it is, not against the latest time ever seen: a leader's
-    /// clock that jumped ahead and was put right must not shut everybody out until time has caught up. That
-    /// clock may go back, and so a second rule: what is dated no later than a key that was forgotten is refused.
-    /// One dated far ahead would have to be remembered for as long.
+    /// The timestamp is compared with the newest entry's wall time, not with the highest ever seen.
+    /// Otherwise a leader clock that jumped ahead and was corrected would lock out all clients
+    /// until real time caught up. Because that time can go backwards, a key dated no later than a
+    /// forgotten key is also rejected. A key dated far in the future is rejected because it would
+    /// have to be remembered until then.
     fn check_key_age(&self, key: Uid) -> Result<(), CommandError> {
         let (now, at, limit) = (self.clock.newest.0, key.timestamp_ms(), self.limits.key_age);
         let age = now.saturating_sub(at);
@@ -129,7 +132,8 @@ impl State {
         Ok(())
     }
 
-    /// Whether another run of so many tasks may be taken in, or put back to work.
+    /// Checks that the limits and the project's quota allow submitting or retrying a run with
+    /// `count` tasks.
     pub(super) fn check_room(&self, project: &ProjectName, count: u32) -> Result<(), CommandError> {
         let live = self.live_runs.get(project).copied().unwrap_or(0);
         if live >= self.limits.live_runs {
@@ -152,7 +156,8 @@ impl State {
         Ok(())
     }
 
-    /// Keeps the count of a project's live runs.
+    /// Increments the project's count of unfinished runs if `begins` is set, and decrements it
+    /// otherwise.
     pub(super) fn count_live_run(&mut self, project: &ProjectName, begins: bool) {
         let live = self.live_runs.get(project).copied().unwrap_or(0);
         match if begins { live + 1 } else { live.saturating_sub(1) } {
@@ -161,8 +166,8 @@ impl State {
         }
     }
 
-    /// Keys are forgotten by elapsed time, so that a jump of the wall clock forgets none too early; and none
-    /// that would be taken for new.
+    /// Expires idempotency keys by the elapsed clock, so that a wall clock jump cannot expire any
+    /// early. A key that would still be accepted as new is kept for longer.
     fn forget_old_keys(&mut self) {
         while let Some((until, principal, uid)) = self.forgotten_at.first().cloned() {
             if until > self.clock.elapsed {
@@ -189,8 +194,10 @@ impl State {
     }
 }
 
-/// How many tasks the pipeline has, and for each stage what they differ in; refuses one that could never end. With more than
-/// `most` of them it will be refused, so those are only counted.
+/// Returns the pipeline's task count and the matrix points of each stage. Fails for a pipeline that
+/// could never finish.
+///
+/// Once the count exceeds `most`, the run will be rejected, so further points are only counted.
 fn expand(pipeline: &Pipeline, most: u32) -> Result<(u32, Vec<Vec<Point>>), CommandError> {
     let invalid = |what: String| CommandError::Invalid { what };
     let (mut count, mut all) = (0u32, Vec::new());
@@ -212,7 +219,7 @@ fn expand(pipeline: &Pipeline, most: u32) -> Result<(u32, Vec<Vec<Point>>), Comm
     Ok((count, all))
 }
 
-/// The tasks of a stage, one for each point of its matrix.
+/// Creates the tasks of a stage, one for each point of its matrix.
 fn new_tasks<'a>(
     project: &'a runyard_types::ProjectName,
     run: &'a RunName,
@@ -259,7 +266,8 @@ fn new_tasks<'a>(
     })
 }
 
-/// A stage's class outweighs any priority that a submission may give.
+/// Returns the offset for the stage's priority class, which outweighs any priority given at
+/// submission.
 fn stage_priority(stage: &Stage) -> i32 {
     match stage.priority {
         runyard_pipeline::Priority::Low => -1_000_000,

@@ -1,4 +1,5 @@
-//! Taints of nodes: what does not tolerate one is not placed there. What runs there already stays.
+//! Applies node taints. Tasks that do not tolerate a taint are not placed on the node, but running
+//! tasks are not evicted.
 
 use std::collections::BTreeSet;
 
@@ -9,10 +10,10 @@ use crate::error::CommandError;
 use crate::event::EventKind;
 use crate::state::{ApplyContext, CommandReply, State};
 
-/// Taints of one node at most.
+/// Maximum number of operator taints per node.
 const TAINTS_MAX: usize = 64;
 
-/// What a join token says of a node, nobody takes back.
+/// Returns the error for changing a label or taint that is fixed by the node's join token.
 pub(super) fn from_token(what: &str, node: &NodeName) -> CommandError {
     CommandError::precondition(format!(
         "{what} of node {node} comes from the token that it joined with: take the node out of the group, and let it join with another one"

@@ -1,4 +1,4 @@
-//! Tokens, known by their hash.
+//! Creates, validates, revokes and expires tokens. Only their hashes are stored.
 
 use std::ops::Bound;
 
@@ -10,9 +10,10 @@ use crate::error::CommandError;
 use crate::event::EventKind;
 use crate::state::{ApplyContext, CommandReply, State};
 
-/// For so long one is remembered that is over: whoever shows it is told why it is refused, and who came in by it.
+/// How long a used, revoked or expired token is retained, so that a rejection can say why and who
+/// joined with it.
 const EXPIRED_TOKEN_RETENTION: DurationMs = DurationMs(30 * 86_400_000);
-/// Tokens that are looked at with each new one.
+/// Number of tokens checked for removal each time a token is created.
 const EXPIRY_SCAN_BATCH: usize = 16;
 
 impl State {
@@ -30,7 +31,7 @@ impl State {
         Ok(CommandReply::Done)
     }
 
-    /// One that opens all that its kind can.
+    /// Builds a token with the full permissions of its kind. Fails if the ID is taken.
     pub(super) fn new_token(
         &self,
         id: String,
@@ -74,13 +75,14 @@ impl State {
         self.emit(ctx, None, EventKind::TokenCreated { id, kind: kind.to_owned(), principal });
     }
 
-    /// Lets go of some that have been over for long. Ids are random, so that those behind a `new` one are a sample of all: where many
-    /// are over, more go than come.
+    /// Removes the long-invalid tokens among those that follow `new` in ID order. IDs are random,
+    /// so this is a random sample: when many tokens are invalid, more are removed than added.
     fn forget_tokens(&mut self, new: &str) {
         if !self.forgets_tokens() {
             return;
         }
-        // A clock that was wrong, and is put right, has not ended them all.
+        // Use `newest`, not `wall`, so that a clock that jumped ahead and was corrected does not
+        // make all tokens look expired.
         let now = self.clock.newest;
         let is_forgotten = |token: &Token| {
             (token.kind != TokenKind::User || token.is_issued)
@@ -97,7 +99,7 @@ impl State {
         }
     }
 
-    /// Makes a change to a token that ends it.
+    /// Invalidates a token by applying `end` to it, and records when that happened.
     pub(crate) fn end_token(&mut self, id: &str, end: impl FnOnce(&mut Token)) {
         let now = self.forgets_tokens().then_some(self.clock.newest);
         if let Some(token) = self.tokens.get_mut(id) {
@@ -106,7 +108,8 @@ impl State {
         }
     }
 
-    /// Whether a join token lets somebody in.
+    /// Checks that a join token exists, is of the right kind, matches `secret_hash` and is still
+    /// valid.
     pub(super) fn check_token(
         &self,
         kind: TokenKind,
@@ -124,7 +127,8 @@ impl State {
         })
     }
 
-    /// Says what is true of the node that a join token will let in. It comes with the token, before anybody has that.
+    /// Applies `BindToken`, which fixes attributes of the node that will join with the token. It is
+    /// proposed together with the token, before the token is handed out.
     pub(crate) fn bind_token(&mut self, command: BindToken) -> Result<CommandReply, CommandError> {
         let BindToken { id, binding } = command;
         let open = self
@@ -137,13 +141,13 @@ impl State {
         Ok(CommandReply::Done)
     }
 
-    /// It let somebody in, and lets nobody in any more.
+    /// Marks a single-use join token as used by `by`.
     pub(super) fn use_token(&mut self, id: &str, by: JoinedMember) {
         self.end_token(id, |token| (token.used, token.used_by) = (true, Some(by)));
     }
 
-    /// Tells of somebody who has the secret of a join token that is over. Whoever only guesses has none, and makes
-    /// no event.
+    /// Applies `RaiseTokenAlarm`: emits an event when a client presents the correct secret of a
+    /// join token that is no longer valid. Wrong guesses emit nothing.
     pub(crate) fn raise_token_alarm(
         &mut self,
         ctx: &mut ApplyContext,

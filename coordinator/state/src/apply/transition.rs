@@ -1,4 +1,4 @@
-//! The moves of a task and what follows for its stage and run.
+//! Task state transitions and their effects on the task's stage and run.
 
 use std::sync::Arc;
 
@@ -9,9 +9,10 @@ use crate::event::EventKind;
 use crate::state::{ApplyContext, State};
 
 impl State {
-    /// Moves a task to `to`, keeps the indexes, and carries on to its stage and run.
+    /// Moves a task to state `to`, updates the indexes, and propagates the change to its stage and
+    /// run.
     ///
-    /// The task must exist: callers have looked it up.
+    /// The task must exist: callers have already looked it up.
     pub(super) fn move_task(
         &mut self,
         ctx: &mut ApplyContext,
@@ -101,7 +102,7 @@ impl State {
         }
     }
 
-    /// Marks the stages that waited for `stage` alone as resolvable.
+    /// Marks the stages whose last unfinished dependency was `stage` as resolvable.
     fn unlock_dependants(&mut self, project: &ProjectName, run: &RunName, stage: &StageName) {
         let Some(entity) = self.run(project, run).cloned() else { return };
         for dependant in entity.pipeline.stages.iter().filter(|other| other.needs.contains(stage)) {

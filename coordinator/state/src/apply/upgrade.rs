@@ -1,4 +1,5 @@
-//! Another program for the agents. The leader says when a node is asked, and what came of it; here is held what it may say.
+//! Rolling upgrades of the agent binary. The leader decides when each node is upgraded and reports
+//! the outcome; this module validates those steps.
 
 use std::sync::Arc;
 
@@ -68,7 +69,7 @@ impl State {
             return Err(CommandError::precondition(what));
         }
         upgrade.state = match to {
-            // One that has halted rests already, and says why.
+            // A halted upgrade is already paused. Keep its reason.
             UpgradeAction::Pause if state == UpgradeState::Halted => return Ok(CommandReply::Done),
             UpgradeAction::Pause => UpgradeState::Paused,
             UpgradeAction::Resume => UpgradeState::Running,
@@ -162,7 +163,7 @@ impl State {
         upgrade.ok_or_else(|| CommandError::precondition("no upgrade of nodes was begun"))
     }
 
-    /// It is done when nobody waits or is on the way, and nobody has failed.
+    /// Marks the upgrade as done if no node is waiting, in progress or failed.
     fn end_upgrade(&mut self, ctx: &mut ApplyContext) {
         let Some(upgrade) = self.upgrade.as_mut() else { return };
         let is_final =
@@ -176,7 +177,8 @@ impl State {
         self.tell_upgrade(ctx, None);
     }
 
-    /// `principal`: who wanted that, where it is not who began it.
+    /// Emits an event with the upgrade's current state. `principal` requested the change, and
+    /// defaults to the user who began the upgrade.
     fn tell_upgrade(&self, ctx: &mut ApplyContext, principal: Option<String>) {
         let Some(upgrade) = &self.upgrade else { return };
         let kind = EventKind::UpgradeMoved {
@@ -190,7 +192,7 @@ impl State {
     }
 }
 
-/// Whether another may take its place.
+/// Checks that `upgrade` is no longer in progress, so that a new one may replace it.
 fn check_over(upgrade: &Upgrade) -> Result<(), CommandError> {
     if let Some((node, _)) = upgrade.moving().next() {
         return Err(CommandError::conflict(format!(

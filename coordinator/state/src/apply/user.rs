@@ -1,4 +1,4 @@
-//! Users and what they may do.
+//! Manages users and their roles, and authorizes changes to users and tokens.
 
 use runyard_types::ProjectName;
 
@@ -9,14 +9,16 @@ use crate::event::EventKind;
 use crate::state::{ApplyContext, CommandReply, State};
 
 impl State {
-    /// What the bearer of a token may do at this moment: the lesser of what its user may and of what it was made for.
+    /// Returns the current permissions of a token: its user's roles, limited to the token's role
+    /// and project.
     pub fn grants_of(&self, token: &Token) -> Grants {
         let user = self.users.get(&token.name).filter(|user| !user.disabled);
         let own = user.filter(|_| token.kind == TokenKind::User && !token.revoked);
         own.map(|user| user.grants.narrowed(token.role, token.project.as_ref())).unwrap_or_default()
     }
 
-    /// Makes users of those who have tokens, in a state of a time before there were users: they could do everything.
+    /// Migrates a state that predates users by creating an admin for each holder of a user token,
+    /// because such tokens had full access.
     pub fn adopt_users(&mut self) {
         if !self.users.is_empty() {
             return;
@@ -34,7 +36,8 @@ impl State {
         }
     }
 
-    /// As the first token of a group does, and did every token of a time before there were roles.
+    /// Makes `name` an admin of all projects, creating the user if needed. This applies to a
+    /// cluster's first token and to all tokens that predate roles.
     pub(super) fn make_admin(&mut self, name: &str) {
         let user = self.users.get(name).cloned();
         let mut user = user.unwrap_or_else(|| User::new(name.to_owned(), self.clock.wall));
@@ -80,7 +83,8 @@ impl State {
         } else {
             self.check_manages(&asker, None)?;
         }
-        // It holds in all projects. Also where it is so already: whoever asks must not learn that.
+        // Disabling a user affects all projects. Check even if nothing changes, so that an
+        // unauthorized caller cannot learn the current value.
         if disabled.is_some() {
             self.check_manages(&asker, None)?;
         }
@@ -115,7 +119,7 @@ impl State {
         self.check_not_last_admin(&name)?;
         self.check_way_in(&asker, &name, |token| token.name != name)?;
         self.users.remove_mut(&name);
-        // Who gets the name later gets none of them.
+        // Revoke the user's tokens, so that a later user with the same name does not inherit them.
         let own = |token: &&Token| token.kind == TokenKind::User && token.name == name;
         let ids: Vec<String> =
             self.tokens.values().filter(own).map(|token| token.id.clone()).collect();
@@ -133,7 +137,8 @@ impl State {
     ) -> Result<CommandReply, CommandError> {
         let IssueToken { id, user, hash, role, project, ttl, principal } = command;
         let asker = self.asker(&principal);
-        // Whoever could make one that is good elsewhere, too, could become anybody.
+        // Require admin rights over the token's whole scope. Otherwise a project admin could
+        // impersonate any user elsewhere.
         self.check_manages(&asker, project.as_ref())?;
         let known = self.users.get(&user).ok_or_else(|| CommandError::not_found("user", &user))?;
         check_speaks_for(&asker, known, project.as_ref())?;
@@ -143,9 +148,11 @@ impl State {
         Ok(CommandReply::Done)
     }
 
-    /// Who is behind the `principal` of a command about users and tokens. The server names callers by the id of the
-    /// token that they showed, so that no more is judged than this opens, whatever its user may with another. A log of
-    /// a time before that has the names of users, and is read as it was written.
+    /// Resolves the `principal` of a command about users or tokens.
+    ///
+    /// The server normally identifies callers by the ID of the token that they presented, so that
+    /// only this token's permissions count, even if its user has more. `RemoveUser` and older log
+    /// entries contain user names instead, which are resolved to the user's roles.
     pub(super) fn asker(&self, principal: &str) -> Requester {
         if let Some(token) = self.tokens.get(principal) {
             let grants = self.grants_of(token);
@@ -156,7 +163,9 @@ impl State {
         Requester { name: principal.to_owned(), grants, by_token: false }
     }
 
-    /// Nobody gives, or takes, what they don't hold themselves: what was checked when the call came may have changed.
+    /// Checks that the requester is an admin of `project`, or of all projects if `None`. No caller
+    /// may grant or revoke more than it holds, and its roles may have changed since the request was
+    /// authorized.
     pub(super) fn check_manages(
         &self,
         asker: &Requester,
@@ -171,15 +180,16 @@ impl State {
         Err(CommandError::Denied { what: format!("{} is no admin {place}{with}", asker.name) })
     }
 
-    /// Somebody must keep a good token that opens the whole group; `stays` says which are left after the change, which
-    /// is about `user`.
+    /// Checks that a change to `user` leaves at least one valid token with admin rights over all
+    /// projects. `stays` returns whether a token survives the change.
     pub(super) fn check_way_in(
         &self,
         asker: &Requester,
         user: &str,
         stays: impl Fn(&Token) -> bool,
     ) -> Result<(), CommandError> {
-        // Whoever is named without his token has one all the same, and keeps it unless it goes with him.
+        // A requester identified by name still has a token, and keeps it unless the change is about
+        // that requester.
         if !asker.by_token && asker.name != user {
             return Ok(());
         }
@@ -208,16 +218,17 @@ impl State {
     }
 }
 
-/// Who asks for a change of users or tokens.
+/// The caller that requests a change to users or tokens.
 pub(super) struct Requester {
     pub(super) name: String,
     grants: Grants,
-    /// Whether the token is known that was shown.
+    /// Whether the caller was identified by token ID rather than by user name.
     pub(super) by_token: bool,
 }
 
-/// What somebody does with a token is done in its user's name. Whoever manages one project has no other's name to give
-/// away than that of users who are its own.
+/// Checks that the requester may issue a token for `user`. A token acts in its user's name, so a
+/// project admin may issue tokens only for themselves and for users with no roles outside that
+/// project.
 fn check_speaks_for(
     asker: &Requester,
     user: &User,
@@ -241,7 +252,8 @@ fn check_speaks_for(
     })
 }
 
-/// Whom a state knows: an admin, and whoever a token that opens something belongs to.
+/// Checks the user invariants: there is an admin of all projects, and every unrevoked user token
+/// belongs to an existing user.
 pub(crate) fn check_users(state: &State, mut found: impl FnMut(String)) {
     if !state.users.is_empty() && !state.users.values().any(User::is_admin) {
         found("nobody is admin of all projects".to_owned());
@@ -267,14 +279,15 @@ mod tests {
     use crate::clock::EntryTimestamp;
     use crate::command::{Command, CreateToken, Grant, RevokeToken};
 
-    /// A group whose users show tokens, as callers of a server do.
+    /// A state whose commands identify callers by token ID, as the server does.
     struct UserFixture {
         state: State,
         index: u64,
     }
 
     impl UserFixture {
-        /// `ada` is admin of all projects by the token `ada`; `bob` of one, by `bob`.
+        /// Creates `ada`, admin of all projects with token `ada-1`, and `bob`, admin of `vision`
+        /// with token `bob-1`.
         fn new() -> Self {
             let mut world = Self { state: State::default(), index: 0 };
             let first = CreateToken {
@@ -359,11 +372,11 @@ mod tests {
     #[test]
     fn a24_what_is_judged_is_the_token_that_was_shown_and_not_its_user() {
         let mut world = UserFixture::new();
-        // She may do everything, and what she left with a machine of one project may not.
+        // Ada has full rights, but her CI token for one project does not.
         world.ok(issue("ada-1", "ada", "ci", Some("vision")));
         for disabled in [true, false] {
             world.denied(set("ci", "bob", None, None, Some(disabled)));
-            // Not in the shadow of a role that it may give either.
+            // Combining the change with a role grant that the token may make does not help either.
             let both = set("ci", "bob", Some("vision"), Some(Role::Viewer), Some(disabled));
             world.denied(both.clone());
             world.denied(set("bob-1", "ada", Some("vision"), Some(Role::Viewer), Some(disabled)));
@@ -397,7 +410,8 @@ mod tests {
     #[test]
     fn the_last_token_that_opens_the_group_stays() {
         let mut world = UserFixture::new();
-        // An admin without a token, with one for less, and with one that is over, lets nobody in.
+        // An admin with no token, a restricted token or an expired token does not prevent a
+        // lockout.
         world.ok(set("ada-1", "eve", None, Some(Role::Admin), None));
         world.ok(issue("ada-1", "eve", "narrow", Some("vision")));
         let low = IssueToken { role: Some(Role::Operator), ..issued("ada-1", "eve", "low", None) };
@@ -407,7 +421,8 @@ mod tests {
         let remove = |by: &str, name: &str| {
             Command::RemoveUser(RemoveUser { name: name.into(), principal: by.into() })
         };
-        // The last as the server names whoever removes.
+        // The last command identifies the caller by user name, as the server does when removing a
+        // user.
         for command in [
             revoke("ada-1", "ada-1"),
             set("ada-1", "ada", None, Some(Role::Viewer), None),

@@ -1,4 +1,4 @@
-//! Raising the state's version, when all who keep the state know the new one.
+//! Raises the state version once all coordinators support the new one.
 
 use crate::command::SetVersion;
 use crate::error::CommandError;
@@ -21,7 +21,8 @@ impl State {
                 self.version
             )));
         }
-        // One that never told where it is keeps no state yet, and is turned away later if it is too old.
+        // A peer without an address has no state yet. It is rejected later if its binary is too
+        // old.
         let behind = self.peers.iter().find(|(_, peer)| {
             !peer.removed && !peer.address.is_empty() && peer.known_version() < version
         });

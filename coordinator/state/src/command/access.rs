@@ -1,4 +1,4 @@
-//! Who may do what: users, tokens, secrets and quotas.
+//! Commands for users, tokens, secrets and quotas.
 
 use runyard_pipeline::SecretName;
 use runyard_types::{ByteSize, Digest, DurationMs, NodeName, ProjectName};
@@ -7,8 +7,10 @@ use serde::{Deserialize, Serialize};
 use crate::compact_serde::is_default;
 use crate::entity::{CaBundle, Ciphertext, JoinBinding, Quota, Role, TokenKind};
 
-/// Makes a token known by its hash. That of a user makes its user an admin, as the first of a group must be; all
-/// others come by [`IssueToken`].
+/// Registers a token by its hash.
+///
+/// A user token created this way makes its user an admin, as a cluster's first token requires. All
+/// other user tokens are created with [`IssueToken`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CreateToken {
     pub id: String,
@@ -19,109 +21,110 @@ pub struct CreateToken {
     pub principal: String,
 }
 
-/// Says what is true of the node that a join token lets in, whatever its agent says.
+/// Fixes attributes of the node that joins with a token, overriding what its agent reports.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BindToken {
     pub id: String,
     pub binding: JoinBinding,
 }
 
-/// Makes a token useless.
+/// Revokes a token.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RevokeToken {
     pub id: String,
     pub principal: String,
 }
 
-/// Somebody came with a join token that lets nobody in any more.
+/// Reports that a client presented a used, revoked or expired join token.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RaiseTokenAlarm {
     pub id: String,
     pub secret_hash: Digest,
-    /// The node that it was to be; `None` for a coordinator.
+    /// The node name that the client requested, or `None` for a coordinator.
     pub asked: Option<NodeName>,
-    /// Where the call came from.
+    /// The address that the request came from.
     pub address: String,
-    /// How often it came since this was last told, this time included.
+    /// The number of tries since the last alarm, including this one.
     pub times: u32,
 }
 
-/// Makes a user known, or changes what one may do.
+/// Creates a user, or changes a user's roles or disabled status.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetUser {
     pub name: String,
-    /// The role that changes, if one does.
+    /// The role to grant or revoke, if any.
     pub grant: Option<Grant>,
     pub disabled: Option<bool>,
     pub principal: String,
 }
 
-/// A role in a project.
+/// A change to a user's role in one project or in all projects.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Grant {
-    /// `None` is all of them.
+    /// The project, or `None` for all projects.
     pub project: Option<ProjectName>,
-    /// `None` takes it away.
+    /// The new role, or `None` to revoke the current one.
     pub role: Option<Role>,
 }
 
-/// Forgets a user, and makes its tokens useless.
+/// Removes a user and revokes the user's tokens.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RemoveUser {
     pub name: String,
     pub principal: String,
 }
 
-/// Makes a user's token known by its hash.
+/// Registers a token for an existing user by its hash.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IssueToken {
     pub id: String,
     pub user: String,
     pub hash: Digest,
-    /// The most that it opens; all that its user may, if `None`.
+    /// The highest role that the token grants, or `None` for all of its user's roles.
     pub role: Option<Role>,
-    /// The only project that it opens.
+    /// The only project that the token is valid for, if it is restricted.
     pub project: Option<ProjectName>,
     pub ttl: Option<DurationMs>,
     pub principal: String,
 }
 
-/// Gives a project a secret, or another value to one that it has.
+/// Creates or updates a project secret.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetSecret {
     pub project: ProjectName,
     pub name: SecretName,
-    /// Sealed before it was proposed: no log has the value.
+    /// The value, encrypted before it is proposed so that the plaintext never enters a log.
     pub sealed: Ciphertext,
-    /// The number of the sealing key that sealed it. Refused where the group has another one by now.
+    /// The number of the encryption key used. The command is rejected if the key has been rotated
+    /// since.
     #[serde(default, skip_serializing_if = "is_default")]
     pub key: u64,
     pub principal: String,
 }
 
-/// Puts another sealing key in the place of the group's. Secrets follow by [`ReencryptSecret`].
+/// Rotates the cluster's encryption key. Secrets are then re-encrypted with [`ReencryptSecret`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetEncryptionKey {
-    /// Refused where it is not the next.
+    /// The new key's number. The command is rejected unless it follows the current one.
     pub number: u64,
-    /// The new one, sealed with the one before.
+    /// The new key, encrypted with the previous key.
     pub handed_on: Ciphertext,
-    /// The authorities that the state has, if it has any, sealed with the new one.
+    /// The state's CA bundle, if it has one, re-encrypted with the new key.
     pub authorities: Option<CaBundle>,
     pub principal: String,
 }
 
-/// Seals the value that a secret has with the sealing key of now.
+/// Replaces a secret's ciphertext with the same value encrypted with the current key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReencryptSecret {
     pub project: ProjectName,
     pub name: SecretName,
     pub sealed: Ciphertext,
-    /// As in [`SetSecret`].
+    /// The number of the encryption key used, as in [`SetSecret`].
     pub key: u64,
 }
 
-/// Takes a secret from a project.
+/// Removes a project secret.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RemoveSecret {
     pub project: ProjectName,
@@ -129,7 +132,7 @@ pub struct RemoveSecret {
     pub principal: String,
 }
 
-/// Bounds what a project may hold at one time.
+/// Sets a project's quota.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetQuota {
     pub project: ProjectName,
@@ -137,7 +140,7 @@ pub struct SetQuota {
     pub principal: String,
 }
 
-/// Says how much a project has in the blob store, when that has reached its quota, or is below it again.
+/// Reports a project's blob store usage when it reaches the quota or falls below it again.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordStorageUsage {
     pub project: ProjectName,

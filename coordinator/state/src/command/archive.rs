@@ -1,4 +1,4 @@
-//! What leaves the state.
+//! Commands that archive or delete runs.
 
 use runyard_types::{Digest, ProjectName, RunName, TaskKey, TimestampMs};
 use serde::{Deserialize, Serialize};
@@ -6,57 +6,62 @@ use serde::{Deserialize, Serialize};
 use crate::entity::DeletedRuns;
 use crate::event::EventNumber;
 
-/// Lets finished runs and old events of a project leave the state. They are in the blob store, as a part of the
-/// project's archive.
+/// Removes a project's finished runs and old events from the state, after they have been written to
+/// its archive in the blob store.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ArchiveRuns {
     pub project: ProjectName,
     pub runs: Vec<RunName>,
-    /// [`State::copy_of`](crate::State::copy_of) the runs when they were copied: what is there is to be what leaves.
+    /// The value of [`State::copy_of`](crate::State::copy_of) when the runs were copied. It ensures
+    /// that the archived copy matches what is removed.
     pub copies: Digest,
-    /// The project's events up to and including this are there.
+    /// The project's events up to and including this number are in the archive.
     pub events_to: EventNumber,
-    /// The part's offsets in the archive's log.
+    /// The start of the new part in the archive log. `to` is its end.
     pub from: u64,
     pub to: u64,
-    /// The blob that lists the log's segments, this part's included.
+    /// The manifest that lists the archive's segments, including the new part's.
     pub manifest: Digest,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub replicas: Vec<ArchivedReplica>,
-    /// The list of segments behind which the part was written, if it is to be the same still.
+    /// The manifest that the new part was appended to. If set, the command is rejected unless it is
+    /// still current.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub behind: Option<Digest>,
 }
 
-/// A replica whose first attempts leave the state; with all of them, the replica itself.
+/// A replica whose oldest attempts are archived. If all of them are, the replica itself is removed
+/// from the state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ArchivedReplica {
     pub task: TaskKey,
-    /// The last attempt that leaves.
+    /// The number of the last attempt to archive.
     pub to: u32,
-    /// Where the archive's log has them.
+    /// The offset of the attempts in the archive log.
     pub offset: u64,
-    /// [`State::copy_of_attempts`](crate::State::copy_of_attempts) when they were copied.
+    /// The value of [`State::copy_of_attempts`](crate::State::copy_of_attempts) when the attempts
+    /// were copied.
     pub copy: Digest,
 }
 
-/// Takes a run that is over out of the state, the lists and the archive.
+/// Deletes a finished run from the state, from listings and from the archive.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeleteRun {
     pub project: ProjectName,
     pub run: RunName,
-    /// When it was created: the archive has nothing of it from before.
+    /// When the run was created. Older parts of the archive contain nothing about it.
     pub created_at: TimestampMs,
     pub principal: String,
 }
 
-/// Puts the archive of a project in the place of itself, without what was deleted. All else keeps its offset.
+/// Replaces a project's archive with a copy that omits deleted runs. All other records keep their
+/// offsets.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RewriteArchive {
     pub project: ProjectName,
-    /// The list of segments that was rewritten.
+    /// The manifest of the archive that was rewritten.
     pub from: Digest,
     pub to: Digest,
-    /// What was deleted until then.
+    /// The deletions that the rewrite covers.
     pub deleted: DeletedRuns,
 }

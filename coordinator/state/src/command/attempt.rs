@@ -1,4 +1,4 @@
-//! Attempts of tasks: where they run, how they go on and how they end.
+//! Commands that place, advance, stop and finish attempts.
 
 use std::collections::BTreeSet;
 
@@ -9,33 +9,34 @@ use serde::{Deserialize, Serialize};
 
 use crate::entity::{DeviceUse, TaskResult};
 
-/// Where an attempt of a task is to run.
+/// The nodes and devices for a task's next attempt.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Placement {
     pub task: TaskKey,
-    /// In order of rank.
+    /// The workers, in rank order.
     pub workers: Vec<WorkerPlacement>,
-    /// The attempt on the same node for whose room it waits there; it takes none of its own.
+    /// For a prefetched placement, the attempt on the same node whose allocation this one will
+    /// inherit. It takes no resources of its own.
     #[serde(default)]
     pub after: Option<AttemptKey>,
 }
 
-/// Where one worker is to run.
+/// The node and devices for one worker.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WorkerPlacement {
     pub node: NodeName,
-    /// UUIDs.
+    /// Device UUIDs.
     pub devices: Vec<String>,
 }
 
-/// Forward steps of a node's workers.
+/// Reports the progress of a node's workers.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct ReportWorkers {
     pub node: NodeName,
     pub items: Vec<(WorkerKey, WorkerStep)>,
 }
 
-/// A forward step of a worker.
+/// A change in a worker's status.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum WorkerStep {
     Prepared {
@@ -44,92 +45,99 @@ pub enum WorkerStep {
     Running {
         port: u16,
     },
-    /// It has a result, which `FinishAttempt` carries once all have one.
+    /// The worker has a result. `FinishAttempt` carries the results once all workers have one.
     Finished,
-    /// Nothing of it is left.
+    /// The worker is gone and its resources are free.
     Released,
     Wedged {
         reason: String,
     },
-    /// It leaves devices idle for longer than its stage's rule allows; an empty reason: no longer.
+    /// The worker has left devices idle for longer than its stage allows. An empty reason clears
+    /// the condition.
     Idle {
         reason: String,
     },
 }
 
-/// The one way in which an attempt ends with a result.
+/// Ends an attempt with a result. No other command records an attempt's result.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct FinishAttempt {
     pub attempt: AttemptKey,
     pub outcome: Outcome,
     pub exit: Option<ExitReport>,
-    /// The rank of the worker whose end was the attempt's.
+    /// The rank of the worker whose exit determined the attempt's outcome.
     #[serde(default)]
     pub decisive: Option<u32>,
-    /// Roots whose chunks were all found in the store.
+    /// The result. All chunks of its output trees have been verified to be in the blob store.
     pub result: TaskResult,
-    /// End of each worker's log, by rank.
+    /// The end offset of each worker's log, by rank.
     pub log_ends: Vec<u64>,
-    /// What it made of its devices.
+    /// Utilization of the attempt's devices.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub used: Vec<DeviceUse>,
 }
 
-/// An attempt on a lost node was waited for long enough: another may take its place, until its node is back.
+/// Declares that the timeout for an attempt on a lost node has expired. The attempt may be replaced
+/// until its node returns.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LoseAttempt {
     pub attempt: AttemptKey,
     pub reason: String,
 }
 
-/// Asks an attempt to end.
+/// Asks an attempt to stop.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StopAttempt {
     pub attempt: AttemptKey,
     pub cause: Cause,
     pub reason: String,
-    /// Only while it waits for the room of another; the task is queued again, and that was no try.
+    /// Whether to requeue the task without counting a try. Valid only while the attempt is
+    /// prefetched and still waiting.
     #[serde(default)]
     pub give_back: bool,
 }
 
-/// Asks an attempt to leave its place to others: it may save a checkpoint first, and goes on elsewhere. That is no retry.
+/// Evicts an attempt. It may save a checkpoint first, and its task resumes elsewhere. This does not
+/// count as a retry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EvictAttempt {
     pub attempt: AttemptKey,
     pub reason: String,
 }
 
-/// Asks attempts to leave their places to a task that waits and goes before them. All of them leave, or none.
+/// Preempts attempts in favour of a queued task of a higher priority class. Either all victims are
+/// asked to stop or none.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Preempt {
     pub task: TaskKey,
-    /// Where it is to go: they are kept for it until then.
+    /// The nodes that are reserved for the task until it is placed.
     pub nodes: BTreeSet<NodeName>,
     pub victims: BTreeSet<AttemptKey>,
 }
 
-/// A worker's checkpoint, or its part of one, is in the store.
+/// Records that a worker's checkpoint, or its part of one, is in the blob store.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SaveCheckpoint {
     pub worker: WorkerKey,
-    /// Its name below the stage's folder of checkpoints.
+    /// The checkpoint's name within the stage's checkpoint directory.
     pub step: String,
-    /// When it was complete, by the clock of its node.
+    /// When the checkpoint was completed, by the node's clock.
     pub saved_at: TimestampMs,
-    /// The tree in which it lies by its name. All its chunks were found in the store.
+    /// The tree that contains the checkpoint under its name. All its chunks have been verified to
+    /// be in the blob store.
     pub root: Digest,
     pub bytes: u64,
 }
 
-/// What an attempt was to go on from can't be had. The next one goes on from the checkpoint before it.
+/// Reports that the checkpoint that an attempt was to resume from is unavailable. The next attempt
+/// resumes from the previous one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LoseCheckpoint {
     pub attempt: AttemptKey,
     pub reason: String,
 }
 
-/// Makes a part of a worker's log or metrics the store's.
+/// Records that a segment of a worker's log or metrics has been sealed into the blob store.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SealSegment {
     pub node: NodeName,
@@ -137,12 +145,12 @@ pub struct SealSegment {
     pub channel: SealChannel,
     pub from: u64,
     pub to: u64,
-    /// The blob that lists all segments, this one included.
+    /// The manifest that lists all segments, including this one.
     pub manifest: Option<Digest>,
     pub complete: bool,
 }
 
-/// What of a worker is sealed.
+/// The worker output stream that a segment belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SealChannel {
     Log,

@@ -1,4 +1,4 @@
-//! The group of coordinators, and what holds for all of it.
+//! Commands for cluster membership and cluster-wide settings.
 
 use runyard_types::Digest;
 use serde::{Deserialize, Serialize};
@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::compact_serde::is_default;
 use crate::entity::{BackupSchedule, CaBundle, CompletedBackup, ReleaseVersion};
 
-/// Lets a new coordinator into the group: its join token is used up.
+/// Adds a coordinator to the cluster and consumes its join token.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JoinPeer {
     pub peer: u64,
@@ -14,50 +14,53 @@ pub struct JoinPeer {
     pub secret_hash: Digest,
 }
 
-/// A coordinator tells where it is reached.
+/// Announces a coordinator's addresses and version.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetPeer {
     pub peer: u64,
     pub address: String,
     pub addresses: Vec<String>,
     pub version: String,
-    /// The newest state version that its program knows; 0 from one that does not say.
+    /// The newest state version that the coordinator's binary supports, or 0 if it does not report
+    /// one.
     #[serde(default)]
     pub state_version: u32,
 }
 
-/// Takes a coordinator out of the group, for ever.
+/// Removes a coordinator from the cluster permanently.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RemovePeer {
     pub peer: u64,
     pub principal: String,
 }
 
-/// Another coordinator is to take the place of one. That one stays until the other one votes.
+/// Starts replacing a coordinator. It remains a member until its replacement becomes a voter.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplacePeer {
     pub peer: u64,
-    /// The join token for the other one.
+    /// The ID of the replacement's join token.
     pub token: String,
     pub principal: String,
 }
 
-/// A coordinator's state is not that of the others: it stops before this entry, and they go on.
+/// Halts a coordinator whose state has diverged. It stops before this entry, and the others
+/// continue.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HaltPeer {
     pub peer: u64,
-    /// The entry at which its state was found to differ; it may have done so earlier.
+    /// The log index at which the divergence was detected. It may have begun earlier.
     pub index: u64,
 }
 
-/// Lets `apply` do what it does from that version on: the way back to an older program ends.
+/// Raises the state version, which enables that version's `apply` behaviour. Downgrading to an
+/// older binary is no longer possible afterwards.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetVersion {
     pub version: u32,
     pub principal: String,
 }
 
-/// Changes what holds for the whole group.
+/// Changes the cluster-wide settings.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetSettings {
     pub backups: BackupSchedule,
@@ -65,26 +68,27 @@ pub struct SetSettings {
     pub oldest_agent: Option<ReleaseVersion>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub allows_two: bool,
-    /// Refused where the settings are at another one.
+    /// The command is rejected if the settings are at a different revision.
     pub expected_revision: u64,
     pub principal: String,
 }
 
-/// Changes whose certificates are good. Refused where they were changed since, by their revision.
+/// Changes the set of trusted CAs. Rejected if the bundle's revision shows a concurrent change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetCaBundle {
     pub authorities: CaBundle,
-    /// The number of the sealing key that sealed them. Refused where the group has another one by now.
+    /// The number of the encryption key that protects the CAs' private keys. The command is
+    /// rejected if the key has been rotated since.
     #[serde(default, skip_serializing_if = "is_default")]
     pub key: u64,
     pub principal: String,
 }
 
-/// What became of a backup by schedule.
+/// Records the result of a scheduled backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RecordBackup {
     Made(CompletedBackup),
-    /// It is tried again.
+    /// The backup failed and will be retried.
     Failed {
         reason: String,
     },

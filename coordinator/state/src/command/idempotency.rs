@@ -1,14 +1,15 @@
-//! Changes that are asked for again because their answer was lost.
+//! The wrapper that makes a command safe to retry after a lost response.
 
 use runyard_types::Digest;
 use serde::{Deserialize, Serialize};
 
 use super::Command;
 
-/// A change that is made once, however often it comes: who asks again gets the first answer.
+/// A command that is applied at most once. A retry gets the original reply.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct IdempotentCommand {
-    /// Digest of a secret that its caller sends with each try, and with nothing else.
+    /// The digest of a secret idempotency key that the client sends with every try of this request
+    /// and with no other request.
     pub key: Digest,
     pub command: Command,
 }

@@ -1,4 +1,4 @@
-//! All that changes the truth.
+//! The commands that change the replicated state, and the log entries that carry them.
 
 mod access;
 mod archive;
@@ -27,10 +27,11 @@ pub use node::*;
 pub use run::*;
 pub use upgrade::*;
 
-/// One entry of the log: commands that are applied together, each answered by itself.
+/// A log entry: a batch of commands that are applied together, each with its own reply.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Entry {
-    /// The oldest state version that can apply it; a peer that can't stops before it.
+    /// The oldest state version that can apply the entry. A peer that does not support it stops
+    /// before the entry.
     pub min_version: u32,
     pub at: EntryTimestamp,
     pub commands: Vec<Command>,
@@ -42,7 +43,7 @@ macro_rules! commands {
         |$state:ident, $ctx:ident, $command:ident|
         $($variant:ident($payload:ty) since $version:ident => $apply:expr;)*
     ) => {
-        /// A change of the truth.
+        /// A change to the replicated state.
         #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
         pub enum Command {
             $($variant($payload),)*

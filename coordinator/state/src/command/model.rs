@@ -1,4 +1,4 @@
-//! Models: gates, aliases and what serves them.
+//! Commands for gates, model aliases and deployments.
 
 use runyard_pipeline::Inconclusive;
 use runyard_types::{AliasName, DeploymentName, Digest, ModelName, ProjectName, TaskKey};
@@ -6,23 +6,23 @@ use serde::{Deserialize, Serialize};
 
 use crate::entity::{GateVerdict, RevisionSpec};
 
-/// The verdict of a gate, computed by the leader's child process.
+/// Records a gate's verdict, which a child process of the leader computed.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct DecideGate {
     pub task: TaskKey,
     pub verdict: GateVerdict,
     pub record: Digest,
     pub summary: String,
-    /// What happens to an inconclusive verdict.
+    /// How to handle an inconclusive verdict.
     pub inconclusive: Inconclusive,
     pub promote: Option<Promotion>,
-    /// The model that the candidate was compared with, if there was one: a verdict against another than the one
-    /// that stands there when it arrives is worth nothing.
+    /// The model that the candidate was compared with, if any. The verdict is rejected if the
+    /// champion has changed by the time it is applied.
     #[serde(default)]
     pub champion: Option<Digest>,
 }
 
-/// What a passed gate moves.
+/// The model to register and the alias to move when a gate passes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Promotion {
     pub model: ModelName,
@@ -32,67 +32,69 @@ pub struct Promotion {
     pub root: Digest,
 }
 
-/// An approver's answer to a gate that asks.
+/// Approves or refuses a gate that is waiting for an approver.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ApproveGate {
     pub task: TaskKey,
     pub approve: bool,
     pub principal: String,
     pub reason: String,
-    /// What an approval moves.
+    /// The promotion to perform if the gate is approved.
     pub promote: Option<Promotion>,
 }
 
-/// Moves, makes or removes an alias by hand.
+/// Creates, moves or removes an alias manually.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetAlias {
     pub project: ProjectName,
     pub model: ModelName,
     pub alias: AliasName,
-    /// `None` removes it.
+    /// The version to point to, or `None` to remove the alias.
     pub version: Option<u64>,
     pub principal: String,
-    /// An admin's reason to move a protected alias.
+    /// An admin's reason for moving a protected alias.
     pub override_reason: Option<String>,
-    /// Refused where the alias is at another revision; 0 is that of one that is not there.
+    /// If set, the command is rejected unless the alias is at this revision. 0 means that the alias
+    /// must not exist.
     #[serde(default)]
     pub expected_revision: Option<u64>,
 }
 
-/// Makes a new revision of a deployment.
+/// Creates a new revision of a deployment.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Deploy {
     pub project: ProjectName,
     pub deployment: DeploymentName,
     pub spec: RevisionSpec,
-    /// The deploy stage that asks for it.
+    /// The deploy task that requested the revision, if any.
     pub task: Option<TaskKey>,
 }
 
-/// The leader moves a revision on.
+/// Advances a revision through its rollout. Proposed by the leader.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AdvanceRevision {
     pub project: ProjectName,
     pub deployment: DeploymentName,
     pub revision: u32,
     pub to: RevisionStep,
-    /// Why, where the step does not say it; empty otherwise.
+    /// The reason for the step, or empty if it needs none.
     #[serde(default)]
     pub reason: String,
 }
 
-/// A step that the leader may take.
+/// A rollout step that the leader may take.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RevisionStep {
     Canary,
     Serving,
-    /// A warm revision's time is over, or its room is wanted.
+    /// Stop a warm revision, because its keep-warm period has ended or its capacity is needed.
     Retire,
-    /// There is no room for it beside the one that serves: that is stopped first, and started anew if this one fails.
+    /// Stop the serving revision first, because there is no capacity for both. It is recreated if
+    /// this revision fails.
     MakeRoom,
 }
 
-/// A gateway's word on a revision. It only ever goes back.
+/// A gateway's report on a revision. It can fail or roll back the revision, but never advance it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct ReportRevision {
     pub project: ProjectName,
@@ -103,23 +105,23 @@ pub struct ReportRevision {
     pub errors: u64,
 }
 
-/// What a gateway saw of a revision.
+/// What a gateway observed about a revision.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RevisionOutcome {
-    /// Counters only.
+    /// Only the request and error counters are updated.
     Counted,
-    /// Did not become ready in time.
+    /// The revision did not become ready before its timeout.
     Failed { reason: String },
-    /// The watch crossed its bound; the gateway has gone back already.
+    /// The gateway's monitoring crossed its threshold, and the gateway has already rolled back.
     RolledBack { reason: String, affected: u64 },
 }
 
-/// A person's wish to go back.
+/// Rolls a deployment back at a user's request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rollback {
     pub project: ProjectName,
     pub deployment: DeploymentName,
-    /// The revision to go back to; the one that served before, if none is named.
+    /// The revision to roll back to, or `None` for the one that served before.
     pub to: Option<u32>,
     pub principal: String,
     pub reason: String,

@@ -1,4 +1,4 @@
-//! Nodes: what their agents tell and what operators want of them.
+//! Commands for nodes: reports from agents and requests from operators.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::entity::{Eligibility, Liveness, NodeDevice, NodeReachability, NodeSelector};
 
-/// Makes a node known: its join token is used up.
+/// Registers a node and consumes its join token.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JoinNode {
     pub name: NodeName,
@@ -18,7 +18,7 @@ pub struct JoinNode {
     pub secret_hash: Digest,
 }
 
-/// An agent opened a session.
+/// Records that an agent opened a session, and updates its node's inventory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeHello {
     pub name: NodeName,
@@ -37,41 +37,42 @@ pub struct NodeHello {
     pub reach: NodeReachability,
     pub platform: String,
     pub mounts: Vec<String>,
-    /// What runs containers there; empty where nothing does.
+    /// The node's container runtime, or empty if it has none.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub containers: String,
-    /// When the host goes, if it does not stay.
+    /// The node's end time, if its host is temporary.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub until: Option<TimestampMs>,
-    /// Each keeps away what does not tolerate it.
+    /// Taints, each of which excludes the tasks that do not tolerate it.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub taints: BTreeSet<Taint>,
-    /// The agent holds a worker back until the one before it is gone.
+    /// Whether the agent supports prefetching, that is, holding a worker until its predecessor is
+    /// gone.
     #[serde(default)]
     pub chains: bool,
-    /// Why nothing new should run there.
+    /// A health problem because of which the node should get no new work.
     #[serde(default)]
     pub trouble: Option<String>,
-    /// Workers whose folder the agent has.
+    /// The workers for which the agent has a directory.
     pub workers: Vec<WorkerKey>,
 }
 
-/// The leader hears, or no longer hears, a node.
+/// Records that the leader has lost or regained contact with a node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetLiveness {
     pub node: NodeName,
     pub liveness: Liveness,
 }
 
-/// Workers that a node has and that nobody knows, as after a group was restored from an older state: all of
-/// them.
+/// Sets the complete list of a node's orphans: workers that the state does not know, for example
+/// after a restore from an older state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetOrphans {
     pub node: NodeName,
     pub orphans: Vec<WorkerKey>,
 }
 
-/// An operator asks a worker that nobody knows to end.
+/// Asks an orphaned worker to stop, at an operator's request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StopOrphan {
     pub node: NodeName,
@@ -80,16 +81,17 @@ pub struct StopOrphan {
     pub principal: String,
 }
 
-/// Forgets a node: its certificate opens nothing any more, and its name is free.
+/// Removes a node. Its certificate is no longer accepted, and its name can be reused.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RemoveNode {
     pub node: NodeName,
-    /// Also one that is heard, or has workers: these are given up.
+    /// Whether to remove the node even if it is not lost or still has workers. Its workers are
+    /// abandoned.
     pub force: bool,
     pub principal: String,
 }
 
-/// An operator opens, cordons or drains a node.
+/// Opens, cordons or drains a node at an operator's request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetEligibility {
     pub node: NodeName,
@@ -98,76 +100,79 @@ pub struct SetEligibility {
     pub principal: String,
 }
 
-/// An operator wants a node empty: nothing more is placed there, and what runs there leaves.
+/// Drains a node: nothing new is placed on it, and its running attempts are moved off.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DrainNode {
     pub node: NodeName,
-    /// How long those may go on that would lose their work; for ever, if `None`.
+    /// How long attempts that would lose work may keep running before they are evicted. `None`
+    /// means no timeout.
     pub patience: Option<DurationMs>,
     pub reason: String,
     pub principal: String,
 }
 
-/// An operator puts taints on a node, or takes them off.
+/// Adds or removes operator taints on a node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaintNode {
     pub node: NodeName,
-    /// Each takes the place of another with its key.
+    /// Taints to add. Each replaces an existing taint with the same key.
     pub add: BTreeSet<Taint>,
-    /// Keys.
+    /// Keys of the taints to remove.
     pub remove: BTreeSet<String>,
     pub principal: String,
 }
 
-/// An operator says what a node is known by, or takes that back.
+/// Adds or removes operator labels on a node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LabelNode {
     pub node: NodeName,
     pub add: BTreeMap<String, String>,
-    /// Keys.
+    /// Keys of the labels to remove.
     pub remove: BTreeSet<String>,
     pub principal: String,
 }
 
-/// An operator says when nodes will be away.
+/// Schedules a maintenance window.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlanMaintenance {
     pub whom: NodeSelector,
     pub from: TimestampMs,
     pub lasts: DurationMs,
-    /// For so long before, nothing new begins there, and who saves checkpoints leaves. At the beginning all leave.
+    /// How long before the window draining starts. From then on nothing new is placed, and attempts
+    /// that save checkpoints are evicted. All others are evicted when the window starts.
     pub lead: DurationMs,
     pub reason: String,
     pub principal: String,
-    /// From one beginning to the next; `None`: it comes once.
+    /// The interval between the starts of a recurring window, or `None` for a one-off window.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub every: Option<DurationMs>,
 }
 
-/// The nodes are not away after all, or no longer.
+/// Cancels a scheduled maintenance window, or ends a current one early.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CancelMaintenance {
     pub number: u64,
     pub principal: String,
 }
 
-/// An agent says how its host is.
+/// Records the host health that an agent reports.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetHealth {
     pub node: NodeName,
-    /// Why nothing new should run there; `None` if all is well.
+    /// Why the node should get no new work, or `None` if it is healthy.
     pub trouble: Option<String>,
 }
 
-/// The leader has found whether a node and its neighbours reach each other.
+/// Records the result of connectivity probes between a node and its neighbours.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetUnreachableNodes {
     pub node: NodeName,
-    /// Why no gang spans it, by network as the node has it; empty if all is well.
+    /// Why the node cannot join multi-node gangs, keyed by network as in `Node::apart`. Empty if
+    /// all probes succeeded.
     pub apart: BTreeMap<String, String>,
 }
 
-/// An agent says what devices its host has now, and how they are.
+/// Records the devices that an agent currently reports, with their health.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetDevices {
     pub node: NodeName,

@@ -1,4 +1,4 @@
-//! Runs: what is submitted, resolved, tried again and given up.
+//! Commands that submit, cancel and retry runs, and resolve their tasks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,16 +8,16 @@ use serde::{Deserialize, Serialize};
 
 use crate::entity::{GitInfo, ResolvedInput, TaskResult};
 
-/// Names a request that may arrive more than once.
+/// Identifies a submission that may arrive more than once.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IdempotencyKey {
     pub principal: String,
     pub key: Uid,
-    /// Digest of the request, so that the same key with another request is a conflict.
+    /// The digest of the request. Reusing the key for a different request is a conflict.
     pub request: Digest,
 }
 
-/// Accepts a pipeline for execution.
+/// Submits a pipeline for execution as a new run.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct SubmitRun {
     pub project: ProjectName,
@@ -26,18 +26,18 @@ pub struct SubmitRun {
     pub params: BTreeMap<String, String>,
     pub code_root: Option<Digest>,
     pub files: BTreeMap<String, Digest>,
-    /// Parameters that other stages name, by the stages whose own code reads them.
+    /// For each parameter that other stages reference, the stages whose own code reads it.
     #[serde(default)]
     pub readers: BTreeMap<Name, BTreeSet<StageName>>,
     pub git: GitInfo,
     pub no_cache: bool,
     pub priority: i32,
-    /// The archived run that this one does again.
+    /// The archived run that this run resubmits, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub again: Option<RunName>,
 }
 
-/// Stops a run.
+/// Cancels a run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CancelRun {
     pub project: ProjectName,
@@ -46,41 +46,41 @@ pub struct CancelRun {
     pub principal: String,
 }
 
-/// Runs again what did not succeed.
+/// Reruns the tasks of a finished run that did not succeed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RetryRun {
     pub project: ProjectName,
     pub run: RunName,
-    /// Only this stage and what needs it.
+    /// If set, only this stage and the stages that depend on it are retried.
     pub stage: Option<StageName>,
     pub principal: String,
 }
 
-/// What the resolver found for waiting tasks whose needs are at their end.
+/// Records the resolver's decisions for waiting tasks whose dependencies have finished.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct ResolveTasks {
     pub items: Vec<(TaskKey, Resolution)>,
 }
 
-/// What is to become of a waiting task.
+/// The resolver's decision for a waiting task.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum Resolution {
-    /// It must run.
+    /// Queue the task, because it must run.
     Queue {
         content_key: Option<Digest>,
         inputs: Vec<ResolvedInput>,
-        /// Variables of the stage with their `${{ }}` filled in.
+        /// The stage's environment variables, with `${{ }}` expressions expanded.
         env: BTreeMap<String, String>,
         reason: String,
     },
-    /// An equal task ran before; this is what it left.
+    /// Restore the result of an equivalent earlier task from the cache.
     Restore {
         content_key: Digest,
         inputs: Vec<ResolvedInput>,
         result: TaskResult,
         reason: String,
     },
-    /// A gate or deploy stage, which the leader itself carries out.
+    /// Start a gate or deploy task, which the leader executes itself.
     Begin {
         inputs: Vec<ResolvedInput>,
     },
@@ -93,21 +93,21 @@ pub enum Resolution {
     },
 }
 
-/// Adds a task that evaluates another model by a run's own evaluation stage, for its gate.
+/// Adds a task that runs a run's evaluation stage on another model, for comparison in its gate.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct AddReferenceTask {
     pub project: ProjectName,
     pub run: RunName,
     /// The evaluation stage whose definition is used.
     pub stage: StageName,
-    /// The name that the added stage gets, e.g. `eval.champion`.
+    /// The name of the added stage, for example `eval.champion`.
     pub name: StageName,
-    /// The input that is swapped, and for what.
+    /// The name of the input that is replaced with `root`.
     pub input: String,
     pub root: Digest,
 }
 
-/// Ends a gate or deploy stage that cannot be carried out.
+/// Ends a gate or deploy task that the leader cannot execute.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FailTask {
     pub task: TaskKey,

@@ -1,4 +1,4 @@
-//! Upgrades of agents.
+//! Commands for rolling upgrades of agents.
 
 use std::collections::BTreeMap;
 
@@ -7,24 +7,24 @@ use serde::{Deserialize, Serialize};
 
 use crate::entity::AgentBinary;
 
-/// Brings another program to agents, one batch of nodes after the other.
+/// Starts a rolling upgrade of the agent binary, one batch of nodes at a time.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BeginUpgrade {
-    /// What the program says that it is.
+    /// The version that the new binary reports.
     pub version: String,
-    /// By the system and machine that they are for, as `linux-x86_64`.
+    /// The binaries by operating system and architecture, such as `linux-x86_64`.
     pub programs: BTreeMap<String, AgentBinary>,
     pub nodes: Vec<NodeName>,
-    /// So many nodes at one time.
+    /// The number of nodes upgraded at a time.
     pub batch: u32,
-    /// How long a node is to be ready and well before the next ones are asked.
+    /// How long an upgraded node must stay ready and healthy before the next nodes are upgraded.
     pub settle: DurationMs,
-    /// How long the new program may take on a node to be where the old one was.
+    /// The timeout for the new binary to fully take over from the old one on a node.
     pub within: DurationMs,
     pub principal: String,
 }
 
-/// An operator's word on an upgrade that is under way. Nodes that were asked go on.
+/// Pauses, resumes or cancels an upgrade. Nodes that have already started upgrading continue.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ControlUpgrade {
     pub to: UpgradeAction,
@@ -32,31 +32,32 @@ pub struct ControlUpgrade {
     pub principal: String,
 }
 
-/// What an upgrade is to do.
+/// An operator's action on an upgrade.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum UpgradeAction {
     Pause,
-    /// Those that have failed are asked again.
+    /// Resume the upgrade and retry the nodes that failed.
     Resume,
     Cancel,
 }
 
-/// The leader moves a node of an upgrade on.
+/// Advances one node through an upgrade. Proposed by the leader.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StepUpgrade {
     pub node: NodeName,
     pub step: UpgradeStep,
 }
 
-/// What became of a node; `order` is that of which it is said.
+/// A step in a node's upgrade. `order` is the number of the `NodeUpgradeOrder` that the step refers
+/// to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum UpgradeStep {
     Ask,
-    /// It stays as it is.
+    /// Skip the node, leaving its agent unchanged.
     Leave {
         reason: String,
     },
-    /// Its agent works as the new program.
+    /// The agent is now running the new binary.
     Settle {
         order: u64,
     },

@@ -1,4 +1,4 @@
-//! Where the finished past of a project lies.
+//! The metadata of a project's archive of finished runs and old events.
 
 use std::collections::BTreeMap;
 
@@ -7,49 +7,49 @@ use serde::{Deserialize, Serialize};
 
 use crate::event::EventNumber;
 
-/// What of a project has left the state, and how it is found: a log of runs and events in the blob store. What is here
-/// grows with the pipelines, not with their runs.
+/// Locates a project's archive, which is a log of runs and events in the blob store. This record
+/// grows with the number of pipelines, not the number of runs.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Archive {
-    /// The blob that lists the newest segments of the log, and names the list before it.
+    /// The manifest that lists the log's newest segments and links to the previous manifest.
     pub manifest: Option<Digest>,
-    /// The offset behind the log's last record.
+    /// The offset just past the log's last record.
     pub end: u64,
-    /// The project's events up to and including this are in it.
+    /// The project's events up to and including this number are archived.
     pub events_to: EventNumber,
     pub pipelines: BTreeMap<PipelineName, PipelineArchive>,
-    /// What its log still has of deleted runs.
+    /// Deleted runs whose records are still in the log.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deleted: Option<DeletedRuns>,
 }
 
-/// Runs that were deleted since the archive was last written anew.
+/// A summary of the runs deleted since the archive was last rewritten.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeletedRuns {
-    /// Segments that ended before have nothing of them.
+    /// Segments that ended before this time contain nothing about the deleted runs.
     pub since: TimestampMs,
-    /// When the last of them was.
+    /// The time of the last deletion.
     pub at: TimestampMs,
-    /// So many.
+    /// The number of deleted runs.
     pub runs: u32,
 }
 
 /// The archived runs of a pipeline.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PipelineArchive {
-    /// Their numbers, each pair the first and the last of those that follow each other.
+    /// The run numbers, as sorted inclusive ranges.
     pub runs: Vec<(u64, u64)>,
-    /// How often each gate has judged in them.
+    /// The number of verdicts of each gate in the archived runs.
     pub judged: BTreeMap<StageName, u32>,
 }
 
 impl Archive {
-    /// Whether a run is in it.
+    /// Returns whether `run` is archived.
     pub fn has(&self, run: &RunName) -> bool {
         self.pipelines.get(&run.pipeline).is_some_and(|past| past.has(run.number))
     }
 
-    /// How often a gate has judged in runs that are in it.
+    /// Returns the number of verdicts of `gate` in the archived runs of `pipeline`.
     pub fn judged(&self, pipeline: &PipelineName, gate: &StageName) -> u32 {
         self.pipelines.get(pipeline).and_then(|past| past.judged.get(gate)).copied().unwrap_or(0)
     }
@@ -61,7 +61,7 @@ impl PipelineArchive {
         behind > 0 && self.runs[behind - 1].1 >= number
     }
 
-    /// Takes a run out of it; whether it was there.
+    /// Removes a run number and returns whether it was present.
     pub(crate) fn remove(&mut self, number: u64) -> bool {
         let at = self.runs.iter().position(|(first, last)| (*first..=*last).contains(&number));
         let Some(at) = at else { return false };
@@ -73,7 +73,7 @@ impl PipelineArchive {
         true
     }
 
-    /// Notes a run that is not in it.
+    /// Adds a run number, which must not already be present.
     pub(crate) fn add(&mut self, number: u64) {
         let behind = self.runs.partition_point(|(first, _)| *first <= number);
         let follows = behind > 0 && self.runs[behind - 1].1 + 1 == number;

@@ -1,4 +1,4 @@
-//! What a join token says of the node that it lets in.
+//! Node attributes that are fixed by a join token.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,34 +7,34 @@ use serde::{Deserialize, Serialize};
 
 use super::{Node, NodeDevice};
 
-/// What is true of a node whatever its agent says.
+/// Attributes that a join token fixes for its node, regardless of what the agent reports.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JoinBinding {
-    /// Labels that have these values.
+    /// Labels with fixed values.
     #[serde(default)]
     pub labels: BTreeMap<String, String>,
-    /// The only networks that it is in; empty: those that its agent names.
+    /// The only networks that the node is on. If empty, the agent's list is used.
     #[serde(default)]
     pub networks: Vec<String>,
-    /// So many devices are used at most.
+    /// The maximum number of devices to use.
     #[serde(default)]
     pub devices: Option<u32>,
-    /// What keeps work away that does not tolerate it.
+    /// Taints, each of which excludes the tasks that do not tolerate it.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub taints: BTreeSet<Taint>,
 }
 
 impl JoinBinding {
-    /// Whether the agent is believed in all.
+    /// Returns whether the binding fixes nothing, so that the agent's reports are trusted in full.
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
 }
 
 impl Node {
-    /// Puts what its agent has said right.
+    /// Overrides the attributes that the agent reported with those of the join binding.
     pub(crate) fn hold_to_binding(&mut self) {
-        // Its taints count beside those that its agent names.
+        // The binding's taints are not copied: they apply in addition to the agent's.
         let JoinBinding { labels, networks, devices, taints: _ } = &self.binding;
         self.labels.extend(labels.clone());
         if !networks.is_empty() {
@@ -43,14 +43,15 @@ impl Node {
         withhold(*devices, &mut self.devices);
     }
 
-    /// The devices that its agent names, as the node would have them.
+    /// Returns the devices that the agent reported, with the binding's device limit applied.
     pub fn with_devices(&self, mut named: Vec<NodeDevice>) -> Vec<NodeDevice> {
         withhold(self.binding.devices, &mut named);
         named
     }
 }
 
-/// Leaves so many devices to use. The others stay visible, so that an operator sees what is claimed.
+/// Marks all devices beyond the first `most` as unhealthy. They stay listed, so that an operator
+/// can see what the agent claims.
 fn withhold(most: Option<u32>, devices: &mut [NodeDevice]) {
     let Some(most) = most else { return };
     for device in devices.iter_mut().skip(most as usize) {

@@ -1,29 +1,30 @@
-//! The group's certificate authority, where it is not the one that the group began with.
+//! The cluster's certificate authorities (CAs), stored in the state once a rotation of the initial
+//! CA has begun.
 
 use serde::{Deserialize, Serialize};
 
 use super::Ciphertext;
 
-/// Whose certificates are good. The newest of them signs those of agents.
+/// The trusted CAs. The newest one signs agent certificates.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CaBundle {
-    /// Counts their changes, from 1.
+    /// Counts changes to the bundle, starting at 1.
     pub revision: u64,
-    /// What coordinators show is from this one.
+    /// The CA that issued the certificates that coordinators present.
     pub shown: StoredCa,
-    /// The one that is to follow it, and is believed already.
+    /// The CA that will replace `shown`. It is already trusted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<StoredCa>,
-    /// The one before it, which is believed still.
+    /// The CA that preceded `shown`. It is still trusted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last: Option<StoredCa>,
 }
 
-/// A certificate authority. Whoever has the state alone can't sign with it.
+/// A CA whose private key is encrypted, so that the state alone is not enough to sign with it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredCa {
-    /// PEM: its own certificate, and behind it those of the ones above it.
+    /// The CA's certificate followed by its issuer chain, in PEM format.
     pub certificates: String,
-    /// Its private key.
+    /// The encrypted private key.
     pub key: Ciphertext,
 }

@@ -1,39 +1,42 @@
-//! What attempts leave while they run, for the next one to go on from.
+//! Checkpoints, which an attempt saves so that the next attempt can resume from them.
 
 use std::collections::BTreeMap;
 
 use runyard_types::{Digest, DurationMs, TimestampMs};
 use serde::{Deserialize, Serialize};
 
-/// Checkpoints of a gang of which parts are missing: so far apart its workers may be.
+/// Maximum number of partial checkpoints per attempt. This limits how far apart a gang's workers
+/// may drift.
 const PARTIAL_MAX: usize = 20;
 
-/// How far an attempt came, where its stage saves checkpoints.
+/// The checkpoint state of an attempt whose stage saves checkpoints.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CheckpointProgress {
-    /// What it began from; `None`: from the beginning.
+    /// The checkpoint that the attempt resumed from, or `None` if it started from scratch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub from: Option<CheckpointRef>,
-    /// What it has saved and is kept, the newest last.
+    /// The attempt's retained checkpoints, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub saved: Vec<Checkpoint>,
-    /// The newest that was whole, whether it is kept or not.
+    /// The attempt's newest complete checkpoint, even if it is no longer retained.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last: Option<CheckpointRef>,
-    /// How long it had worked since when it ended: that is lost. `None` of one that lives or succeeded.
+    /// The working time lost when the attempt ended, counted from its last checkpoint or its start.
+    /// `None` if it is live or succeeded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lost: Option<DurationMs>,
 }
 
 impl CheckpointProgress {
-    /// Whether newer ones that wait for parts leave no place for another that was complete then.
+    /// Returns whether the limit on partial checkpoints is reached and none of them is older than
+    /// `saved_at`.
     pub fn is_crowded(&self, saved_at: TimestampMs) -> bool {
         let waiting = || self.saved.iter().filter(|one| !one.whole);
         let oldest = waiting().map(|one| one.saved_at).min();
         waiting().count() >= PARTIAL_MAX && oldest.is_some_and(|oldest| saved_at <= oldest)
     }
 
-    /// Lets go of the oldest that waits for parts, if there are too many.
+    /// Drops the oldest partial checkpoint if there are too many.
     pub(crate) fn make_room(&mut self) {
         let waiting = || self.saved.iter().enumerate().filter(|(_, one)| !one.whole);
         let oldest = waiting().min_by_key(|(_, one)| one.saved_at).map(|(at, _)| at);
@@ -43,32 +46,33 @@ impl CheckpointProgress {
     }
 }
 
-/// Names a checkpoint of a task.
+/// Identifies a checkpoint of a task.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CheckpointRef {
     /// The number of the attempt that saved it.
     pub attempt: u32,
-    /// Its name below the stage's folder of checkpoints.
+    /// The checkpoint's name within the stage's checkpoint directory.
     pub step: String,
-    /// When it was complete, by the clock of its node. Of a gang, when its last part was.
+    /// When the checkpoint was completed, by the node's clock. For a gang, the time of the last
+    /// part.
     pub saved_at: TimestampMs,
 }
 
-/// A checkpoint, or the parts of one that have arrived.
+/// A checkpoint, which may still be missing parts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Checkpoint {
     pub step: String,
     pub saved_at: TimestampMs,
-    /// By the rank of the worker that wrote it.
+    /// The parts, by the rank of the worker that wrote each.
     pub parts: BTreeMap<u32, CheckpointPart>,
-    /// It has all the parts that it is to have: it can be gone on from.
+    /// Whether all parts have arrived, so that an attempt can resume from the checkpoint.
     pub whole: bool,
 }
 
-/// What a worker wrote of a checkpoint.
+/// One worker's part of a checkpoint.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CheckpointPart {
-    /// The tree in which it lies by its name.
+    /// The tree that contains the part under the checkpoint's name.
     pub root: Digest,
     pub bytes: u64,
 }

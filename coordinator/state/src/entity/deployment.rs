@@ -1,4 +1,4 @@
-//! Served models and their revisions.
+//! Deployments, which serve models, and their revisions.
 
 use std::collections::BTreeMap;
 
@@ -9,49 +9,53 @@ use runyard_types::{
 };
 use serde::{Deserialize, Serialize};
 
-/// A served model.
+/// A service that serves a model, with the history of its revisions.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Deployment {
     pub project: ProjectName,
     pub name: DeploymentName,
-    /// In the order of their numbers, which have a gap where the group began anew.
+    /// The revisions, sorted by number. A re-bootstrap leaves a gap in the numbers.
     pub revisions: Vec<Revision>,
-    /// The revision that gets what is not the canary's.
+    /// The revision that receives all traffic not sent to a canary.
     pub serving: Option<u32>,
-    /// Revisions up to this one were rolled back past: gateways refuse them.
+    /// The highest revision number that has been rolled back. Gateways send no traffic to revisions
+    /// up to this one, except the serving revision.
     pub latch: u32,
-    /// Revisions up to this one are those of a deployment of this name that was removed. Their numbers are not
-    /// given again, for gateways have them in their latches.
+    /// Revisions up to this number belong to a removed deployment of the same name. Their numbers
+    /// are not reused, because gateways hold them in their latches.
     #[serde(default)]
     pub removed: u32,
-    /// The revision that was stopped because there is no room beside it for the one that rolls out; it is started
-    /// anew if that fails. None while anything serves.
+    /// The revision that was stopped to free capacity for the current rollout. It is recreated if
+    /// the rollout fails. `None` while any revision is serving.
     #[serde(default)]
     pub made_room: Option<u32>,
-    /// The revision that was rolled back from while nothing else was up: it serves until another one does.
+    /// A revision that was rolled back while no other was running. It keeps serving until another
+    /// one takes over.
     #[serde(default)]
     pub leaving: Option<u32>,
 }
 
 impl Deployment {
-    /// The revision of that number.
+    /// Returns the revision with this number.
     pub fn revision(&self, number: u32) -> Option<&Revision> {
         self.revisions.get(self.place(number)?)
     }
-    /// The number of the newest revision; 0 while there was none.
+    /// Returns the number of the newest revision, or 0 if there is none.
     pub fn newest(&self) -> u32 {
         self.revisions.last().map_or(0, |newest| newest.number)
     }
-    /// All revisions but those of a deployment of this name that was removed.
+    /// Returns all revisions except those of a removed deployment of the same name.
     pub fn current(&self) -> &[Revision] {
         let removed = self.revisions.partition_point(|revision| revision.number <= self.removed);
         &self.revisions[removed..]
     }
-    /// Whether nothing of it is left but its numbers.
+    /// Returns whether the deployment has been removed and remains only to reserve its revision
+    /// numbers.
     pub fn is_removed(&self) -> bool {
         self.current().is_empty()
     }
-    /// What serves, or is to serve again if the one that it made room for does not.
+    /// Returns the serving revision, or else the one that was stopped to free capacity and will
+    /// serve again if the rollout fails.
     pub(crate) fn standing(&self) -> Option<&Revision> {
         self.revision(self.serving.or(self.made_room)?)
     }
@@ -62,9 +66,11 @@ impl Deployment {
     fn place(&self, number: u32) -> Option<usize> {
         self.revisions.binary_search_by_key(&number, |revision| revision.number).ok()
     }
-    /// What gateways go back to, without asking: beside a canary the revision that serves; else, while its
-    /// replicas are kept warm, the one before that. One that took over again after a rollback has proved
-    /// itself: it falls back to nothing but itself.
+    /// Returns the revision that gateways fall back to without asking the leader.
+    ///
+    /// During a canary this is the serving revision. Otherwise it is the previous revision, as long
+    /// as that is warm. A revision that took over again after a rollback is considered proven and
+    /// is its own fallback.
     pub fn fallback(&self) -> Option<u32> {
         let serving = self.serving?;
         let canary = self.rolling().is_some_and(|rolling| rolling.state == RevisionState::Canary);
@@ -77,7 +83,8 @@ impl Deployment {
             });
         Some(before.map_or(serving, |before| before.number))
     }
-    /// The revision that takes over when `from` goes: the one that serves beside it, else the newest warm one.
+    /// Returns the revision that takes over if `from` is rolled back: the one serving beside it, or
+    /// else the newest earlier warm one.
     pub fn successor(&self, from: u32) -> Option<u32> {
         match self.serving {
             Some(serving) if serving != from => Some(serving),
@@ -89,43 +96,48 @@ impl Deployment {
                 .map(|revision| revision.number),
         }
     }
-    /// The revision that is rolling out, if one is.
+    /// Returns the revision that is being rolled out, if any.
     pub fn rolling(&self) -> Option<&Revision> {
         self.revisions.iter().rev().find(|revision| revision.state.is_rolling())
     }
 }
 
-/// All that serves: model, code, environment, command and variables. A rollback restores all five.
+/// Everything that defines a revision: model, code, environment, command and variables. A rollback
+/// restores all five.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct RevisionSpec {
     pub model: ModelName,
     pub model_version: u64,
     pub model_root: Digest,
-    /// The alias it follows, which a rollback moves back.
+    /// The alias that the revision follows, which a rollback moves back.
     pub alias: Option<AliasName>,
     pub code_root: Option<Digest>,
-    /// The text and path of the requirements file, with version and index; see the agent's `Python` message.
+    /// The requirements file's text and path, with the Python version and package index. See the
+    /// agent's `Python` message.
     pub python: Option<PythonEnvironment>,
-    /// The container image that its replicas run in, by the digest that its tag had when the revision was made.
+    /// The replicas' container image, pinned to the digest that its tag had when the revision was
+    /// created.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image: Option<ImageRef>,
-    /// Where the server listens in its container; `None`: on a port of its host that it is given.
+    /// The port that the server listens on inside its container. If `None`, it is assigned a host
+    /// port.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub port: Option<u16>,
-    /// Empty: that of the image.
+    /// The server command. If empty, the image's command is used.
     pub command: String,
     pub env: BTreeMap<String, String>,
-    /// What its replicas are given at their start, and which value each had when the revision was made: another value makes
-    /// another revision. A replica that starts later gets the value of then.
+    /// The secrets passed to replicas, each with its revision when this spec was created, so that a
+    /// changed secret yields a new deployment revision. A replica always receives the value that is
+    /// current when it starts.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub secrets: BTreeMap<SecretName, u64>,
     pub resources: Resources,
     pub replicas: u32,
     pub ready_path: String,
     pub ready_within: DurationMs,
-    /// JSON lines of requests, replayed before traffic.
+    /// Warm-up requests as JSON lines, replayed before the revision receives traffic.
     pub warm_up: String,
-    /// Share of the traffic while it is judged, in thousandths; 1000 replaces at once.
+    /// The canary's share of traffic, in thousandths. 1000 replaces the serving revision at once.
     pub canary_permille: u32,
     pub hold: DurationMs,
     pub drain: DurationMs,
@@ -133,7 +145,8 @@ pub struct RevisionSpec {
 }
 
 impl RevisionSpec {
-    /// The same for a revision that has served before: it takes over at once, for it has been judged.
+    /// Returns the spec for recreating a revision that has served before. It was already evaluated,
+    /// so it skips the canary phase.
     pub fn anew(&self) -> Self {
         Self { canary_permille: 1000, hold: DurationMs::ZERO, ..self.clone() }
     }
@@ -149,57 +162,57 @@ pub struct PythonEnvironment {
     pub venv: String,
 }
 
-/// One change of a deployment.
+/// One version of a deployment.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Revision {
     pub number: u32,
     pub spec: RevisionSpec,
     pub state: RevisionState,
-    /// On the elapsed clock: since when it has been in this state.
+    /// When the revision entered its current state, on the elapsed clock.
     pub since: DurationMs,
     pub created_at: TimestampMs,
-    /// The deploy stage that made it.
+    /// The deploy task that created the revision, if any.
     pub task: Option<TaskKey>,
     pub requests: u64,
     pub errors: u64,
     pub reason: String,
-    /// Replicas that left the state: their indices, and where the archive's log has them.
+    /// Archived replicas, as pairs of replica index and offset in the archive log.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub archived: Vec<(u32, u64)>,
 }
 
-/// Where a revision stands.
+/// The lifecycle state of a revision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RevisionState {
-    /// Its replicas are placed, prepared and started.
+    /// The replicas are being placed, prepared and started.
     Starting,
-    /// Gets a share of the traffic and is judged.
+    /// Receives a share of the traffic while it is evaluated.
     Canary,
-    /// Gets all traffic.
+    /// Receives all traffic.
     Serving,
-    /// Replaced, its replicas kept for a rollback.
+    /// Replaced, but its replicas keep running for a rollback.
     Warm,
-    /// Replaced, its replicas stopped.
+    /// Replaced, and its replicas are stopped.
     Retired,
     RolledBack,
     Failed,
 }
 
 impl RevisionState {
-    /// Whether it is on its way to serving.
+    /// Returns whether the revision is being rolled out.
     pub fn is_rolling(self) -> bool {
         matches!(self, Self::Starting | Self::Canary)
     }
-    /// Whether its replicas should live.
+    /// Returns whether the revision's replicas should be running.
     pub fn wants_replicas(self) -> bool {
         matches!(self, Self::Starting | Self::Canary | Self::Serving | Self::Warm)
     }
-    /// Whether it has all the traffic, or had it until it was replaced.
+    /// Returns whether the revision is serving, or served until it was replaced.
     pub fn has_served(self) -> bool {
         matches!(self, Self::Serving | Self::Warm | Self::Retired)
     }
-    /// The word shown to people.
+    /// Returns the name shown to users.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Starting => "starting",

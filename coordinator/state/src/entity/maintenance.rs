@@ -1,4 +1,4 @@
-//! When nodes will be away.
+//! Scheduled maintenance windows.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -8,39 +8,41 @@ use serde::{Deserialize, Serialize};
 
 use super::Node;
 
-/// A time for which nodes are to be empty.
+/// A maintenance window, during which the selected nodes must be empty.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Maintenance {
     pub whom: NodeSelector,
     pub from: TimestampMs,
     pub until: TimestampMs,
-    /// For so long before, the nodes are drained.
+    /// How long before the window the nodes start draining.
     pub lead: DurationMs,
-    /// An operator's words, possibly none.
+    /// The operator's reason, which may be empty.
     pub reason: String,
     pub principal: String,
-    /// The nodes that it has closed, once their draining has begun. Who opens one again meanwhile has the last word.
+    /// The nodes that this window has drained, or `None` before draining starts. A node that an
+    /// operator reopens is not drained again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub closed: Option<BTreeSet<NodeName>>,
-    /// Those of them that other maintenance found open: it has no say in them any more.
+    /// The nodes in `closed` that another window found reopened. This window no longer controls
+    /// them.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub opened: BTreeSet<NodeName>,
-    /// From one beginning to the next; `None`: it comes once.
+    /// The interval between the starts of a recurring window, or `None` for a one-off window.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub every: Option<DurationMs>,
 }
 
-/// Which nodes.
+/// Selects nodes by name or by label.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum NodeSelector {
     Node(NodeName),
-    /// All that have it, whenever they come.
+    /// All nodes with this label key and value, including those that join later.
     Label(String, String),
 }
 
 impl NodeSelector {
-    /// Whether a node is meant.
+    /// Returns whether the selector matches `node`.
     pub fn is(&self, node: &Node) -> bool {
         match self {
             Self::Node(name) => node.name == *name,
@@ -59,22 +61,23 @@ impl fmt::Display for NodeSelector {
 }
 
 impl Maintenance {
-    /// When draining begins.
+    /// Returns the time at which draining starts.
     pub fn drains_at(&self) -> TimestampMs {
         TimestampMs(self.from.0.saturating_sub(self.lead.0))
     }
 
-    /// Whether it has closed a node, whatever has become of that.
+    /// Returns whether this window has drained `node`, even if it was reopened since.
     pub(crate) fn has_closed(&self, node: &NodeName) -> bool {
         self.closed.as_ref().is_some_and(|closed| closed.contains(node))
     }
 
-    /// Whether it has a say in a node that it has closed.
+    /// Returns whether this window has drained `node` and still controls it.
     pub(crate) fn holds(&self, node: &NodeName) -> bool {
         self.has_closed(node) && !self.opened.contains(node)
     }
 
-    /// The next time that is not over at `wall`, if it comes again.
+    /// Returns the first occurrence that has not ended at `wall`, or `None` if the window does not
+    /// recur.
     pub(crate) fn next(&self, wall: TimestampMs) -> Option<Self> {
         let every = self.every.filter(|every| *every > DurationMs::ZERO)?;
         let over = wall.since(self.until).0 / every.0 + u64::from(wall >= self.until);
@@ -89,7 +92,7 @@ impl Maintenance {
         })
     }
 
-    /// Why its nodes are closed.
+    /// Returns the drain reason to record on the window's nodes.
     pub(crate) fn words(&self) -> String {
         match self.reason.as_str() {
             "" => "maintenance".to_owned(),

@@ -1,4 +1,5 @@
-//! What the state holds, one entity a file. Passive data; `apply` alone changes it.
+//! The entities of the replicated state, one per file. They are plain data that only `apply`
+//! changes.
 
 mod archive;
 mod binding;

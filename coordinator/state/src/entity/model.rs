@@ -10,37 +10,37 @@ use serde::{Deserialize, Serialize};
 pub struct Model {
     pub project: ProjectName,
     pub name: ModelName,
-    /// Version n stands at n - 1; versions are never removed.
+    /// The versions, with version n at index n - 1. Versions are never removed.
     pub versions: Vec<ModelVersion>,
     pub aliases: BTreeMap<AliasName, Alias>,
 }
 
 impl Model {
-    /// The version of that number.
+    /// Returns the version with this number.
     pub fn version(&self, number: u64) -> Option<&ModelVersion> {
         self.versions.get(usize::try_from(number.checked_sub(1)?).ok()?)
     }
 }
 
-/// An artifact with a number and a lineage.
+/// A numbered model artifact with its lineage.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ModelVersion {
     pub number: u64,
     pub root: Digest,
-    /// The task whose output it is.
+    /// The task that produced the artifact.
     pub task: TaskKey,
-    /// The gate that let it pass.
+    /// The gate that promoted the version.
     pub gate: Option<TaskKey>,
     pub gate_record: Option<Digest>,
     pub approver: Option<String>,
     pub created_at: TimestampMs,
-    /// Of its run's code; empty where that is not known.
+    /// The Git commit of the run's code, or empty if unknown.
     #[serde(default)]
     pub commit: String,
     pub status: VersionStatus,
 }
 
-/// What became of a version.
+/// The deployment status of a model version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum VersionStatus {
@@ -51,7 +51,7 @@ pub enum VersionStatus {
 }
 
 impl VersionStatus {
-    /// The word shown to people.
+    /// Returns the name shown to users.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Registered => "registered",
@@ -65,18 +65,20 @@ impl VersionStatus {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Alias {
     pub version: u64,
-    /// Moves only by its gate, by rollback to a version that served, or by an override with a reason.
+    /// Whether the alias can be moved only by its gate, by a rollback to a version that has served,
+    /// or by an override with a reason.
     pub protected: bool,
-    /// The last ones, oldest first; events tell of all.
+    /// The most recent moves, oldest first. The events record the full history.
     pub moves: Vec<AliasMove>,
-    /// The log's entry that moved it last. It only grows, also where the alias was removed and made again. 0 is that
-    /// of no alias, so one whose moves were not counted yet has 1.
+    /// The log index of the last move. It only increases, even if the alias is removed and
+    /// recreated. 0 stands for a missing alias, so an alias stored before this field existed has 1.
     #[serde(default = "uncounted")]
     pub revision: u64,
 }
 
 impl Alias {
-    /// Moves it by the log's entry `index`. Earlier moves stay only where the state `keeps_moves`.
+    /// Moves the alias in the log entry `index`. Earlier moves are discarded unless `keeps_moves`
+    /// is set.
     pub(crate) fn make(&mut self, moved: AliasMove, index: u64, keeps_moves: bool) {
         (self.version, self.revision) = (moved.version, index);
         if !keeps_moves {
@@ -95,9 +97,10 @@ fn uncounted() -> u64 {
 pub struct AliasMove {
     pub version: u64,
     pub at: TimestampMs,
-    /// Who or what moved it, in words.
+    /// A description of the user, gate or rollback that moved the alias.
     pub by: String,
-    /// A person moved it, rather than a gate or a rollback: what follows the alias is to go with it.
+    /// Whether a user moved the alias, rather than a gate or a rollback. Deployments that track the
+    /// alias should then follow it.
     #[serde(default)]
     pub by_hand: bool,
 }

@@ -1,4 +1,5 @@
-//! Hosts with an agent. Liveness, eligibility and health are three separate facts.
+//! Nodes, which are hosts that run an agent. A node's liveness, eligibility and health are
+//! independent of each other.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,29 +11,32 @@ use serde::{Deserialize, Serialize};
 
 use super::{JoinBinding, ReleaseVersion, StopRequest};
 
-/// A host with an agent.
+/// A host that runs an agent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Node {
     pub name: NodeName,
-    /// BLAKE3 of its certificate's public key.
+    /// The BLAKE3 hash of the public key in the node's certificate.
     pub fingerprint: Digest,
     pub joined_at: TimestampMs,
     pub liveness: Liveness,
-    /// On the elapsed clock: since when it has been in this liveness.
+    /// When `liveness` last changed, on the elapsed clock.
     pub liveness_since: DurationMs,
-    /// On the same clock: since when it has not been ready, if it is not. Not noted before there were exclusive stages.
+    /// When the node stopped being ready, on the elapsed clock. `None` while it is ready, and
+    /// before state version 3.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub silent_since: Option<DurationMs>,
     pub eligibility: Eligibility,
-    /// Why it is not open.
+    /// Why the node is cordoned or draining.
     pub reason: String,
-    /// On the elapsed clock: whatever is there then leaves, while it is drained.
+    /// The drain deadline on the elapsed clock, after which all remaining attempts are evicted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub empty_by: Option<DurationMs>,
-    /// Why nothing new should run there, as its agent sees it: a full disk. It goes by itself.
+    /// A health problem that the agent reports, such as a full disk. It blocks new work and clears
+    /// automatically.
     #[serde(default)]
     pub trouble: Option<String>,
-    /// The oldest version of agents that is served, if its own is older: nothing new runs there.
+    /// The minimum agent version, set only if this node's agent is older. The node then gets no new
+    /// work.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outdated: Option<ReleaseVersion>,
     pub boot_id: String,
@@ -41,9 +45,9 @@ pub struct Node {
     pub cpu: CpuMilli,
     pub memory: ByteSize,
     pub devices: Vec<NodeDevice>,
-    /// What it is known by, as its agent and its join token say.
+    /// Labels from the agent and the join token.
     pub labels: BTreeMap<String, String>,
-    /// The same, by operators: it goes before what the agent says.
+    /// Labels set by operators. They override the agent's.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub given_labels: BTreeMap<String, String>,
     pub networks: Vec<String>,
@@ -52,56 +56,61 @@ pub struct Node {
     pub gateway: String,
     #[serde(default, skip_serializing_if = "NodeReachability::is_plain")]
     pub reach: NodeReachability,
-    /// Why no gang spans it, as its neighbours or it were not reached: by the network that a gang wants, if the node has an
-    /// address of its own there, and else under no name.
+    /// Why the node cannot join multi-node gangs, according to failed connectivity probes. Keyed by
+    /// network if the node has a separate address on it, and otherwise by the empty string.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub apart: BTreeMap<String, String>,
     pub platform: String,
     pub mounts: Vec<String>,
-    /// What runs containers there, as `podman 4.3.1`; empty where nothing does.
+    /// The container runtime, such as `podman 4.3.1`, or empty if there is none.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub containers: String,
-    /// When the host goes, as at the end of a Slurm job: what may last longer is not placed there.
+    /// The node's end time, such as the end of its Slurm job. Tasks that might run past it are not
+    /// placed here.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub until: Option<TimestampMs>,
-    /// By operators: each keeps away what does not tolerate it.
+    /// Taints set by operators. Each excludes the tasks that do not tolerate it.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub taints: BTreeSet<Taint>,
-    /// The same, by its agent.
+    /// Taints set by the agent.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub own_taints: BTreeSet<Taint>,
-    /// What the token by which it joined says of it.
+    /// The attributes fixed by the node's join token.
     #[serde(default, skip_serializing_if = "JoinBinding::is_empty")]
     pub binding: JoinBinding,
-    /// Its agent can hold a worker back until the one before it is gone.
+    /// Whether the agent supports prefetching, that is, holding a worker until its predecessor is
+    /// gone.
     #[serde(default)]
     pub chains: bool,
-    /// Workers that hold something of it, and those that wait here for the room of another.
+    /// The workers that hold resources on the node, and the prefetched workers that wait there.
     pub workers: BTreeSet<WorkerKey>,
-    /// Those of them that can't be ended, and since when that is known. They keep what they hold.
+    /// The workers that cannot be killed, each with the time when that was first reported. They
+    /// keep their resources.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub wedged: BTreeMap<WorkerKey, TimestampMs>,
-    /// Who waits for whose room: by the attempt before, the one after it.
+    /// The prefetch chains: maps each attempt to the one that waits for its allocation.
     #[serde(default)]
     pub next: BTreeMap<AttemptKey, AttemptKey>,
     pub used: AllocatedResources,
-    /// Workers that it has and nobody knows: kept until an operator stops them, with that wish.
+    /// Workers on the node that the state does not know, each with its stop request, if any. They
+    /// run until an operator stops them.
     pub orphans: BTreeMap<WorkerKey, Option<StopRequest>>,
-    /// Of which attempts it had something at its last hello that the state does not know: those of before the group
-    /// began anew. Their names are not given again.
+    /// Attempts that the agent listed in its last hello but that the state lost in a re-bootstrap.
+    /// Their numbers are not reused.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub forgotten: BTreeSet<AttemptKey>,
 }
 
 impl Node {
-    /// Whether new work may be put there: it is heard, open and well.
+    /// Returns whether new work may be placed on the node, which must be ready, open and healthy.
     pub fn takes_work(&self) -> bool {
         self.liveness == Liveness::Ready
             && self.eligibility == Eligibility::Open
             && self.unwell().is_none()
     }
 
-    /// Why nothing new runs there, though it is heard and open.
+    /// Returns why the node gets no new work even if it is ready and open: an outdated agent or a
+    /// health problem.
     pub fn unwell(&self) -> Option<String> {
         let outdated = self.outdated.map(|oldest| {
             format!(
@@ -112,64 +121,68 @@ impl Node {
         outdated.or_else(|| self.trouble.clone())
     }
 
-    /// What it is known by under a key, whoever said so. Nobody takes back what its join token says.
+    /// Returns the effective value of a label. The join token takes precedence over operators, and
+    /// operators over the agent.
     pub fn label(&self, key: &str) -> Option<&String> {
         let given = || self.given_labels.get(key);
         self.binding.labels.get(key).or_else(given).or_else(|| self.labels.get(key))
     }
 
-    /// All that it is known by.
+    /// Returns all effective labels.
     pub fn all_labels(&self) -> BTreeMap<String, String> {
         let keys = self.labels.keys().chain(self.given_labels.keys());
         keys.filter_map(|key| Some((key.clone(), self.label(key)?.clone()))).collect()
     }
 
-    /// What an hour of one of its devices costs, if anybody said so.
+    /// Returns the hourly price of one of the node's devices, if the price label is set.
     pub fn price(&self) -> Option<Price> {
         self.label(PRICE_LABEL)?.parse().ok()
     }
 
-    /// Where other nodes reach it, over a network if they name one.
+    /// Returns the address at which other nodes reach this one on `network`, falling back to its
+    /// main address.
     pub fn reached_in(&self, network: Option<&str>) -> &str {
         let own = network.and_then(|network| self.reach.networks.get(network));
         own.unwrap_or(&self.address)
     }
 
-    /// Why no gang spans it that wants this network, or none by name.
+    /// Returns why the node cannot join a gang that requests `network`, or requests none if that is
+    /// `None`.
     pub fn apart_in(&self, network: Option<&str>) -> Option<&String> {
         let own = network.filter(|network| self.reach.networks.contains_key(*network));
         self.apart.get(own.unwrap_or_default())
     }
 
-    /// Whatever keeps work away that does not tolerate it, whoever said so.
+    /// Returns all taints, whether set by operators, the agent or the join token.
     pub fn all_taints(&self) -> BTreeSet<&Taint> {
         self.taints.iter().chain(&self.own_taints).chain(&self.binding.taints).collect()
     }
 }
 
-/// How other nodes reach one, where its address does not say all.
+/// Details of how other nodes reach a node, beyond its main address.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeReachability {
-    /// Its address in networks that are named as an interface of its host, such as `ib0`.
+    /// The node's address on each network that is named after a host interface, such as `ib0`.
     pub networks: BTreeMap<String, String>,
-    /// The address at which the coordinators see it, where that is none of its own: it is behind NAT. Only who is seen there,
-    /// too, reaches it, and who shares a network with it that it names.
+    /// The address that coordinators see, if the node is behind NAT. Only nodes with the same
+    /// external address, or on one of its named networks, can reach it.
     pub behind: Option<String>,
 }
 
 impl NodeReachability {
-    /// Whether its address says all.
+    /// Returns whether there are no details beyond the main address.
     pub fn is_plain(&self) -> bool {
         *self == Self::default()
     }
 }
 
-/// What unreleased workers hold that wait for nobody.
+/// The resources held by a node's unreleased workers, excluding prefetched workers that are still
+/// waiting.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AllocatedResources {
     pub cpu: CpuMilli,
     pub memory: ByteSize,
-    /// Holder by device UUID.
+    /// The worker that holds each device, by UUID.
     pub devices: BTreeMap<String, WorkerKey>,
 }
 
@@ -181,12 +194,13 @@ pub struct NodeDevice {
     pub model: String,
     pub memory: ByteSize,
     pub simulated: bool,
-    /// Why it must not be used; `None` if healthy.
+    /// Why the device must not be used, or `None` if it is healthy.
     pub unhealthy: Option<String>,
-    /// Who has it that is none of ours: it is not offered then, and not ill.
+    /// The foreign process or user that occupies the device. The device is then withheld, but not
+    /// unhealthy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub busy: Option<String>,
-    /// What its hardware shows, though it may be used: an operator has something to do about it.
+    /// A hardware warning that needs an operator's attention, although the device is still usable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sign: Option<String>,
     #[serde(default, skip_serializing_if = "DeviceVersions::is_unknown")]
@@ -194,18 +208,18 @@ pub struct NodeDevice {
 }
 
 impl NodeDevice {
-    /// Why it is not offered, though nobody of ours has it.
+    /// Returns why the device is withheld from scheduling even if no worker holds it.
     pub fn withheld(&self) -> Option<String> {
         let busy = || self.busy.as_ref().map(|user| format!("busy ({user})"));
         self.unhealthy.clone().or_else(busy)
     }
 }
 
-/// Whether the agent is heard.
+/// Whether the leader is in contact with a node's agent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Liveness {
-    /// Joined, never seen.
+    /// The node has joined but never connected.
     Joined,
     Ready,
     Unreachable,
@@ -213,7 +227,7 @@ pub enum Liveness {
 }
 
 impl Liveness {
-    /// The word shown to people.
+    /// Returns the name shown to users.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Joined => "joined",
@@ -224,7 +238,7 @@ impl Liveness {
     }
 }
 
-/// Whether an operator lets it take work.
+/// Whether operators allow a node to take new work.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Eligibility {
@@ -234,7 +248,7 @@ pub enum Eligibility {
 }
 
 impl Eligibility {
-    /// The word shown to people.
+    /// Returns the name shown to users.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Open => "open",

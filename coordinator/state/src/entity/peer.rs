@@ -1,44 +1,48 @@
-//! Coordinators of the group.
+//! The coordinators that are members of the cluster.
 
 use serde::{Deserialize, Serialize};
 
 use crate::version;
 
-/// A coordinator, as the others reach it.
+/// A coordinator's membership record.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Peer {
-    /// `host:port` for the other peers; empty until it first started.
+    /// The `host:port` for peer traffic. Empty until the coordinator has started for the first
+    /// time.
     pub address: String,
-    /// `host:port`s for users and agents.
+    /// The `host:port` addresses for users and agents.
     pub addresses: Vec<String>,
-    /// Its program's.
+    /// The version of the coordinator's binary.
     pub version: String,
-    /// It left for ever: its id is remembered, so that it can't come back.
+    /// Whether the coordinator was removed permanently. Its ID is retained so that it cannot
+    /// rejoin.
     pub removed: bool,
-    /// The newest state version that its program knows; 0 from one that did not say.
+    /// The newest state version that the coordinator's binary supports, or 0 if it did not report
+    /// one.
     #[serde(default)]
     pub state_version: u32,
-    /// The entry at which its state was not that of the others, which is why it has stopped; 0 if all is well.
+    /// The log index at which the coordinator's state diverged and it was halted, or 0 if it is not
+    /// halted.
     #[serde(default)]
     pub halted_at: u64,
-    /// Who takes its place, if it is not to stay.
+    /// The coordinator's replacement, if one was requested.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replacement: Option<PendingReplacement>,
 }
 
-/// That another coordinator takes the place of one, which leaves when the other one votes.
+/// A request to replace a coordinator, which is removed once its replacement becomes a voter.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PendingReplacement {
-    /// The join token for the other one.
+    /// The ID of the replacement's join token.
     pub token: String,
-    /// That one, once it has come.
+    /// The replacement's peer ID, once it has joined.
     pub by: Option<u64>,
-    /// Who wanted it.
+    /// The user who requested the replacement.
     pub principal: String,
 }
 
 impl Peer {
-    /// The newest state version that it can apply, as far as it told.
+    /// Returns the newest state version that the peer can apply, or 1 if it did not report one.
     pub fn known_version(&self) -> u32 {
         self.state_version.max(version::V1)
     }

@@ -1,19 +1,21 @@
-//! What a project may hold at one time.
+//! Per-project quotas.
 
 use runyard_types::ByteSize;
 use serde::{Deserialize, Serialize};
 
-/// Bounds of a project, below those of the whole group.
+/// A project's limits, which apply in addition to the cluster-wide limits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Quota {
-    /// Runs that are not at their end; `None`: as many as any project may have.
+    /// Maximum number of unfinished runs. If `None`, only the default per-project limit applies.
     pub runs: Option<u32>,
-    /// Tasks that are not at their end, waiting, queued or running; `None`: as many as the group may have.
+    /// Maximum number of waiting, queued or running tasks. If `None`, only the cluster-wide limit
+    /// applies.
     pub tasks: Option<u32>,
-    /// What it may have in the blob store before it is given nothing new to store; `None`: as much as there is room for.
+    /// The blob store usage at which new uploads are rejected. If `None`, only free space limits
+    /// the project.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stored: Option<ByteSize>,
-    /// GPUs that its workers have at one time: what would take more waits. `None`: as many as there are.
+    /// Maximum number of GPUs held at once. Tasks that would exceed it wait. `None` means no limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gpus: Option<u32>,
 }

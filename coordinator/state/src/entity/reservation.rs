@@ -1,11 +1,11 @@
-//! Room that is made for a task that waits.
+//! Reservations that hold preempted capacity for a queued task.
 
 use std::collections::BTreeSet;
 
 use runyard_types::{AttemptKey, NodeName};
 use serde::{Deserialize, Serialize};
 
-/// Who leaves for a task, and where it is to go.
+/// The attempts being preempted for a task, and the nodes reserved for it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PreemptionReservation {
     pub nodes: BTreeSet<NodeName>,

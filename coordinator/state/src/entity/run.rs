@@ -1,4 +1,4 @@
-//! Runs and how far their stages are.
+//! Runs and the progress of their stages.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::TaskState;
 
-/// Where a run's code came from.
+/// The Git provenance of a run's code.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GitInfo {
     pub commit: String,
@@ -17,9 +17,9 @@ pub struct GitInfo {
     pub author: String,
     pub subject: String,
     pub dirty: bool,
-    /// Without credentials.
+    /// The remote URL, without credentials.
     pub remote: String,
-    /// A tag of the commit itself; empty without one.
+    /// A tag that points at the commit, or empty if there is none.
     #[serde(default)]
     pub tag: String,
 }
@@ -38,36 +38,37 @@ pub struct Run {
     pub git: GitInfo,
     pub params: BTreeMap<String, String>,
     pub code_root: Option<Digest>,
-    /// Roots of the `file:` inputs by their path.
+    /// The tree roots of the `file:` inputs, by path.
     pub files: BTreeMap<String, Digest>,
-    /// Parameters that other stages name, by the stages whose own code reads them.
+    /// For each parameter that other stages reference, the stages whose own code reads it.
     #[serde(default)]
     pub readers: BTreeMap<Name, BTreeSet<StageName>>,
-    /// Shared by all copies of the run: a run's definition never changes.
+    /// The pipeline definition. It never changes, so all copies of the run share it.
     pub pipeline: Arc<Pipeline>,
     pub no_cache: bool,
     pub priority: i32,
     pub stages: BTreeMap<StageName, StageProgress>,
     pub cancelled: Option<String>,
-    /// How often it was begun again after its end.
+    /// The number of times the run was retried after finishing.
     #[serde(default)]
     pub retries: u32,
-    /// Who had it done again last, if anybody did: what it does since is his. Not noted by older programs.
+    /// The user who last retried the run and has owned it since. Not recorded before state version
+    /// 3.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retried_by: Option<String>,
-    /// The archived run that it does again.
+    /// The archived run that this run resubmits, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub again: Option<RunName>,
 }
 
 impl Run {
-    /// On whose behalf it acts: whoever had it done again, else whoever submitted it.
+    /// Returns the user on whose behalf the run acts: the last to retry it, or else the submitter.
     pub fn owner(&self) -> &str {
         self.retried_by.as_deref().unwrap_or(&self.principal)
     }
 }
 
-/// Where a run stands.
+/// The lifecycle state of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RunState {
@@ -80,11 +81,11 @@ pub enum RunState {
 }
 
 impl RunState {
-    /// Whether nothing of the run can change any more, short of a retry.
+    /// Returns whether the run has finished. Only a retry can change it afterwards.
     pub fn is_final(self) -> bool {
         !matches!(self, Self::Queued | Self::Running)
     }
-    /// The word shown to people.
+    /// Returns the name shown to users.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Queued => "queued",
@@ -108,27 +109,28 @@ pub struct StageProgress {
     pub error: u32,
     pub cancelled: u32,
     pub skipped: u32,
-    /// A stage that a gate asked for; its result does not decide the run's.
+    /// Whether a gate added the stage. Its result does not affect the run's.
     #[serde(default)]
     pub auxiliary: bool,
-    /// How long the last attempts with a result had their room, in ms; the newest last.
+    /// How long the most recent attempts with a result held their allocation, in milliseconds,
+    /// oldest first.
     #[serde(default)]
     pub took_ms: VecDeque<u64>,
-    /// By attempts that are over.
+    /// The resources used by attempts that have ended.
     #[serde(default)]
     pub spent: ResourceUsage,
 }
 
-/// What attempts have used.
+/// The resources consumed by one or more attempts.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ResourceUsage {
-    /// Of all their devices together.
+    /// Device time in milliseconds, summed over all devices.
     pub device_ms: u64,
     pub cpu_ms: u64,
-    /// Of their devices, as far as their drivers told it.
+    /// The energy used by the devices, where their drivers report it.
     #[serde(default)]
     pub energy_joules: u64,
-    /// What their devices cost, as far as their nodes said it: by currency, in millionths.
+    /// The cost of the devices on nodes that have a price, in millionths of each currency.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub cost: BTreeMap<String, u64>,
 }
@@ -145,18 +147,18 @@ impl std::ops::AddAssign for ResourceUsage {
     }
 }
 
-/// Durations kept for a stage.
+/// Number of recent attempt durations retained per stage.
 const DURATION_SAMPLES_MAX: usize = 4;
 
 impl StageProgress {
-    /// Notes how long an attempt with a result had its room.
+    /// Records how long an attempt with a result held its allocation.
     pub(crate) fn took(&mut self, ms: u64) {
         self.took_ms.push_back(ms);
         while self.took_ms.len() > DURATION_SAMPLES_MAX {
             self.took_ms.pop_front();
         }
     }
-    /// Whether what it did of late never took longer than `ms`.
+    /// Returns whether there are recent durations and all of them are shorter than `ms`.
     pub fn is_shorter_than(&self, ms: u64) -> bool {
         !self.took_ms.is_empty() && self.took_ms.iter().all(|took| *took < ms)
     }
@@ -172,23 +174,23 @@ impl StageProgress {
             TaskState::Skipped => &mut self.skipped,
         }
     }
-    /// All tasks.
+    /// Returns the total number of tasks.
     pub fn total(&self) -> u32 {
         self.open() + self.succeeded + self.failed + self.error + self.cancelled + self.skipped
     }
-    /// Tasks that are not at their end.
+    /// Returns the number of unfinished tasks.
     pub fn open(&self) -> u32 {
         self.waiting + self.queued + self.active
     }
-    /// Whether every task is at its end.
+    /// Returns whether all tasks have finished.
     pub fn is_final(&self) -> bool {
         self.open() == 0
     }
-    /// Whether the stage counts as good for those that need it.
+    /// Returns whether all tasks succeeded, as the stages that depend on this one require.
     pub fn is_success(&self) -> bool {
         self.is_final() && self.failed + self.error + self.cancelled + self.skipped == 0
     }
-    /// The state of the stage as a whole, in the words of its tasks.
+    /// Summarizes the stage as a single task state.
     pub fn state(&self) -> TaskState {
         if self.active > 0 {
             TaskState::Active

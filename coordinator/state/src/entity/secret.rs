@@ -1,4 +1,4 @@
-//! Secrets of projects, sealed: whoever has the state alone can't read them.
+//! Project secrets. They are stored encrypted, so the state alone does not reveal them.
 
 use std::fmt;
 
@@ -7,31 +7,32 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::compact_serde::is_default;
 
-/// A secret of a project.
+/// An encrypted project secret.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Secret {
     pub sealed: Ciphertext,
-    /// Who set this value.
+    /// The user who set the current value.
     pub set_by: String,
     pub set_at: TimestampMs,
-    /// Counts its values, from 1.
+    /// Counts the secret's values, starting at 1.
     pub revision: u64,
-    /// The number of the sealing key that sealed it; 0: the one that the group began with.
+    /// The number of the encryption key used. 0 is the cluster's initial key.
     #[serde(default, skip_serializing_if = "is_default")]
     pub key: u64,
 }
 
-/// How coordinators come to the group's sealing key, where it is not the one that they began with. The keys themselves lie
-/// beside their logs.
+/// The wrapped keys from which coordinators recover the current encryption key after a rotation.
+/// Each coordinator stores the plaintext keys next to its log.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct EncryptionKeyChain {
-    /// That of the one of now: counts them, from 1.
+    /// The number of the current key. The first rotation produces key 1.
     pub number: u64,
-    /// Each that took another's place, sealed with that one; the newest last. No backup has them.
+    /// Each rotated-in key, encrypted with its predecessor, oldest first. Never included in
+    /// backups.
     pub handed_on: Vec<Ciphertext>,
 }
 
-/// A value as the coordinators sealed it, by a key that is not in the state.
+/// A value that the coordinators encrypted with a key that is not in the state.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Ciphertext(pub Vec<u8>);
 

@@ -1,30 +1,32 @@
-//! What an admin may set for the whole group, and what came of it.
+//! Cluster-wide settings and the status of scheduled backups.
 
 use std::fmt;
 
 use runyard_types::{DurationMs, TimestampMs};
 use serde::{Deserialize, Serialize};
 
-/// Settings of the group.
+/// Cluster-wide settings, which admins can change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct ClusterSettings {
-    /// Counts its changes, so that of two who change it at once one is told.
+    /// Counts changes, so that concurrent updates are detected.
     pub revision: u64,
     pub backups: BackupSchedule,
-    /// Agents of an older program get no new work; `None`: any does.
+    /// The minimum agent version. Older agents get no new work. `None` allows any version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub oldest_agent: Option<ReleaseVersion>,
-    /// Two coordinators may vote, though neither can be lost then; else the second one waits for a third.
+    /// Whether the cluster may have exactly two voters, although it then tolerates the loss of
+    /// neither. Otherwise the second coordinator waits for a third.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub allows_two: bool,
 }
 
-/// A version of the program: major, minor, patch.
+/// A release version: major, minor and patch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ReleaseVersion(pub u32, pub u32, pub u32);
 
 impl ReleaseVersion {
-    /// Reads `0.2.0`; what a build adds behind `-` or `+` counts for nothing. `None`: it is no version.
+    /// Parses a version such as `0.2.0`, ignoring any suffix after `-` or `+`. Returns `None` if
+    /// `text` is not a version.
     pub fn parse(text: &str) -> Option<Self> {
         let numbers = text.split(['-', '+']).next()?;
         let mut numbers = numbers.split('.').map(|number| number.parse().ok());
@@ -40,39 +42,40 @@ impl fmt::Display for ReleaseVersion {
     }
 }
 
-/// How often the group saves its state to the blob store, and for how long it keeps that.
+/// How often the cluster backs up its state to the blob store, and how many backups it retains.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupSchedule {
-    /// From one backup to the next; `None`: none is made.
+    /// The interval between backups, or `None` to disable them.
     pub every: Option<DurationMs>,
-    /// So many of the newest stay; 1 at least.
+    /// The number of most recent backups to retain. At least 1.
     pub keep: u32,
 }
 
-/// A state in which nobody has set anything goes by this: who changes it gates that by the state's version.
+/// This default applies to every state whose settings were never changed, so any change to it must
+/// be gated on the state version.
 impl Default for BackupSchedule {
     fn default() -> Self {
         Self { every: Some(DurationMs(6 * 3_600_000)), keep: 28 }
     }
 }
 
-/// What became of the backups by schedule.
+/// The status of scheduled backups.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct BackupStatus {
-    /// The newest.
+    /// The most recent successful backup.
     pub made: Option<CompletedBackup>,
-    /// Why the one after it could not be made so far.
+    /// Why the following backup has failed so far, if it has.
     pub trouble: Option<String>,
 }
 
-/// A backup by schedule.
+/// A completed scheduled backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CompletedBackup {
-    /// When it was due; it may have been made much later.
+    /// When the backup was due. It may have been made much later.
     pub due: TimestampMs,
-    /// The time of what it holds.
+    /// The time of the state that the backup contains.
     pub saved: TimestampMs,
-    /// Its name in the store's folder of backups.
+    /// The file name in the blob store's backup directory.
     pub file: String,
     pub bytes: u64,
 }

@@ -1,4 +1,4 @@
-//! Tasks, their attempts and the workers of these.
+//! Tasks, their attempts, and the workers of each attempt.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,13 +14,15 @@ use crate::clock::StateClock;
 use crate::compact_serde::is_default;
 use crate::compact_types::{BoxedDefault, CompactMap, DefaultRef};
 
-/// One instance of a stage, or a replica of a revision.
+/// One instance of a stage, or one replica of a revision.
 ///
-/// Of the many that wait most fields say nothing yet: these are not written, and the large ones lie apart.
+/// Most fields of a waiting task are still empty, and there can be many such tasks. Default values
+/// are therefore not serialized, and large fields are boxed.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Task {
     pub key: TaskKey,
-    /// The stage of the pipeline that defines it; another than the key's where a gate asked for the task.
+    /// The pipeline stage that defines the task. It differs from the stage in `key` if a gate added
+    /// the task.
     #[serde(default, skip_serializing_if = "is_default")]
     pub stage: Option<StageName>,
     /// Matrix label such as `seed=0,suite=ood`; empty without a matrix.
@@ -31,7 +33,7 @@ pub struct Task {
     pub values_in: CompactMap,
     pub state: TaskState,
     pub resources: Resources,
-    /// Workers of an attempt, each on a node of its own.
+    /// The number of workers per attempt, each on a different node.
     #[serde(default, skip_serializing_if = "is_default")]
     pub nodes: u32,
     #[serde(default, skip_serializing_if = "is_default")]
@@ -40,12 +42,13 @@ pub struct Task {
     pub priority: i32,
     #[serde(default, skip_serializing_if = "is_default")]
     pub attempts: Vec<Attempt>,
-    /// Attempts that ended by the user's code, and by the machine; each has its own limit of retries.
+    /// The number of attempts that failed in user code. `errors` counts infrastructure errors, and
+    /// each count has its own retry limit.
     #[serde(default, skip_serializing_if = "is_default")]
     pub failures: u32,
     #[serde(default, skip_serializing_if = "is_default")]
     pub errors: u32,
-    /// On the state's elapsed clock: not placed before this.
+    /// The earliest time at which the task may be placed, on the elapsed clock.
     #[serde(default, skip_serializing_if = "is_default")]
     pub not_before: DurationMs,
     #[serde(default, skip_serializing_if = "is_default")]
@@ -56,55 +59,59 @@ pub struct Task {
     pub content_key: Option<Digest>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub inputs: Vec<ResolvedInput>,
-    /// Variables of the stage with their `${{ }}` filled in.
+    /// The stage's environment variables, with `${{ }}` expressions expanded.
     #[serde(default, skip_serializing_if = "is_default")]
     pub env: BTreeMap<String, String>,
-    /// An input that is swapped for another model, by a gate that judges the champion anew.
+    /// The name of an input and the model to substitute for it, if a gate added this task to
+    /// re-evaluate the champion.
     #[serde(default, skip_serializing_if = "is_default")]
     pub variant: Option<Box<(String, Digest)>>,
-    /// Restored from the cache rather than run.
+    /// Whether the result was restored from the cache rather than computed.
     #[serde(default, skip_serializing_if = "is_default")]
     pub cached: bool,
-    /// Why it was restored, or why it had to run.
+    /// Why the task was restored from the cache, or why it had to run.
     #[serde(default, skip_serializing_if = "is_default")]
     pub cache_reason: String,
     #[serde(default, skip_serializing_if = "is_default")]
     pub result: BoxedDefault<TaskResult>,
-    /// Why it ended as it did, or what it waits for.
+    /// Why the task ended as it did, or what it is waiting for.
     #[serde(default, skip_serializing_if = "is_default")]
     pub reason: String,
     #[serde(default, skip_serializing_if = "is_default")]
     pub gate: Option<Box<GateOutcome>>,
-    /// The revision that a deploy stage made.
+    /// For a deploy task, the revision that it created.
     #[serde(default, skip_serializing_if = "is_default")]
     pub revision: Option<u32>,
-    /// Attempts that left the state before their task did: those of a replica that is often started anew.
+    /// Attempts that were archived before the task itself, which happens to replicas that restart
+    /// often.
     #[serde(default, skip_serializing_if = "is_default")]
     pub earlier: Option<Box<ArchivedAttempts>>,
 }
 
-/// The first attempts of a task, in the archive of its project.
+/// Locates a task's oldest attempts in its project's archive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ArchivedAttempts {
-    /// The number of the last of them.
+    /// The number of the last archived attempt.
     pub attempts: u32,
-    /// Where the archive's log has the last of them. What is there names those before.
+    /// The offset of the last archived attempts in the archive log. That record links to the
+    /// earlier ones.
     pub offset: u64,
 }
 
 impl Task {
-    /// The number of the newest attempt; 0 before the first.
+    /// Returns the number of the newest attempt, or 0 if there has been none.
     pub fn newest(&self) -> u32 {
         let gone = self.earlier.as_ref().map_or(0, |earlier| earlier.attempts);
         self.attempts.last().map_or(gone, |attempt| attempt.number)
     }
 
-    /// An attempt by its number, unless it left the state.
+    /// Returns the attempt with this number, unless it was archived.
     pub fn attempt(&self, number: u32) -> Option<&Attempt> {
         self.attempts.get(self.position(number)?)
     }
 
-    /// The container image that it runs in, by its digest; `None`: it is a process of its host.
+    /// Returns the task's container image, pinned by digest, or `None` if the task runs as a host
+    /// process.
     pub fn image(&self) -> Option<&ImageRef> {
         self.inputs.iter().find_map(|input| match &input.source {
             ResolvedSource::Image(image) => Some(image),
@@ -117,13 +124,14 @@ impl Task {
         self.attempts.get_mut(at)
     }
 
-    /// Numbers only rise, but a group that began anew leaves out some.
+    /// Returns the index of an attempt in `attempts`. Numbers are increasing, but may have gaps
+    /// after a re-bootstrap.
     fn position(&self, number: u32) -> Option<usize> {
         self.attempts.binary_search_by_key(&number, |attempt| attempt.number).ok()
     }
 }
 
-/// What a task left.
+/// The outputs, metrics and values that a task produced.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct TaskResult {
     pub outputs: BTreeMap<String, OutputRoot>,
@@ -133,11 +141,12 @@ pub struct TaskResult {
     pub values: BTreeMap<String, String>,
     /// What the stage wrote to `$RUNYARD_SUMMARY`, in Markdown.
     pub summary: String,
-    /// What its node did not give as asked, though it ran; empty as a rule.
+    /// Describes anything that the node could not provide as requested, although the task ran.
+    /// Usually empty.
     #[serde(default)]
     pub warning: String,
-    /// Mounted inputs of which it is not known what was read: they held something else at the end than when equal work
-    /// was looked for, or were not looked at again.
+    /// Mounted inputs whose content during the run is uncertain, because they changed between the
+    /// cache lookup and the end of the task or were not checked again.
     #[serde(default)]
     pub mounts_unsure: BTreeSet<String>,
 }
@@ -156,7 +165,7 @@ impl DefaultRef for TaskResult {
     }
 }
 
-/// An artifact of a task.
+/// An output artifact of a task.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OutputRoot {
     pub root: Digest,
@@ -165,27 +174,30 @@ pub struct OutputRoot {
     pub files: u64,
 }
 
-/// An input as the task will get it.
+/// An input of a task, resolved to its actual source.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ResolvedInput {
     pub name: String,
-    /// Where the pipeline file says it comes from, e.g. `train.model` or `file:data/rows.csv`.
+    /// The source as written in the pipeline file, for example `train.model` or
+    /// `file:data/rows.csv`.
     pub from: String,
     pub source: ResolvedSource,
     pub at: Option<String>,
-    /// The folder that the stage's variable names, where the outputs of a matrix share one.
+    /// The directory that the stage's variable points to, if the outputs of a matrix share one.
     #[serde(default)]
     pub folder: Option<String>,
-    /// Of an image that a tag named: the architecture of the node that was asked. It may be for no other.
+    /// For an image given by tag, the architecture of the node that resolved it. The image may not
+    /// support any other.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub arch: Option<Arch>,
 }
 
 impl ResolvedInput {
-    /// The container image that a task runs in, which its file calls `named`.
+    /// Creates the input for a task's container image. `named` is the reference as written in the
+    /// pipeline file.
     pub fn image(image: ImageRef, named: &ImageRef) -> Self {
         Self {
-            // No input of a pipeline file can be called so.
+            // This name cannot collide with an input in a pipeline file.
             name: "container image".to_owned(),
             from: named.to_string(),
             source: ResolvedSource::Image(image),
@@ -196,32 +208,34 @@ impl ResolvedInput {
     }
 }
 
-/// The bytes of an input.
+/// Where the content of an input comes from.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ResolvedSource {
     Tree(Digest),
     /// A host path.
     Mount {
         path: String,
-        /// It counts by its content, not by a listing.
+        /// Whether the mount is fingerprinted by its content rather than by a directory listing.
         digest: bool,
-        /// What it held by that when the task was resolved; `None` if nobody could tell, or it was no matter.
+        /// The fingerprint when the task was resolved, or `None` if it was unavailable or not
+        /// needed.
         #[serde(default)]
         found: Option<Digest>,
     },
-    /// The container image that the stage runs in, by the digest that its tag had when the run asked.
+    /// The stage's container image, pinned to the digest that its tag had when the run resolved it.
     Image(ImageRef),
 }
 
-/// Where a task stands. What an attempt is doing meanwhile is told by its workers.
+/// The lifecycle state of a task. The progress of an active attempt is tracked by its workers'
+/// phases.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum TaskState {
-    /// Its needs are not met, or its inputs not resolved.
+    /// The task's dependencies have not finished, or its inputs are not resolved yet.
     Waiting,
     /// Ready to be placed.
     Queued,
-    /// An attempt lives, a gate decides, or a deployment rolls out.
+    /// An attempt is live, a gate is being decided, or a deployment is rolling out.
     Active,
     Succeeded,
     Failed,
@@ -231,11 +245,11 @@ pub enum TaskState {
 }
 
 impl TaskState {
-    /// Whether the task is at its end.
+    /// Returns whether the task has finished.
     pub fn is_final(self) -> bool {
         !matches!(self, Self::Waiting | Self::Queued | Self::Active)
     }
-    /// The state that an attempt's end gives its task.
+    /// Returns the task state that corresponds to an attempt's outcome.
     pub fn of(outcome: &Outcome) -> Self {
         match outcome {
             Outcome::Succeeded => Self::Succeeded,
@@ -244,7 +258,7 @@ impl TaskState {
             Outcome::Ended { cause: Cause::Cancelled, .. } => Self::Cancelled,
         }
     }
-    /// The word shown to people.
+    /// Returns the name shown to users.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Waiting => "waiting",
@@ -262,64 +276,73 @@ impl TaskState {
 /// One try of a task.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Attempt {
-    /// From 1.
+    /// The attempt's number, starting at 1.
     pub number: u32,
     pub workers: Vec<Worker>,
-    /// When it got its room.
+    /// When the attempt received its allocation.
     pub placed_at: TimestampMs,
     pub started_at: Option<TimestampMs>,
     pub ended_at: Option<TimestampMs>,
-    /// Every worker may start its stage: the gang is prepared, or there is only one.
+    /// Whether the workers may start the stage, because the whole gang is prepared or there is only
+    /// one worker.
     pub go: bool,
     /// Set once by `FinishAttempt`.
     pub outcome: Option<Outcome>,
     pub exit: Option<ExitReport>,
-    /// The rank of the worker whose end was the attempt's, where one is known.
+    /// The rank of the worker whose exit determined the attempt's outcome, if known.
     #[serde(default)]
     pub decisive: Option<u32>,
-    /// Somebody wants it to end.
+    /// The request to stop the attempt, if there is one.
     pub stop: Option<StopRequest>,
-    /// Number that outside systems can check to refuse an older attempt.
+    /// A number that external systems can compare to reject an older attempt.
     pub fencing_token: u64,
-    /// The attempt on its node for whose room it waits. It stays where this one ended before its turn.
+    /// For a prefetched attempt, the attempt on the same node whose allocation it waits for.
+    /// Remains set if this attempt ends before inheriting it.
     #[serde(default)]
     pub after: Option<AttemptKey>,
-    /// When its outcome was known, its workers were released and their logs complete, whichever came last.
+    /// The time by which the outcome was known, all workers were released and all logs were
+    /// complete.
     #[serde(default)]
     pub settled_at: Option<TimestampMs>,
-    /// When it got its room, by the state's summed clock: no jump of a wall clock makes it older. `None` of a time before
-    /// that was noted.
+    /// `placed_at` on the elapsed clock, which wall clock jumps do not affect. `None` before state
+    /// version 3.
     #[serde(default)]
     pub placed: Option<DurationMs>,
-    /// The same of `settled_at`.
+    /// `settled_at` on the elapsed clock.
     #[serde(default)]
     pub settled: Option<DurationMs>,
-    /// Of an exclusive stage, on a lost node: it has stopped by itself by now, though nobody could say so.
+    /// For an exclusive attempt on a lost node, whether its lease has expired. It has then stopped
+    /// itself, although its node cannot confirm that.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub lease_over: bool,
-    /// What it made of its devices, noted with its end.
+    /// Device utilization, recorded when the attempt ends.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub used: Vec<DeviceUse>,
-    /// What an hour of all its devices together costs, as their nodes said when it got them: by currency, in millionths.
+    /// The hourly cost of all the attempt's devices at placement time, in millionths of each
+    /// currency.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub hour_costs: BTreeMap<String, u64>,
-    /// Only where its stage saves checkpoints, and there is something to say.
+    /// The checkpoint state. Present only if the stage saves checkpoints and there is something to
+    /// record.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub progress: Option<Box<CheckpointProgress>>,
 }
 
 impl Attempt {
-    /// Whether it waits on its node for another's room: it holds none, and may not run.
+    /// Returns whether the attempt is prefetched and still waiting for another attempt's
+    /// allocation. It holds no resources and may not run.
     pub fn is_behind(&self) -> bool {
         self.after.is_some() && self.outcome.is_none() && !self.is_released()
     }
 
-    /// Whether every worker's devices are back, or can be known to be lost with their node.
+    /// Returns whether all workers have released their devices, or are known to have lost them with
+    /// their node.
     pub fn is_released(&self) -> bool {
         self.workers.iter().all(|worker| worker.phase == WorkerPhase::Released)
     }
 
-    /// For how long it has had its room when the state's summed clock, which stood at `clock`, is at `now`.
+    /// Returns how long the attempt has held its allocation at elapsed time `now`. `clock` is the
+    /// state's clock as of the last entry.
     pub fn had_room(&self, clock: StateClock, now: DurationMs) -> DurationMs {
         let since = now.0.saturating_sub(clock.elapsed.0);
         match self.placed {
@@ -328,7 +351,8 @@ impl Attempt {
         }
     }
 
-    /// What it has used until `now`, or its end. Processor time and energy are known at the end only.
+    /// Returns the resources used until `now`, or until the attempt ended. CPU time and energy are
+    /// known only after the end.
     pub fn spent(&self, now: TimestampMs) -> ResourceUsage {
         let end = self.ended_at.unwrap_or(now);
         let devices: u64 = self.workers.iter().map(|worker| worker.devices.len() as u64).sum();
@@ -351,67 +375,68 @@ impl Attempt {
     }
 }
 
-/// What a time costs of which an hour costs so much.
+/// Returns the cost of `ms` milliseconds at an hourly rate of `micros`.
 fn part_of_hour(micros: u64, ms: u64) -> u64 {
     let cost = u128::from(micros) * u128::from(ms) / 3_600_000;
     u64::try_from(cost).unwrap_or(u64::MAX)
 }
 
-/// What a worker of an attempt made of a device. What its driver did not tell is absent.
+/// A worker's utilization of one device. Values that the driver did not report are `None`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeviceUse {
     pub rank: u32,
-    /// The device.
+    /// The device's UUID.
     pub uuid: String,
     pub time: DurationMs,
-    /// The part of that over which nobody read it.
+    /// The part of `time` for which the device was not sampled.
     #[serde(default)]
     pub unread: DurationMs,
-    /// How busy it was, in thousandths of the time.
+    /// The fraction of the time that the device was busy, in thousandths.
     pub busy_permille: Option<u16>,
-    /// The same of equal parts of the time, in hundredths; `None` where nobody read it.
+    /// The busy percentage in each of several equal intervals, or `None` for an interval without
+    /// samples.
     pub parts_percent: Vec<Option<u8>>,
     pub memory_peak: Option<ByteSize>,
     pub energy_joules: Option<u64>,
-    /// For how long its clocks were held down.
+    /// How long the device's clocks were throttled.
     pub slowed: Option<DurationMs>,
 }
 
-/// A wish that an attempt ends. It reaches the agents as tombstones.
+/// A request to stop an attempt. Agents receive it as tombstones.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StopRequest {
     pub cause: Cause,
     pub reason: String,
-    /// Log index of the command that asked for it.
+    /// The log index of the command that made the request.
     pub index: u64,
-    /// It is no fault of the task's, as before its turn had come: another attempt follows, and this one does not count.
-    /// Whoever saves checkpoints may save one first.
+    /// Whether the task is requeued without counting this attempt, because it is not at fault (for
+    /// example, it had not started yet). A stage that saves checkpoints may save one first.
     #[serde(default)]
     pub given_back: bool,
-    /// It gives its place to a task that goes first.
+    /// Whether the attempt is being preempted by a higher-priority task.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub preempted: bool,
 }
 
-/// The part of an attempt on one node.
+/// The part of an attempt that runs on one node.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Worker {
     pub node: NodeName,
-    /// UUIDs.
+    /// Device UUIDs.
     pub devices: Vec<String>,
     pub phase: WorkerPhase,
-    /// Of a replica's server, or of the rendezvous on rank 0.
+    /// The port of a replica's server, or of the gang's rendezvous on rank 0.
     pub port: u16,
-    /// Why it can't be killed.
+    /// Why the worker cannot be killed, if it is wedged.
     pub wedged: Option<String>,
-    /// Which devices it leaves idle for longer than its stage's rule allows.
+    /// Describes the devices that the worker has left idle for longer than its stage allows.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub idle: Option<String>,
     pub log: SealProgress,
     pub metrics: SealProgress,
 }
 
-/// Forward-only.
+/// The lifecycle phase of a worker, which only moves forward.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum WorkerPhase {
@@ -419,21 +444,21 @@ pub enum WorkerPhase {
     Prepared,
     Running,
     Finished,
-    /// No process, mount or device memory of it is left.
+    /// None of the worker's processes, mounts or device memory remain.
     Released,
 }
 
-/// How far a worker's bytes are in the blob store.
+/// How much of a worker's log or metrics has been sealed into the blob store.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SealProgress {
     pub to: u64,
-    /// The blob that lists the segments.
+    /// The manifest that lists the segments.
     pub manifest: Option<Digest>,
-    /// Nothing will follow.
+    /// Whether the stream has ended.
     pub complete: bool,
 }
 
-/// The verdict of a gate's statistics.
+/// The result of a gate's statistical test.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum GateVerdict {
@@ -444,7 +469,7 @@ pub enum GateVerdict {
 }
 
 impl GateVerdict {
-    /// The word shown to people.
+    /// Returns the name shown to users.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Pass => "pass",
@@ -455,26 +480,26 @@ impl GateVerdict {
     }
 }
 
-/// What became of a verdict.
+/// The decision that follows from a gate's verdict and any approval.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum GateDecision {
     Passed,
     Rejected,
-    /// Inconclusive, and an approver is asked.
+    /// The verdict was inconclusive, and the gate is waiting for an approver.
     Waiting,
     Approved,
     Refused,
 }
 
-/// A gate's decision and what it stands on.
+/// A gate's decision and the evidence for it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GateOutcome {
     pub verdict: GateVerdict,
     pub decision: GateDecision,
-    /// The blob with the decision record.
+    /// The blob that contains the decision record.
     pub record: Digest,
-    /// One line for people.
+    /// A one-line summary for users.
     pub summary: String,
     pub approver: Option<String>,
     pub reason: String,
@@ -491,7 +516,8 @@ mod tests {
 
     #[test]
     fn a_task_that_waits_is_small() {
-        // A hundred thousand of them may wait, each behind a count of its holders.
+        // There may be a hundred thousand waiting tasks. Each also has the two reference counts of
+        // its `Arc`.
         let bytes = size_of::<Task>() + 2 * size_of::<usize>();
         assert!(bytes <= 512, "{bytes} bytes: let what few tasks say lie apart");
     }

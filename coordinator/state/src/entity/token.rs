@@ -1,4 +1,4 @@
-//! Tokens, kept as hashes.
+//! User tokens and join tokens, stored as hashes.
 
 use std::fmt;
 
@@ -7,43 +7,44 @@ use serde::{Deserialize, Serialize};
 
 use super::{JoinBinding, Role};
 
-/// A secret that opens something; only its hash is known here.
+/// A credential for a user or for joining the cluster. Only the hash of its secret is stored.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Token {
     pub id: String,
     pub kind: TokenKind,
-    /// The user whose token it is; a note for a join token.
+    /// The name of the token's user, or a free-form note for a join token.
     pub name: String,
-    /// BLAKE3 of the secret.
+    /// The BLAKE3 hash of the secret.
     pub hash: Digest,
     pub created_at: TimestampMs,
-    /// Judged by wall time; `None` never expires.
+    /// The expiry in wall time, or `None` if the token never expires.
     pub expires_at: Option<TimestampMs>,
     pub used: bool,
-    /// Whom a join token let in; a version before this one did not note it.
+    /// The node or coordinator that joined with the token. Older versions did not record it.
     #[serde(default)]
     pub used_by: Option<JoinedMember>,
     pub revoked: bool,
-    /// When it was used or revoked; a version before this one did not note it.
+    /// When the token was used or revoked. Not recorded before state version 3.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub over_at: Option<TimestampMs>,
-    /// A user's that somebody asked for, and that may be forgotten. One that came with a coordinator's directory would be made again
-    /// from there; of those that a version before this one noted, nobody knows which that is.
+    /// Whether this user token was issued on request and may be purged after it ends. A token that
+    /// came with a coordinator's data directory must stay, or it would be recreated from there.
+    /// Tokens recorded by older versions are not purged, because their origin is unknown.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_issued: bool,
-    /// The most that a user's token opens, whatever its user may.
+    /// The highest role that a user token grants, regardless of its user's roles.
     #[serde(default)]
     pub role: Option<Role>,
-    /// The only project that a user's token opens.
+    /// The only project that a user token is valid for, if it is restricted.
     #[serde(default)]
     pub project: Option<ProjectName>,
-    /// What a join token says of the node that it lets in.
+    /// The attributes that a join token fixes for its node.
     #[serde(default, skip_serializing_if = "JoinBinding::is_empty")]
     pub binding: JoinBinding,
 }
 
 impl Token {
-    /// Why a join token lets nobody in any more; `None` while it does.
+    /// Returns why a join token is no longer valid, or `None` if it still is.
     pub fn why_over(&self, now: TimestampMs) -> Option<&'static str> {
         if self.used {
             Some("used")
@@ -56,14 +57,14 @@ impl Token {
         }
     }
 
-    /// Since when it opens nothing any more, as far as that is known.
+    /// Returns when the token became invalid, if it is invalid and the time is known.
     pub(crate) fn over_since(&self, now: TimestampMs) -> Option<TimestampMs> {
         let expired = self.expires_at.filter(|at| *at <= now);
         self.over_at.into_iter().chain(expired).min()
     }
 }
 
-/// Who came into the group by a join token.
+/// A node or coordinator that joined the cluster with a join token.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum JoinedMember {
@@ -85,8 +86,8 @@ impl fmt::Display for JoinedMember {
 #[serde(rename_all = "snake_case")]
 pub enum TokenKind {
     User,
-    /// Lets one agent join, once.
+    /// A single-use token with which an agent joins.
     AgentJoin,
-    /// Lets one coordinator join, once.
+    /// A single-use token with which a coordinator joins.
     PeerJoin,
 }

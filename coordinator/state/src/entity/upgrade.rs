@@ -1,54 +1,55 @@
-//! Another program for the agents, brought to them one batch of nodes after the other.
+//! Rolling upgrades of the agent binary, one batch of nodes at a time.
 
 use std::collections::BTreeMap;
 
 use runyard_types::{Digest, DurationMs, NodeName, TimestampMs};
 use serde::{Deserialize, Serialize};
 
-/// An upgrade of agents. The group knows its newest one.
+/// A rolling upgrade of agents. The state retains only the most recent one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Upgrade {
-    /// What the new program says that it is.
+    /// The version that the new binary reports.
     pub version: String,
-    /// By the system and machine that they are for, as `linux-x86_64`.
+    /// The binaries by operating system and architecture, such as `linux-x86_64`.
     pub programs: BTreeMap<String, AgentBinary>,
-    /// So many nodes are on their way at one time.
+    /// The number of nodes upgraded at a time.
     pub batch: u32,
-    /// How long a node is to be ready and well as the new version before the next ones are asked.
+    /// How long an upgraded node must stay ready and healthy before the next nodes are upgraded.
     pub settle: DurationMs,
-    /// How long the new program may take on a node to be where the old one was; then that one returns.
+    /// The timeout for the new binary to fully take over on a node. If it expires, the old binary
+    /// is restored.
     pub within: DurationMs,
     pub state: UpgradeState,
-    /// Why it is in that state, where somebody or something has said so.
+    /// Why the upgrade is in its current state, if a reason was given.
     pub reason: String,
-    /// Who began it.
+    /// The user who started the upgrade.
     pub principal: String,
     pub begun_at: TimestampMs,
     pub nodes: BTreeMap<NodeName, NodeUpgrade>,
 }
 
-/// A program in the blob store: a tree with one file.
+/// An agent binary in the blob store, stored as a tree with one file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AgentBinary {
     pub root: Digest,
     pub bytes: u64,
 }
 
-/// Whether nodes are asked.
+/// The overall state of an upgrade.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum UpgradeState {
     Running,
-    /// By an operator, until one goes on with it.
+    /// Paused by an operator until it is resumed.
     Paused,
-    /// The same, by a node that did not come back as it was.
+    /// Paused automatically, because a node did not recover after upgrading.
     Halted,
     Done,
     Cancelled,
 }
 
 impl UpgradeState {
-    /// The word shown to people.
+    /// Returns the name shown to users.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Running => "running",
@@ -59,43 +60,43 @@ impl UpgradeState {
         }
     }
 
-    /// Nothing more comes of it.
+    /// Returns whether the upgrade is done or cancelled.
     pub fn is_over(self) -> bool {
         matches!(self, Self::Done | Self::Cancelled)
     }
 }
 
-/// How far a node is.
+/// The progress of one node in an upgrade.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NodeUpgrade {
     Waiting,
-    /// Its agent was asked to go on as the new program.
+    /// The agent was asked to switch to the new binary.
     Asked(NodeUpgradeOrder),
-    /// It did, and is looked at for a while.
+    /// The agent runs the new binary and is being observed for the settle period.
     Settling(NodeUpgradeOrder),
     Done,
     Failed {
         reason: String,
     },
-    /// It stays as it is.
+    /// The node was skipped, and its agent is unchanged.
     Left {
         reason: String,
     },
 }
 
-/// A node on its way.
+/// The upgrade request that a node is carrying out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeUpgradeOrder {
-    /// By which its agent tells this order from any other: the entry that made it.
+    /// The log index of the request, by which the agent distinguishes it from others.
     pub number: u64,
-    /// On the elapsed clock: when the node came to this step.
+    /// When the node entered its current step, on the elapsed clock.
     pub since: DurationMs,
-    /// Devices that were unhealthy before.
+    /// The number of devices that were unhealthy before the upgrade.
     pub ill: u32,
 }
 
 impl NodeUpgrade {
-    /// The word shown to people.
+    /// Returns the name shown to users.
     pub fn as_str(&self) -> &'static str {
         match self {
             Self::Waiting => "waiting",
@@ -107,7 +108,7 @@ impl NodeUpgrade {
         }
     }
 
-    /// Why it is so; empty where that needs no reason.
+    /// Returns why the node failed or was skipped, or an empty string in other states.
     pub fn reason(&self) -> &str {
         match self {
             Self::Failed { reason } | Self::Left { reason } => reason,
@@ -115,7 +116,7 @@ impl NodeUpgrade {
         }
     }
 
-    /// The order that it is carrying out.
+    /// Returns the request that the node is carrying out, if any.
     pub fn order(&self) -> Option<&NodeUpgradeOrder> {
         match self {
             Self::Asked(order) | Self::Settling(order) => Some(order),
@@ -125,7 +126,8 @@ impl NodeUpgrade {
 }
 
 impl Upgrade {
-    /// The program for a node's platform, of which the system and the machine count.
+    /// Returns the binary for a node's platform, matching only the operating system and
+    /// architecture.
     pub fn program(&self, platform: &str) -> Option<&AgentBinary> {
         let is_its = |name: &String| {
             platform
@@ -135,7 +137,7 @@ impl Upgrade {
         self.programs.iter().find(|(name, _)| is_its(name)).map(|(_, program)| program)
     }
 
-    /// The nodes that are on their way.
+    /// Returns the nodes that are currently upgrading or settling.
     pub fn moving(&self) -> impl Iterator<Item = (&NodeName, &NodeUpgradeOrder)> {
         self.nodes.iter().filter_map(|(name, node)| Some((name, node.order()?)))
     }

@@ -1,29 +1,30 @@
-//! People and programs that use the group, and what they may do.
+//! Users, both people and service accounts, and their roles.
 
 use std::collections::BTreeMap;
 
 use runyard_types::{ProjectName, TimestampMs};
 use serde::{Deserialize, Serialize};
 
-/// What somebody may do in a project. Each role may do all that the ones before it may.
+/// A level of access to a project. Each role includes the permissions of the roles before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Role {
-    /// Reads.
+    /// Can read.
     Viewer,
-    /// Submits, cancels and retries runs.
+    /// Can submit, cancel and retry runs.
     Submitter,
-    /// Approves, deploys and rolls back; for all projects: looks after nodes.
+    /// Can approve gates, deploy and roll back. If granted for all projects, can also manage nodes.
     Operator,
-    /// Manages users and tokens; for all projects: also coordinators and backups.
+    /// Can manage users and tokens. If granted for all projects, can also manage coordinators and
+    /// backups.
     Admin,
 }
 
 impl Role {
-    /// All of them, the least first.
+    /// All roles, from least to most privileged.
     pub const ALL: [Self; 4] = [Self::Viewer, Self::Submitter, Self::Operator, Self::Admin];
 
-    /// Its name.
+    /// Returns the role's name.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Viewer => "viewer",
@@ -33,39 +34,39 @@ impl Role {
         }
     }
 
-    /// The role of that name.
+    /// Returns the role with this name, if there is one.
     pub fn parse(text: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|role| role.as_str() == text)
     }
 }
 
-/// Roles, by where they hold.
+/// A set of roles, by scope.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Grants {
-    /// In all projects, and for what belongs to none.
+    /// The role in all projects, and for resources that belong to no project.
     pub everywhere: Option<Role>,
-    /// In single projects, in place of a lesser one everywhere.
+    /// Roles in individual projects. Each overrides a lower role in `everywhere`.
     pub projects: BTreeMap<ProjectName, Role>,
 }
 
 impl Grants {
-    /// A role in all projects.
+    /// Creates grants with `role` in all projects.
     pub fn everywhere(role: Role) -> Self {
         Self { everywhere: Some(role), projects: BTreeMap::new() }
     }
 
-    /// The role in a project; of all projects together if none is named.
+    /// Returns the effective role in `project`, or the cluster-wide role if it is `None`.
     pub fn role_in(&self, project: Option<&ProjectName>) -> Option<Role> {
         let own = project.and_then(|project| self.projects.get(project)).copied();
         own.max(self.everywhere)
     }
 
-    /// The highest role held anywhere.
+    /// Returns the highest role held in any scope.
     pub fn highest(&self) -> Option<Role> {
         self.projects.values().copied().max().max(self.everywhere)
     }
 
-    /// What is left of them within a project, and of each role at most `role`.
+    /// Returns these grants capped at `role` and restricted to `project`, where those are given.
     #[must_use]
     pub fn narrowed(&self, role: Option<Role>, project: Option<&ProjectName>) -> Self {
         let cap = |held: Role| role.map_or(held, |most| held.min(most));
@@ -82,23 +83,24 @@ impl Grants {
     }
 }
 
-/// Somebody who is known by name.
+/// A named user or service account.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct User {
     pub name: String,
     pub grants: Grants,
-    /// The tokens of one who is disabled open nothing, until that is undone.
+    /// Whether the user is disabled. A disabled user's tokens grant nothing until the user is
+    /// enabled again.
     pub disabled: bool,
     pub created_at: TimestampMs,
 }
 
 impl User {
-    /// Somebody who may do nothing yet.
+    /// Creates a user with no roles.
     pub fn new(name: String, created_at: TimestampMs) -> Self {
         Self { name, grants: Grants::default(), disabled: false, created_at }
     }
 
-    /// Whether it may do everything now.
+    /// Returns whether the user is enabled and an admin of all projects.
     pub fn is_admin(&self) -> bool {
         !self.disabled && self.grants.everywhere == Some(Role::Admin)
     }

@@ -20,7 +20,7 @@ macro_rules! event_kinds {
             message: $message:expr,
         }
     )*) => {
-        /// What happened.
+        /// The kind of an event, with its details.
         #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
         pub enum EventKind {
             $($(#[$meta])* $variant { $($(#[$field_meta])* $field: $type,)* },)*
@@ -28,28 +28,28 @@ macro_rules! event_kinds {
 
         #[expect(unused_variables, reason = "each arm binds all fields of its variant")]
         impl EventKind {
-            /// The stable name of the kind, `noun.verb`.
+            /// Returns the stable name of the kind, in the form `noun.verb`.
             pub fn name(&self) -> &'static str {
                 match self {
                     $(Self::$variant { .. } => $name,)*
                 }
             }
 
-            /// The entity that it is about, as people name it.
+            /// Returns the user-facing name of the entity that the event is about.
             pub fn subject(&self) -> String {
                 match self {
                     $(Self::$variant { $($field),* } => $subject,)*
                 }
             }
 
-            /// The run whose watchers care, if there is one.
+            /// Returns the run whose watchers should receive the event, if any.
             pub fn run(&self) -> Option<&RunName> {
                 match self {
                     $(Self::$variant { $($field),* } => event_kinds!(@run $($run)?),)*
                 }
             }
 
-            /// One sentence for people, without the subject.
+            /// Returns a one-sentence message for users, without the subject.
             pub fn message(&self) -> String {
                 match self {
                     $(Self::$variant { $($field),* } => $message,)*
@@ -96,7 +96,7 @@ event_kinds! {
         run: Some(run),
         message: format!("{tasks} tasks retried by {principal}"),
     }
-    // It has no `run`: it is what is left of the run, and no part of it.
+    // This row has no `run`, because the event outlives the run rather than being part of it.
     RunDeleted { run: RunName, principal: String } => {
         name: "run.deleted",
         subject: run.to_string(),
@@ -137,7 +137,7 @@ event_kinds! {
         task: TaskKey,
         nodes: Vec<NodeName>,
         devices: u32,
-        /// The checkpoint that it begins from; empty: it begins from the beginning.
+        /// The checkpoint that the attempt resumes from, or empty if it starts from scratch.
         #[serde(default, skip_serializing_if = "String::is_empty")]
         from: String,
     } => {
@@ -168,14 +168,14 @@ event_kinds! {
         run: task.run(),
         message: format!("{outcome}{}", because(reason)),
     }
-    /// Another may take its place; until then it is kept.
+    /// An attempt on a lost node may now be replaced. It stays live until then.
     AttemptLost { attempt: String, task: TaskKey, reason: String } => {
         name: "attempt.lost",
         subject: attempt.clone(),
         run: task.run(),
         message: format!("another may take its place{}", because(reason)),
     }
-    /// Its node is back before another took its place.
+    /// A lost attempt's node returned before the attempt was replaced.
     AttemptKept { attempt: String, task: TaskKey } => {
         name: "attempt.kept",
         subject: attempt.clone(),
@@ -188,11 +188,11 @@ event_kinds! {
         run: task.run(),
         message: format!("asked to stop{}", because(reason)),
     }
-    /// It gives its place to a task that goes first.
+    /// An attempt is being preempted by a higher-priority task.
     AttemptPreempted {
         attempt: String,
         task: TaskKey,
-        /// That task, or that it is another project's.
+        /// The preempting task, or a generic description if it belongs to another project.
         by: String,
     } => {
         name: "attempt.preempted",
@@ -206,7 +206,8 @@ event_kinds! {
         run: task.run(),
         message: format!("can't be killed, keeps its devices{}", because(reason)),
     }
-    /// Which of its devices it leaves idle for longer than its stage's rule allows; empty when that is over.
+    /// A worker has left devices idle for longer than its stage allows. An empty reason means that
+    /// it uses them again.
     WorkerIdle { worker: String, task: TaskKey, reason: String } => {
         name: "worker.idle",
         subject: worker.clone(),
@@ -307,7 +308,7 @@ event_kinds! {
         subject: node.to_string(),
         message: format!("{eligibility} by {principal}{}", because(reason)),
     }
-    /// What operators have put on it now.
+    /// A node's operator taints changed. Lists all of them.
     NodeTainted { node: NodeName, taints: Vec<String>, principal: String } => {
         name: "node.tainted",
         subject: node.to_string(),
@@ -316,7 +317,7 @@ event_kinds! {
             taints => format!("tainted {}, by {principal}", taints.join(", ")),
         },
     }
-    /// What operators say that it is known by, now.
+    /// A node's operator labels changed. Lists all of them.
     NodeLabelled { node: NodeName, labels: Vec<String>, principal: String } => {
         name: "node.labelled",
         subject: node.to_string(),
@@ -327,7 +328,7 @@ event_kinds! {
     }
     MaintenancePlanned {
         number: u64,
-        /// Nodes, as people name them.
+        /// The node selector, as a name or `key=value`.
         whom: String,
         ahead: DurationMs,
         lasts: DurationMs,
@@ -347,7 +348,8 @@ event_kinds! {
         subject: format!("maintenance {number}"),
         message: format!("cancelled by {principal}"),
     }
-    /// Why it takes no new work, as its agent sees it; empty when that is over.
+    /// A node became unhealthy and takes no new work. An empty `trouble` means that it has
+    /// recovered.
     NodeHealth { node: NodeName, trouble: String } => {
         name: "node.health",
         subject: node.to_string(),
@@ -356,13 +358,14 @@ event_kinds! {
             trouble => format!("takes no new work: {trouble}"),
         },
     }
-    /// What is wrong with one of its devices; empty when that is over.
+    /// A device became unhealthy or shows a warning. An empty `trouble` means that the problem has
+    /// cleared.
     DeviceHealth {
         node: NodeName,
-        /// Its uuid.
+        /// The device's UUID.
         device: String,
         trouble: String,
-        /// It is offered all the same.
+        /// Whether this is only a warning, so that the device remains schedulable.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         offered: bool,
     } => {
@@ -375,7 +378,8 @@ event_kinds! {
             (trouble, true) => format!("its device {device} shows a sign: {trouble}"),
         },
     }
-    /// Why no gang spans it, as it and its neighbours do not reach each other; empty when that is over.
+    /// A node cannot join multi-node gangs because connectivity probes failed. An empty `why` means
+    /// that it has recovered.
     NodeApart { node: NodeName, why: String } => {
         name: "node.apart",
         subject: node.to_string(),
@@ -420,7 +424,7 @@ event_kinds! {
     }
     PeerHalted {
         peer: u64,
-        /// The entry at which its state differed from that of the others.
+        /// The log index at which the peer's state diverged.
         at_index: u64,
     } => {
         name: "peer.halted",
@@ -439,13 +443,14 @@ event_kinds! {
         subject: id.clone(),
         message: format!("revoked by {principal}"),
     }
-    /// A join token came that lets nobody in any more: one of two who have it is a thief, or comes too late.
+    /// A client presented a join token that is no longer valid. Either the token was stolen or the
+    /// client is late.
     TokenAlarm {
         id: String,
         /// `used`, `revoked` or `expired`.
         why: String,
         first: Option<JoinedMember>,
-        /// The node that it was to be; `None` for a coordinator.
+        /// The node name that the client requested, or `None` for a coordinator.
         asked: Option<NodeName>,
         address: String,
         times: u32,
@@ -463,7 +468,7 @@ event_kinds! {
             format!("{why}, and shown by {address}{more} {asked}{first}")
         },
     }
-    /// What changed of a user; nothing for one that is new and may do nothing.
+    /// A user was created or changed. `change` is empty for a new user with no roles.
     UserChanged { name: String, change: String, principal: String } => {
         name: "user.changed",
         subject: name.clone(),
@@ -490,7 +495,7 @@ event_kinds! {
         subject: name.clone(),
         message: format!("removed by {principal}"),
     }
-    /// What a project may hold at one time; `None`: as much as any may.
+    /// A project's quota changed. `None` means that there is no project-specific limit.
     QuotaSet {
         runs: Option<u32>,
         tasks: Option<u32>,
@@ -517,7 +522,7 @@ event_kinds! {
             )
         },
     }
-    /// A project has as much in the blob store as its quota gives it, or more.
+    /// A project has reached or exceeded its storage quota.
     QuotaFilled { stored: ByteSize, most: ByteSize } => {
         name: "quota.filled",
         subject: "quota".to_owned(),
@@ -525,7 +530,7 @@ event_kinds! {
             "{stored} are in the blob store, and its quota is {most}: nothing new is taken there; what runs still stores logs and results"
         ),
     }
-    /// How often the group saves its state from now on; `None`: never.
+    /// The backup schedule changed. If `every` is `None`, scheduled backups are disabled.
     BackupsScheduled { every: Option<DurationMs>, keep: u32, principal: String } => {
         name: "backup.scheduled",
         subject: "backup".to_owned(),
@@ -536,7 +541,7 @@ event_kinds! {
             None => format!("none by schedule from now on, by {principal}"),
         },
     }
-    /// Agents of an older program get no new work from now on; `None`: any does.
+    /// The minimum agent version changed. Older agents get no new work; `None` allows any version.
     OldestAgentSet { oldest: Option<ReleaseVersion>, principal: String } => {
         name: "agent.required",
         subject: "group".to_owned(),
@@ -547,13 +552,13 @@ event_kinds! {
             None => format!("agents of any version get work from now on, by {principal}"),
         },
     }
-    /// How far another certificate authority is in taking the place of the group's.
+    /// The rotation of the cluster's CA advanced by a step.
     AuthorityChanged { change: String, principal: String } => {
         name: "authority.changed",
         subject: "authority".to_owned(),
         message: format!("{change}, by {principal}"),
     }
-    /// The group has another sealing key.
+    /// The cluster's encryption key was rotated.
     SealingKeyReplaced { principal: String } => {
         name: "sealing_key.replaced",
         subject: "sealing key".to_owned(),
@@ -566,19 +571,19 @@ event_kinds! {
         subject: "backup".to_owned(),
         message: format!("{file}, {}", ByteSize(*bytes)),
     }
-    /// It is tried again; told anew when the reason changes.
+    /// A scheduled backup failed and will be retried. Emitted again only if the reason changes.
     BackupFailed { reason: String } => {
         name: "backup.failed",
         subject: "backup".to_owned(),
         message: format!("could not be made: {reason}"),
     }
-    /// The state's version rose: older programs can't keep this state any more.
+    /// The state version was raised, so older binaries can no longer run this state.
     VersionRaised { from: u32, to: u32, principal: String } => {
         name: "group.finalized",
         subject: "group".to_owned(),
         message: format!("state version {to} instead of {from}, by {principal}"),
     }
-    /// An upgrade of agents began, rests, goes on, or is over.
+    /// An agent upgrade was started, paused, halted, resumed, finished or cancelled.
     UpgradeMoved {
         version: String,
         state: String,
@@ -593,7 +598,7 @@ event_kinds! {
             because(reason)
         ),
     }
-    /// What became of a node in an upgrade.
+    /// A node reached its outcome in an agent upgrade.
     NodeUpgraded {
         node: NodeName,
         version: String,

@@ -1,4 +1,5 @@
-//! Numbered facts about what changed. They feed watchers, the status page and the read model.
+//! Events: numbered records of state changes, which feed watchers, the status page and the read
+//! model.
 
 mod kind;
 
@@ -7,21 +8,22 @@ use serde::{Deserialize, Serialize};
 
 pub use kind::EventKind;
 
-/// The place of an event: its log index and its number among that entry's events.
+/// Identifies an event by its log index and its position among that entry's events.
 pub type EventNumber = (u64, u32);
 
-/// Something that happened.
+/// A record of one change to the state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
     pub number: EventNumber,
     pub at: TimestampMs,
-    /// `None` for what concerns the group and its nodes.
+    /// The project, or `None` for events about the cluster and its nodes.
     pub project: Option<ProjectName>,
     pub kind: EventKind,
 }
 
 impl Event {
-    /// The project in whose archive it is kept: those of the group are with those of `default`.
+    /// Returns the project whose archive stores the event. Cluster-wide events are stored with
+    /// `default`.
     pub fn home(&self) -> ProjectName {
         self.project.clone().unwrap_or_else(ProjectName::default_project)
     }

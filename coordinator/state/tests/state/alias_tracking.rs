@@ -1,4 +1,4 @@
-//! What a deployment follows: its alias, by whomever it is moved; and what it leaves alone.
+//! Tests how deployments track their alias, whatever moves it, and when nothing is redeployed.
 
 use runyard_state::entity::{GateVerdict, RevisionState};
 use runyard_state::{Command, CommandReply, RevisionStep, SetAlias};
@@ -21,7 +21,8 @@ pub(crate) fn set_alias(version: u64) -> Command {
     })
 }
 
-/// Deploys the champion for the run's deploy stage, with the replicas up.
+/// Deploys the champion for the run's deploy stage, starts its replicas, and returns the revision
+/// number.
 fn rollout(env: &mut TestEnv, run: &str) -> u32 {
     let version = env.champion().expect("promoted");
     let reply = env.ok(deploy(version, Some(&format!("{run}/serve"))));
@@ -33,7 +34,7 @@ fn rollout(env: &mut TestEnv, run: &str) -> u32 {
     number
 }
 
-/// A run whose gate is to be decided, and whose training left what another task left.
+/// Advances a new run to its gate, with the same outputs as the task `key`.
 fn before_gate_leaving(env: &mut TestEnv, key: &str) -> String {
     let run = env.submit(DIGITS).to_string();
     for stage in ["train", "eval"] {
@@ -56,7 +57,7 @@ fn the_same_model_is_neither_registered_nor_deployed_again() {
     env.ok(advance(number, RevisionStep::Serving));
     let versions = env.state.models.first().expect("a model").1.versions.len();
 
-    // A second run that leaves the very same bytes, as one from the cache does.
+    // A second run produces identical output, as a run restored from the cache does.
     let run = before_gate_leaving(&mut env, &format!("{first}/train"));
     let mut decision = decide(&env, &run, GateVerdict::Pass);
     if let Some(promotion) = &mut decision.promote {

@@ -1,4 +1,4 @@
-//! Aliases moved by hand.
+//! Tests manual changes to aliases.
 
 use runyard_state::{Command, SetAlias};
 

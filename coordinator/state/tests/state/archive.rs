@@ -1,4 +1,5 @@
-//! Finished runs that leave the state: what stands on them goes on.
+//! Tests archiving and deleting finished runs, and that the models and deployments that came from
+//! them keep working.
 
 use std::sync::Arc;
 
@@ -14,7 +15,7 @@ use super::deployments::{remove, serve, stop_replicas};
 use super::gates::decide;
 use super::pipelines::{DIGITS, GRID, TWO};
 
-/// The next part of the archive, with these runs and all events so far.
+/// Builds the command that appends `runs` and all events so far to the archive.
 pub(crate) fn archive(env: &TestEnv, runs: &[&str]) -> ArchiveRuns {
     let from = env.state.archives.get(&project()).map_or(0, |archive| archive.end);
     let runs: Vec<RunName> = runs.iter().map(|run| run.parse().expect("a run")).collect();
@@ -31,7 +32,7 @@ pub(crate) fn archive(env: &TestEnv, runs: &[&str]) -> ArchiveRuns {
     }
 }
 
-/// Ends the logs and metrics of all workers of a run, which are released.
+/// Completes the logs and metrics of all of a run's workers, which must already be released.
 fn close(env: &mut TestEnv, run: &str) {
     let run: Run = env.run(run).clone();
     let attempts: Vec<String> = env
@@ -74,7 +75,7 @@ fn a_run_leaves_when_nothing_is_left_to_do_and_its_key_and_number_stay() {
     let refused = env.refused(Command::ArchiveRuns(archive(&env, &["two-1"])));
     assert!(refused.contains("something left to do"), "its worker is still there: {refused}");
     env.release("two-1/report.1");
-    // All of them, or none.
+    // Either all runs in the command are archived or none.
     env.submit(TWO);
     let refused = env.refused(Command::ArchiveRuns(archive(&env, &["two-1", "two-2"])));
     assert!(refused.contains("two-2"), "{refused}");
@@ -83,7 +84,7 @@ fn a_run_leaves_when_nothing_is_left_to_do_and_its_key_and_number_stay() {
     let run: RunName = "two-1".parse().expect("a run");
     assert!(env.state.run(&project(), &run).is_none() && env.state.is_archived(&project(), &run));
     assert_eq!(env.state.tasks.size(), 2, "those of the other run");
-    // Another leader may propose the same part again, or one that was written before this.
+    // Another leader may propose the same part again, or an older one.
     assert!(env.refused(Command::ArchiveRuns(command)).contains("does not follow"));
 
     match env.ok(submit()) {
@@ -158,7 +159,7 @@ fn metrics_that_are_late_are_waited_for_from_the_time_when_all_else_is_there() {
     let result = TaskResult { metrics, ..TaskResult::default() };
     env.finish_with("two-1/train.1", Outcome::Succeeded, result);
     env.cancel("two-1");
-    // Its node is away for an hour, and then has all of it to tell.
+    // The node is unreachable for an hour and then reports everything at once.
     env.pass(60 * 60_000);
     env.release("two-1/train.1");
     env.close_logs("two-1/train.1");
@@ -167,7 +168,7 @@ fn metrics_that_are_late_are_waited_for_from_the_time_when_all_else_is_there() {
     assert!(env.state.may_leave(env.run("two-1")));
 }
 
-/// A replica that leaves with its attempts up to one.
+/// Builds the record that archives a replica's attempts up to number `to`.
 fn leaving(env: &TestEnv, key: &str, to: u32) -> ArchivedReplica {
     let key = TaskKey::parse(&project(), key).expect("a key");
     let copy = env.state.copy_of_attempts(&env.state.tasks[&key], to);
@@ -252,7 +253,7 @@ fn a_deleted_run_is_nowhere_and_its_number_is_not_given_again() {
     assert_eq!(deleted, [true, false, true, false]);
     assert!(env.refused(delete("two-3")).contains("two-3"), "once");
 
-    // A part that was written behind the old list of segments would bring them back.
+    // A part appended to the old manifest would bring the deleted runs back.
     let known = env.state.archives.get(&project()).expect("an archive").clone();
     let (from, deleted) = (known.manifest.expect("a list"), known.deleted.expect("one is in it"));
     let to = Digest::of(b"anew");
@@ -276,14 +277,15 @@ fn a_run_that_is_no_more_what_was_copied_stays() {
     env.cancel("two-1");
     env.close_logs("two-1/train.1");
     assert!(env.state.may_leave(env.run("two-1")));
-    // Begun again and over again before the copy's leader proposes it: it looks as before.
+    // The run is retried and finishes again before the leader proposes the copy, so it looks
+    // unchanged.
     let copied = archive(&env, &["two-1"]);
     env.retry("two-1", None);
     env.cancel("two-1");
     assert!(env.state.may_leave(env.run("two-1")));
     let refused = env.refused(Command::ArchiveRuns(copied));
     assert!(refused.contains("after it was copied"), "{refused}");
-    // Metrics that nobody waited for any more.
+    // Metrics arrive after archiving has stopped waiting for them.
     let copied = archive(&env, &["two-1"]);
     env.ok(Command::Seal(SealSegment {
         node: super::common::node("n1"),
@@ -325,7 +327,7 @@ fn models_gates_and_deployments_go_on_without_the_run_that_made_them() {
     let (pipeline, gate) = ("digits".parse().expect("a name"), "gate".parse().expect("a name"));
     assert_eq!(known.judged(&pipeline, &gate), 1, "the gate's next verdict counts it");
 
-    // The next candidate is judged against the model of the run that left.
+    // The next candidate is compared with the archived run's model.
     env.submit(DIGITS);
     for stage in ["train", "eval"] {
         env.resolve();
@@ -356,7 +358,7 @@ fn archived_events_go_but_for_the_newest_and_others_wait() {
         env.state.events_floor > (0, 0) && env.state.events_lost == (0, 0),
         "none was given up"
     );
-    // One that nobody archives is given up in the end, and that is known.
+    // An event that is never archived is eventually dropped, and the loss is recorded.
     env.state.limits.events = 1;
     env.submit(TWO);
     assert_eq!(env.state.events_lost, env.state.events_floor);

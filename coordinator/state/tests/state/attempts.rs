@@ -1,4 +1,5 @@
-//! Attempts: only the current one counts, reports only go forward, lost nodes are fenced.
+//! Tests attempts: only the current one can change its task, worker phases only move forward, and
+//! lost nodes are fenced.
 
 use runyard_state::{Command, CommandError, LoseAttempt, StopAttempt, WorkerStep};
 use runyard_types::{Cause, Outcome};
@@ -90,7 +91,7 @@ fn a15_a_node_speaks_only_for_its_own_workers() {
 fn f28_steps_that_come_twice_late_or_out_of_order_are_refused() {
     use WorkerStep::{Finished, Prepared, Released, Running};
     let all = [Prepared { port: 1 }, Running { port: 2 }, Finished, Released];
-    // Every order of four steps: each is taken if and only if it goes forward.
+    // Try every sequence of four steps. A step is accepted if and only if it moves forward.
     for order in 0..256_usize {
         let mut env = TestEnv::with_nodes(1, 1);
         env.submit(TWO);
@@ -100,7 +101,7 @@ fn f28_steps_that_come_twice_late_or_out_of_order_are_refused() {
         for place in 0..4 {
             let which = order >> (2 * place) & 3;
             let taken = env.step("two-1/train.1:0", all[which].clone());
-            // After the release the attempt has ended; before it, only forward.
+            // The attempt ends with the release. Until then, only forward steps are accepted.
             assert_eq!(taken.is_ok(), which + 1 > reached, "{order:08b} at {place}: {taken:?}");
             reached = reached.max(which + 1);
         }
@@ -147,7 +148,7 @@ fn f27_no_attempt_begins_while_an_older_one_is_on_a_node_that_is_back() {
     env.work("stubborn-1/train", &["n2"], error());
     env.hello("n1", 2, 1);
     env.pass(10_000);
-    // The last attempt is released, the one before is not, and its node is heard.
+    // The last attempt is released, but the previous one is not and its node is reachable again.
     let refused = env.try_place("stubborn-1/train", &["n3"]).unwrap_err().to_string();
     assert_eq!(refused, "attempt stubborn-1/train.1 is not released");
     env.step("stubborn-1/train.1:0", WorkerStep::Released).expect("stopped");

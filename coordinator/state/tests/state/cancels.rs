@@ -1,4 +1,4 @@
-//! Stopping runs.
+//! Tests cancelling runs.
 
 use runyard_state::Command;
 use runyard_types::{Cause, Outcome};

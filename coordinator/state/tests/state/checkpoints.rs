@@ -1,4 +1,5 @@
-//! Checkpoints: who may add one, how many are kept, and what the next attempt begins from.
+//! Tests checkpoints: which workers may add one, how many are retained, and which one the next
+//! attempt resumes from.
 
 use runyard_state::entity::{Attempt, CheckpointProgress};
 use runyard_state::{
@@ -26,7 +27,7 @@ fn running() -> TestEnv {
     env
 }
 
-/// A gang of two that runs.
+/// Starts a gang of two workers.
 fn gang(text: &str) -> TestEnv {
     let mut env = TestEnv::with_nodes(3, 0);
     env.finalize();
@@ -41,7 +42,7 @@ fn gang(text: &str) -> TestEnv {
     env
 }
 
-/// A checkpoint that is complete now.
+/// Builds a command that saves a checkpoint at the current time.
 fn save(env: &TestEnv, by: &str, step: &str) -> Command {
     Command::SaveCheckpoint(SaveCheckpoint {
         worker: worker(by),
@@ -70,12 +71,12 @@ fn progress(env: &TestEnv, key: &str) -> CheckpointProgress {
     attempt_of(env, key).progress.as_deref().cloned().unwrap_or_default()
 }
 
-/// The steps that are kept of an attempt.
+/// Returns the names of an attempt's retained checkpoints.
 fn kept(env: &TestEnv, key: &str) -> Vec<String> {
     progress(env, key).saved.into_iter().map(|one| one.step).collect()
 }
 
-/// What an attempt begins from.
+/// Returns the checkpoint that an attempt resumes from, as `attempt.step`.
 fn begins(env: &TestEnv, key: &str) -> Option<String> {
     progress(env, key).from.map(|from| format!("{}.{}", from.attempt, from.step))
 }
@@ -110,7 +111,7 @@ fn a16_only_the_current_attempt_adds_a_checkpoint_and_none_twice() {
     let once = save(&env, "long-1/train.1:0", "b");
     env.ok(once.clone());
     assert!(env.refused(once).contains("is known"));
-    // What is replaced under its name is another one.
+    // New content under the same name is a separate checkpoint.
     saves(&mut env, "long-1/train.1:0", "b");
     assert_eq!(kept(&env, "long-1/train.1"), ["b", "b"]);
     let late = save(&env, "long-1/train.1:0", "late");
@@ -167,7 +168,7 @@ fn who_leaves_its_place_is_no_retry_and_goes_on_at_once() {
         assert_eq!(begins(&env, &next), Some(format!("{number}.step-{number}")));
         env.run_worker(&format!("{next}:0"));
     }
-    // That nobody wants it any more outweighs it.
+    // Cancellation overrides the eviction.
     env.ok(evict("long-1/train.6"));
     env.cancel("long-1");
     env.finish("long-1/train.6", error());
@@ -181,7 +182,8 @@ fn f43_a_gang_goes_on_from_a_step_that_all_its_workers_have() {
     saves(&mut env, "gang-1/train.1:0", "b");
     saves(&mut env, "gang-1/train.1:1", "a");
     saves(&mut env, "gang-1/train.1:0", "c");
-    // Under one name there is one step: another part of it would be of another time.
+    // In a gang, a name identifies one step. A second part from the same worker would belong to a
+    // different point in training.
     let again = save(&env, "gang-1/train.1:0", "b");
     assert!(env.refused(again).contains("is known"));
     assert_eq!(progress(&env, "gang-1/train.1").last.expect("one is whole").step, "a");

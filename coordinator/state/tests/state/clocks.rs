@@ -1,4 +1,4 @@
-//! F21: a wall clock that jumps. What waits goes by the summed clock, which no jump moves.
+//! F21: wall clock jumps. Timeouts and backoff use the elapsed clock, which jumps do not affect.
 
 use runyard_state::{Command, STATE_VERSION, SetVersion};
 use runyard_types::DurationMs;
@@ -11,7 +11,7 @@ const YEAR_MS: i64 = 365 * 24 * HOUR_MS;
 
 #[test]
 fn f21_a_jump_of_the_wall_clock_makes_nothing_early_or_late_and_no_time_goes_back() {
-    // What is found without a jump, and then with each.
+    // The observations without a jump, followed by those for each jump.
     let mut found = Vec::new();
     for jump in [0, HOUR_MS, -HOUR_MS, 10 * YEAR_MS, -10 * YEAR_MS] {
         let mut env = TestEnv::with_nodes(1, 1);
@@ -33,7 +33,7 @@ fn f21_a_jump_of_the_wall_clock_makes_nothing_early_or_late_and_no_time_goes_bac
         env.close_logs("two-1/train.1");
         let not_before = env.state.tasks[&task("two-1/train")].not_before;
         assert!(not_before > env.state.clock.elapsed, "it is tried again after a while");
-        // And put right again.
+        // Correct the clock again.
         env.wall = env.wall.saturating_add_signed(-jump);
         let wait = not_before.0 - env.state.clock.elapsed.0;
         env.pass(wait - 20);

@@ -1,4 +1,5 @@
-//! A cluster without processes: commands in the words of the domain, each one checked as it is applied.
+//! The shared test fixture: an in-memory cluster state with helpers for commands. Invariants are
+//! checked after every command.
 
 use std::collections::BTreeMap;
 
@@ -20,10 +21,10 @@ use runyard_types::{
 
 use super::invariants;
 
-/// When the tests begin: 2026-01-01.
+/// The wall time at which tests start: 2026-01-01.
 pub(crate) const START_MS: u64 = 1_767_225_600_000;
 
-/// A state, and the log that led to it.
+/// A state and the log that produced it.
 pub(crate) struct TestEnv {
     pub(crate) state: State,
     pub(crate) index: u64,
@@ -37,7 +38,8 @@ impl TestEnv {
         Self { state: State::default(), index: 0, wall: START_MS, log: Vec::new(), keys: 0 }
     }
 
-    /// A cluster of `nodes` nodes, `n1` and so on, with `devices` devices each.
+    /// Creates a cluster with `nodes` nodes named `n1`, `n2` and so on, each with `devices`
+    /// devices.
     pub(crate) fn with_nodes(nodes: u32, devices: u32) -> Self {
         let mut env = Self::new();
         for number in 1..=nodes {
@@ -46,7 +48,7 @@ impl TestEnv {
         env
     }
 
-    /// Applies a command ten milliseconds after the one before, and checks all that must hold.
+    /// Applies a command ten milliseconds after the previous one and checks all invariants.
     pub(crate) fn apply(&mut self, command: Command) -> ApplyResult {
         self.apply_after(10, command)
     }
@@ -67,7 +69,7 @@ impl TestEnv {
         self.apply(command).outcome.unwrap_or_else(|refusal| panic!("{shown}: {refusal}"))
     }
 
-    /// The refusal's text.
+    /// Applies a command that must be rejected, and returns the error message.
     pub(crate) fn refused(&mut self, command: Command) -> String {
         match self.refusal(command) {
             CommandError::Stale { attempt, current } => format!("stale {attempt}, {current}"),
@@ -83,18 +85,18 @@ impl TestEnv {
         }
     }
 
-    /// Lets time pass, as the leader does when something is due.
+    /// Advances the clock with an empty command, as the leader does when a deadline is due.
     pub(crate) fn pass(&mut self, ms: u64) {
         self.apply_after(ms, Command::Place(Vec::new()));
     }
 
-    /// As when all coordinators run this program, and an operator says so.
+    /// Raises the state version to the newest one, as `runyard cluster finalize` does.
     pub(crate) fn finalize(&mut self) {
         let raise = SetVersion { version: STATE_VERSION, principal: "ada".into() };
         self.ok(Command::SetVersion(raise));
     }
 
-    /// As a coordinator that starts again from a snapshot.
+    /// Simulates a coordinator restart by round-tripping the state through a snapshot.
     pub(crate) fn restart(&mut self) {
         let bytes = encode(&self.state);
         let restored: State = decode("a state", &bytes).expect("a snapshot can be read");
@@ -103,7 +105,7 @@ impl TestEnv {
         self.state = restored;
     }
 
-    /// The same log gives the same state and the same bytes.
+    /// Asserts that replaying the log gives the same state and the same encoding.
     pub(crate) fn check_replay(&self) {
         let mut other = State::default();
         other.limits = self.state.limits.clone();
@@ -114,7 +116,8 @@ impl TestEnv {
         assert_eq!(encode(&other), encode(&self.state));
     }
 
-    /// Nothing is open, held or unsealed: the end of every test that brings its work to an end.
+    /// Asserts that no task is pending, no resource is held and no log is unsealed. Call this at
+    /// the end of a test that finishes all its work.
     pub(crate) fn assert_settled(&self) {
         assert!(self.state.queued.is_empty(), "{:?}", self.state.queued);
         assert!(self.state.active.is_empty(), "{:?}", self.state.active);
@@ -133,13 +136,13 @@ impl TestEnv {
         self.join_with(name, devices, None);
     }
 
-    /// The same, by a token that says this of it.
+    /// Joins a node without devices, using a token that carries `binding`.
     pub(crate) fn join_bound(&mut self, name: &str, binding: JoinBinding) {
         self.join_with(name, 0, Some(binding));
     }
 
     fn join_with(&mut self, name: &str, devices: u32, binding: Option<JoinBinding>) {
-        // One that joins anew has a token of its own.
+        // A node that rejoins needs a new token.
         let mut token = format!("join-{name}");
         while self.state.tokens.contains_key(&token) {
             token.push('x');
@@ -221,7 +224,7 @@ impl TestEnv {
         self.ok(Command::RetryRun(retry(run, stage)))
     }
 
-    /// Queues what may run, begins what the leader carries out.
+    /// Resolves all resolvable tasks: queues worker tasks, and starts gate and deploy tasks.
     pub(crate) fn resolve(&mut self) {
         let stages: Vec<_> = self.state.resolvable.iter().cloned().collect();
         for (project, run, stage) in stages {
@@ -237,7 +240,8 @@ impl TestEnv {
         }
     }
 
-    /// It must run, an evaluation with the models that it judges.
+    /// Builds the resolution that queues a task. An evaluation task gets the models that it
+    /// evaluates as inputs.
     pub(crate) fn queued(&self, key: &TaskKey) -> Resolution {
         Resolution::Queue {
             content_key: None,
@@ -247,7 +251,7 @@ impl TestEnv {
         }
     }
 
-    /// The models that an evaluation judges.
+    /// Returns the model inputs of an evaluation task.
     fn judged(&self, key: &TaskKey) -> Vec<ResolvedInput> {
         let run = key.run().and_then(|run| self.state.run(&key.project, run));
         let stage =
@@ -294,7 +298,7 @@ impl TestEnv {
 
     // Attempts.
 
-    /// Places an attempt on the nodes, each with its first free devices.
+    /// Places an attempt on `nodes`, using the first free devices of each.
     pub(crate) fn place(&mut self, key: &str, nodes: &[&str]) -> AttemptKey {
         self.try_place(key, nodes).unwrap_or_else(|refusal| panic!("{key}: {refusal}"))
     }
@@ -317,7 +321,7 @@ impl TestEnv {
         self.try_placement(Placement { task: task(key), workers, after: None })
     }
 
-    /// Places an attempt of a task without devices behind another, on that one's node.
+    /// Places a prefetched attempt, without devices, behind `before` on the same node.
     pub(crate) fn place_behind(&mut self, key: &str, before: &str) -> AttemptKey {
         self.try_place_behind(key, before).unwrap_or_else(|refusal| panic!("{key}: {refusal}"))
     }
@@ -344,7 +348,7 @@ impl TestEnv {
         }
     }
 
-    /// A step of the worker, as its own node reports it.
+    /// Reports a worker's step from the worker's own node.
     pub(crate) fn step(&mut self, worker_key: &str, step: WorkerStep) -> Result<(), CommandError> {
         let (_, known) = self.state.worker(&worker(worker_key)).expect("a worker");
         let node = known.node.clone();
@@ -378,7 +382,7 @@ impl TestEnv {
         self.ok(command);
     }
 
-    /// The result of an attempt whose workers wrote nothing.
+    /// Builds the command that finishes an attempt whose workers wrote no logs.
     pub(crate) fn finishing(&self, key: &str, outcome: Outcome, result: TaskResult) -> Command {
         let attempt = attempt(key);
         let workers = self.state.attempt(&attempt).map_or(1, |(_, a)| a.workers.len());
@@ -400,7 +404,7 @@ impl TestEnv {
         self.ok(Command::LoseAttempt(LoseAttempt { attempt, reason: "its node is lost".into() }));
     }
 
-    /// Releases all workers of the attempt that are not yet.
+    /// Releases all of the attempt's workers that are not released yet.
     pub(crate) fn release(&mut self, key: &str) {
         let (_, known) = self.state.attempt(&attempt(key)).expect("an attempt");
         let phases: Vec<_> = known.workers.iter().map(|worker| worker.phase).collect();
@@ -411,7 +415,7 @@ impl TestEnv {
         }
     }
 
-    /// Ends the logs of the attempt where they are.
+    /// Completes the attempt's logs at their current offsets.
     pub(crate) fn close_logs(&mut self, key: &str) {
         let (_, known) = self.state.attempt(&attempt(key)).expect("an attempt");
         let ends: Vec<_> = known.workers.iter().map(|w| (w.node.clone(), w.log.to)).collect();
@@ -429,7 +433,7 @@ impl TestEnv {
         }
     }
 
-    /// The whole life of an attempt of a task, on the first node with room.
+    /// Runs an attempt of a task on `nodes` from placement to release, and returns its key.
     pub(crate) fn work(&mut self, key: &str, nodes: &[&str], outcome: Outcome) -> String {
         let attempt = self.place(key, nodes).to_string();
         for rank in 0..nodes.len() {
@@ -443,20 +447,20 @@ impl TestEnv {
         attempt
     }
 
-    /// The life of an attempt that was placed.
+    /// Starts a placed attempt, then finishes it successfully and releases it.
     pub(crate) fn work_goes_on_from(&mut self, key: &str) {
         self.run_worker(&format!("{key}:0"));
         self.work_goes_on(key);
     }
 
-    /// The rest of the life of an attempt that runs.
+    /// Finishes a running attempt successfully and releases it.
     pub(crate) fn work_goes_on(&mut self, key: &str) {
         self.finish(key, Outcome::Succeeded);
         self.release(key);
         assert!(self.state.attempt(&attempt(key)).expect("an attempt").1.is_released());
     }
 
-    // Looking.
+    // Queries.
 
     pub(crate) fn task(&self, key: &str) -> &Task {
         self.state.tasks.get(&task(key)).unwrap_or_else(|| panic!("there is no task {key}"))
@@ -545,7 +549,7 @@ pub(crate) fn error() -> Outcome {
     Outcome::Ended { cause: Cause::Error, reason: "the shim was lost".into() }
 }
 
-/// What a task leaves: an output `model`, another for each run.
+/// Builds a task result with one output, `model`, whose digest is derived from `key`.
 pub(crate) fn leaving(key: &str) -> TaskResult {
     let root = model_root(key);
     let output = OutputRoot { root, kind: "model".into(), bytes: 1, files: 1 };

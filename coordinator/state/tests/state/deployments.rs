@@ -1,4 +1,4 @@
-//! Revisions: their way to all traffic, and back.
+//! Tests rolling revisions out and rolling them back.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use runyard_types::{DurationMs, ImageRef, Outcome, Resources};
 use super::common::{TestEnv, error, failure, model_root, project, task};
 use super::gates::{before_gate, decide};
 
-/// A run whose gate has passed; its deploy stage waits for a revision.
+/// Creates a run whose gate has passed and whose deploy stage is waiting for a revision.
 pub(crate) fn promoted(env: &mut TestEnv) -> String {
     let run = before_gate(env);
     let decision = decide(env, &run, GateVerdict::Pass);
@@ -100,7 +100,7 @@ pub(crate) fn remove() -> Command {
     })
 }
 
-/// Deploys the next run's version as its stage does, with the replicas up; the revision's number.
+/// Promotes and deploys a new run's model, starts its replicas, and returns the revision number.
 pub(crate) fn rollout(env: &mut TestEnv) -> u32 {
     let run = promoted(env);
     let version = env.champion().expect("promoted");
@@ -113,7 +113,7 @@ pub(crate) fn rollout(env: &mut TestEnv) -> u32 {
     number
 }
 
-/// The same, up to all traffic.
+/// Rolls out a new revision and advances it until it serves all traffic.
 pub(crate) fn serve(env: &mut TestEnv) -> u32 {
     let number = rollout(env);
     if env.deployment().serving.is_some() {
@@ -135,7 +135,7 @@ pub(crate) fn status(env: &TestEnv, version: u64) -> VersionStatus {
     model(env).version(version).expect("a version").status
 }
 
-/// Lets every replica that was asked to stop do so.
+/// Releases every replica that was asked to stop, and completes its logs.
 pub(crate) fn stop_replicas(env: &mut TestEnv) {
     let stopping: Vec<String> = env
         .state
@@ -243,7 +243,7 @@ fn the_watch_takes_a_canary_back_and_the_alias_with_it() {
         assert!(refused.contains("was rolled back; revisions up to 2 are refused"), "{refused}");
     }
     assert_eq!(env.refused(report(2, bad())), "digits revision 2 is rolled_back");
-    // The next candidate is judged against version 1, and may serve.
+    // The next candidate is compared with version 1 and may serve.
     assert_eq!(serve(&mut env), 3);
     assert_eq!((env.deployment().serving, env.champion()), (Some(3), Some(3)));
     assert_eq!(states(&env), ["warm", "rolled_back", "serving"]);
@@ -284,13 +284,15 @@ fn gateways_go_back_to_what_serves_beside_a_canary_and_else_to_what_is_warm() {
     assert_eq!(env.deployment().fallback(), Some(1), "there is nothing before it");
     assert_eq!(serve(&mut env), 2);
     assert_eq!((states(&env), env.deployment().fallback()), (vec!["warm", "serving"], Some(1)));
-    // The next one is being made ready: still two that could serve. As a canary it is judged by the second.
+    // While revision 3 is starting, the fallback is unchanged. Once it is a canary, revision 2 is
+    // its baseline and fallback.
     rollout(&mut env);
     assert_eq!(env.deployment().fallback(), Some(1));
     env.ok(advance(3, RevisionStep::Canary));
     assert_eq!(env.deployment().fallback(), Some(2));
     env.ok(report(3, bad()));
-    // What took over again is not on trial a second time: gateways refuse all up to the latch.
+    // A revision that took over again is not evaluated a second time: gateways refuse all revisions
+    // up to the latch.
     assert_eq!(states(&env), ["warm", "serving", "rolled_back"]);
     assert_eq!(env.deployment().fallback(), Some(2));
     assert_eq!(serve(&mut env), 4);
@@ -426,7 +428,8 @@ fn a_replica_is_started_again_while_its_revision_should_serve() {
     assert_eq!(env.deployment().revision(1).expect("it").state, RevisionState::Retired);
 }
 
-/// A lost node or a killed shim says nothing of the model that is on trial; its own exit does.
+/// A lost node or a killed shim says nothing about the model being rolled out, but the replica's
+/// own failure does.
 #[test]
 fn a_rollout_outlives_some_faults_of_the_machine_but_no_failure_of_its_replica() {
     let mut env = cluster();
@@ -444,7 +447,8 @@ fn a_rollout_outlives_some_faults_of_the_machine_but_no_failure_of_its_replica()
     assert_eq!(env.state_of("digits@1/replica[1]"), "failed");
 }
 
-/// The alias names what serves again: without the gate the stage would deploy that, and call it a success.
+/// The alias has moved back to the serving model. Without rerunning the gate, the deploy stage
+/// would redeploy that model and report success.
 #[test]
 fn a_retry_after_a_failed_start_takes_the_gate_in_again() {
     let mut env = cluster();
@@ -520,7 +524,7 @@ fn where_there_is_room_for_one_the_old_one_is_stopped_and_comes_back_if_the_new_
     let third = &env.deployment().revisions[2].spec;
     assert_eq!((third.model_version, third.canary_permille), (1, 1000), "all of it, at once");
     assert_eq!(env.deployment().serving, Some(3));
-    // The next one works: nothing comes back.
+    // The next rollout succeeds, so nothing is recreated.
     rollout(&mut env);
     env.ok(advance(4, RevisionStep::MakeRoom));
     env.ok(advance(4, RevisionStep::Serving));
@@ -563,7 +567,8 @@ fn a_way_back_that_cannot_start_leaves_what_serves() {
     env.ok(back(Some(1)));
     env.ok(report(3, RevisionOutcome::Failed { reason: "not ready".into() }));
     assert_eq!(states(&env), ["retired", "serving", "failed"]);
-    // The verdict stands: the next candidate is judged against the first, and takes the second's place for good.
+    // The rollback still holds: the next candidate is compared with revision 1 and permanently
+    // replaces revision 2.
     assert_eq!((env.deployment().serving, env.champion()), (Some(2), Some(1)));
     serve(&mut env);
     assert_eq!(states(&env), ["retired", "rolled_back", "failed", "serving"]);

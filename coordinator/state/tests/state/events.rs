@@ -1,4 +1,5 @@
-//! Events: numbered without gaps, in order, above a floor.
+//! Tests that events are numbered in order without gaps, and that the floor tracks the dropped
+//! ones.
 
 use runyard_state::entity::TokenKind;
 use runyard_state::{Command, CreateToken, EntryTimestamp, State};
@@ -43,7 +44,7 @@ fn the_oldest_go_and_the_floor_says_so() {
             let applied = state.apply(1 + id as u64 / 3, at(1), token(id));
             let expected = (1 + id as u64 / 3, id as u32 % 3);
             assert_eq!(applied.events[0].number, expected, "keeping {keep}");
-            // Also across a restart.
+            // The numbering must also survive a restart.
             state = decode("a state", &encode(&state)).expect("a state");
         }
         assert_eq!(state.events.size(), keep as usize);

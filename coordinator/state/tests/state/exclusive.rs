@@ -1,4 +1,5 @@
-//! Exclusive stages: never two attempts of a task that may live (RELIABILITY F22).
+//! Tests that an exclusive task never has two attempts that might both be running (RELIABILITY
+//! F22).
 
 use runyard_state::entity::Liveness;
 use runyard_state::{Command, LoseAttempt, RemoveNode, WorkerStep};
@@ -104,7 +105,7 @@ fn f22_a_group_that_begins_anew_waits_for_the_leases_of_what_it_has_forgotten() 
     env.state.rebootstrap(None);
     env.hello("n1", 2, 1);
     env.hello("n2", 2, 1);
-    // Another attempt may have been placed after the backup, and run on.
+    // Another attempt may have been placed after the backup and may still be running.
     env.finish("db-1/migrate.1", Outcome::Ended { cause: Cause::Error, reason: "lost".into() });
     env.release("db-1/migrate.1");
     env.pass(200_000);

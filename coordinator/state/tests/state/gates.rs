@@ -1,4 +1,4 @@
-//! Gates: verdicts, approvals, and what they move.
+//! Tests gate verdicts, approvals and promotions.
 
 use runyard_pipeline::Inconclusive;
 use runyard_state::entity::GateVerdict;
@@ -8,7 +8,7 @@ use runyard_types::{Cause, Digest, Outcome};
 use super::common::{TestEnv, model_root, queue, task};
 use super::pipelines::DIGITS;
 
-/// A run whose gate is to be decided.
+/// Creates a run whose gate is waiting for its verdict.
 pub(crate) fn before_gate(env: &mut TestEnv) -> String {
     let run = env.submit(DIGITS).to_string();
     for stage in ["train", "eval"] {
@@ -30,7 +30,7 @@ pub(crate) fn promotion(run: &str) -> Promotion {
     }
 }
 
-/// A verdict against the champion of now.
+/// Builds a verdict against the current champion.
 pub(crate) fn decide(env: &TestEnv, run: &str, verdict: GateVerdict) -> DecideGate {
     DecideGate {
         task: task(&format!("{run}/gate")),
@@ -130,7 +130,7 @@ fn a16_a_model_that_the_evaluation_did_not_have_is_not_promoted() {
     env.submit(DIGITS);
     env.resolve();
     env.work("digits-1/train", &["n1"], Outcome::Succeeded);
-    // It ran, but on nothing that this run trained.
+    // The evaluation runs, but without this run's model as an input.
     env.resolve_one(&task("digits-1/eval"), queue());
     env.work("digits-1/eval", &["n1"], Outcome::Succeeded);
     env.resolve();
@@ -190,7 +190,7 @@ fn a_gate_that_cant_be_carried_out_fails() {
     assert_eq!(env.state_of("digits-1/gate"), "error");
 }
 
-/// A second run, as far as its gate.
+/// Advances a second run to its gate.
 fn second_gate(env: &mut TestEnv) -> String {
     let run = before_gate(env);
     assert_eq!(run, "digits-2");
@@ -202,7 +202,7 @@ fn a16_of_two_candidates_judged_against_one_champion_only_the_first_replaces_it(
     let mut env = TestEnv::with_nodes(1, 1);
     let first = before_gate(&mut env);
     let second = second_gate(&mut env);
-    // Both were judged while there was no champion.
+    // Both verdicts are computed while there is no champion.
     let verdicts = [&first, &second].map(|run| decide(&env, run, GateVerdict::Pass));
     let [one, other] = verdicts.map(|verdict| Command::DecideGate(Box::new(verdict)));
     env.ok(one);
@@ -210,7 +210,7 @@ fn a16_of_two_candidates_judged_against_one_champion_only_the_first_replaces_it(
     let refused = env.refused(other);
     assert!(refused.contains("judged against the champion none"), "{refused}");
     assert_eq!((env.state_of("digits-2/gate"), env.champion()), ("running", Some(1)));
-    // Judged again, against the one that came between.
+    // The second candidate is evaluated again, against the new champion.
     let again = decide(&env, &second, GateVerdict::Pass);
     assert_eq!(again.champion, Some(model_root("digits-1/train")));
     env.ok(Command::DecideGate(Box::new(again)));
@@ -228,7 +228,7 @@ fn a16_a_verdict_that_waits_for_approval_falls_with_its_champion() {
     let refused = env.refused(approve("digits-1", true, "looked at the errors"));
     assert!(refused.contains("it is judged again"), "{refused}");
     assert_eq!(env.champion(), Some(1));
-    // To refuse needs no champion; to judge again does what the new verdict says.
+    // Refusing needs no champion check. A re-evaluation takes effect according to its new verdict.
     let mut refusing = env;
     let again = decide(&refusing, "digits-1", GateVerdict::Fail);
     refusing.ok(Command::DecideGate(Box::new(again)));

@@ -1,4 +1,5 @@
-//! Idempotency keys: a submission that was acknowledged never runs twice, and no other change is made twice.
+//! Tests idempotency keys: an acknowledged submission never runs twice, and no other command is
+//! applied twice.
 
 use runyard_state::entity::TokenKind;
 use runyard_state::{
@@ -26,7 +27,7 @@ fn the_same_key_gives_the_same_run() {
     env.restart();
     assert_eq!(submit(&mut env, &submission), CommandReply::Run { name, uid, existed: true });
     assert_eq!(env.state.runs.size(), 1);
-    // Another principal's key is another key.
+    // Keys are scoped to their principal.
     let mut other = submission;
     other.idempotency.principal = "bob".into();
     let CommandReply::Run { existed: false, .. } = submit(&mut env, &other) else { panic!() };
@@ -50,7 +51,8 @@ fn a_key_is_remembered_for_longer_than_it_is_accepted() {
     env.pass(DAY_MS + 1);
     let CommandReply::Run { existed: true, .. } = submit(&mut env, &submission) else { panic!() };
     env.pass(7 * DAY_MS);
-    // A new submission sweeps out the old keys; then the old one is too old to be taken for new.
+    // A new submission purges the expired keys. The old key is then rejected as too old rather than
+    // treated as new.
     env.submit(TWO);
     let refused = env.refused(Command::SubmitRun(Box::new(submission)));
     assert!(refused.contains("over the") && refused.contains("use a new key"), "{refused}");
@@ -73,7 +75,7 @@ fn a_refused_submission_forgets_no_keys() {
     let first = env.submission(TWO);
     submit(&mut env, &first);
     env.pass(8 * DAY_MS);
-    // The state before and after is compared by the environment.
+    // The fixture checks that a rejected command leaves the state unchanged.
     let mut bad = env.submission(TWO);
     bad.pipeline.stages.clear();
     env.refused(Command::SubmitRun(Box::new(bad)));
@@ -93,7 +95,7 @@ fn all_old_keys_are_forgotten_whoever_they_belong_to() {
         let text = format!("{:?}", env.state);
         text.matches("SubmissionRecord").count()
     };
-    // Seven days of keys, ten a day.
+    // Keys are retained for seven days, at ten keys a day.
     assert_eq!(size(&env), 70);
 }
 
@@ -104,12 +106,13 @@ fn f21_a_clock_that_jumped_ahead_and_was_put_right_shuts_nobody_out() {
     submit(&mut env, &before);
     env.wall += 400 * DAY_MS;
     env.pass(10);
-    // While it is wrong, it is said what is wrong; who asks again gets what was made.
+    // While the clock is wrong, the error points to the clock, and a retry still gets the original
+    // run.
     let late = SubmitRun { idempotency: at(&env, START_MS + 20, 1), ..before.clone() };
     let refused = env.refused(Command::SubmitRun(Box::new(late)));
     assert!(refused.contains("compare this machine's clock with the coordinator's"), "{refused}");
     let CommandReply::Run { existed: true, .. } = submit(&mut env, &before) else { panic!() };
-    // One whose own clock is as wrong is let in.
+    // A client whose clock is equally wrong is accepted.
     let dated_ahead = env.submission(TWO);
     let CommandReply::Run { existed: false, .. } = submit(&mut env, &dated_ahead) else { panic!() };
 
@@ -117,7 +120,7 @@ fn f21_a_clock_that_jumped_ahead_and_was_put_right_shuts_nobody_out() {
     let after = env.submission(TWO);
     let CommandReply::Run { existed: false, .. } = submit(&mut env, &after) else { panic!() };
     assert!(env.state.clock.wall.0 > START_MS + 400 * DAY_MS, "stored time never goes back");
-    // What would be taken for new is not forgotten, however long ago it came.
+    // A key that would still be accepted as new is not forgotten, however long ago it arrived.
     env.pass(8 * DAY_MS);
     env.submit(TWO);
     env.wall += 400 * DAY_MS - 8 * DAY_MS;
@@ -157,7 +160,7 @@ fn f17_a_change_that_is_asked_for_again_is_made_once_and_answered_as_before() {
     assert_eq!(env.ok(again("one")), first);
     assert_eq!(env.run_state("two-1"), "cancelled", "it is not done again");
 
-    // What was refused has changed nothing, and may be asked for again.
+    // A rejected command changed nothing and may be retried with the same key.
     env.ok(again("two"));
     assert!(env.refused(again("three")).contains("is queued"));
     env.cancel("two-1");
@@ -166,7 +169,7 @@ fn f17_a_change_that_is_asked_for_again_is_made_once_and_answered_as_before() {
     env.check_replay();
 }
 
-/// Makes so many changes, and returns their keys.
+/// Applies `changes` idempotent commands and returns their keys.
 fn ask(env: &mut TestEnv, name: &str, changes: usize) -> Vec<Digest> {
     let keys: Vec<String> = (0..changes).map(|number| format!("{name} {number}")).collect();
     for key in &keys {
@@ -209,7 +212,7 @@ fn answers_are_forgotten_after_a_day() {
     assert!(second.iter().all(|key| env.state.has_answered(key)));
 }
 
-/// A key of that date.
+/// Builds an idempotency key with the timestamp `ms`.
 fn at(env: &TestEnv, ms: u64, number: u128) -> IdempotencyKey {
     let request = Digest::of(b"request");
     let principal = format!("ann-{}", env.index);

@@ -1,4 +1,5 @@
-//! What each step must leave alone, whatever the command: checked beside the state's own invariants.
+//! Invariants of every state transition, which are checked in addition to the invariants of the
+//! state itself.
 
 use runyard_state::entity::{
     AliasMove, RevisionState, Task, TaskState, VersionStatus, WorkerPhase,
@@ -6,7 +7,7 @@ use runyard_state::entity::{
 use runyard_state::{ApplyResult, ArchiveRuns, Command, CommandReply, State, check_invariants};
 use runyard_types::{ModelName, ProjectName};
 
-/// Compares the states before and after a command.
+/// Checks the transition from `before` to `after` that `command` caused.
 pub(crate) fn check(
     before: &State,
     command: &Command,
@@ -78,7 +79,7 @@ fn check_tasks(before: &State, command: &Command, after: &State) {
                 | Command::DecideGate(_)
                 | Command::ApproveGate(_)
                 | Command::AdvanceRevision(_)
-                // Where what it asks for serves already.
+                // A deploy succeeds at once if the requested spec is already serving.
                 | Command::Deploy(_)
         );
         if new.state == TaskState::Succeeded && old.state != TaskState::Succeeded {
@@ -126,8 +127,8 @@ fn check_attempts(old: &Task, new: &Task) {
     assert!(tokens.windows(2).all(|pair| pair[0] < pair[1]), "{key}: tokens {tokens:?}");
 }
 
-/// A protected alias moves only by its gate, by rollback (a cancelled rollout is one) to what served, or by
-/// an override with a reason.
+/// Checks that a protected alias moves only by its gate, by a rollback (including a cancelled
+/// rollout) to a version that has served, or by an override with a reason.
 fn check_models(before: &State, command: &Command, after: &State) {
     for (key, old) in before.models.iter() {
         let new = after.models.get(key).unwrap_or_else(|| panic!("{} is gone", key.1));
@@ -158,7 +159,8 @@ fn served(before: &State, key: &(ProjectName, ModelName), to: Option<&AliasMove>
     version.is_some_and(|version| version.status != VersionStatus::Registered)
 }
 
-/// Whether the version was rolled back from: the next candidate is not to be judged against it.
+/// Returns whether the version was rolled back, so that it must not be the next candidate's
+/// baseline.
 fn is_left(state: &State, key: &(ProjectName, ModelName), version: u64) -> bool {
     let version = state.models.get(key).and_then(|model| model.version(version));
     version.is_some_and(|version| version.status == VersionStatus::RolledBack)
@@ -170,7 +172,8 @@ fn check_deployments(before: &State, command: &Command, after: &State) {
         assert!(new.latch >= old.latch, "the latch of {} opened", key.1);
         assert!(new.revisions.len() >= old.revisions.len(), "{} lost a revision", key.1);
         if let Some(bad) = old.leaving {
-            // A person may think better of it. Else it is left, or still to be, perhaps under another number.
+            // Only a user may undo a rollback. Otherwise the revision must be rolled back or still
+            // leaving, possibly under a new number.
             let is_left = new.revision(bad).is_some_and(|r| r.state == RevisionState::RolledBack);
             let is_kept = new.leaving.is_some() || is_left || new.is_removed();
             assert!(
@@ -181,7 +184,8 @@ fn check_deployments(before: &State, command: &Command, after: &State) {
         }
         for (was, is) in old.revisions.iter().zip(&new.revisions) {
             let over = !was.state.wants_replicas();
-            // One that made room on the way back from it is known as bad when that has succeeded.
+            // A revision that was stopped to free capacity for its own rollback is marked as rolled
+            // back once that succeeds.
             let bad = (was.state, is.state) == (RevisionState::Retired, RevisionState::RolledBack);
             assert!(!over || was.state == is.state || bad, "{}@{} came back", key.1, was.number);
             assert!(is.requests >= was.requests && is.errors >= was.errors);

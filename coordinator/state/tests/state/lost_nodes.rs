@@ -1,4 +1,4 @@
-//! Attempts on lost nodes: kept until another has their place (RELIABILITY F27).
+//! Tests that an attempt on a lost node is kept until its replacement is placed (RELIABILITY F27).
 
 use runyard_state::entity::{Attempt, Liveness, WorkerPhase};
 use runyard_state::{Command, LoseAttempt, StopAttempt, WorkerStep};
@@ -36,7 +36,7 @@ fn f27_an_attempt_may_be_replaced_only_when_its_node_is_lost() {
     assert_eq!(env.refused(lose()), "no node of attempt two-1/train.1 is lost");
     env.liveness("n1", Liveness::Unreachable);
     assert_eq!(env.refused(lose()), "no node of attempt two-1/train.1 is lost");
-    // Back in time: the same attempt goes on.
+    // The node returns in time, so the same attempt continues.
     env.hello("n1", 2, 1);
     assert_eq!(env.state_of("two-1/train"), "running");
     env.work_goes_on("two-1/train.1");
@@ -51,7 +51,7 @@ fn f27_an_attempt_whose_node_returns_before_another_is_placed_goes_on_as_if_noth
         env.lose("two-1/train.1");
         env.lose("two-1/train.1");
         assert_eq!(events(&env, "attempt.lost"), 1, "said once");
-        // There is no room elsewhere for a day.
+        // No other node has capacity for a day.
         env.pass(86_400_000);
         env.restart();
         assert_eq!(env.state_of("two-1/train"), "running");
@@ -95,7 +95,7 @@ fn f27_a_superseded_attempt_is_stopped_by_a_tombstone_when_its_node_returns() {
     assert_eq!(old.workers[0].phase, WorkerPhase::Running);
     let back = &env.state.nodes[&node("n1")];
     assert!(back.workers.contains(&worker("two-1/train.1:0")), "so that its agent is told");
-    // Its devices are nobody's until it is gone.
+    // The old attempt's devices are unavailable until it is released.
     env.submit(STUBBORN);
     env.resolve();
     let refused = env.try_place("stubborn-1/train", &["n1"]).unwrap_err().to_string();
@@ -133,7 +133,7 @@ fn f27_a_lost_attempt_that_is_asked_to_end_has_ended() {
 #[test]
 fn f27_where_no_other_may_follow_the_loss_is_the_end() {
     let mut env = running();
-    // An error is tried again three times.
+    // An infrastructure error is retried three times.
     for number in 1..=4_u32 {
         let (here, there) = if number % 2 == 1 { ("n1", "n2") } else { ("n2", "n1") };
         env.lose_node(here);
@@ -150,7 +150,7 @@ fn f27_where_no_other_may_follow_the_loss_is_the_end() {
     assert_eq!(env.task("two-1/train").errors, 4);
 }
 
-/// Two workers on lost nodes: the gang goes on when both are back, not before.
+/// With two workers on lost nodes, the gang is kept only once both nodes are back.
 #[test]
 fn f27_a_gang_is_kept_when_all_its_nodes_are_back() {
     let mut env = gang();
@@ -159,7 +159,7 @@ fn f27_a_gang_is_kept_when_all_its_nodes_are_back() {
     env.lose("gang-1/train.1");
     env.hello("n1", 2, 2);
     assert_eq!(events(&env, "attempt.kept"), 0, "the other is still away");
-    // Of those who are heard, each must be gone before another gang begins.
+    // Every worker on a reachable node must be released before the next attempt starts.
     let refused = env.try_place("gang-1/train", &["n3", "n4"]).unwrap_err().to_string();
     assert_eq!(refused, "attempt gang-1/train.1 is not released");
     env.hello("n2", 2, 2);
@@ -189,7 +189,8 @@ fn f27_the_rest_of_a_lost_gang_leaves_before_the_next_begins() {
     env.step("gang-1/train.1:0", WorkerStep::Running { port: 0 }).expect_err("it has ended");
 }
 
-/// A lost attempt's result may be known to the leader already, as when its node went before the rest of its gang.
+/// The leader may already know a lost attempt's result, for example if one node was lost before the
+/// rest of the gang finished.
 #[test]
 fn f27_a_result_counts_as_long_as_nobody_has_its_place() {
     let mut env = gang();

@@ -1,4 +1,5 @@
-//! Integration tests of the state machine: commands in; responses, events and state out.
+//! Integration tests of the state machine, which apply commands and check the replies, events and
+//! state.
 
 mod alias_tracking;
 mod aliases;

@@ -1,4 +1,4 @@
-//! Nodes and tokens.
+//! Tests nodes and join tokens.
 
 use runyard_state::entity::{Eligibility, Liveness, NodeReachability, TokenKind};
 use runyard_state::{
@@ -157,7 +157,7 @@ fn a_node_that_is_not_ready_or_not_open_takes_nothing() {
     assert_eq!(env.refused(Command::SetLiveness(unknown)), "there is no node `n9`");
 }
 
-/// Health is the agent's word: it comes and goes beside what an operator has set.
+/// The agent reports health, which changes independently of the eligibility that an operator sets.
 #[test]
 fn f34_a_node_that_is_unwell_takes_nothing_new_and_opens_by_itself() {
     let mut env = TestEnv::with_nodes(1, 1);
@@ -182,7 +182,7 @@ fn f34_a_node_that_is_unwell_takes_nothing_new_and_opens_by_itself() {
     env.ok(say(None));
     let refused = env.try_place("two-1/train", &["n1"]).unwrap_err().to_string();
     assert_eq!(refused, "node n1 is cordoned", "the operator's word stands");
-    // A new session tells the whole of it.
+    // A new session reports the full health status.
     let unwell = NodeHello { trouble: Some("its disk is full".into()), ..hello("n1", 2, 1) };
     env.ok(Command::NodeHello(Box::new(unwell)));
     assert!(!env.state.nodes[&node("n1")].takes_work());
@@ -327,7 +327,7 @@ fn f28_workers_that_nobody_knows_stay_until_an_operator_stops_them() {
     assert_eq!(refused, "there is no orphan `old-5/train.1:0 of node n1`");
     env.ok(stop_orphan("old-3/train.1:0"));
     env.ok(stop_orphan("old-3/train.1:0"));
-    // A later list keeps the wish, until the worker is gone.
+    // Later orphan lists preserve the stop request until the worker is gone.
     orphans(&mut env, &["old-3/train.1:0"]);
     let stop = env.state.nodes[&node("n1")].orphans[&worker("old-3/train.1:0")].clone();
     assert_eq!(stop.expect("asked to stop").reason, "stopped by ops: of the old group");
@@ -344,7 +344,7 @@ fn a_worker_that_the_state_knows_is_no_orphan() {
     env.place("two-1/train", &["n1"]);
     orphans(&mut env, &["two-1/train.1:0"]);
     assert!(env.state.nodes[&node("n1")].orphans.is_empty());
-    // Released for the group, and still there for the agent: that one is.
+    // A worker that the state has released but the agent still reports is an orphan.
     env.release("two-1/train.1");
     orphans(&mut env, &["two-1/train.1:0"]);
     assert_eq!(env.state.nodes[&node("n1")].orphans.len(), 1);
@@ -371,7 +371,7 @@ fn a_node_is_removed_when_it_is_lost_and_empty() {
     assert_eq!(env.refused(remove("n2", true)), "there is no node `n2`");
     let refused = env.refused(Command::NodeHello(Box::new(hello("n2", 9, 1))));
     assert_eq!(refused, "there is no node `n2`");
-    // Its name is free.
+    // The node's name can be reused.
     env.ok(token("again", TokenKind::AgentJoin));
     env.ok(join("n2", "again", "again"));
 }

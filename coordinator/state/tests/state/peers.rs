@@ -1,4 +1,4 @@
-//! Coordinators of the group.
+//! Tests the membership of coordinators.
 
 use runyard_state::entity::TokenKind;
 use runyard_state::{
@@ -78,7 +78,7 @@ fn f20_the_state_version_rises_when_all_coordinators_know_it_and_never_goes_back
     for (peer, id) in [(2, "two"), (3, "three"), (4, "four")] {
         env.ok(enter(peer, id));
     }
-    // One of a time before peers said what they know, one that leaves, and one that never came.
+    // Peer 2 predates reporting its state version, peer 3 will be removed, and peer 4 never starts.
     env.ok(knows(2, 0));
     env.ok(knows(3, 1));
     let why = env.refused(raise(2));
@@ -138,11 +138,11 @@ fn f18_a_peer_is_replaced_by_who_comes_with_the_last_token_made_for_it() {
     env.ok(enter(4, "second"));
     assert_eq!(by(&env), Some(Some(4)));
     assert!(env.refused(replace(2, "third")).contains("already"));
-    // It tells where it is, as after a restart, and is replaced all the same.
+    // The peer announces itself again, as after a restart, and is still being replaced.
     env.ok(knows(2, 3));
     assert_eq!(by(&env), Some(Some(4)));
 
-    // Who was to take the place is lost before it could.
+    // The replacement is lost before it can take over.
     env.ok(knows(4, 3));
     env.ok(remove(4));
     assert_eq!(by(&env), None);

@@ -1,6 +1,6 @@
 //! Pipelines that the tests submit.
 
-/// A stage that trains on one device, and one that needs it.
+/// A training stage that uses one device, and a stage that depends on it.
 pub(crate) const TWO: &str = r"
 version: 1
 name: two
@@ -9,7 +9,7 @@ stages:
   report: { run: 'true', needs: train }
 ";
 
-/// One stage that is tried again whatever it fails by.
+/// One stage that is retried after both errors and failures.
 pub(crate) const STUBBORN: &str = r"
 version: 1
 name: stubborn
@@ -25,7 +25,7 @@ stages:
   train: { run: 'true', checkpoint: { keep: 2 }, retry: { max: 1, on: [error, failure] } }
 ";
 
-/// Two nodes with two devices each.
+/// One stage with a gang of two nodes, each with two devices.
 pub(crate) const GANG: &str = r"
 version: 1
 name: gang
@@ -33,7 +33,7 @@ stages:
   train: { run: 'true', nodes: 2, resources: { gpu: 2 } }
 ";
 
-/// Four tasks, the first failure of which ends the rest.
+/// A fail-fast matrix of four tasks, and a stage that depends on it.
 pub(crate) const GRID: &str = r"
 version: 1
 name: grid
@@ -42,7 +42,7 @@ stages:
   pick: { run: 'true', needs: sweep }
 ";
 
-/// From training to traffic.
+/// A full pipeline that trains, evaluates, gates and deploys a model.
 pub(crate) const DIGITS: &str = r"
 version: 1
 name: digits

@@ -1,4 +1,4 @@
-//! Where work may go: taints, maintenance, and who gives way to whom.
+//! Tests what affects placement: taints, labels, maintenance windows and preemption.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -126,7 +126,7 @@ fn what_devices_cost_is_kept_as_it_was_when_they_were_given() {
     env.finalize();
     env.submit(GANG);
     env.resolve();
-    // Two devices of a node that says what they cost, and two of one that does not.
+    // Two devices on a node with a price, and two on a node without one.
     let gang = env.place("gang-1/train", &["n1", "n2"]).to_string();
     env.ok(label(&[("gpu-hour", "100EUR")], &[]));
     for step in [WorkerStep::Prepared { port: 0 }, WorkerStep::Running { port: 0 }] {
@@ -225,7 +225,7 @@ fn whoever_opens_or_closes_a_node_by_hand_has_the_last_word() {
     assert!(env.refused(cancel(2)).contains("no planned maintenance `2`"));
 }
 
-/// Plans maintenance of n1 under these words.
+/// Schedules a maintenance window for `n1` with the reason `words`.
 fn plan_n1(env: &mut TestEnv, ahead: u64, lasts: u64, lead: u64, words: &str) {
     let mut planned = plan(NodeSelector::Node(node("n1")), ahead, lasts, lead, env);
     if let Command::PlanMaintenance(plan) = &mut planned {
@@ -234,7 +234,7 @@ fn plan_n1(env: &mut TestEnv, ahead: u64, lasts: u64, lead: u64, words: &str) {
     env.ok(planned);
 }
 
-/// How n1 is, why, and how long what runs there may go on.
+/// Returns the eligibility of `n1`, its reason, and the seconds until its drain deadline.
 fn how(env: &TestEnv) -> (Eligibility, &str, Option<u64>) {
     let node = of(env, "n1");
     let left = node.empty_by.map(|by| by.0.saturating_sub(env.state.clock.elapsed.0));
@@ -250,7 +250,7 @@ fn between_two_times_of_maintenance_that_touch_no_node_is_open_for_a_moment() {
         plan_n1(&mut env, 50_000, 60_000, 0, "disk");
         env.ok(Command::BeginMaintenance(1));
         env.pass(61_000);
-        // The leader may come late with the second.
+        // The leader may not have begun the second window yet.
         if begins_itself {
             env.ok(Command::BeginMaintenance(2));
         }
@@ -275,7 +275,7 @@ fn of_two_times_of_maintenance_the_first_says_until_when_a_node_is_to_be_empty()
     let cancel = CancelMaintenance { number: 2, principal: "ops".into() };
     env.ok(Command::CancelMaintenance(cancel));
     assert_eq!(how(&env), (Eligibility::Draining, "maintenance: fan", Some(100)));
-    // Whoever closes it by hand keeps it closed.
+    // A node that an operator cordons stays cordoned.
     env.ok(Command::SetEligibility(SetEligibility {
         node: node("n1"),
         eligibility: Eligibility::Cordoned,
@@ -334,7 +334,7 @@ fn maintenance_that_comes_again_is_planned_anew_when_it_is_over() {
         let command = weekly(&env, env.wall, every);
         assert!(env.refused(command).contains("can't be"), "{every}");
     }
-    // It began two weeks and an hour ago, so it is under way.
+    // The first occurrence began two weeks and an hour ago, so one is in progress now.
     let from = env.wall - 3_600_000;
     let command = weekly(&env, from - 2 * WEEK, WEEK);
     env.ok(command);
@@ -346,7 +346,7 @@ fn maintenance_that_comes_again_is_planned_anew_when_it_is_over() {
     assert_eq!(how(&env).0, Eligibility::Open);
     assert_eq!(env.state.closes_at(of(&env, "n1")), Some(TimestampMs(from + WEEK)));
     assert!(env.refused(Command::BeginMaintenance(1)).contains("not due yet"));
-    // A group that was away for a month goes on with the next one.
+    // After a month of downtime, the cluster continues with the next occurrence.
     env.pass(5 * WEEK);
     env.ok(Command::EndMaintenance(1));
     assert_eq!(env.state.closes_at(of(&env, "n1")), Some(TimestampMs(from + 6 * WEEK)));
@@ -371,7 +371,7 @@ fn maintenance_of_nobody_or_of_the_past_is_refused() {
     assert!(env.refused(past).contains("over already"));
 }
 
-/// A training that runs on n1, and an urgent run that waits.
+/// Creates a training attempt running on `n1` and a queued high-priority run.
 fn contended() -> TestEnv {
     let mut env = TestEnv::with_nodes(2, 1);
     env.finalize();

@@ -1,4 +1,4 @@
-//! Attempts that wait on a node for the room of another.
+//! Tests prefetched attempts, which wait on a node to inherit another attempt's allocation.
 
 use runyard_state::entity::Eligibility;
 use runyard_state::{
@@ -9,7 +9,7 @@ use runyard_types::{Cause, Outcome};
 
 use super::common::{TestEnv, attempt, error, failure, hello, node, task};
 
-/// Many short tasks of one kind, and others.
+/// A matrix of many identical short tasks, plus two other stages.
 const MANY: &str = r"
 version: 1
 name: many
@@ -80,7 +80,7 @@ fn one_that_goes_before_its_turn_closes_the_gap() {
     env.place_behind(&short(1), "many-1/short[0].1");
     env.place_behind(&short(2), "many-1/short[1].1");
     env.cancel("many-1");
-    // The one in the middle is gone first, then the last, then the first.
+    // Release the middle attempt, then the last, then the first.
     env.finish("many-1/short[1].1", failure());
     env.release("many-1/short[1].1");
     let last = env.state.attempt(&attempt("many-1/short[2].1")).expect("placed").1;
@@ -144,7 +144,7 @@ fn a_node_that_is_drained_gives_back_what_only_waits_there() {
         principal: "ops".into(),
     }));
     assert!(env.state.attempt(&attempt("many-1/short[0].1")).expect("placed").1.stop.is_none());
-    // Its agent says that nothing of it is left, and it never had a result.
+    // The agent reports the worker as released without a result.
     env.release("many-1/short[1].1");
     assert_eq!((env.state_of(&short(1)), env.task(&short(1)).errors), ("queued", 0));
     assert!(
@@ -188,7 +188,7 @@ fn what_is_given_back_by_the_leader_is_no_try_and_what_runs_is_not_given_back() 
     };
     assert!(env.refused(give_back("many-1/short[0].1")).contains("waits for nobody's room"));
     env.ok(give_back("many-1/short[1].1"));
-    // Its agent had started it when the word came, and stopped it.
+    // The agent had already started the attempt when the stop request arrived, and stops it.
     env.work_goes_on_from("many-1/short[0].1");
     env.run_worker("many-1/short[1].1:0");
     env.finish("many-1/short[1].1", error());

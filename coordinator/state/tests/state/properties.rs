@@ -1,4 +1,5 @@
-//! Random sequences of commands, most of them sensible, some forged: what must hold holds after each.
+//! Property tests that check all invariants after each command of a random sequence. Most commands
+//! are plausible, and some are forged.
 
 use proptest::prelude::*;
 use runyard_pipeline::{Inconclusive, StageKind};
@@ -20,7 +21,7 @@ use super::common::{TestEnv, begin, error, failure, hello, leaving, node, projec
 use super::deployments::{advance, report, spec};
 use super::pipelines::{DIGITS, GANG, GRID, LONG, STUBBORN, TWO};
 
-/// One step, as numbers that pick among what there is.
+/// The random numbers that select one command and its arguments.
 pub(crate) type Draw = (u8, u16, u16);
 
 fn pick<T: Clone>(all: &[T], number: u16) -> Option<T> {
@@ -36,7 +37,7 @@ fn play(draws: &[Draw]) -> TestEnv {
     for number in 4..=5 {
         env.join(&format!("n{number}"), 0);
     }
-    // Half of them in a group whose upgrade has not ended.
+    // Half of the sequences run in a cluster whose upgrade is not finalized.
     if draws.first().is_some_and(|draw| draw.2.is_multiple_of(2)) {
         env.finalize();
     }
@@ -51,7 +52,7 @@ fn play(draws: &[Draw]) -> TestEnv {
     env
 }
 
-/// A command that fits the state as a rule, picked by the draw.
+/// Generates the command that the draw selects. It is usually valid for the current state.
 fn command(env: &mut TestEnv, (kind, a, b): Draw) -> Option<Command> {
     let tasks: Vec<TaskKey> = env.state.tasks.keys().cloned().collect();
     let attempts: Vec<AttemptKey> = env.state.unsettled.iter().cloned().collect();
@@ -61,7 +62,7 @@ fn command(env: &mut TestEnv, (kind, a, b): Draw) -> Option<Command> {
         0 => {
             let text = pick(&[TWO, STUBBORN, GANG, GRID, LONG, DIGITS, DIGITS, DIGITS], a)?;
             let mut submission = env.submission(text);
-            // One of three goes before the others.
+            // One run in three has high priority.
             submission.priority = if b.is_multiple_of(3) { 1_000_000 } else { 0 };
             Command::SubmitRun(Box::new(submission))
         }
@@ -139,12 +140,12 @@ fn command(env: &mut TestEnv, (kind, a, b): Draw) -> Option<Command> {
         27 => gate(env, a, b)?,
         28..=30 => deployment(env, kind, a, b)?,
         31 if b.is_multiple_of(2) => archive(env, &pick(&runs, a)?, b)?,
-        // Forged: attempts and workers that never were, or of a task's past and future.
+        // Forged commands, for attempts and workers that never existed or are not current.
         _ => forged(&pick(&tasks, a)?, b),
     })
 }
 
-/// A node that is to be empty now, or soon; or what becomes of such a plan.
+/// Generates a command that schedules an imminent maintenance window, or begins or ends one.
 fn maintenance(env: &TestEnv, a: u16, b: u16) -> Command {
     let planned: Vec<u64> = env.state.maintenance.keys().copied().collect();
     let number = pick(&planned, a).filter(|_| !b.is_multiple_of(4));
@@ -163,7 +164,8 @@ fn maintenance(env: &TestEnv, a: u16, b: u16) -> Command {
     }
 }
 
-/// A run that leaves the state, if it may, once the metrics of its workers are closed.
+/// Generates a command that archives the run, or that first completes the metrics of one of its
+/// workers.
 fn archive(env: &TestEnv, run: &runyard_types::RunName, b: u16) -> Option<Command> {
     let known = env.state.run(&project(), run)?;
     for task in env.state.tasks_of(known) {
@@ -186,7 +188,7 @@ fn archive(env: &TestEnv, run: &runyard_types::RunName, b: u16) -> Option<Comman
     Some(Command::ArchiveRuns(super::archive::archive(env, &[&run.to_string()])))
 }
 
-/// A checkpoint that may be one, one that is lost, or an attempt that is to leave.
+/// Generates a command that saves a checkpoint, loses one, or evicts the attempt.
 fn checkpoint(attempt: AttemptKey, b: u16) -> Command {
     match b % 7 {
         0 => Command::LoseCheckpoint(LoseCheckpoint { attempt, reason: "rotten".into() }),
@@ -201,7 +203,8 @@ fn checkpoint(attempt: AttemptKey, b: u16) -> Command {
     }
 }
 
-/// An attempt on a lost node as a rule; where there is none, a node is lost.
+/// Generates `LoseAttempt`, usually for an attempt on a lost node. If there is no such attempt,
+/// usually marks a node as lost instead.
 fn lose(env: &TestEnv, attempts: &[AttemptKey], a: u16, b: u16) -> Option<Command> {
     let is_lost = |name: &NodeName| {
         env.state.nodes.get(name).is_some_and(|node| node.liveness == Liveness::Lost)
@@ -250,7 +253,7 @@ fn resolve(env: &TestEnv, a: u16, b: u16) -> Option<Command> {
     Some(Command::ResolveTasks(ResolveTasks { items: vec![(key, resolution)] }))
 }
 
-/// Free devices as a rule, sometimes the wrong ones.
+/// Generates a placement, usually on free devices but sometimes on allocated ones.
 fn place(env: &TestEnv, key: &TaskKey, b: u16) -> Command {
     let task = &env.state.tasks[key];
     let count = task.resources.gpu.count as usize;
@@ -261,7 +264,7 @@ fn place(env: &TestEnv, key: &TaskKey, b: u16) -> Command {
         .map(|rank| {
             let picked = node(&format!("n{}", (b + rank) % 5 + 1));
             let name = there.clone().unwrap_or(picked);
-            // One that was removed has none.
+            // A removed node has no devices.
             let known = env.state.nodes.get(&name);
             let free = known.into_iter().flat_map(|known| {
                 let uuids = known.devices.iter().map(|device| device.uuid.clone());
@@ -273,7 +276,7 @@ fn place(env: &TestEnv, key: &TaskKey, b: u16) -> Command {
     Command::Place(vec![Placement { task: key.clone(), workers, after }])
 }
 
-/// For whose room it may wait, as a rule.
+/// Picks an attempt for a prefetched placement to wait behind, usually a valid one.
 fn behind(env: &TestEnv, key: &TaskKey, b: u16) -> Option<AttemptKey> {
     let alike = |other: &&AttemptKey| {
         b.is_multiple_of(23)
@@ -437,11 +440,11 @@ fn forged(task: &TaskKey, b: u16) -> Command {
     }
 }
 
-/// Brings everything to its end, as a leader and its agents would.
+/// Winds down all work, as the leader and its agents would.
 fn drain(env: &mut TestEnv) {
     for number in 1..=5 {
         let name = format!("n{number}");
-        // One that was removed does not come back.
+        // A removed node cannot reconnect.
         if env.state.nodes.contains_key(&node(&name)) {
             env.hello(&name, 100, if number <= 3 { 2 } else { 0 });
         }
@@ -481,7 +484,7 @@ proptest! {
     }
 }
 
-/// What must come up in them.
+/// The events and situations that the random sequences must produce.
 const WANTED: &[&str] = &[
     "run.finished",
     "run.cancelled",
@@ -511,7 +514,8 @@ const WANTED: &[&str] = &[
     "goes on",
 ];
 
-/// The generator reaches what it is meant to reach, sooner or later; else the property above says little.
+/// Checks that the generator eventually covers everything in `WANTED`. Otherwise the property test
+/// would prove little.
 #[test]
 fn random_sequences_reach_every_corner() {
     use proptest::strategy::ValueTree;
@@ -532,7 +536,8 @@ fn random_sequences_reach_every_corner() {
         let pipelines = state.archives.values().flat_map(|archive| archive.pipelines.values());
         let archived = pipelines.flat_map(|past| &past.runs).map(|(first, last)| last - first + 1);
         *seen.entry("archived").or_default() += archived.sum::<u64>() as u32;
-        // Their turn came, they were given back, or they wait: all have begun behind another.
+        // Count prefetched attempts that were requeued or are still waiting, and attempts that
+        // resumed from a checkpoint.
         for attempt in state.tasks.values().flat_map(|task| &task.attempts) {
             let given_back =
                 attempt.stop.as_ref().is_some_and(|stop| stop.reason.starts_with("given back"));

@@ -1,4 +1,4 @@
-//! A group that begins anew from a saved state.
+//! Tests re-bootstrapping a cluster from a saved state.
 
 use runyard_state::entity::TokenKind;
 use runyard_state::{
@@ -44,7 +44,7 @@ fn a44_no_coordinator_token_or_run_from_before_can_be_taken_for_one_of_now() {
     env.place("two-1/train", &["n1"]);
     env.run_worker("two-1/train.1:0");
 
-    // The last thing that it knows is its own removal, and yet it is the one that is left.
+    // The peer's last entry is its own removal, yet it is the surviving coordinator.
     env.ok(Command::RemovePeer(RemovePeer { peer: 2, principal: "ada".into() }));
     env.state.rebootstrap(Some(2));
     assert_eq!(check_invariants(&env.state), []);
@@ -53,7 +53,8 @@ fn a44_no_coordinator_token_or_run_from_before_can_be_taken_for_one_of_now() {
     assert!(env.refused(set(1)).contains("removed for ever"));
     env.ok(set(2));
     assert!(env.state.tokens.get("open").expect("it is there").revoked);
-    // What works goes on; what is submitted has a name that nobody gave while this state was not the newest.
+    // Running work continues. New runs get numbers that cannot have been assigned after this state
+    // was saved.
     env.finish("two-1/train.1", Outcome::Succeeded);
     assert!(env.submit(TWO).number > 1_000, "of a pipeline that was known");
     let other = TWO.replace("name: two", "name: other");
@@ -61,8 +62,9 @@ fn a44_no_coordinator_token_or_run_from_before_can_be_taken_for_one_of_now() {
     env.restart();
 }
 
-/// The lost group had placed an attempt after the backup, and its node has the worker's folder yet, with a log that nobody
-/// sealed. A new attempt of that name would get that log and that result.
+/// The lost cluster placed an attempt after the backup, and the node still has that worker's
+/// directory with an unsealed log. A new attempt with the same name would inherit its log and
+/// result.
 #[test]
 fn a44_an_attempt_that_the_group_has_forgotten_keeps_its_name_for_itself() {
     let mut env = TestEnv::with_nodes(2, 1);
@@ -78,7 +80,7 @@ fn a44_an_attempt_that_the_group_has_forgotten_keeps_its_name_for_itself() {
     env.ok(Command::NodeHello(Box::new(NodeHello { workers, ..hello("n1", 2, 1) })));
     let next = env.place("two-1/train", &["n1"]);
     assert_eq!(next, attempt("two-1/train.2"));
-    // What comes of the old one's log fits nothing.
+    // A seal for the old worker's log is rejected.
     let end = SealSegment {
         node: node("n1"),
         worker: old.clone(),
@@ -89,7 +91,8 @@ fn a44_an_attempt_that_the_group_has_forgotten_keeps_its_name_for_itself() {
         complete: true,
     };
     assert!(env.refused(Command::Seal(end)).contains("two-1/train.1:0"));
-    // If it lives, it could end nothing any more, and holds the device.
+    // If the old worker is still running, it holds the device but can never complete the task, so
+    // it is stopped.
     env.ok(Command::SetOrphans(SetOrphans { node: node("n1"), orphans: vec![old.clone()] }));
     let stop = env.state.nodes[&node("n1")].orphans[&old].clone().expect("it is to stop");
     assert!(stop.reason.contains("has forgotten this attempt"), "{}", stop.reason);
@@ -102,7 +105,7 @@ fn a44_an_attempt_that_the_group_has_forgotten_keeps_its_name_for_itself() {
     env.restart();
 }
 
-/// Gateways have in their latches what they rolled back, and say of each revision how it is: both by its number.
+/// Gateways record rollbacks in their latches and report revision status, both by revision number.
 #[test]
 fn a44_a_revision_of_now_has_no_number_that_a_gateway_knows_from_before() {
     let mut env = cluster();
@@ -121,7 +124,7 @@ fn a44_a_revision_of_now_has_no_number_that_a_gateway_knows_from_before() {
     env.state.rebootstrap(None);
     env.ok(deploy(1, None));
     assert_eq!(numbers(&env), [20_003]);
-    // One of another name may have been there as well.
+    // The lost cluster may also have had a deployment with another name.
     let Command::Deploy(mut other) = deploy(1, None) else { panic!("it deploys") };
     other.deployment = "other".parse().expect("a name");
     env.ok(Command::Deploy(other));

@@ -1,4 +1,4 @@
-//! Running again what did not succeed.
+//! Tests retrying the tasks of a run that did not succeed.
 
 use runyard_state::entity::GateVerdict;
 use runyard_state::{AddReferenceTask, Command, CommandReply, Resolution};

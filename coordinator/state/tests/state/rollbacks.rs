@@ -1,4 +1,5 @@
-//! Ways back where what served before is gone: it is started anew, and nothing is stopped for want of it.
+//! Tests rollbacks whose target is no longer running. The target is recreated, and nothing is
+//! stopped just because it is missing.
 
 use proptest::prelude::*;
 use runyard_state::entity::VersionStatus::{RolledBack, Served};
@@ -16,7 +17,7 @@ fn failed(revision: u32) -> Command {
     report(revision, RevisionOutcome::Failed { reason: "not ready".into() })
 }
 
-/// The second revision serves, and the first is warm no more.
+/// Creates a deployment in which revision 2 serves and revision 1 is retired.
 fn nothing_warm() -> TestEnv {
     let mut env = cluster();
     serve(&mut env);
@@ -26,7 +27,8 @@ fn nothing_warm() -> TestEnv {
     env
 }
 
-/// The first revision was stopped for the second, which failed: it is started anew as the third.
+/// Creates a deployment in which revision 1 was stopped for revision 2, which failed, and was then
+/// recreated as revision 3.
 fn brought_back() -> TestEnv {
     let mut env = cluster();
     serve(&mut env);
@@ -52,11 +54,12 @@ fn what_comes_back_serves_however_often_its_replicas_end() {
         (states(&env), env.deployment().serving),
         (vec!["retired", "failed", "serving"], Some(3))
     );
-    // Whoever has something better need not wait for it.
+    // A new rollout does not have to wait for the recreated revision.
     assert_eq!(env.ok(deploy(1, None)), CommandReply::Revision(4));
 }
 
-/// It is called serving before anything of it runs, and may never run.
+/// A recreated revision is marked as serving before any replica runs, and its replicas may never
+/// run.
 #[test]
 fn what_comes_back_is_there_already_only_once_it_runs() {
     let again = |env: &mut TestEnv| {
@@ -176,14 +179,14 @@ fn when_the_revision_fails_that_a_way_back_waited_for_an_earlier_one_is_started(
     assert_eq!(states(&env), ["retired", "rolled_back", "failed", "serving"]);
 }
 
-/// Of two that are no good, the one serves that answers.
+/// Given two bad revisions, the one that at least answers requests serves.
 #[test]
 fn what_cannot_start_never_serves_in_place_of_what_was_stopped_for_it() {
     for what in ["by hand", "by a stage", "another version"] {
         let mut env = nothing_warm();
         env.ok(report(2, bad()));
         env.ok(failed(3));
-        // The first version, once more; or another, and the first has failed to start before.
+        // Deploy version 1 again, or deploy another version after version 1 has failed to start.
         if what == "another version" {
             rollout(&mut env);
         } else {
@@ -228,7 +231,7 @@ fn a_bad_canary_beside_a_bad_revision_gives_way_to_an_earlier_one() {
     assert_eq!(states(&env), ["retired", "rolled_back", "rolled_back", "serving"]);
 }
 
-/// It was held against the one beside it, and was worse.
+/// The canary was compared with the revision beside it and was worse.
 #[test]
 fn a_bad_canary_has_its_verdict_also_where_there_is_nothing_good() {
     let mut env = cluster();
@@ -279,7 +282,7 @@ fn nothing_is_kept_warm_of_a_model_that_was_rolled_back() {
     assert_eq!(states(&env), ["retired", "retired", "serving", "rolled_back"]);
 }
 
-/// Version 2 of one model says nothing about version 2 of another.
+/// Version numbers of different models are unrelated.
 #[test]
 fn an_alias_never_moves_to_the_version_of_another_model() {
     let mut env = nothing_warm();
@@ -301,7 +304,8 @@ fn an_alias_never_moves_to_the_version_of_another_model() {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 48, max_shrink_iters: 2_000, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// Rollouts, rollbacks and moves of the alias, in any order: what must hold of verdicts and aliases holds after each.
+    /// Applies rollouts, rollbacks and alias moves in random order, and checks the invariants of
+    /// rollback status and aliases after each.
     #[test]
     fn what_was_said_of_a_revision_outlives_whatever_follows(draws in prop::collection::vec(any::<Draw>(), 40)) {
         let mut env = nothing_warm();

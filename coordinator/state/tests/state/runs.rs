@@ -1,4 +1,4 @@
-//! Accepting runs, resolving their tasks, and how runs end.
+//! Tests submitting runs, resolving their tasks, and finishing them.
 
 use runyard_state::entity::{RunState, TaskResult};
 use runyard_state::{Command, Resolution, State};
@@ -119,7 +119,7 @@ fn the_first_failure_of_a_matrix_that_says_so_ends_the_rest() {
     assert_eq!(env.state_of("grid-1/sweep[1]"), "running");
     let stop = env.task("grid-1/sweep[1]").attempts[0].stop.clone().expect("asked to stop");
     assert_eq!(stop.cause, Cause::Cancelled);
-    // Even if it then ends by the machine's fault, it is not tried again: nobody wants it.
+    // A cancelled attempt is not retried, even if it then ends with an infrastructure error.
     env.finish("grid-1/sweep[1].1", error());
     env.release("grid-1/sweep[1].1");
     assert_eq!(env.state_of("grid-1/sweep[1]"), "cancelled");

@@ -1,4 +1,4 @@
-//! Logs and metrics: their bytes follow each other, and belong to their attempt.
+//! Tests sealing logs and metrics: segments are contiguous and belong to their attempt.
 
 use runyard_state::{
     Command, CommandError, CommandReply, STATE_VERSION, SealChannel, SealSegment, SetVersion,
@@ -80,8 +80,8 @@ fn an_attempt_is_settled_when_it_is_released_and_its_log_is_whole() {
     assert!(env.state.unsettled.is_empty());
 }
 
-/// Found by the simulation: an agent gives a worker up before it started and closes its empty log; it dies
-/// before it says so, and its next life starts the worker.
+/// Found by the simulation: an agent abandons a worker before it starts and completes its empty
+/// log. The agent crashes before reporting the worker, and starts it after restarting.
 #[test]
 fn a_worker_that_was_given_up_and_then_started_has_a_log() {
     for end_first in [false, true] {
@@ -104,8 +104,8 @@ fn a_worker_that_was_given_up_and_then_started_has_a_log() {
     }
 }
 
-/// Found by the simulation: the same, but its node is lost while it runs, and another attempt takes its place. What it
-/// wrote comes when its node is back.
+/// Found by the simulation: a worker starts after its empty log was completed, its node is lost
+/// while it runs, and the attempt is replaced. Its output arrives when the node returns.
 #[test]
 fn a_log_that_was_closed_too_early_is_open_again_until_its_worker_is_released() {
     let mut env = TestEnv::with_nodes(2, 1);
@@ -122,19 +122,19 @@ fn a_log_that_was_closed_too_early_is_open_again_until_its_worker_is_released() 
     env.hello("n1", 2, 1);
     let refused = env.refused(Command::Seal(seal(0, 2_000, true)));
     assert!(refused.contains("ended its bytes at 0"), "{refused}");
-    // The leader takes that back in the entry that releases the worker.
+    // The leader reopens the log in the entry that releases the worker.
     env.ok(Command::Seal(seal(0, 0, false)));
     env.release("two-1/train.1");
     env.ok(Command::Seal(seal(0, 2_000, true)));
     let log = env.task("two-1/train").attempts[0].workers[0].log.clone();
     assert_eq!((log.to, log.complete), (2_000, true));
-    // Once all is over, nothing opens it.
+    // Once the attempt has settled, the log cannot be reopened.
     env.ok(Command::Seal(seal(2_000, 2_000, false)));
     assert!(env.task("two-1/train").attempts[0].workers[0].log.complete);
 }
 
-/// Found by killing shims: the agent has read all that one left, closed its log and forgotten it, and only then is the
-/// attempt's end noted, which can't say how long the log is.
+/// Found by killing shims: the agent reads all of a lost shim's output, completes the log and
+/// forgets the worker. Only then is the attempt's end recorded, without a known log length.
 #[test]
 fn f25_a_log_that_was_closed_before_its_lost_shim_was_noted_stays_closed() {
     for end_first in [false, true] {

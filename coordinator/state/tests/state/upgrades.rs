@@ -1,4 +1,4 @@
-//! Another program for the agents, node by node.
+//! Tests rolling upgrades of agents.
 
 use std::collections::BTreeMap;
 
@@ -51,7 +51,7 @@ fn three() -> TestEnv {
     env
 }
 
-/// Asks a node, and lets it come back well.
+/// Takes a node through a successful upgrade.
 fn bring(env: &mut TestEnv, name: &str) {
     env.ok(step(name, UpgradeStep::Ask));
     let order = order(env, name);
@@ -70,7 +70,7 @@ fn nodes_go_in_batches_and_each_order_is_told_from_any_other() {
     env.refused(step("n3", UpgradeStep::Ask));
     let (one, two) = (order(&env, "n1"), order(&env, "n2"));
     assert_ne!(one, two);
-    // What is said of another order, or too early, counts for nothing.
+    // Steps for another order, or steps that come too early, are rejected.
     env.refused(step("n1", UpgradeStep::Settle { order: two }));
     env.refused(step("n1", UpgradeStep::Finish { order: one }));
     env.ok(step("n1", UpgradeStep::Settle { order: one }));
@@ -105,7 +105,7 @@ fn one_that_fails_halts_it_and_going_on_asks_that_one_again() {
     assert!(matches!(upgrade(&env).nodes[&node("n2")], NodeUpgrade::Left { .. }));
     let moving = env.refused(begin(&["n1"], 1, "newer"));
     assert!(moving.contains("n1 is on its way"), "{moving}");
-    // Whoever was asked goes on all the same.
+    // A node that has already started upgrading continues.
     let order = order(&env, "n1");
     env.ok(step("n1", UpgradeStep::Settle { order }));
     env.ok(step("n1", UpgradeStep::Finish { order }));

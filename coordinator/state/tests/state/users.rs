@@ -1,4 +1,4 @@
-//! Users, what they may do, and what their tokens open.
+//! Tests users, their roles and the permissions of their tokens.
 
 use runyard_state::entity::{Grants, Role, TokenKind};
 use runyard_state::{
@@ -12,7 +12,8 @@ fn project(name: &str) -> ProjectName {
     name.parse().expect("a name")
 }
 
-/// As `server init` makes the first one, and as all were made before there were users.
+/// Builds a token the way `server init` creates the first one, which is also how all tokens were
+/// created before there were users.
 fn first(id: &str, name: &str) -> Command {
     Command::CreateToken(CreateToken {
         id: id.into(),
@@ -70,7 +71,7 @@ fn a24_a_token_opens_the_lesser_of_what_its_user_may_and_what_it_was_made_for() 
     assert_eq!(opens(&env, "ci", "vision"), Some(Role::Submitter));
     assert_eq!(opens(&env, "elsewhere", "speech"), None);
 
-    // What changes holds at once, for tokens that are there.
+    // Role changes apply immediately to existing tokens.
     env.ok(set("ada", "bob", "vision", Some(Role::Viewer)));
     env.ok(set("ada", "bob", "speech", Some(Role::Admin)));
     assert_eq!(opens(&env, "ci", "vision"), Some(Role::Viewer));
@@ -92,7 +93,7 @@ fn a24_nobody_gives_or_takes_what_he_does_not_hold() {
     env.ok(first("one", "ada"));
     env.ok(set("ada", "bob", "vision", Some(Role::Admin)));
     env.ok(set("ada", "eve", "", Some(Role::Operator)));
-    // In his own project he may; what is good elsewhere, too, he may not.
+    // Bob may manage the project `vision`, but nothing whose scope extends beyond it.
     env.ok(set("bob", "cy", "vision", Some(Role::Admin)));
     env.ok(issue("bob", "ada", "in-vision", None, "vision"));
     assert_eq!(
@@ -139,7 +140,7 @@ fn the_last_admin_cannot_be_taken_away() {
     env.ok(remove("bob", "ada"));
     assert!(env.refused(remove("bob", "bob")).contains("last admin"));
 
-    // Her tokens are not those of whoever gets her name.
+    // A new user with Ada's name does not inherit her tokens.
     env.ok(set("bob", "ada", "", Some(Role::Admin)));
     assert_eq!(opens(&env, "one", ""), None);
     assert!(env.refused(set("bob", "nobody", "", None)).contains("there is no user `nobody`"));
@@ -147,12 +148,12 @@ fn the_last_admin_cannot_be_taken_away() {
     env.check_replay();
 }
 
-/// Its coordinator would make it anew.
+/// If the token were purged, its coordinator would recreate it from the data directory.
 #[test]
 fn a23_a_revoked_token_that_came_with_a_directory_is_never_forgotten() {
     let mut env = TestEnv::new();
     env.ok(first("one", "ada"));
-    // By a version that did not note where it came from.
+    // This token is created under a version that did not record its origin.
     env.ok(first("two", "ada"));
     env.finalize();
     env.ok(Command::RevokeToken(RevokeToken { id: "two".into(), principal: "ada".into() }));
@@ -167,7 +168,7 @@ fn tokens_that_have_been_over_for_a_month_are_let_go_with_new_ones_and_no_others
     let mut env = TestEnv::new();
     env.finalize();
     env.ok(first("one", "ada"));
-    // As the server draws them.
+    // Use random-looking IDs, as the server does.
     let id = |kind: &str, n: u32| Digest::of(format!("{kind} {n}").as_bytes()).to_string();
     let issue = |id: String, ttl: Option<u64>| {
         Command::IssueToken(IssueToken {
@@ -207,7 +208,7 @@ fn tokens_that_have_been_over_for_a_month_are_let_go_with_new_ones_and_no_others
     env.check_replay();
 }
 
-/// A state as it was before there were users: it has tokens only, and all of them opened everything.
+/// A state that predates users has only tokens, all of which had full access.
 #[test]
 fn who_had_a_token_before_there_were_users_is_an_admin() {
     let mut env = TestEnv::new();
@@ -221,7 +222,7 @@ fn who_had_a_token_before_there_were_users_is_an_admin() {
     old.adopt_users();
     assert_eq!(old.grants_of(&token), Grants::everywhere(Role::Admin));
     assert_eq!(old, env.state, "as if its log had been applied by this version");
-    // Only once: who is removed stays so.
+    // The migration runs only once, so a removed user stays removed.
     env.ok(remove("ada", "bob"));
     let removed = env.state.clone();
     env.state.adopt_users();

@@ -1,4 +1,5 @@
-//! The language of the scenarios: one line for a node, a holder, a task; a line for a decision.
+//! Parses and runs scheduler scenarios. Each input line describes a node, an allocation or a task,
+//! and each output line is a decision.
 //!
 //! ```text
 //! node gpu-1 cpu=8 mem=64GB gpu=4xH100:80GB net=a,b mounts=/data [containers] [cordoned=why] [draining=why] [unwell=why] [unreachable] [lost]
@@ -38,7 +39,7 @@ struct Scenario {
     out: String,
 }
 
-/// Runs a scenario and says what came of it.
+/// Runs a scenario and returns the scheduler's decisions as text.
 pub(crate) fn run(text: &str) -> String {
     let mut scenario = Scenario::default();
     let mut asked = false;
@@ -93,7 +94,7 @@ pub(crate) fn node_name(name: &str) -> NodeName {
     NodeName::new(name).expect("a node name")
 }
 
-/// A network, and why no gang on it spans the node.
+/// Parses `NETWORK:WHY` into a network and the reason why the node cannot join a gang on it.
 fn apart(text: &str) -> (String, String) {
     let (network, why) = text.split_once(':').expect("NETWORK:WHY");
     (network.to_owned(), why.to_owned())
@@ -196,7 +197,7 @@ impl Scenario {
         }
     }
 
-    /// The attempt holds what it names, and can be asked to leave.
+    /// Adds a preemptible attempt and allocates the resources that it lists.
     fn runs(&mut self, attempt: &str, args: &Args<'_>) {
         let (cpu, memory) = (args.cpu(1_000), args.bytes("mem", 0));
         let places = args.0.iter().filter(|(_, value)| value.is_empty()).map(|(place, _)| *place);
@@ -247,7 +248,7 @@ impl Scenario {
         }
     }
 
-    /// That of the project of all tasks.
+    /// Sets the GPU quota of the default project, to which all tasks belong.
     fn quota(&mut self, args: &Args<'_>) {
         let [held, served, most] = ["held", "served", "most"].map(|key| args.number(key, 0) as u32);
         let quota = GpuQuota { held, served, most };
