@@ -1,5 +1,7 @@
-//! The folder of backups by schedule: plain files beside the blob store's own, which nothing of that touches. Any of them
-//! can be gone back to with no coordinator alive.
+//! Creates, lists and prunes scheduled backups.
+//!
+//! They are plain files in a subdirectory of the blob store's directory, which the blob store never
+//! touches. Any of them can be restored without a running coordinator.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -21,23 +23,24 @@ use crate::schedule::superfluous;
 use crate::verify::inspect;
 use crate::write::write;
 
-/// In the blob store's folder.
+/// Name of the backup directory inside the blob store's directory.
 const FOLDER: &str = "backups";
 const SUFFIX: &str = ".backup";
-/// What is being written; one that was left is removed by the next writer.
+/// File name prefix of a backup that is being written. The next writer removes leftover files.
 const ASIDE: &str = ".tmp-";
 
-/// A backup in a folder.
+/// A backup file found in a directory.
 #[derive(Debug)]
 pub struct ListedBackup {
     pub path: PathBuf,
     pub bytes: u64,
-    /// What it says of itself, or why it can't be used.
+    /// The summary from the backup's header, or the reason why the file is unusable.
     pub summary: Result<BackupSummary, BackupError>,
 }
 
 impl ListedBackup {
-    /// Where it stands among those of its group, whatever the clocks said.
+    /// Returns a sort key, `(generation, log index)`, that orders a cluster's backups independently
+    /// of clocks.
     fn order(&self) -> Option<(u64, u64)> {
         self.summary.as_ref().ok().map(|summary| (summary.generation, summary.index))
     }
@@ -60,32 +63,32 @@ impl From<ListedBackup> for BackupFile {
     }
 }
 
-/// Where the backups are that `dir` has: it may be a folder of blobs, the directory of a coordinator, or the folder of backups
-/// itself.
+/// Returns the backup directory for `dir`, which may be a blob directory, a coordinator's data
+/// directory, or the backup directory itself.
 pub fn backups_of(dir: &Path) -> PathBuf {
-    // Of a coordinator whose directory can't say where its blobs lie, they are looked for there.
+    // If the data directory's blob directory setting is unreadable, look in the data directory
+    // itself.
     let shared = remembered(dir).ok().flatten();
     let stores = [Some(dir.to_owned()), shared, Some(store_dir(dir))];
     let mut folders = stores.into_iter().flatten().map(|store| store.join(FOLDER));
     folders.find(|folder| folder.is_dir()).unwrap_or_else(|| dir.to_owned())
 }
 
-/// The backups beside the blobs in `store`, the newest first, and at the end those that can't be read. Only their
-/// beginnings are looked at.
+/// Lists the backups in the blob directory `store`, newest first and unreadable ones last. Reads
+/// only their headers.
 ///
 /// # Errors
-///
-/// If the folder can't be read; one that is not there yet has none.
+/// Fails if the backup directory cannot be read. A directory that does not exist yet counts as
+/// empty.
 pub fn list_in_store(store: &Path) -> Result<Vec<ListedBackup>, BackupError> {
     let folder = store.join(FOLDER);
     if folder.is_dir() { list(&folder) } else { Ok(Vec::new()) }
 }
 
-/// The backups in a folder of them: the newest first, and at the end those that can't be read.
+/// Lists the backups in the backup directory `folder`, newest first and unreadable ones last.
 ///
 /// # Errors
-///
-/// If the folder can't be read.
+/// Fails if the directory cannot be read.
 pub fn list(folder: &Path) -> Result<Vec<ListedBackup>, BackupError> {
     let mut all = Vec::new();
     for entry in fs_err::read_dir(folder).map_err(BackupError::io(folder))? {
@@ -102,13 +105,14 @@ pub fn list(folder: &Path) -> Result<Vec<ListedBackup>, BackupError> {
     Ok(all)
 }
 
-/// The name of the backup that was due at that time. A group that began anew writes over none of its former life.
+/// Returns the file name of the backup scheduled for `due`. The name includes the generation, so
+/// that a restored or recovered cluster never overwrites backups of an earlier generation.
 fn name(due: TimestampMs, generation: u64) -> String {
     let due = instant(due).replace(['-', ':'], "");
     format!("{due}-{generation}{SUFFIX}")
 }
 
-/// Whether a file was named by [`name`]: what somebody else put there stays.
+/// Returns whether the file name has the format of [`name`]. Other files are never pruned.
 fn is_own(path: &Path) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let parts = name.strip_suffix(SUFFIX).and_then(|name| name.split_once("Z-"));
@@ -121,18 +125,20 @@ fn is_own(path: &Path) -> bool {
     })
 }
 
-/// Writes a backup of the view for the time at which it was due, unless a leader before has made it and could not tell.
+/// Writes the backup of `view` that was scheduled for `due`. Idempotent: an intact file that a
+/// previous leader wrote but failed to record is reused.
 ///
 /// # Errors
-///
-/// If it can't be written, or not be read back as it was written: then the next try puts another one in its place.
+/// Fails if the backup cannot be written or fails verification when read back. A retry replaces the
+/// file.
 pub fn create_scheduled(
     store: &LocalStore,
     group: &ClusterIdentity,
     view: &StateView,
     due: TimestampMs,
 ) -> io::Result<CompletedBackup> {
-    // Else it would lie on a local disk, where nobody finds it.
+    // Check that the store is mounted. Otherwise the backup would end up on a local disk, where it
+    // would not be found.
     store.reach().map_err(io::Error::other)?;
     let folder = store.dir().join(FOLDER);
     let file = name(due, group.generation);
@@ -160,11 +166,11 @@ pub fn create_scheduled(
     made(check_whole(&path).map_err(io::Error::other)?)
 }
 
-/// Removes old backups by schedule, so that `keep` stay. Those of the group's former lives do in any case: what it began anew
-/// from may have been the wrong one.
+/// Removes old scheduled backups, retaining `keep` of them. Backups of earlier generations are
+/// never removed, because the cluster may have been restored from the wrong backup.
 pub fn prune(store: &LocalStore, group: &ClusterIdentity, keep: u32) -> Result<(), BackupError> {
     let mut own = list_in_store(store.dir())?;
-    // What can't be read now may be read tomorrow.
+    // Keep unreadable files: the error may be transient.
     let is_of_now = |one: &ListedBackup| one.order().is_some_and(|at| at.0 == group.generation);
     own.retain(|one| is_own(&one.path) && is_of_now(one));
     for old in superfluous(&own, keep, |one| check_whole(&one.path).is_ok()) {

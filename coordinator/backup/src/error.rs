@@ -1,4 +1,4 @@
-//! What can be wrong with a backup, or with going back to one.
+//! Errors from reading, verifying and restoring backups.
 
 use std::path::{Path, PathBuf};
 
@@ -7,7 +7,7 @@ use runyard_consensus::StartError;
 use runyard_datadir::error::InitError;
 use runyard_transport::SecretFileError;
 
-/// Why a backup can't be used, or a group not begin anew.
+/// The reason why a backup is unusable, or why a restore or recovery failed.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
     #[error("cannot read {}", path.display())]
@@ -22,7 +22,8 @@ pub enum BackupError {
     Newer { path: PathBuf, found: u32, known: u32 },
     #[error("{} is damaged at byte {offset}: {what}", path.display())]
     Damaged { path: PathBuf, offset: u64, what: String },
-    /// Its sums are right, and yet no coordinator wrote it so.
+    /// The checksums match, but authentication failed: the file was modified after a coordinator
+    /// wrote it.
     #[error("{} was changed after it was written: its seal is not that of the group's sealing key", path.display())]
     Changed { path: PathBuf },
     #[error("cannot use the sealing key in {}", path.display())]
@@ -49,7 +50,8 @@ pub enum BackupError {
         #[source]
         source: Box<StartError>,
     },
-    /// The coordinator could not read what somebody else makes there.
+    /// The directory belongs to another user, so the coordinator could not read files that this
+    /// process creates in it.
     #[error("{} belongs to {owner}, and this is {user}: the coordinator could not read what would be made there", dir.display())]
     OtherUser { dir: PathBuf, owner: String, user: String },
     #[error(

@@ -1,8 +1,10 @@
-//! The file: parts under a rolling checksum, so that damage is found where it is, then a digest of all, and the
-//! group's seal on that.
+//! The backup file format: parts protected by a running checksum, which locates corruption,
+//! followed by a digest of the whole content and a MAC of that digest under the cluster's
+//! encryption key.
 //!
-//! `RUNYBACK`, the format; then parts, each with its length, its checksum and its bytes. The first is the [`BackupHeader`] as
-//! JSON, the others are the state as snapshots have it. A part without bytes is the last.
+//! The file starts with `RUNYBACK` and the format version. Each part then consists of its length,
+//! its checksum and its bytes. The first part is the [`BackupHeader`] as JSON, and the others hold
+//! the state in snapshot encoding. An empty part marks the end.
 
 use std::io::{self, BufReader, Read as _, Write};
 use std::path::{Path, PathBuf};
@@ -13,14 +15,14 @@ use crate::error::BackupError;
 use crate::header::{BackupHeader, BackupSummary};
 
 const MAGIC: &[u8; 8] = b"RUNYBACK";
-/// Raised when older programs could not read what this one writes.
+/// The format version. Increment it when older binaries could not read what this one writes.
 const FORMAT: u32 = 1;
 /// Bytes of state in one part.
 const PART_BYTES: usize = 256 << 10;
-/// A longer part is damage.
+/// Maximum length of a part. A longer part is treated as corruption.
 const PART_BYTES_MAX: usize = 4 << 20;
 
-/// Writes a backup; what is written to it is the state.
+/// Writes a backup file. Bytes passed to its `Write` implementation are the encoded state.
 pub(crate) struct BackupWriter<W> {
     out: W,
     crc: u32,
@@ -42,7 +44,7 @@ impl<W: Write> BackupWriter<W> {
     fn put(&mut self, bytes: &[u8]) -> io::Result<()> {
         let length = u32::try_from(bytes.len()).map_err(io::Error::other)?;
         self.crc = crc32c::crc32c_append(self.crc, bytes);
-        // In one piece: whoever takes it may send it as it comes.
+        // Write the part in a single call, because the receiver may send each write as it arrives.
         let (length, crc) = (length.to_le_bytes(), self.crc.to_le_bytes());
         let part = [length.as_slice(), crc.as_slice(), bytes].concat();
         self.digest.update(&part);
@@ -57,7 +59,7 @@ impl<W: Write> BackupWriter<W> {
         done
     }
 
-    /// Ends the file, sealed with `key`.
+    /// Finishes the file with the digest and its MAC under `key`.
     pub(crate) fn finish(mut self, key: &EncryptionKey) -> io::Result<()> {
         self.put_part()?;
         self.put(&[])?;
@@ -91,21 +93,21 @@ pub(crate) struct BackupReader {
     digest: blake3::Hasher,
 }
 
-/// The end of a file that is whole.
+/// The digest and MAC at the end of an intact backup.
 pub(crate) struct BackupTrailer {
     digest: blake3::Hash,
     seal: blake3::Hash,
 }
 
 impl BackupTrailer {
-    /// Whether a holder of the key wrote the file as it is.
+    /// Verifies the MAC: returns whether a holder of `key` wrote exactly this file.
     pub(crate) fn is_sealed_by(&self, key: &EncryptionKey) -> bool {
-        // Of `blake3::Hash`, this takes the same time wherever they differ.
+        // Comparison of `blake3::Hash` values is constant-time.
         key.vouch(&self.digest) == self.seal
     }
 }
 
-/// A part of the state, or the end.
+/// A part of the encoded state, or the trailer that ends the file.
 pub(crate) enum BackupPart {
     State(Vec<u8>),
     End(BackupTrailer),
@@ -196,7 +198,8 @@ impl BackupReader {
     }
 }
 
-/// Reads a backup from end to end, keeping nothing of it: an error if it is not whole.
+/// Reads a whole backup to verify its checksums and digest, without keeping the state in memory.
+/// Fails if the file is corrupt or truncated.
 pub fn check_whole(path: &Path) -> Result<BackupSummary, BackupError> {
     let (header, mut reader) = BackupReader::open(path)?;
     while let BackupPart::State(_) = reader.next()? {}
@@ -249,7 +252,7 @@ mod tests {
         let state: Vec<u8> = (0..PART_BYTES as u32 * 2 + 77).map(|n| (n / 7) as u8).collect();
         let mut bytes = Vec::new();
         let mut writer = BackupWriter::begin(&mut bytes, &header()).expect("written");
-        // In pieces of any size.
+        // Writes need not align with parts.
         state.chunks(100_003).for_each(|piece| writer.write_all(piece).expect("written"));
         writer.finish(&key).expect("written");
         let written = |bytes: &[u8]| fs_err::write(&path, bytes).expect("written");
@@ -279,7 +282,7 @@ mod tests {
         }
         written(&[bytes.as_slice(), b"x"].concat());
         assert!(check_whole(&path).is_err(), "something follows");
-        // Sums can be made right by anybody, the seal can't.
+        // An attacker can recompute the checksums, but not the MAC.
         let mut forged = Vec::new();
         let mut writer = BackupWriter::begin(&mut forged, &header()).expect("written");
         writer.write_all(b"another state").expect("written");

@@ -1,23 +1,25 @@
-//! What a backup says of itself.
+//! The header of a backup file, which describes its contents.
 
 use serde::{Deserialize, Serialize};
 
-/// What is in a backup, for everybody who can read the file.
+/// A description of a backup's contents. Not encrypted: read access to the file is enough to see
+/// it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupSummary {
     pub group: String,
-    /// Raised by each restore and recovery.
+    /// The cluster's generation, which increases with each restore and recovery.
     pub generation: u64,
-    /// The coordinator that wrote it.
+    /// ID of the coordinator that wrote the backup.
     pub peer: String,
-    /// All up to this entry of the log is in it.
+    /// Index of the last Raft log entry that the backup includes.
     pub index: u64,
-    /// When it was written, by that coordinator's clock.
+    /// When the backup was written, by the writing coordinator's clock.
     pub saved_ms: u64,
-    /// What it holds was true so long before at most; 0 if it had all that was acknowledged.
+    /// Upper bound on how stale the state was when it was written; 0 if it included every
+    /// acknowledged change.
     pub age_ms: u64,
     pub state_version: u32,
-    /// The version of the program.
+    /// Version of the binary that wrote the backup.
     pub version: String,
     pub runs: u64,
     pub tasks: u64,
@@ -25,18 +27,18 @@ pub struct BackupSummary {
     pub models: u64,
     pub deployments: u64,
     pub store: StoreSummary,
-    /// Names the sealing key that opens it.
+    /// ID of the encryption key (the sealing key) that decrypts the backup.
     pub key: String,
 }
 
-/// The blobs that the state needs and that are not in the backup.
+/// Describes the blob store that the state refers to. Blobs are not part of the backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoreSummary {
-    /// Where that coordinator had them.
+    /// The blob directory of the coordinator that wrote the backup.
     pub dir: String,
-    /// They are in a folder that the group shares.
+    /// Whether the blob directory is shared by the cluster's coordinators.
     pub shared: bool,
-    /// How often the state names something there; `verify --blobs` looks for each.
+    /// Number of blob references in the state. `verify --blobs` checks each of them.
     pub references: u64,
 }
 
@@ -45,6 +47,6 @@ pub struct StoreSummary {
 pub(crate) struct BackupHeader {
     pub(crate) summary: BackupSummary,
     pub(crate) ca_pem: String,
-    /// The authority's key, sealed; hexadecimal.
+    /// The CA's private key, encrypted and hex-encoded.
     pub(crate) ca_key: String,
 }

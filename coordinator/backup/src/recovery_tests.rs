@@ -1,4 +1,4 @@
-//! What is left of a group of two, when its last word was that one of them leaves.
+//! Tests recovery of a two-coordinator cluster that stopped while removing one of its members.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use runyard_types::{TimestampMs, encode};
 use crate::error::BackupError;
 use crate::restore::recover;
 
-/// Coordinators 1 and 2 and their directories. Messages go where the test lets them.
+/// Coordinators 1 and 2 with their data directories. The test controls message delivery.
 struct TwoPeerCluster {
     root: tempfile::TempDir,
     peers: Vec<LockstepPeer<RaftStateMachine>>,
@@ -63,7 +63,8 @@ impl TwoPeerCluster {
         self.root.path().join(peer.to_string())
     }
 
-    /// What follows from an input, as long as messages get through to `reached`.
+    /// Feeds `input` to `peer` and processes all resulting messages, delivering only those
+    /// addressed to the peers in `reached`.
     fn step(&mut self, peer: u64, input: RaftInput, reached: &[u64]) {
         let mut waiting = vec![(peer, input)];
         while let Some((peer, input)) = waiting.pop() {
@@ -74,7 +75,7 @@ impl TwoPeerCluster {
         }
     }
 
-    /// The leader, and who follows it.
+    /// Ticks until a leader is elected. Returns the IDs of the leader and the follower.
     fn leader(&mut self) -> (u64, u64) {
         loop {
             for peer in [1, 2] {
@@ -112,7 +113,7 @@ fn one_of_two_is_not_alone_until_raft_says_so() {
     let (leader, other) = two.leader();
     two.introduce(leader);
     let remove = Command::RemovePeer(RemovePeer { peer: other, principal: "ada".into() });
-    // It reaches the other, and no answer comes back.
+    // The entry reaches the follower, but the response is lost.
     two.propose(leader, remove, &[other]);
     two.peers.clear();
     for (left, lost) in [(leader, other), (other, leader)] {
@@ -138,7 +139,7 @@ fn one_of_two_is_alone_once_the_other_has_left() {
     let leave = RaftInput::Change { id: 2, change: MembershipChange::Remove(PeerId(other)) };
     two.step(leader, leave, &[1, 2]);
     two.peers.clear();
-    // The state does not say so yet.
+    // Raft has removed the peer, but the state does not record that yet.
     let alone = recover(&two.dir(leader)).expect_err("it needs nobody any more");
     assert!(matches!(alone, BackupError::Alone { .. }), "{alone}");
 }

@@ -1,4 +1,5 @@
-//! Groups that begin anew: from a backup, or from what the last coordinator has.
+//! Disaster recovery: restores a cluster from a backup, or recovers it from the data of its last
+//! surviving coordinator.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt as _;
@@ -22,19 +23,21 @@ use crate::error::BackupError;
 use crate::header::BackupSummary;
 use crate::verify::{LoadedBackup, read_key};
 
-/// The generation of a group that begins now: above `known`, and above all that others, which are lost, may have had,
-/// for terms and entries take their numbers from it.
+/// Returns the generation for a cluster that is restored or recovered now. It exceeds `known` and
+/// any value that the lost coordinators may have reached, because Raft terms and log indexes are
+/// numbered from it.
 fn next_generation(known: u64) -> u64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_micros();
     u64::try_from(now).unwrap_or(u64::MAX).max(known.saturating_add(1))
 }
 
-/// Files are made for the coordinator, which runs as the owner of what is there. Root could make them all the same.
+/// Checks that this process runs as the owner of `dir`. The coordinator runs as that owner and must
+/// be able to read the new files, whereas root could create them regardless.
 fn check_owner(dir: &Path) -> Result<(), BackupError> {
     let identity = directory::identity_path(dir);
     let owner = match fs_err::metadata(if identity.exists() { &identity } else { dir }) {
         Ok(metadata) => Uid::from_raw(metadata.uid()),
-        // It will be ours.
+        // This process will create the directory and so own it.
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
         Err(error) => return Err(BackupError::io(dir)(error)),
     };
@@ -42,7 +45,7 @@ fn check_owner(dir: &Path) -> Result<(), BackupError> {
     if owner == own {
         return Ok(());
     }
-    // As `sudo -u` takes them.
+    // Format users as `sudo -u` accepts them.
     let name = |id: Uid| {
         let known = User::from_uid(id).ok().flatten();
         known.map_or_else(|| format!("#{id}"), |user| user.name)
@@ -50,37 +53,37 @@ fn check_owner(dir: &Path) -> Result<(), BackupError> {
     Err(BackupError::OtherUser { dir: dir.to_owned(), owner: name(owner), user: name(own) })
 }
 
-/// Whose signature agents, users and coordinators are to trust.
+/// Selects the CA that agents, users and coordinators trust after a restore.
 #[derive(Debug, Clone, Copy)]
 pub enum RestoreCa<'a> {
-    /// The group's own, opened by the sealing key in this file.
+    /// Keep the cluster's CA, decrypting its private key with the encryption key in this file.
     Sealed(&'a Path),
-    /// Another one: all who trust the old one have to join and log in anew, unless it has the same key and name.
+    /// Use a different CA. Everything that trusts the old CA must join or log in again, unless the
+    /// new one has the same key and name.
     New {
-        /// The file with the sealing key. Without it nothing tells whether somebody changed the backup, and nobody can open
-        /// the projects' secrets any more.
+        /// The file with the encryption key. Without it, tampering with the backup cannot be
+        /// detected, and project secrets can no longer be decrypted.
         key: Option<&'a Path>,
-        /// The one that is given, or else a new one.
+        /// The CA to use, or `None` to generate one.
         given: Option<&'a ExternalCa>,
     },
 }
 
-/// What was made of a backup.
+/// The result of a restore.
 #[derive(Debug)]
 pub struct RestoreReport {
-    /// The directory's, with a new first token.
+    /// Details of the new data directory, including a new initial admin token.
     pub made: InitReport,
     pub generation: u64,
-    /// The backup that it was.
+    /// Summary of the restored backup.
     pub summary: BackupSummary,
 }
 
-/// Makes `dir` the directory of the first coordinator of the group in the backup at `path`, with a new generation.
-/// Nothing is written unless the backup is sound.
+/// Restores the backup at `path` into `dir`, which becomes the data directory of the cluster's
+/// first coordinator, with a new generation. Writes nothing unless the backup is valid.
 ///
 /// # Errors
-///
-/// If `dir` has a group, or the backup can't be used.
+/// Fails if `dir` already contains a cluster or the backup is unusable.
 pub fn restore(
     path: &Path,
     dir: &Path,
@@ -124,36 +127,38 @@ pub fn restore(
     Ok(RestoreReport { made, generation, summary })
 }
 
-/// What the last coordinator of a group has. Nobody else can use its directory as long as this is there.
+/// A prepared recovery from a cluster's last surviving coordinator. Its data directory stays locked
+/// while this value exists.
 #[derive(Debug)]
 pub struct ClusterRecovery {
     remains: RecoveredPeer<RaftStateMachine>,
     dir: PathBuf,
-    /// What is known of it.
+    /// What was found in the data directory.
     pub found: RecoveryReport,
 }
 
-/// A group that goes on, or could, with one coordinator.
+/// Describes a planned or completed recovery of a cluster to a single coordinator.
 #[derive(Debug, Clone)]
 pub struct RecoveryReport {
     pub group: String,
     pub peer: String,
     pub generation: u64,
-    /// What this coordinator knew to be acknowledged by a majority.
+    /// The highest log index that this coordinator knew to be committed by a majority.
     pub committed: u64,
-    /// The end of its log, all of which is kept.
+    /// Index of the last entry in this coordinator's log. Recovery keeps the whole log.
     pub last_index: u64,
-    /// When that entry was made; whatever others acknowledged since is lost.
+    /// Timestamp of the last entry. Anything that other coordinators acknowledged after it is lost.
     pub newest_ms: u64,
-    /// The others, with where they were reached, if that is known: they are given up.
+    /// The coordinators that recovery removes, each with its address if known.
     pub others: Vec<(String, String)>,
 }
 
-/// Reads what the coordinator in `dir`, which must be stopped, has of its group. Nothing is changed yet.
+/// Prepares a recovery by reading the cluster state of the coordinator in `dir`, which must be
+/// stopped. Changes nothing yet.
 ///
 /// # Errors
-///
-/// If there is no group, it needs no other coordinator, or the directory is in use, damaged or another user's.
+/// Fails if `dir` has no cluster, the coordinator depends on no other, or the directory is in use,
+/// corrupt or owned by another user.
 pub fn recover(dir: &Path) -> Result<ClusterRecovery, BackupError> {
     let (identity, _) = directory::load(dir)?;
     check_owner(dir)?;
@@ -163,7 +168,8 @@ pub fn recover(dir: &Path) -> Result<ClusterRecovery, BackupError> {
     let machine = RaftStateMachine::new(PublishedState::new());
     let mut remains =
         salvage(settings, Arc::new(OsDisk), machine).map_err(|source| unusable(dir, source))?;
-    // The state alone can't tell: of one that it calls removed, raft may need the vote still.
+    // The replicated state is not enough to decide this: Raft may still need the vote of a peer
+    // that the state marks as removed.
     if remains.is_alone {
         return Err(BackupError::Alone { dir: dir.to_owned() });
     }
@@ -189,11 +195,11 @@ pub fn recover(dir: &Path) -> Result<ClusterRecovery, BackupError> {
 }
 
 impl ClusterRecovery {
-    /// Gives the others up for ever: this coordinator is the group from now on, with a new generation.
+    /// Permanently removes the other coordinators, making this one a single-member cluster with a
+    /// new generation.
     ///
     /// # Errors
-    ///
-    /// If the disk refuses; then all is as it was.
+    /// Fails on a disk error, in which case nothing has changed.
     pub fn carry_out(mut self) -> Result<RecoveryReport, BackupError> {
         let own = self.remains.identity.peer.0;
         self.remains.machine.state_mut().rebootstrap(Some(own));

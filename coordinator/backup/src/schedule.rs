@@ -1,24 +1,25 @@
-//! When the next backup by schedule is due, and which old ones go. Nothing here reads a clock or a file.
+//! Decides when the next scheduled backup is due and which old backups to prune. This module reads
+//! no clocks or files.
 //!
-//! Each is due at a multiple of the schedule's time since 1970, so that whoever leads then comes to the same: the state
-//! says for which one the last was made.
+//! Backups are due at multiples of the schedule's interval since the Unix epoch, so every leader
+//! computes the same times. The state records the due time of the last backup.
 
 use std::time::Duration;
 
 use runyard_state::entity::BackupSchedule;
 use runyard_types::TimestampMs;
 
-/// What is to be done about backups.
+/// The backup scheduler's next action.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BackupAction {
-    /// One that was due at this time.
+    /// Create the backup that was due at this time.
     Make(TimestampMs),
-    /// One is due after this time.
+    /// Wait this long for the next backup.
     In(Duration),
     Never,
 }
 
-/// What a leader has to do at `now`, when the last backup was made for the time `made`.
+/// Returns what the leader should do at `now`. `made` is the due time of the last backup.
 pub fn next_due(
     schedule: &BackupSchedule,
     made: Option<TimestampMs>,
@@ -30,8 +31,8 @@ pub fn next_due(
     let due = now.0 - now.0 % every.0;
     let after = due.saturating_add(every.0);
     match made {
-        // The clock of the leader before may have been a little ahead, and that was no reason for two. One that was far
-        // ahead does not count.
+        // If the previous leader's clock was slightly ahead, do not create a second backup. A
+        // backup dated far in the future is ignored.
         Some(made) if (due..=after).contains(&made.0) => {
             BackupAction::In(Duration::from_millis(after - now.0))
         }
@@ -39,8 +40,8 @@ pub fn next_due(
     }
 }
 
-/// Which of the backups go, of which the newest stand first: all behind the newest one that is whole and the
-/// others that are to stay with it.
+/// Returns the backups to prune. Retains `keep` backups (at least one), counting from the newest
+/// intact one, and any damaged ones that are newer.
 pub(crate) fn superfluous<T>(
     newest_first: &[T],
     keep: u32,
@@ -63,7 +64,8 @@ mod tests {
         BackupSchedule { every: Some(DurationMs(hours * HOUR)), keep: 3 }
     }
 
-    /// Leads from `from` on, looks every `step`, and makes what is due; when it was made, and for when.
+    /// Simulates a leader that polls every `step` from `from` until `to` and creates due backups.
+    /// Returns each backup's creation time and due time.
     fn lead(
         schedule: &BackupSchedule,
         made: &mut Option<TimestampMs>,
@@ -86,12 +88,13 @@ mod tests {
         let (schedule, mut made) = (every(6), None);
         let mut lead = |from, to| lead(&schedule, &mut made, from, to, 60_000);
         assert_eq!(lead(0, 13 * HOUR), [(0, 0), (6 * HOUR, 6 * HOUR), (12 * HOUR, 12 * HOUR)]);
-        // The clock of the next leader is three seconds behind, and it is the time at which one is due.
+        // The leader changes just as a backup is due, and the new leader's clock is three seconds
+        // behind.
         assert_eq!(lead(18 * HOUR, 18 * HOUR + 1), [(18 * HOUR, 18 * HOUR)]);
         assert_eq!(lead(18 * HOUR - 3_000, 24 * HOUR), []);
-        // Nobody leads for two days.
+        // There is no leader for two days.
         assert_eq!(lead(75 * HOUR, 78 * HOUR), [(75 * HOUR, 72 * HOUR)]);
-        // A clock that was a year ahead is put right.
+        // A clock that was a year ahead is corrected.
         let ahead = 9_000 * HOUR;
         assert_eq!(lead(ahead, ahead + 1), [(ahead, ahead)]);
         assert_eq!(lead(80 * HOUR, 84 * HOUR), [(80 * HOUR, 78 * HOUR)]);

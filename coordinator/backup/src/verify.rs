@@ -1,4 +1,4 @@
-//! Looking at a backup, and holding it to what it must be.
+//! Inspects and verifies backup files.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -17,47 +17,48 @@ use crate::error::BackupError;
 use crate::format::{BackupPart, BackupReader, BackupTrailer};
 use crate::header::{BackupHeader, BackupSummary};
 
-/// Names of things without their blobs that are told; all are counted.
+/// Maximum number of missing blobs that a report names. All are counted.
 const NAMED_MAX: usize = 10;
 
-/// What a backup is, by its own word.
+/// Returns the summary from a backup's header, without verifying the rest of the file.
 ///
 /// # Errors
-///
-/// If it is none, or its beginning is damaged.
+/// Fails if the file is not a backup or its header is corrupt.
 pub fn inspect(path: &Path) -> Result<BackupSummary, BackupError> {
     Ok(BackupReader::open(path)?.0.summary)
 }
 
-/// What a backup turned out to be.
+/// The result of verifying a backup.
 #[derive(Debug, Serialize)]
 pub struct VerifiedBackup {
     pub summary: BackupSummary,
-    /// The size of the state.
+    /// Size of the encoded state.
     pub state_bytes: u64,
-    /// Its seal is right, and the authority's key opens: `false` if no key was given.
+    /// Whether the MAC was verified and the CA's private key decrypted. `false` if no key was
+    /// given.
     pub opened: bool,
-    /// `None` if no store was given.
+    /// The result of the blob check, or `None` if no store was given.
     pub blobs: Option<BlobCheckReport>,
 }
 
-/// How much of what the state names is in a blob store.
+/// The result of checking that a blob store has the blobs that the state references.
 #[derive(Debug, Default, Serialize)]
 pub struct BlobCheckReport {
-    /// Trees, records and logs, each counted once.
+    /// Number of distinct trees, records and logs that the state references.
     pub needed: u64,
     pub missing: u64,
-    /// Whose they are, of the first few.
+    /// The first few missing blobs, each with its owner.
     pub examples: Vec<String>,
 }
 
-/// Reads a backup to its end: its sums, that the state in it loads and holds together; with the sealing key in the file
-/// `key` that nobody changed it and that the authority's key opens; with `blobs` that the store there, which may be in use,
-/// has what the state names.
+/// Verifies a whole backup: its checksums, and that its state loads and satisfies the invariants.
+///
+/// If `key` names the encryption key file, also checks that the backup has not been tampered with
+/// and that the CA's private key decrypts. If `blobs` names a blob store, which may be in use, also
+/// checks that it has every blob that the state references.
 ///
 /// # Errors
-///
-/// If anything but the blobs is wrong.
+/// Fails if any check fails, except that missing blobs are reported in the result.
 pub fn verify(
     path: &Path,
     key: Option<&Path>,
@@ -72,7 +73,7 @@ pub fn verify(
     Ok(VerifiedBackup { summary, state_bytes: loaded.state_bytes, opened: key.is_some(), blobs })
 }
 
-/// A backup in memory, sound as far as can be told without a key.
+/// A backup loaded into memory that has passed every check that needs no key.
 pub(crate) struct LoadedBackup {
     path: std::path::PathBuf,
     pub(crate) header: BackupHeader,
@@ -102,7 +103,8 @@ impl LoadedBackup {
         Ok(Self { path: path.to_owned(), header, state, state_bytes, ending })
     }
 
-    /// The group's authority; `from` is where the key was found.
+    /// Authenticates the backup with `key` and decrypts the cluster's CA. `from` is the key's path,
+    /// for error messages.
     pub(crate) fn open(&self, key: &EncryptionKey, from: &Path) -> Result<Ca, BackupError> {
         let BackupSummary { group, key: wanted, .. } = &self.header.summary;
         let other = || BackupError::OtherKey {
@@ -145,7 +147,7 @@ fn find_blobs(state: &State, dir: &Path) -> Result<BlobCheckReport, BackupError>
     if let Some(error) = failed {
         return Err(error.into());
     }
-    // Whoever writes there may have moved it meanwhile.
+    // Check again with a fresh view, because a concurrent writer may have moved the blobs.
     let store = if missing.is_empty() { store } else { LocalStore::view(dir)? };
     for (project, digest, shape, name) in missing {
         if !has(&store, &project, digest, shape)? {
@@ -188,7 +190,7 @@ fn has(
     }
 }
 
-/// Reads a sealing key from a file that only its owner can read.
+/// Reads an encryption key from a file that must be readable only by its owner.
 pub(crate) fn read_key(path: &Path) -> Result<EncryptionKey, BackupError> {
     let text = runyard_transport::read_secret(path)
         .map_err(|source| BackupError::Key { path: path.to_owned(), source })?;

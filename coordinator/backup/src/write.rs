@@ -11,7 +11,7 @@ use runyard_support::{VERSION, error_chain, wall_ms};
 use crate::format::BackupWriter;
 use crate::header::{BackupHeader, BackupSummary, StoreSummary};
 
-/// Writes the same to wherever it is wanted.
+/// Writes a backup of `view` to `out`.
 pub fn write(
     store: &LocalStore,
     group: &ClusterIdentity,
@@ -32,7 +32,7 @@ pub fn write(
     let mut writer = BackupWriter::begin(out, &header)?;
     let state = sealed_with(&key, &group.id, view.state.without_keys());
     write_state(&state, &mut writer).map_err(|error| match error {
-        // What is wrong is said by where it goes, not by MessagePack.
+        // Return the destination's I/O error itself, without the MessagePack wrapper.
         rmp_serde::encode::Error::InvalidValueWrite(write) => write.into(),
         other => io::Error::other(other),
     })?;

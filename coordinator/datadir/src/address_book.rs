@@ -1,4 +1,5 @@
-//! Where the other peers are reached: needed before the state can say it.
+//! Persists the addresses of the other coordinators, which are needed before the replicated state
+//! can provide them.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -6,7 +7,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use runyard_state::entity::Peer;
 
-/// Addresses of peers, `host:port` by id, kept in a file beside the log.
+/// Maps peer IDs to `host:port` addresses, persisted in a file next to the Raft log.
 #[derive(Debug)]
 pub struct PeerAddressBook {
     path: PathBuf,
@@ -18,8 +19,8 @@ pub fn path(dir: &Path) -> PathBuf {
 }
 
 impl PeerAddressBook {
-    /// The one in the coordinator's directory. One that is not there or not readable is empty: whoever calls
-    /// says where it is.
+    /// Opens the address book in the data directory `dir`. A missing or unreadable file yields an
+    /// empty book, which fills again because peers announce their addresses when they connect.
     pub fn open(dir: &Path) -> Self {
         let path = path(dir);
         let known = match fs_err::read(&path) {
@@ -44,7 +45,7 @@ impl PeerAddressBook {
         self.known().clone()
     }
 
-    /// A peer said where it is.
+    /// Records the address that a peer announced.
     pub fn note(&self, peer: u64, address: &str) {
         if !address.is_empty()
             && self.known().insert(peer, address.to_owned()).as_deref() != Some(address)
@@ -53,7 +54,8 @@ impl PeerAddressBook {
         }
     }
 
-    /// The state says where all are; of one that was removed, as long as it is a member, this book alone knows it.
+    /// Updates the book from the peers in the replicated state. A removed peer's address is
+    /// retained while the peer is still a Raft member, because only this book still has it.
     pub fn take<'a>(
         &self,
         peers: impl Iterator<Item = (&'a u64, &'a Peer)>,
@@ -84,7 +86,7 @@ impl PeerAddressBook {
     }
 }
 
-/// Writes a book's file.
+/// Writes an address book file.
 pub fn write(
     path: &Path,
     known: &BTreeMap<u64, String>,

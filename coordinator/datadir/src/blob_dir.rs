@@ -1,5 +1,7 @@
-//! Where a coordinator has its blobs: its directory remembers the folder that it shares with others, so that no start begins
-//! with an empty one for want of a flag.
+//! Records which shared blob directory a coordinator uses.
+//!
+//! The setting is persisted in the data directory, so that omitting a flag never starts the
+//! coordinator with an empty store.
 
 use std::io::{ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
@@ -11,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::directory;
 use crate::error::InitError;
 
-/// The file's form.
+/// The contents of `blobs.json`.
 #[derive(Debug, Serialize, Deserialize)]
 struct BlobDirSetting {
     dir: PathBuf,
@@ -21,7 +23,8 @@ fn path(home: &Path) -> PathBuf {
     home.join("blobs.json")
 }
 
-/// The folder of blobs that the coordinator in `home` shares, or is about to; `None`: it has them in its own directory.
+/// Returns the shared blob directory that the coordinator in `home` uses or is about to use. `None`
+/// means that it stores blobs in its own data directory.
 pub fn remembered(home: &Path) -> Result<Option<PathBuf>, InitError> {
     read(path(home))
 }
@@ -37,8 +40,8 @@ fn read(path: PathBuf) -> Result<Option<PathBuf>, InitError> {
     }
 }
 
-/// From now on that is the folder; durable when this returns. It needs no room on the disk where that was known or
-/// [prepared](prepare).
+/// Durably records `dir` as the blob directory. Needs no free disk space if `dir` is already
+/// recorded or was [prepared](prepare).
 pub fn remember(home: &Path, dir: &Path) -> Result<(), InitError> {
     let path = path(home);
     if says(&path, dir) {
@@ -50,13 +53,13 @@ pub fn remember(home: &Path, dir: &Path) -> Result<(), InitError> {
         .map_err(InitError::io(&path))
 }
 
-/// Writes aside what [`remember`] is to put in its place.
+/// Writes the setting to a temporary file that [`remember`] later renames into place.
 pub fn prepare(home: &Path, dir: &Path) -> Result<(), InitError> {
     let path = path(home).with_extension("new");
     if says(&path, dir) {
         return Ok(());
     }
-    // A path may be no text.
+    // Serialization fails if the path is not valid UTF-8.
     let text = serde_json::to_string(&BlobDirSetting { dir: dir.to_owned() })
         .map_err(|error| InitError::io(dir)(error.into()))?;
     replace(&path, &path.with_extension("tmp"), |file| writeln!(file, "{text}"))
@@ -67,18 +70,19 @@ fn says(path: &Path, dir: &Path) -> bool {
     matches!(read(path.to_owned()), Ok(Some(said)) if said == dir)
 }
 
-/// It knows of none from now on: whoever was about to enter a group there broke off, or the blobs stay in the directory itself.
+/// Removes the blob directory setting, after an interrupted attempt to join a cluster or when blobs
+/// are to stay in the data directory.
 pub fn forget(home: &Path) -> Result<(), InitError> {
     directory::forget(&path(home))
 }
 
-/// Whether two names lead to one folder.
+/// Returns whether two paths refer to the same directory.
 pub fn is_same(one: &Path, other: &Path) -> bool {
     let whole = |path: &Path| fs_err::canonicalize(path).or_else(|_| std::path::absolute(path));
     matches!((whole(one), whole(other)), (Ok(one), Ok(other)) if one == other)
 }
 
-/// Whether there must be blobs: the state names some.
+/// Returns whether the state references any blobs.
 pub fn has_blobs(state: &State) -> bool {
     let mut any = false;
     state.for_each_blob_ref(|_| any = true);
@@ -94,7 +98,7 @@ mod tests {
         let folder = tempfile::tempdir().expect("a folder");
         let (home, dir) = (folder.path(), Path::new("/shared"));
         prepare(home, dir).expect("there is room");
-        // It is in the way of all that is written.
+        // A directory at the temporary file's path makes every write fail.
         fs_err::create_dir(home.join("blobs.tmp")).expect("made");
         for _ in 0..2 {
             remember(home, dir).expect("nothing is written");

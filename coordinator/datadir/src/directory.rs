@@ -10,23 +10,24 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::InitError;
 
-/// The directory's own description.
+/// The identity of a data directory, stored in `group.json`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct ServerIdentity {
     pub(crate) format: u32,
     pub group: String,
     pub peer: u64,
-    /// Who the group's log begins with; empty in a group of one that is older than this field.
+    /// The cluster's initial Raft voters. Empty in a single-coordinator cluster that predates this
+    /// field.
     #[serde(default)]
     pub founders: Vec<u64>,
     pub ca_pem: String,
-    /// Id and hash of the first token, which the first start puts into the state. Only the group's first
-    /// peer has one.
+    /// ID and hash of the initial token, which the first start adds to the state. Only the
+    /// cluster's first coordinator has one.
     pub first_token: Option<(String, Digest)>,
 }
 
 impl ServerIdentity {
-    /// Who the group's log begins with.
+    /// Returns the cluster's initial Raft voters.
     pub fn founders(&self) -> Vec<u64> {
         if self.founders.is_empty() { vec![self.peer] } else { self.founders.clone() }
     }
@@ -62,7 +63,8 @@ pub(crate) fn authorities_path(dir: &Path) -> PathBuf {
     dir.join("authorities")
 }
 
-/// The group's authorities as this coordinator goes by them, sealed; `None`: as at its beginning.
+/// Loads the CA bundle, in encrypted form, that this coordinator currently uses. `None` means that
+/// it still uses its initial CA.
 pub fn load_authorities(dir: &Path) -> Result<Option<CaBundle>, InitError> {
     let path = authorities_path(dir);
     if !path.try_exists().map_err(InitError::io(&path))? {
@@ -75,17 +77,17 @@ pub fn load_authorities(dir: &Path) -> Result<Option<CaBundle>, InitError> {
     decode("the group's authorities", &bytes).map(Some).map_err(|error| damaged(error.to_string()))
 }
 
-/// Keeps a sealing key that took the place of the one before, for the next start.
+/// Persists the encryption key for the next start, replacing the previous key file.
 pub fn save_sealing_key(dir: &Path, key: &EncryptionKey) -> Result<(), InitError> {
     write(&sealing_path(dir), &format!("{}\n", key.expose()))
 }
 
-/// Keeps them for the next start.
+/// Persists the CA bundle for the next start.
 pub fn save_authorities(dir: &Path, known: &CaBundle) -> Result<(), InitError> {
     write(&authorities_path(dir), &hex::encode(encode(known)))
 }
 
-/// Removes a file that one who broke off may have left.
+/// Removes a file, if present, that an interrupted operation may have left.
 pub(crate) fn forget(path: &Path) -> Result<(), InitError> {
     match fs_err::remove_file(path) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
@@ -95,7 +97,7 @@ pub(crate) fn forget(path: &Path) -> Result<(), InitError> {
     }
 }
 
-/// The group's id as a number.
+/// Converts a cluster ID to a number.
 pub fn group_number(group: &str) -> u128 {
     ulid::Ulid::from_string(group).map_or(0, |group| group.0)
 }
@@ -105,7 +107,8 @@ pub(crate) fn write(path: &Path, text: &str) -> Result<(), InitError> {
         .map_err(|source| InitError::Secret { path: path.to_owned(), source })
 }
 
-/// Fails where this process can't write: said before anything is begun, with the folder's name.
+/// Checks that this process can write to the data directory and its subdirectories, so that the
+/// caller fails early with an error that names the directory.
 pub fn check_writable(dir: &Path) -> Result<(), InitError> {
     let inner = [raft_dir(dir), store_dir(dir), read_model_dir(dir)];
     for folder in
@@ -119,10 +122,10 @@ pub fn check_writable(dir: &Path) -> Result<(), InitError> {
     Ok(())
 }
 
-/// Reads who the directory belongs to, with the authority's key.
+/// Loads the data directory's identity and the CA with its private key.
 pub fn load(dir: &Path) -> Result<(ServerIdentity, Ca), InitError> {
     let path = identity_path(dir);
-    // A folder that can't be looked into is not an empty one.
+    // An inaccessible directory must not be mistaken for an empty one.
     if !path.try_exists().map_err(InitError::io(&path))? {
         return Err(InitError::Missing { dir: dir.to_owned() });
     }
@@ -149,7 +152,8 @@ pub fn load(dir: &Path) -> Result<(ServerIdentity, Ca), InitError> {
     Ok((identity, ca))
 }
 
-/// The key that seals backups. A directory that is older than it gets the one that all peers of its group come to.
+/// Loads the key that encrypts backups. A data directory that predates the key file gets a key
+/// derived from the CA's key, so that all coordinators of the cluster get the same one.
 pub fn sealing_key(dir: &Path, ca: &Ca) -> Result<EncryptionKey, InitError> {
     let path = sealing_path(dir);
     if !path.try_exists().map_err(InitError::io(&path))? {

@@ -6,7 +6,7 @@ use runyard_consensus::StartError;
 use runyard_transport::SecretFileError;
 use runyard_transport::ca::{CaError, ExternalCaError};
 
-/// Why a directory was not made, or not read.
+/// The reason why a data directory could not be created or read.
 #[derive(Debug, thiserror::Error)]
 pub enum InitError {
     #[error("cannot make the log in {}", dir.display())]

@@ -17,7 +17,7 @@ use crate::directory::{
 };
 use crate::error::InitError;
 
-/// Removes what was made in a directory without a group: whoever made it broke off before the end.
+/// Removes what an interrupted initialization left in a directory that has no cluster yet.
 pub fn clear_unfinished(dir: &Path) -> Result<(), InitError> {
     check_free(dir)?;
     blob_dir::forget(dir)?;
@@ -25,39 +25,40 @@ pub fn clear_unfinished(dir: &Path) -> Result<(), InitError> {
         .map_err(|source| InitError::Log { dir: dir.to_owned(), source })
 }
 
-/// The size of a log segment; two are always there.
+/// Size of a WAL segment. Two segments always exist.
 const SEGMENT_BYTES: u64 = 8 << 20;
 
-/// What `server init` made.
+/// The result of `server init`.
 #[derive(Debug)]
 pub struct InitReport {
     pub group: String,
-    /// The first admin's token; it is kept nowhere else in clear but in `admin_file`.
+    /// The initial admin token. Its only plaintext copy on disk is `admin_file`.
     pub token: String,
     pub ca_pem: String,
     pub pin: String,
-    /// The 0600 file with the token.
+    /// The file, with mode 0600, that holds the token.
     pub admin_file: PathBuf,
-    /// The 0600 file with the key that opens backups.
+    /// The file, with mode 0600, that holds the key that decrypts backups.
     pub sealing_file: PathBuf,
 }
 
-/// A peer's beginning in its group.
+/// The initial contents of a coordinator's data directory.
 pub struct PeerBootstrap<'a> {
     pub group: &'a str,
     pub peer: u64,
     pub generation: u64,
-    /// Who the group's log begins with; this peer is among them only if it is alone.
+    /// The cluster's initial Raft voters. They include this peer only if it is the sole member.
     pub founders: &'a [u64],
     pub ca_pem: String,
-    /// PKCS #8, DER.
+    /// The CA's private key, as PKCS #8 DER.
     pub ca_key: &'a [u8],
     pub first_token: Option<(String, Digest)>,
-    /// What seals backups, the same in all peers.
+    /// The key that encrypts backups. All coordinators have the same key.
     pub sealing_key: &'a EncryptionKey,
-    /// The group's authorities of now, where the log begins with others: by those of the past nobody knows it any more.
+    /// The cluster's current CA bundle, if the log starts with a different one. The other
+    /// coordinators would no longer recognize a peer that used the old CAs.
     pub authorities: Option<&'a CaBundle>,
-    /// What the log begins with, if not with nothing.
+    /// The encoded state that the log starts from, or `None` for an empty state.
     pub state: Option<&'a [u8]>,
 }
 
@@ -71,19 +72,19 @@ impl std::fmt::Debug for PeerBootstrap<'_> {
     }
 }
 
-/// A fresh id for a peer: random, and never 0.
+/// Generates a random, non-zero peer ID.
 pub fn new_peer() -> u64 {
     (ulid::Ulid::generate().0 as u64).max(1)
 }
 
-/// Makes `dir` if it is not there; it must not have a group yet.
+/// Creates `dir` if it does not exist. Fails if it already contains a cluster.
 pub fn prepare(dir: &Path) -> Result<(), InitError> {
     fs_err::create_dir_all(dir).map_err(InitError::io(dir))?;
     set_private(dir)?;
     check_free(dir)
 }
 
-/// Fails if there is a group in `dir`.
+/// Fails if `dir` already contains a cluster.
 pub fn check_free(dir: &Path) -> Result<(), InitError> {
     match identity_path(dir).exists() {
         true => Err(InitError::Exists { dir: dir.to_owned() }),
@@ -91,12 +92,13 @@ pub fn check_free(dir: &Path) -> Result<(), InitError> {
     }
 }
 
-/// A certificate authority that an operator has, for a group that is to make none of its own.
+/// An operator-provided CA, which a cluster uses instead of generating its own.
 #[derive(Debug, Clone)]
 pub struct ExternalCa {
-    /// PEM: its certificate, and those of the ones above it if clients are to be shown them.
+    /// A PEM file with the CA's certificate, followed by those of its issuers if they should be
+    /// presented to clients.
     pub certificates: PathBuf,
-    /// PEM, PKCS #8; a file that nobody else can read.
+    /// A PEM file with the PKCS #8 private key. It must be readable only by its owner.
     pub key: PathBuf,
 }
 
@@ -113,7 +115,7 @@ impl ExternalCa {
     }
 }
 
-/// The authority of a group that begins: the one that is given, or else a new one.
+/// Returns the CA for a new cluster: loads `given`, or generates a CA if it is `None`.
 pub fn authority(group: &str, given: Option<&ExternalCa>) -> Result<Ca, InitError> {
     match given {
         Some(given) => given.read(),
@@ -121,16 +123,16 @@ pub fn authority(group: &str, given: Option<&ExternalCa>) -> Result<Ca, InitErro
     }
 }
 
-/// Makes a new group of one in `dir`.
+/// Creates a single-coordinator cluster in `dir`.
 pub fn init(dir: &Path) -> Result<InitReport, InitError> {
     init_under(dir, None)
 }
 
-/// The same under the authority that is given, if one is.
+/// Creates a single-coordinator cluster in `dir`, using the CA `given` if there is one.
 ///
 /// # Errors
-///
-/// If `dir` has a group or can't be written, or the authority won't do; then nothing is made.
+/// Fails if `dir` already contains a cluster or is not writable, or if the CA is unusable. Nothing
+/// is created in that case.
 pub fn init_under(dir: &Path, given: Option<&ExternalCa>) -> Result<InitReport, InitError> {
     check_free(dir)?;
     let group = ulid::Ulid::generate().to_string();
@@ -141,7 +143,8 @@ pub fn init_under(dir: &Path, given: Option<&ExternalCa>) -> Result<InitReport, 
     found_alone(dir, &group, &ca, &sealing_key, 1, None)
 }
 
-/// Makes the first peer of a group in `dir`, and a first token; `state` is what its log begins with.
+/// Initializes `dir` as a cluster's first coordinator and generates the initial admin token.
+/// `state` is the encoded state that the log starts from.
 pub fn found_alone(
     dir: &Path,
     group: &str,
@@ -174,7 +177,8 @@ pub fn found_alone(
     Ok(InitReport { group, token, ca_pem, pin, admin_file, sealing_file: sealing_path(dir) })
 }
 
-/// Writes a peer's log, keys and description. The description is written last: a directory without it is none.
+/// Writes a coordinator's Raft log, keys and identity file. The identity file is written last,
+/// because a directory without it counts as uninitialized.
 pub fn found(dir: &Path, entry: &PeerBootstrap<'_>) -> Result<(), InitError> {
     let founding = BootstrapConfig {
         group: ClusterId(group_number(entry.group)),

@@ -1,5 +1,5 @@
-//! The folder of blobs that all peers share: which one it is, and how a coordinator that has its blobs to itself comes to have
-//! them there.
+//! Validates the blob directory that all coordinators share, and migrates a coordinator's local
+//! blobs into it.
 
 use std::path::{Path, PathBuf};
 
@@ -10,7 +10,7 @@ use crate::blob_dir::{is_same, remember, remembered};
 use crate::directory::store_dir;
 use crate::error::InitError;
 
-/// Why a folder is not taken for the group's.
+/// The reason why a directory was rejected as the cluster's blob directory.
 #[derive(Debug, thiserror::Error)]
 pub enum SharedBlobDirError {
     #[error("cannot use the folder of blobs {}", dir.display())]
@@ -23,12 +23,13 @@ pub enum SharedBlobDirError {
     Place(#[from] InitError),
     #[error("{} holds the blobs of group {found}, not of {group}", dir.display())]
     OtherGroup { dir: PathBuf, found: String, group: String },
-    /// A local disk, or another mount than the other peers have.
+    /// The directory is on a local disk, or on a different mount from the one that the other
+    /// coordinators use.
     #[error(
         "{} is not the folder in which this group keeps its blobs: all peers must share one, as on NFS, and can't use local disks; --blobs DIR names it where this host sees it elsewhere", dir.display()
     )]
     NotShared { dir: PathBuf },
-    /// It is not mounted, or another one than before.
+    /// The directory is not mounted, or is not the one used before.
     #[error(
         "{} has none of this group's blobs{}: mount the folder that has them, or name it by --blobs DIR; if they are lost for good, `mkdir -p {}` says so, and what needs none of them goes on",
         dir.display(), last(before.as_deref()), dir.join(PROJECTS).display()
@@ -61,40 +62,44 @@ fn last(before: Option<&Path>) -> String {
     before.map_or_else(String::new, |before| format!(", which lay in {} last", before.display()))
 }
 
-/// The file that tells whose folder it is. Whoever does not see it sees another folder.
+/// Name of the marker file that holds the owning cluster's ID. A coordinator that does not see the
+/// file is looking at a different directory.
 const MARK: &str = "group";
-/// In a folder of blobs: where they are.
+/// The subdirectory of a blob directory that holds the blobs.
 const PROJECTS: &str = "projects";
 
-/// A coordinator that is to share a folder.
+/// Sets up a coordinator to use a shared blob directory.
 #[derive(Debug)]
 pub struct SharedDirSetup<'a> {
-    /// Its own directory.
+    /// The coordinator's data directory.
     pub home: &'a Path,
     pub group: &'a str,
-    /// Nobody else is in the group yet: it may say which folder it is.
+    /// Whether this coordinator is the cluster's only member, which allows it to choose the
+    /// directory.
     pub is_alone: bool,
-    /// The state names blobs.
+    /// Whether the state references any blobs.
     pub has_blobs: bool,
 }
 
-/// Whose mark a folder has.
+/// What a directory's marker file says about its owner.
 enum DirOwnership {
     Ours,
-    /// Ours, and not all is there yet.
+    /// The directory belongs to this cluster, but the migration into it is incomplete.
     Coming,
     None,
 }
 
 impl SharedDirSetup<'_> {
-    /// Makes `dir` the folder of this coordinator's blobs, from now on also without being told; or says why it can't be. What it
-    /// has in its own directory is copied there first, which may take long.
+    /// Makes `dir` this coordinator's blob directory and records it for later starts, or returns
+    /// why it cannot be used. Blobs in the data directory are copied there first, which may take a
+    /// long time.
     pub fn settle(&self, dir: &Path) -> Result<(), SharedBlobDirError> {
         let before = remembered(self.home)?;
         let is_known = before.as_deref().is_some_and(|before| is_same(before, dir));
         let own = store_dir(self.home);
         let has_own = own.join(PROJECTS).exists() && !is_same(&own, dir);
-        // Where they never came whole, as for want of room, they are still here, and may go elsewhere.
+        // If an earlier migration never completed, for example for lack of free space, the blobs
+        // are still local and may be migrated to a different directory.
         let is_coming = |before: &PathBuf| matches!(self.mark(before), Ok(DirOwnership::Coming));
         let before = before.filter(|before| is_known || !has_own || !is_coming(before));
         match self.mark(dir)? {
@@ -115,7 +120,7 @@ impl SharedDirSetup<'_> {
                 return Err(SharedBlobDirError::Unfinished { own, dir: dir.to_owned() });
             }
             mark @ (DirOwnership::Coming | DirOwnership::None) => {
-                // A coordinator that had none yet has moved none.
+                // A coordinator that had no blobs yet has migrated none.
                 let had_some = self.has_blobs || (is_known && matches!(mark, DirOwnership::None));
                 if had_some && !dir.join(PROJECTS).exists() {
                     return Err(SharedBlobDirError::Empty { dir: dir.to_owned(), before });
@@ -128,7 +133,8 @@ impl SharedDirSetup<'_> {
             remember(self.home, dir)?;
         }
         if has_own {
-            // All of it is in the shared folder. One that stays is looked at no more.
+            // All blobs are now in the shared directory. If the rename fails, the old directory is
+            // ignored from now on.
             let aside = moved(self.home);
             if let Err(error) = fs_err::rename(&own, &aside) {
                 tracing::warn!(%error, "the folder that blobs were copied from stays as it is");
@@ -137,7 +143,8 @@ impl SharedDirSetup<'_> {
         Ok(())
     }
 
-    /// Whether the coordinator can have its blobs to itself in `own`: there are some if there must be.
+    /// Checks that the coordinator can use its local blob directory `own`: it must contain blobs if
+    /// the state references any.
     pub fn check_own(&self, own: &Path) -> Result<(), SharedBlobDirError> {
         match self.has_blobs && !own.join(PROJECTS).exists() {
             true => Err(SharedBlobDirError::Empty { dir: own.to_owned(), before: None }),
@@ -145,7 +152,8 @@ impl SharedDirSetup<'_> {
         }
     }
 
-    /// Copies what this coordinator has to itself. Whoever breaks off here goes on with the next start.
+    /// Copies the coordinator's local blobs to `dir`. An interrupted copy resumes at the next
+    /// start.
     fn move_here(&self, own: &Path, dir: &Path) -> Result<(), SharedBlobDirError> {
         tracing::info!(from = %own.display(), to = %dir.display(), "copying the blobs");
         self.claim(dir)?;
@@ -181,7 +189,8 @@ impl SharedDirSetup<'_> {
         Ok(DirOwnership::None)
     }
 
-    /// Says that this coordinator's blobs are coming to `dir`, where there must be none.
+    /// Marks `dir` as the destination of this coordinator's blob migration. It must not contain
+    /// blobs yet.
     pub fn claim(&self, dir: &Path) -> Result<(), SharedBlobDirError> {
         match self.mark(dir)? {
             DirOwnership::Coming => Ok(()),
@@ -205,33 +214,37 @@ impl SharedDirSetup<'_> {
             .map_err(io)
     }
 
-    /// All is there: the folder is the group's.
+    /// Completes the migration by marking `dir` as the cluster's blob directory.
     fn finish(&self, dir: &Path) -> Result<(), SharedBlobDirError> {
         fs_err::rename(coming(dir).join(MARK), dir.join(MARK))
             .and_then(|()| fs_err::File::open(dir)?.sync_all())
             .map_err(|source| SharedBlobDirError::Io { dir: dir.to_owned(), source })?;
-        // Nobody looks there any more.
+        // Best effort: the staging directory is no longer read.
         let _ = fs_err::remove_dir_all(coming(dir));
         Ok(())
     }
 }
 
-/// Whether `dir` is some group's folder of blobs. Where it should be and is not, nothing is mounted.
+/// Returns whether `dir` is marked as some cluster's blob directory. If an expected marker is
+/// missing, the directory is not mounted.
 pub fn is_marked(dir: &Path) -> bool {
     dir.join(MARK).exists()
 }
 
-/// What a folder has while blobs are being copied to it: the mark that it will have, and what is on its way.
+/// Returns the staging directory that exists in `dir` during a migration. It holds the future
+/// marker file and the files being copied.
 pub fn coming(dir: &Path) -> PathBuf {
     dir.join("coming")
 }
 
-/// Where a coordinator's own blobs lie once they were copied: nobody needs them any more.
+/// Returns the path to which a coordinator's local blobs are renamed after a migration. They are no
+/// longer needed.
 pub fn moved(home: &Path) -> PathBuf {
     store_dir(home).with_extension("moved")
 }
 
-/// Whether somebody wrote to `before` after `dir` was copied from there. One that can't be looked into has nothing newer.
+/// Returns whether `before` was written to after `dir` was copied from it. An unreadable directory
+/// counts as having nothing newer.
 fn is_older(dir: &Path, before: &Path) -> bool {
     matches!((last_term(dir), last_term(before)), (Ok(here), Ok(there)) if there > here)
 }
@@ -243,7 +256,7 @@ mod tests {
 
     use super::*;
 
-    /// A coordinator's directory, and folders that others may see.
+    /// A data directory and candidate shared blob directories.
     struct SharedDirFixture(tempfile::TempDir);
 
     impl SharedDirFixture {
@@ -268,7 +281,7 @@ mod tests {
             sharer.settle(&self.at(name))
         }
 
-        /// A leader writes to the folder.
+        /// Writes to the directory as the leader of `term`.
         fn write(&self, name: &str, term: u64) {
             let store = LocalStore::share(self.at(name), 1).expect("a store");
             store.take_over(term).expect("takes over");
@@ -300,7 +313,7 @@ mod tests {
         assert!(matches!(refused, SharedBlobDirError::Twice { .. }), "{refused}");
         assert_eq!(remembered(&home).expect("read"), None, "nothing is changed");
 
-        // It breaks off in the middle, and the next start goes on.
+        // The migration is interrupted and resumes at the next start.
         let shared = hosts.at("shared");
         SharedDirSetup { home: &home, group: "G1", is_alone: true, has_blobs: true }
             .claim(&shared)
@@ -320,7 +333,7 @@ mod tests {
         let hosts = SharedDirFixture::new();
         let (home, shared) = (hosts.at("home"), hosts.at("shared"));
         drop(LocalStore::open(store_dir(&home)).expect("a store"));
-        // As it begins anew.
+        // What the coordinator does as it restarts.
         let sharer = SharedDirSetup { home: &home, group: "G1", is_alone: true, has_blobs: false };
         sharer.claim(&shared).expect("it is empty");
         remember(&home, &shared).expect("written");
@@ -337,7 +350,7 @@ mod tests {
         let own = LocalStore::open(store_dir(&home)).expect("a store");
         own.put_blob(&ProjectName::default_project(), "from before").expect("written");
         drop(own);
-        // A start that could not copy them leaves this.
+        // Simulate a start that failed to copy the blobs.
         let sharer = SharedDirSetup { home: &home, group: "G1", is_alone: true, has_blobs: true };
         sharer.claim(&small).expect("it is empty");
         remember(&home, &small).expect("written");
@@ -351,7 +364,7 @@ mod tests {
         let hosts = SharedDirFixture::new();
         hosts.settle("shared", true, false).expect("new");
         hosts.write("shared", 3);
-        // It is copied as it is, and used there.
+        // The directory is copied verbatim, and the copy is used.
         copy(&hosts.at("shared"), &hosts.at("larger"));
         hosts.settle("larger", true, true).expect("all is there");
         hosts.write("larger", 4);
@@ -366,7 +379,7 @@ mod tests {
             assert!(refused.to_string().contains("which lay in"), "{refused}");
             assert_eq!(fs_err::read_dir(hosts.at(name)).expect("read").count(), 0);
         }
-        // Somebody says that they are lost.
+        // The operator declares the blobs lost.
         fs_err::create_dir(hosts.at("elsewhere/projects")).expect("made");
         hosts.settle("elsewhere", true, true).expect("it begins anew");
     }

@@ -7,7 +7,7 @@ use tonic::Status;
 use crate::sealing_key::EncryptionKey;
 use crate::secrets;
 
-/// The same authorities, sealed with the `next` key.
+/// Decrypts the private keys in a CA bundle with `now` and re-encrypts them with `next`.
 pub fn reencrypt(
     known: &CaBundle,
     group: &str,
@@ -30,8 +30,11 @@ pub fn reencrypt(
     })
 }
 
-/// The state of a backup: all in it opens with this `key` alone, whichever before it had sealed it. Else whoever has an old key
-/// could read in newer backups, and who kept only the newest could not. What no key opens stays as it is.
+/// Re-encrypts a backup's state so that all of it decrypts with `key` alone, whichever earlier key
+/// had encrypted it.
+///
+/// Otherwise an old key could decrypt parts of newer backups, and the newest key alone could not.
+/// Values that no key decrypts are left unchanged.
 pub fn sealed_with(key: &EncryptionKey, group: &str, mut state: State) -> State {
     let (own, number) = (key.alone(), state.sealing_key());
     let known = state.authorities.as_deref();

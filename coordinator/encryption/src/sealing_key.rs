@@ -1,11 +1,11 @@
-//! The key that seals secrets, authorities and backups.
+//! The data encryption key (the "sealing key") that protects secrets, CA keys and backups.
 
 use std::fmt;
 
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::rand::{SecureRandom as _, SystemRandom};
 
-/// The system gave no random bytes, or what was sealed is too long to be a key.
+/// The OS random number generator failed, or the plaintext is too long to encrypt.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot make or use a sealing key")]
 pub struct EncryptionKeyError;
@@ -48,11 +48,12 @@ impl KeyMaterial {
     }
 }
 
-/// The group's sealing key, the same in all its peers. It has those with it whose place it took: what they sealed opens still.
+/// The cluster's data encryption key (the "sealing key"), identical on all coordinators. It
+/// includes the keys that it replaced, so data encrypted with them can still be decrypted.
 #[derive(Clone, PartialEq, Eq)]
 pub struct EncryptionKey {
     own: KeyMaterial,
-    /// The newest first; one more each time that somebody has the key replaced.
+    /// Previous keys, newest first. Each key rotation adds one.
     before: Vec<KeyMaterial>,
 }
 
@@ -73,20 +74,22 @@ impl EncryptionKey {
         KeyMaterial::generate().map(Self::from)
     }
 
-    /// That of a group that is older than sealing keys: each of its peers comes to the same one by itself.
+    /// Derives the key from the CA's private key, for a cluster that predates encryption keys.
+    /// Every coordinator derives the same key independently.
     pub fn of_older_group(ca_key: &[u8]) -> Self {
         KeyMaterial(blake3::derive_key("runyard 2026-12-17 sealing key of an older group", ca_key))
             .into()
     }
 
-    /// From its form in files.
+    /// Parses the key file format.
     pub fn parse(text: &str) -> Option<Self> {
         let all: Option<Vec<KeyMaterial>> = text.trim().lines().map(KeyMaterial::parse).collect();
         let mut all = all?.into_iter();
         Some(Self { own: all.next()?, before: all.collect() })
     }
 
-    /// Its form in files and for a peer that joins: a line, and one for each that was before it.
+    /// Serializes the key for a key file or a joining coordinator: one hex line for the current key
+    /// and one for each previous key.
     pub fn expose(&self) -> String {
         let all: Vec<String> = self.all().map(|one| hex::encode(one.0)).collect();
         all.join("\n")
@@ -96,27 +99,28 @@ impl EncryptionKey {
         std::iter::once(&self.own).chain(&self.before)
     }
 
-    /// The same without those before it.
+    /// Returns the current key without the previous ones.
     pub fn alone(&self) -> Self {
         self.own.clone().into()
     }
 
-    /// Names it without telling it.
+    /// Returns an identifier for the key that does not reveal it.
     pub fn id(&self) -> String {
         self.own.id()
     }
 
-    /// The one of that name, by itself, if it is among them.
+    /// Returns the current or previous key with this ID, without any other keys.
     pub fn named(&self, id: &str) -> Option<Self> {
         self.all().find(|one| one.id() == id).cloned().map(Self::from)
     }
 
-    /// Keys for another cipher: one of each, its own first.
+    /// Derives subkeys for another cipher: one from the current key, then one from each previous
+    /// key.
     pub(crate) fn derive(&self, context: &str) -> impl Iterator<Item = [u8; 32]> {
         self.all().map(move |one| blake3::derive_key(context, hex::encode(one.0).as_bytes()))
     }
 
-    /// A secret that opens with this key, and for this group only.
+    /// Encrypts `secret` with the current key, bound to the cluster ID `group`.
     pub fn seal(&self, group: &str, secret: &[u8]) -> Result<Vec<u8>, EncryptionKeyError> {
         let mut nonce = [0; NONCE_LEN];
         SystemRandom::new().fill(&mut nonce).map_err(|_| EncryptionKeyError)?;
@@ -128,20 +132,23 @@ impl EncryptionKey {
         Ok([nonce.as_slice(), &sealed].concat())
     }
 
-    /// The secret, if it was sealed with this key, or one before it, for this group.
+    /// Decrypts a secret. Returns `None` unless it was encrypted for the cluster `group` with the
+    /// current key or a previous one.
     pub fn open(&self, group: &str, sealed: &[u8]) -> Option<Vec<u8>> {
         self.all().find_map(|one| one.open(group, sealed))
     }
 
-    /// Another one in its place, and how that is handed on to whoever has this one.
+    /// Rotates the key. Returns the new key, and the new key wrapped (encrypted) with this one for
+    /// distribution to the holders of this key.
     pub fn replaced(&self, group: &str) -> Result<(Self, Vec<u8>), EncryptionKeyError> {
         let next = KeyMaterial::generate()?;
         let handed_on = self.seal(&handed_on(group), &next.0)?;
         Ok((self.clone().followed_by(next), handed_on))
     }
 
-    /// The newest that it comes to by what was handed on since, oldest first: itself where nothing was. `None`: those that lead
-    /// there came after others that it lacks.
+    /// Applies a sequence of wrapped keys from rotations, oldest first, and returns the newest key,
+    /// which is this key if the sequence is empty. Returns `None` if the newest key cannot be
+    /// unwrapped because an intermediate key is missing.
     pub fn follow<'a>(&self, group: &str, all: impl IntoIterator<Item = &'a [u8]>) -> Option<Self> {
         let (mut key, mut is_newest) = (self.clone(), true);
         for sealed in all {
@@ -163,13 +170,14 @@ impl EncryptionKey {
         Self { own: next, before }
     }
 
-    /// What only a holder of the key can say of a digest.
+    /// Computes a MAC of `digest` under the current key.
     pub fn vouch(&self, digest: &blake3::Hash) -> blake3::Hash {
         blake3::keyed_hash(&self.own.derived("files"), digest.as_bytes())
     }
 }
 
-/// What a key is bound to that takes another's place: no other secret passes as one.
+/// Returns the associated data for a wrapped key, so that no other encrypted secret can pass as
+/// one.
 fn handed_on(group: &str) -> String {
     format!("{group}: the next sealing key")
 }
@@ -214,14 +222,15 @@ mod tests {
         text.pop();
         assert_eq!(EncryptionKey::parse(&text), None, "its last line was cut");
 
-        // The old ones' work opens still, and nothing new opens with them.
+        // Data encrypted with old keys still decrypts, but old keys cannot decrypt new data.
         let old = first.seal("one", b"hush").expect("sealed");
         assert_eq!(third.open("one", &old).as_deref(), Some(b"hush".as_slice()));
         let new = third.seal("one", b"hush").expect("sealed");
         assert_eq!((first.open("one", &new), second.open("one", &new)), (None, None));
         assert!(third.named(&first.id()).is_some() && first.named(&third.id()).is_none());
 
-        // The way to the second is not kept for ever, and a secret is no key.
+        // Wrapped keys are not retained forever, and an ordinary secret is not accepted as a
+        // wrapped key.
         assert_eq!(first.follow("one", [to_third.as_slice()]), None);
         assert_eq!(second.follow("one", [to_third.as_slice()]), Some(third));
         assert_eq!(first.follow("two", both()), None);

@@ -1,4 +1,5 @@
-//! Secrets of projects, sealed for the log and the state: XChaCha20-Poly1305 by a key that the group's sealing key gives.
+//! Encrypts project secrets for storage in the Raft log and the state, using XChaCha20-Poly1305
+//! with a key derived from the cluster's encryption key.
 
 use chacha20poly1305::aead::{Aead as _, KeyInit as _, Payload};
 use chacha20poly1305::{XChaCha20Poly1305, XNonce};
@@ -11,27 +12,28 @@ use crate::sealing_key::EncryptionKey;
 
 const NONCE_BYTES: usize = 24;
 
-/// What makes one sealed value unlike all others. None may come twice with one key.
+/// An encryption nonce. It must never be reused with the same key.
 pub type Nonce = [u8; NONCE_BYTES];
 
-/// The system gave no random bytes, or the value is beyond all bounds.
+/// The OS random number generator failed, or the value is too large to encrypt.
 #[derive(Debug, thiserror::Error)]
 #[error("the secret cannot be sealed")]
 pub struct EncryptError;
 
-/// That of the key, and those of the keys before it.
+/// Returns a cipher for the current key, then one for each previous key.
 fn ciphers(key: &EncryptionKey) -> impl Iterator<Item = XChaCha20Poly1305> {
     key.derive("runyard 2026-12-17 secrets of projects")
         .map(|key| XChaCha20Poly1305::new(&key.into()))
 }
 
-/// What a value is bound to: moved to another place in the state, it does not open.
+/// Returns the associated data that binds a ciphertext to its project and name, so that it fails to
+/// decrypt if moved elsewhere in the state.
 fn place(project: &ProjectName, name: &SecretName) -> Vec<u8> {
-    // Neither has a `/`.
+    // Unambiguous, because neither name can contain `/`.
     format!("{project}/{name}").into_bytes()
 }
 
-/// Seals a value for its place.
+/// Encrypts the value of the secret `name` in `project`, with a random nonce.
 pub fn seal(
     key: &EncryptionKey,
     project: &ProjectName,
@@ -41,14 +43,16 @@ pub fn seal(
     seal_by(nonce()?, key, project, name, value)
 }
 
-/// It must not come twice, also not in a machine that was resumed from a snapshot: only the system's generator knows of that.
+/// Generates a nonce with the OS random number generator. Nonces must not repeat even in a VM
+/// resumed from a snapshot, which only the OS generator can detect.
 pub fn nonce() -> Result<Nonce, EncryptError> {
     let mut nonce = [0; NONCE_BYTES];
     SystemRandom::new().fill(&mut nonce).map_err(|_| EncryptError)?;
     Ok(nonce)
 }
 
-/// Seals a value for its place, by a nonce that was drawn for it alone.
+/// Encrypts the value of the secret `name` in `project`. `nonce` must have been generated for this
+/// call only.
 pub fn seal_by(
     nonce: Nonce,
     key: &EncryptionKey,
@@ -62,7 +66,8 @@ pub fn seal_by(
     Ok(Ciphertext([nonce.as_slice(), &sealed].concat()))
 }
 
-/// The value, if it was sealed for this place with this key, or one before it.
+/// Decrypts a secret's value. Returns `None` unless it was encrypted for this project and name with
+/// the current key or a previous one.
 pub fn open_secret(
     key: &EncryptionKey,
     project: &ProjectName,
@@ -108,7 +113,7 @@ mod tests {
         }
     }
 
-    /// The construction is the one of draft-irtf-cfrg-xchacha-03, appendix A.3.1.
+    /// Checks the test vector in draft-irtf-cfrg-xchacha-03, appendix A.3.1.
     #[test]
     fn the_cipher_is_the_one_that_its_name_says() {
         let bytes = |text: &str| hex::decode(text).expect("hexadecimal digits");

@@ -2,7 +2,7 @@
 
 use runyard_state::Event;
 
-/// Whether an event is about the subject, or about a part of it.
+/// Returns whether `event` is about `subject` or one of its parts.
 pub fn is_about(event: &Event, subject: &str) -> bool {
     if subject.is_empty() {
         return true;

@@ -1,4 +1,4 @@
-//! Answers about runs that left the state.
+//! Looks up archived runs, with their replicas and events, for request handlers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,15 +17,15 @@ use crate::event_filter::is_about;
 use crate::read_model::error::ReadModelError;
 use crate::read_model::query::EventQueryResult;
 
-/// The read model learns of what was archived a moment later.
+/// How long to wait for the read model, which indexes a run shortly after it is archived.
 const INDEXING_TIMEOUT: Duration = Duration::from_secs(5);
-/// Between two looks.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Fewer letters of a uid name no run.
+/// Minimum length of a UID prefix that identifies a run.
 const UID_LETTERS_MIN: usize = 4;
 
-/// The coordinator for a call about `target`, such as `digits-42/train`: its views have that run, though the state may
-/// have let it go, or do so in the middle. Names that are none are the call's own to refuse.
+/// Returns a handle to the replicated state for a request about `target`, such as
+/// `digits-42/train`. Its views include that run even if the run is already archived or is archived
+/// during the request. Rejecting invalid names is left to the caller.
 pub async fn load_archived(
     ctx: &HistoryContext,
     project: &str,
@@ -43,7 +43,7 @@ pub async fn load_archived(
     }
     let name = head.parse::<RunName>().ok();
     if let Some(run) = name.as_ref().and_then(|name| view.state.run(&project, name)) {
-        // Of a finished run nothing changes: whoever reads it long is not to lose it.
+        // A finished run is immutable. Pin it, so that it does not disappear during a long read.
         let tasks = || view.state.tasks_of(run);
         let made = replicas::made_by(run, tasks());
         let pinned = run.state.is_final().then(|| (Arc::clone(run), tasks().cloned().collect()));
@@ -59,7 +59,8 @@ pub async fn load_archived(
     }
 }
 
-/// The same for a call about a model's version: with the run that made it.
+/// Like `load_archived`, for a request about a model version: the views include the run that
+/// produced the version.
 pub async fn load_model_origin(
     ctx: &HistoryContext,
     project: &str,
@@ -89,7 +90,7 @@ fn may_be_uid(text: &str) -> bool {
     text.len() >= UID_LETTERS_MIN && text.bytes().all(|byte| byte.is_ascii_alphanumeric())
 }
 
-/// The coordinator whose views have a run, and what the archive has of the replicas of some revisions.
+/// Returns a handle whose views include `run` and the archived replicas of `revisions`.
 async fn put_back(
     ctx: &HistoryContext,
     project: &ProjectName,
@@ -134,7 +135,7 @@ async fn by_uid(
     match found.as_slice() {
         [] => Ok(ctx.replicated.clone()),
         [one] => match one.parse::<RunName>() {
-            // The read model may still have one that was deleted.
+            // The read model may still list a deleted run.
             Ok(name) if state.is_archived(&project, &name) => bring(ctx, project, name).await,
             _ => Ok(ctx.replicated.clone()),
         },
@@ -163,7 +164,7 @@ async fn bring(
     put_back(ctx, &project, Some((run, tasks)), made).await
 }
 
-/// Where the archive has a run.
+/// Returns a run's archive offset, waiting up to `INDEXING_TIMEOUT` for the read model to index it.
 async fn place(ctx: &HistoryContext, project: &ProjectName, name: &RunName) -> Result<u64, Status> {
     let end = tokio::time::Instant::now() + INDEXING_TIMEOUT;
     loop {
@@ -178,7 +179,8 @@ async fn place(ctx: &HistoryContext, project: &ProjectName, name: &RunName) -> R
     }
 }
 
-/// Events of a project from a number on, as the read model has them; about an archived run, from the archive.
+/// Returns a project's events starting at `from`. Reads the archive if the subject is an archived
+/// run, and the read model otherwise.
 pub async fn events(
     ctx: &HistoryContext,
     project: &ProjectName,
@@ -194,14 +196,15 @@ pub async fn events(
         let mut items: Vec<Event> = past?.into_iter().filter(|e| e.number >= from).collect();
         let next = items.get(limit).map(|event| event.number);
         items.truncate(limit);
-        // Nothing more will come of it.
+        // An archived run gets no further events.
         let next = next.unwrap_or((ctx.replicated.local_view().index, u32::MAX));
         Ok(EventQueryResult { items, next })
     });
     found.await.unwrap_or(Err(ReadModelError::NotReady))
 }
 
-/// All events about an archived run, or a part of it, in order; `None` of anything else.
+/// Returns all events about an archived run or a part of it, in order. Returns `None` for any other
+/// subject.
 pub fn run_events(
     ctx: &HistoryContext,
     project: &ProjectName,

@@ -1,4 +1,4 @@
-//! Keeping the read model at the state's events.
+//! The background task that keeps the read model up to date with the state's events.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,22 +11,24 @@ use crate::context::HistoryContext;
 use crate::read_model::archives::RETRY_INTERVAL;
 use crate::read_model::error::ReadModelError;
 
-/// Between two times that it catches up.
+/// Minimum interval between updates.
 const INTERVAL: Duration = Duration::from_millis(100);
-/// The first pause after a failure; each further one doubles it.
+/// Initial retry delay after a failure. It doubles with each further failure.
 const RETRY_MIN: Duration = Duration::from_millis(100);
-/// The longest pause.
+/// Maximum retry delay.
 const RETRY_MAX: Duration = Duration::from_secs(60);
-/// The same while the disk is full: whoever makes room there looks whether that has helped.
+/// Maximum retry delay while the disk is full. It is short because an operator who frees space
+/// checks at once whether that helped.
 const FULL_MAX: Duration = Duration::from_secs(5);
-/// Between two times that a leader is looked for; each of them waits for one as well.
+/// Delay between attempts to reach a leader. Each attempt also waits for one.
 const LEADER_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Keeps the read model at the state's events until the coordinator stops.
+/// Keeps the read model up to date with the state's events until the coordinator stops.
 ///
-/// `source` is the id and the generation of the cluster whose events are indexed.
+/// `source` is the ID and generation of the cluster whose events are indexed.
 pub async fn follow(ctx: HistoryContext, source: (String, u64), stop: CancellationToken) {
-    // What was committed last, a coordinator of a group learns only from the next leader that it hears after its start.
+    // After a restart, a coordinator in a cluster learns the latest committed entries only once it
+    // hears from a leader.
     let has_all = AtomicBool::new(false);
     tokio::join!(
         index_events(&ctx, source, &has_all, &stop),
@@ -34,7 +36,8 @@ pub async fn follow(ctx: HistoryContext, source: (String, u64), stop: Cancellati
     );
 }
 
-/// Notes when the state first has all that was acknowledged before this coordinator began.
+/// Sets `has_all` once the state includes everything that was acknowledged before this coordinator
+/// started.
 async fn wait_for_leader(ctx: &HistoryContext, has_all: &AtomicBool, stop: &CancellationToken) {
     let heard = async {
         while ctx.replicated.linearizable_view().await.is_err() {
@@ -56,7 +59,7 @@ async fn index_events(
     let mut pause = RETRY_MIN;
     while !stop.is_cancelled() {
         changes.mark_unchanged();
-        // Before the view, which is then no older than that.
+        // Load the flag before taking the view, so that the view is at least as recent.
         let has_all = has_all.load(Ordering::Relaxed);
         let view = ctx.replicated.local_view();
         let (model, source) = (Arc::clone(&ctx.read_model), source.clone());
@@ -70,7 +73,7 @@ async fn index_events(
         });
         if let Some(pause_max) = pause_max(done.await) {
             tokio::select! {
-                // Cancel-safe: a clock and a token.
+                // Cancel-safe: a timer and a cancellation token.
                 () = tokio::time::sleep(pause) => {}
                 () = stop.cancelled() => break,
             }
@@ -78,17 +81,18 @@ async fn index_events(
             continue;
         }
         pause = RETRY_MIN;
-        // A batch of rows wakes each thread of the database: rather one for many changes.
+        // Each batch wakes every database thread, so wait and combine many changes into one batch.
         tokio::select! {
-            // Cancel-safe: a clock, a notice that stays, and a token.
+            // Cancel-safe: a timer, a `Notify` that stores its permit, and a cancellation token.
             () = tokio::time::sleep(INTERVAL) => {}
             () = ctx.read_model.suspect.notified() => continue,
             () = stop.cancelled() => break,
         }
         tokio::select! {
-            // Cancel-safe: it observes a value, a clock, a notice that stays, and a token.
+            // Cancel-safe: a watch channel, a timer, a `Notify` that stores its permit, and a
+            // cancellation token.
             changed = changes.changed() => if changed.is_err() { break },
-            // What is missing of the archives may be there again.
+            // Retry missing archive blobs, which may be available again.
             () = tokio::time::sleep(RETRY_INTERVAL) => {}
             () = ctx.read_model.suspect.notified() => {}
             () = stop.cancelled() => break,
@@ -102,7 +106,7 @@ async fn index_events(
     }
 }
 
-/// How long to wait at most before the next try; `None` where none is needed.
+/// Returns the maximum backoff before the next attempt, or `None` if no retry is needed.
 fn pause_max(done: Result<Result<(), ReadModelError>, tokio::task::JoinError>) -> Option<Duration> {
     match done {
         Ok(Ok(())) => None,

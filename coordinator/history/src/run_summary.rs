@@ -9,7 +9,7 @@ use runyard_state::State;
 use runyard_state::entity::{Attempt, GateDecision, ResourceUsage, Run, Task, TaskState};
 use runyard_types::StageName;
 
-/// A run without its tasks, for lists.
+/// Returns a run's summary for listings, without its tasks.
 pub fn run_summary(state: &State, run: &Run) -> v1::Run {
     let mut view = base(run);
     if view.reason.is_empty() {
@@ -34,7 +34,7 @@ pub fn run_summary(state: &State, run: &Run) -> v1::Run {
     view
 }
 
-/// Whether a stage is a gate that leaves the decision to a person, who has not decided yet.
+/// Returns whether `stage` is a gate that is waiting for manual approval.
 fn waits_for_approver(state: &State, run: &Run, stage: &Stage) -> bool {
     let asks = |task: &Arc<Task>| {
         let gate = task.gate.as_ref();
@@ -45,7 +45,8 @@ fn waits_for_approver(state: &State, run: &Run, stage: &Stage) -> bool {
         && state.stage_tasks(&run.project, &run.name, &stage.name).any(asks)
 }
 
-/// How many of a stage's tasks wait for their turn, which its state does not tell; empty if none does.
+/// Describes how many of a stage's tasks are queued, which the stage's state does not show. Empty
+/// if none are.
 fn queued_tasks(count: u32) -> String {
     match count {
         0 => String::new(),
@@ -105,7 +106,7 @@ pub fn stage_base(
     })
 }
 
-/// Which stages were the end of a run; empty of one that is not over, or went well.
+/// Describes which stages made a run fail. Empty if the run is unfinished or succeeded.
 fn failed(run: &Run) -> String {
     let stages = run.stages.iter();
     let bad = stages.filter(|(_, stage)| !stage.auxiliary && stage.failed + stage.error > 0);
@@ -116,7 +117,7 @@ fn failed(run: &Run) -> String {
     }
 }
 
-/// Adds what a run has used, and what it and each of its stages cost.
+/// Adds the run's resource usage, its total cost and the cost of each stage to `view`.
 pub fn note_cost(view: &mut v1::Run, state: &State, run: &Run) {
     let over = run.stages.iter().map(|(name, progress)| (name.as_str(), progress.spent.clone()));
     let mut stages: BTreeMap<&str, ResourceUsage> = over.collect();
@@ -135,7 +136,7 @@ pub fn note_cost(view: &mut v1::Run, state: &State, run: &Run) {
     view.cost_micros = sum.cost;
 }
 
-/// Which stages of a run leave devices idle now; empty as a rule.
+/// Describes which stages of a run currently leave devices idle. Usually empty.
 fn idle_stages(state: &State, run: &Run) -> String {
     let idle = on_devices(state, run).filter(|(_, attempt)| idle(attempt).is_some());
     let names: BTreeSet<&str> = idle.map(|(stage, _)| stage.as_str()).collect();
@@ -146,8 +147,8 @@ fn idle_stages(state: &State, run: &Run) -> String {
     }
 }
 
-/// The attempts of a run that live and may have devices. Of stages without any none is looked at, so that a run of many
-/// small tasks costs a list nothing.
+/// Returns a run's active attempts that may hold devices. Stages without devices are skipped, so
+/// that listing a run with many small tasks stays cheap.
 fn on_devices<'a>(
     state: &'a State,
     run: &'a Run,
@@ -165,7 +166,7 @@ fn on_devices<'a>(
         .filter(|(_, attempt)| attempt.outcome.is_none())
 }
 
-/// Which devices an attempt leaves idle now.
+/// Describes the devices that an attempt currently leaves idle.
 pub fn idle(attempt: &Attempt) -> Option<String> {
     let is_open = attempt.outcome.is_none();
     let (node, idle) = attempt

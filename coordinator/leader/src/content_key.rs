@@ -1,4 +1,4 @@
-//! The content key of a task: equal keys mean equal work.
+//! Computes a task's cache key (content key). Tasks with equal keys do the same work.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -14,16 +14,18 @@ use serde::{Deserialize, Serialize};
 
 use crate::stage_spec;
 
-/// Raised when the way in which stages are run changes what they leave.
+/// Increment this when a change to how stages run affects their outputs.
 const KEY_VERSION: u32 = 1;
 
-/// What the components begin with that are files of the code, and those that stand for all files of a folder.
+/// Name prefixes of the components for a code file (`FILE`) and for all files in a directory
+/// (`FOLDER`).
 const FILE: &str = "file ";
 const FOLDER: &str = "files in ";
-/// So many files are told apart when it is said what has changed. Compressed, they take most of what an action object may have.
+/// Maximum number of files listed individually to explain a cache miss. Even compressed, this many
+/// take up most of the size limit of an action object.
 const FILES_MAX: usize = 15_000;
 
-/// Everything that counts, by a name that people understand.
+/// All components of a cache key, by human-readable name.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CacheKeyInputs(pub BTreeMap<String, String>);
 
@@ -32,7 +34,7 @@ impl CacheKeyInputs {
         Digest::of(&runyard_types::encode(&(KEY_VERSION, &self.0)))
     }
 
-    /// What a mount held, by the components that its task ran with.
+    /// Returns the fingerprint that these components record for a mount input.
     pub fn mounted(&self, input: &ResolvedInput) -> Option<Digest> {
         let ResolvedSource::Mount { path, digest, .. } = &input.source else { return None };
         let known = self.0.get(&format!("input {}", input.name))?;
@@ -40,7 +42,8 @@ impl CacheKeyInputs {
         Digest::parse(held).ok()
     }
 
-    /// The same as it is kept, to say later what has changed: of very many files, only their folders are told apart.
+    /// Returns the components in the form that is stored to explain later cache misses. Above
+    /// `FILES_MAX` files, they are aggregated by directory.
     pub fn to_keep(&self) -> Cow<'_, Self> {
         match self.0.keys().filter(|name| name.starts_with(FILE)).count() {
             0..=FILES_MAX => Cow::Borrowed(self),
@@ -48,7 +51,7 @@ impl CacheKeyInputs {
         }
     }
 
-    /// With each folder, at most two levels deep, in the place of its files.
+    /// Returns the components with files aggregated by directory, at most two levels deep.
     fn by_folder(&self) -> Self {
         let (mut all, mut folders) = (BTreeMap::new(), BTreeMap::<&str, String>::new());
         for (name, value) in &self.0 {
@@ -68,7 +71,7 @@ impl CacheKeyInputs {
         Self(all)
     }
 
-    /// What differs from `before`, in words.
+    /// Describes each component that differs from `before`.
     pub fn changed_since(&self, before: &Self) -> Vec<String> {
         let now = match before.0.keys().any(|name| name.starts_with(FOLDER)) {
             true => Cow::Owned(self.by_folder()),
@@ -94,8 +97,8 @@ impl CacheKeyInputs {
     }
 }
 
-/// The files of a code snapshot that count for a stage, by path: those of its `code:`, and whatever its
-/// Python environment is built from.
+/// Returns the digests, by path, of the files in a code snapshot that affect a stage's cache key:
+/// those matched by its `code:`, and those that its Python environment is built from.
 pub fn code_files(
     store: &LocalStore,
     project: &ProjectName,
@@ -105,7 +108,7 @@ pub fn code_files(
     Ok(code_files_of(&listing(store, project, root)?, stage))
 }
 
-/// The files of a code snapshot.
+/// Lists the files of a code snapshot.
 pub fn listing(
     store: &LocalStore,
     project: &ProjectName,
@@ -120,13 +123,13 @@ pub fn listing(
     Ok(tree.files.iter().map(file).collect())
 }
 
-/// The same of a listing, for a snapshot that is not in the store.
+/// Like `code_files`, but takes a file listing, for a snapshot that is not in the store.
 pub fn code_files_of(files: &[CodeFile], stage: &Stage) -> BTreeMap<String, String> {
     let patterns = &stage.code;
     let requirements = stage_spec::python_environment(stage).map(|python| python.requirements_path);
     let mut builder = GlobSetBuilder::new();
     for pattern in patterns {
-        // The pipeline file was checked: a pattern that does not parse matches nothing.
+        // The pipeline file has been validated. A pattern that does not parse matches nothing.
         if let Ok(glob) = Glob::new(pattern) {
             builder.add(glob);
         }
@@ -139,7 +142,8 @@ pub fn code_files_of(files: &[CodeFile], stage: &Stage) -> BTreeMap<String, Stri
         .iter()
         .filter(|file| {
             let path = file.path.as_str();
-            // What of the pipeline file concerns a stage counts by itself: its command, variables, outputs.
+            // The pipeline file is excluded by default: the parts that affect a stage (command,
+            // variables, outputs) are separate components.
             let of_pipeline = path == "runyard.yaml" || path.ends_with(".runyard.yaml");
             patterns.is_empty() && !of_pipeline
                 || set.is_match(path)
@@ -155,9 +159,11 @@ pub fn code_files_of(files: &[CodeFile], stage: &Stage) -> BTreeMap<String, Stri
         .collect()
 }
 
-/// Whether a file may say what the Python environment holds: the list of requirements, or one that it may
-/// include. By their names, for a plan knows no more of them; one too many costs a run, one too few
-/// would restore a result of another environment.
+/// Returns whether the file at `path` may affect the Python environment: it is the requirements
+/// file `list`, or a file that `list` may include.
+///
+/// This goes by name only, because a plan has no file contents. A false positive causes an extra
+/// run, whereas a false negative would restore a result from a different environment.
 fn belongs_to_list(list: &str, path: &str) -> bool {
     let folder_ends = |path: &str| path.rfind('/').map_or(0, |at| at + 1);
     let (folder, name) = path.split_at(folder_ends(path));
@@ -169,24 +175,25 @@ fn belongs_to_list(list: &str, path: &str) -> bool {
         || is_list && (list_folder.starts_with(folder) || path.contains("requirements"))
 }
 
-/// The component that names the container image.
+/// Name of the component that holds the container image.
 const IMAGE: &str = "the image";
 
-/// The image that a task ran in, by its components.
+/// Returns the container image recorded in a task's cache key components.
 pub fn image(components: &CacheKeyInputs) -> Option<ImageRef> {
     ImageRef::parse(components.0.get(IMAGE)?).ok()
 }
 
-/// Stands for what a mount holds where nobody could tell.
+/// Placeholder for a mount's fingerprint when it could not be determined.
 const UNKNOWN: &str = "something unknown";
 
-/// A mount without what it holds.
+/// Returns a mount component's value up to, but not including, the fingerprint.
 fn mount(path: &str, by_content: bool, at: &Option<String>) -> String {
     let by = if by_content { "by its content" } else { "by its listing" };
     format!("mount:{path} at {at:?} {by}: ")
 }
 
-/// What counts for a task: command, variables, parameters, matrix values, inputs, code, environment, outputs.
+/// Collects a task's cache key components: command, variables, parameters, matrix values, inputs,
+/// code, environment and outputs.
 pub fn components(
     run: &Run,
     stage: &Stage,
@@ -206,7 +213,8 @@ pub fn components(
     for (name, value) in env {
         all.insert(format!("variable {name}"), value.clone());
     }
-    // Not the value: that is as good as the one before, or the stage would have failed.
+    // Only the secret's name counts. A new value is equivalent to the old one, or the stage would
+    // have failed.
     for name in &stage.secrets {
         all.insert(format!("secret {name}"), "given".to_owned());
     }
@@ -222,7 +230,7 @@ pub fn components(
                 mount(path, *digest, &input.at) + &held
             }
         };
-        // The outputs of a matrix are one input, of as many parts as it has tasks.
+        // The outputs of a matrix form a single input, with one part per task.
         let parts = all.entry(format!("input {}", input.name)).or_default();
         if !parts.is_empty() {
             parts.push('\n');
@@ -249,7 +257,7 @@ pub fn components(
         all.insert("the results' files".to_owned(), format!("{:?}", results.files));
     }
     all.insert("the number of nodes".to_owned(), format!("{} {:?}", stage.nodes, stage.launch));
-    // Not which: what is trained on one device of any kind is taken to be equal.
+    // Only the count matters: results are assumed to be the same on any kind of device.
     let devices = stage.resources.gpu.count;
     all.insert("the number of devices".to_owned(), devices.to_string());
     CacheKeyInputs(all)
@@ -276,7 +284,7 @@ mod tests {
         }
     }
 
-    /// The components of a task with these inputs, which are all named `data`.
+    /// Returns the components of a task with these inputs, all named `data`.
     fn with(sources: Vec<ResolvedSource>) -> CacheKeyInputs {
         let mut env = StateFixture::new();
         env.submit("version: 1\nname: read\nstages: { a: { run: 'true' } }\n");

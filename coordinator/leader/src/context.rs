@@ -7,21 +7,21 @@ use runyard_types::{Digest, ProjectName};
 
 use crate::soft_state::LeaderSoftState;
 
-/// What its decisions go by, beside the state.
+/// The inputs to the leader's decisions other than the replicated state.
 pub trait LeaderContext {
-    /// What agents have told.
+    /// Returns the soft state that agents have reported.
     fn live(&self) -> &LeaderSoftState;
 
-    /// Whether the project has the whole tree at `root`.
+    /// Returns whether the project's store has the complete tree at `root`.
     ///
     /// # Errors
-    /// The store can't say; see [`StoreError::is_transient`].
+    /// Fails if the store cannot determine that; see [`StoreError::is_transient`].
     fn has_tree(&self, project: &ProjectName, root: Digest) -> Result<bool, StoreError>;
 
-    /// The root of one tree with all that is in several, which it stores.
+    /// Merges several trees into one, stores it and returns its root.
     ///
     /// # Errors
-    /// Two of them want one path for themselves, or the store can't do it now.
+    /// Fails if two trees conflict on a path, or if the store is unavailable.
     fn merge_trees(
         &self,
         project: &ProjectName,

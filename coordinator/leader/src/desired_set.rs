@@ -1,4 +1,5 @@
-//! The full desired set of a node, derived from the state.
+//! Derives a node's desired set from the state: the workers to run, the workers to stop, and the
+//! gateway routes.
 
 use std::collections::BTreeSet;
 
@@ -15,15 +16,15 @@ use runyard_types::{Cause, DurationMs, Launch, NodeName, Parent, STAGE_GRACE, Wo
 use crate::reports::convert;
 use crate::stage_spec;
 
-/// What of a stop's reason an agent is told.
+/// Maximum length of the stop reason sent to an agent.
 const REASON_BYTES_MAX: usize = 512;
-/// How long the rest of a gang has to end when one of its workers has failed: nothing that it still does is of use, and
-/// it is to be gone within five seconds.
+/// Grace period for the rest of a gang after one worker fails. Their remaining work is useless, and
+/// the gang must be gone within five seconds.
 const FAILED_GANG_GRACE: DurationMs = DurationMs(3_000);
-/// What a worker's log may hold before its middle is cut.
+/// Size limit of a worker's log, beyond which its middle is truncated.
 const LOG_QUOTA_BYTES: u64 = 1 << 30;
 
-/// All that a node should be doing at `index`.
+/// Returns the full desired set of node `name` at log index `index`.
 pub(crate) fn desired_set(
     state: &State,
     index: u64,
@@ -35,7 +36,7 @@ pub(crate) fn desired_set(
     for key in &node.workers {
         let Some((task, attempt)) = state.attempt(&key.attempt) else { continue };
         if let Some(stop) = &attempt.stop {
-            // Who leaves for another's sake may save a checkpoint first.
+            // A preempted or evicted worker may save a checkpoint first.
             let rule = state.checkpoint_of(&key.attempt.task).filter(|_| stop.given_back);
             let save_ms = rule.map_or(0, |rule| rule.grace.0);
             let has_failed = stop.cause == Cause::Error && !stop.given_back;
@@ -72,9 +73,11 @@ pub(crate) fn desired_set(
     set
 }
 
-/// Keeps a set within what a message may have, `bytes_max`, by leaving out workers that the node was never told
-/// of: they come when others are gone. Those that it was told of, or that began, are always named. Answers with
-/// how many were left out; `told` is what the set names.
+/// Limits a desired set to the message size `bytes_max` by omitting workers that were never sent to
+/// the node. They are sent once others have finished. Workers that were already sent or have
+/// started are always included.
+///
+/// Updates `told` to the workers in the set, and returns the number omitted.
 pub(crate) fn bound(
     set: &mut wire::DesiredSet,
     told: &mut BTreeSet<(String, String)>,
@@ -85,7 +88,8 @@ pub(crate) fn bound(
     let all = set.workers.len();
     let mut bytes = set.encoded_len();
     if bytes > bytes_max {
-        // The newest first; a worker's own bytes, its tag and length.
+        // Omit the newest first. Each omission saves the worker's encoded length, plus a tag and
+        // length prefix that are not counted here.
         let mut kept = Vec::with_capacity(all);
         for worker in std::mem::take(&mut set.workers).into_iter().rev() {
             let new = !worker.started && !told.contains(&key(&worker));
@@ -102,7 +106,8 @@ pub(crate) fn bound(
     all - set.workers.len()
 }
 
-/// A short form of the set: two sets with equal forms need not both be sent.
+/// Encodes the set without its log index. A set with the same fingerprint as the previous one need
+/// not be sent.
 pub(crate) fn fingerprint(set: &mut wire::DesiredSet) -> Vec<u8> {
     use prost::Message as _;
     let index = std::mem::take(&mut set.index);
@@ -240,7 +245,8 @@ fn stage_spec(
     if let Some(results) = &stage.results {
         spec.results.clone_from(&results.files);
     }
-    // An evaluation's are those of all workers, as each may have judged a part of the examples.
+    // An evaluation collects results from all workers, because each may have evaluated some of the
+    // examples.
     spec.collect_results = is_first || stage.kind == StageKind::Evaluation;
     spec.secrets = stage.secrets.iter().map(ToString::to_string).collect();
     spec.timeout_ms = stage.timeout.map_or(0, |timeout| timeout.0);
@@ -251,7 +257,7 @@ fn stage_spec(
     Some(spec)
 }
 
-/// How long devices of the stage may be idle; `None`: for ever.
+/// Returns the limit on how long the stage's devices may be idle, or `None` if there is no limit.
 fn idle(stage: &Stage) -> Option<wire::IdleRule> {
     let rule = stage.idle.unwrap_or_default();
     let below_permille = u32::from(rule.below_permille);
@@ -335,7 +341,7 @@ pub(crate) fn wire_python(python: &PythonEnvironment) -> wire::Python {
     }
 }
 
-/// What a gateway does for a deployment.
+/// Builds a gateway's route for a deployment.
 fn route(state: &State, deployment: &runyard_state::entity::Deployment) -> wire::Route {
     let serving = deployment.serving;
     let revisions = deployment
@@ -351,8 +357,8 @@ fn route(state: &State, deployment: &runyard_state::entity::Deployment) -> wire:
                 RevisionState::Serving => 1000 - canary_share.min(1000),
                 _ => 0,
             };
-            // The watch of a revision that serves alone holds it against the one that served before: not
-            // against one that was rolled back for its errors.
+            // The gateway compares a revision that serves all traffic with a baseline. Use the
+            // previously serving revision, not one that was rolled back for errors.
             let before = deployment.current().iter().rev().find(|other| {
                 other.number < revision.number && other.requests > 0 && other.state.has_served()
             });
@@ -486,7 +492,7 @@ mod tests {
         turn(&mut env, Liveness::Lost);
         env.ok(Command::LoseAttempt(LoseAttempt { attempt, reason: "n1 was lost".into() }));
         start(&mut env, &second, 4_002);
-        // The first still runs there and answers.
+        // The first attempt is still running and responding on its node.
         turn(&mut env, Liveness::Ready);
         assert_eq!(addresses(&env), ["127.0.0.1:4002"]);
     }
@@ -521,7 +527,8 @@ mod tests {
         let named = told.clone();
         assert!((0..50).all(|n| named.contains(&("default".into(), worker(n, false).key))));
 
-        // Whatever came before in the order, those that were told of stay; what runs is always named.
+        // Workers that were already sent stay in the set regardless of order, and running workers
+        // are always included.
         let mut next = set(0..3_000, 0);
         next.workers.rotate_left(1_000);
         next.workers[2_500].started = true;
@@ -530,7 +537,7 @@ mod tests {
         let keys: BTreeSet<_> = next.workers.iter().map(|w| w.key.clone()).collect();
         assert!(named.iter().all(|(_, key)| keys.contains(key)), "one was left out");
         assert!(keys.contains(&running));
-        // When they are gone, others come.
+        // Once those workers are gone, omitted ones are sent.
         let mut later = set(2_000..2_050, 0);
         assert_eq!(bound(&mut later, &mut told, MAX), 0);
         assert_eq!(later.workers.len(), 50);

@@ -1,4 +1,4 @@
-//! The names that a stage's expressions may use, from the state.
+//! Resolves the names in a stage's expressions against the state.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use runyard_state::State;
 use runyard_state::entity::{Run, StageProgress, Task};
 use runyard_types::{Name, StageName};
 
-/// The environment of one task's expressions.
+/// The environment in which one task's expressions are evaluated.
 #[derive(Debug)]
 pub struct TaskEnv<'a> {
     pub state: &'a State,
@@ -18,7 +18,7 @@ pub struct TaskEnv<'a> {
 }
 
 impl TaskEnv<'_> {
-    /// The stage's variables with their `${{ }}` filled in.
+    /// Returns the stage's environment variables with their `${{ }}` expressions evaluated.
     pub fn variables(&self) -> Result<BTreeMap<String, String>, String> {
         let render = |(name, text): (&String, &String)| {
             let value = Template::parse(text)
@@ -29,7 +29,7 @@ impl TaskEnv<'_> {
         self.stage.env.iter().map(render).collect()
     }
 
-    /// The task of a stage whose metrics and values are meant: its only one, or its first.
+    /// Returns the task that supplies a stage's metrics and values: its first or only task.
     fn first_task(&self, stage: &str) -> Option<&Task> {
         let stage = StageName::new(stage).ok()?;
         self.state.stage_tasks(&self.run.project, &self.run.name, &stage).next().map(|task| &**task)

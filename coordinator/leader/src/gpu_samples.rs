@@ -1,15 +1,16 @@
-//! What the GPUs of a node did in the last minute, as much of it as a line in a terminal shows.
+//! Keeps the last minute of a node's GPU samples, at the resolution that one terminal line can
+//! show.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use runyard_proto::v1::{Device, DeviceSample};
 
-/// Readings of a device that are kept: a fleet has thousands of devices.
+/// Samples retained per device. Kept small because a fleet has thousands of devices.
 const READINGS: usize = 24;
-/// The least time between two of them.
+/// Minimum interval between retained samples.
 const APART_MS: u64 = 2_500;
 
-/// By device, of those that workers have.
+/// Recent samples of the devices that are assigned to workers, by device UUID.
 #[derive(Debug, Default)]
 pub(crate) struct GpuTrends(BTreeMap<String, GpuTrend>);
 
@@ -29,7 +30,7 @@ struct GpuTrendSample {
 }
 
 impl GpuTrends {
-    /// Takes in what an agent tells of all devices of its node.
+    /// Records an agent's report on all devices of its node.
     pub(crate) fn take(&mut self, devices: &[Device]) {
         let held = || devices.iter().filter(|device| !device.held_by.is_empty());
         self.0.retain(|uuid, _| held().any(|device| device.uuid == *uuid));
@@ -37,11 +38,11 @@ impl GpuTrends {
             let Some(last) = &device.last else { continue };
             let trend = self.0.entry(device.uuid.clone()).or_default();
             if trend.worker != device.held_by {
-                // Growing by itself it would take room for a third more.
+                // Preallocate, because automatic growth would allocate a third more.
                 let readings = VecDeque::with_capacity(READINGS);
                 *trend = GpuTrend { worker: device.held_by.clone(), readings };
             }
-            // One from before the last: the node's clock was set back.
+            // A sample older than the previous one is accepted: the node's clock was set back.
             let is_early = |before: &GpuTrendSample| {
                 (before.at_ms..before.at_ms + APART_MS).contains(&last.at_ms)
             };
@@ -61,7 +62,7 @@ impl GpuTrends {
         }
     }
 
-    /// What a device did under the worker that has it, the oldest first.
+    /// Returns a device's samples under its current worker, oldest first.
     pub(crate) fn of(&self, uuid: &str) -> Vec<DeviceSample> {
         let readings = self.0.get(uuid).into_iter().flat_map(|trend| &trend.readings);
         let told = readings.map(|reading| DeviceSample {

@@ -12,24 +12,28 @@ use crate::soft_state::{LeaderSoftState, RevisionKey};
 use crate::upgrade;
 
 /// Time after which a node is unreachable if its connection was reset and no new session followed.
+/// Leaves 400 ms to notice and commit the change, so that the node is unreachable within two
+/// seconds.
 pub const RESET_MS: u64 = 1_600;
-/// A node that was heard so lately is back.
+/// An unreachable node that was last seen within this time is ready again.
 const BACK_MS: u64 = 2_000;
-/// Attempts at least this old are waited for longer.
+/// Attempts at least this old get a longer timeout before they are declared lost.
 const OLD_ATTEMPT_MS: u64 = 3_600_000;
 const OLD_LOST_AFTER_MS: u64 = 1_800_000;
-/// How long the workers of a gang may take to be prepared.
+/// Timeout for all workers of a gang to be prepared.
 const GANG_MS_MAX: u64 = 1_800_000;
-/// The newest revisions of a deployment whose gateways' figures are kept though they are over.
+/// Number of a deployment's newest revisions whose gateway statistics are retained after they end.
 const REVISIONS_SHOWN: u32 = 8;
 
-/// What follows from who is heard and who is not, and from what has taken too long at `now` of the state's summed clock.
+/// Returns the commands that follow from missed heartbeats and expired timeouts, at `now` on the
+/// state's elapsed clock.
 pub fn monitor(live: &LeaderSoftState, state: &State, now: DurationMs) -> Vec<Command> {
     let mut commands = Vec::new();
     for node in state.nodes.values() {
         commands.extend(judge(live, now, node));
         if node.liveness == Liveness::Lost {
-            // What this leader has not heard of, it may have missed before it led.
+            // If this leader has never seen the node, count only its own tenure: the node may have
+            // sent heartbeats to the previous leader.
             let heard = live.silence(&node.name);
             let silent_ms = heard.map_or_else(|| live.age_ms(), |heard| heard.silent_ms);
             commands.extend(lose(state, live.timeouts(), now, node, silent_ms));
@@ -43,20 +47,20 @@ pub fn monitor(live: &LeaderSoftState, state: &State, now: DurationMs) -> Vec<Co
     commands
 }
 
-/// Lets go of what nobody asks for any more.
+/// Drops worker and revision reports that are no longer needed.
 pub fn forget(live: &LeaderSoftState, state: &State) {
-    // An attempt that this view does not know yet may be newer than it: its reports stay.
+    // Keep the reports of an unknown attempt, which may be newer than this view.
     live.retain_workers(|key| {
         state.unsettled.contains(&key.attempt) || state.attempt(&key.attempt).is_none()
     });
     live.retain_revisions(|key| is_looked_at(state, key));
 }
 
-/// Whether what gateways say of a revision is still asked for: it takes part, or is among the newest that are
-/// shown with their figures.
+/// Returns whether gateway reports for a revision are still needed: it is active, or is one of the
+/// newest revisions, whose statistics are shown.
 fn is_looked_at(state: &State, (project, name, number): &RevisionKey) -> bool {
     let Some(deployment) = state.deployment(project, name) else { return false };
-    // It may be newer than this view.
+    // The revision may be newer than this view.
     let Some(revision) = deployment.revision(*number) else {
         return deployment.revisions.last().is_none_or(|last| last.number < *number);
     };
@@ -64,7 +68,8 @@ fn is_looked_at(state: &State, (project, name, number): &RevisionKey) -> bool {
     revision.state.wants_replicas() || number.saturating_add(REVISIONS_SHOWN) > newest
 }
 
-/// Gangs whose workers were not all prepared in time: those that are hold their devices for nothing.
+/// Stops gangs whose workers were not all prepared in time, because the prepared workers hold their
+/// devices idle.
 fn late_gangs(state: &State, now: DurationMs) -> impl Iterator<Item = Command> + '_ {
     state.unsettled.iter().filter_map(move |key| {
         let (_, attempt) = state.attempt(key)?;
@@ -85,8 +90,9 @@ fn late_gangs(state: &State, now: DurationMs) -> impl Iterator<Item = Command> +
     })
 }
 
-/// Workers whose reports did not come into the state, as when a proposal was refused for want of room, with their nodes. Agents
-/// report a change once, so it is to be taken in again.
+/// Returns the workers, with their nodes, whose reports have not reached the state, for example
+/// because a proposal was rejected for lack of space. Agents report each change only once, so the
+/// leader must ingest these reports again.
 pub fn unapplied_reports<'a>(
     live: &LeaderSoftState,
     state: &'a State,
@@ -121,7 +127,8 @@ fn judge(live: &LeaderSoftState, now: DurationMs, node: &Node) -> Option<Command
     match node.liveness {
         Liveness::Joined => None,
         Liveness::Ready => {
-            // A node that a new leader has not heard yet gets a full period from the leader's start.
+            // A node that a new leader has not seen yet gets a full timeout from the start of that
+            // leadership.
             let silent = match live.silence(&node.name) {
                 Some(heard) => {
                     heard.silent_ms >= timeouts.unreachable_ms()
@@ -140,13 +147,14 @@ fn judge(live: &LeaderSoftState, now: DurationMs, node: &Node) -> Option<Command
                 (false, false) => None,
             }
         }
-        // Only a new session brings it back.
+        // Only a new session revives a lost node.
         Liveness::Lost => None,
     }
 }
 
-/// Lets others take the place of attempts whose time on a lost node is over. `silent_ms`: for how long this leader is
-/// certain to have confirmed no heartbeat of the node.
+/// Declares attempts on a lost node lost once their timeout expires, so that they can be replaced.
+/// `silent_ms` is how long this leader is certain not to have acknowledged a heartbeat from the
+/// node.
 fn lose(
     state: &State,
     timeouts: NodeTimeouts,
@@ -156,8 +164,9 @@ fn lose(
 ) -> Vec<Command> {
     let unheard = unreachable_for(node, timeouts, now);
     let is_over = |key: &&WorkerKey| match state.lease_of(&key.attempt.task) {
-        // Also one that has ended: something of it may live. The state alone does not tell when the node was last
-        // heard: a heartbeat may be confirmed while the word that there are none is being written.
+        // This includes finished attempts, whose processes may still be alive. The state alone does
+        // not show when the node was last seen: a heartbeat may be acknowledged while the entry
+        // that marks the node unreachable is being written.
         Some(lease) => {
             let is_noted = state.attempt(&key.attempt).is_none_or(|(_, one)| one.lease_over);
             !is_noted && unheard.min(silent_ms) >= lease.0
@@ -178,8 +187,9 @@ fn lose(
         .collect()
 }
 
-/// Since when a node is not heard, and when another may take the place of a worker's attempt there, both as wall
-/// time: if it lives, and if the node does not return before.
+/// Returns two wall-clock times: since when the node has been unreachable, and when the worker's
+/// attempt may be replaced unless the node returns. Returns `None` if the node is reachable or the
+/// attempt is no longer active.
 pub fn replaceable_at(
     state: &State,
     timeouts: NodeTimeouts,
@@ -193,12 +203,12 @@ pub fn replaceable_at(
         Liveness::Joined | Liveness::Ready => return None,
     };
     let since = state.clock.wall.0.saturating_sub(unheard);
-    // A node is lost before its attempts are.
+    // An attempt is never lost before its node is.
     let limit = lost_after(state, timeouts, key)?.max(timeouts.lost_ms());
     Some((since, since.saturating_add(limit)))
 }
 
-/// Milliseconds since an unreachable or lost node became unreachable.
+/// Returns the milliseconds since an unreachable or lost node became unreachable.
 fn unreachable_for(node: &Node, timeouts: NodeTimeouts, now: DurationMs) -> u64 {
     let in_liveness = now.0.saturating_sub(node.liveness_since.0);
     if node.liveness != Liveness::Lost {
@@ -209,7 +219,8 @@ fn unreachable_for(node: &Node, timeouts: NodeTimeouts, now: DurationMs) -> u64 
     in_liveness.saturating_add(timeouts.lost_ms()).min(recorded)
 }
 
-/// How long the worker's attempt is waited for, if it lives.
+/// Returns the timeout after which the worker's attempt is declared lost, or `None` if the attempt
+/// is no longer active.
 fn lost_after(state: &State, timeouts: NodeTimeouts, key: &WorkerKey) -> Option<u64> {
     let (task, attempt) = state.attempt(&key.attempt)?;
     if attempt.outcome.is_some() || attempt.number != task.newest() {
@@ -372,7 +383,7 @@ mod tests {
                     u64::MAX,
                 )
             };
-            // A node is lost after two minutes itself.
+            // Two minutes have already passed by the time the node is lost.
             if let Some(more_ms) = (limit_ms - LOST_MS).checked_sub(1) {
                 env.pass(more_ms);
                 assert_eq!(lost(&env), [], "{old_ms} ms old");
@@ -409,10 +420,10 @@ mod tests {
         env.queue("gang-1/b", Vec::new());
         let gang = env.place("gang-1/a", &["n1", "n2"]);
         env.place("gang-1/b", &["n1"]);
-        // This machine's clock is months ahead of the state's: that is no reason.
+        // This machine's clock is months ahead of the state's, which must not trigger the timeout.
         assert_eq!(late_gangs(&env.state, env.state.clock.elapsed).count(), 0);
         env.pass(GANG_MS_MAX);
-        // Only the gang waits for anybody.
+        // Only the gang times out. The single worker waits for no others.
         let late: Vec<_> = late_gangs(&env.state, env.state.clock.elapsed).collect();
         let [Command::StopAttempt(stop)] = late.as_slice() else { panic!("{late:?}") };
         assert_eq!((&stop.attempt, stop.cause), (&gang, Cause::Error));

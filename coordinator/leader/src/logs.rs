@@ -9,7 +9,8 @@ use runyard_state::{SealChannel, State};
 use runyard_types::{NodeName, WorkerKey};
 use tonic::Status;
 
-/// The workers of `node` that ended, whose logs are not whole and that the agent has no more.
+/// Returns the released workers of `node` whose logs are incomplete and that are not in `has`, the
+/// set that the agent still has.
 pub fn missing(state: &State, node: &NodeName, has: &BTreeSet<WorkerKey>) -> BTreeSet<WorkerKey> {
     open_logs(state)
         .filter(|(key, _, worker)| worker.node == *node && !has.contains(key))
@@ -17,8 +18,9 @@ pub fn missing(state: &State, node: &NodeName, has: &BTreeSet<WorkerKey>) -> BTr
         .collect()
 }
 
-/// Those of `lost` whose logs can be closed now. Who has got the rest meanwhile is lost no more; of a gang, the attempt may go on
-/// without a worker, and its result says where the log ends.
+/// Returns the workers in `lost` whose logs can be closed now, and removes those whose logs have
+/// since been completed. The attempt must have ended: a gang's attempt may outlive one worker, and
+/// its result says where the log ends.
 pub fn closable(state: &State, lost: &mut BTreeSet<WorkerKey>) -> Vec<WorkerKey> {
     lost.retain(|key| state.worker(key).is_some_and(|(_, worker)| is_open(worker)));
     let has_ended =
@@ -26,7 +28,7 @@ pub fn closable(state: &State, lost: &mut BTreeSet<WorkerKey>) -> Vec<WorkerKey>
     lost.iter().filter(has_ended).cloned().collect()
 }
 
-/// Workers of which nothing is left but a log that is not whole.
+/// Returns the workers that are released but whose logs are incomplete.
 pub fn open_logs(state: &State) -> impl Iterator<Item = (WorkerKey, &Attempt, &Worker)> {
     let unsettled = state.unsettled.iter().filter_map(|key| Some((key, state.attempt(key)?.1)));
     unsettled
@@ -39,15 +41,17 @@ pub fn open_logs(state: &State) -> impl Iterator<Item = (WorkerKey, &Attempt, &W
         .filter(|(_, _, worker)| is_open(worker))
 }
 
-/// What still has a process or a place in the desired set is the agent's to close, then or when it has left the set.
+/// Returns whether a worker is released with an incomplete log. If a worker still has a process or
+/// is in the desired set, its agent closes the log, either then or once the worker leaves the set.
 fn is_open(worker: &Worker) -> bool {
     worker.phase == WorkerPhase::Released && !worker.log.complete
 }
 
-/// How far the bytes are that a node wants sealed; or the answer, if there is nothing to be done.
+/// Validates a node's request to seal a log segment. Returns `Continue` with the stream's current
+/// progress, or `Break` with the offset to respond with if the segment is already sealed.
 ///
 /// # Errors
-/// They are not that node's to seal, or nobody's.
+/// Fails if the worker does not exist or is on another node.
 pub fn sealed<'a>(
     state: &'a State,
     node: &NodeName,
@@ -57,7 +61,8 @@ pub fn sealed<'a>(
 ) -> Result<ControlFlow<u64, &'a SealProgress>, Status> {
     let run = worker.attempt.task.run();
     if run.is_some_and(|run| state.is_archived(&worker.attempt.task.project, run)) {
-        // All of it is sealed; an agent that lost its memory asks again.
+        // An archived run's logs are fully sealed. An agent that lost its state may repeat the
+        // request.
         return Ok(ControlFlow::Break(request.to));
     }
     let (_, known) = state
@@ -70,7 +75,7 @@ pub fn sealed<'a>(
         SealChannel::Log => &known.log,
         SealChannel::Metrics => &known.metrics,
     };
-    // A repeated seal is answered with how far things are.
+    // Sealing is idempotent: a repeated request returns the current offset.
     let is_repeated = request.to <= sealed.to && (sealed.complete || !request.last);
     Ok(if is_repeated { ControlFlow::Break(sealed.to) } else { ControlFlow::Continue(sealed) })
 }

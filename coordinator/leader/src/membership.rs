@@ -4,8 +4,8 @@ use runyard_consensus::Members;
 use runyard_state::entity::Peer;
 use runyard_state::{RemovePeer, State};
 
-/// Whether two coordinators may vote, though neither can be lost then: an admin wants it so, or the only one that votes is to
-/// leave.
+/// Returns whether the cluster may have two voters, although it then tolerates the loss of neither.
+/// That is allowed if an admin has opted in, or if the only voter is about to leave.
 pub fn allows_two(state: &State, members: &Members) -> bool {
     let is_leaving = |peer: &Peer| {
         peer.removed
@@ -18,7 +18,8 @@ pub fn allows_two(state: &State, members: &Members) -> bool {
     state.settings.allows_two || only.is_some_and(is_leaving)
 }
 
-/// Who takes the place of which peer, of those that have come.
+/// Returns each replacement coordinator that has joined, with the command that removes the peer it
+/// replaces.
 pub fn successors(state: &State) -> impl Iterator<Item = (u64, RemovePeer)> {
     let staying = state.peers.iter().filter(|(_, peer)| !peer.removed);
     staying.filter_map(|(id, peer)| {
@@ -28,7 +29,8 @@ pub fn successors(state: &State) -> impl Iterator<Item = (u64, RemovePeer)> {
     })
 }
 
-/// Whose place another one has taken, with that one: it votes, or follows where the one before did no more.
+/// Returns the completed replacements, in the format of `successors`. A replacement is complete
+/// once the new peer is a voter, or is a learner and the old peer is not a voter either.
 pub fn replaced_peers(state: &State, members: &Members) -> Vec<(u64, RemovePeer)> {
     let votes = |peer: u64| members.voters.contains(&peer);
     let has_place = |(by, remove): &(u64, RemovePeer)| {

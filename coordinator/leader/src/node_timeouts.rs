@@ -89,7 +89,7 @@ pub enum NodeTimeoutError {
 }
 
 impl NodeTimeoutError {
-    /// Tells the operator which values are allowed.
+    /// Returns a message that lists the allowed values.
     pub fn remedy(self) -> String {
         let default = NodeTimeouts::DEFAULT;
         let (setting, max, default) = match self {

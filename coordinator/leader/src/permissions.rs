@@ -3,22 +3,23 @@
 use runyard_state::State;
 use runyard_state::entity::{Role, Run};
 
-/// Whether he on whose behalf a run acts may still deploy, and move aliases.
+/// Checks that the run's owner may still deploy and move aliases.
 ///
 /// # Errors
-/// What he lacks, and what helps.
+/// Returns a message that says what the owner lacks and how to proceed.
 pub fn still_deploys(state: &State, run: &Run) -> Result<(), String> {
     still_may(state, run, Role::Operator).map_err(|lacks| {
         format!("{lacks}; an operator goes on with it: `runyard retry {}`", run.name)
     })
 }
 
-/// Whether he may still have anything run in its project, and give it the project's secrets.
+/// Checks that the run's owner may still run tasks in the project and give them the project's
+/// secrets.
 ///
 /// # Errors
-/// What he lacks, and what helps.
+/// Returns a message that says what the owner lacks and how to proceed.
 pub fn still_submits(state: &State, run: &Run) -> Result<(), String> {
-    // Nobody could take it over yet.
+    // At this state version, another user could not take over the run.
     if !state.knows_who_retried() {
         return Ok(());
     }
@@ -34,9 +35,10 @@ pub fn still_submits(state: &State, run: &Run) -> Result<(), String> {
     })
 }
 
-/// Whether he has at least this role now: that was asked when the run was submitted, which may be days ago.
+/// Checks that the run's owner still has at least `role`. It was checked at submission, but that
+/// may have been days ago.
 fn still_may(state: &State, run: &Run, role: Role) -> Result<(), String> {
-    // A state of a time before there were users: whoever had a token could do everything.
+    // The state predates users: any token had full access.
     if state.users.is_empty() {
         return Ok(());
     }

@@ -4,7 +4,7 @@ use runyard_pipeline::Gate;
 use runyard_state::entity::Run;
 use runyard_state::{Promotion, State};
 
-/// What a pass of the gate moves.
+/// Returns the promotion to perform if `gate` passes, or `None` if the gate has no `promote`.
 pub fn promotion(state: &State, run: &Run, gate: &Gate) -> Result<Option<Promotion>, String> {
     let Some(promote) = &gate.promote else { return Ok(None) };
     let from = state

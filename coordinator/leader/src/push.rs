@@ -12,27 +12,28 @@ use runyard_types::{NodeName, Parent};
 
 use crate::desired_set;
 
-/// What a set may take: what an agent takes in one message, with room for what is said of its workers later.
+/// Size limit of a desired set: the agent's maximum message size, less headroom for data that is
+/// added to its workers later.
 const SET_BYTES_MAX: usize = MESSAGE_BYTES_MAX - (1 << 20);
 
-/// How long a set waits that differs from the one before only in what is gone: the agent loses nothing by it, and what
-/// comes next is sent with it.
+/// How long to delay an update that only removes workers. The delay costs the agent nothing, and
+/// lets the update be coalesced with the next one.
 const GONE_HELD_MS: u64 = 20;
 
-/// What a node was sent in its session.
+/// Tracks what a node has been sent in its current session.
 #[derive(Debug, Default)]
 pub struct PushState {
     sent: Option<Vec<u8>>,
     made_of: Option<DesiredSetInputs>,
-    /// The workers that it was told of.
+    /// The workers that the node has been sent.
     told: BTreeSet<(String, String)>,
-    /// Until when a set waits in which something is gone, and nothing is new.
+    /// The time until which a removal-only update is delayed.
     pub held_ms: Option<u64>,
 }
 
 impl PushState {
-    /// The set that the node is to be sent now; `None` if that changes nothing for it. `now_ms` is of a clock that only goes
-    /// on.
+    /// Returns the desired set to send to the node now, or `None` if there is nothing to send.
+    /// `now_ms` must come from a monotonic clock.
     pub fn next(
         &mut self,
         view: &StateView,
@@ -48,7 +49,7 @@ impl PushState {
         let both = basis.as_ref().zip(self.made_of.as_ref());
         let only_gone = both.is_some_and(|(basis, before)| basis.only_lacks(before));
         if only_gone && *self.held_ms.get_or_insert(now_ms + GONE_HELD_MS) > now_ms {
-            // Looked at again when more has changed, or then.
+            // Check again at the next state change or at `held_ms`.
             return None;
         }
         self.held_ms = None;
@@ -67,17 +68,18 @@ impl PushState {
     }
 }
 
-/// All of the state that the set of a node is made of, beside what never changes: while it is the same, so is the
-/// set, and a group of many nodes need not make the sets of all for each change of one.
+/// The mutable parts of the state from which a node's desired set is derived. While they are
+/// unchanged, so is the set, which saves a large cluster from recomputing every node's set on each
+/// change.
 #[derive(Debug)]
 struct DesiredSetInputs {
-    /// The node, and those whose address the ranks of its gangs are told.
+    /// The node itself, followed by the nodes whose addresses its gang workers receive.
     nodes: Vec<Arc<Node>>,
     tasks: Vec<Arc<Task>>,
 }
 
 impl DesiredSetInputs {
-    /// `None` where deployments go into the set.
+    /// Collects the inputs for a node. Returns `None` if its set depends on deployments.
     fn of(state: &State, name: &NodeName) -> Option<Self> {
         let node = state.nodes.get(name)?;
         if !node.gateway.is_empty() && !state.deployments.is_empty() {
@@ -99,8 +101,9 @@ impl DesiredSetInputs {
         Some(Self { nodes, tasks })
     }
 
-    /// Whether a set made of this names none that one made of `before` does not, and nothing in it waits for a word:
-    /// no stop, and no worker of a gang. Who waits for a room needs none to take it.
+    /// Returns whether the set built from these inputs adds no workers to the one built from
+    /// `before`, and has nothing that awaits an update: no stop and no gang worker. A prefetched
+    /// worker needs no update in order to start.
     fn only_lacks(&self, before: &Self) -> bool {
         let (Some(node), Some(known)) = (self.nodes.first(), before.nodes.first()) else {
             return false;
@@ -115,7 +118,7 @@ impl DesiredSetInputs {
 }
 
 impl PartialEq for DesiredSetInputs {
-    /// By identity: whatever changed is another.
+    /// Compares by pointer identity, because any change creates a new `Arc`.
     fn eq(&self, other: &Self) -> bool {
         fn same<T>(one: &[Arc<T>], other: &[Arc<T>]) -> bool {
             one.len() == other.len() && one.iter().zip(other).all(|(a, b)| Arc::ptr_eq(a, b))

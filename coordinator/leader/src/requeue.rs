@@ -5,10 +5,10 @@ use std::time::Duration;
 /// When the next pass is due.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Requeue {
-    /// At this time at the latest.
+    /// After this delay at the latest.
     After(Duration),
-    /// When something changes: no clock is waited for.
+    /// On the next change, with no timer.
     OnChange,
-    /// The same, and without a rest: there was nothing to look at, so the pass cost nothing.
+    /// On the next change, and without a pause: this pass had nothing to do and so cost nothing.
     Idle,
 }

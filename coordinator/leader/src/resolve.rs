@@ -15,19 +15,19 @@ use crate::stage_spec;
 
 pub type ResolveFailure = (Cause, String);
 
-/// What the state alone says of a waiting task.
+/// What the state alone determines about a waiting task.
 #[derive(Debug)]
 pub enum TaskReadiness {
-    /// This becomes of it.
+    /// The task is resolved as given.
     Is(Resolution),
-    /// It runs, or begins, with these inputs, unless equal work was done before.
+    /// The task runs with these inputs, unless its result is cached.
     Runs(Vec<ResolvedInput>),
 }
 
-/// What becomes of a waiting task, as far as the state tells.
+/// Decides what happens to a waiting task, based on the state alone.
 ///
 /// # Errors
-/// It can't begin: by whose fault, and why.
+/// Returns the cause and reason if the task cannot start.
 pub fn outlook(
     state: &State,
     run: &Run,
@@ -39,24 +39,24 @@ pub fn outlook(
         return Ok(TaskReadiness::Is(Resolution::Fail { cause, reason }));
     }
     let env = TaskEnv { state, run, stage, task };
-    // A reference task belongs to its gate, which has looked already.
+    // A reference task belongs to its gate, which has already checked the skip conditions.
     if task.variant.is_none()
         && let Some(reason) = skipped(run, stage, &env)?
     {
         return Ok(TaskReadiness::Is(Resolution::Skip { reason }));
     }
     let inputs = inputs(state, run, stage, task)?;
-    // Which image a tag names, the state does not tell.
+    // A stage with an image still needs its tag resolved, which the state cannot do.
     Ok(match stage_spec::runs_on_coordinator(stage) && stage.image.is_none() {
         true => TaskReadiness::Is(Resolution::Begin { inputs }),
         false => TaskReadiness::Runs(inputs),
     })
 }
 
-/// The variables of a task that runs.
+/// Evaluates the environment variables of a task that will run.
 ///
 /// # Errors
-/// One has no value: by whose fault, and why.
+/// Returns the cause and reason if a variable cannot be evaluated.
 pub fn variables(
     state: &State,
     run: &Run,
@@ -66,7 +66,7 @@ pub fn variables(
     TaskEnv { state, run, stage, task }.variables().map_err(|reason| (Cause::Error, reason))
 }
 
-/// Why the task is skipped, if it is.
+/// Returns the reason for skipping the task, or `None` if it is not skipped.
 fn skipped(run: &Run, stage: &Stage, env: &TaskEnv<'_>) -> Result<Option<String>, ResolveFailure> {
     let blocked = || {
         stage
@@ -153,7 +153,8 @@ fn inputs(
     Ok(resolved)
 }
 
-/// An output of another stage: of its only task, or of each task of its matrix in a folder of its label.
+/// Resolves an input to another stage's output: that of its only task or, for a matrix, that of
+/// each task in a subdirectory named after the task's label.
 fn from_stage(
     state: &State,
     run: &Run,
@@ -186,7 +187,7 @@ fn from_stage(
     Ok(resolved)
 }
 
-/// The root of a model at a version or alias.
+/// Returns the root digest of a model at a version or alias.
 pub fn model_root(
     state: &State,
     project: &ProjectName,
@@ -195,7 +196,7 @@ pub fn model_root(
     model_version(state, project, model).map(|version| version.root)
 }
 
-/// The version that a model is at, by number or alias.
+/// Resolves a model reference, by number or alias, to a version.
 pub fn model_version<'a>(
     state: &'a State,
     project: &ProjectName,

@@ -6,10 +6,10 @@ use tonic::Status;
 
 use crate::soft_state::RevisionKey;
 
-/// Whether a group of that generation, whose log ends at `reached`, may tell the node what to do.
+/// Checks that a cluster at `generation`, whose log ends at index `reached`, may control the node.
 ///
 /// # Errors
-/// The node has obeyed what this group knows nothing of.
+/// Fails if the node has acted on a later generation or log index than this cluster has.
 pub fn admit(node: &NodeName, hello: &Hello, generation: u64, reached: u64) -> Result<(), Status> {
     if hello.generation > generation {
         return Err(Status::failed_precondition(format!(
@@ -26,7 +26,7 @@ pub fn admit(node: &NodeName, hello: &Hello, generation: u64, reached: u64) -> R
     Ok(())
 }
 
-/// The revision that a gateway reports on.
+/// Returns the key of the revision that a gateway's report is about.
 pub(crate) fn revision_key(report: &RevisionReport) -> Option<RevisionKey> {
     let project = ProjectName::new(&report.project).ok()?;
     Some((project, DeploymentName::new(&report.deployment).ok()?, report.revision))

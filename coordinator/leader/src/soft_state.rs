@@ -1,4 +1,5 @@
-//! What the leader knows beyond the truth: it is told again by the agents after a failover.
+//! The leader's soft state: in-memory data that is not replicated, and that agents report again
+//! after a failover.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -19,10 +20,11 @@ use tokio::time::timeout;
 use crate::gpu_samples::GpuTrends;
 use crate::node_timeouts::NodeTimeouts;
 
-/// Where messages to an agent go. In a box, for a place is kept for each of 32 of them.
+/// The channel for messages to an agent. Messages are boxed because the channel preallocates 32
+/// slots.
 pub type SessionSender = mpsc::Sender<Box<ToAgent>>;
 
-/// The open session of a node.
+/// A handle to a node's open session.
 #[derive(Debug, Clone)]
 pub struct SessionHandle {
     pub id: u64,
@@ -30,49 +32,53 @@ pub struct SessionHandle {
     pub capabilities: AgentCapabilities,
 }
 
-/// What an agent can do that older ones can't.
+/// Optional agent features that older agents lack.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct AgentCapabilities {
-    /// Say what a mount holds.
+    /// The agent can fingerprint the contents of a mount.
     pub survey: bool,
-    /// Let users into its workers.
+    /// The agent can give users interactive access to its workers.
     pub enter: bool,
-    /// Go on as another program.
+    /// The agent can upgrade itself to another binary.
     pub upgrade: bool,
-    /// Look whether they reach each other.
+    /// The agent can probe connectivity to other nodes.
     pub meet: bool,
 }
 
-/// What is known of a node's connection. Times are those of [`LeaderSoftState::age_ms`].
+/// The state of a node's connection. Times are on the [`LeaderSoftState::age_ms`] clock.
 #[derive(Debug)]
 struct AgentConnection {
     session: Option<SessionHandle>,
     heard_ms: u64,
-    /// When the last session broke with none following; `None` while one is open.
+    /// When the last session closed without a successor. `None` while a session is open.
     reset_ms: Option<u64>,
-    /// It has said hello since its last session was opened.
+    /// Whether the agent has sent a hello since its last session was opened.
     greeted: bool,
-    /// What its driver told last, encoded: so it takes a quarter of the memory, and few ask for it.
+    /// The latest device report. Stored encoded, because that takes a quarter of the memory and it
+    /// is rarely read.
     devices: Vec<u8>,
     trends: GpuTrends,
-    /// When the certificate ends that the open session was begun with.
+    /// Expiry time of the certificate that opened the session.
     certificate_until_ms: u64,
-    /// Fingerprints of the authorities that the agent believes, sorted; none of one that learns of no other.
+    /// Sorted fingerprints of the CAs that the agent trusts. Empty if the agent cannot learn of
+    /// other CAs.
     authorities: Vec<String>,
-    /// It was asked in this session to renew its certificate, so that it learns of others.
+    /// Whether the agent was asked in this session to renew its certificate, which gives it the
+    /// current CAs.
     is_to_renew: bool,
-    /// How its agent says that the host is.
+    /// The host's health, as reported by the agent.
     health: NodeHealth,
-    /// How far its clock is ahead of ours, as its agent finds.
+    /// How far the node's clock is ahead of the leader's, as measured by the agent.
     clock_ahead_ms: i64,
 }
 
-/// Once another coordinator leads, agents come to it within so long.
+/// Time within which agents reconnect after a leader change.
 const RECONNECT_TIMEOUT_MS: u64 = 5_000;
-/// Orphans of a node that are told apart; beyond, some must be stopped before others are listed.
+/// Maximum number of orphans tracked per node. Further ones are listed only after some have been
+/// stopped.
 const ORPHANS_MAX: usize = 1_000;
 
-/// A revision of a deployment of a project.
+/// Identifies a revision by project, deployment and number.
 pub type RevisionKey = (ProjectName, DeploymentName, u32);
 
 #[derive(Debug, Default)]
@@ -81,16 +87,17 @@ struct SoftStateInner {
     workers: BTreeMap<WorkerKey, WorkerReport>,
     revisions: BTreeMap<(RevisionKey, NodeName), RevisionReport>,
     next_session: u64,
-    /// When what costs much was last done, by its name.
+    /// When each rate-limited operation last ran, by name.
     done_ms: BTreeMap<&'static str, u64>,
-    /// Workers that a node has and nobody knows.
+    /// Workers that a node has but the state does not know.
     orphans: BTreeMap<NodeName, BTreeSet<WorkerKey>>,
-    /// Projects whose work a node has had since this process leads: what is left of it may still be on its way.
+    /// The projects whose work each node has run during this leadership. Data from that work may
+    /// still be in transit.
     grants: BTreeSet<(NodeName, ProjectName)>,
 }
 
 impl SoftStateInner {
-    /// That of a node, which is new now if it was never heard.
+    /// Returns a node's connection state, creating it if the node has not been seen yet.
     fn contact(&mut self, node: &NodeName, now_ms: u64) -> &mut AgentConnection {
         self.contacts.entry(node.clone()).or_insert_with(|| AgentConnection {
             session: None,
@@ -108,15 +115,15 @@ impl SoftStateInner {
     }
 }
 
-/// Silence and reset of a node, as the liveness monitor sees them.
+/// How long a node has been silent or disconnected, for the liveness monitor.
 #[derive(Debug, Clone, Copy)]
 pub struct NodeSilence {
     pub silent_ms: u64,
-    /// Since the session broke, if none is open.
+    /// Time since the session closed, if none is open.
     pub reset_ms: Option<u64>,
 }
 
-/// Milliseconds since somebody leads, by a clock that only goes on.
+/// A monotonic clock of the milliseconds since this coordinator became leader.
 struct LeaderClock(Box<dyn Fn() -> u64 + Send + Sync>);
 
 impl fmt::Debug for LeaderClock {
@@ -125,13 +132,13 @@ impl fmt::Debug for LeaderClock {
     }
 }
 
-/// The leader's memory.
+/// The leader's in-memory state about agents, which is not replicated.
 #[derive(Debug)]
 pub struct LeaderSoftState {
     inner: Mutex<SoftStateInner>,
     age: LeaderClock,
     timeouts: NodeTimeouts,
-    /// Moves whenever a report came, so that reconcilers wake.
+    /// A counter that advances with every report, to wake the controllers.
     pub reports: watch::Sender<u64>,
 }
 
@@ -147,7 +154,7 @@ impl LeaderSoftState {
         Self::by(move || begun.elapsed().as_millis() as u64)
     }
 
-    /// The memory of a leader whose clock is not this machine's. `age_ms` never goes back.
+    /// Creates soft state with a custom clock. `age_ms` must be monotonic.
     pub fn by(age_ms: impl Fn() -> u64 + Send + Sync + 'static) -> Self {
         let age = LeaderClock(Box::new(age_ms));
         let timeouts = NodeTimeouts::DEFAULT;
@@ -159,12 +166,12 @@ impl LeaderSoftState {
         Self { timeouts, ..self }
     }
 
-    /// The liveness timeouts that this coordinator applies.
+    /// Returns the liveness timeouts that this coordinator applies.
     pub fn timeouts(&self) -> NodeTimeouts {
         self.timeouts
     }
 
-    /// For how long this process leads.
+    /// Returns how long this coordinator has been the leader.
     pub fn age_ms(&self) -> u64 {
         self.age.0()
     }
@@ -173,8 +180,9 @@ impl LeaderSoftState {
         f(&mut self.inner.lock().unwrap_or_else(std::sync::PoisonError::into_inner))
     }
 
-    /// Notes that a node says hello. The state calls it ready before its session is open, and it is not silent meanwhile. That
-    /// counts once: one whose hellos are refused again and again is not there.
+    /// Records a node's hello as a sign of life, because the state marks the node ready before its
+    /// session is open. This counts only once per session, so that a node whose hellos are
+    /// repeatedly rejected does not appear alive.
     pub fn record_hello(&self, node: &NodeName) {
         let now_ms = self.age_ms();
         self.with(|inner| {
@@ -185,7 +193,7 @@ impl LeaderSoftState {
         });
     }
 
-    /// Opens a session, taking over from an older one of the node.
+    /// Opens a session, replacing any older session of the node, and returns its ID.
     pub fn open_session(
         &self,
         node: &NodeName,
@@ -201,16 +209,16 @@ impl LeaderSoftState {
             contact.heard_ms = now_ms;
             contact.reset_ms = None;
             contact.greeted = false;
-            // What its gateway did meanwhile it tells first of all.
+            // Drop the gateway's old reports. Its current status is the first thing that it sends.
             inner.revisions.retain(|(_, of), _| of != node);
             id
         });
-        // What waits for a node may go there now.
+        // Queued tasks may now be placed on the node.
         self.notify();
         id
     }
 
-    /// Those of these nodes that have no open session.
+    /// Returns those of `nodes` that have no open session.
     pub(crate) fn absent<'a>(
         &self,
         nodes: impl Iterator<Item = &'a NodeName>,
@@ -223,7 +231,7 @@ impl LeaderSoftState {
         })
     }
 
-    /// Notes that a session broke, unless another has taken over.
+    /// Records that a session has closed, unless another one has replaced it.
     pub fn close_session(&self, node: &NodeName, id: u64) {
         let now_ms = self.age_ms();
         self.with(|inner| {
@@ -236,8 +244,8 @@ impl LeaderSoftState {
         });
     }
 
-    /// Notes until when the certificate holds with which a node has its session, and by which authorities its agent knows
-    /// the group.
+    /// Records the expiry time of the certificate of a node's session, and the CAs that its agent
+    /// trusts.
     pub fn note_certificate(&self, node: &NodeName, until_ms: u64, mut authorities: Vec<String>) {
         authorities.sort();
         self.with(|inner| {
@@ -249,7 +257,7 @@ impl LeaderSoftState {
         });
     }
 
-    /// Until when that certificate holds; 0 without an open session.
+    /// Returns the expiry time of the certificate of a node's session, or 0 if no session is open.
     pub fn certificate_until_ms(&self, node: &NodeName) -> u64 {
         self.with(|inner| {
             let contact = inner.contacts.get(node).filter(|contact| contact.session.is_some());
@@ -257,7 +265,7 @@ impl LeaderSoftState {
         })
     }
 
-    /// The authorities that the agent of a node believes; `None` without an open session.
+    /// Returns the CAs that a node's agent trusts, or `None` if no session is open.
     pub fn authorities(&self, node: &NodeName) -> Option<Vec<String>> {
         self.with(|inner| {
             let contact = inner.contacts.get(node).filter(|contact| contact.session.is_some())?;
@@ -265,7 +273,8 @@ impl LeaderSoftState {
         })
     }
 
-    /// Up to `max` agents that believe others than these, and were not asked in their session to renew; now they are.
+    /// Returns up to `max` agents whose trusted CAs differ from `authorities` and that have not
+    /// been asked to renew in their current session. Marks them as asked.
     pub fn ask_to_renew(&self, authorities: &[String], max: usize) -> Vec<SessionSender> {
         self.with(|inner| {
             let behind = inner.contacts.values_mut().filter(|contact| {
@@ -275,7 +284,8 @@ impl LeaderSoftState {
             });
             let asked = behind.filter_map(|contact| {
                 let send = contact.session.as_ref()?.send.clone();
-                // One that is too busy to hear it is asked another time: its session may last for weeks.
+                // If the agent's channel is full, leave it to be asked later, because its session
+                // may last for weeks.
                 contact.is_to_renew = send.capacity() > 0;
                 contact.is_to_renew.then_some(send)
             });
@@ -287,7 +297,7 @@ impl LeaderSoftState {
         self.with(|inner| inner.contacts.get(node)?.session.clone())
     }
 
-    /// The same for whoever needs it now: while others have just led, a node that is about to come back is waited for.
+    /// Returns the node's session. Shortly after a leader change, waits for the node to reconnect.
     pub async fn wait_for_session(&self, node: &NodeName) -> Option<SessionHandle> {
         let mut reports = self.reports.subscribe();
         loop {
@@ -296,12 +306,12 @@ impl LeaderSoftState {
             if session.is_some() || left_ms == 0 {
                 return session;
             }
-            // What has changed is seen above, and so is that time is up.
+            // The next iteration detects both a change and a timeout.
             let _ = timeout(Duration::from_millis(left_ms), reports.changed()).await;
         }
     }
 
-    /// Notes a sign of life; false if the node has no such session.
+    /// Records a heartbeat. Returns `false` if `session` is not the node's open session.
     pub fn record_heartbeat(&self, node: &NodeName, session: u64) -> bool {
         let now_ms = self.age_ms();
         self.with(|inner| match inner.contacts.get_mut(node) {
@@ -313,14 +323,15 @@ impl LeaderSoftState {
         })
     }
 
-    /// The same of a heartbeat that has reached a leader which still is one. False: the node is to say hello, and so is one
-    /// that is taken for lost, for others may have the place of its work.
+    /// Records a heartbeat that reached a coordinator that is confirmed to still be the leader.
+    /// Returns `false` if the node must send a new hello. That includes a lost node, whose work may
+    /// have been replaced.
     pub fn confirms(&self, state: &State, node: &NodeName, session: u64) -> bool {
         let is_lost = state.nodes.get(node).is_none_or(|n| n.liveness == Liveness::Lost);
         !is_lost && self.record_heartbeat(node, session)
     }
 
-    /// How long ago a node was heard; `None` if never since this process leads.
+    /// Returns how long ago a node was last seen, or `None` if this leader has never seen it.
     pub fn silence(&self, node: &NodeName) -> Option<NodeSilence> {
         let now_ms = self.age_ms();
         self.with(|inner| {
@@ -348,7 +359,7 @@ impl LeaderSoftState {
         });
     }
 
-    /// How far a node's clock is ahead of ours; 0 also without an open session.
+    /// Returns how far a node's clock is ahead of the leader's, or 0 if no session is open.
     pub fn clock_ahead_ms(&self, node: &NodeName) -> i64 {
         self.with(|inner| {
             let contact = inner.contacts.get(node).filter(|contact| contact.session.is_some());
@@ -356,7 +367,8 @@ impl LeaderSoftState {
         })
     }
 
-    /// Who has the most of a node's full disk, whatever their project; empty if it is not full.
+    /// Describes the largest users of a node's full disk, across all projects. Empty if the disk is
+    /// not full.
     pub fn disk_owners(&self, node: &NodeName) -> String {
         self.with(|inner| {
             let contact = inner.contacts.get(node);
@@ -364,7 +376,7 @@ impl LeaderSoftState {
         })
     }
 
-    /// What a node's agent says of the last order to go on as another program.
+    /// Returns the agent's report on its last upgrade request.
     pub fn upgrade(&self, node: &NodeName) -> Option<UpgradeReport> {
         self.with(|inner| inner.contacts.get(node)?.health.upgrade.clone())
     }
@@ -380,7 +392,7 @@ impl LeaderSoftState {
         });
     }
 
-    /// What a device has done of late for the worker that has it, the oldest first.
+    /// Returns a device's recent samples under its current worker, oldest first.
     pub fn trend(&self, node: &NodeName, device: &str) -> Vec<DeviceSample> {
         let of = |contact: &AgentConnection| contact.trends.of(device);
         self.with(|inner| inner.contacts.get(node).map(of).unwrap_or_default())
@@ -388,13 +400,13 @@ impl LeaderSoftState {
 
     pub fn devices(&self, node: &NodeName) -> Vec<Device> {
         let told = self.with(|inner| Some(inner.contacts.get(node)?.devices.clone()));
-        // It was encoded here.
+        // Decoding cannot fail, because `set_devices` encoded it.
         told.and_then(|told| Report::decode(&*told).ok()).unwrap_or_default().devices
     }
 
     pub(crate) fn set_worker(&self, key: WorkerKey, report: WorkerReport) {
         self.with(|inner| {
-            // Reports go forward only: one that was overtaken must not erase a result.
+            // Phases only advance: a stale report must not erase a result.
             let overtaken = inner.workers.get(&key).is_some_and(|known| known.phase > report.phase);
             if !overtaken {
                 inner.workers.insert(key, report);
@@ -402,7 +414,7 @@ impl LeaderSoftState {
         });
     }
 
-    /// Notes that a node has, or had, work of a project.
+    /// Records that a node runs, or has run, work of a project.
     pub fn grant(&self, node: &NodeName, project: &ProjectName) {
         self.with(|inner| {
             inner.grants.insert((node.clone(), project.clone()));
@@ -413,17 +425,17 @@ impl LeaderSoftState {
         self.with(|inner| inner.grants.contains(&(node.clone(), project.clone())))
     }
 
-    /// What was last told of a worker.
+    /// Returns the latest report on a worker.
     pub fn worker(&self, key: &WorkerKey) -> Option<WorkerReport> {
         self.with(|inner| inner.workers.get(key).cloned())
     }
 
-    /// Forgets workers that are no longer of interest.
+    /// Drops the reports of the workers that `keep` rejects.
     pub(crate) fn retain_workers(&self, keep: impl Fn(&WorkerKey) -> bool) {
         self.with(|inner| inner.workers.retain(|key, _| keep(key)));
     }
 
-    /// Notes a worker that a node has and nobody knows.
+    /// Records a worker that a node has but the state does not know.
     pub(crate) fn add_orphan(&self, node: &NodeName, key: WorkerKey) {
         self.with(|inner| {
             let orphans = inner.orphans.entry(node.clone()).or_default();
@@ -433,7 +445,7 @@ impl LeaderSoftState {
         });
     }
 
-    /// Notes that nothing is left of a worker.
+    /// Records that an orphaned worker is gone.
     pub(crate) fn drop_orphan(&self, node: &NodeName, key: &WorkerKey) {
         self.with(|inner| {
             if let Some(orphans) = inner.orphans.get_mut(node) {
@@ -442,7 +454,7 @@ impl LeaderSoftState {
         });
     }
 
-    /// Forgets a node that is no longer part of the group.
+    /// Forgets a node that was removed from the cluster.
     pub fn forget(&self, node: &NodeName) {
         self.with(|inner| {
             inner.contacts.remove(node);
@@ -452,7 +464,7 @@ impl LeaderSoftState {
         });
     }
 
-    /// Forgets a node's: a hello names them all again.
+    /// Clears a node's orphans, because its hello lists them all again.
     pub fn clear_orphans(&self, node: &NodeName) {
         self.with(|inner| drop(inner.orphans.remove(node)));
     }
@@ -461,7 +473,7 @@ impl LeaderSoftState {
         self.with(|inner| inner.orphans.get(node).cloned().unwrap_or_default())
     }
 
-    /// Projects whose work the node has had.
+    /// Returns the projects whose work the node has run.
     pub fn projects(&self, node: &NodeName) -> Vec<ProjectName> {
         self.with(|inner| {
             let own = inner.grants.iter().filter(|(owner, _)| owner == node);
@@ -469,7 +481,7 @@ impl LeaderSoftState {
         })
     }
 
-    /// Forgets revisions that are no longer of interest.
+    /// Drops the reports of the revisions that `keep` rejects.
     pub(crate) fn retain_revisions(&self, keep: impl Fn(&RevisionKey) -> bool) {
         self.with(|inner| inner.revisions.retain(|(key, _), _| keep(key)));
     }
@@ -478,7 +490,7 @@ impl LeaderSoftState {
         self.with(|inner| drop(inner.revisions.insert((key, node.clone()), report)));
     }
 
-    /// What each gateway says of a revision.
+    /// Returns every gateway's report on a revision.
     pub fn revision(&self, key: &RevisionKey) -> Vec<RevisionReport> {
         self.with(|inner| {
             inner
@@ -490,7 +502,7 @@ impl LeaderSoftState {
         })
     }
 
-    /// What the gateway of a node says of a revision in its open session.
+    /// Returns the report on a revision that a node's gateway sent in its open session.
     pub(crate) fn revision_at(&self, node: &NodeName, key: &RevisionKey) -> Option<RevisionReport> {
         self.with(|inner| {
             inner.contacts.get(node)?.session.as_ref()?;
@@ -498,7 +510,8 @@ impl LeaderSoftState {
         })
     }
 
-    /// Whether something costly was not done for so long; it is done now.
+    /// Rate-limits the expensive operation `what`: returns `true`, and records it as done now, if
+    /// it has not run for `every`.
     pub(crate) fn is_due(&self, what: &'static str, every: Duration) -> bool {
         let (now_ms, every_ms) = (self.age_ms(), every.as_millis() as u64);
         self.with(|inner| {

@@ -1,4 +1,4 @@
-//! What of a run a stage sees: its parameters, command and Python environment.
+//! Derives a stage's parameters, command and Python environment from its run.
 
 use std::collections::BTreeMap;
 
@@ -7,11 +7,12 @@ use runyard_proto::agent as wire;
 use runyard_state::entity::{PythonEnvironment, Run};
 use runyard_types::Name;
 
-/// The parameters that a stage is given, and that count for its content key.
+/// Returns the parameters that a stage receives and that are part of its cache key.
 ///
-/// A parameter that stages mention (in their command, variables, arguments or condition) belongs to these
-/// stages and to those whose code reads it, so that changing it leaves the others' results valid. One that no
-/// stage mentions may be read by any script, and belongs to all.
+/// A parameter that some stages reference (in their command, variables, arguments or condition)
+/// goes only to those stages and to stages whose code reads it, so that changing it does not
+/// invalidate the other stages' cached results. A parameter that no stage references could be read
+/// by any script, and goes to all stages.
 pub(crate) fn visible_params(run: &Run, stage: &Stage) -> BTreeMap<Name, String> {
     run.params
         .iter()
@@ -24,7 +25,7 @@ pub(crate) fn visible_params(run: &Run, stage: &Stage) -> BTreeMap<Name, String>
         .collect()
 }
 
-/// Whether the pipeline file says that the stage takes the parameter.
+/// Returns whether the stage's definition in the pipeline file references the parameter.
 pub fn mentions(stage: &Stage, name: &Name) -> bool {
     if stage.args.is_some() {
         return true;
@@ -39,7 +40,7 @@ pub fn mentions(stage: &Stage, name: &Name) -> bool {
         .any(|text| names(text, &variable) || text.contains(&field))
 }
 
-/// Whether `text` has `word` as a whole word.
+/// Returns whether `text` contains `word` as a whole word.
 pub fn names(text: &str, word: &str) -> bool {
     let part = |c: Option<char>| c.is_some_and(|c| c.is_ascii_alphanumeric() || c == '_');
     text.match_indices(word).any(|(at, _)| {
@@ -47,13 +48,14 @@ pub fn names(text: &str, word: &str) -> bool {
     })
 }
 
-/// The command with the parameters appended, if the stage asks for it.
+/// Returns the stage's command, with the parameters appended if the stage sets `args`.
 pub(crate) fn command(run: &Run, stage: &Stage) -> String {
     let params: Vec<Name> = visible_params(run, stage).into_keys().collect();
     command_with_args(stage.command().unwrap_or_default(), stage.args, &params)
 }
 
-/// Tells torchrun the worker's place in its gang. Addresses of IPv6 it takes in brackets.
+/// A shell script that passes the worker's position in its gang to torchrun. torchrun needs IPv6
+/// addresses in brackets.
 const TORCHRUN: &str = r#"
 command -v torchrun > /dev/null || {
   echo '`launch: torchrun` takes torchrun from the environment of the stage, and it is not there:' >&2
@@ -65,12 +67,14 @@ exec torchrun --nnodes="$NNODES" --node_rank="$NODE_RANK" --nproc_per_node="$NPR
   --master_addr="$at" --master_port="$MASTER_PORT" --no_python /bin/sh -c "$1"
 "#;
 
-/// The words that have torchrun, which the stage's environment has, start a command once for each device.
+/// Returns the argv that runs `command` once per device, using the torchrun in the stage's
+/// environment.
 pub(crate) fn by_torchrun(command: &str) -> Vec<String> {
     ["/bin/sh", "-c", TORCHRUN, "torchrun", command].map(str::to_owned).into()
 }
 
-/// The Python environment as the agent builds it; the files are those of the code snapshot.
+/// Returns the specification from which the agent builds the stage's Python environment. Its paths
+/// refer to the code snapshot.
 pub(crate) fn python_environment(stage: &Stage) -> Option<PythonEnvironment> {
     let python = stage.python.as_ref()?;
     let mut environment = PythonEnvironment {
@@ -94,7 +98,7 @@ pub(crate) fn python_environment(stage: &Stage) -> Option<PythonEnvironment> {
     Some(environment)
 }
 
-/// The same as a message.
+/// Returns the stage's Python environment as a wire message.
 pub(crate) fn python(stage: &Stage) -> Option<wire::Python> {
     let python = python_environment(stage)?;
     Some(wire::Python {
@@ -106,7 +110,7 @@ pub(crate) fn python(stage: &Stage) -> Option<wire::Python> {
     })
 }
 
-/// Whether the leader itself carries out a stage.
+/// Returns whether the leader runs the stage itself, as it does gates and deploy stages.
 pub fn runs_on_coordinator(stage: &Stage) -> bool {
     matches!(stage.kind, StageKind::Gate(_) | StageKind::Deploy(_))
 }

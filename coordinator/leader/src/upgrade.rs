@@ -10,12 +10,13 @@ use runyard_types::{DurationMs, NodeName};
 
 use crate::soft_state::LeaderSoftState;
 
-/// How long an agent may take to fetch a program, beside what it has to work as that. Its link may be slow.
+/// Time allowed for an agent to download the new binary, on top of the time allowed to start
+/// running it. The agent's link may be slow.
 const FETCH_TIMEOUT_MS: u64 = 30 * 60_000;
-/// How long after that a node may take until it was well for long enough.
+/// Time allowed for an upgraded node to become stably healthy, on top of the settling period.
 const HEALTHY_TIMEOUT_MS: u64 = 10 * 60_000;
 
-/// What is to be noted of the upgrade that is under way.
+/// Returns the commands that advance the upgrade in progress.
 pub(crate) fn advance(live: &LeaderSoftState, state: &State, now: DurationMs) -> Vec<Command> {
     let Some(upgrade) = state.upgrade.as_deref() else { return Vec::new() };
     let mut steps: Vec<(&NodeName, UpgradeStep)> = upgrade
@@ -30,7 +31,8 @@ pub(crate) fn advance(live: &LeaderSoftState, state: &State, now: DurationMs) ->
             Some((name, step?))
         })
         .collect();
-    // The next ones only when the last are all well: what is wrong with a program may take a moment to show.
+    // Start the next batch only when the whole previous batch is healthy, because a faulty binary
+    // may take a moment to show.
     if upgrade.state == UpgradeState::Running && upgrade.moving().next().is_none() {
         steps.extend(next(live, state, upgrade));
     }
@@ -38,7 +40,8 @@ pub(crate) fn advance(live: &LeaderSoftState, state: &State, now: DurationMs) ->
     steps.into_iter().map(|one| Command::StepUpgrade(step(one))).collect()
 }
 
-/// Whether the agent has said what came of its order.
+/// Returns the next step for a node that was asked to upgrade, once its agent has reported the
+/// outcome or timed out.
 fn asked(
     live: &LeaderSoftState,
     upgrade: &Upgrade,
@@ -59,7 +62,7 @@ fn asked(
     if node.liveness == Liveness::Lost {
         return fail("it is lost since it was asked".into());
     }
-    // It may have to put the old program back as well.
+    // Allow twice the time, because the agent may also have to restore the old binary.
     let limit = upgrade.within.0.saturating_mul(2).saturating_add(FETCH_TIMEOUT_MS);
     if now.0.saturating_sub(order.since.0) <= limit {
         return None;
@@ -94,7 +97,8 @@ fn settling(
     })
 }
 
-/// Why a node is not well; `ill`: so many of its devices were not before.
+/// Returns why a node is unhealthy. `ill` is the number of its devices that were already unhealthy
+/// before the upgrade.
 fn unwell(node: &Node, ill: u32) -> Option<String> {
     if node.liveness != Liveness::Ready {
         return Some(format!("it is {}", node.liveness.as_str()));
@@ -105,10 +109,11 @@ fn unwell(node: &Node, ill: u32) -> Option<String> {
     node.trouble.clone().or(more)
 }
 
-/// How long after a change of the leader agents may take to open their sessions.
+/// Time allowed for agents to open their sessions after a leader change.
 const RECONNECT_TIMEOUT_MS: u64 = 15_000;
 
-/// The next batch. Who can't be asked now is passed over, and left as it is when nobody else remains.
+/// Selects the next batch of nodes. Nodes that cannot be upgraded now are deferred, and are skipped
+/// for good once no other nodes remain.
 fn next<'a>(
     live: &LeaderSoftState,
     state: &'a State,
@@ -127,7 +132,7 @@ fn next<'a>(
                 "its agent takes no upgrades from the group, being too old or told so; `runyard agent upgrade` on the host does it".into(),
             )),
             Some(_) if unwell(node, u32::MAX).is_none() => ready.push((name, UpgradeStep::Ask)),
-            // A new leader has to be found by its agents first.
+            // Give the agents time to find a new leader first.
             None if live.age_ms() < RECONNECT_TIMEOUT_MS && node.liveness == Liveness::Ready => return unable,
             _ => {
                 let why = unwell(node, u32::MAX).unwrap_or_else(|| "its agent is not connected".into());
@@ -142,7 +147,8 @@ fn next<'a>(
     ready.into_iter().chain(unable).collect()
 }
 
-/// Whether a node is to fetch a program, and so may read where these lie.
+/// Returns whether a node has been asked to download a new binary, and so may read from where the
+/// binaries are stored.
 pub fn fetches_program(state: &State, node: &NodeName) -> bool {
     let upgrade = state.upgrade.as_deref();
     upgrade.is_some_and(|upgrade| matches!(upgrade.nodes.get(node), Some(NodeUpgrade::Asked(_))))

@@ -1,7 +1,8 @@
-//! The group's certificate authorities, as this coordinator goes by them: one, or two while one follows the other.
+//! The cluster's CAs as this coordinator uses them: one, or two during a CA rotation.
 //!
-//! The first lies beside the log. All that came after it are in the state, sealed, so that each coordinator has them whenever
-//! it comes as far; see `docs/decisions/0099-an-authority-follows-another-while-both-are-trusted.md`.
+//! The initial CA is stored in the data directory. Later ones are stored encrypted in the
+//! replicated state, so every coordinator gets them as it catches up. See
+//! docs/design/security.md#ca-rotation.
 
 use std::path::Path;
 use std::time::SystemTime;
@@ -15,16 +16,16 @@ use rustls::pki_types::CertificateDer;
 
 use crate::error::CaSetError;
 
-/// Whose certificates are good.
+/// The set of trusted CAs.
 #[derive(Debug)]
 pub struct CaSet {
-    /// The state's; 0 for the one that lies beside the log.
+    /// The revision of the state's CA bundle, or 0 for the initial CA in the data directory.
     pub revision: u64,
-    /// What coordinators show is from this one.
+    /// The CA that issues the coordinators' certificates.
     pub shown: Ca,
-    /// The one that is to follow it.
+    /// The CA that is to replace `shown`.
     pub next: Option<Ca>,
-    /// The one before it.
+    /// The CA that `shown` replaced.
     pub last: Option<Ca>,
 }
 
@@ -33,7 +34,7 @@ impl CaSet {
         Self { revision: 0, shown, next: None, last: None }
     }
 
-    /// Those that were kept in `dir` last; `first` where there were no others.
+    /// Loads the CAs that were last persisted in `dir`, or returns `first` alone if there are none.
     pub fn kept(
         dir: &Path,
         first: Ca,
@@ -46,8 +47,10 @@ impl CaSet {
         }
     }
 
-    /// Those of a state, if they are newer. They are kept in `dir` first: whoever hears that this coordinator shows another
-    /// certificate may trust the one before no more, and it must not come back with that.
+    /// Returns the state's CAs if they are newer than these.
+    ///
+    /// They are persisted in `dir` first. A client that sees this coordinator's new certificate may
+    /// stop trusting the old CA, so the coordinator must not revert to the old one after a restart.
     pub fn newer(
         &self,
         state: &State,
@@ -61,7 +64,8 @@ impl CaSet {
         Ok(Some(newer))
     }
 
-    /// Whoever comes back, or has just entered, may be ahead of the state that it has.
+    /// Returns the state's CA bundle if it is newer than this set. A coordinator that has just
+    /// restarted or joined may be ahead of its own state.
     pub fn newer_of<'a>(&self, state: &'a State) -> Option<&'a entity::CaBundle> {
         state.authorities.as_deref().filter(|known| known.revision > self.revision)
     }
@@ -83,12 +87,12 @@ impl CaSet {
         })
     }
 
-    /// The one that signs for agents.
+    /// Returns the newest CA, which issues agent certificates.
     pub fn newest(&self) -> &Ca {
         self.next.as_ref().unwrap_or(&self.shown)
     }
 
-    /// All that are trusted.
+    /// Returns all trusted CAs.
     pub fn all(&self) -> impl Iterator<Item = &Ca> {
         std::iter::once(&self.shown).chain(&self.next).chain(&self.last)
     }
@@ -97,14 +101,15 @@ impl CaSet {
         self.all().map(|ca| ca.certificate().clone()).collect()
     }
 
-    /// The fingerprints of all, sorted.
+    /// Returns the sorted fingerprints of all trusted CAs.
     pub fn pins(&self) -> Vec<String> {
         let mut pins: Vec<String> = self.all().map(|ca| ca.pin().to_string()).collect();
         pins.sort();
         pins
     }
 
-    /// What this coordinator shows to users and agents. Hosts that name constraints forbid are left out.
+    /// Issues the certificate that this coordinator presents to users and agents. Hosts that the
+    /// CA's name constraints forbid are omitted.
     pub fn issue_server(&self, hosts: &[String], now: SystemTime) -> Result<TlsIdentity, CaError> {
         let (permitted, forbidden): (Vec<_>, Vec<_>) =
             hosts.iter().cloned().partition(|host| self.shown.permits(host, now));
@@ -118,7 +123,7 @@ impl CaSet {
         Ok(TlsIdentity { client_roots: self.certificates(), ..identity })
     }
 
-    /// What it shows to other coordinators.
+    /// Issues the certificate that this coordinator presents to other coordinators.
     pub fn issue_peer(&self, id: u64, now: SystemTime) -> Result<TlsIdentity, CaError> {
         let identity = self.shown.issue_peer(id, now)?;
         Ok(TlsIdentity { client_roots: self.certificates(), ..identity })

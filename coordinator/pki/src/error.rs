@@ -2,7 +2,7 @@
 
 use runyard_datadir::error::InitError;
 
-/// This coordinator can't go by the group's authorities.
+/// The reason why this coordinator cannot load the cluster's CAs or encryption key.
 #[derive(Debug, thiserror::Error)]
 pub enum CaSetError {
     #[error(

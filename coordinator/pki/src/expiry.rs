@@ -1,4 +1,5 @@
-//! Certificates that end soon and are not renewed by themselves: the authority's, and those whose renewal fails.
+//! Warns about expiring certificates that are not renewed automatically: the CA's, and those whose
+//! renewal is failing.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,12 +12,13 @@ use crate::identity::ClusterIdentity;
 
 const HOUR_MS: u64 = 3_600_000;
 pub const DAY_MS: u64 = 24 * HOUR_MS;
-/// From so long before its end on, the authority is told of: it takes people to renew it.
+/// How long before the CA expires the warnings start. Renewing it needs an operator.
 const AUTHORITY_MS: u64 = 30 * DAY_MS;
-/// How often the log has it.
+/// How often the warning is logged.
 const WARNING_INTERVAL: Duration = Duration::from_secs(86_400);
 
-/// Those of the authority and of this coordinator.
+/// Returns the CA certificate if it expires soon, and this coordinator's certificates whose renewal
+/// has failed.
 pub fn of_group(group: &ClusterIdentity, now_ms: u64) -> Vec<EndingCertificate> {
     let authority = group.authorities().newest().first_end();
     let authority = authority.filter(|(_, end)| *end < now_ms + AUTHORITY_MS);
@@ -37,7 +39,7 @@ pub fn of_group(group: &ClusterIdentity, now_ms: u64) -> Vec<EndingCertificate> 
     authority.into_iter().chain(own).collect()
 }
 
-/// What it is, and when it ends, in words.
+/// Describes a certificate and when it expires.
 pub fn describe(ending: &EndingCertificate, now_ms: u64) -> String {
     let what = match ending.kind.as_str() {
         "authority" => "the certificate of the group's authority".to_owned(),
@@ -52,7 +54,7 @@ pub fn describe(ending: &EndingCertificate, now_ms: u64) -> String {
     }
 }
 
-/// Says it once a day, until the server stops.
+/// Logs a warning for each expiring certificate once a day, until the server stops.
 pub async fn warn_daily(group: Arc<ClusterIdentity>, stop: CancellationToken) {
     loop {
         let now_ms = wall_ms();
@@ -61,7 +63,7 @@ pub async fn warn_daily(group: Arc<ClusterIdentity>, stop: CancellationToken) {
             tracing::warn!(name = ending.name, remedy, "{what}");
         }
         tokio::select! {
-            // Cancel-safe: a clock and a token.
+            // Cancel-safe: a timer and a cancellation token.
             () = tokio::time::sleep(WARNING_INTERVAL) => {}
             () = stop.cancelled() => return,
         }

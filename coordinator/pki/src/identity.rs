@@ -16,16 +16,17 @@ use crate::keyring::EncryptionKeyStore;
 use crate::own_certificates::LocalCertificates;
 
 impl ClusterIdentity {
-    /// Returns the id and the generation of the cluster, which together identify one history of events.
+    /// Returns the ID and generation of the cluster, which together identify one history of events.
     pub fn id_and_generation(&self) -> (String, u64) {
         (self.id.clone(), self.generation)
     }
 
-    /// Addresses under which users and agents reach the group, this coordinator's first.
+    /// Returns the addresses at which users and agents reach the cluster, this coordinator's first.
     pub fn cluster_addresses(&self, state: &State) -> Vec<String> {
         let peers = state.peers.values().filter(|peer| !peer.removed);
         let mut all = self.addresses.clone();
-        // A way by which a peer reaches itself leads others elsewhere, unless it is the only one.
+        // Skip a peer's loopback address, which leads elsewhere from other hosts, unless it is the
+        // peer's only address.
         let is_way = |peer: &Peer, address: &str| {
             peer.addresses.len() == 1 || !address.starts_with("127.0.0.1:")
         };
@@ -37,12 +38,13 @@ impl ClusterIdentity {
         all
     }
 
-    /// The authorities of now.
+    /// Returns the CAs that this coordinator currently uses.
     pub fn authorities(&self) -> Arc<CaSet> {
         self.authorities.load_full()
     }
 
-    /// Those of a state, which may be newer than what this coordinator goes by.
+    /// Returns the CAs of `state` if they are newer than those that this coordinator uses, and the
+    /// current ones otherwise.
     pub fn authorities_of(&self, state: &State) -> Result<Arc<CaSet>, CaSetError> {
         let held = self.authorities();
         match held.newer_of(state) {
@@ -54,12 +56,12 @@ impl ClusterIdentity {
         }
     }
 
-    /// The sealing key that a state goes by.
+    /// Returns the encryption key for `state`.
     pub fn sealing_key_of(&self, state: &State) -> Result<Arc<EncryptionKey>, CaSetError> {
         self.sealer.key_of(&self.id, state)
     }
 
-    /// Seals an authority for a state.
+    /// Encrypts a CA's private key for storage in `state`.
     pub fn seal(&self, state: &State, ca: &Ca) -> Result<entity::StoredCa, tonic::Status> {
         let key = self.sealing_key_of(state);
         let key = key.map_err(|error| tonic::Status::internal(error_chain(&error)))?;
@@ -69,22 +71,23 @@ impl ClusterIdentity {
     }
 }
 
-/// Who this coordinator is.
+/// This coordinator's identity, keys and certificates.
 #[derive(Debug)]
 pub struct ClusterIdentity {
-    /// Whose certificates are good; see [`authorities`](Self::authorities).
+    /// The trusted CAs; see [`authorities`](Self::authorities).
     pub authorities: ArcSwap<CaSet>,
-    /// What seals, and opens backups; see [`sealing_key_of`](Self::sealing_key_of).
+    /// The key that encrypts stored secrets and backups; see
+    /// [`sealing_key_of`](Self::sealing_key_of).
     pub sealer: EncryptionKeyStore,
     pub id: String,
     pub peer: u64,
     pub generation: u64,
-    /// Addresses under which users and agents reach this coordinator.
+    /// The addresses at which users and agents reach this coordinator.
     pub addresses: Vec<String>,
     pub page: String,
-    /// The program to start for a gate's statistics; it is this one.
+    /// The binary to run for computing a gate's statistics: this process's own executable.
     pub program: PathBuf,
     pub started_ms: u64,
-    /// Those that it has made for itself.
+    /// The certificates that this coordinator has issued to itself.
     pub certificates: LocalCertificates,
 }

@@ -1,4 +1,5 @@
-//! The group's sealing key, as this coordinator has it: beside its log, and from the state where that has a newer one.
+//! This coordinator's copy of the cluster's encryption key. It is stored in the data directory, and
+//! updated from the state after a key rotation.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -9,23 +10,25 @@ use runyard_state::State;
 
 use crate::error::CaSetError;
 
-/// The key, and the number of the state's that it was last held against.
+/// Holds the encryption key, and the state's key number that it was last checked against.
 #[derive(Debug)]
 pub struct EncryptionKeyStore {
     held: Mutex<(u64, Arc<EncryptionKey>)>,
-    /// The coordinator's directory.
+    /// The coordinator's data directory.
     dir: PathBuf,
 }
 
 impl EncryptionKeyStore {
-    /// With the key that was in `dir`.
+    /// Creates the store from the key that was loaded from `dir`.
     pub fn new(key: EncryptionKey, dir: PathBuf) -> Self {
         Self { held: Mutex::new((0, key.into())), dir }
     }
 
-    /// The one that a state goes by, or a newer one. It is kept before it is used: whatever else is kept may be sealed with it.
+    /// Returns the key that `state` uses, or a newer one. A new key is persisted before it is
+    /// returned, because other persisted data may be encrypted with it.
     pub fn key_of(&self, group: &str, state: &State) -> Result<Arc<EncryptionKey>, CaSetError> {
-        // It is written within the lock, which happens once for each key: else an older one could come last.
+        // Write the file under the lock, or an older key could overwrite a newer one. This happens
+        // only once per key.
         let mut held = self.held.lock().unwrap_or_else(PoisonError::into_inner);
         let (number, key) = &mut *held;
         if let Some(keys) = state.sealing.as_deref().filter(|keys| keys.number > *number) {
@@ -67,10 +70,10 @@ mod tests {
         assert_eq!(*key_of(&now).expect("it is led there"), third);
         let kept = fs_err::read_to_string(folder.path().join("sealing.key")).expect("kept");
         assert_eq!(EncryptionKey::parse(&kept).as_ref(), Some(&third));
-        // As whoever reads an older view has it.
+        // A reader of an older view gets the newer key too.
         assert_eq!(*key_of(&state(1, &[&to_second])).expect("it has a newer one"), third);
 
-        // After a restore nothing leads there any more, and nothing has to.
+        // After a restore the wrapped keys are gone, and they are not needed.
         let restored = EncryptionKeyStore::new(third.clone(), dir());
         assert_eq!(*restored.key_of("group", &state(2, &[])).expect("its own"), third);
         let late = EncryptionKeyStore::new(first, dir()).key_of("group", &state(2, &[&to_third]));

@@ -8,61 +8,62 @@ use runyard_proto::v1::Certificate;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-/// How long it may take to make new ones: a few signatures.
+/// Timeout for issuing new certificates, which takes only a few signatures.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What a coordinator shows to users and agents.
+/// The kind of certificate that a coordinator presents to users and agents.
 pub const USERS: &str = "users";
-/// What it shows to other coordinators.
+/// The kind of certificate that a coordinator presents to other coordinators.
 pub const PEERS: &str = "peers";
 
-/// The certificates that this coordinator has made for itself.
+/// The certificates that this coordinator has issued to itself.
 #[derive(Debug, Default)]
 pub struct LocalCertificates(watch::Sender<LocalCertificatesState>);
 
 #[derive(Debug, Default)]
 struct LocalCertificatesState {
-    /// How often somebody has asked for new ones.
+    /// Number of renewal requests so far.
     asked: u64,
     held: BTreeMap<&'static str, CertificateStatus>,
 }
 
-/// What is known of a certificate.
+/// The status of one certificate.
 #[derive(Debug, Clone, Default)]
 pub struct CertificateStatus {
     pub until_ms: u64,
-    /// Of its key, as those of the authorities that follow.
+    /// Fingerprint of the certificate's key. The next two fields identify CAs in the same way.
     pub fingerprint: String,
-    /// The one that it is from.
+    /// The issuing CA.
     pub authority: String,
-    /// Those whose certificates are taken where it is shown.
+    /// The CAs that are trusted where this certificate is presented.
     pub trusted: Vec<String>,
-    /// Why it was not renewed when it was due, or asked for.
+    /// The error, if a due or requested renewal failed.
     pub trouble: Option<String>,
-    /// It is the answer to so many who have asked.
+    /// Number of renewal requests that this status covers.
     pub answers: u64,
 }
 
 impl LocalCertificates {
-    /// Notes until when the certificate of this kind holds, and what its renewal came to.
+    /// Records the expiry and renewal outcome of the certificate of this kind.
     pub fn note(&self, kind: &'static str, held: CertificateStatus) {
         self.0.send_modify(|known| drop(known.held.insert(kind, held)));
     }
 
-    /// Waits until somebody asks who is not among the first `answered`. How many those are by then.
+    /// Waits until there are more than `answered` renewal requests, and returns their number.
     ///
     /// # Cancel safety
-    /// It observes a value.
+    /// Cancel-safe: it only observes a watch channel.
     pub async fn asked(&self, answered: u64) -> u64 {
         let mut known = self.0.subscribe();
-        // The sender lives as long as this.
+        // This cannot fail, because `self` owns the sender.
         known.wait_for(|known| known.asked > answered).await.map_or(answered, |known| known.asked)
     }
 
-    /// Has all of them made anew. Until when the first of the new ones holds.
+    /// Requests renewal of all certificates and waits for it. Returns the earliest expiry time of
+    /// the new ones.
     ///
     /// # Errors
-    /// Why one was not made.
+    /// Returns the reason if a renewal failed or timed out.
     pub async fn renew(&self) -> Result<u64, String> {
         let mut known = self.0.subscribe();
         self.0.send_modify(|known| known.asked += 1);
@@ -83,7 +84,7 @@ impl LocalCertificates {
         self.0.borrow().held.clone()
     }
 
-    /// What this coordinator shows, for whoever asks for all certificates.
+    /// Returns the certificates that this coordinator presents, for a listing of all certificates.
     pub fn shown(&self) -> ShownCertificates {
         let held = self.all();
         let mut authorities = held.values().map(|held| held.trusted.clone());

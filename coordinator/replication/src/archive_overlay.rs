@@ -1,4 +1,4 @@
-//! What left the state, put back for the length of one call.
+//! Overlays archived runs and replicas onto state views for the duration of one request.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -7,13 +7,14 @@ use runyard_state::entity::{Run, Task};
 
 use crate::state_machine::StateView;
 
-/// A finished run with its tasks, and replicas. Whoever asks for them need not know that the state may have let them go.
+/// A finished run with its tasks, and replicas, to add to views. Readers then need not know whether
+/// these have been archived.
 #[derive(Debug)]
 pub struct ArchivedRunOverlay {
     run: Option<(Arc<Run>, Vec<Arc<Task>>)>,
-    /// With all attempts that left, from the first one on.
+    /// Replicas with all of their archived attempts, from the first one on.
     replicas: Vec<Task>,
-    /// The newest view that it was put into.
+    /// Cache of the last view that the overlay was applied to.
     made: Mutex<Option<Arc<StateView>>>,
 }
 
@@ -22,7 +23,7 @@ impl ArchivedRunOverlay {
         Self { run, replicas, made: Mutex::default() }
     }
 
-    /// The view, with what it lacks.
+    /// Returns `view` with the missing run and replicas added.
     pub(crate) fn on(&self, view: Arc<StateView>) -> Arc<StateView> {
         let run = self.run.as_ref();
         let run = run.filter(|(run, _)| view.state.run(&run.project, &run.name).is_none());
@@ -49,7 +50,8 @@ impl ArchivedRunOverlay {
     }
 }
 
-/// A replica with all its attempts. `None` where some left since the archive was read: then it is told without them.
+/// Merges a replica's archived and current attempts. Returns `None` if more attempts were archived
+/// since the archive was read; the replica is then shown without its archived attempts.
 fn whole(past: &Task, now: Option<&Arc<Task>>) -> Option<Task> {
     let Some(now) = now else { return Some(past.clone()) };
     let last = now.earlier.as_ref()?.attempts;

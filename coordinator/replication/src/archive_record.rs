@@ -7,19 +7,20 @@ use runyard_state::entity::{Run, Task};
 use runyard_types::{Digest, RunName};
 use serde::{Deserialize, Serialize};
 
-/// One record.
+/// A record in the archive log.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum ArchiveRecord {
-    /// Its tasks follow, each by itself.
+    /// A run. Its tasks follow as separate records.
     Run(Arc<Run>),
     Task(Arc<Task>),
     Event(Arc<Event>),
-    /// A replica with the attempts that left with it, or before it: it names those that left earlier.
+    /// A replica with the attempts that were archived in this record. It references any that were
+    /// archived earlier.
     Replica(Arc<Task>),
 }
 
 impl ArchiveRecord {
-    /// The run that it belongs to, if it does to one.
+    /// Returns the run that the record belongs to, if any.
     pub fn run(&self) -> Option<&RunName> {
         match self {
             Self::Run(run) => Some(&run.name),
@@ -29,13 +30,13 @@ impl ArchiveRecord {
     }
 }
 
-/// Parts that are durable.
+/// The result of durably appending records to the archive.
 #[derive(Debug)]
 pub struct ArchiveWriteResult {
-    /// The list of segments that names them now.
+    /// Digest of the new manifest, which includes the records.
     pub manifest: Digest,
-    /// The log's end.
+    /// The new end offset of the archive log.
     pub end: u64,
-    /// Where its replicas are, in order.
+    /// The offsets of the replica records, in order.
     pub replicas: Vec<u64>,
 }

@@ -1,7 +1,8 @@
-//! Commands of several callers share an entry of the log.
+//! Batches the commands of concurrent callers into shared Raft log entries.
 //!
-//! An entry costs every peer a record, a message and a view of the state, however little is in it. So what comes while some
-//! are under way waits for the next one. Who comes alone waits for nobody.
+//! Each entry costs every peer a WAL record, a message and a state view, however small it is. So
+//! proposals that arrive while other entries are in flight wait for the next entry. A lone proposal
+//! never waits.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -11,18 +12,20 @@ use runyard_state::{ApplyResult, Entry, EntryTimestamp};
 use runyard_types::encode;
 use tokio::sync::oneshot;
 
-/// Entries under way at the same time: while one is made durable, the next ones travel.
+/// Maximum number of entries in flight, so that one can be replicated while another is being
+/// fsynced.
 const ENTRIES_MAX: usize = 2;
-/// Callers that may wait, and the bytes of their commands.
+/// Backpressure limits: the number of queued proposals and their total size in bytes.
 const WAITING_MAX: usize = 4_096;
 const WAITING_BYTES_MAX: usize = 32 << 20;
 
-/// One who waits for the answers to his commands.
+/// A caller's commands, waiting to be proposed, and the channel for their results.
 #[derive(Debug)]
 pub(crate) struct QueuedProposal {
-    /// Each by itself, as [`encode`] has it.
+    /// The commands, each encoded separately with [`encode`].
     pub(crate) commands: Vec<Vec<u8>>,
-    /// Whether they share no entry: a peer must be able to stop right behind them.
+    /// Whether the commands need an entry of their own, because a peer must be able to stop right
+    /// after them.
     pub(crate) is_alone: bool,
     pub(crate) answer: oneshot::Sender<Result<Vec<ApplyResult>, ProposeError>>,
 }
@@ -33,7 +36,7 @@ impl QueuedProposal {
     }
 }
 
-/// Who waits for the next entry.
+/// The queue of proposals that wait for the next entry.
 #[derive(Debug, Default)]
 pub(crate) struct ProposalBatcher(Mutex<ProposalQueue>);
 
@@ -49,8 +52,9 @@ impl ProposalBatcher {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Lets a caller wait. Whether one more entry may be under way: then somebody has to call [`next`](Self::next) until
-    /// there is none.
+    /// Enqueues a proposal. Returns `true` if it acquired an in-flight slot; the caller must then
+    /// call [`next`](Self::next) until it returns an empty batch. Fails with `Busy` if the queue is
+    /// full.
     pub(crate) fn add(&self, caller: QueuedProposal) -> Result<bool, ProposeError> {
         let (mut queue, bytes) = (self.queue(), caller.bytes());
         let is_full = queue.waiting.len() >= WAITING_MAX || queue.bytes + bytes > WAITING_BYTES_MAX;
@@ -64,8 +68,8 @@ impl ProposalBatcher {
         Ok(may_begin)
     }
 
-    /// Those whose commands make the next entry, in order and of `bytes_max` at most. With none, one entry less is under
-    /// way.
+    /// Dequeues the proposals for the next entry, in order and up to `bytes_max` in total, although
+    /// a single proposal may be larger. An empty result releases the in-flight slot.
     pub(crate) fn next(&self, bytes_max: usize) -> Vec<QueuedProposal> {
         let (mut queue, mut next, mut left) = (self.queue(), Vec::new(), bytes_max);
         while let Some(caller) = queue.waiting.pop_front() {
@@ -77,7 +81,7 @@ impl ProposalBatcher {
                 break;
             }
             queue.bytes -= bytes;
-            // Of one who has gone nobody would hear what came of it.
+            // Drop the proposal if its caller has gone, because the result could not be delivered.
             if !caller.answer.is_closed() {
                 left = left.saturating_sub(bytes);
                 next.push(caller);
@@ -87,7 +91,7 @@ impl ProposalBatcher {
         next
     }
 
-    /// Lets nobody wait any longer.
+    /// Fails all queued proposals with `error`.
     pub(crate) fn refuse(&self, error: &ProposeError) {
         let waiting = {
             let mut queue = self.queue();
@@ -98,13 +102,14 @@ impl ProposalBatcher {
     }
 }
 
-/// The entry that has all their commands.
+/// Encodes one log entry with the commands of all `callers`.
 pub(crate) fn entry(min_version: u32, at: EntryTimestamp, callers: &[QueuedProposal]) -> Vec<u8> {
     let mut bytes = encode(&Entry { min_version, at, commands: Vec::new() });
     let commands = || callers.iter().flat_map(|caller| &caller.commands);
-    // It stays in memory for as long as a member lacks it.
+    // Allocate exactly, because the entry stays in memory until every member has it.
     bytes.reserve_exact(size_of::<u32>() + commands().map(Vec::len).sum::<usize>());
-    // The empty list is the last byte. In MessagePack a list is its length and then its elements.
+    // The empty command list is the last byte. Replace it with a MessagePack array: its length,
+    // then its elements.
     bytes.pop();
     bytes.push(0xdd);
     bytes.extend((commands().count() as u32).to_be_bytes());
@@ -112,14 +117,14 @@ pub(crate) fn entry(min_version: u32, at: EntryTimestamp, callers: &[QueuedPropo
     bytes
 }
 
-/// Gives each caller what is his.
+/// Sends each caller the results of its own commands.
 pub(crate) fn answer(callers: Vec<QueuedProposal>, result: Result<Vec<ApplyResult>, ProposeError>) {
     match result {
         Ok(applied) => {
             let mut applied = applied.into_iter();
             for caller in callers {
                 let own = applied.by_ref().take(caller.commands.len()).collect();
-                // One who has gone wants no answer.
+                // The caller may have gone, which is fine.
                 let _ = caller.answer.send(Ok(own));
             }
         }

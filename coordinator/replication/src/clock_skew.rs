@@ -1,49 +1,53 @@
-//! The wall clocks of the other peers, as far as they are heard, and whether this one's is to be trusted.
+//! Detects clock skew by comparing this coordinator's wall clock with those of the other
+//! coordinators.
 //!
-//! The state has its time from the leader: for cron, expiry and display. A leader whose clock is wrong would give a wrong
-//! time to all, so it leads no longer than it takes to see that most others have another one.
+//! The state takes its time from the leader, for cron, expiry and display. A leader with a wrong
+//! clock would spread the wrong time, so it steps down as soon as it sees that a majority
+//! disagrees.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
-/// A clock that is further off the others' median is wrong.
+/// Maximum tolerated offset from the median of the other clocks.
 pub const OFF_MS_MAX: i64 = 5_000;
-/// Messages are compared for so long, since one may have been under way for long: the fastest tells.
+/// Length of a sampling window. Any message may have been delayed, so the least delayed sample in
+/// the window is used.
 const LISTEN_MS: i64 = 2_000;
-/// Who was not heard for so long is not counted.
+/// A peer that has not been seen for this long is ignored.
 const FORGET_MS: i64 = 30_000;
 
-/// Both clocks of this peer at one moment.
+/// A simultaneous reading of this peer's monotonic and wall clocks.
 #[derive(Debug, Clone, Copy)]
 pub struct ClockReading {
-    /// Since this peer started.
+    /// Monotonic time since this peer started.
     pub steady_ms: i64,
     pub wall_ms: i64,
 }
 
-/// What is heard of the others' clocks.
+/// Tracks the other peers' wall clocks to detect clock skew.
 #[derive(Debug)]
 pub struct ClockSkewDetector {
     started: Instant,
     heard: Mutex<BTreeMap<u64, PeerClockSample>>,
 }
 
-/// What a wall clock showed when this peer's steady clock was at zero. So a jump of this peer's own wall clock is seen at
-/// once, and not only with the next message.
+/// An estimate of another peer's wall clock, stored as its value when this peer's monotonic clock
+/// was zero. A jump of the local wall clock is thus detected immediately, not only with the next
+/// message.
 #[derive(Debug, Clone, Copy)]
 struct PeerClockSample {
     began_ms: i64,
     zero_ms: i64,
-    /// The same of the time before; without it too little was heard.
+    /// `zero_ms` of the previous window. Without it there are too few samples.
     before: Option<i64>,
     is_direct: bool,
-    /// When it was last heard, by this peer or by the leader.
+    /// When the peer was last seen, directly or through the leader.
     spoke_ms: i64,
 }
 
 impl PeerClockSample {
-    /// How far that clock is ahead of this peer's.
+    /// Returns how far the other clock is ahead of this peer's.
     fn ahead(&self, now: ClockReading) -> Option<i64> {
         let is_fresh = now.steady_ms - self.began_ms < FORGET_MS;
         let zero_ms = self.zero_ms.max(self.before?);
@@ -65,9 +69,10 @@ impl ClockSkewDetector {
         self.heard.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A peer's clock showed `wall_ms`, as itself says or, if not `is_direct`, the leader. Whether there is news to judge.
+    /// Records that a peer's clock read `wall_ms`, as reported by the peer itself or, unless
+    /// `is_direct`, by the leader. Returns whether the skew should be evaluated again.
     pub fn note(&self, peer: u64, wall_ms: u64, is_direct: bool, now: ClockReading) -> bool {
-        // A program of before does not say.
+        // Older binaries send no clock reading.
         let Some(wall_ms) = i64::try_from(wall_ms).ok().filter(|ms| *ms > 0) else { return false };
         let zero_ms = wall_ms.saturating_sub(now.steady_ms);
         let spoke_ms = now.steady_ms;
@@ -77,11 +82,11 @@ impl ClockSkewDetector {
         let heard = all.entry(peer).or_insert(new);
         heard.spoke_ms = spoke_ms;
         let age_ms = now.steady_ms - heard.began_ms;
-        // What the leader says of one that speaks for itself is older.
+        // Ignore the leader's relayed reading of a peer that reports directly, because it is older.
         if heard.is_direct && !is_direct && age_ms < FORGET_MS {
             return false;
         }
-        // One that speaks for itself from now on is listened to anew.
+        // Continue the current window, unless the peer has just started to report directly.
         if age_ms < LISTEN_MS && heard.is_direct >= is_direct {
             heard.zero_ms = heard.zero_ms.max(zero_ms);
             return false;
@@ -91,14 +96,14 @@ impl ClockSkewDetector {
         true
     }
 
-    /// For how long a peer was not heard, as far as this one knows, which started no longer ago. Half a minute may be missing:
-    /// so long a leader goes on to tell of a clock.
+    /// Returns how long ago a peer was last seen, capped at this peer's uptime. This may be up to
+    /// 30 seconds too low, because a leader keeps relaying a clock for that long.
     pub fn silence_ms(&self, peer: u64, now: ClockReading) -> u64 {
         let spoke_ms = self.heard().get(&peer).map(|heard| heard.spoke_ms);
         (now.steady_ms - spoke_ms.unwrap_or_default()).unsigned_abs()
     }
 
-    /// What the clocks show that this peer hears itself.
+    /// Returns the current wall-clock estimates of the peers that report directly to this one.
     pub fn direct(&self, now: ClockReading) -> Vec<(u64, u64)> {
         let all = self.heard();
         let direct = all.iter().filter(|(_, heard)| heard.is_direct);
@@ -108,7 +113,8 @@ impl ClockSkewDetector {
             .collect()
     }
 
-    /// How far this peer's clock is ahead of the others', if it is wrong: most of the group say so.
+    /// Returns how far this peer's clock is ahead of the others', if a majority of the voters show
+    /// it to be wrong.
     pub fn wrong(&self, voters: &[u64], now: ClockReading) -> Option<i64> {
         let all = self.heard();
         let others = voters.iter().filter_map(|peer| all.get(peer)?.ahead(now));
@@ -119,7 +125,8 @@ impl ClockSkewDetector {
         (before >= most || behind >= most).then(|| off(0, &mut others))
     }
 
-    /// How far each clock of the group is ahead of the median of the others, this peer's included.
+    /// Returns how far each clock in the cluster, including this peer's, is ahead of the median of
+    /// the others.
     pub fn offsets(&self, own: u64, now: ClockReading) -> BTreeMap<u64, i64> {
         let all = self.heard();
         let others = all.iter().filter_map(|(peer, heard)| Some((*peer, heard.ahead(now)?)));
@@ -137,8 +144,8 @@ impl ClockSkewDetector {
     }
 }
 
-/// How far `own` is from the median of the others. Of an even number there are two in the middle, and all between them
-/// is as good.
+/// Returns the distance of `own` from the median of `others`. For an even count, any value between
+/// the middle two counts as the median.
 fn off(own: i64, others: &mut [i64]) -> i64 {
     others.sort_unstable();
     match others.len() {
@@ -147,7 +154,7 @@ fn off(own: i64, others: &mut [i64]) -> i64 {
     }
 }
 
-/// An offset as people say it.
+/// Formats a clock offset for messages.
 pub fn describe_skew(off_ms: i64) -> String {
     let far = match (off_ms.unsigned_abs() + 500) / 1_000 {
         seconds @ ..=119 => format!("{seconds} s"),
@@ -169,7 +176,8 @@ mod tests {
         ClockReading { steady_ms, wall_ms: START + steady_ms + jump }
     }
 
-    /// What one hears for ten seconds in which the others' clocks are so far ahead of the true time.
+    /// Feeds in ten seconds of samples from peers whose clocks are ahead of true time by the given
+    /// amounts.
     fn hear(clocks: &ClockSkewDetector, from: i64, others: &[(u64, i64)]) {
         for ms in (from..from + 10_000).step_by(100) {
             for (peer, ahead) in others {
@@ -185,7 +193,7 @@ mod tests {
             (3, vec![(2, 4_000), (3, 4_500)], false),
             (3, vec![(2, HOUR), (3, HOUR)], true),
             (3, vec![(2, -HOUR), (3, -6_000)], true),
-            // It is the other one that is wrong, or nobody can say.
+            // Either the other peer is wrong, or there is no majority.
             (3, vec![(2, HOUR), (3, 0)], false),
             (3, vec![(2, HOUR), (3, -HOUR)], false),
             (3, vec![(2, HOUR)], false),
@@ -220,14 +228,14 @@ mod tests {
     fn f21_what_was_long_under_way_or_stood_still_makes_no_clock_wrong() {
         let clocks = ClockSkewDetector::new();
         hear(&clocks, 0, &[(2, 0), (3, 0)]);
-        // Stopped for eight seconds; then it reads what has waited.
+        // The process is paused for eight seconds and then reads the queued messages.
         for peer in [2, 3] {
             clocks.note(peer, (START + 10_000) as u64, true, at(18_000, 0));
         }
         assert_eq!(clocks.wrong(&[1, 2, 3], at(18_001, 0)), None);
         hear(&clocks, 18_010, &[(2, 0), (3, 0)]);
         assert_eq!(clocks.wrong(&[1, 2, 3], at(28_100, 0)), None);
-        // Who is silent is not counted for ever.
+        // A silent peer is eventually ignored.
         assert_eq!(clocks.wrong(&[1, 2, 3], at(100_000, HOUR)), None);
         assert_eq!(clocks.silence_ms(2, at(100_000, 0)), 100_000 - 27_913);
         assert!(clocks.offsets(1, at(100_000, 0)).is_empty());
@@ -239,7 +247,7 @@ mod tests {
         for ms in (0..10_000).step_by(100) {
             clocks.note(2, (START + ms + HOUR) as u64, true, at(ms, 0));
             clocks.note(3, (START + ms + HOUR) as u64, false, at(ms, 0));
-            // An older word of one that speaks for itself.
+            // A stale relayed reading of a peer that reports directly.
             clocks.note(2, START as u64, false, at(ms, 0));
         }
         let now = at(10_000, 0);

@@ -1,9 +1,10 @@
-//! What may still be written when the log's disk is full (F8): the reserve is for ends, not for beginnings.
+//! Decides which commands may use the WAL's disk reserve when the disk is full (F8). The reserve is
+//! for finishing work, not for starting it.
 
 use runyard_state::{Command, RevisionStep};
 
-/// Whether a command ends work, gives back what it holds, or tells what happened, so that it may go into the
-/// log's reserve.
+/// Returns whether a command may use the WAL's reserve: it ends work, releases resources or records
+/// what happened.
 pub(crate) fn may_use(command: &Command) -> bool {
     match command {
         Command::CancelRun(_)
@@ -75,7 +76,8 @@ pub(crate) fn may_use(command: &Command) -> bool {
         | Command::SetSealingKey(_)
         | Command::SealAnew(_)
         | Command::BeginUpgrade(_)
-        // It is in the log of the process, too, and whoever has a token makes as many as he likes.
+        // The alarm is also in the process log, and anyone with a token can trigger any number of
+        // them.
         | Command::RaiseTokenAlarm(_) => false,
     }
 }

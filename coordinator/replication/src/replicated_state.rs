@@ -1,4 +1,4 @@
-//! Proposing commands and reading what was acknowledged.
+//! The handle for proposing commands and reading the committed state.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -20,17 +20,18 @@ use crate::disk_reserve;
 use crate::state_machine::consistency_check::ConsistencySnapshots;
 use crate::state_machine::{PublishedState, StateView};
 
-/// The largest entry, in bytes.
+/// Maximum size of a log entry, in bytes.
 const ENTRY_BYTES_MAX: usize = 1 << 20;
-/// What of an entry its commands may take.
+/// Maximum total size of the commands in one entry.
 const COMMANDS_BYTES_MAX: usize = ENTRY_BYTES_MAX - 1024;
-/// What the commands of several callers may take together: more saves nothing, and the buffers between peers stay as large as
-/// the longest entry was.
+/// Size limit for batching the commands of several callers. Larger batches save nothing, and the
+/// buffers between peers stay as large as the largest entry.
 const GATHERED_BYTES_MAX: usize = 128 << 10;
-/// The same while the disk has no room but the reserve.
+/// The batch size limit while the disk is full except for the reserve.
 const SCARCE_BYTES_MAX: usize = 16 << 10;
 
-/// Cuts commands into entries that the log takes; each is encoded by itself.
+/// Encodes each command separately and splits the commands into groups that each fit in one log
+/// entry.
 fn entries(commands: &[Command]) -> Result<Vec<Vec<Vec<u8>>>, ProposalError> {
     let (mut entries, mut left) = (Vec::new(), 0);
     for command in commands.iter().map(encode) {
@@ -50,21 +51,21 @@ fn entries(commands: &[Command]) -> Result<Vec<Vec<Vec<u8>>>, ProposalError> {
     Ok(entries)
 }
 
-/// Why a command was not carried out.
+/// The reason why a proposal or a read failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ProposalError {
     #[error(transparent)]
     Refused(#[from] CommandError),
     #[error("the change takes {bytes} bytes, over the limit of {ENTRY_BYTES_MAX}; split it up")]
     TooLarge { bytes: usize },
-    /// The log is in its reserve, or has used it up.
+    /// The disk is full: the WAL is using its reserve or has exhausted it.
     #[error(
         "the disk of {} is full: until there is room, {}; free some there, and it goes on without a restart",
         dir.display(),
         if *reserve { "nothing new is taken, only what ends work or gives back what it holds" } else { "nothing can be changed, only read" }
     )]
     NoRoom { dir: PathBuf, reserve: bool },
-    /// The state would get a wrong time from it.
+    /// This coordinator's clock is skewed, and would give the state a wrong time.
     #[error(
         "the clock of this coordinator is {}, so it changes nothing, and another one is to lead; set its clock right",
         clock_skew::describe_skew(*off_ms)
@@ -78,19 +79,20 @@ pub enum ProposalError {
     Stopping,
 }
 
-/// The consensus of this coordinator.
+/// This coordinator's Raft handle.
 pub type ConsensusHandle = RaftHandle<Vec<ApplyResult>>;
 
-/// The replicated state: views, proposals, watches.
+/// A handle to the replicated state, for reading views, proposing commands and watching for
+/// changes.
 #[derive(Clone)]
 pub struct ReplicatedState {
     consensus: Arc<ConsensusHandle>,
     published: Arc<PublishedState>,
-    /// Who waits to propose.
+    /// The queued proposals.
     gather: Arc<ProposalBatcher>,
-    /// Whether reads are answered from here, however old that is.
+    /// Whether reads use the local view, however stale it is.
     is_stale: bool,
-    /// A run that its views have, though the state may have let it go.
+    /// A run to include in every view, even if it has been archived.
     past: Option<Arc<ArchivedRunOverlay>>,
 }
 
@@ -111,24 +113,26 @@ impl ReplicatedState {
         }
     }
 
-    /// Stops consensus, whoever still holds on to it, as tasks that were cut off do for a moment. Its directory is free then.
+    /// Shuts down Raft and releases its directory, even if other handles still exist, as those of
+    /// cancelled tasks briefly do.
     pub async fn close(&self) {
         let consensus = Arc::clone(&self.consensus);
-        // It waits for its threads. A panic in one of them was reported.
+        // Shutdown blocks until the Raft threads exit. A panic in one of them has already been
+        // reported.
         drop(tokio::task::spawn_blocking(move || consensus.shutdown()).await);
     }
 
-    /// The same for those who want an answer though nobody leads.
+    /// Returns a handle for stale reads, which succeed even without a leader.
     pub fn stale(&self) -> Self {
         Self { is_stale: true, ..self.clone() }
     }
 
-    /// The same with a run in its views that the state may have let go.
+    /// Returns a handle whose views include a run that may have been archived.
     pub fn with(&self, past: ArchivedRunOverlay) -> Self {
         Self { past: Some(Arc::new(past)), ..self.clone() }
     }
 
-    /// What this peer says is at most so old.
+    /// Returns an upper bound on the staleness of this peer's view.
     pub fn age_ms(&self) -> u64 {
         match self.consensus.status().role {
             RaftRole::Leader => 0,
@@ -136,12 +140,12 @@ impl ReplicatedState {
         }
     }
 
-    /// How long this peer may not have heard a leader.
+    /// Returns an upper bound on the time since this peer last had contact with a leader.
     pub fn leaderless_ms(&self) -> u64 {
         self.published.unled().as_millis() as u64
     }
 
-    /// How long entries took to be applied here.
+    /// Returns the histogram of the time taken to apply entries on this peer.
     pub fn took(&self) -> Histogram {
         self.published.took().clone()
     }
@@ -150,13 +154,14 @@ impl ReplicatedState {
         &self.consensus
     }
 
-    /// The newest view of this peer; it may lag behind what others were told.
+    /// Returns this peer's newest view, which may lack writes that have already been acknowledged.
     pub fn local_view(&self) -> Arc<StateView> {
         let view = self.published.view();
         self.past.as_ref().map_or_else(|| Arc::clone(&view), |past| past.on(Arc::clone(&view)))
     }
 
-    /// A view that has every write acknowledged before this call, unless a [stale](Self::stale) one was wanted.
+    /// Returns a view that includes every write acknowledged before this call. On a
+    /// [stale](Self::stale) handle, returns the local view instead.
     pub async fn linearizable_view(&self) -> Result<Arc<StateView>, ProposalError> {
         if self.is_stale {
             return Ok(self.local_view());
@@ -175,16 +180,17 @@ impl ReplicatedState {
         self.consensus.status()
     }
 
-    /// Proposes commands in order, in as few entries as take them; each is answered by itself. The answers
-    /// come after the entries are durable, committed and applied. With a command that is too large by itself,
-    /// none is proposed.
+    /// Proposes commands in order, in as few entries as possible, and returns one result per
+    /// command once the entries are durable, committed and applied. If any single command is too
+    /// large, none is proposed.
     pub async fn propose_all(
         &self,
         commands: Vec<Command>,
     ) -> Result<Vec<ApplyResult>, ProposalError> {
         let mut answers = Vec::new();
         let ends_only = commands.iter().all(disk_reserve::may_use);
-        // Of what follows it, an older program would make something else.
+        // `SetVersion` needs its own entry, because an older binary would apply the commands after
+        // it differently.
         let is_alone = commands.iter().any(|command| matches!(command, Command::SetVersion(_)));
         for commands in entries(&commands)? {
             self.may_propose(ends_only)?;
@@ -193,10 +199,12 @@ impl ReplicatedState {
         Ok(answers)
     }
 
-    /// Whether this peer takes changes now, or at least such as only end something.
+    /// Checks that this peer accepts proposals now. `ends_only` says that the commands may use the
+    /// disk reserve.
     fn may_propose(&self, ends_only: bool) -> Result<(), ProposalError> {
         let status = self.consensus.status();
-        // Time is the leader's: nothing is stamped before it has begun to count.
+        // The state's time comes from the leader, so no entry is timestamped before this peer's
+        // term has started its clock.
         if status.role != RaftRole::Leader {
             return Err(ProposalError::Propose(ProposeError::NotLeader { hint: status.leader }));
         }
@@ -205,14 +213,14 @@ impl ReplicatedState {
             self.consensus.hand_over();
             return Err(ProposalError::WrongClock { off_ms });
         }
-        // What is proposed at the same moment may still go in: the reserve has room for that.
+        // Concurrent proposals may slip past this check. The reserve is large enough for them.
         if status.disk != DiskState::Ready && !ends_only {
             return Err(self.no_room(true));
         }
         Ok(())
     }
 
-    /// Proposes encoded commands in one entry, with those of others who come at the same time.
+    /// Proposes encoded commands in one entry, batched with those of concurrent callers.
     async fn propose_with_others(
         &self,
         commands: Vec<Vec<u8>>,
@@ -226,10 +234,11 @@ impl ReplicatedState {
         receive.await.map_err(|_| ProposalError::Stopping)?.map_err(|error| self.denied(error))
     }
 
-    /// Proposes what waits in one entry, and once that is answered, what came meanwhile. Whoever answers goes on with it:
-    /// each further thread that had to wake up would cost a lone caller more than his change.
+    /// Proposes the queued commands as one entry, and proposes the next batch when it completes.
+    /// The completion callback does that itself, because waking another thread would cost a lone
+    /// caller more than its change does.
     fn propose_gathered(self) {
-        // In the reserve there may be room for each by itself, and none for all.
+        // The reserve may have space for each proposal separately but not for all of them together.
         let bytes_max = match self.consensus.status().disk {
             DiskState::Ready => GATHERED_BYTES_MAX,
             _ => SCARCE_BYTES_MAX,
@@ -238,12 +247,14 @@ impl ReplicatedState {
         if callers.is_empty() {
             return;
         }
-        // Not what this program knows: until the operators say so, an older one has to follow.
+        // Use the state's version, not this binary's: older binaries must be able to follow until
+        // the operator finalizes the upgrade.
         let min_version = self.local_view().state.version;
         let entry = batcher::entry(min_version, self.stamp(), &callers);
         let replicated = self.clone();
         let done = move |done: Result<_, ProposeError>| {
-            // The rest would be refused at once, each entry within the answer to the one before.
+            // Fail the whole queue now. Otherwise each entry would be rejected immediately,
+            // recursively within the callback of the previous one.
             if let Err(error @ (ProposeError::Busy | ProposeError::Stopped)) = &done {
                 replicated.gather.refuse(error);
             }
@@ -266,9 +277,11 @@ impl ReplicatedState {
         receive.await.unwrap_or(Err(ProposeError::Stopped))
     }
 
-    /// Has all peers copy their state at one entry, and takes this one's. [`ConsistencySnapshots::take`] gives the others theirs.
+    /// Proposes a marker entry at which every peer snapshots its state, and returns this peer's
+    /// snapshot. The other peers get theirs from [`ConsistencySnapshots::take`].
     pub async fn snapshot_at_marker(&self) -> Result<Option<Arc<StateView>>, ProposalError> {
-        // No time passes with it: a program that does not know it would not count that.
+        // The marker carries no elapsed time, because a binary that does not know markers would not
+        // count it.
         let entry = Entry {
             min_version: self.local_view().state.version,
             at: EntryTimestamp::default(),
@@ -282,18 +295,19 @@ impl ReplicatedState {
         &self.published.marks
     }
 
-    /// The next entry makes another state here than elsewhere.
+    /// Injects a fault: the next entry makes this peer's state diverge from the others'.
     #[cfg(feature = "fault-injection")]
     pub fn go_wrong(&self) {
         self.published.goes_wrong.store(true, std::sync::atomic::Ordering::Relaxed);
     }
 
-    /// What is heard of the other peers' clocks.
+    /// Returns the tracker of the other peers' clocks.
     pub fn clocks(&self) -> &Arc<ClockSkewDetector> {
         &self.published.clocks
     }
 
-    /// How far this peer's clock is ahead of the others', if most of them say that it is wrong.
+    /// Returns how far this peer's clock is ahead of the others', if a majority show it to be
+    /// wrong.
     pub fn wrong_clock(&self) -> Option<i64> {
         let (members, clocks) = (self.consensus.status().members, self.clocks());
         clocks.wrong(&members.voters, clocks.now())
@@ -310,8 +324,9 @@ impl ReplicatedState {
         Ok(applied.outcome?)
     }
 
-    /// The state's elapsed clock at this moment: it moves with entries, and on this leader's own clock since
-    /// the last one, so that what is due is seen though nothing happens.
+    /// Returns the current value of the state's elapsed clock: its value at the last entry, plus
+    /// the time since then on this leader's clock. Timeouts thus expire even when no entries are
+    /// written.
     pub fn elapsed(&self, state: &State) -> DurationMs {
         let last = *self.published.proposed();
         DurationMs(state.clock.elapsed.0.saturating_add(last.elapsed().as_millis() as u64))
@@ -321,7 +336,7 @@ impl ReplicatedState {
         let wall = wall_ms();
         let mut last = self.published.proposed();
         let now = Instant::now();
-        // Whole milliseconds only; what is cut off counts for the next entry.
+        // Use whole milliseconds, and carry the remainder over to the next entry.
         let delta = now.duration_since(*last).as_millis() as u64;
         *last += std::time::Duration::from_millis(delta);
         EntryTimestamp { wall: TimestampMs(wall), delta: DurationMs(delta) }

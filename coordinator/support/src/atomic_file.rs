@@ -1,12 +1,12 @@
-//! Files of the coordinator's own that are there whole, or as they were.
+//! Atomic file replacement for the coordinator's own files.
 
 use std::io;
 use std::path::Path;
 
 use fs_err::os::unix::fs::OpenOptionsExt as _;
 
-/// Puts what `write` writes in the place of the file at `path`, by way of the file `aside` in the same folder; durable when
-/// this returns, and only its owner reads it.
+/// Atomically and durably replaces the file at `path` with the output of `write`, through the
+/// temporary file `aside` in the same directory. The file is readable only by its owner.
 pub fn replace(
     path: &Path,
     aside: &Path,
@@ -16,7 +16,8 @@ pub fn replace(
     let mut file = options.write(true).create(true).truncate(true).mode(0o600).open(aside)?;
     let written = write(&mut file).and_then(|()| file.sync_all());
     if let Err(error) = written.and_then(|()| fs_err::rename(aside, path)) {
-        // On a full disk it is in the way; what went wrong first is what is told.
+        // Remove the temporary file, which wastes space on a full disk, and return the original
+        // error.
         let _ = fs_err::remove_file(aside);
         return Err(error);
     }

@@ -1,6 +1,6 @@
 //! Formats an error together with its causes.
 
-/// An error with its causes, in one line.
+/// Formats an error and its causes on one line.
 pub fn error_chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();

@@ -1,6 +1,7 @@
-//! Texts of users and agents, cut to what the state and messages have room for.
+//! Truncates text from users and agents to fit the size limits of the state and of messages.
 
-/// The text, or its beginning of at most `bytes_max` bytes with a sign that more is left out.
+/// Truncates `text` to at most `bytes_max` bytes at a character boundary, and appends an ellipsis
+/// if anything was cut.
 pub fn shortened(text: &str, bytes_max: usize) -> String {
     if text.len() <= bytes_max {
         return text.to_owned();

@@ -1,15 +1,15 @@
-//! Formats timestamps for people.
+//! Formats timestamps for display.
 
 use runyard_types::TimestampMs;
 
-/// An instant as people read it, UTC to the second.
+/// Formats a timestamp as RFC 3339 in UTC, to the second.
 pub fn instant(at: TimestampMs) -> String {
     // humantime prints no year past 9999.
     let at = std::time::Duration::from_millis(at.0.min(253_402_300_799_000));
     humantime::format_rfc3339_seconds(std::time::UNIX_EPOCH + at).to_string()
 }
 
-/// The same to the minute, as tables have it: `2026-12-25 02:00Z`.
+/// Formats a timestamp in UTC to the minute, as shown in tables: `2026-12-25 02:00Z`.
 pub fn minute(at: TimestampMs) -> String {
     let text = instant(at);
     text.get(..16).map_or(text.clone(), |minute| format!("{}Z", minute.replace('T', " ")))

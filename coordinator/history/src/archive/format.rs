@@ -1,4 +1,4 @@
-//! What lies in the archive's log, and the lists of its segments.
+//! The archive's manifest format and error type.
 
 use std::sync::Arc;
 
@@ -7,15 +7,16 @@ use runyard_blobs::segment::{ManifestChainError, SegmentError, SegmentRef};
 use runyard_types::{DecodeError, Digest};
 use serde::{Deserialize, Serialize};
 
-/// The newest segments. It reads as the manifest of a log does, so that whoever checks a store understands it.
+/// A list of archive segments. It decodes as a log manifest, so that tools that check a blob store
+/// can read it too.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(super) struct ArchiveManifest {
     pub(super) segments: Vec<SegmentRef>,
-    /// The list of those before.
+    /// Digest of the manifest that lists the older segments.
     pub(super) before: Option<Digest>,
 }
 
-/// Why a part of the archive was not written, or not read.
+/// An error from reading or writing the archive.
 #[derive(Debug, thiserror::Error)]
 pub enum ArchiveError {
     #[error("cannot use the archive's blobs")]
@@ -29,7 +30,8 @@ pub enum ArchiveError {
 }
 
 impl ArchiveError {
-    /// Whether a blob is damaged or lost, rather than all of them out of reach for now.
+    /// Returns whether a blob is corrupt or lost, as opposed to the whole store being temporarily
+    /// unavailable.
     pub(crate) fn is_damage(&self) -> bool {
         match self {
             Self::Store(error) => {

@@ -1,7 +1,8 @@
-//! The finished past: runs and events that left the replicated state, as a log of each project in the blob store.
+//! The archive: finished runs and events that were moved out of the replicated state, stored as one
+//! log per project in the blob store.
 //!
-//! Invariant: what is here never changes, and keeps its offset in the log. What was deleted leaves a gap. The state names
-//! the newest part, each part the one before it.
+//! Invariant: archived records are immutable and keep their log offsets; deleting one leaves a gap.
+//! The state references the newest manifest, and each manifest references the previous one.
 
 pub mod format;
 pub mod read;

@@ -1,4 +1,4 @@
-//! Reading one run, or all that came after an offset.
+//! Reads a single run, or all records from an offset on, from the archive.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use runyard_types::{ProjectName, RunName, decode};
 
 use super::format::ArchiveError;
 
-/// A run with its tasks, from where it begins.
+/// Reads the run that starts at `offset`, with its tasks.
 pub fn run_at(
     store: &LocalStore,
     project: &ProjectName,
@@ -20,7 +20,7 @@ pub fn run_at(
     offset: u64,
 ) -> Result<(Arc<Run>, Vec<Arc<Task>>), ArchiveError> {
     let mut found = None;
-    // A large one goes on in the segments behind.
+    // A large run continues in the following segments.
     for segment in segments_in(store, project, archive, offset..u64::MAX)? {
         let opened = Segment::open(store.get_blob(project, &segment.digest)?)?;
         if gather(&opened, offset.max(segment.from), &mut found)? {
@@ -30,7 +30,8 @@ pub fn run_at(
     found.ok_or_else(|| ArchiveError::Damaged(format!("no run begins at {offset}")))
 }
 
-/// Takes what belongs to one run from the offset on; whether something else follows it.
+/// Collects the records of one run from `offset` into `found`. Returns `true` on reaching a record
+/// that does not belong to the run.
 fn gather(
     segment: &Segment,
     offset: u64,
@@ -46,7 +47,7 @@ fn gather(
     Ok(false)
 }
 
-/// What a record has; `None` where it was deleted.
+/// Decodes a record. Returns `None` if it was deleted.
 pub(super) fn part(record: &SegmentRecord) -> Result<Option<ArchiveRecord>, ArchiveError> {
     match record.data.is_empty() {
         true => Ok(None),
@@ -54,11 +55,13 @@ pub(super) fn part(record: &SegmentRecord) -> Result<Option<ArchiveRecord>, Arch
     }
 }
 
-/// Clocks of leaders may differ by so much.
+/// Maximum assumed clock skew between leaders.
 pub(super) const CLOCKS_MS: u64 = 10 * 60_000;
 
-/// The events of an archived run that was created then, in order. All that were archived while it was in the state are
-/// looked through: the last of its own left with it, and lie before it.
+/// Returns the events of an archived run in order, given its archive offset and creation time.
+///
+/// Scans everything that was archived while the run was in the state. The run's last events were
+/// archived together with it and precede it in the log.
 pub(crate) fn events_of(
     store: &LocalStore,
     project: &ProjectName,
@@ -86,7 +89,7 @@ pub(crate) fn events_of(
     Ok(found)
 }
 
-/// Visits all parts of the segments that have something between the offsets, from the first offset on, in order.
+/// Visits, in order, the records of all segments that overlap `span`, starting at `span.start`.
 pub(super) fn each_in<E: From<ArchiveError>>(
     store: &LocalStore,
     project: &ProjectName,
@@ -101,7 +104,7 @@ pub(super) fn each_in<E: From<ArchiveError>>(
     Ok(())
 }
 
-/// The segments that have something between the offsets, in order.
+/// Returns the segments that overlap `span`, in order.
 pub(crate) fn segments_in(
     store: &LocalStore,
     project: &ProjectName,
@@ -113,7 +116,7 @@ pub(crate) fn segments_in(
     Ok(segments)
 }
 
-/// Visits the parts of a segment from an offset on, in order.
+/// Visits the records of `segment` in order, starting at offset `from`.
 pub(crate) fn each_of<E: From<ArchiveError>>(
     store: &LocalStore,
     project: &ProjectName,

@@ -1,4 +1,5 @@
-//! Replicas of which the state has let go, or has the newest attempts alone.
+//! Reads archived replicas: those that are no longer in the state, and those of which the state has
+//! only the newest attempts.
 
 use std::sync::Arc;
 
@@ -16,19 +17,20 @@ use super::read::{part, segments_in};
 /// A revision of a deployment.
 pub(crate) type RevisionRef = (DeploymentName, u32);
 
-/// Of `digits@2`.
+/// Parses a revision reference such as `digits@2`.
 pub(crate) fn revision(text: &str) -> Option<RevisionRef> {
     let (name, number) = text.split_once('@')?;
     Some((DeploymentName::new(name).ok()?, number.parse().ok()?))
 }
 
-/// The revisions that the stages of a run have made: their logs are those of the replicas.
+/// Returns the revisions that a run's deploy stages created. The logs of those stages are the logs
+/// of the replicas.
 pub(crate) fn made_by<'a>(
     run: &Run,
     tasks: impl Iterator<Item = &'a Arc<Task>>,
 ) -> Vec<RevisionRef> {
     let deploys = |stage: &Stage| matches!(stage.kind, StageKind::Deploy(_));
-    // Few runs have such a stage, and some have thousands of tasks.
+    // Fast path: few runs have a deploy stage, and some have thousands of tasks.
     if !run.pipeline.stages.iter().any(deploys) {
         return Vec::new();
     }
@@ -42,7 +44,7 @@ pub(crate) fn made_by<'a>(
     made.collect()
 }
 
-/// Where the archive has something of a revision's replicas.
+/// Returns the archive offsets of a revision's archived replicas and attempts.
 pub(crate) fn places(
     state: &State,
     project: &ProjectName,
@@ -54,7 +56,7 @@ pub(crate) fn places(
     gone.chain(here.filter_map(|task| Some(task.earlier.as_ref()?.offset))).collect()
 }
 
-/// A replica with all attempts that left the state.
+/// Reads the replica at `offset`, with all of its archived attempts.
 pub fn replica_at(
     store: &LocalStore,
     project: &ProjectName,

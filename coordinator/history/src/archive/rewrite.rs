@@ -1,4 +1,4 @@
-//! Writing the log anew without what was deleted.
+//! Compacts the archive by rewriting it without deleted runs.
 
 use bytes::Bytes;
 use runyard_blobs::LocalStore;
@@ -10,8 +10,9 @@ use super::format::{ArchiveError, ArchiveManifest};
 use super::read::{CLOCKS_MS, part};
 use super::write::{chapter, settle};
 
-/// Makes the same log durable without the runs that are gone, and their events: the list of its segments. What is left keeps
-/// its offsets. Until the state knows of it, nothing has changed.
+/// Durably writes a copy of the archive without the deleted runs and their events, and returns the
+/// digest of its manifest. The remaining records keep their offsets. The copy has no effect until
+/// the state references it.
 pub fn rewrite(
     store: &LocalStore,
     project: &ProjectName,
@@ -38,7 +39,7 @@ pub fn rewrite(
     Ok(before)
 }
 
-/// Puts a segment without what is gone in the place of one that has something of it.
+/// Replaces `segment` with a copy that omits deleted runs, if it contains any.
 fn without(
     store: &LocalStore,
     project: &ProjectName,

@@ -1,4 +1,4 @@
-//! The archive's log by itself.
+//! Unit tests of the archive log.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use super::write::append;
 
 const PIPELINE: &str = "version: 1\nname: grid\nstages:\n  sweep: { run: 'true', matrix: { axes: { seed: [0, 1] } } }\n";
 
-/// Finished runs with their tasks.
+/// Creates `runs` finished runs with their tasks.
 fn past(runs: u64) -> Vec<(Arc<Run>, Vec<Arc<Task>>)> {
     let mut env = StateFixture::new();
     env.node("n1", &[]);
@@ -44,7 +44,7 @@ fn what_was_appended_is_read_back_over_many_segments_and_from_any_part_on() {
     let project = ProjectName::default_project();
     let (past, mut archive) = (past(3), Archive::default());
     let mut ends = Vec::new();
-    // More than one list takes.
+    // More segments than fit in one manifest.
     for number in 0..600 {
         let ArchiveWriteResult { manifest, end, .. } =
             append(&store, &project, &archive, parts(&past[number % 3]), 7).expect("written");
@@ -72,14 +72,14 @@ fn what_was_appended_is_read_back_over_many_segments_and_from_any_part_on() {
     }
 }
 
-/// A blob has at most 16 MiB.
+/// A blob holds at most 16 MiB.
 #[test]
 fn a_run_that_no_blob_could_hold_is_written_and_read_over_several() {
     let dir = tempfile::tempdir().expect("a folder");
     let store = LocalStore::open(dir.path()).expect("a store");
     let project = ProjectName::default_project();
     let mut past = past(3);
-    // Text that hardly gets smaller.
+    // Nearly incompressible text.
     let mut random = 7_u64;
     let mut letter = || {
         random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
@@ -133,7 +133,7 @@ fn deleted_runs_leave_gaps_and_all_else_is_where_it_was() {
         all
     };
     let before = read(&archive);
-    // From the hour 280 on: what is older is not even looked at.
+    // Segments older than hour 280 are not read at all.
     let deleted = DeletedRuns { since: TimestampMs(280 * hour), at: TimestampMs(0), runs: 1 };
     let is_gone = |run: &RunName| run.number == 2;
     let manifest = rewrite(&store, &project, &archive, &deleted, is_gone).expect("it is read");
@@ -144,7 +144,7 @@ fn deleted_runs_leave_gaps_and_all_else_is_where_it_was() {
     let behind = before[3 * 282].0;
     assert_eq!(run_at(&store, &project, &anew, behind).expect("it is there"), past[0]);
     run_at(&store, &project, &anew, before[3 * 298].0).expect_err("it is gone");
-    // It can go on behind, and once more it changes nothing.
+    // Rewriting is idempotent.
     let again = rewrite(&store, &project, &anew, &deleted, is_gone).expect("it is read");
     assert_eq!(again, anew.manifest);
 }

@@ -1,4 +1,4 @@
-//! Writing the next segments.
+//! Appends segments to the archive.
 
 use runyard_blobs::LocalStore;
 use runyard_blobs::segment::{SegmentRecord, SegmentRef, SegmentWriter};
@@ -8,14 +8,14 @@ use runyard_types::{Digest, ProjectName, decode, encode};
 
 use super::format::{ArchiveError, ArchiveManifest};
 
-/// Segments in one list. Each new one writes the list anew.
+/// Maximum number of segments in one manifest. Each new segment rewrites the manifest.
 const SEGMENTS_MAX: usize = 256;
-/// What the parts of a segment take together, in bytes before compression: half of what a blob may have. A run that
-/// takes more goes on in the next segment.
+/// Limit on the total uncompressed size of a segment's records: half the maximum blob size. A
+/// larger run continues in the next segment.
 const SEGMENT_BYTES: usize = 8 << 20;
 
-/// Makes the parts durable behind what the archive has. Until the state knows of it, nothing has changed. The first part
-/// is no task.
+/// Durably appends `parts` to the archive. The write has no effect until the state references the
+/// new manifest. The first record must not be a task.
 pub fn append(
     store: &LocalStore,
     project: &ProjectName,
@@ -58,7 +58,8 @@ pub fn append(
     Ok(ArchiveWriteResult { manifest, end, replicas })
 }
 
-/// Lets the other coordinators read the archive as it is now: they list its runs, too, and answer for them where nobody leads.
+/// Makes the archive's current contents visible to the other coordinators, which also list archived
+/// runs and serve them when there is no leader.
 pub(super) fn settle(store: &LocalStore, project: &ProjectName) {
     if store.is_shared()
         && let Err(error) = store.settle(project)
@@ -67,13 +68,13 @@ pub(super) fn settle(store: &LocalStore, project: &ProjectName) {
     }
 }
 
-/// The newest list, as it grows.
+/// Adds sealed segments to the newest manifest.
 struct ArchiveWriter<'a> {
     store: &'a LocalStore,
     project: &'a ProjectName,
     at_ms: u64,
     chapter: ArchiveManifest,
-    /// The blob that has the list as it is.
+    /// The blob that holds `chapter`, if it is unchanged since it was stored.
     stored: Option<Digest>,
 }
 

@@ -1,4 +1,4 @@
-//! What left the state, from the archives of all projects.
+//! Imports the archives of all projects into the read model.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -18,22 +18,23 @@ use super::write::{BATCH, ReadModelBatch};
 use crate::archive::format::ArchiveError;
 use crate::archive::read::{each_of, segments_in};
 
-/// Between two looks at blobs that were damaged or lost.
+/// Interval between retries of corrupt or lost blobs.
 pub(crate) const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
-/// What of the archives is damaged or lost. All else is taken in without it.
+/// The corrupt or lost parts of the archives. Everything else is imported without them.
 #[derive(Debug, Default)]
 pub(super) struct ArchiveGaps {
     segments: Vec<(ProjectName, SegmentRef)>,
-    /// Up to where the archives with such segments were read all the same. The rows' own place stays before the first of
-    /// them, for the next start.
+    /// How far each archive with damaged segments has been read. The persisted progress stays
+    /// before the first damaged segment, so that the next start retries it.
     reached: BTreeMap<ProjectName, u64>,
-    /// Those whose list of segments is damaged.
+    /// Projects whose archive manifest is damaged.
     unlisted: BTreeSet<ProjectName>,
     tried: Option<Instant>,
 }
 
-/// The read model as it takes in what the archives have and it has not: all of them, where it is built anew.
+/// Imports the archive records that the read model does not have yet, which is all of them during a
+/// rebuild.
 pub(super) struct ArchiveImporter<'a> {
     pub(super) db: &'a sled::Db,
     pub(super) meta: &'a mut ReadModelMeta,
@@ -43,7 +44,8 @@ pub(super) struct ArchiveImporter<'a> {
 }
 
 impl ArchiveImporter<'_> {
-    /// Goes on with the others where one archive, or a part of it, can't be read, and tells of the first of them.
+    /// Imports new records from every archive. If an archive or a part of one is unreadable,
+    /// continues with the rest and returns the first error.
     pub(super) fn take(mut self) -> Result<(), ReadModelError> {
         let mut first = None;
         if self.gaps.tried.is_some_and(|tried| tried.elapsed() >= RETRY_INTERVAL) {
@@ -60,7 +62,7 @@ impl ArchiveImporter<'_> {
         first.map_or(Ok(()), |error| Err(error.into()))
     }
 
-    /// Looks again at what was damaged.
+    /// Retries the damaged segments.
     fn fill(&mut self, first: &mut Option<ArchiveError>) -> Result<(), ReadModelError> {
         self.gaps.tried = None;
         for (project, segment) in std::mem::take(&mut self.gaps.segments) {
@@ -97,7 +99,7 @@ impl ArchiveImporter<'_> {
             let to = (!self.gaps.reached.contains_key(project)).then_some(segment.to);
             let done = self.segment(project, &segment, from, to);
             match done {
-                // Those behind it are found without it.
+                // Later segments can be read without this one.
                 Err(ReadModelError::Archive(error)) if error.is_damage() => {
                     first.get_or_insert(error);
                     self.gaps.add(project, segment);
@@ -113,7 +115,7 @@ impl ArchiveImporter<'_> {
         first.map_or(Ok(()), |error| Err(error.into()))
     }
 
-    /// The parts from an offset on. Those that are there already change nothing.
+    /// Imports a segment's records starting at offset `from`. Idempotent.
     fn segment(
         &mut self,
         project: &ProjectName,
@@ -135,7 +137,7 @@ impl ArchiveImporter<'_> {
             }
             parts += 1;
             match part {
-                // One that was deleted is there until the archive is written anew.
+                // A deleted run stays in the archive until the archive is rewritten.
                 ArchiveRecord::Run(run) if state.is_archived(project, &run.name) => {
                     let key = keys::run(project, run.created_at.0, run.uid);
                     batch.forget_events(project, &run.name);
@@ -164,7 +166,8 @@ impl ArchiveGaps {
     }
 }
 
-/// Keeps the first error about an archive, and says whether there was one; any other ends it all.
+/// Stores the first archive error in `first`, and returns whether `done` was an archive error. Any
+/// other error is propagated and aborts the import.
 fn note(
     first: &mut Option<ArchiveError>,
     done: Result<(), ReadModelError>,

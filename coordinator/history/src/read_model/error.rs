@@ -1,24 +1,24 @@
-//! Why the read model has no answer.
+//! The read model's error type.
 
 use runyard_state::EventNumber;
 use runyard_types::DecodeError;
 
 use crate::archive::format::ArchiveError;
 
-/// Why the read model has no answer.
+/// The reason why a read model operation failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadModelError {
-    /// It is behind, or being built anew; the truth is not touched.
+    /// The read model is lagging or being rebuilt. The replicated state is unaffected.
     #[error("the read model is being built from the state; try again in a moment")]
     NotReady,
-    /// The events asked for are no longer held anywhere.
+    /// The requested events are no longer stored anywhere.
     #[error("events up to {}.{} are no longer kept; list again and go on from there", floor.0, floor.1)]
     Compacted { floor: EventNumber },
     #[error("there is no run `{0}` to go on from; begin the list again")]
     Cursor(String),
     #[error("cannot use the read model's files")]
     Sled(#[source] sled::Error),
-    /// What came last could not be written. The rows of before are whole.
+    /// The latest batch could not be written because the disk is full. Existing rows are intact.
     #[error(
         "the disk of the coordinator's log has no room for what came last of lists and searches; make some, and they go on by themselves"
     )]
@@ -27,19 +27,19 @@ pub enum ReadModelError {
     Decode(#[from] DecodeError),
     #[error("a page of events cannot be packed or unpacked")]
     Zstd(#[source] std::io::Error),
-    /// What left the state can't be read: the read model is not to blame.
+    /// The archive is unreadable. The read model itself is not at fault.
     #[error(transparent)]
     Archive(#[from] ArchiveError),
-    /// Its parts contradict each other.
+    /// The read model's rows are inconsistent with each other.
     #[error("the read model is damaged: {0}")]
     Damaged(String),
-    /// sled gave up on files that it did not understand.
+    /// sled panicked on files that it could not parse.
     #[error("reading the read model's files failed: {0}")]
     Panicked(String),
 }
 
 impl ReadModelError {
-    /// Whether the files are to blame.
+    /// Returns whether the error indicates a fault in the read model's files.
     pub(super) fn is_damage(&self) -> bool {
         match self {
             Self::NotReady

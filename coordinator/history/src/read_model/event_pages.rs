@@ -1,7 +1,7 @@
-//! Events, in pages of a project, and for each page what its events are about. With a row for each event, or for each of
-//! their subjects, they would be most of what a busy coordinator writes.
+//! Stores each project's events in pages, with an index of the subjects in each page. With one row
+//! per event or per subject, events would account for most of a busy coordinator's writes.
 //!
-//! Invariant: what a page may hold ends where the next one of its project begins.
+//! Invariant: a page's range of event numbers ends where the project's next page begins.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -14,11 +14,11 @@ use zstd::bulk::Compressor;
 use super::error::ReadModelError;
 use super::keys;
 
-/// Events after which the next one begins. The newest page is written anew with each batch.
+/// Number of events after which a new page starts. Each batch rewrites the newest page.
 const PAGE_EVENTS: usize = 64;
-/// Of zstd: the fastest.
+/// The zstd compression level, chosen for speed.
 const LEVEL: i32 = 1;
-/// Behind all events.
+/// Sorts after every event number.
 const END: EventNumber = (u64::MAX, u32::MAX);
 
 /// The pages that a batch changes.
@@ -34,7 +34,7 @@ struct EventPage {
     events: Vec<Arc<Event>>,
     /// The key of the next page.
     until: Vec<u8>,
-    /// Whether it has rows already.
+    /// Whether the page already has rows in the database.
     is_stored: bool,
     is_changed: bool,
 }
@@ -44,7 +44,7 @@ impl<'a> EventPages<'a> {
         Self { db, open: BTreeMap::new() }
     }
 
-    /// One that is there changes nothing.
+    /// Inserts an event. Does nothing if it is already present.
     pub(super) fn insert(&mut self, event: &Arc<Event>) -> Result<(), ReadModelError> {
         let prefix = keys::events(event.project.as_ref());
         let key = keys::numbered(prefix.clone(), event.number);
@@ -69,7 +69,7 @@ impl<'a> EventPages<'a> {
         Ok(())
     }
 
-    /// Lets go of the events of these runs.
+    /// Removes the events of `runs`.
     pub(super) fn forget(
         &mut self,
         project: &ProjectName,
@@ -92,7 +92,8 @@ impl<'a> EventPages<'a> {
         Ok(())
     }
 
-    /// The page that has an event, or would have it; `None` before the first one.
+    /// Returns the page that contains or would contain the event with `key`, or `None` if `key`
+    /// precedes the first page.
     fn page_of(
         &mut self,
         prefix: &[u8],
@@ -124,7 +125,7 @@ impl<'a> EventPages<'a> {
         Ok(EventPage { project, events, until, is_stored: true, is_changed: false })
     }
 
-    /// The key of the first page behind `key`.
+    /// Returns the key of the first page after `key`.
     fn next(&self, prefix: &[u8], key: &[u8]) -> Result<Vec<u8>, ReadModelError> {
         let end = keys::numbered(prefix.to_vec(), END);
         let behind = (Bound::Excluded(key), Bound::Excluded(end.as_slice()));
@@ -134,9 +135,9 @@ impl<'a> EventPages<'a> {
         Ok(open.map_or(&stored, |(key, _)| key.min(&stored)).clone())
     }
 
-    /// Puts the rows of all that changed into a batch. How many pages there are more than before.
+    /// Adds the rows of all changed pages to `rows`. Returns the net change in the number of pages.
     pub(super) fn write(self, rows: &mut sled::Batch) -> Result<i64, ReadModelError> {
-        // Making one takes longer than a page does.
+        // Reuse one compressor: creating it takes longer than compressing a page.
         let (mut more, mut zstd) = (0, Compressor::new(LEVEL).map_err(ReadModelError::Zstd)?);
         for (key, page) in self.open.into_iter().filter(|(_, page)| page.is_changed) {
             let subjects = keys::subjects(page.project.as_ref());
@@ -154,7 +155,8 @@ impl<'a> EventPages<'a> {
     }
 }
 
-/// The pages of a project, or of the group, that may have events about a subject, from a number on.
+/// Returns the pages that may contain events about `subject`, starting at event `from`. A `project`
+/// of `None` selects cluster-wide events.
 pub(super) fn about<'a>(
     db: &'a sled::Db,
     project: Option<&ProjectName>,
@@ -185,7 +187,7 @@ pub(super) fn about<'a>(
         let number = keys::number(&key)?;
         match db.get(keys::numbered(pages.clone(), number))? {
             Some(value) => events(&value),
-            // Its run was archived in between, and both rows went.
+            // The run was archived concurrently, which removed both rows.
             None if !db.contains_key(&key)? => Ok(Vec::new()),
             None => {
                 let (index, n) = number;
@@ -195,8 +197,8 @@ pub(super) fn about<'a>(
     }))
 }
 
-/// A page as it is stored: compressed, for sled keeps what was written in memory, well beyond its cache, and the events of a
-/// page are much alike.
+/// Encodes a page for storage. Pages are compressed because sled keeps written data in memory well
+/// beyond its cache size, and a page's events are very similar.
 fn row(zstd: &mut Compressor<'_>, events: &[Arc<Event>]) -> Result<Vec<u8>, ReadModelError> {
     zstd.compress(&encode(&events)).map_err(ReadModelError::Zstd)
 }
@@ -206,15 +208,15 @@ fn events(row: &[u8]) -> Result<Vec<Arc<Event>>, ReadModelError> {
     Ok(decode("events of the read model", &plain)?)
 }
 
-/// What stands for a subject and all its parts.
+/// A hash that identifies a subject together with all of its parts.
 type SubjectHash = [u8; 4];
 
-/// That two subjects may have the same costs whoever looks for one a page that he reads in vain.
+/// Hashes the head of `subject`. A collision only costs a query an unnecessary page read.
 fn sign(subject: &str) -> SubjectHash {
     crc32c::crc32c(head(subject).as_bytes()).to_be_bytes()
 }
 
-/// The signs of all that these events are about, behind each other.
+/// Returns the concatenated hashes of all subjects of `events`.
 fn signs(events: &[Arc<Event>]) -> Vec<u8> {
     let mut signs = BTreeSet::new();
     for kind in events.iter().map(|event| &event.kind) {
@@ -228,13 +230,14 @@ fn has(signs: &[u8], is_wanted: impl Fn(&SubjectHash) -> bool) -> bool {
     signs.as_chunks().0.iter().any(is_wanted)
 }
 
-/// What it is about, unless that is a part of its run.
+/// Returns an event's subject, unless that is a part of the event's run.
 fn own_subject(kind: &EventKind) -> Option<String> {
     let is_of_run = kind.run().is_some() && !matches!(kind, EventKind::VersionRegistered { .. });
     (!is_of_run).then(|| kind.subject())
 }
 
-/// What a subject is a part of, as `digits-42` of `digits-42/train[3].2`: events are found by that.
+/// Returns the top-level part of a subject, such as `digits-42` for `digits-42/train[3].2`. Events
+/// are indexed by it.
 fn head(subject: &str) -> &str {
     let end = subject.match_indices(['/', '@', '[', '.', ':', ' ']).find(|(at, _)| *at > 0);
     end.map_or(subject, |(at, _)| &subject[..at])
@@ -249,7 +252,7 @@ mod tests {
     use crate::read_model::keys::{EVENTS, SUBJECTS};
     use crate::read_model::store;
 
-    /// Of 20 runs in two projects, and of the group.
+    /// Creates an event that is either cluster-wide or about one of 20 runs in two projects.
     fn event(index: u64) -> Arc<Event> {
         let (project, run) = (["a", "b"][index as usize % 2], index / 2 % 20 + 1);
         let project = ProjectName::new(project).expect("a name");
@@ -289,7 +292,7 @@ mod tests {
         let folder = tempfile::tempdir().expect("a folder");
         let db = store::open(folder.path()).expect("it opens");
         let (mut held, mut counted) = (BTreeMap::new(), 0);
-        // 1,009 is a prime: each number once, then some again.
+        // 1,009 is prime, so every number occurs once before some repeat.
         let mut commit = |pages: EventPages| {
             let mut rows = sled::Batch::default();
             counted += pages.write(&mut rows).expect("it reads");

@@ -1,32 +1,35 @@
-//! The keys. Each begins with the version of the whole layout, so that an older layout is seen and rebuilt.
+//! The read model's key layout. Every key starts with the layout version, so that an older layout
+//! is detected and rebuilt.
 //!
-//! Names never contain a zero byte, so it ends them; numbers are big-endian, so that keys sort by them.
+//! Names are terminated by a zero byte, which they never contain. Numbers are big-endian, so that
+//! keys sort numerically.
 
 use runyard_state::EventNumber;
 use runyard_types::{ProjectName, Uid};
 
 use super::error::ReadModelError;
 
-/// Raised with every change of keys or values; what was written under another is built anew.
+/// The layout version. Increment it with every change to keys or values; a database with another
+/// version is rebuilt.
 pub(super) const LAYOUT: u8 = 6;
 
-/// How far the read model is: one row.
+/// Key of the single row that records the read model's progress.
 pub(super) const META: [u8; 2] = [LAYOUT, b'm'];
-/// Pages of events by project and first number.
+/// Prefix of event pages, keyed by project and first event number.
 pub(super) const EVENTS: [u8; 2] = [LAYOUT, b'e'];
-/// What the events of each page are about, by the project and first number of the page.
+/// Prefix of each page's subject hashes, keyed by the page's project and first event number.
 pub(super) const SUBJECTS: [u8; 2] = [LAYOUT, b's'];
-/// Runs by project and age.
+/// Prefix of runs, keyed by project and creation time.
 pub(super) const RUNS: [u8; 2] = [LAYOUT, b'r'];
-/// Keys of runs by their name.
+/// Prefix of the index from run names to run keys.
 pub(super) const NAMES: [u8; 2] = [LAYOUT, b'n'];
 
-/// What all pages of a project begin with; group-wide events have no project.
+/// Returns the key prefix of a project's event pages. Cluster-wide events have no project.
 pub(super) fn events(project: Option<&ProjectName>) -> Vec<u8> {
     within(EVENTS, project.map(ProjectName::as_str).unwrap_or_default())
 }
 
-/// The same for what their events are about.
+/// Returns the key prefix of the subject hashes of a project's event pages.
 pub(super) fn subjects(project: Option<&ProjectName>) -> Vec<u8> {
     within(SUBJECTS, project.map(ProjectName::as_str).unwrap_or_default())
 }
@@ -37,7 +40,7 @@ pub(super) fn numbered(mut key: Vec<u8>, number: EventNumber) -> Vec<u8> {
     key
 }
 
-/// The number at the end of a key.
+/// Extracts the event number from the end of a key.
 pub(super) fn number(key: &[u8]) -> Result<EventNumber, ReadModelError> {
     let number = || {
         let (rest, n) = key.split_last_chunk()?;
@@ -47,14 +50,14 @@ pub(super) fn number(key: &[u8]) -> Result<EventNumber, ReadModelError> {
     number().ok_or_else(|| ReadModelError::Damaged("a key without a number".to_owned()))
 }
 
-/// The creation and the uid at the end of a run's key.
+/// Extracts the creation time and UID from the end of a run's key.
 pub(super) fn created(key: &[u8]) -> Option<(u64, Uid)> {
     let (rest, uid) = key.split_last_chunk()?;
     let (_, created) = rest.split_last_chunk()?;
     Some((u64::from_be_bytes(*created), Uid(u128::from_be_bytes(*uid).into())))
 }
 
-/// What all runs of a project begin with.
+/// Returns the key prefix of a project's runs.
 pub(super) fn runs(project: &ProjectName) -> Vec<u8> {
     within(RUNS, project.as_str())
 }

@@ -1,6 +1,7 @@
-//! What is needed to list, filter and search: derived from the state's events, deletable at any time.
+//! The read model: an index for listing, filtering and searching. It is derived from the state's
+//! events and can be deleted at any time.
 //!
-//! Invariant: nothing is decided by what stands here, and a broken read model stops no write.
+//! Invariant: no decision depends on the read model, and a broken read model never blocks a write.
 
 pub(crate) mod archives;
 pub mod error;

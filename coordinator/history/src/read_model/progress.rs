@@ -1,4 +1,4 @@
-//! How far the read model is.
+//! Tracks how much the read model has indexed.
 
 use std::collections::BTreeMap;
 
@@ -6,20 +6,21 @@ use runyard_state::EventNumber;
 use runyard_types::ProjectName;
 use serde::{Deserialize, Serialize};
 
-/// Written with every batch, so that it never says more than is there.
+/// The read model's progress. Written atomically with every batch, so it is never ahead of the
+/// data.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct ReadModelMeta {
-    /// The group and generation whose events these are.
+    /// The cluster ID and generation that the events came from.
     pub(crate) source: (String, u64),
-    /// The first event that is not here.
+    /// The first event that is not indexed yet.
     pub(super) next: EventNumber,
-    /// Events up to and including this are not here: the state had let go of them.
+    /// Events up to and including this one are missing, because the state had already dropped them.
     pub(super) floor: EventNumber,
-    /// How far the log of each project's archive is in it.
+    /// The offset up to which each project's archive has been imported.
     #[serde(default)]
     pub(super) archived: BTreeMap<ProjectName, u64>,
-    /// Rows of each kind, by which a loss is seen.
-    /// Pages of events; each has a row for what they are about.
+    /// Number of event pages, each of which also has a subject row. The row counts are used to
+    /// detect lost rows.
     pub(super) pages: u64,
     pub(super) runs: u64,
 }

@@ -1,4 +1,4 @@
-//! Questions that the read model answers.
+//! Queries against the read model.
 
 use std::sync::Arc;
 
@@ -12,18 +12,19 @@ use super::progress::ReadModelMeta;
 use super::row::RunRow;
 use crate::event_filter::is_about;
 
-/// Rows or events looked at for one answer; then it ends early and says where to go on.
+/// Maximum number of rows or events scanned per query. At the limit, the query returns early with a
+/// cursor to resume from.
 const SCANNED_MAX: usize = 100_000;
 
-/// Events in order.
+/// One page of an event query's results, in order.
 #[derive(Debug, PartialEq)]
 pub struct EventQueryResult {
     pub items: Vec<Event>,
-    /// Where to go on; it may be behind items that were passed over.
+    /// The cursor to resume from. It may be past events that the filter skipped.
     pub next: EventNumber,
 }
 
-/// Which runs are wanted; an empty text is any.
+/// A filter for listing runs. An empty string matches anything.
 #[derive(Debug, Clone, Default)]
 pub struct RunQuery {
     pub pipeline: String,
@@ -38,7 +39,8 @@ pub(super) fn meta(db: &sled::Db) -> Result<ReadModelMeta, ReadModelError> {
     Ok(decode("the place of the read model", &bytes)?)
 }
 
-/// Events of a project and of the group from a number on; about a subject and its parts if one is named.
+/// Returns project and cluster-wide events starting at `from`. A non-empty `subject` restricts them
+/// to that subject and its parts.
 pub(super) fn events(
     db: &sled::Db,
     project: &ProjectName,
@@ -72,7 +74,8 @@ pub(super) fn events(
     Ok(EventQueryResult { items: items.map(Arc::unwrap_or_clone).collect(), next })
 }
 
-/// Runs of a project, the newest first, and the name to go on `before` if there are more.
+/// Returns a project's runs, newest first. If there are more, also returns the cursor to pass as
+/// `before`.
 pub(super) fn runs(
     db: &sled::Db,
     project: &ProjectName,

@@ -1,4 +1,4 @@
-//! What is kept of a run.
+//! The read model's row for a run.
 
 use prost::Message as _;
 use runyard_proto::v1;
@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::run_summary;
 
-/// What lists of runs are filtered by.
+/// The fields by which run listings are filtered.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunRow {
     pub name: String,
@@ -16,16 +16,16 @@ pub struct RunRow {
     pub pipeline: String,
     pub state: String,
     pub created_ms: u64,
-    /// Of one that left the state.
+    /// Set if the run is archived.
     pub(super) archived: Option<ArchivedRunSummary>,
 }
 
-/// What lists show of an archived run.
+/// The data that listings show for an archived run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct ArchivedRunSummary {
-    /// Where it begins in the archive's log.
+    /// The run's offset in the archive log.
     pub(super) offset: u64,
-    /// A `runyard.v1.Run` without its tasks.
+    /// An encoded `runyard.v1.Run` without its tasks.
     summary: Vec<u8>,
 }
 
@@ -42,12 +42,13 @@ impl RunRow {
     }
 
     pub(super) fn of_archived(run: &Run, offset: u64) -> Self {
-        // A finished run costs what its stages say: no task is looked at.
+        // An empty state is enough: a finished run's cost is recorded in its stages, so no task is
+        // read.
         let summary = run_summary::run_summary(&State::default(), run).encode_to_vec();
         Self { archived: Some(ArchivedRunSummary { offset, summary }), ..Self::of(run) }
     }
 
-    /// What lists show of a run that left the state.
+    /// Returns the summary that listings show, if the run is archived.
     pub fn summary(&self) -> Option<v1::Run> {
         v1::Run::decode(self.archived.as_ref()?.summary.as_slice()).ok()
     }

@@ -1,4 +1,5 @@
-//! The files: opened, checked, set aside when they are broken.
+//! Opens and checks the read model's sled database, and moves it aside for a rebuild when it is
+//! corrupt.
 
 use std::io::{self, Read as _};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -22,47 +23,49 @@ use super::query::{self, EventQueryResult, RunQuery};
 use super::row::RunRow;
 use super::write;
 
-/// Bytes of pages kept in memory; the others are a read from the system's cache away.
+/// Size of sled's in-memory cache. Other pages are cheap to read from the OS page cache.
 const CACHE_BYTES: u64 = 4 << 20;
-/// Broken read models kept to be looked at; older ones are removed.
+/// Number of corrupt databases retained for inspection. Older ones are removed.
 const ASIDE_MAX: usize = 1;
-/// Entries of the log between two flushes. What was not flushed is read again from the state.
+/// Number of Raft log entries between flushes. Unflushed data is indexed again from the state.
 const FLUSH_ENTRIES: u64 = 10_000;
-/// Bytes that the disk must have left before it is written to again after it was full: a few of sled's segments.
+/// Free space required before writes resume after the disk was full: a few sled segments.
 const ROOM_BYTES: u64 = 4 << 20;
-/// Pause between two tries to get the files' lock.
+/// Delay between attempts to acquire the database lock.
 const LOCK_PAUSE: Duration = Duration::from_millis(20);
-/// Tries to get the files' lock: two seconds in all.
+/// Number of attempts to acquire the database lock: two seconds in total.
 const LOCK_TRIES: u32 = 100;
 
-/// The peer's sled.
+/// This coordinator's read model, stored in a sled database.
 #[derive(Debug)]
 pub struct ReadModel {
     dir: PathBuf,
     writer: Mutex<ReadModelWriter>,
-    /// Set while the rows are known to be whole and were once up to date. Questions hold it while they read,
-    /// so that the files are never moved under them.
+    /// The handle for queries, set while the rows are known to be intact and have caught up at
+    /// least once. Queries hold the read lock, so that the files are never moved during a query.
     readers: RwLock<Option<sled::Db>>,
-    /// A question met damage.
+    /// Notified when a query detects corruption.
     pub(crate) suspect: Notify,
-    /// When it was last found broken, by the wall clock.
+    /// Wall-clock time at which the database was last found corrupt.
     rebuilt_ms: AtomicU64,
-    /// There was no room for what came last: until there is, questions are answered by what was written before.
+    /// Whether the last write failed because the disk is full. Until space is freed, queries are
+    /// served from the existing rows.
     is_full: AtomicBool,
 }
 
 #[derive(Debug, Default)]
 struct ReadModelWriter {
     db: Option<sled::Db>,
-    /// `None` until the rows were checked.
+    /// `None` until the rows have been checked.
     meta: Option<ReadModelMeta>,
-    /// Up to which entry.
+    /// The log index at the last flush.
     flushed: u64,
     gaps: ArchiveGaps,
 }
 
 impl ReadModel {
-    /// Opens it; one that does not open is moved aside and built anew, with a loud event.
+    /// Opens the read model. A database that fails to open is moved aside and rebuilt, and an error
+    /// is logged.
     pub fn open(dir: &Path) -> Self {
         let model = Self {
             dir: dir.to_owned(),
@@ -79,10 +82,12 @@ impl ReadModel {
         model
     }
 
-    /// Brings it to the state and to the archives in `store`, and checks the rows first if that was not done yet.
+    /// Brings the read model up to date with the state and the archives in `store`. Checks the rows
+    /// first if that has not been done yet.
     ///
-    /// Rows that are ahead of a state which `has_all` that was ever acknowledged are of another history, and go. Of any other
-    /// state they are kept, and answer as they are until it is as far.
+    /// `has_all` says that the state includes every acknowledged entry. Rows that are ahead of such
+    /// a state come from a different history and are discarded. Otherwise they are kept, and serve
+    /// queries until the state catches up.
     pub(crate) fn catch_up(
         &self,
         source: &(String, u64),
@@ -95,14 +100,17 @@ impl ReadModel {
                     return Err(ReadModelError::Full);
                 }
                 tracing::info!("there is room again: lists and searches go on");
-                // Who asks from here on need not wait for room, but for the rows.
+                // From here on, queries report that the read model is not ready, rather than that
+                // the disk is full.
                 self.is_full.store(false, Ordering::Relaxed);
-                // sled takes nothing more once it could not write, whatever room there is: the files are opened anew.
+                // After a failed write, sled rejects all writes even if space is freed, so reopen
+                // the database.
                 *self.readers.write().unwrap_or_else(PoisonError::into_inner) = None;
                 *writer = ReadModelWriter::default();
             }
             if writer.db.is_none() {
-                // The last attempt to open new files failed, for want of room perhaps.
+                // The last attempt to open a new database failed, perhaps because the disk was
+                // full.
                 writer.db = Some(open(&self.dir)?);
                 writer.meta = None;
             }
@@ -124,7 +132,7 @@ impl ReadModel {
                         ArchiveGaps::default(),
                     );
                 }
-                // What is live is found, though the blobs of the archive are out of reach.
+                // Index live runs even if the archive's blobs are unavailable.
                 let gaps = &mut writer.gaps;
                 let past = match (ArchiveImporter { db: &db, meta: &mut meta, gaps, state, store })
                     .take()
@@ -150,12 +158,14 @@ impl ReadModel {
         })
     }
 
-    /// When it was last found broken, set aside and begun anew, in ms since 1970; 0 if it was not since the start.
+    /// Returns when the database was last found corrupt and rebuilt, in milliseconds since the Unix
+    /// epoch, or 0 if that has not happened since startup.
     pub fn rebuilt_ms(&self) -> u64 {
         self.rebuilt_ms.load(Ordering::Relaxed)
     }
 
-    /// What becomes of it after a failure to catch up: it begins anew where its files are to blame, and nowhere else.
+    /// Handles an error from `catch_up`. Rebuilds the read model only if its own files are at
+    /// fault.
     pub(crate) fn mend(&self, error: &ReadModelError) {
         match error {
             ReadModelError::Archive(error) => {
@@ -174,7 +184,7 @@ impl ReadModel {
         }
     }
 
-    /// Sets the files aside and begins anew.
+    /// Moves the database aside and starts an empty one.
     pub(super) fn rebuild(&self, error: &ReadModelError) {
         self.rebuilt_ms.store(wall_ms(), Ordering::Relaxed);
         *self.readers.write().unwrap_or_else(PoisonError::into_inner) = None;
@@ -201,7 +211,7 @@ impl ReadModel {
         });
     }
 
-    /// Writes out what is in memory.
+    /// Flushes buffered writes to disk.
     pub(crate) fn flush(&self) -> Result<(), ReadModelError> {
         self.with(|writer| match &writer.db {
             Some(db) => guarded(|| Ok(db.flush().map(drop)?)),
@@ -209,7 +219,7 @@ impl ReadModel {
         })
     }
 
-    /// Events of a project and of the group from a number on, at most `limit`.
+    /// Returns up to `limit` project and cluster-wide events, starting at `from`.
     pub fn events(
         &self,
         project: &ProjectName,
@@ -220,7 +230,8 @@ impl ReadModel {
         self.read(|db| query::events(db, project, subject, from, limit))
     }
 
-    /// Runs of a project, the newest first, and the name to go on `before` if there are more.
+    /// Returns a project's runs, newest first. If there are more, also returns the cursor to pass
+    /// as `before`.
     pub fn runs(
         &self,
         project: &ProjectName,
@@ -229,7 +240,8 @@ impl ReadModel {
         self.read(|db| query::runs(db, project, query))
     }
 
-    /// The newest events of a project and of the group, oldest first; about a subject and its parts if one is named.
+    /// Returns the newest project and cluster-wide events, oldest first. A non-empty `subject`
+    /// restricts them to that subject and its parts.
     pub fn newest(
         &self,
         project: &ProjectName,
@@ -239,7 +251,7 @@ impl ReadModel {
         self.read(|db| query::newest(db, project, subject, limit))
     }
 
-    /// Archived runs of a project that were created before another, the newest first.
+    /// Returns a project's archived runs that were created before `before`, newest first.
     pub fn archived_runs(
         &self,
         project: &ProjectName,
@@ -249,7 +261,8 @@ impl ReadModel {
         self.read(|db| query::archived_runs(db, project, before, limit))
     }
 
-    /// The offset at which the archive has a run, and when that was created; `None` while that is not known.
+    /// Returns a run's archive offset and creation time, or `None` if it is not indexed as archived
+    /// yet.
     pub fn place(
         &self,
         project: &ProjectName,
@@ -258,7 +271,7 @@ impl ReadModel {
         self.read(|db| query::place(db, project, run))
     }
 
-    /// The names of runs whose uid begins so; two at most.
+    /// Returns the names of up to two runs whose UID starts with `beginning`.
     pub(crate) fn runs_by_uid(
         &self,
         project: &ProjectName,
@@ -294,9 +307,10 @@ impl ReadModel {
     }
 }
 
-/// Whether the disk takes something again. What it says of itself knows of no quota, so that it is tried as well.
+/// Returns whether the disk accepts writes again. The reported free space ignores quotas, so this
+/// also tries a write.
 fn has_room(dir: &Path) -> bool {
-    // The folder itself may be what there was no room for.
+    // The directory may not exist if the disk was too full to create it.
     let there = if dir.exists() { dir } else { dir.parent().unwrap_or(dir) };
     let has_some = statvfs(there).map_or(true, |found| {
         found.blocks_available().saturating_mul(found.fragment_size()) >= ROOM_BYTES
@@ -304,7 +318,7 @@ fn has_room(dir: &Path) -> bool {
     has_some && try_room(&there.join(".room")).is_ok()
 }
 
-/// Writes as much to a file, which is gone whatever comes of it.
+/// Writes `ROOM_BYTES` to a temporary file, which is removed even if the write fails.
 fn try_room(path: &Path) -> io::Result<()> {
     let mut file = fs_err::File::create(path)?;
     fs_err::remove_file(path)?;
@@ -312,7 +326,8 @@ fn try_room(path: &Path) -> io::Result<()> {
     file.sync_all()
 }
 
-/// Opens the files. sled's own threads hold the lock of a database that was just closed a moment longer.
+/// Opens the database, retrying while it is locked: sled's background threads briefly keep the lock
+/// of a database that was just closed.
 pub(super) fn open(dir: &Path) -> Result<sled::Db, ReadModelError> {
     let config = sled::Config::new().path(dir).cache_capacity(CACHE_BYTES).flush_every_ms(None);
     let mut tries = 0;
@@ -327,12 +342,13 @@ pub(super) fn open(dir: &Path) -> Result<sled::Db, ReadModelError> {
     }
 }
 
-/// sled has no error of its own for this, only a text.
+/// Returns whether the database is locked. sled has no error variant for this, so the message is
+/// matched.
 fn is_locked(error: &sled::Error) -> bool {
     matches!(error, sled::Error::Io(io) if io.to_string().contains("could not acquire lock"))
 }
 
-/// sled panics on some damaged files; here that is one more error.
+/// Runs `f` and converts a panic into an error, because sled panics on some corrupt files.
 fn guarded<T>(f: impl FnOnce() -> Result<T, ReadModelError>) -> Result<T, ReadModelError> {
     catch_unwind(AssertUnwindSafe(f)).unwrap_or_else(|panic| {
         let text = panic
@@ -344,7 +360,8 @@ fn guarded<T>(f: impl FnOnce() -> Result<T, ReadModelError>) -> Result<T, ReadMo
     })
 }
 
-/// Counts all rows against what the last batch said; an empty or outdated one is begun anew.
+/// Checks the row counts against those that the last batch recorded, and returns the progress. An
+/// empty or outdated database starts from scratch.
 fn check(db: &sled::Db, source: &(String, u64)) -> Result<ReadModelMeta, ReadModelError> {
     let fresh = ReadModelMeta { source: source.clone(), ..ReadModelMeta::default() };
     let Some(first) = db.first()? else { return Ok(fresh) };
@@ -380,7 +397,7 @@ fn check(db: &sled::Db, source: &(String, u64)) -> Result<ReadModelMeta, ReadMod
     Ok(meta)
 }
 
-/// Whether there are rows of events that the state has yet to see.
+/// Returns whether the read model has events that the state has not applied yet.
 fn is_ahead(meta: &ReadModelMeta, state: &State) -> bool {
     let newest = state.events.last().map_or(state.events_floor, |(last, _)| *last);
     meta.next > (newest.0, newest.1 + 1)
@@ -392,7 +409,8 @@ fn aside(dir: &Path) -> PathBuf {
     dir.with_file_name(name)
 }
 
-/// Keeps room for one more: a disk that breaks again and again must not fill itself with copies.
+/// Removes old corrupt databases to make way for one more, so that repeated corruption cannot fill
+/// the disk with copies.
 fn remove_old_asides(dir: &Path) {
     let (Some(parent), Some(name)) = (dir.parent(), dir.file_name()) else { return };
     let prefix = format!("{}.broken-", name.to_string_lossy());

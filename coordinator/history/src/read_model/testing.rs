@@ -1,4 +1,4 @@
-//! A real state and a real store for the read model's tests to follow.
+//! A test fixture with a real state and blob store for the read model to index.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -99,7 +99,7 @@ impl ReadModelFixture {
         }));
     }
 
-    /// Some history of two pipelines, a third of it cancelled.
+    /// Submits `runs` runs of two pipelines and cancels about a third of them.
     pub(super) fn history(&mut self, runs: u64) {
         for n in 0..runs {
             let run = self.submit(if n % 2 == 0 { "digits" } else { "letters" });
@@ -110,7 +110,7 @@ impl ReadModelFixture {
         }
     }
 
-    /// Lets all runs that are over leave the state, and the events so far.
+    /// Archives all finished runs and all events so far.
     pub(super) fn archive(&mut self) -> Vec<RunName> {
         let (project, state) = (self.project.clone(), self.state.clone());
         let over: Vec<_> = state.runs.values().filter(|run| state.may_leave(run)).collect();
@@ -141,7 +141,7 @@ impl ReadModelFixture {
         runs
     }
 
-    /// Puts a segment that nobody has in the place of the archive's first.
+    /// Replaces the archive's first segment with a reference to a missing blob.
     pub(super) fn lose_segment(&mut self) {
         let mut archive = Archive::clone(&self.state.archives[&self.project]);
         let list = archive.manifest.expect("it has one");
@@ -157,7 +157,8 @@ impl ReadModelFixture {
         model.catch_up(&self.source, (&self.state, true), &self.store)
     }
 
-    /// As the follower does: what is broken is rebuilt, then it goes on.
+    /// Catches up as the updater does, rebuilding the read model if it is corrupt. Returns whether
+    /// it was rebuilt.
     pub(super) fn recover(&self, model: &ReadModel) -> bool {
         match self.catch_up(model) {
             Ok(()) => false,

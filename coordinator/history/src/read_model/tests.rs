@@ -1,4 +1,4 @@
-//! The read model against a real state.
+//! Tests the read model against a real state.
 
 use std::path::{Path, PathBuf};
 
@@ -150,7 +150,7 @@ fn it_goes_on_after_a_restart_and_bridges_what_the_state_forgot() {
     world.catch_up(&fresh).expect("it follows");
     assert_eq!(answers(&model, &world), answers(&fresh, &world));
     drop(model);
-    // So much happens while it is away that the state lets go of events it never saw.
+    // While the read model is closed, the state drops events that were never indexed.
     world.state.limits.events = 5;
     world.history(10);
     let model = ReadModel::open(&dir);
@@ -181,7 +181,7 @@ fn another_groups_history_is_not_mixed_in() {
     let model = ReadModel::open(&dir);
     other.catch_up(&model).expect("it follows");
     assert_eq!(answers(&model, &other).2.len(), 3);
-    // The same group put back to an older state.
+    // Reopen for the same cluster, rolled back to an older state.
     drop(model);
     let mut older = ReadModelFixture { source: ("group".to_owned(), 2), ..ReadModelFixture::new() };
     older.history(1);
@@ -201,7 +201,7 @@ fn f10_a_state_that_has_yet_to_hear_of_its_last_entries_costs_no_rows() {
     world.catch_up(&model).expect("it follows");
     let told = answers(&model, &world);
     drop(model);
-    // As after a restart in a group that has no leader yet.
+    // Simulate a restart in a cluster that has no leader yet.
     let model = ReadModel::open(&dir);
     let behind = model.catch_up(&world.source, (&before, false), &world.store);
     behind.expect("it waits");
@@ -209,12 +209,12 @@ fn f10_a_state_that_has_yet_to_hear_of_its_last_entries_costs_no_rows() {
     world.history(1);
     world.catch_up(&model).expect("it goes on");
     assert_eq!(answers(&model, &world).0.items[..told.0.items.len()], told.0.items);
-    // What a leader knows nothing of never happened.
+    // Events that are missing from an up-to-date state are discarded.
     model.catch_up(&world.source, (&before, true), &world.store).expect("it is rebuilt");
     assert_eq!(answers(&model, &world).2.len(), 10);
 }
 
-/// The files of sled, by their path.
+/// Lists the paths of sled's files recursively.
 fn files(dir: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(dir).expect("the folder") {
@@ -304,7 +304,7 @@ fn f10_lost_rows_are_seen_and_broken_copies_do_not_pile_up() {
         db.flush().expect("it is on disk");
         drop(db);
         let model = ReadModel::open(&dir);
-        // Once there is room again, nobody is told that there is none.
+        // Once space is available again, queries must no longer report a full disk.
         model.mend(&ReadModelError::Full);
         let found = world.catch_up(&model).expect_err("a row is missing");
         assert!(found.to_string().contains("pages of events where"), "{found}");
@@ -330,7 +330,7 @@ fn f8_a_full_disk_is_waited_for_and_not_taken_for_a_broken_one() {
     model.mend(&no_room.into());
     assert_eq!(answers(&model, &world), before, "it answers meanwhile");
     assert_eq!((aside_count(keep.path()), model.rebuilt_ms()), (0, 0), "nothing was broken");
-    // As with a quota that is used up: the disk says that there is room, and takes nothing.
+    // Simulate an exhausted quota: the disk reports free space but rejects writes.
     fs_err::create_dir(dir.join(".room")).expect("made");
     let full = world.catch_up(&model).expect_err("nothing can be written");
     assert!(matches!(full, ReadModelError::Full), "{full}");
@@ -406,7 +406,7 @@ fn what_left_the_state_is_found_also_by_a_read_model_that_was_deleted() {
     let archived_rows = model.archived_runs(&world.project, None, 1_000).expect("runs");
     assert!(archived_rows.iter().all(|row| row.summary().is_some_and(|run| run.name == row.name)));
     assert_eq!(archived_rows.len(), archived.len());
-    // It is whole, and stays as it is.
+    // The read model is intact, so it is not rebuilt.
     assert!(!world.recover(&model));
     drop(model);
     let model = ReadModel::open(&dir);
@@ -441,7 +441,7 @@ fn what_lies_behind_a_damaged_segment_and_in_other_archives_is_found() {
     assert_eq!(is_found(&model, &archived[0], &default), [false; 3]);
     assert_eq!(is_found(&model, &archived[1], &default), [true; 3]);
     assert_eq!(is_found(&model, &archived[2], &other), [true; 3]);
-    // It is not read over and over, and what comes next is found.
+    // The lost segment is not retried on every update, and later records are still indexed.
     world.catch_up(&model).expect("no news");
     world.project = default.clone();
     let run = world.submit("digits");
@@ -449,7 +449,7 @@ fn what_lies_behind_a_damaged_segment_and_in_other_archives_is_found() {
     archived.push(world.archive());
     world.catch_up(&model).expect("no news of what is lost");
     assert_eq!(is_found(&model, &archived[3], &default), [true]);
-    // The next start looks at it again, and finds its own rows whole.
+    // The next start retries the segment, and the read model's own rows pass the check.
     drop(model);
     for _ in 0..2 {
         let model = ReadModel::open(&dir);

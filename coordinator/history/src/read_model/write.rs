@@ -1,4 +1,4 @@
-//! Batches: the rows that some events change, and how far that brings the read model.
+//! Applies events to the read model in atomic batches that also record its progress.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,10 +12,10 @@ use super::keys::{self, META};
 use super::progress::ReadModelMeta;
 use super::row::RunRow;
 
-/// Events of one batch.
+/// Maximum number of events per batch.
 pub(super) const BATCH: usize = 1_000;
 
-/// Brings `db` nearer to the state by one batch; whether it has arrived.
+/// Indexes one batch of the state's events. Returns `true` once `db` has caught up.
 pub(super) fn step(
     db: &sled::Db,
     meta: &mut ReadModelMeta,
@@ -42,9 +42,9 @@ pub(super) fn step(
                 &RunRow::of(known),
                 keys::run(project, known.created_at.0, known.uid),
             )?,
-            // It was archived since; its events tell the rest.
+            // The run has since been archived, so take its final state from its events.
             None if state.is_archived(project, run) => batch.finished(project, run, &found)?,
-            // It was deleted.
+            // The run was deleted.
             None => {}
         }
     }
@@ -54,7 +54,7 @@ pub(super) fn step(
     Ok(!full)
 }
 
-/// Whether the state has let go of events that are wanted.
+/// Returns whether the state has dropped events that are not indexed yet.
 fn is_behind(next: EventNumber, floor: EventNumber) -> bool {
     floor != (0, 0) && next <= floor
 }
@@ -63,9 +63,11 @@ fn after(number: EventNumber) -> EventNumber {
     (number.0, number.1 + 1)
 }
 
-/// Takes over what the state tells without its lost events: all runs. The place moves with the last row.
+/// Skips the events that the state has dropped by indexing all of its runs directly. The progress
+/// advances only after the last row.
 fn bridge(db: &sled::Db, meta: &mut ReadModelMeta, state: &State) -> Result<(), ReadModelError> {
-    // Those that the state has let go of are in the archive, and so here, but for those that it had to give up.
+    // Dropped events are in the archive, and thus already imported, unless the state had to discard
+    // them unarchived.
     let is_lost = state.events_lost != (0, 0) && meta.next <= state.events_lost;
     if is_lost && meta.next > (0, 0) {
         tracing::warn!(
@@ -95,7 +97,7 @@ pub(super) struct ReadModelBatch<'a> {
     db: &'a sled::Db,
     rows: sled::Batch,
     pages: EventPages<'a>,
-    /// Runs whose events go.
+    /// Runs whose events are to be removed.
     gone: BTreeMap<ProjectName, BTreeSet<RunName>>,
     pub(super) meta: ReadModelMeta,
 }
@@ -106,9 +108,11 @@ impl<'a> ReadModelBatch<'a> {
         Self { db, rows, pages, gone: BTreeMap::new(), meta }
     }
 
-    /// One that is there is passed over: the newest are in the state and in the archive. Those of archived runs are
-    /// in the archive alone: they would be most of what is here, and memory goes with that. Those of deleted ones are
-    /// nowhere.
+    /// Adds an event. Duplicates are ignored, since the newest events are in both the state and the
+    /// archive.
+    ///
+    /// Events of archived runs are kept only in the archive, because they would dominate the read
+    /// model's size and thus its memory use. Events of deleted runs are not kept at all.
     pub(super) fn event(
         &mut self,
         state: &State,
@@ -124,7 +128,7 @@ impl<'a> ReadModelBatch<'a> {
         self.pages.insert(event)
     }
 
-    /// Lets go of a run that was deleted.
+    /// Removes a deleted run and its events.
     fn forget(&mut self, project: &ProjectName, run: &RunName) -> Result<(), ReadModelError> {
         self.forget_events(project, run);
         let name = keys::name(project, &run.to_string());
@@ -136,7 +140,7 @@ impl<'a> ReadModelBatch<'a> {
         Ok(())
     }
 
-    /// Lets go of the events of a run that was archived.
+    /// Removes the events of an archived run.
     pub(super) fn forget_events(&mut self, project: &ProjectName, run: &RunName) {
         self.gone.entry(project.clone()).or_default().insert(run.clone());
     }
@@ -152,7 +156,7 @@ impl<'a> ReadModelBatch<'a> {
             self.meta.runs += 1;
             self.rows.insert(name, key.as_slice());
         }
-        // Most events of a run change nothing that lists show.
+        // Skip the write if the row is unchanged, as it is for most of a run's events.
         let row = encode(row);
         if self.db.get(&key)?.is_none_or(|known| known != row) {
             self.rows.insert(key, row);

@@ -1,5 +1,8 @@
-//! Room for revisions: what is kept warm gives way to what waits, and where only one copy fits, the old one to the
-//! new one. Both follow from the scheduler's own pass over the fleet without them.
+//! Frees capacity for deployments and queued work.
+//!
+//! Warm revisions are evicted for queued work. Where only one revision fits, the old one is stopped
+//! for the new one. Both decisions come from simulating a scheduler pass over the fleet without the
+//! revision.
 
 use std::sync::Arc;
 
@@ -14,26 +17,30 @@ use crate::scheduling::demands::{demand, demands};
 use crate::scheduling::placement::{cluster, emptied, without};
 use crate::soft_state::LeaderSoftState;
 
-/// For so long after it was replaced, a warm revision keeps its room whatever else waits: most bad models show at
-/// once, and until then gateways can go back by themselves. Its own deployment's next revision need not wait for that.
+/// How long a warm revision is protected from eviction after it was replaced. Most bad models show
+/// immediately, and during this time gateways can fall back to it on their own. The protection does
+/// not hold against the deployment's own next revision.
 const PROTECTED: DurationMs = DurationMs(60_000);
 
-/// For so long, nodes and devices that can't be had count as room that will be there again: what serves is not stopped
-/// for a cable that somebody has pulled. After that the new revision would wait for nothing, and fail.
+/// How long unavailable nodes and devices still count as capacity that will return, so that a brief
+/// outage does not stop the serving revision. Waiting any longer would make the new revision wait
+/// in vain and fail.
 const TIMEOUT: DurationMs = DurationMs(5 * 60_000);
 
-/// The step that gives room to something that waits for it, at `now` on the elapsed clock.
+/// Returns a command that frees capacity for queued work, if there is one. `now` is on the elapsed
+/// clock.
 pub(super) fn make(live: &LeaderSoftState, state: &State, now: DurationMs) -> Option<Command> {
     let queue = demands(state, now, 1).list;
     if queue.is_empty() {
         return None;
     }
-    // What is on its way out has given its room already: nothing else need go for the same wish.
+    // Count stopping attempts as already freed, so that nothing else is evicted for the same
+    // demand.
     let fleet = without(state, cluster(state), |_, attempt| attempt.stop.is_some());
     retire(live, state, now, &fleet, &queue).or_else(|| replace(state, now, &fleet, &queue))
 }
 
-/// Retires the warm revision, the oldest first, without which something would be placed that waits.
+/// Retires the oldest warm revision whose removal would let a queued task be placed.
 fn retire(
     live: &LeaderSoftState,
     state: &State,
@@ -69,7 +76,8 @@ fn retire(
     })
 }
 
-/// Stops what serves for a revision that waits for room, where there is none for both, whoever else goes.
+/// Stops the serving revision for a new one that is waiting for capacity, if both would not fit
+/// even on an otherwise empty fleet.
 fn replace(
     state: &State,
     now: DurationMs,
@@ -92,13 +100,13 @@ fn replace(
         let waiting = replicas.filter(|task| state.queued.contains(&task.key));
         let waiting: Vec<Demand> = waiting.map(|task| demand(task)).collect();
         let then = without(state, fleet.clone(), |task, _| is_of(task, deployment, serving.number));
-        // Others may hold the room as well: then stopping it would be of no use.
+        // Stopping the serving revision is useless if other work also holds the capacity.
         fit(&then, &waiting)
             .then(|| step(deployment, rolling.number, RevisionStep::MakeRoom, String::new()))
     })
 }
 
-/// What is to be said at submission of a deployment that has no room for two revisions.
+/// Returns a warning for the submitter if the fleet cannot fit two revisions of the deployment.
 pub fn no_room_for_both(
     state: &State,
     project: &ProjectName,
@@ -111,9 +119,9 @@ pub fn no_room_for_both(
     let in_container = stage.image.is_some();
     let new = copies(deployment, next, &stage.resources, in_container, deploy.replicas);
     let old = copies_of(deployment, serving);
-    // As things stand: whatever is missing now may be missing for good.
+    // Use only the current capacity, because unavailable nodes may never return.
     let fleet = emptied(cluster(state));
-    // What fits nowhere even alone is told as every stage is.
+    // A revision that does not fit even alone is reported like any other stage that does not fit.
     if !fit(&fleet, &new) || fit(&fleet, &[old, new].concat()) {
         return None;
     }
@@ -129,7 +137,8 @@ pub fn no_room_for_both(
     ))
 }
 
-/// From the making of the newest revision that became ready to that moment, where the events still tell.
+/// Returns how long the most recent revision to become ready took to start, if the state still has
+/// its events.
 fn last_start(state: &State, project: &ProjectName, name: &DeploymentName) -> Option<DurationMs> {
     let mut ready = None;
     for event in state.events.values().rev().filter(|event| event.project.as_ref() == Some(project))
@@ -138,13 +147,15 @@ fn last_start(state: &State, project: &ProjectName, name: &DeploymentName) -> Op
             EventKind::RevisionMoved { deployment, revision, state, .. }
                 if deployment == name
                     && matches!(state.as_str(), "canary" | "serving")
-                    // The earliest of a revision: one that serves may have been a canary before.
+                    // Use the revision's earliest such event: a serving revision may have been a
+                    // canary first.
                     && ready.is_none_or(|(known, _)| known == *revision) =>
             {
                 ready = Some((*revision, event));
             }
             EventKind::RevisionCreated { deployment, revision, .. } if deployment == name => {
-                // One that was brought back serves by the very entry that made it: that tells nothing.
+                // Skip a rollback that started serving in the same log entry that created it, which
+                // says nothing about startup time.
                 if let Some((known, moved)) = ready.take()
                     && known == *revision
                     && moved.number.0 > event.number.0
@@ -158,7 +169,7 @@ fn last_start(state: &State, project: &ProjectName, name: &DeploymentName) -> Op
     None
 }
 
-/// The replicas of a revision as demands, whether or not they are there.
+/// Returns a scheduler demand for each of a revision's replicas, whether or not they exist.
 fn copies_of(deployment: &Deployment, revision: &Revision) -> Vec<Demand> {
     let spec = &revision.spec;
     copies(deployment, revision.number, &spec.resources, spec.image.is_some(), spec.replicas)
@@ -185,8 +196,8 @@ fn fit(fleet: &ClusterSnapshot, demands: &[Demand]) -> bool {
     schedule(fleet, demands, &limits).waiting.is_empty()
 }
 
-/// The fleet with nobody on it, and with what is likely to be there again soon: not a node that is being emptied, nor
-/// one that has been away for long.
+/// Returns the empty fleet, including capacity that is likely to return soon. That excludes
+/// draining nodes and nodes that have been away for `TIMEOUT`.
 fn whole(state: &State, now: DurationMs) -> ClusterSnapshot {
     let mut fleet = emptied(cluster(state));
     for node in state.nodes.values() {
@@ -202,7 +213,7 @@ fn whole(state: &State, now: DurationMs) -> ClusterSnapshot {
     fleet
 }
 
-/// Whether a task is a replica of that revision.
+/// Returns whether `task` is a replica of revision `number` of `deployment`.
 fn is_of(task: &TaskKey, deployment: &Deployment, number: u32) -> bool {
     task.project == deployment.project
         && matches!(&task.parent, Parent::Revision { deployment: name, revision }
@@ -226,7 +237,7 @@ mod tests {
 
     use super::*;
 
-    /// A node with so many devices, and a first revision that serves on the first of them.
+    /// Creates a node with `devices` devices, and a first revision that serves on the first device.
     fn serving(devices: u32) -> StateFixture {
         let mut env = StateFixture::new();
         env.model();
@@ -243,7 +254,7 @@ mod tests {
         number
     }
 
-    /// Who is to give room now: the revision, how, and why.
+    /// Returns the revision, step and reason of the command that `make` proposes now.
     fn made(env: &StateFixture) -> Option<(u32, RevisionStep, String)> {
         match make(&LeaderSoftState::new(), &env.state, env.state.clock.elapsed)? {
             Command::AdvanceRevision(step) => Some((step.revision, step.to, step.reason)),
@@ -272,7 +283,7 @@ mod tests {
             reason.starts_with("gave its room to t-1/a; `runyard rollback digits`"),
             "{reason}"
         );
-        // On its way out it gives room already: nobody else has to go.
+        // The retiring revision's capacity already counts as free, so nothing else is evicted.
         env.advance(1, RevisionStep::Retire);
         assert_eq!(made(&env), None);
     }
@@ -320,14 +331,15 @@ mod tests {
             made(&env).map(|(revision, step, _)| (revision, step)),
             Some((2, RevisionStep::MakeRoom))
         );
-        // Where there is room for both, and others have it for now, it is waited for.
+        // If both revisions fit but other work holds the capacity for now, the new revision waits.
         env.devices("n1", 2);
         train(&mut env, 1);
         env.place_on("t-1/a", "n1:1");
         assert_eq!(made(&env), None);
     }
 
-    /// A node with the device that serves, and one that would have room for the next revision.
+    /// Creates a node whose device is serving, and a second node with capacity for the next
+    /// revision.
     fn spare() -> StateFixture {
         let mut env = serving(1);
         env.node("n2", &[]);

@@ -21,16 +21,17 @@ use crate::expressions::TaskEnv;
 use crate::soft_state::LeaderSoftState;
 use crate::{permissions, stage_spec};
 
-/// How long beyond `ready: within` a revision may take to be placed and prepared.
+/// Time allowed for a revision to be placed and prepared, in addition to `ready: within`.
 const PREPARE_MS_MAX: u64 = 30 * 60_000;
-/// How often room is looked for where something waits for it.
+/// How often to try to free capacity while tasks are queued.
 const CAPACITY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Reads a text file of a run's code snapshot, by the snapshot's root and the file's path; or says why it can't.
+/// A callback that reads a text file from a run's code snapshot, given the snapshot's root and the
+/// file's path. Returns the text or an error message.
 pub type ReadText<'a> = &'a dyn Fn(&Run, Digest, &str) -> Result<String, String>;
 
-/// What is due for deployments at `now` on the elapsed clock, each to be proposed by itself; and in how many milliseconds to
-/// look again.
+/// Returns the deployment commands that are due at `now` on the elapsed clock, and the delay in
+/// milliseconds until the next check. Each command must be proposed separately.
 pub fn deploy(
     live: &LeaderSoftState,
     state: &State,
@@ -62,12 +63,15 @@ pub fn deploy(
     (commands, due)
 }
 
-/// The new revision of a deployment whose alias a person has moved: what serves, with the model that the
-/// alias names now. A gate's move is deployed by the stage behind the gate, if it has one; a rollback's
-/// move follows what serves.
+/// Creates a revision if a user has moved the deployment's alias: a copy of the serving revision
+/// with the model version that the alias now points to.
 ///
-/// Each move is tried once. One that fails may leave the alias where it is, if what serves is no better, and would
-/// be tried for ever; whoever moves the alias again, to the same version too, has it tried again.
+/// Other moves are not followed. A gate's move is deployed by the deploy stage after the gate, if
+/// there is one, and a rollback's move only tracks the serving revision.
+///
+/// Each move is tried once. A failed rollout may leave the alias in place if the serving revision
+/// is no better, and would otherwise be retried forever. Setting the alias again, even to the same
+/// version, triggers another try.
 fn follow(state: &State, deployment: &Deployment) -> Option<Command> {
     if deployment.rolling().is_some() {
         return None;
@@ -89,7 +93,8 @@ fn follow(state: &State, deployment: &Deployment) -> Option<Command> {
     let spec = RevisionSpec {
         model_version: alias.version,
         model_root: version.root,
-        // One that is gone fails the replicas by its name.
+        // If a secret was deleted, keep the old references: the replicas then fail with an error
+        // that names it.
         secrets: secrets_now(state, &deployment.project, serving.spec.secrets.keys())
             .unwrap_or_else(|_| serving.spec.secrets.clone()),
         ..serving.spec.clone()
@@ -102,7 +107,7 @@ fn follow(state: &State, deployment: &Deployment) -> Option<Command> {
     })))
 }
 
-/// The new revision that a deploy stage asks for.
+/// Returns the command that creates the revision that a deploy stage requests.
 fn begin(read: ReadText<'_>, state: &State, key: &TaskKey) -> Option<Command> {
     let task = state
         .tasks
@@ -111,7 +116,7 @@ fn begin(read: ReadText<'_>, state: &State, key: &TaskKey) -> Option<Command> {
     let run = state.run(&key.project, key.run()?)?;
     let stage = run.pipeline.stage(task.stage.as_ref()?.as_str())?;
     let StageKind::Deploy(deploy) = &stage.kind else { return None };
-    // One rollout at a time; the pass comes again when the other is over.
+    // Only one rollout runs at a time. This pass runs again when the current one ends.
     if state
         .deployment(&key.project, &deploy.name)
         .is_some_and(|deployment| deployment.rolling().is_some())
@@ -133,7 +138,7 @@ fn begin(read: ReadText<'_>, state: &State, key: &TaskKey) -> Option<Command> {
     }
 }
 
-/// Secrets by the number of the value that they have now.
+/// Returns the current revision number of each named secret.
 fn secrets_now<'a>(
     state: &State,
     project: &ProjectName,
@@ -207,7 +212,8 @@ fn spec(
     })
 }
 
-/// What is due for a revision at `now` on the elapsed clock, and in how many milliseconds to look again.
+/// Returns the command that is due for a revision at `now` on the elapsed clock, and the delay in
+/// milliseconds until the next check.
 fn judge(
     live: &LeaderSoftState,
     now: u64,
@@ -240,7 +246,8 @@ fn judge(
         }))
     };
     let is_live = matches!(revision.state, RevisionState::Canary | RevisionState::Serving);
-    // One that nothing warm could replace serves on until another one can: that it is bad was taken in already.
+    // A bad revision with no warm replacement keeps serving until another one is ready. Its
+    // rollback is already recorded, so ignore repeated reports.
     let is_known =
         revision.number <= deployment.latch && deployment.successor(revision.number).is_none();
     let heard = is_live && !is_known;
@@ -278,7 +285,7 @@ fn judge(
                 let affected = errors;
                 return (report(RevisionOutcome::RolledBack { reason, affected }), None);
             }
-            // Its gateway gives it nothing any more.
+            // The gateway no longer sends the canary any traffic.
             if let Some(failed) = reports.iter().find(|report| report.failed) {
                 let (reason, affected) = (failed.detail.clone(), errors);
                 return (report(RevisionOutcome::RolledBack { reason, affected }), None);
@@ -293,7 +300,8 @@ fn judge(
             (grown.then(|| report(RevisionOutcome::Counted)).flatten(), Some(1_000))
         }
         RevisionState::Warm => {
-            // One is kept for a rollback; an older one would only hold its room.
+            // Only the newest warm revision is kept for rollback. An older one would only tie up
+            // capacity.
             let newer = deployment
                 .revisions
                 .iter()
@@ -307,8 +315,9 @@ fn judge(
     }
 }
 
-/// Whether no gateway needs a warm revision that its time is over for: each says that the one after it is
-/// well. One that has gone back by itself, and could not say so yet, serves all from this one.
+/// Returns whether a warm revision can be retired because every gateway reports its successor as
+/// healthy. A gateway that has rolled back on its own, and not reported that yet, sends all its
+/// traffic to the warm revision.
 fn may_go(
     live: &LeaderSoftState,
     state: &State,
@@ -330,7 +339,7 @@ fn may_go(
     })
 }
 
-/// Why a replica is down for good.
+/// Returns the reason if one of the revision's replicas has ended permanently.
 fn broken_replica(state: &State, deployment: &Deployment, revision: &Revision) -> Option<String> {
     state
         .replicas(&deployment.project, &deployment.name, revision.number)

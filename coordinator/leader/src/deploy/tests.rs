@@ -1,4 +1,4 @@
-//! What gateways are told to go back to, and what is made of what they say.
+//! Tests the fallback revision in gateway routes, and how the leader handles gateway reports.
 
 mod alias_following;
 
@@ -69,7 +69,7 @@ fn deployment(latch: u32, revisions: Vec<Revision>) -> Deployment {
     }
 }
 
-/// A state with a node that has a gateway, and the deployment.
+/// Returns a state with one gateway node and the deployment.
 fn state(deployment: &Deployment) -> State {
     let mut state = State::default();
     let (token, secret) = ("join".to_owned(), Digest::of(b"secret"));
@@ -123,7 +123,7 @@ fn gateway() -> NodeName {
     "gateway".parse().expect("a name")
 }
 
-/// The only gateway, with an open session.
+/// Returns soft state in which the only gateway has an open session.
 fn session() -> LeaderSoftState {
     let live = LeaderSoftState::new();
     open(&live);
@@ -144,7 +144,7 @@ fn say(live: &LeaderSoftState, deployment: &Deployment, report: RevisionReport) 
     live.set_revision(&gateway(), key, report);
 }
 
-/// What is due for a revision long after the last change.
+/// Returns the command that is due for a revision long after its last change.
 fn due(live: &LeaderSoftState, deployment: &Deployment, number: u32) -> Option<Command> {
     let revision = deployment.revision(number).expect("it is there");
     judge(live, LONG_AFTER, &state(deployment), deployment, revision).0
@@ -155,7 +155,7 @@ fn route(deployment: &Deployment) -> Route {
     set.routes.into_iter().next().expect("a route")
 }
 
-/// The second serves alone, the first is warm.
+/// Returns a deployment in which revision 2 serves all traffic and revision 1 is warm.
 fn promoted() -> Deployment {
     let (first, second) = (RevisionState::Warm, RevisionState::Serving);
     deployment(0, vec![revision(1, first, 900, 9), revision(2, second, 100, 0)])
@@ -207,7 +207,8 @@ fn a_gateways_rollback_is_taken_in_before_the_warm_one_could_go() {
     assert!(due(&live, &deployment, 1).is_none(), "it serves all: it must not be stopped");
 }
 
-/// The gateway repeats itself for as long as the revision serves; it is heard once.
+/// The gateway repeats its report for as long as the revision serves, but the leader records it
+/// only once.
 #[test]
 fn a_rollback_to_what_is_gone_is_taken_in_once() {
     let (first, second) = (RevisionState::Retired, RevisionState::Serving);
@@ -235,7 +236,7 @@ fn the_warm_one_goes_when_its_time_is_over_and_every_gateway_says_the_next_is_we
     let state = state(&deployment);
     let early = judge(&live, KEEP_WARM_MS - 1, &state, &deployment, revision);
     assert!(early.0.is_none() && early.1.is_some(), "looked at again");
-    // A new session: what was said in the one before may be old.
+    // A new session discards the previous session's reports, which may be stale.
     open(&live);
     assert!(due(&live, &deployment, 1).is_none());
 }

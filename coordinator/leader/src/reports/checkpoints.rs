@@ -1,4 +1,4 @@
-//! What agents say of checkpoints.
+//! Turns agents' checkpoint reports into commands.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,8 +12,9 @@ use runyard_types::{AttemptKey, Cause, Digest, TimestampMs, WorkerKey};
 use super::size_limits;
 use crate::context::LeaderContext;
 
-/// Adds what follows for the state from a report on a worker of an attempt that lives. False: there may be more, but the
-/// store can't say now, and the liveness monitor asks again.
+/// Appends the checkpoint commands that follow from a report on a worker of an active attempt.
+/// Returns `false` if a transient store error may have left some out; the liveness monitor then
+/// retries.
 pub(super) fn told(
     ctx: &impl LeaderContext,
     state: &State,
@@ -32,7 +33,8 @@ pub(super) fn told(
                 let reason = size_limits::reason(why);
                 Command::LoseCheckpoint(LoseCheckpoint { attempt, reason })
             }
-            // Its host read it wrongly. That is an error there, like others; the next attempt begins from the same.
+            // The checkpoint is intact in the store, so the node misread it. That is an ordinary
+            // error, and the next attempt resumes from the same checkpoint.
             Ok(true) => Command::StopAttempt(StopAttempt {
                 attempt,
                 cause: Cause::Error,
@@ -56,7 +58,7 @@ pub(super) fn told(
                 root,
                 bytes: saved.bytes,
             })),
-            // The agent says more than it did.
+            // The agent reported a checkpoint that it did not fully upload.
             Ok(false) => {
                 tracing::debug!(worker = %key, step = saved.step, "not whole in the store")
             }
@@ -73,7 +75,8 @@ pub(super) fn told(
     true
 }
 
-/// The same of all other workers of a gang that ends by this one: what they said last may still be on its way.
+/// Calls `told` for the other workers of a gang whose attempt ends with worker `key`, because their
+/// last checkpoints may not be committed yet.
 pub(super) fn told_by_others(
     ctx: &impl LeaderContext,
     state: &State,
@@ -88,7 +91,7 @@ pub(super) fn told_by_others(
     })
 }
 
-/// Whether a report says something of checkpoints that is not in the state yet.
+/// Returns whether a report has checkpoint information that is not in the state yet.
 pub(crate) fn has_news(
     state: &State,
     key: &WorkerKey,
@@ -99,8 +102,9 @@ pub(crate) fn has_news(
     attempt.outcome.is_none() && (is_lost(attempt, report) || has_new())
 }
 
-/// Whether the store has all that an attempt begins from. Bytes that it finds damaged when an agent asks for them are
-/// missing since. An error: it can't say now.
+/// Returns whether the store has the whole checkpoint that an attempt resumes from. A blob that the
+/// store found corrupt when an agent requested it counts as missing. Fails only on transient store
+/// errors.
 fn has_begin(
     ctx: &impl LeaderContext,
     state: &State,
@@ -125,8 +129,12 @@ fn is_lost(attempt: &Attempt, report: &WorkerReport) -> bool {
     !report.lost_checkpoint.is_empty() && begins && attempt.stop.is_none()
 }
 
-/// Older than what is kept is none: it was let go for newer ones. Of a gang's, the parts come in any order, each once. One
-/// whose name leads elsewhere is none either: an agent has made it up, and that of the next attempt would clear that place.
+/// Returns whether `saved` is a new checkpoint, or a new part of one.
+///
+/// A checkpoint older than the retained ones is not new: it was pruned. The parts of a gang's
+/// checkpoint arrive in any order and count once each. A name that would escape the checkpoint
+/// directory is rejected, because an agent made it up, and the next attempt's agent would clear
+/// that path.
 fn is_news(state: &State, key: &WorkerKey, attempt: &Attempt, saved: &SavedCheckpoint) -> bool {
     if check_name(&saved.step).is_err() {
         return false;
@@ -151,8 +159,9 @@ fn has_part(checkpoint: &Checkpoint, rank: u32, saved: &SavedCheckpoint) -> bool
     checkpoint.parts.get(&rank).is_some_and(|part| part.root.to_string() == saved.root)
 }
 
-/// Why a gang's checkpoints are not what its user takes them for; `reports` are those of all its workers. What is wrong
-/// with those of one worker, its agent says.
+/// Returns a warning if a gang's checkpoints do not work as its user expects. `reports` has the
+/// reports of all its workers. Problems with a single worker's checkpoints are reported by its
+/// agent.
 pub fn complaint(
     state: &State,
     key: &AttemptKey,
@@ -180,7 +189,8 @@ pub fn complaint(
     never_whole(attempt, reports).filter(|_| progress.last.is_none())
 }
 
-/// Several checkpoints, and none that all workers have. With one, the others may be about to save their parts.
+/// Returns a warning if there are several checkpoints but none that all workers saved. With only
+/// one checkpoint, the other workers may be about to save their parts.
 fn never_whole(attempt: &Attempt, reports: &[WorkerReport]) -> Option<String> {
     let mut told = BTreeSet::new();
     for (rank, report) in reports.iter().enumerate() {
@@ -224,7 +234,7 @@ mod tests {
         }));
     }
 
-    /// A gang of two that has its places.
+    /// Creates a gang of two that has been placed.
     fn gang() -> (StateFixture, AttemptKey) {
         let mut env = StateFixture::new();
         env.state.version = STATE_VERSION;

@@ -1,4 +1,4 @@
-//! Between the wire's messages and the state's types.
+//! Converts between wire messages and the state's types.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -30,10 +30,11 @@ pub(crate) fn resources(resources: &Resources) -> v1::Resources {
     }
 }
 
-/// The hello's inventory as a command. `seen_at`: where it came from, if that is known.
+/// Converts an agent's hello into a `NodeHello` command. `seen_at` is the connection's source
+/// address, if known.
 ///
 /// # Errors
-/// It names what can't be.
+/// Fails if the hello contains invalid values.
 pub fn hello(
     state: &State,
     node: NodeName,
@@ -72,7 +73,8 @@ pub fn hello(
         },
         until: (inventory.until_ms > 0 && state.knows_ends_of_nodes())
             .then_some(TimestampMs(inventory.until_ms)),
-        // One that is malformed could not be tolerated: the agent has checked them.
+        // Drop malformed taints, which no toleration could match. The agent has already validated
+        // them.
         taints: match state.has_taints() {
             true => inventory.taints.iter().filter_map(|taint| taint.parse().ok()).collect(),
             false => Default::default(),
@@ -83,7 +85,7 @@ pub fn hello(
     })
 }
 
-/// How other nodes reach one, beside the address that it told.
+/// Determines how other nodes can reach this node, in addition to its advertised address.
 fn reach(
     state: &State,
     node: &NodeName,
@@ -103,13 +105,14 @@ fn reach(
             networks.entry((*name).to_owned()).or_insert_with(|| address.to_string());
         }
     }
-    // Who was told another address by its user is reached there.
+    // If the user configured an address that is not one of the node's own, the node is reached
+    // there.
     let told_own = inventory.address.parse().is_ok_and(has);
     let behind = seen_at.filter(|address| told_own && !has(*address));
     NodeReachability { networks, behind: behind.map(|address| address.to_string()) }
 }
 
-/// Why nothing new should run on the node; `None` if all is well.
+/// Returns the reason why no new work should run on the node, or `None` if it is healthy.
 pub fn trouble(health: &wire::NodeHealth) -> Option<String> {
     (!health.trouble.is_empty()).then(|| size_limits::reason(&health.trouble))
 }

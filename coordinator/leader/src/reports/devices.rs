@@ -8,11 +8,12 @@ use runyard_types::{ByteSize, DeviceVersions, DurationMs};
 
 use super::size_limits;
 
-/// Devices of a worker, and parts of its time, of which an attempt keeps what it made of them.
+/// Limits on the usage statistics that an attempt stores: devices per worker, and time slices per
+/// device.
 const DEVICES_MAX: usize = 64;
 const PARTS_MAX: usize = 64;
 
-/// The devices of a hello or a report, as the state takes them.
+/// Converts the devices in a hello or a report to the state's representation.
 pub fn named(state: &State, devices: &[Device]) -> Vec<NodeDevice> {
     let one = |device: &Device| {
         let is_well = device.health.is_empty() || device.health == "ok";
@@ -35,14 +36,15 @@ pub fn named(state: &State, devices: &[Device]) -> Vec<NodeDevice> {
             versions: if state.hears_devices() { versions(device) } else { Default::default() },
         }
     };
-    // A device whose instances are offered in its place does not count beside them.
+    // Skip a device whose instances (such as MIG slices) are offered instead of it.
     let counts = |device: &&Device| {
         device.uuid.is_empty() || devices.iter().all(|other| other.slice_of != device.uuid)
     };
     devices.iter().filter(counts).map(one).collect()
 }
 
-/// What a device and its driver can do. What is no version is not known.
+/// Parses a device's driver, CUDA and compute capability versions. A value that does not parse is
+/// unknown.
 fn versions(device: &Device) -> DeviceVersions {
     DeviceVersions {
         driver: device.driver.parse().ok(),
@@ -51,7 +53,7 @@ fn versions(device: &Device) -> DeviceVersions {
     }
 }
 
-/// What the workers of an attempt made of their devices, as they told with their ends.
+/// Returns the device usage that an attempt's workers sent in their final reports.
 pub(super) fn used(state: &State, reports: &[WorkerReport]) -> Vec<DeviceUse> {
     if !state.hears_devices() {
         return Vec::new();

@@ -1,4 +1,4 @@
-//! How an attempt ends, by what its workers tell of their ends.
+//! Determines an attempt's outcome from its workers' final reports.
 
 use runyard_proto::agent::{Phase, WorkerReport};
 use runyard_state::entity::{
@@ -11,15 +11,16 @@ use super::outputs::{CollectOutputsError, WorkerOutputs, gather};
 use super::{checkpoints, convert, devices, size_limits};
 use crate::context::LeaderContext;
 
-/// What follows from the end of a worker.
+/// The action to take when a worker ends.
 pub(super) enum FinishAction {
     Now(Box<FinishAttempt>),
     StopOthers(StopAttempt),
-    /// The store cannot say now whether its outputs are whole.
+    /// A transient store error prevents checking the outputs, so retry later.
     Later,
 }
 
-/// The end of an attempt, once every worker has one; a gang's is the first failing worker's in time.
+/// Decides what happens after worker `key` has ended. The attempt finishes once every worker has a
+/// result, and a gang takes the outcome of the worker that failed first.
 pub(super) fn finish(
     ctx: &impl LeaderContext,
     state: &State,
@@ -37,8 +38,10 @@ pub(super) fn finish(
         .iter()
         .flatten()
         .filter(|report| report.result.as_ref().is_some_and(|result| !result.succeeded))
-        // The others fail by what befell the device of one, often before that one ends. A worker that was stopped
-        // because another failed is not the cause, whatever the hosts' clocks say; one without an exit is ours to blame.
+        // Blame a worker with a device fault first: the fault makes the others fail, often before
+        // that worker ends. A worker that was stopped because another failed is never the cause,
+        // whatever the hosts' clocks say. A worker without an exit status failed through Runyard's
+        // fault, and sorts as the earliest.
         .min_by_key(|report| {
             let stopped = report.result.as_ref().is_some_and(|result| result.cause == "cancelled");
             let ended_ms = report.exit.as_ref().map_or(0, |exit| exit.ended_ms);
@@ -63,7 +66,7 @@ pub(super) fn finish(
         .find(|report| Some(&report.key) == failed_key.as_ref())
         .or_else(|| all.first())?;
     let mut outcome = match convert::outcome(decisive.result.as_ref()?) {
-        // It was asked to stop because others had ended: by what befell its device.
+        // The worker was stopped because the others had ended, but its device fault was the cause.
         Outcome::Ended { cause: Cause::Cancelled, .. } if !decisive.struck.is_empty() => {
             Outcome::Ended { cause: Cause::Error, reason: decisive.struck.clone() }
         }
@@ -77,7 +80,8 @@ pub(super) fn finish(
         match gather(ctx, state, &key.attempt.task, left) {
             Ok(outputs) => result.outputs = outputs,
             Err(CollectOutputsError::Ends(end)) => outcome = end,
-            // Nobody waits for them, and its devices are wanted back.
+            // The attempt was cancelled, so its outputs are not needed and its devices should be
+            // released.
             Err(CollectOutputsError::Later(_)) if is_cancelled(attempt) => {
                 outcome = Outcome::Ended { cause: Cause::Cancelled, reason: String::new() };
             }
@@ -96,7 +100,7 @@ pub(super) fn finish(
             other => format!("{other}; {complaint}"),
         };
     }
-    // Somebody asked it to end: that is why it did, whatever its exit status says.
+    // If a stop was requested, that is the reason for the end, regardless of the exit status.
     if let (Some(stop), Outcome::Ended { cause, reason }) = (&attempt.stop, &mut outcome)
         && (all.len() == 1 || *cause == Cause::Cancelled)
     {
@@ -119,14 +123,17 @@ pub(super) fn finish(
     })))
 }
 
-/// Without an exit the shim is lost and the log's end unknown: its agent closes it explicitly. Who never began has no log, and its
-/// agent may have said so long before the rest of the gang ended.
+/// Returns the offset at which a worker's log ends, or `u64::MAX` if that is unknown.
+///
+/// A worker that started but has no exit status has lost its shim, and its agent closes the log
+/// explicitly. A worker that never started has no log, and its agent may have reported that long
+/// before the rest of the gang ended.
 fn log_end(report: &WorkerReport, worker: &Worker) -> u64 {
     let has_begun = worker.phase >= WorkerPhase::Running || report.started_ms > 0;
     if has_begun && report.exit.is_none() { u64::MAX } else { report.log_end }
 }
 
-/// The results of all workers in one, and beside it what they left for its outputs.
+/// Merges the results of all workers. Also returns each worker's contribution to the outputs.
 fn merge(reports: &[WorkerReport]) -> Result<(TaskResult, WorkerOutputs), String> {
     let (mut all, mut left) = (TaskResult::default(), WorkerOutputs::new());
     for (rank, report) in reports.iter().enumerate() {
@@ -151,13 +158,13 @@ fn merge(reports: &[WorkerReport]) -> Result<(TaskResult, WorkerOutputs), String
     Ok((all, left))
 }
 
-/// Whether whoever asked it to end wants nothing of it any more.
+/// Returns whether the attempt was cancelled, so that its results are no longer wanted.
 pub(super) fn is_cancelled(attempt: &Attempt) -> bool {
     attempt.stop.as_ref().is_some_and(|stop| stop.cause == Cause::Cancelled)
 }
 
-/// Whether an attempt read of its mounts what its content key says, on each of its nodes. An agent of an earlier
-/// version doesn't tell.
+/// Returns whether, on every node, the attempt's mounts matched the fingerprints in its cache key.
+/// Older agents do not report this.
 pub(super) fn mounts_held(ctx: &impl LeaderContext, state: &State, key: &AttemptKey) -> bool {
     let Some((task, attempt)) = state.attempt(key) else { return false };
     let is_mount = |input: &ResolvedInput| matches!(input.source, ResolvedSource::Mount { .. });

@@ -1,5 +1,5 @@
-//! Workers that leave devices idle for longer than their stage allows. Their agents say which; what follows is the
-//! stage's rule.
+//! Handles workers that leave devices idle for longer than their stage allows. Agents detect them,
+//! and the stage's `idle` rule decides the response.
 
 use runyard_pipeline::{Idle, WhenIdle};
 use runyard_proto::agent::{Phase, WorkerReport};
@@ -9,7 +9,7 @@ use runyard_types::{Cause, TaskKey, WorkerKey};
 
 use super::size_limits;
 
-/// What follows from a report, if it says something new of that.
+/// Returns the command to apply if a report changes the worker's idle status.
 pub(crate) fn follows(
     state: &State,
     key: &WorkerKey,
@@ -50,7 +50,7 @@ mod tests {
 
     use super::*;
 
-    /// An attempt that runs, of a stage with this rule.
+    /// Creates a running attempt of a stage with the given `idle` rule.
     fn running(idle: &str) -> (StateFixture, AttemptKey) {
         let mut env = StateFixture::new();
         env.state.version = STATE_VERSION;

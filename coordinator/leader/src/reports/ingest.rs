@@ -16,7 +16,7 @@ use crate::context::LeaderContext;
 use crate::session;
 use crate::soft_state::LeaderSoftState;
 
-/// Notes what the gateway of a node says of revisions.
+/// Records a node's gateway reports on revisions.
 pub fn note_revisions(live: &LeaderSoftState, node: &NodeName, reports: Vec<RevisionReport>) {
     for report in reports {
         if let Some(key) = session::revision_key(&report) {
@@ -25,18 +25,18 @@ pub fn note_revisions(live: &LeaderSoftState, node: &NodeName, reports: Vec<Revi
     }
 }
 
-/// What follows from what a node tells of its workers.
+/// The result of ingesting a node's worker reports.
 #[derive(Debug, Default)]
 pub struct IngestedReports {
-    /// To be proposed together.
+    /// Commands that must be proposed together.
     pub commands: Vec<Command>,
-    /// Attempts that end by them; then their [`releases`] are due.
+    /// Attempts that these commands finish. Their [`releases`] are due afterwards.
     pub finished: Vec<AttemptKey>,
-    /// Of these, what later runs may use again.
+    /// The finished attempts whose results may be cached for later runs.
     pub reusable: Vec<AttemptKey>,
 }
 
-/// Takes in what `node` tells of its workers.
+/// Records the worker reports of `node` and returns the commands that follow from them.
 pub fn ingest_reports(
     ctx: &impl LeaderContext,
     view: &StateView,
@@ -44,7 +44,7 @@ pub fn ingest_reports(
     reports: Vec<WorkerReport>,
 ) -> IngestedReports {
     let IngestedReports { mut commands, mut finished, mut reusable } = IngestedReports::default();
-    // Released by these reports.
+    // Attempts that these reports release.
     let mut gone = BTreeSet::new();
     for (key, report) in in_turn(&view.state, node, reports) {
         if report.phase == Phase::Released as i32 {
@@ -52,7 +52,8 @@ pub fn ingest_reports(
         }
         let Some((attempt, worker)) = view.state.worker(&key) else {
             let (project, run) = (&key.attempt.task.project, key.attempt.task.run());
-            // Its node had said that all of an archived run is gone: it is about to say so again.
+            // The node had already released every worker of an archived run, and is about to report
+            // that again.
             let was_released = run.is_some_and(|run| view.state.is_archived(project, run));
             if report.phase != Phase::Released as i32 && !was_released {
                 ctx.live().add_orphan(node, key);
@@ -61,7 +62,8 @@ pub fn ingest_reports(
         };
         if worker.node != *node {
             tracing::warn!(%node, worker = %key, owner = %worker.node, "a report on another node's worker was refused");
-            // As a group that began anew meets it: the attempt was placed again elsewhere, and this one runs on.
+            // This happens after a restore: the attempt was placed again elsewhere, and this worker
+            // is still running.
             if report.phase != Phase::Released as i32 {
                 ctx.live().add_orphan(node, key);
             }
@@ -69,8 +71,8 @@ pub fn ingest_reports(
         }
         ctx.live().grant(node, &key.attempt.task.project);
         ctx.live().set_worker(key.clone(), report.clone());
-        // It ran, so those before it are gone; their own last words come in the same breath, or soon. The
-        // liveness monitor takes it in then.
+        // A prefetched worker has run, so its predecessors are gone. Their final reports arrive in
+        // this batch or soon after, and the liveness monitor then ingests this report again.
         if attempt.after.is_some() && has_run(&report) && !has_room(&view.state, attempt, &gone) {
             continue;
         }
@@ -78,7 +80,7 @@ pub fn ingest_reports(
         if let Some(step) = step(&report, worker.phase) {
             steps.push((key.clone(), step));
         }
-        // It can't go on, whatever it says of itself.
+        // After a device fault the worker cannot continue, whatever phase it reports.
         let struck = !report.struck.is_empty() && report.phase < Phase::Finished as i32;
         if struck && attempt.outcome.is_none() && attempt.stop.is_none() {
             commands.push(Command::StopAttempt(StopAttempt {
@@ -91,7 +93,7 @@ pub fn ingest_reports(
         commands.extend(idle::follows(&view.state, &key, attempt, &report));
         let all_told = checkpoints::told(ctx, &view.state, &key, attempt, &report, &mut commands);
         if report.phase >= Phase::Finished as i32 && attempt.outcome.is_none() {
-            // Short work began and ended between two reports.
+            // A short task started and ended between two reports.
             let began = report.exit.is_some() && worker.phase < WorkerPhase::Running;
             if began && (attempt.go || attempt.after.is_some()) {
                 let items = vec![(key.clone(), WorkerStep::Running { port: 0 })];
@@ -102,8 +104,9 @@ pub fn ingest_reports(
                     let state = &view.state;
                     let others =
                         checkpoints::told_by_others(ctx, state, &key, attempt, &mut commands);
-                    // Once it has ended it takes no more checkpoints. Where another may go on from them, the liveness
-                    // monitor takes this report in again.
+                    // A finished attempt accepts no more checkpoints. If another attempt may resume
+                    // from them, wait until all are recorded; the liveness monitor ingests this
+                    // report again.
                     let is_last = finish.outcome == Outcome::Succeeded || is_cancelled(attempt);
                     if !(all_told && others || is_last) {
                         continue;
@@ -113,17 +116,18 @@ pub fn ingest_reports(
                         reusable.push(finish.attempt.clone());
                     }
                     finished.push(finish.attempt.clone());
-                    // The result goes before the release, in the same entry.
+                    // The result must precede the release, in the same log entry.
                     commands.push(Command::FinishAttempt(finish));
                 }
                 Some(FinishAction::StopOthers(stop)) => commands.push(Command::StopAttempt(stop)),
-                // Nor is it released: the liveness monitor takes this report in again.
+                // Do not release the worker either. The liveness monitor ingests this report again.
                 Some(FinishAction::Later) => continue,
                 None => {}
             }
         }
         if report.phase == Phase::Released as i32 && worker.phase != WorkerPhase::Released {
-            // A worker of a gang that is gone keeps its result in memory until the others have theirs.
+            // A released gang worker's result is kept in memory until the other workers have
+            // theirs.
             let waits = attempt.outcome.is_none()
                 && attempt.workers.len() > 1
                 && !finished.contains(&key.attempt);
@@ -132,10 +136,12 @@ pub fn ingest_reports(
                 steps.extend(release_all(ctx.live(), node, &key, attempt));
             }
         }
-        // An attempt that was given up ended without its log's end: a log that is all sealed is complete now.
+        // An abandoned attempt ended without a known log end. If the whole log is sealed, it is now
+        // complete.
         let silent =
             report.exit.is_some() && !worker.log.complete && report.log_end == worker.log.to;
-        // One that was closed before its worker began, which was then given up unheard, is open still.
+        // Reopen a log that was closed as if its worker had never started, when in fact the worker
+        // was abandoned before its reports arrived.
         let belied = report.exit.is_some()
             && worker.phase != WorkerPhase::Released
             && (worker.log.complete && report.log_end > worker.log.to);
@@ -159,14 +165,16 @@ pub fn ingest_reports(
     IngestedReports { commands, finished, reusable }
 }
 
-/// The reports by their workers, those before that others wait for: these may run by then.
+/// Pairs the reports with their worker keys and sorts predecessors before the prefetched workers
+/// that wait for them, which may already be running.
 fn in_turn(
     state: &State,
     node: &NodeName,
     reports: Vec<WorkerReport>,
 ) -> Vec<(WorkerKey, WorkerReport)> {
     let keyed = reports.into_iter().filter_map(|report| {
-        // One strange worker, as a restored group meets them, must not cost the others their reports.
+        // Skip an invalid key, which a restored cluster may encounter, rather than lose the other
+        // workers' reports.
         match convert::worker_key(&report.project, &report.key) {
             Ok(key) => Some((key, report)),
             Err(_) => {
@@ -188,7 +196,8 @@ fn has_run(report: &WorkerReport) -> bool {
     runs || report.exit.is_some()
 }
 
-/// Whether all that had, or waited for, the room that an attempt waits for will be `gone`.
+/// Returns whether all predecessors of a prefetched attempt, which held or waited for its
+/// allocation, are in `gone`.
 fn has_room(state: &State, attempt: &Attempt, gone: &BTreeSet<AttemptKey>) -> bool {
     let before = |key: &AttemptKey| state.attempt(key)?.1.after.clone();
     std::iter::successors(attempt.after.clone(), before)
@@ -196,7 +205,7 @@ fn has_room(state: &State, attempt: &Attempt, gone: &BTreeSet<AttemptKey>) -> bo
         .all(|before| gone.contains(&before))
 }
 
-/// The step that a report means, if the state is not there yet.
+/// Returns the worker step that a report implies, unless the state has already reached it.
 pub(crate) fn step(report: &WorkerReport, phase: WorkerPhase) -> Option<WorkerStep> {
     let port = u16::try_from(report.port).unwrap_or(0);
     if !report.wedged.is_empty() && phase != WorkerPhase::Released {
@@ -233,7 +242,8 @@ fn release_all(
         .collect()
 }
 
-/// Releases the workers of a gang whose nodes had said so before the attempt could end.
+/// Returns commands that release the gang workers whose nodes reported them as released before the
+/// attempt could finish.
 pub fn releases(live: &LeaderSoftState, state: &State, key: &AttemptKey) -> Vec<Command> {
     let attempt = state.attempt(key).map(|(_, attempt)| attempt);
     let Some(attempt) = attempt.filter(|attempt| attempt.workers.len() > 1) else {
@@ -281,14 +291,14 @@ mod tests {
             Ok(true)
         }
 
-        /// No two can become one.
+        /// Always reports a path conflict.
         fn merge_trees(&self, _: &ProjectName, _: &[Digest]) -> Result<Digest, Arc<StoreError>> {
             let clash = TreeError::Clash { path: "rows".into(), first: 0, second: 1 };
             Err(Arc::new(clash.into()))
         }
     }
 
-    /// What becomes of a gang of two whose workers are gone and have told this.
+    /// Returns how a gang of two finishes after both workers are released with these reports.
     fn end_of_gang(told: [WorkerReport; 2]) -> Box<FinishAttempt> {
         let mut env = StateFixture::new();
         env.node("n1", &[]);
@@ -349,7 +359,7 @@ mod tests {
         assert_eq!((end.outcome, end.decisive), (outcome, Some(1)));
     }
 
-    /// What becomes of a gang whose workers both leave an output, each its own.
+    /// Returns how a gang finishes when its two workers publish different contents for `output`.
     fn end_with_two(output: &str) -> Box<FinishAttempt> {
         end_of_gang(["one", "other"].map(|bytes| {
             let root = Digest::of(bytes.as_bytes()).to_string();

@@ -8,8 +8,8 @@ use runyard_types::{NodeName, ProjectName, WorkerKey};
 
 use crate::soft_state::LeaderSoftState;
 
-/// Takes in the agent's own list: what it has and its desired set does not name. It names no projects; those
-/// whose work the node had are tried.
+/// Records the agent's own list of orphans: workers that it has but that are not in its desired
+/// set. The keys have no project, so each project whose work the node has run is tried.
 pub fn note(live: &LeaderSoftState, state: &State, node: &NodeName, keys: &[String]) {
     if keys.is_empty() {
         return;
@@ -35,7 +35,7 @@ pub fn note(live: &LeaderSoftState, state: &State, node: &NodeName, keys: &[Stri
     }
 }
 
-/// The list, where it is another than what is in the state.
+/// Returns a command that updates the node's orphans if they differ from those in the state.
 pub fn news(live: &LeaderSoftState, state: &State, node: &NodeName) -> Option<Command> {
     let listed = state.nodes.get(node)?;
     let orphans = unknown(state, node, live.orphans(node));
@@ -48,7 +48,7 @@ pub fn news(live: &LeaderSoftState, state: &State, node: &NodeName) -> Option<Co
     Some(Command::SetOrphans(SetOrphans { node: node.clone(), orphans }))
 }
 
-/// Without those that the state knows by now.
+/// Filters out the workers that the state now knows.
 fn unknown(state: &State, node: &NodeName, all: BTreeSet<WorkerKey>) -> BTreeSet<WorkerKey> {
     let is_known = |key: &WorkerKey| {
         let worker = state.worker(key).map(|(_, worker)| worker);

@@ -1,4 +1,4 @@
-//! What the workers of an attempt leave, as the outputs of its task.
+//! Validates the outputs of an attempt's workers and merges them into the task's outputs.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,18 +12,18 @@ use runyard_types::{Cause, Digest, Outcome, ProjectName, TaskKey};
 
 use crate::context::LeaderContext;
 
-/// By the name of an output what workers left of it, each with its rank.
+/// The parts that workers published, with their ranks, by output name.
 pub(super) type WorkerOutputs = BTreeMap<String, Vec<(usize, OutputRoot)>>;
 
-/// Why outputs are not taken.
+/// The reason why outputs were not accepted.
 pub(super) enum CollectOutputsError {
-    /// The attempt ends so.
+    /// The attempt ends with this outcome.
     Ends(Outcome),
-    /// The store cannot say now whether they are whole.
+    /// A transient store error prevents checking that the outputs are complete.
     Later(Arc<StoreError>),
 }
 
-/// Each output in one, whoever left parts of it.
+/// Merges the workers' parts into one tree per output.
 pub(super) fn gather(
     ctx: &impl LeaderContext,
     state: &State,
@@ -55,8 +55,11 @@ pub(super) fn gather(
     Ok(outputs)
 }
 
-/// Whether an output has what all workers leave. Of any other only the first one's counts, though others may have some, too: what
-/// they wrote to `$RUNYARD_RESULTS` in a stage that judges nothing, or what an older coordinator had asked them for.
+/// Returns whether an output is collected from all workers.
+///
+/// Otherwise only the first worker's part counts, although others may have published one too: by
+/// writing to `$RUNYARD_RESULTS` in a stage that is not an evaluation, or because an older
+/// coordinator asked them to.
 fn is_of_all(state: &State, task: &TaskKey, output: &str) -> bool {
     let stage = || {
         let run = state.run(&task.project, task.run()?)?;
@@ -68,7 +71,7 @@ fn is_of_all(state: &State, task: &TaskKey, output: &str) -> bool {
     })
 }
 
-/// Refuses an output whose bytes are not all in the store: the agent said more than it did.
+/// Rejects an output that the agent reported but did not fully upload to the store.
 fn check(
     ctx: &impl LeaderContext,
     project: &ProjectName,

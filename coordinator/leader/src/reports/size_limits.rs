@@ -1,22 +1,23 @@
-//! What an attempt leaves in the state: small beside its outputs, whatever the agent says.
+//! Limits the size of what an attempt stores in the replicated state, whatever the agent reports.
 
 use runyard_state::entity::TaskResult;
 use runyard_support::shortened;
 use runyard_types::{Cause, Outcome, encode};
 
-/// What values, metrics, summary and the list of outputs may take together, in bytes. An entry of the log has
-/// several of them.
+/// Limit in bytes on the combined size of values, metrics, summary and the list of outputs. One
+/// Raft log entry holds several results.
 const RESULT_BYTES_MAX: usize = 256 << 10;
-/// What a reason may take, in bytes.
+/// Maximum length of a reason, in bytes.
 const REASON_BYTES_MAX: usize = 8 << 10;
 
-/// A reason as the state takes it.
+/// Truncates a reason to `REASON_BYTES_MAX`.
 pub(super) fn reason(text: &str) -> String {
     shortened(text, REASON_BYTES_MAX)
 }
 
-/// Ends an attempt that leaves too much with a failure that names what is too large, and leaves that out. An
-/// entry that the log does not take would be proposed for ever, and the attempt would never end.
+/// Drops an oversized result and fails the attempt with a reason that names the largest part.
+/// Otherwise an entry that is too large for the Raft log would be proposed forever, and the attempt
+/// would never end.
 pub(super) fn bound(outcome: &mut Outcome, result: &mut TaskResult) {
     if let Outcome::Ended { reason, .. } = outcome {
         *reason = shortened(reason, REASON_BYTES_MAX);

@@ -12,43 +12,45 @@ use runyard_types::{Digest, ProjectName, RunName};
 
 use self::replicas::ReplicaToArchive;
 
-/// What stays in the state.
+/// Limits on how much history stays in the replicated state.
 #[derive(Debug, Clone, Copy)]
 pub struct RetentionPolicy {
-    /// Tasks at their end; the runs that ended first go.
+    /// Number of finished tasks to retain. The runs that ended earliest are archived first.
     pub tasks: usize,
-    /// So many more come together before some go, so that a segment is worth its while.
+    /// Number of excess tasks that must accumulate before any are archived, so that a segment is
+    /// worth writing.
     pub tasks_batch: usize,
-    /// The same for events, beside those that are kept for watchers.
+    /// Number of events, beyond those retained for watchers, that must accumulate before any are
+    /// archived.
     pub events_batch: usize,
 }
 
-/// Runs of one segment: the log's entry names each.
+/// Maximum number of runs per batch, because the Raft log entry names each one.
 const RUNS_MAX: usize = 1_000;
 
-/// A part of a project's past.
+/// The runs, events and replicas of one project to archive together.
 #[derive(Debug)]
 pub struct ArchiveBatch {
     pub project: ProjectName,
     pub archive: Arc<Archive>,
     pub runs: Vec<(Arc<Run>, Vec<Arc<Task>>)>,
-    /// What these runs were.
+    /// A digest of these runs as they were when the batch was built.
     pub copies: Digest,
     events: Vec<Arc<Event>>,
-    /// All events of the project up to this one are among them, but for those of deleted runs.
+    /// The batch covers all of the project's events up to this one, except those of deleted runs.
     pub events_to: EventNumber,
     pub replicas: Vec<ReplicaToArchive>,
-    /// The group's version knows of replicas that leave, and of archives that are written anew.
+    /// Whether the cluster's state version supports archiving replicas and rewriting archives.
     all: bool,
 }
 
 impl ArchiveBatch {
-    /// Where the project's archive ends before it.
+    /// Returns the archive offset at which this batch starts.
     pub fn begins(&self) -> u64 {
         self.archive.end
     }
 
-    /// What lets go of it, once it is written.
+    /// Returns the command that removes the batch from the state once it has been written.
     pub fn command(&self, written: ArchiveWriteResult) -> ArchiveRuns {
         let replicas = self.replicas.iter().zip(written.replicas);
         ArchiveRuns {
@@ -64,7 +66,8 @@ impl ArchiveBatch {
         }
     }
 
-    /// The events first: whoever looks for those of a run stops where it is.
+    /// Returns the records to write. Events come first, because a search for a run's events stops
+    /// at the run's record.
     pub fn parts(&self) -> impl Iterator<Item = ArchiveRecord> {
         let runs = self.runs.iter().flat_map(|(run, tasks)| {
             let tasks = tasks.iter().map(|task| ArchiveRecord::Task(Arc::clone(task)));
@@ -79,7 +82,8 @@ impl ArchiveBatch {
     }
 }
 
-/// What goes next; `None` while the state has room, or nothing but what is stuck could give it.
+/// Returns the next batch to archive. Returns `None` if the state is within its limits, or if only
+/// projects in `stuck` have anything to archive.
 pub fn leaving(
     state: &State,
     stuck: &BTreeSet<ProjectName>,
@@ -87,7 +91,8 @@ pub fn leaving(
 ) -> Option<ArchiveBatch> {
     let over = state.finished_tasks().saturating_sub(kept.tasks);
     let mut old = if over >= kept.tasks_batch { oldest(state, over) } else { Vec::new() };
-    // Others don't leave in their place, or they would have none left in the end.
+    // Do not archive other projects' runs in place of a stuck project's, or those projects would
+    // end up with none in the state.
     old.retain(|run| !stuck.contains(&run.project));
     let crowded = state.events.size() >= state.limits.events_kept as usize + kept.events_batch;
     let waits = |event: &&Arc<Event>| !state.has_archived(event) && !stuck.contains(&event.home());
@@ -100,7 +105,7 @@ pub fn leaving(
     replicas.retain(|replica| *replica.project() == project);
     let archive = state.archives.get(&project).cloned().unwrap_or_default();
     let (index, n) = archive.events_to;
-    // All of them: those of a run leave before it, or with it.
+    // Take all pending events, because a run's events must be archived before the run or with it.
     let events = state.events.range((index, n.saturating_add(1))..).map(|(_, event)| event);
     let mut events: Vec<_> = events.filter(|event| event.home() == project).cloned().collect();
     let events_to = events.last().map_or(archive.events_to, |event| event.number);
@@ -117,9 +122,10 @@ pub fn leaving(
     Some(ArchiveBatch { project, archive, runs, copies, events, events_to, replicas, all })
 }
 
-/// The runs that ended first and have nothing left to do, of so many tasks together at least, if there are such.
+/// Returns the earliest-ended runs that may be archived, enough to cover `tasks` tasks if there are
+/// that many.
 fn oldest(state: &State, tasks: usize) -> Vec<&Arc<Run>> {
-    // `@last` is never far.
+    // Keep each project's newest run, so that `@last` resolves without the archive.
     let mut last: BTreeMap<&ProjectName, &Arc<Run>> = BTreeMap::new();
     for ((project, _), run) in state.runs.iter() {
         let newest = last.entry(project).or_insert(run);

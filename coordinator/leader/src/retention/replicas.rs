@@ -1,4 +1,5 @@
-//! Replicas that ended, and old attempts of those that were often started anew.
+//! Selects replicas to archive: those that have ended, and old attempts of those that restarted
+//! often.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -8,16 +9,16 @@ use runyard_state::entity::Task;
 use runyard_state::{ArchivedReplica, State};
 use runyard_types::{Digest, ProjectName};
 
-/// Attempts of a project's replicas that come together before they go.
+/// Number of replica attempts that must accumulate in a project before they are archived.
 const ATTEMPTS_BATCH: usize = 1_000;
-/// Replicas of one part: the log's entry names each.
+/// Maximum number of replicas per batch, because the Raft log entry names each one.
 const REPLICAS_MAX: usize = 1_000;
 
-/// A replica with the attempts that go.
+/// A replica and the range of its attempts to archive.
 #[derive(Debug)]
 pub struct ReplicaToArchive {
     task: Arc<Task>,
-    /// The last attempt that goes.
+    /// The last attempt to archive.
     to: u32,
     copy: Digest,
 }
@@ -33,22 +34,22 @@ impl ReplicaToArchive {
         ArchiveRecord::Replica(Arc::new(task))
     }
 
-    /// As the log has it, once the archive has it there.
+    /// Returns the replica's entry in the `ArchiveRuns` command, once it is archived at `offset`.
     pub(super) fn leaves(&self, offset: u64) -> ArchivedReplica {
         let (task, to, copy) = (self.task.key.clone(), self.to, self.copy);
         ArchivedReplica { task, to, offset, copy }
     }
 }
 
-/// What may go of a project.
+/// The replicas of one project that may be archived.
 #[derive(Default)]
 struct ArchivableReplicas<'a> {
     attempts: usize,
-    /// Each with the last attempt that may go.
+    /// Each replica with the last attempt that may be archived.
     replicas: Vec<(&'a Arc<Task>, u32)>,
 }
 
-/// All that may go, of the projects that have enough of it.
+/// Returns the replicas to archive from every project that has accumulated enough attempts.
 pub(super) fn old(state: &State, stuck: &BTreeSet<ProjectName>) -> Vec<ReplicaToArchive> {
     if !state.archives_all() {
         return Vec::new();

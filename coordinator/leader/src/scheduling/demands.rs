@@ -1,4 +1,4 @@
-//! The queue as the scheduler sees it.
+//! Converts the task queue into scheduler demands.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -13,38 +13,42 @@ use runyard_types::{DurationMs, Parent, STAGE_GRACE, TaskKey};
 use super::failed_placements::failed_placements;
 use crate::permissions::still_submits;
 
-/// Tasks considered in one pass. More would only wait longer for the answer.
+/// Maximum number of tasks considered in one pass. Considering more would only delay the result.
 const DEMANDS_MAX: usize = 4_096;
-/// Its time limit counts from when a task runs; so much is thought of for its environment and inputs before that.
+/// Allowance for preparing a task's environment and inputs, because its timeout starts only once it
+/// runs.
 const BEGINS_MS: u64 = 60_000;
 
-/// How long a stage is taken to last that has no time limit and has not run before. That is a guess: of one that takes longer, work
-/// is lost when its node closes; if all were kept away, a fleet would stand still for long before its maintenance.
+/// Assumed duration of a stage that has no timeout and has not run before.
+///
+/// This is a compromise. A stage that takes longer loses work when its node closes, but keeping all
+/// such stages away would idle the fleet long before its maintenance.
 const UNKNOWN_MS: u64 = 3_600_000;
-/// Earlier runs of a pipeline that tell how long a stage takes.
+/// Number of a pipeline's recent runs that are used to estimate a stage's duration.
 const RUNS_MAX: usize = 8;
 
 /// The tasks that may be placed now.
 #[derive(Debug, Default)]
 pub(crate) struct DemandQueue {
-    /// The most urgent first.
+    /// The demands, most urgent first.
     pub(crate) list: Vec<Demand>,
-    /// How long until the next one may be.
+    /// Time until the next delayed task may be placed.
     pub(crate) next: Option<Duration>,
-    /// Some of a stage's tasks were left out.
+    /// Whether some tasks were omitted because of a limit.
     pub(crate) cut: bool,
 }
 
-/// A task that may be placed, and how many of its stage are considered before it.
+/// A placeable task, with the number of tasks of its stage that are considered before it.
 type ReadyTask<'a> = (usize, &'a Arc<Task>);
 
-/// The tasks that may be placed at `now`; of each stage, no more than `of_stage_max`: the tasks of one are alike
-/// as a rule, and what holds for the first of them holds for the rest.
+/// Returns the tasks that may be placed at `now`, at most `of_stage_max` per stage. A stage's tasks
+/// are usually alike, so the result for the first ones applies to the rest.
 pub(crate) fn demands(state: &State, now: DurationMs, of_stage_max: usize) -> DemandQueue {
     gather(state, now, of_stage_max, None)
 }
 
-/// The whole queue as one pass considers it, and this task in it if it may be placed now.
+/// Returns the whole queue as one pass would consider it, always including `task` if it may be
+/// placed now.
 pub fn queue_with(state: &State, now: DurationMs, task: &TaskKey) -> Vec<Demand> {
     gather(state, now, usize::MAX, Some(task)).list
 }
@@ -87,7 +91,7 @@ fn gather(
         }
         first = state.queued.range((Bound::Excluded(last), Bound::Unbounded)).next().cloned();
     }
-    // Those whose attempt is lost count as running until another has its place.
+    // Add tasks whose attempt is lost. They count as running until a replacement is placed.
     let lost = state.replaceable.keys().filter_map(|key| state.tasks.get(key));
     let lost = lost.filter(|task| state.is_let_go(task) && is_let(state, &task.key));
     ready.extend(lost.map(|task| (0, task)));
@@ -97,7 +101,8 @@ fn gather(
         ready = share(ready, DEMANDS_MAX, now, wanted);
     }
     found.list = ready.into_iter().map(|(_, task)| demand(task)).collect();
-    // Only where it matters: tasks that last differently are not alike to the scheduler.
+    // Set durations only when they matter, because the scheduler cannot treat tasks with different
+    // durations as identical.
     if state.nodes.values().any(|node| node.until.is_some()) {
         for demand in &mut found.list {
             demand.lasts_ms = stage_of(state, &demand.key).and_then(lasts_ms);
@@ -123,8 +128,11 @@ fn urgency((_, task): &ReadyTask<'_>) -> impl Ord + use<> {
     (std::cmp::Reverse(task.priority), task.queued_at)
 }
 
-/// So many of the tasks, which come by their urgency: the most urgent half, and then the first of each other stage, so that
-/// nobody waits unseen behind others that find no room. Of more stages than that, each has its turn; `wanted` is always there.
+/// Selects `most` tasks from `ready`, which is sorted by urgency.
+///
+/// Half of the slots go to the most urgent tasks, and the rest to the first tasks of the other
+/// stages, so that no stage starves behind tasks that do not fit. If there are more stages than
+/// slots, they take turns. `wanted` is always included.
 fn share<'a>(
     mut ready: Vec<ReadyTask<'a>>,
     most: usize,
@@ -136,7 +144,8 @@ fn share<'a>(
     rest.sort_by_key(|(before, _)| *before);
     let firsts = rest.partition_point(|(before, _)| *before == 0);
     if firsts > places {
-        // By one place each millisecond: passes are so near to each other that none is left out.
+        // Rotate by one position per millisecond. Passes are frequent enough that no stage is
+        // skipped.
         rest[..firsts].rotate_left((now.0 % firsts as u64) as usize);
     }
     if let Some(at) = rest.iter().position(|(_, task)| Some(&task.key) == wanted) {
@@ -147,13 +156,15 @@ fn share<'a>(
     ready
 }
 
-/// Whether he for whom a task runs may still have it run. What is served does not depend on who deployed it.
+/// Returns whether the owner of the task's run may still run tasks. Replicas do not depend on who
+/// deployed them.
 pub(super) fn is_let(state: &State, key: &TaskKey) -> bool {
     let run = key.run().and_then(|run| state.run(&key.project, run));
     run.is_none_or(|run| still_submits(state, run).is_ok())
 }
 
-/// How many more of the stage's tasks its file lets run at one time; `None`: any number.
+/// Returns how many more of the stage's tasks its parallelism limit allows to run, or `None` if
+/// there is no limit.
 fn room_of(state: &State, key: &TaskKey) -> Option<u32> {
     let Parent::Stage { run, .. } = &key.parent else { return None };
     let task = state.tasks.get(key)?;
@@ -174,7 +185,7 @@ pub fn demand(task: &Task) -> Demand {
         ResolvedSource::Tree(_) | ResolvedSource::Image(_) => None,
     });
     let mut resources = task.resources.clone();
-    // An image that was found for one architecture is not offered to others.
+    // An image that was resolved for one architecture restricts the task to that architecture.
     if let Some(arch) = task.inputs.iter().find_map(|input| input.arch) {
         resources.constrain(|constraints| constraints.arch = constraints.arch.or(Some(arch)));
     }
@@ -190,12 +201,14 @@ pub fn demand(task: &Task) -> Demand {
     }
 }
 
-/// How long a task may take at most, until it is killed; `None` if its file does not say.
+/// Returns the longest time that a task can take until it is killed, or `None` if the stage has no
+/// timeout.
 pub fn lasts_ms(stage: &Stage) -> Option<u64> {
     stage.timeout.map(|timeout| timeout.0.saturating_add(STAGE_GRACE.0).saturating_add(BEGINS_MS))
 }
 
-/// How long a task is likely to take: 0 for what can leave at any time, as replicas and stages that save checkpoints.
+/// Estimates a task's duration. Returns 0 for tasks that can be evicted at any time, such as
+/// replicas and stages that save checkpoints.
 fn expected_ms(state: &State, key: &TaskKey) -> u64 {
     let Some(stage) = stage_of(state, key).filter(|stage| stage.checkpoint.is_none()) else {
         return 0;
@@ -203,7 +216,8 @@ fn expected_ms(state: &State, key: &TaskKey) -> u64 {
     lasts_ms(stage).or_else(|| took_ms(state, key)).unwrap_or(UNKNOWN_MS)
 }
 
-/// The longest that its stage took of late, in this run or the newest one in which it had a result.
+/// Returns the longest recent duration of the task's stage, from this run or the newest run in
+/// which the stage had a result.
 fn took_ms(state: &State, key: &TaskKey) -> Option<u64> {
     let Parent::Stage { run, stage } = &key.parent else { return None };
     let runs = state.runs.range(..=(key.project.clone(), run.clone())).rev();

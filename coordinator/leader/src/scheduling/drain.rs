@@ -1,7 +1,8 @@
-//! Nodes that are drained: what is there leaves, each at its time.
+//! Decides when each worker is evicted from a draining node.
 //!
-//! Who saves checkpoints goes at once and loses nothing. Replicas go one after the other, each while all of them are ready.
-//! All else may end by itself until the node is to be empty.
+//! Workers that save checkpoints are evicted at once and lose no work. Replicas are evicted one at
+//! a time, each only while all replicas are ready. Everything else may run to completion until the
+//! drain deadline.
 
 use runyard_state::entity::{Eligibility, Node, Task};
 use runyard_state::{Command, EvictAttempt, State};
@@ -9,25 +10,26 @@ use runyard_types::{DurationMs, Parent, ProjectName, WorkerKey};
 
 use crate::soft_state::LeaderSoftState;
 
-/// What becomes of a worker on a node that is drained.
+/// What happens to a worker on a draining node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum DrainAction {
-    /// It leaves now.
+    /// Evict the worker now.
     Leaves,
-    /// It stays for a while, for this reason.
+    /// Keep the worker for now, for this reason.
     Stays(&'static str),
 }
 
-/// Revisions of which a replica was asked to leave in this pass.
+/// The revisions that have had a replica evicted in this pass.
 type DrainedRevisions<'a> = Vec<(&'a ProjectName, &'a Parent)>;
 
-/// Asks those to leave whose time has come.
+/// Returns commands that evict the workers that are due to leave draining nodes.
 pub(crate) fn evict(live: &LeaderSoftState, state: &State, now: DurationMs) -> Vec<Command> {
     if !state.evicts() {
         return Vec::new();
     }
     let draining = state.nodes.values().filter(|node| node.eligibility == Eligibility::Draining);
-    // First those that wait for nobody: others take note of what leaves there.
+    // Handle nodes past their deadline first: they evict unconditionally, and the other nodes must
+    // account for that.
     let (over, patient): (Vec<&Node>, Vec<&Node>) =
         draining.map(|node| &**node).partition(|node| is_over(node, now));
     let mut moved = DrainedRevisions::new();
@@ -54,7 +56,8 @@ fn evict_from<'a>(
     let mut commands = Vec::new();
     for key in node.workers.iter().filter(leaves) {
         let task = &key.attempt.task;
-        // The second of two would see the first one ready still, on whatever node that is.
+        // Evict one replica per revision per pass. The check for a second one would still see the
+        // first as ready, on whichever node it runs.
         if matches!(task.parent, Parent::Revision { .. }) {
             let revision = (&task.project, &task.parent);
             if moved.contains(&revision) && !is_over {
@@ -71,7 +74,7 @@ fn evict_from<'a>(
     commands
 }
 
-/// Asks all to leave whose host is about to go.
+/// Returns commands that evict every worker from a node whose host is about to shut down.
 pub fn evict_all(state: &State, node: &Node) -> Vec<Command> {
     let why = node.trouble.as_deref().unwrap_or("its host is about to go");
     let reason = format!("node {}: {why}", node.name);
@@ -81,7 +84,7 @@ pub fn evict_all(state: &State, node: &Node) -> Vec<Command> {
     staying.map(|key| Command::EvictAttempt(evict(key))).collect()
 }
 
-/// What a node that is drained waits for, and why.
+/// Returns the workers that a draining node is waiting for, each with the reason.
 pub fn awaited<'a>(
     live: &'a LeaderSoftState,
     state: &'a State,
@@ -117,7 +120,8 @@ fn fate(live: &LeaderSoftState, state: &State, key: &WorkerKey) -> DrainAction {
     }
     let revision = (task.key.project.clone(), deployment.clone(), *revision);
     let gateways = live.revision(&revision);
-    // A new leader has not heard them yet. And what they say may be older than that another was asked to leave.
+    // A new leader has no gateway reports yet. Reports may also predate another replica's eviction,
+    // so check the state as well.
     let all_serve = !gateways.is_empty()
         && gateways.iter().all(|gateway| gateway.ready_replicas >= all)
         && replicas().all(|replica| is_running(replica));
@@ -242,7 +246,7 @@ mod tests {
         assert_eq!(named(&asked(&live, &env)), ["digits@2/replica[0].1"], "one at a time");
     }
 
-    /// A second revision, with a replica on each of these nodes.
+    /// Deploys a second revision with one replica on each of `nodes`.
     fn deploy_two(env: &mut StateFixture, nodes: [&str; 2]) {
         let deployment = env.state.deployments.values().next().expect("there is one").clone();
         let known = deployment.revisions[0].spec.clone();
@@ -258,7 +262,7 @@ mod tests {
         }
     }
 
-    /// A gateway tells how many replicas of the second revision are ready.
+    /// Reports, as a gateway, how many replicas of the second revision are ready.
     fn say(live: &LeaderSoftState, ready_replicas: u32) {
         let deployment = "digits".parse().expect("a name");
         let key = (ProjectName::default_project(), deployment, 2);

@@ -1,15 +1,17 @@
-//! Where a task has just failed by a fault that is not its own, and is better not tried again.
+//! Finds the devices and nodes that a retry should avoid because the task just hit an
+//! infrastructure error there.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use runyard_state::entity::{Attempt, Task, Worker};
 use runyard_types::{Cause, NodeName, Outcome};
 
-/// Errors in a row on one node after which the node is avoided, not its devices alone.
+/// Number of consecutive errors on one node after which the whole node is avoided, not just the
+/// devices.
 const OF_NODE: usize = 2;
 
-/// The devices (`Some(uuid)`) of the errors that the task ended in last, one after the other, and the nodes (`None`)
-/// that had several of them.
+/// Returns the devices (`Some(uuid)`) involved in the task's latest run of consecutive errors, and
+/// the nodes (`None`) that had at least `OF_NODE` of those errors.
 pub(super) fn failed_placements(task: &Task) -> BTreeSet<(NodeName, Option<String>)> {
     let mut places = BTreeSet::new();
     let mut errors: BTreeMap<&NodeName, usize> = BTreeMap::new();
@@ -27,7 +29,7 @@ pub(super) fn failed_placements(task: &Task) -> BTreeSet<(NodeName, Option<Strin
     places
 }
 
-/// It waited for the room of another and was taken back: nothing of it failed.
+/// Returns whether the attempt was requeued without having failed, as a prefetched attempt can be.
 fn is_given_back(attempt: &Attempt) -> bool {
     attempt.stop.as_ref().is_some_and(|stop| stop.given_back)
 }
@@ -36,7 +38,8 @@ fn is_error(attempt: &Attempt) -> bool {
     matches!(attempt.outcome, Some(Outcome::Ended { cause: Cause::Error, .. }))
 }
 
-/// Of a gang, the worker whose end was the attempt's: the others' places are as good as before.
+/// Returns the worker that caused the attempt's end. The placements of a gang's other workers are
+/// not suspect.
 fn culprit(attempt: &Attempt) -> Option<&Worker> {
     match attempt.workers.as_slice() {
         [only] => Some(only),

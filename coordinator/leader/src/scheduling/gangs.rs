@@ -1,5 +1,7 @@
-//! Gangs of which a node is lost. The rest holds its room and may run on, so it is asked to leave only when another
-//! gang would have its place: that of the rest counted in.
+//! Handles gangs that have lost a node.
+//!
+//! The surviving workers keep their allocations and may keep running. They are stopped only when a
+//! replacement gang could be placed, counting the capacity that they would free.
 
 use runyard_scheduler::{Availability, ClusterSnapshot, PassOptions, schedule};
 use runyard_state::entity::{Attempt, Task, WorkerPhase};
@@ -9,11 +11,12 @@ use runyard_types::{AttemptKey, Cause, DurationMs};
 use super::demands::{demand, demands, is_let};
 use super::placement::{OF_STAGE_MAX, cluster, give_back};
 
-/// Asks the rest of one lost gang to leave; of two, the second may need the room of the first.
+/// Stops the survivors of at most one gang, because two gangs might be counting on the same
+/// capacity.
 pub(crate) fn regather(state: &State, now: DurationMs) -> Option<Command> {
     let mut lost = state.replaceable.iter().filter_map(|(key, reason)| {
         let task = state.tasks.get(key).filter(|task| is_let(state, &task.key))?;
-        // What holds of an older attempt was asked to end already.
+        // Anything left of an older attempt has already been asked to stop.
         let rest = state.holding(task).filter(|attempt| attempt.outcome.is_none())?;
         Some((task, rest, reason))
     });
@@ -22,7 +25,7 @@ pub(crate) fn regather(state: &State, now: DurationMs) -> Option<Command> {
     let limits =
         PassOptions { now_ms: state.clock.wall.0, reasons: false, ..PassOptions::default() };
     std::iter::once(first).chain(lost).find_map(|(task, rest, reason)| {
-        // Those before it in the queue take what they need first.
+        // Tasks ahead of the gang in the queue are placed first.
         let queue: Vec<_> = queue.iter().cloned().chain([demand(task)]).collect();
         let plan = schedule(&without(&nodes, task, rest), &queue, &limits);
         let placed = plan.placements.iter().any(|placement| placement.task == task.key);
@@ -37,7 +40,7 @@ pub(crate) fn regather(state: &State, now: DurationMs) -> Option<Command> {
     })
 }
 
-/// The nodes as they were if the attempt held nothing of those that are heard.
+/// Returns the cluster as it would be if the attempt released its resources on reachable nodes.
 fn without(nodes: &ClusterSnapshot, task: &Task, attempt: &Attempt) -> ClusterSnapshot {
     let mut nodes = nodes.clone();
     for worker in &attempt.workers {

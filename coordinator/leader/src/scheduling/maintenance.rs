@@ -1,11 +1,12 @@
-//! Planned maintenance: its nodes are drained when its time comes, and opened when it is over.
+//! Planned maintenance windows: drains the affected nodes when a window is due, and reopens them
+//! when it ends.
 
 use runyard_state::{Command, State};
 use runyard_types::DurationMs;
 
 use super::preempt::wall;
 
-/// What is due at `now`.
+/// Returns the commands that begin or end maintenance windows at `now`.
 pub(crate) fn turn(state: &State, now: DurationMs) -> Vec<Command> {
     let wall = wall(state, now);
     let due = state.maintenance.iter().filter_map(|(number, planned)| {

@@ -16,16 +16,19 @@ use super::prefetch::{self, TIMEOUT};
 use crate::requeue::Requeue;
 use crate::soft_state::LeaderSoftState;
 
-/// Tasks of one stage considered in one pass; the next pass follows upon its placements.
+/// Maximum number of tasks per stage considered in one pass. The resulting placements trigger the
+/// next pass.
 pub(super) const OF_STAGE_MAX: usize = 128;
-/// The same, for each node and one more: a small cluster has no room for more, and looks at them in vain.
+/// A further limit on tasks per stage, multiplied by the number of nodes plus one. A small cluster
+/// could not fit more, so considering them would be wasted work.
 const OF_STAGE_NODE: usize = 16;
-/// How often the whole queue is considered where nothing was found for the first of each stage.
+/// How often the whole queue is scanned when none of the first tasks of any stage can be placed.
 const FULL_SCAN_INTERVAL: Duration = Duration::from_secs(1);
-/// Placements in one entry.
+/// Maximum number of placements per Raft log entry.
 const BATCH: usize = 256;
 
-/// Where what waits goes at `now` of the state's summed clock: the log's entries, and when to look again.
+/// Places queued tasks at `now` on the state's elapsed clock. Returns the log entries to propose
+/// and when to run the next pass.
 pub fn place(
     live: &LeaderSoftState,
     state: &State,
@@ -40,7 +43,8 @@ pub fn place(
     let fleet = present(live, state);
     let mut placements = placements(state, &fleet, now, &found.list);
     if placements.is_empty() && found.cut {
-        // What was left out may differ from what found no room, in its mounts or in what it has failed on.
+        // The omitted tasks may differ from those that did not fit, in their mounts or their failed
+        // placements.
         if live.is_due("the whole queue", FULL_SCAN_INTERVAL) {
             found = demands(state, now, usize::MAX);
             placements = self::placements(state, &fleet, now, &found.list);
@@ -77,7 +81,8 @@ pub fn place(
     )
 }
 
-/// Where these demands go, in their order: those that find room, and then those that wait for that of another.
+/// Returns placements for `demands`, in order: first the tasks that fit, then the tasks that are
+/// prefetched behind other attempts.
 fn placements(
     state: &State,
     fleet: &ClusterSnapshot,
@@ -110,8 +115,9 @@ fn placements(
     placements
 }
 
-/// The nodes as this leader finds them. After a failover the state calls all ready for a while; one that is gone would keep
-/// what is placed on it for minutes.
+/// Returns the cluster with the nodes that have no session with this leader marked unreachable.
+/// After a failover the state briefly lists every node as ready, and a task placed on a dead node
+/// would be stuck for minutes.
 fn present(live: &LeaderSoftState, state: &State) -> ClusterSnapshot {
     let mut fleet = cluster(state);
     for name in live.absent(state.nodes.keys()) {
@@ -124,7 +130,7 @@ fn present(live: &LeaderSoftState, state: &State) -> ClusterSnapshot {
     fleet
 }
 
-/// The same fleet with nobody on it.
+/// Returns `fleet` with all allocations removed.
 pub fn emptied(mut fleet: ClusterSnapshot) -> ClusterSnapshot {
     for node in fleet.nodes.values_mut() {
         node.cpu_used = Default::default();
@@ -137,7 +143,7 @@ pub fn emptied(mut fleet: ClusterSnapshot) -> ClusterSnapshot {
     fleet
 }
 
-/// The same fleet once some of the attempts there are gone.
+/// Returns `fleet` without the allocations of the attempts that `gone` selects.
 pub(crate) fn without(
     state: &State,
     mut fleet: ClusterSnapshot,
@@ -158,7 +164,7 @@ pub(crate) fn without(
                     device.holder = None;
                 }
             }
-            // Those on lost nodes don't count as held.
+            // GPUs on lost nodes do not count against the quota.
             if node.liveness != Liveness::Lost {
                 let own = node.used.devices.values().filter(|holder| *holder == worker);
                 give_back(fleet.gpu_quotas.get_mut(&task.key.project), own.count());
@@ -168,8 +174,9 @@ pub(crate) fn without(
     fleet
 }
 
-/// The devices of a node as the scheduler sees them. What can't be ended gives none back, whoever is asked to leave: `name` tells
-/// of a worker that has one, and `wedged` of one that is so.
+/// Returns the scheduler's view of a node's devices. A wedged worker's devices are withheld,
+/// because no preemption can free them. `name` describes the worker that holds a device, and
+/// `wedged` describes a wedged worker.
 pub fn devices(
     node: &entity::Node,
     name: impl Fn(&WorkerKey) -> String,
@@ -190,7 +197,7 @@ pub fn devices(
     node.devices.iter().map(one).collect()
 }
 
-/// The nodes as the scheduler sees them.
+/// Returns the scheduler's view of the cluster.
 pub fn cluster(state: &State) -> ClusterSnapshot {
     let nodes = state
         .nodes
@@ -235,7 +242,8 @@ pub fn cluster(state: &State) -> ClusterSnapshot {
     ClusterSnapshot { nodes, gpu_quotas: gpu_quotas(state) }
 }
 
-/// Why no gang spans the node, by each network that it may want.
+/// Returns, for each network that a gang might request, the reason why no gang can include this
+/// node.
 fn apart(node: &entity::Node) -> BTreeMap<String, String> {
     if node.apart.is_empty() {
         return BTreeMap::new();
@@ -248,11 +256,11 @@ fn apart(node: &entity::Node) -> BTreeMap<String, String> {
         .collect()
 }
 
-/// How many GPUs those projects have that may not have any number of them.
+/// Returns the GPU usage and limit of each project that has a GPU quota.
 fn gpu_quotas(state: &State) -> BTreeMap<ProjectName, GpuQuota> {
     let quotas = state.quotas.iter().filter_map(|(project, quota)| Some((project, quota.gpus?)));
     let mut quotas = quotas.peekable();
-    // As a rule there are none, and this is asked in each pass.
+    // Fast path: this runs in every pass, and there are usually no quotas.
     if quotas.peek().is_none() {
         return BTreeMap::new();
     }
@@ -268,7 +276,7 @@ fn gpu_quotas(state: &State) -> BTreeMap<ProjectName, GpuQuota> {
         .collect()
 }
 
-/// So many GPUs are a project's no longer.
+/// Subtracts `gpus` from a project's quota usage.
 pub(super) fn give_back(quota: Option<&mut GpuQuota>, gpus: usize) {
     if let Some(quota) = quota {
         quota.held = quota.held.saturating_sub(gpus as u32);

@@ -1,4 +1,5 @@
-//! Room for what waits and goes first: those of a lower class leave their places to it, and go on elsewhere or later.
+//! Preemption: stops tasks of a lower priority class to free capacity for waiting tasks. The
+//! preempted tasks continue elsewhere or later.
 
 use std::time::Duration;
 
@@ -12,16 +13,16 @@ use runyard_types::{AttemptKey, DurationMs, Parent, TaskKey, TimestampMs};
 
 use super::placement::without;
 
-/// How often it is looked who could leave.
+/// Interval between preemption checks.
 pub(super) const INTERVAL: Duration = Duration::from_secs(1);
-/// What waits for less takes nobody's place: most of what is short has ended by then.
+/// A task must wait this long before it may preempt others. Most short tasks have finished by then.
 const WAIT_BEFORE_PREEMPTION_MS: u64 = 3_000;
-/// Whoever has given way once keeps the next place for so long; and twice as long after each further time, so that it comes to an
-/// end whatever goes before it.
+/// How long a task's next attempt is protected after the task was preempted. The period doubles
+/// with each further preemption, so that the task eventually finishes whatever outranks it.
 const SPARED_MS: u64 = 5 * 60_000;
 
-/// Asks those to leave without whom something finds room that waits; `None` where nobody could be asked as things stand.
-/// `fleet`: the nodes as the leader finds them.
+/// Returns commands that preempt attempts so that waiting tasks fit, or `None` if no preemption is
+/// possible in the current state. `fleet` is the leader's view of the nodes.
 pub(super) fn make_room(
     state: &State,
     now: DurationMs,
@@ -44,7 +45,7 @@ pub(super) fn make_room(
     if running.is_empty() {
         return Some(Vec::new());
     }
-    // Those who leave already have given their room.
+    // Count the capacity of attempts that are already stopping as free.
     let gone = |_: &TaskKey, one: &Attempt| one.stop.is_some() || one.outcome.is_some();
     let fleet = without(state, fleet.clone(), gone);
     let wall = wall(state, now);
@@ -67,13 +68,13 @@ pub(super) fn make_room(
     Some(command.collect())
 }
 
-/// The attempt of a task, if it can be asked to leave.
+/// Returns the task's current attempt if it may be preempted.
 fn running(state: &State, now: DurationMs, task: &Task) -> Option<PreemptibleAttempt> {
     let attempt = task.attempts.last()?;
     let key = AttemptKey { task: task.key.clone(), number: attempt.number };
     let hears = |worker: &Worker| {
         let node = state.nodes.get(&worker.node);
-        // One that waits behind it would have the room.
+        // If a prefetched attempt waits behind this one, it would take the freed capacity.
         node.is_some_and(|node| node.liveness == Liveness::Ready && !node.next.contains_key(&key))
     };
     let can_leave = matches!(task.key.parent, Parent::Stage { .. })
@@ -93,7 +94,7 @@ fn running(state: &State, now: DurationMs, task: &Task) -> Option<PreemptibleAtt
     })
 }
 
-/// For how long it keeps its place, whatever waits.
+/// Returns how long the task's current attempt is protected from preemption.
 fn spared(task: &Task) -> DurationMs {
     let left = |attempt: &&Attempt| attempt.stop.as_ref().is_some_and(|stop| stop.preempted);
     match task.attempts.iter().filter(left).count() as u32 {
@@ -102,7 +103,7 @@ fn spared(task: &Task) -> DurationMs {
     }
 }
 
-/// What others can have when it leaves: no device that is withheld then.
+/// Returns what preempting the worker would free, which excludes withheld devices.
 fn held(state: &State, worker: &Worker) -> WorkerPlacement {
     let node = state.nodes.get(&worker.node);
     let devices = node.iter().flat_map(|node| &node.devices);
@@ -113,7 +114,8 @@ fn held(state: &State, worker: &Worker) -> WorkerPlacement {
     }
 }
 
-/// What it has done since its last checkpoint, or since it began.
+/// Returns the work that preemption would lose: everything since the attempt's last checkpoint, or
+/// since it started.
 fn loss(task: &Task, attempt: &Attempt, wall: TimestampMs) -> PreemptionCost {
     let saved = attempt.progress.as_ref().and_then(|progress| progress.last.as_ref());
     let since = saved.map(|point| point.saved_at).or(attempt.started_at);
@@ -126,7 +128,7 @@ fn loss(task: &Task, attempt: &Attempt, wall: TimestampMs) -> PreemptionCost {
     }
 }
 
-/// The log's wall clock at `now` on its summed one.
+/// Converts `now` from the state's elapsed clock to the state's wall clock.
 pub(super) fn wall(state: &State, now: DurationMs) -> TimestampMs {
     let since = now.0.saturating_sub(state.clock.elapsed.0);
     TimestampMs(state.clock.wall.0.saturating_add(since))
@@ -144,7 +146,7 @@ mod tests {
 
     const WORK: &str = "version: 1\nname: w\nstages:\n  plain: { run: x, resources: { cpu: 8 } }\n  alone: { run: x, exclusive: true, resources: { cpu: 8 } }\n  urgent: { run: x, priority: high, resources: { cpu: 4 } }\n";
 
-    /// One of the stages runs on the only node, and the urgent one waits.
+    /// Creates a state in which task `runs` occupies the only node and the urgent task is queued.
     fn contended(runs: &str) -> (StateFixture, AttemptKey) {
         let mut env = StateFixture::new();
         env.state.version = STATE_VERSION;
@@ -156,7 +158,7 @@ mod tests {
         (env, attempt)
     }
 
-    /// What is asked for when the last of the queue has waited for so long.
+    /// Returns the preemption commands after the last queued task has waited `waited_ms`.
     fn asked(env: &StateFixture, waited_ms: u64) -> Vec<Command> {
         let now = DurationMs(env.state.clock.elapsed.0 + waited_ms);
         let queue = demands(&env.state, now, 100).list;

@@ -1,8 +1,9 @@
-//! Short tasks that are placed one ahead: each waits on a node for the room of another of its stage.
+//! Prefetches short tasks: places a task on a node in advance, to take over the allocation of
+//! another task of its stage.
 //!
-//! A freed room would else stay empty for two commits, the one that ends a task and the one that places the next.
-//! Where tasks take long that is nothing, and where to run is better decided late: so only stages whose last
-//! tasks were short are placed ahead, and only behind what has just begun.
+//! Otherwise a freed allocation would stay idle for two commits, one to finish a task and one to
+//! place the next. For long tasks that is negligible and late placement is better. So only stages
+//! whose recent tasks were short are prefetched, and only behind attempts that have just started.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,23 +14,25 @@ use runyard_types::{
     AttemptKey, Cause, DurationMs, NodeName, Parent, ProjectName, Resources, TaskKey,
 };
 
-/// A stage whose last tasks took less is placed ahead, behind what has had its room for less.
+/// A stage is prefetched if its recent tasks took less than this, and only behind attempts that
+/// have held their allocation for less than this.
 const SHORT_MS: u64 = 1_000;
-/// What waits behind an attempt that has had its room for so long is given back to the queue.
+/// Prefetched attempts are requeued once the attempt they wait for has held its allocation this
+/// long.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(3);
-/// Tasks that wait for one room, once it is filled up.
+/// Number of tasks that wait for one allocation when its chain is full.
 const DEPTH: usize = 4;
-/// What took less at the last is over before the next entry of the log: of such tasks more wait, so that one entry ends
-/// and places many.
+/// Tasks shorter than this finish before the next log entry. Their chains are longer, so that one
+/// entry finishes and places many of them.
 const MOMENT_MS: u64 = 100;
 
-/// The ends of the chains of a stage: how many wait there, the node, the last.
+/// The tails of a stage's chains: the number of waiting attempts, the node, and the last attempt.
 type ChainTails = BTreeSet<(usize, NodeName, AttemptKey)>;
 
-/// Placements behind what has a room, for the first of the tasks that found none.
+/// Returns prefetch placements for the first of the `waiting` tasks, which did not fit.
 ///
-/// They are taken in their order, and the first that can't wait behind anything ends it: a room that is freed is
-/// its, if it fits.
+/// Tasks are taken in queue order, stopping at the first one that cannot be prefetched: that task
+/// is entitled to the next freed capacity, if it fits.
 pub(super) fn behind<'a>(
     state: &State,
     now: DurationMs,
@@ -43,7 +46,7 @@ pub(super) fn behind<'a>(
         let Some(task) = state.tasks.get(key).filter(|task| may_wait(state, task)) else { break };
         let stage = (&key.project, &key.parent);
         let ends = known.entry(stage).or_insert_with(|| ends(state, now, placed, task, reserved));
-        // Several at a time: each entry, and each set that is sent, has its price.
+        // Refill chains in batches, because each log entry and each desired set has a cost.
         let full = depth(state, task);
         let limit = if placements.is_empty() { full / 2 + 1 } else { full };
         let Some((waits, node, before)) = ends.pop_first().filter(|(waits, ..)| *waits < limit)
@@ -60,7 +63,7 @@ pub(super) fn behind<'a>(
     placements
 }
 
-/// What is given back, because the one that it waits for takes long.
+/// Returns commands that requeue prefetched attempts whose predecessor is taking too long.
 pub(super) fn overdue(state: &State, now: DurationMs) -> Vec<Command> {
     let mut commands = Vec::new();
     for node in state.nodes.values().filter(|node| !node.next.is_empty()) {
@@ -89,12 +92,12 @@ pub(super) fn overdue(state: &State, now: DurationMs) -> Vec<Command> {
     commands
 }
 
-/// How many tasks like this one may wait for one room.
+/// Returns how many tasks like `task` may wait for one allocation.
 fn depth(state: &State, task: &Task) -> usize {
     if took_less(state, task, MOMENT_MS) { CHAIN_MAX } else { DEPTH }
 }
 
-/// Whether the last tasks of its stage took less.
+/// Returns whether the recent tasks of the task's stage took less than `ms`.
 fn took_less(state: &State, task: &Task, ms: u64) -> bool {
     let Parent::Stage { run, stage } = &task.key.parent else { return false };
     state
@@ -103,23 +106,25 @@ fn took_less(state: &State, task: &Task, ms: u64) -> bool {
         .is_some_and(|progress| progress.is_shorter_than(ms))
 }
 
-/// Whether a task may wait behind another of its stage at all.
+/// Returns whether a task is eligible to be prefetched behind another task of its stage.
 fn may_wait(state: &State, task: &Task) -> bool {
-    // Which nodes give a mount, or run containers, is decided by the scheduler.
+    // Only the scheduler knows which nodes provide a mount or run containers.
     let is_picky = |input: &ResolvedInput| !matches!(input.source, ResolvedSource::Tree(_));
     let picky = task.inputs.iter().any(is_picky);
-    // One on a lost node may run on until another has its room, not only the hope of one.
+    // An attempt on a lost node may keep running until its replacement has an actual allocation,
+    // not just a prefetch.
     let is_queued = !state.replaceable.contains_key(&task.key);
     is_queued
         && took_less(state, task, SHORT_MS)
         && task.nodes == 1
         && task.resources.gpu.count == 0
         && !picky
-        // An exclusive one starts by the group's word, not when a room is free.
+        // An exclusive task starts when the cluster allows it, not when an allocation becomes free.
         && state.lease_of(&task.key).is_none()
 }
 
-/// The ends of the chains of the task's stage that are young enough, those of this very pass included.
+/// Returns the tails of the stage's chains that are recent enough to extend, including placements
+/// from this pass.
 fn ends(
     state: &State,
     now: DurationMs,
@@ -128,7 +133,8 @@ fn ends(
     reserved: &[NodeName],
 ) -> ChainTails {
     let mut ends = ChainTails::new();
-    // Whether one would end before a node goes is known when it can begin at once.
+    // Skip nodes with an end time: whether a task finishes before then is known only if it starts
+    // at once.
     let usable = |node: &Node| {
         node.chains
             && node.takes_work()
@@ -143,7 +149,7 @@ fn ends(
             && state.tasks.get(other).is_some_and(|other| other.resources == task.resources)
     };
     for node in state.nodes.values().filter(|node| usable(node)) {
-        // All of a line are of one stage.
+        // All attempts in a chain belong to one stage.
         for line in lines(state, node).filter(|line| alike(&line.head.task)) {
             let open = state.attempt(line.last).is_some_and(|(_, last)| !is_ending(last));
             if open && line.room.had_room(state.clock, now).0 < SHORT_MS {
@@ -164,23 +170,24 @@ fn ends(
     ends
 }
 
-/// An operator may have taken one back since the task before it was placed there.
+/// Returns whether the node has the required labels. An operator may have removed one since the
+/// preceding task was placed.
 fn has_labels(node: &Node, wanted: &Resources) -> bool {
     let wanted = wanted.constraints.as_ref();
     wanted.is_none_or(|wanted| wanted.missing_labels(|key| node.label(key)).next().is_none())
 }
 
-/// An attempt that has a room, and those that wait for it.
+/// An attempt that holds an allocation, and the prefetched attempts that wait for it.
 struct AttemptChain<'a> {
     head: &'a AttemptKey,
     room: &'a Attempt,
-    /// How many wait.
+    /// Number of waiting attempts.
     waits: usize,
-    /// The one that waits behind all others; the head itself if none does.
+    /// The last waiting attempt, or the head if none is waiting.
     last: &'a AttemptKey,
 }
 
-/// The lines on a node.
+/// Returns the chains on a node.
 fn lines<'a>(state: &'a State, node: &'a Node) -> impl Iterator<Item = AttemptChain<'a>> {
     node.workers.iter().filter_map(move |worker| {
         let head = &worker.attempt;
@@ -191,7 +198,7 @@ fn lines<'a>(state: &'a State, node: &'a Node) -> impl Iterator<Item = AttemptCh
     })
 }
 
-/// Those that wait behind an attempt, one behind the other.
+/// Returns the attempts that wait behind `key`, in order.
 fn behind_one<'a>(node: &'a Node, key: &'a AttemptKey) -> impl Iterator<Item = &'a AttemptKey> {
     std::iter::successors(node.next.get(key), |behind| node.next.get(*behind)).take(CHAIN_MAX)
 }

@@ -1,4 +1,4 @@
-//! What the reconcilers make of a state.
+//! Tests the scheduling decisions for a given state.
 
 use std::collections::BTreeMap;
 
@@ -17,13 +17,13 @@ use super::demands::{self, demands};
 use super::placement::cluster;
 use super::prefetch;
 
-/// Where the whole queue would go now.
+/// Schedules the whole queue.
 fn plan(env: &StateFixture) -> SchedulingPlan {
     let queue = demands(&env.state, env.state.clock.elapsed, usize::MAX).list;
     schedule(&cluster(&env.state), &queue, &PassOptions::default())
 }
 
-/// The node and devices that each task would get.
+/// Returns the node or devices that each task would get.
 fn places(env: &StateFixture) -> BTreeMap<String, String> {
     let placements = plan(env).placements.into_iter();
     let place = |worker: &runyard_scheduler::WorkerPlacement| match worker.devices.as_slice() {
@@ -89,7 +89,7 @@ fn a24_a_run_waits_as_long_as_he_may_not_submit_for_whom_it_acts() {
         env.submitter(role, disabled);
         assert_eq!(is_placed(&env), expected, "{role:?}, disabled: {disabled}");
     }
-    // Somebody else takes it over.
+    // Another user takes over the run.
     let (project, principal) = (ProjectName::default_project(), "ada".to_owned());
     let retry = RetryRun { project, run: "t-1".parse().expect("a name"), stage: None, principal };
     let RetryRun { project, run, principal, .. } = retry.clone();
@@ -99,7 +99,7 @@ fn a24_a_run_waits_as_long_as_he_may_not_submit_for_whom_it_acts() {
     assert!(is_placed(&env), "it is hers now");
 }
 
-/// The part of a pass that is the scheduler's is in its own scenarios.
+/// The scheduler's side of quotas is covered by its own scenario tests.
 #[test]
 fn a39_what_a_project_has_of_its_gpus_is_counted_until_it_is_released_or_lost() {
     let mut env = StateFixture::new();
@@ -129,7 +129,8 @@ fn a39_what_a_project_has_of_its_gpus_is_counted_until_it_is_released_or_lost() 
     assert!(next(&env).is_some());
 }
 
-/// These are not given back by themselves: what wants them as well must not hold up others.
+/// Replicas never release their GPUs by themselves, so a task that needs those GPUs must not block
+/// other tasks.
 #[test]
 fn a39_of_a_projects_gpus_those_of_replicas_are_told_apart() {
     let mut env = StateFixture::new();
@@ -179,8 +180,8 @@ fn before_its_maintenance_a_node_takes_what_is_likely_to_have_ended_by_then() {
     assert_eq!(taken(&env), ["m-1/saves"], "it took three hours the last time");
 }
 
-/// DESIGN: an error is never tried again on the device that just failed, and a node that fails a task twice in a
-/// row is left alone, while there is another place.
+/// DESIGN: while there is an alternative, a task is never retried on the device where it just hit
+/// an error, nor on a node where it hit errors twice in a row.
 #[test]
 fn what_failed_by_a_fault_is_tried_elsewhere() {
     let mut env = StateFixture::new();
@@ -201,19 +202,19 @@ fn what_failed_by_a_fault_is_tried_elsewhere() {
     let first = fail(&mut env, Cause::Error);
     let second = fail(&mut env, Cause::Error);
     assert_ne!(first, second);
-    // Twice in a row on n1, which has one more device: that comes after any other node.
+    // After two consecutive errors on n1, its remaining device ranks below any other node.
     env.node("n2", &[]);
     env.devices("n2", 1);
     assert_eq!(fail(&mut env, Cause::Error), "n2:0");
-    // All nodes but n1 are out of the question: its last device is the only one that has not failed.
+    // Only n1 is left, and its last device is the only one that has not failed.
     let third = places(&env)["one-1/a"].clone();
     assert!(third.starts_with("n1:") && third != first && third != second, "{third}");
-    // A failure is the code's own: the place is as good as any.
+    // A failure is caused by the task's own code, so no placement is avoided.
     fail(&mut env, Cause::Failure);
     assert_eq!(demands::demand(&env.state.tasks[&task("one-1/a")]).avoid.len(), 0);
 }
 
-/// Of a gang, only the place of the worker that failed is avoided: the rest may be needed.
+/// A gang avoids only the placement of the worker that failed, because it may need the others.
 #[test]
 fn a_gang_avoids_the_place_of_the_worker_that_failed() {
     let mut env = StateFixture::new();
@@ -236,7 +237,7 @@ fn a_gang_avoids_the_place_of_the_worker_that_failed() {
     assert!(again.contains(&devices[0]) && !again.contains(&devices[1]), "{devices:?}, {again:?}");
 }
 
-/// Short tasks are placed ahead, but not in place of one that may run on.
+/// Short tasks are prefetched, but not to replace an attempt that may still be running.
 #[test]
 fn f27_what_runs_on_a_lost_node_is_not_placed_behind_another() {
     let mut env = StateFixture::new();

@@ -13,13 +13,14 @@ use tonic::Status;
 
 use crate::permissions::still_submits;
 
-/// All secrets of one stage: the pipe by which they reach it holds a little more.
+/// Limit on the total size of one stage's secrets. The pipe that delivers them holds slightly more.
 const BYTES_MAX: usize = 1_000_000;
 
-/// The values that a node is given for a worker, opened with the group's `key`.
+/// Returns a worker's secrets for its node, decrypted with the cluster's `key`.
 ///
 /// # Errors
-/// The worker is not the node's or not about to start, or one of its secrets can't be had.
+/// Fails if the worker is not on this node or is not about to start, or if one of its secrets is
+/// unavailable.
 pub fn secrets_for(
     state: &State,
     node: &NodeName,
@@ -31,14 +32,15 @@ pub fn secrets_for(
     open(&key, state, worker, &names)
 }
 
-/// The names of the secrets that a node may have for a worker: it is about to start it, the stage names them (A15, A16), and he
-/// for whom the run acts may still submit there (A24).
+/// Returns the names of the secrets that a node may receive for a worker. The node must be about to
+/// start the worker, the stage must name the secrets (A15, A16), and the run's owner must still be
+/// allowed to submit to the project (A24).
 fn granted(
     state: &State,
     node: &NodeName,
     key: &WorkerKey,
 ) -> Result<BTreeSet<SecretName>, Status> {
-    // Whether there is such a worker elsewhere is not the node's business.
+    // Do not reveal whether the worker exists on another node.
     let known = state.worker(key).filter(|(_, worker)| worker.node == *node);
     let Some((attempt, worker)) = known else {
         return Err(Status::permission_denied(format!("node {node} has no worker {key}")));
@@ -55,7 +57,7 @@ fn granted(
     let names = match &key.attempt.task.parent {
         Parent::Stage { run, .. } => {
             let run = state.run(project, run);
-            // It was placed before its owner lost his right.
+            // The owner may have lost the role since the task was placed.
             run.map_or(Ok(()), |run| still_submits(state, run))
                 .map_err(Status::failed_precondition)?;
             let stage = run
@@ -141,7 +143,7 @@ mod tests {
         let future = AttemptKey { task: task("two-1/a"), number: 2 };
         assert_eq!(ask(&env, "n1", &first(&future)), Err(Code::PermissionDenied));
 
-        // It is to end: then it gets none, nor does it later.
+        // Once an attempt is asked to stop, it never gets secrets again.
         let step = |env: &mut StateFixture, key: &WorkerKey, step| {
             let node = "n1".parse().expect("a name");
             env.ok(Command::ReportWorkers(ReportWorkers { node, items: vec![(key.clone(), step)] }))

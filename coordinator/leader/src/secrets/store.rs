@@ -6,23 +6,23 @@ use runyard_state::{SetSecret, State};
 use runyard_types::ProjectName;
 use tonic::Status;
 
-/// A shorter one would be found in logs where it is not meant, and is soon guessed.
+/// Minimum length of a secret. A shorter one would match unrelated log text and be easy to guess.
 const BYTES_MIN: usize = 8;
-/// What one variable of a process can hold is twice this.
+/// Maximum length of a secret: half of what one environment variable can hold.
 const BYTES_MAX: usize = 64 << 10;
 
 pub fn name(text: &str) -> Result<SecretName, Status> {
     SecretName::new(text).map_err(|error| Status::invalid_argument(error.to_string()))
 }
 
-/// Whether a stage can be given the value, and its log be kept free of it.
+/// Checks that a value can be passed to a stage and masked in its logs.
 fn check(value: &[u8]) -> Result<(), Status> {
     let refuse = |why: String| Err(Status::invalid_argument(why));
     let text = std::str::from_utf8(value).unwrap_or("\0");
     if text.contains('\0') {
         return refuse("a secret is text, without NUL: a variable can hold nothing else; encode it, such as by base64".to_owned());
     }
-    // The white space around it is not looked for in logs.
+    // Log masking ignores surrounding whitespace.
     let bytes = text.trim_ascii().len();
     if bytes < BYTES_MIN {
         return refuse(format!(
@@ -38,10 +38,11 @@ fn check(value: &[u8]) -> Result<(), Status> {
     Ok(())
 }
 
-/// The command that gives a secret this value, sealed with the `key` that the state goes by.
+/// Returns the command that sets a secret to `value`, encrypted with `key`, which must be the
+/// state's current key.
 ///
 /// # Errors
-/// No stage could be given such a value.
+/// Fails if the value could not be passed to a stage.
 pub fn set_secret(
     state: &State,
     key: &EncryptionKey,

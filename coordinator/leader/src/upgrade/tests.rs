@@ -1,3 +1,5 @@
+//! Tests rolling agent upgrades: batches, settling, failures and skipped nodes.
+
 use std::collections::BTreeMap;
 
 use runyard_proto::agent::{NodeHealth, UpgradeReport};
@@ -22,7 +24,7 @@ fn name(text: &str) -> NodeName {
 }
 
 impl UpgradeFixture {
-    /// Nodes with agents that take upgrades, of which `batch` go at one time.
+    /// Begins an upgrade of `nodes`, whose agents support upgrades, `batch` at a time.
     fn new(nodes: &[&str], batch: u32) -> Self {
         let mut fleet = Self { env: StateFixture::new(), live: LeaderSoftState::new() };
         fleet.env.state.version = STATE_VERSION;
@@ -52,7 +54,7 @@ impl UpgradeFixture {
         );
     }
 
-    /// What the leader would note now, which is done.
+    /// Runs one leader pass, applies its commands and describes each of them.
     fn pass(&mut self) -> Vec<String> {
         let commands = advance(&self.live, &self.env.state, self.env.state.clock.elapsed);
         let told = commands.iter().map(|command| match command {
@@ -69,7 +71,8 @@ impl UpgradeFixture {
         told
     }
 
-    /// The agent says what came of its order.
+    /// Reports the outcome of the node's upgrade, as its agent would. An empty `failed` means
+    /// success.
     fn says(&self, node: &str, failed: &str) {
         let upgrade = self.env.state.upgrade.as_ref().expect("begun");
         let order = upgrade.nodes[&name(node)].order().expect("it was asked").number;
@@ -96,7 +99,7 @@ fn the_next_batch_begins_when_all_of_the_last_were_well_for_a_while() {
     assert_eq!(fleet.pass(), [""; 0], "the other one of the batch is not there yet");
     fleet.says("n2", "");
     assert_eq!(fleet.pass(), ["n2 Settle"]);
-    // It is away for a moment, and has to be well anew.
+    // The node is briefly unreachable, which restarts its settling period.
     for liveness in [Liveness::Unreachable, Liveness::Ready] {
         fleet.env.pass(SETTLE_MS / 2);
         fleet.env.ok(Command::SetLiveness(SetLiveness { node: name("n2"), liveness }));

@@ -1,6 +1,8 @@
-//! Copies of the state at markers in the log, by whose digests peers tell whether they have the same state.
+//! Snapshots of the state at marker entries in the log. Peers compare their digests to detect state
+//! divergence.
 //!
-//! A marker is an entry without commands: it changes nothing, and a program that does not know it does nothing.
+//! A marker is an entry without commands. It changes nothing, so a binary that does not know
+//! markers ignores it.
 
 use std::io::{self, BufWriter, Write};
 use std::sync::Arc;
@@ -12,16 +14,18 @@ use tokio::sync::watch;
 
 use super::{StateView, write_state};
 
-/// A copy that nobody asked for is given up after so many further entries: it keeps in memory what they replaced.
+/// An unclaimed snapshot is dropped after this many further entries, because it keeps the data that
+/// they replaced in memory.
 const KEPT_ENTRIES: u64 = 10_000;
-/// A digest is made in pieces of this length,
+/// How long digest computation runs between pauses.
 const WORK: Duration = Duration::from_millis(4);
-/// with rests of so many times the same between them.
+/// Length of each pause, as a multiple of the time worked.
 const REST: u32 = 3;
-/// The longest rest: a thread may have been off its core, and not at work.
+/// Maximum length of a pause. The measured work time may include time during which the thread was
+/// descheduled.
 const REST_MAX: Duration = Duration::from_millis(100);
 
-/// The copy of the newest marker, until somebody takes it.
+/// Holds the snapshot at the newest marker until it is taken.
 #[derive(Debug)]
 pub struct ConsistencySnapshots(watch::Sender<Option<Arc<StateView>>>);
 
@@ -34,14 +38,14 @@ impl ConsistencySnapshots {
         self.0.send_replace(Some(Arc::new(StateView { index, state: Arc::new(state) })));
     }
 
-    /// All up to `index` is applied.
+    /// Drops the snapshot if it is too old, given that all entries up to `index` are applied.
     pub(super) fn let_go(&self, index: u64) {
         self.0.send_if_modified(|newest| {
             newest.take_if(|view| view.index + KEPT_ENTRIES < index).is_some()
         });
     }
 
-    /// The newest copy.
+    /// Takes the newest snapshot.
     pub(crate) fn take_newest(&self) -> Option<Arc<StateView>> {
         let mut taken = None;
         self.0.send_if_modified(|newest| {
@@ -51,8 +55,9 @@ impl ConsistencySnapshots {
         taken
     }
 
-    /// The copy at `index`, as soon as this peer has come that far. `None` where a newer one took its place, or it went by
-    /// with a snapshot.
+    /// Waits until this peer has reached the marker at `index` and takes its snapshot. Returns
+    /// `None` if a newer marker replaced it, or if the peer skipped the marker by installing a Raft
+    /// snapshot.
     pub async fn take(&self, index: u64) -> Option<Arc<StateView>> {
         let mut marks = self.0.subscribe();
         let is_there =
@@ -67,7 +72,8 @@ impl ConsistencySnapshots {
     }
 }
 
-/// The digest of a state, in bounded memory and on a quarter of a core: it may take seconds, and work comes first.
+/// Computes the digest of a state in bounded memory. Throttled to a quarter of a core, because it
+/// may take seconds and regular work has priority.
 pub fn state_digest(state: &State) -> Digest {
     let (hasher, began) = (blake3::Hasher::new(), Instant::now());
     let mut out = BufWriter::with_capacity(1 << 16, ThrottledHasher { hasher, began });

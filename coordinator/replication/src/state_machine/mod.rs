@@ -1,4 +1,5 @@
-//! The state machine that consensus replicates, and what it publishes after each step.
+//! The Raft state machine, which applies log entries to the state and publishes a view after each
+//! step.
 
 pub(crate) mod consistency_check;
 
@@ -18,34 +19,36 @@ use tokio::sync::watch;
 use self::consistency_check::ConsistencySnapshots;
 use crate::clock_skew::ClockSkewDetector;
 
-/// For so long a peer may not notice that it hears no leader any more: the longest time to an election.
+/// The longest time that a peer can take to notice that it has lost the leader: the maximum
+/// election timeout.
 const UNNOTICED_MAX: Duration = Duration::from_secs(2);
 
-/// The state at an index. Cheap to clone, never changes. Who holds one while he waits keeps all in memory that leaves the state
-/// meanwhile.
+/// An immutable view of the state at a log index. Cheap to clone, but holding one while waiting
+/// keeps everything that leaves the state in the meantime in memory.
 #[derive(Debug, Clone)]
 pub struct StateView {
-    /// Of the last entry that made it.
+    /// Index of the last applied entry.
     pub index: u64,
     pub state: Arc<State>,
 }
 
-/// Where the machine puts each new view.
+/// The shared location where the state machine publishes each new view.
 #[derive(Debug)]
 pub struct PublishedState {
     view: ArcSwap<StateView>,
     index: watch::Sender<u64>,
-    /// When the entry before was proposed, so that each carries the monotonic time since.
+    /// When the previous entry was proposed. Each entry carries the monotonic time elapsed since
+    /// then.
     proposed: Mutex<Instant>,
-    /// Since when no leader is known.
+    /// When this peer lost its leader. `None` while a leader is known.
     lost: Mutex<Option<Instant>>,
-    /// Whether one was known since this process began.
+    /// Whether a leader has been known since this process started.
     was_led: AtomicBool,
-    /// How long entries took to be applied since this process began.
+    /// The time taken to apply each entry since this process started.
     took: Mutex<Histogram>,
     pub(crate) marks: ConsistencySnapshots,
     pub(crate) clocks: Arc<ClockSkewDetector>,
-    /// Set by tests: the next entry makes another state here than elsewhere.
+    /// Set by tests: the next entry makes this peer's state diverge from the others'.
     #[cfg(feature = "fault-injection")]
     pub(crate) goes_wrong: std::sync::atomic::AtomicBool,
 }
@@ -67,26 +70,27 @@ impl PublishedState {
         })
     }
 
-    /// This peer leads from now on. While nobody did, the state's time stood still.
+    /// Records that this peer has become the leader. The state's elapsed clock does not advance
+    /// while there is no leader.
     pub fn begin_term(&self) {
         *self.proposed() = Instant::now();
     }
 
-    /// A leader is known, or no longer.
+    /// Records whether a leader is currently known.
     pub fn note_leader(&self, is_known: bool) {
         let mut lost = self.lost.lock().unwrap_or_else(PoisonError::into_inner);
         *lost = if is_known { None } else { Some(lost.unwrap_or_else(Instant::now)) };
         self.was_led.fetch_or(is_known, Ordering::Relaxed);
     }
 
-    /// How long this peer may not have heard a leader.
+    /// Returns an upper bound on the time since this peer last had contact with a leader.
     pub(crate) fn unled(&self) -> Duration {
         let lost = *self.lost.lock().unwrap_or_else(PoisonError::into_inner);
         UNNOTICED_MAX + lost.map_or(Duration::ZERO, |at| at.elapsed())
     }
 
-    /// How old the view of a peer that does not lead is at most. One that was started again and has heard nobody since knows
-    /// only of what is in its log.
+    /// Returns an upper bound on the staleness of a non-leader's view. A peer that has not seen a
+    /// leader since it restarted is only as fresh as its last log entry.
     pub(crate) fn age(&self) -> Duration {
         let is_lost = self.lost.lock().unwrap_or_else(PoisonError::into_inner).is_some();
         if !is_lost || self.was_led.load(Ordering::Relaxed) {
@@ -108,16 +112,17 @@ impl PublishedState {
         self.view.load_full()
     }
 
-    /// Changes with each published view; it may skip indexes, never the last one.
+    /// Returns a receiver that is updated with the index of each published view. It may skip
+    /// indexes, but never the latest one.
     pub fn watch(&self) -> watch::Receiver<u64> {
         self.index.subscribe()
     }
 }
 
-/// The form of the state in snapshot files.
+/// The encoding of the state in snapshot files.
 #[derive(Serialize, Deserialize)]
 struct StateSnapshot {
-    /// Raised when older code could not read the rest.
+    /// The format version. Increment it when older code could not read the other fields.
     format: u32,
     written_by: String,
     state: State,
@@ -129,10 +134,10 @@ struct StateSnapshotHeader {
 }
 
 const SNAPSHOT_FORMAT: u32 = 1;
-/// For whoever starts an older program after `cluster finalize`.
+/// Advice for an operator who starts an older binary after `cluster finalize`.
 const WAY_BACK: &str = "The way back behind `runyard cluster finalize` is a backup of before: see `kept` in the coordinator's directory, and `runyard backup restore --help`";
 
-/// Writes the state as snapshot files have it, a little at a time.
+/// Streams the state to `out` in the snapshot file format.
 pub fn write_state(
     state: &State,
     out: &mut impl std::io::Write,
@@ -140,12 +145,12 @@ pub fn write_state(
     rmp_serde::encode::write_named(out, &StateSnapshot::of(state.clone()))
 }
 
-/// The same in one piece.
+/// Encodes the state in the snapshot file format, into one buffer.
 pub fn encode_state(state: State) -> Vec<u8> {
     encode(&StateSnapshot::of(state))
 }
 
-/// Why this program can't work with a state of that version; `None` if it can.
+/// Returns an error message if this binary does not support the state version `version`.
 pub fn too_new(version: u32) -> Option<String> {
     (version > STATE_VERSION).then(|| {
         format!(
@@ -165,14 +170,14 @@ impl StateSnapshot {
 #[derive(Debug)]
 pub struct RaftStateMachine {
     state: State,
-    /// The peer whose machine it is; 0 for one that nobody runs.
+    /// The ID of the peer that runs this machine, or 0 for a machine that is used offline.
     own: u64,
-    /// The entry that was admitted and comes next.
+    /// The admitted entry that is applied next.
     next: Option<Entry>,
     published: Arc<PublishedState>,
 }
 
-/// What tells of an entry whether the rest can be read.
+/// The part of an entry that says whether the rest can be decoded.
 #[derive(Deserialize)]
 struct EntryHeader {
     min_version: u32,
@@ -183,12 +188,13 @@ impl RaftStateMachine {
         Self { state: State::default(), own: 0, next: None, published }
     }
 
-    /// That of a peer, which stops where the log says that its state is not that of the others.
+    /// Creates the machine for peer `own`. It halts when the log records that its state has
+    /// diverged from the others'.
     pub fn of(own: u64, published: Arc<PublishedState>) -> Self {
         Self { own, ..Self::new(published) }
     }
 
-    /// The state of a machine that nobody runs.
+    /// Returns the state of a machine that is used offline.
     pub fn state_mut(&mut self) -> &mut State {
         &mut self.state
     }
@@ -205,12 +211,13 @@ impl StateMachine for RaftStateMachine {
             ))
         };
         let entry = decode::<Entry>("a log entry", data);
-        // Of an entry that is too new, all but the head may be unknown.
+        // In an entry from a newer version, only the header may be decodable.
         let head = match &entry {
             Ok(entry) => EntryHeader { min_version: entry.min_version },
             Err(_) => decode("a log entry", data).map_err(|e| unreadable(&e))?,
         };
-        // The entry that raised the state's version is one that this program can apply; what follows is not.
+        // This binary can apply the entry that raises the state's version, but not the entries
+        // after it.
         let needed = head.min_version.max(self.state.version);
         if needed > STATE_VERSION {
             return Err(CannotApply(format!(
@@ -231,7 +238,7 @@ impl StateMachine for RaftStateMachine {
     }
 
     fn apply(&mut self, index: u64, _data: &[u8]) -> Vec<ApplyResult> {
-        // Read when it was admitted.
+        // `admit` has already decoded the entry.
         let Some(entry) = self.next.take() else { return Vec::new() };
         let begun = Instant::now();
         #[cfg(feature = "fault-injection")]
@@ -244,7 +251,7 @@ impl StateMachine for RaftStateMachine {
         let mut at = entry.at;
         let applied = entry.commands.into_iter().map(|command| {
             let applied = self.state.apply(index, at, command);
-            // The entry's time passes once, with its first command.
+            // Count the entry's elapsed time only once, with its first command.
             at.delta = Default::default();
             applied
         });
@@ -268,7 +275,7 @@ impl StateMachine for RaftStateMachine {
     fn restore(&mut self, bytes: &[u8]) -> Result<(), RestoreError> {
         let refuse = |what: String| RestoreError(what);
         let form = decode::<StateSnapshot>("a snapshot", bytes);
-        // Of one that is too new, all but the head may be unknown.
+        // In a snapshot from a newer version, only the header may be decodable.
         let format = match &form {
             Ok(form) => form.format,
             Err(_) => {
@@ -295,7 +302,8 @@ impl StateMachine for RaftStateMachine {
     }
 }
 
-/// What stops a peer for good: whatever it answered could be wrong, and its snapshots are made of the same state.
+/// Returns the error that permanently halts a diverged peer. Any of its responses could be wrong,
+/// and its snapshots hold the same state.
 fn gone_wrong(halt: &HaltPeer) -> CannotApply {
     let HaltPeer { peer, index } = halt;
     CannotApply(format!(
@@ -345,7 +353,7 @@ mod tests {
             min_version: u32,
             commands: &'static str,
         }
-        // Too new, and of a form that is unknown here: what is wrong with it is its version.
+        // An entry that is both too new and undecodable must be reported as too new.
         let form = FutureEntry { min_version: STATE_VERSION + 1, commands: "none" };
         let newer = machine.admit(2, &encode(&form)).expect_err("too new");
         assert!(newer.to_string().starts_with("it needs state version"), "{newer}");

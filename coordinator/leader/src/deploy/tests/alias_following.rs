@@ -1,4 +1,5 @@
-//! Deployments whose alias people move, played by passes of the leader, its gateways and `apply` in turn.
+//! Simulates deployments whose alias users move, by alternating leader passes, gateway reports and
+//! `apply`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,22 +12,22 @@ use super::*;
 use crate::deploy::follow;
 
 const VERSIONS: u32 = 3;
-/// From one command to the next.
+/// Simulated time between commands.
 const STEP_MS: u64 = 10_000;
-/// In so many passes whatever was begun is over, and nothing is warm any more.
+/// Enough passes for every rollout to finish and every warm revision to retire.
 const LONG: u32 = 40;
 
-/// A deployment of a model with some versions, and what the world makes of them.
+/// A deployment of a model with several versions, and the simulated behaviour of each version.
 struct DeployFixture {
     state: State,
     live: LeaderSoftState,
     index: u64,
     seed: u64,
-    /// The versions that can't start now.
+    /// Versions that currently fail to start.
     broken: BTreeSet<u64>,
-    /// Those that start, and then answer with errors.
+    /// Versions that start but then respond with errors.
     bad: BTreeSet<u64>,
-    /// Whether two revisions fit beside each other.
+    /// Whether there is capacity for two revisions at once.
     has_room: bool,
 }
 
@@ -58,7 +59,7 @@ impl DeployFixture {
         play
     }
 
-    /// A number below another one, by chance.
+    /// Returns a pseudo-random number less than `below`.
     fn draw(&mut self, below: u32) -> u32 {
         self.seed = self.seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_041);
         u32::try_from(self.seed >> 33).expect("31 bits") % below
@@ -68,7 +69,8 @@ impl DeployFixture {
         (1..=VERSIONS).filter(|_| self.draw(2) == 0).map(u64::from).collect()
     }
 
-    /// Whatever is refused came too late.
+    /// Applies a command and checks the invariants. Rejections are ignored: they only mean that the
+    /// command was outdated.
     fn apply(&mut self, command: Command) {
         self.index += 1;
         let wall = TimestampMs(1_767_225_600_000 + self.index * STEP_MS);
@@ -113,7 +115,7 @@ impl DeployFixture {
         }));
     }
 
-    /// A run's gate moves the alias, and the stage behind it deploys that.
+    /// Simulates a gate that moves the alias, followed by its deploy stage.
     fn promote(&mut self, version: u32) {
         let at = self.state.clock.wall;
         let model = self.state.models.get_mut(&model()).map(Arc::make_mut).expect("it is there");
@@ -132,7 +134,7 @@ impl DeployFixture {
         })));
     }
 
-    /// A person wants something; the world may have changed meanwhile.
+    /// Performs a random user action, possibly after changing the simulated conditions.
     fn wish(&mut self) {
         if self.draw(2) == 0 {
             (self.broken, self.bad) = (self.draw_versions(), self.draw_versions());
@@ -150,7 +152,7 @@ impl DeployFixture {
         }
     }
 
-    /// Gateways say what they see, and the leader does what is due.
+    /// Runs one round: the gateways report, and the leader applies the commands that are due.
     fn pass(&mut self) {
         let deployment = self.now();
         let mut commands = Vec::from_iter(follow(&self.state, &deployment));
@@ -170,7 +172,7 @@ impl DeployFixture {
                 judge(&self.live, now, &self.state, &deployment, revision).0
             }));
         }
-        // Time passes also where nothing is due.
+        // Advance the clock even if nothing is due.
         commands.push(Command::Place(Vec::new()));
         commands.into_iter().for_each(|command| self.apply(command));
     }
@@ -191,7 +193,7 @@ impl DeployFixture {
         (!self.has_room).then_some(Command::AdvanceRevision(step))
     }
 
-    /// How many revisions are made while nobody wants anything new.
+    /// Runs `LONG` passes without user actions and returns the number of revisions created.
     fn rest(&mut self) -> usize {
         let before = self.made();
         (0..LONG).for_each(|_| self.pass());
@@ -208,7 +210,8 @@ fn model() -> (runyard_types::ProjectName, ModelName) {
     (runyard_types::ProjectName::default_project(), "digits".parse().expect("a name"))
 }
 
-/// What serves is being left, and the alias has no better one to go back to: it stays where the person has put it.
+/// The serving revision is being rolled back and the alias has no better version to return to, so
+/// the alias stays where the user set it.
 #[test]
 fn a_move_by_hand_is_tried_once_and_again_when_it_is_made_again() {
     let mut play = DeployFixture::new(0);
@@ -234,7 +237,7 @@ fn a_deployment_comes_to_rest_when_nobody_wants_anything_new() {
         let mut play = DeployFixture::new(seed);
         for wish in 0..12 {
             play.wish();
-            // The next one may come while this one is carried out.
+            // The next action may arrive while this one is still in progress.
             if play.draw(2) == 0 {
                 (0..play.draw(6)).for_each(|_| play.pass());
             } else {
@@ -245,7 +248,8 @@ fn a_deployment_comes_to_rest_when_nobody_wants_anything_new() {
     }
 }
 
-/// A gateway has said that a revision is well, or was rolled back, and the group has forgotten that one since.
+/// A gateway reported a revision as healthy or rolled back, and a restore has since made the
+/// cluster forget that revision.
 #[test]
 fn a44_what_was_said_of_a_forgotten_revision_is_not_taken_for_word_of_a_new_one() {
     let mut play = DeployFixture::new(0);
