@@ -1,6 +1,7 @@
-//! The commit that the program is built from, for `runyard version`: RUNYARD_COMMIT where the packager
-//! gives it, else what git says of a release build. A build for development has none: asking again after
-//! each commit would compile this crate anew each time.
+//! Embeds the git commit in the binary, for `runyard version`.
+//!
+//! Uses `RUNYARD_COMMIT` if the packager sets it. Otherwise release builds ask git. Development
+//! builds embed no commit, because that would recompile this crate after every commit.
 
 use std::process::Command;
 
@@ -16,9 +17,9 @@ fn main() {
     println!("cargo:rustc-env=RUNYARD_COMMIT={}", commit.trim());
 }
 
-/// The commit that is checked out, with a mark where files differ from it.
+/// Returns the checked-out commit, with a `-dirty` suffix if tracked files are modified.
 fn from_git() -> Option<String> {
-    // Written at each commit and each change of branch.
+    // Git writes this file on every commit and branch switch.
     if let Some(log) = git(&["rev-parse", "--git-path", "logs/HEAD"]) {
         println!("cargo:rerun-if-changed={log}");
     }

@@ -1,5 +1,5 @@
 //! The commit that this binary was built from.
 
-/// The commit, in twelve digits, with `-dirty` where files differed from it. Empty in a build for
-/// development, which is no commit's.
+/// The twelve-digit commit hash, with a `-dirty` suffix if tracked files were modified. Empty in
+/// development builds.
 pub const COMMIT: &str = env!("RUNYARD_COMMIT");

@@ -4,24 +4,26 @@ use std::path::PathBuf;
 
 use runyard_leader::node_timeouts::NodeTimeouts;
 
-/// How a coordinator is started.
+/// Startup settings for a coordinator.
 #[derive(Debug, Clone)]
 pub struct ServerConfig {
-    /// Its directory, made by [`init`](crate::init()).
+    /// The data directory, created by [`init`](crate::init()).
     pub dir: PathBuf,
-    /// The address for users and agents.
+    /// The listen address for users and agents.
     pub listen: std::net::SocketAddr,
-    /// Host names and addresses under which it is reached, for its certificate; `listen`'s is added.
+    /// Host names and addresses to put in the server certificate. The `listen` address is added.
     pub hosts: Vec<String>,
-    /// The program that is started for a gate's statistics.
+    /// The binary that is run to compute a gate's statistics.
     pub program: PathBuf,
-    /// The memory that it may have; `None`: what the system gives it.
+    /// The memory limit in bytes. `None` uses the system's limit.
     pub memory_bytes: Option<u64>,
-    /// The folder of the group's blobs, which all coordinators share. `None`: the one that its directory remembers; where
-    /// that knows of none, it has its blobs there to itself, and is alone.
+    /// The blob directory that all coordinators share. `None` uses the one recorded in the data
+    /// directory. If none is recorded, the coordinator is standalone and stores blobs in its data
+    /// directory.
     pub blobs: Option<PathBuf>,
-    /// The address for other coordinators, of one that shares its blobs.
+    /// The listen address for other coordinators. Used only with a shared blob directory.
     pub peer_listen: std::net::SocketAddr,
-    /// When a silent node becomes unreachable, and when lost, while this coordinator leads.
+    /// How long a node may be silent before this coordinator, as leader, marks it unreachable and
+    /// then lost.
     pub node_timeouts: NodeTimeouts,
 }

@@ -32,39 +32,39 @@ use crate::cluster::raft_transport::PeerTransport;
 use crate::controllers::context::ControllerContext;
 use crate::metrics::counters::EventCounters;
 
-/// Handles to everything; cloned freely.
+/// Handles to every part of the coordinator. Cheap to clone.
 #[derive(Debug, Clone)]
 pub(crate) struct ServerContext {
     pub(crate) replicated: ReplicatedState,
     pub(crate) live: Arc<LeaderSoftState>,
     pub(crate) store: Arc<LocalStore>,
-    /// Readers of logs whose end an agent has.
+    /// Readers waiting for a log tail from an agent.
     pub(crate) tails: Arc<PendingCallbacks<LogPart>>,
-    /// Who waits for what an agent finds on its host.
+    /// Requests waiting for an agent's check report.
     pub(crate) checkups: Arc<PendingCallbacks<CheckReport>>,
-    /// Who waits for what an agent keeps.
+    /// Requests waiting for an agent's cache report.
     pub(crate) caches: Arc<PendingCallbacks<CacheReport>>,
-    /// Users who wait for an agent to let them into a worker.
+    /// Clients waiting for an agent to open an exec tunnel into a worker.
     pub(crate) exec_tunnels: Arc<PendingCallbacks<AgentStream>>,
-    /// What mounts hold.
+    /// Lookups of mount fingerprints and image digests.
     pub(crate) surveys: Arc<FingerprintLookups>,
-    /// Whether nodes reach each other.
+    /// Results of connectivity probes between nodes.
     pub(crate) connectivity: Arc<ConnectivityMonitor>,
     pub(crate) read_model: Arc<ReadModel>,
     pub(crate) group: Arc<ClusterIdentity>,
-    /// Who asked this coordinator for what.
+    /// This coordinator's audit log.
     pub(crate) audit: Arc<AuditLog>,
-    /// The way to the other coordinators, where there may be any.
+    /// The transport to the other coordinators; `None` if there can be none.
     pub(crate) links: Option<PeerTransport>,
-    /// What it takes on at once.
+    /// Limits on concurrent work.
     pub(crate) admission: Arc<AdmissionControl>,
-    /// What its disks have left.
+    /// Free space on this coordinator's disks.
     pub(crate) disks: Arc<DiskMonitor>,
-    /// Wrong tokens that it was shown.
+    /// Rate limiter for invalid tokens.
     pub(crate) auth_failures: Arc<AuthFailureLimiter>,
-    /// What has happened since it began.
+    /// Event counts since startup.
     pub(crate) counters: Arc<EventCounters>,
-    /// The way of its blobs to a folder that others share.
+    /// The migration of blobs to a shared directory.
     pub(crate) blob_migration: Arc<BlobMigration>,
 }
 

@@ -1,4 +1,4 @@
-//! The one mapping of the server's errors to gRPC.
+//! The single place that maps the server's errors to gRPC statuses.
 
 use runyard_blobs::StoreError;
 use runyard_blobs::segment::ManifestChainError;
@@ -11,7 +11,7 @@ use tonic::Status;
 
 const BUSY: &str = "the coordinator's log has too much to do at the moment; try again in a moment";
 
-/// What a caller is told about a change that was not made.
+/// Maps a failed proposal or read to a status.
 pub(crate) fn status(denied: ProposalError) -> Status {
     match denied {
         ProposalError::Refused(refusal) => refused(&refusal),
@@ -35,7 +35,7 @@ pub(crate) fn status(denied: ProposalError) -> Status {
     }
 }
 
-/// A refusal of the state as a status.
+/// Maps a command that the state machine rejected to a status.
 pub(crate) fn refused(refusal: &CommandError) -> Status {
     let text = refusal.to_string();
     match refusal {
@@ -50,12 +50,12 @@ pub(crate) fn refused(refusal: &CommandError) -> Status {
     }
 }
 
-/// What a caller is told about the blob store.
+/// Maps a blob store error to a status.
 pub(crate) fn store(error: StoreError) -> Status {
     Status::internal(error_chain(&error))
 }
 
-/// The same about the lists of a log's segments.
+/// Maps an error reading a log's segment lists to a status.
 pub(crate) fn list(error: ManifestChainError) -> Status {
     match error {
         ManifestChainError::Store(error) => store(error),
@@ -63,10 +63,10 @@ pub(crate) fn list(error: ManifestChainError) -> Status {
     }
 }
 
-/// The same for calls that share one sync, and its failure.
+/// Maps a blob store error that is shared by all requests in one fsync batch.
 pub(crate) fn shared_store(error: std::sync::Arc<StoreError>) -> Status {
     match *error {
-        // The next leader takes it.
+        // Retryable: the next leader will accept the write.
         StoreError::Fenced { .. } => Status::unavailable(error.to_string()),
         _ => Status::internal(error.to_string()),
     }
@@ -143,7 +143,8 @@ mod tests {
         };
         tokio::time::timeout(TIMEOUT, made).await.expect("the next segment is made");
 
-        // The last segment is begun, and the one behind it cannot be made.
+        // Fill the disk, so that the last segment can be started but the one after it cannot be
+        // allocated.
         disk.set_capacity(Some(disk.used()));
         let mut made = 0;
         let denied = loop {
@@ -161,7 +162,7 @@ mod tests {
         for part in ["/data/raft", "only what ends work", "free some there"] {
             assert!(status.message().contains(part), "`{part}` is missing in {}", status.message());
         }
-        // What ends something is taken, until the reserve is used up.
+        // Commands that end or remove something are accepted until the reserve is used up.
         assert_eq!(replicated.status().disk, DiskState::Reserve);
         let mut ended = 0;
         let denied = loop {
@@ -176,7 +177,7 @@ mod tests {
         let status = super::status(denied);
         assert_eq!(status.code(), tonic::Code::ResourceExhausted);
         assert!(status.message().contains("only read"), "{}", status.message());
-        // Reads go on; with room all goes on.
+        // Reads still work, and writes resume once there is space.
         replicated.linearizable_view().await.expect("a read");
         disk.set_capacity(None);
         until(&replicated, DiskState::Ready).await;

@@ -8,10 +8,10 @@ use runyard_transport::retry::{RetryDecision, classify};
 use serde_json::json;
 use tonic::{Code, Status};
 
-/// What all lists say about themselves.
+/// The `api_version` field of JSON responses.
 pub(crate) const API_VERSION: &str = "runyard.v1";
 
-/// A refusal, shown as JSON.
+/// An error that is rendered as a JSON response.
 #[derive(Debug)]
 pub(crate) struct ApiError(pub(crate) Status);
 
@@ -36,13 +36,13 @@ impl IntoResponse for ApiError {
     }
 }
 
-/// An error with a stable word for programs and a sentence for people.
+/// Builds an error response with a stable machine-readable code and a human-readable message.
 pub(crate) fn error(code: StatusCode, word: &str, message: &str) -> Response {
     let body = json!({ "api_version": API_VERSION, "error": { "code": word, "message": message } });
     (code, Json(body)).into_response()
 }
 
-/// The mapping of `google.rpc.Code` to HTTP that its own comments give.
+/// Maps a gRPC code to an HTTP status, following the comments of `google.rpc.Code`.
 fn http_code(code: Code) -> (StatusCode, &'static str) {
     match code {
         Code::Ok => (StatusCode::OK, "ok"),
@@ -64,7 +64,7 @@ fn http_code(code: Code) -> (StatusCode, &'static str) {
     }
 }
 
-/// What a caller is told who is refused.
+/// Converts `status` to an HTTP error response.
 pub(crate) fn refuse(status: Status) -> Response {
     ApiError(status).into_response()
 }

@@ -7,8 +7,8 @@ use tonic::Status;
 
 use crate::grpc_status::{refused, status};
 
-/// Makes the one change that a call is for. Where the call has a `key`, that is made once, however often it comes: who asks
-/// again gets the first answer.
+/// Proposes a request's command. With an idempotency `key`, the command is applied at most once,
+/// and retries get the first response.
 pub(crate) async fn propose_idempotent(
     replicated: &ReplicatedState,
     key: Option<RequestKey>,
@@ -17,7 +17,8 @@ pub(crate) async fn propose_idempotent(
     replicated.propose(with_key(replicated, key, command)?).await.map_err(status)
 }
 
-/// The same as what is proposed for it. What an older program could not read is refused while one has to follow.
+/// Wraps `command` with the idempotency key, if there is one and the state version supports it.
+/// Rejects commands that an older binary in the cluster could not read.
 pub(crate) fn with_key(
     replicated: &ReplicatedState,
     key: Option<RequestKey>,
@@ -31,7 +32,8 @@ pub(crate) fn with_key(
     })
 }
 
-/// Whether the change was made when the call came before: what it names may be gone since.
+/// Returns whether an earlier request with this key was applied. If so, the objects that it names
+/// may no longer exist.
 pub(crate) async fn already_applied(
     replicated: &ReplicatedState,
     key: Option<RequestKey>,

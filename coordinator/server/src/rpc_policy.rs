@@ -8,29 +8,31 @@ use Role::{Admin, Operator, Submitter, Viewer};
 use TrafficClass::{Bulk, Control, Download, Stream};
 use runyard_state::entity::Role;
 
-/// Whether a call ends or gives back something, or says how things are.
+/// Returns whether a request stops work, frees resources or reports status, and so is admitted
+/// under memory pressure.
 pub(crate) fn gives_back(call: &str) -> bool {
     let rule = find(CALLS, call).or_else(|| find(ROUTES, call));
     rule.is_some_and(|rule| rule.gives_back)
 }
 
-/// A row.
+/// The policy of one RPC or HTTP route.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct RpcPolicy {
-    /// The path, as gRPC calls it, or as the router of HTTP has it.
+    /// The gRPC method path or the HTTP route pattern.
     pub(crate) call: &'static str,
     pub(crate) whom: CallerKind,
-    /// What it needs instead where a field is set.
+    /// The role that is required instead when a particular field is set.
     pub(crate) also: Option<ConditionalRole>,
-    /// The number of the field that says what the call is about; 0 if none does.
+    /// The number of the field that holds the audit subject; 0 if there is none.
     pub(crate) subject_field: u32,
-    /// What else of the message the audit has.
+    /// Further request fields to record in the audit log.
     pub(crate) audit_fields: &'static [AuditField],
-    /// Whether the audit notes each such call, and not only one that is refused.
+    /// Whether every request is audited, rather than only refusals.
     pub(crate) is_audited: bool,
-    /// Whether it ends or gives back something, or says how things are: there is memory for it when there is none for anything new.
+    /// Whether the request stops work, frees resources or reports status. Such requests are
+    /// admitted even when there is no memory for new work.
     pub(crate) gives_back: bool,
-    /// Whether its caller sends for as long as he likes. Such calls have bounds of their own.
+    /// Whether the client may stream for an unlimited time. Such requests have their own limits.
     pub(crate) is_long: bool,
     /// Whether a follower may answer it.
     pub(crate) consistency: ReadConsistency,
@@ -68,56 +70,56 @@ pub(crate) enum TrafficClass {
     Download,
 }
 
-/// A field that is noted, by its number, and the word for it.
+/// A request field to record in the audit log: its number and its label.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum AuditField {
     Text(u32, &'static str),
     Number(u32, &'static str),
     Flag(u32, &'static str),
-    /// A flag or a message that says something where it is not set, too.
+    /// A flag or message field with one label for when it is set and another for when it is not.
     Either(u32, &'static str, &'static str),
 }
 
-/// For whom a call is.
+/// The kind of caller that may send a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum CallerKind {
     Everybody,
-    /// Whoever has a join token; the service looks at it.
+    /// Hosts with a join token, which the service verifies.
     Newcomers,
-    /// Agents by their certificate; the service looks whose it is.
+    /// Agents with a client certificate. The service checks which node it belongs to.
     Agents,
-    /// Other coordinators, on a port of their own.
+    /// Other coordinators, on the peer port.
     Peers,
     Users(RequiredRole),
-    /// Agents may do it, too, where they have work.
+    /// Users with the role, and agents that have work in the project.
     UsersAndAgents(RequiredRole),
 }
 
-/// What a user needs.
+/// The role that a user needs, and its scope.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct RequiredRole {
-    /// `None`: a good token.
+    /// `None` accepts any valid token.
     pub(crate) role: Option<Role>,
     pub(crate) scope: RoleScope,
 }
 
-/// Where the role must hold.
+/// The scope in which the role must be held.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RoleScope {
-    /// In the project that the first field names, or `?project=`.
+    /// The project named by field 1, or by `?project=` over HTTP.
     Project,
-    /// The same by the field of that number; where it is empty, in all projects.
+    /// The project named by the field with this number, or all projects if that field is empty.
     ProjectOrAll(u32),
     All,
-    /// In any: the answer has what the caller may see.
+    /// Any project. The response is filtered to what the caller may see.
     Somewhere,
 }
 
-/// A field that makes a call a greater one.
+/// A higher role that is required when a particular field is set.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ConditionalRole {
     pub(crate) field: u32,
-    /// For the docs.
+    /// Describes the condition in the generated docs.
     #[cfg_attr(not(test), expect(dead_code, reason = "a test prints the docs"))]
     pub(crate) words: &'static str,
     pub(crate) need: RequiredRole,
@@ -139,7 +141,7 @@ impl RpcPolicy {
             traffic: TrafficClass::Default,
         }
     }
-    /// As people read it: `Runs/Submit`, or a path.
+    /// Returns the display name: `Runs/Submit` for an RPC, or the path for a route.
     pub(crate) fn name(&self) -> &'static str {
         let service = self.call.strip_prefix("/runyard.").and_then(|call| call.rsplit_once('.'));
         service.map_or(self.call, |(_, name)| name)
@@ -186,13 +188,13 @@ const fn blobs(call: &'static str, role: Role) -> RpcPolicy {
     RpcPolicy::new(call, CallerKind::UsersAndAgents(need)).traffic(Bulk)
 }
 
-/// With a good token, whatever it opens.
+/// Any user with a valid token, regardless of role.
 const ANY_USER: CallerKind =
     CallerKind::Users(RequiredRole { role: None, scope: RoleScope::Somewhere });
 
-/// gRPC.
+/// The policies of all gRPC methods.
 pub(crate) const CALLS: &[RpcPolicy] = &[
-    // The run has its name from the service.
+    // The service sets the audit subject, because it assigns the run's name.
     users("/runyard.v1.Runs/Submit", Submitter, RoleScope::Project).audited(),
     users("/runyard.v1.Runs/Plan", Viewer, RoleScope::Project),
     users("/runyard.v1.Runs/Get", Viewer, RoleScope::Project).stale_read(),
@@ -250,7 +252,7 @@ pub(crate) const CALLS: &[RpcPolicy] = &[
     blobs("/runyard.v1.Blobs/PackStatus", Submitter),
     blobs("/runyard.v1.Blobs/UploadPack", Submitter).long(),
     blobs("/runyard.v1.Blobs/PutChunks", Submitter),
-    // Whose the worker is, the service judges.
+    // The service checks who owns the worker.
     users("/runyard.v1.Workers/Open", Submitter, RoleScope::Project)
         .traffic(Stream)
         .subject_field(2)
@@ -409,7 +411,7 @@ pub(crate) const CALLS: &[RpcPolicy] = &[
     RpcPolicy::new("/runyard.agent.v1.Agent/Surveyed", CallerKind::Agents),
     RpcPolicy::new("/runyard.agent.v1.Agent/Enter", CallerKind::Agents).traffic(Stream),
     RpcPolicy::new("/runyard.agent.v1.Agent/Renew", CallerKind::Agents),
-    // Noted by the service, which knows for what worker they were.
+    // Audited by the service, which knows which worker the secrets are for.
     RpcPolicy::new("/runyard.agent.v1.Agent/Secrets", CallerKind::Agents),
     RpcPolicy::new("/runyard.peer.v1.Group/Enter", CallerKind::Newcomers).audited(),
     RpcPolicy::new("/runyard.peer.v1.Peer/Deliver", CallerKind::Peers),
@@ -422,7 +424,7 @@ pub(crate) const CALLS: &[RpcPolicy] = &[
     RpcPolicy::new("/runyard.peer.v1.Peer/Audit", CallerKind::Peers),
 ];
 
-/// HTTP.
+/// The policies of all HTTP routes.
 pub(crate) const ROUTES: &[RpcPolicy] = &[
     RpcPolicy::new("/healthz", CallerKind::Everybody),
     RpcPolicy::new("/readyz", CallerKind::Everybody),
@@ -447,7 +449,7 @@ pub(crate) const ROUTES: &[RpcPolicy] = &[
     users("/api/v1/logs/{*target}", Viewer, RoleScope::Project).traffic(Stream),
 ];
 
-/// The rule of a call or route.
+/// Returns the policy of an RPC or route, by exact path.
 pub(crate) fn find(rules: &'static [RpcPolicy], call: &str) -> Option<&'static RpcPolicy> {
     rules.iter().find(|rule| rule.call == call)
 }

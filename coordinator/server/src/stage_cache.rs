@@ -1,4 +1,5 @@
-//! The stage cache: what equal work left, kept as action objects in the blob store.
+//! The stage cache: results of earlier tasks by content key, stored as action objects in the blob
+//! store.
 
 use std::sync::Arc;
 
@@ -9,17 +10,17 @@ use runyard_state::entity::{Task, TaskResult, TaskState};
 use runyard_types::{AttemptKey, Digest, ProjectName, TaskKey, decode, encode};
 use serde::{Deserialize, Serialize};
 
-/// What is kept under a content key.
+/// The value stored under a content key.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct StageCacheEntry {
     pub(crate) version: u32,
-    /// The attempt that did the work.
+    /// The attempt that produced the result.
     pub(crate) attempt: String,
     pub(crate) at_ms: u64,
     pub(crate) result: TaskResult,
 }
 
-/// An earlier result that is still whole in the store.
+/// Returns the cached result for `key`, if all of its outputs are still in the store.
 pub(crate) fn find(
     store: &LocalStore,
     project: &ProjectName,
@@ -35,7 +36,7 @@ pub(crate) fn find(
     whole.then_some(cached)
 }
 
-/// Remembers what attempts left that succeeded and whose stage may be cached.
+/// Caches the results of those `attempts` that succeeded and whose stage is cacheable.
 pub(crate) async fn remember(
     replicated: &ReplicatedState,
     store: &Arc<LocalStore>,
@@ -50,7 +51,7 @@ pub(crate) async fn remember(
     let store = store.clone();
     let storing = tokio::task::spawn_blocking(move || {
         for (project, key, cached) in left {
-            // A result that is not cached costs time, not truth.
+            // A failure here only costs a later recomputation.
             if let Err(error) = store.ac_put(&project, &key, &encode(&cached)) {
                 tracing::warn!(attempt = cached.attempt, %error, "the result could not be cached");
             }
@@ -59,7 +60,7 @@ pub(crate) async fn remember(
     let _ = storing.await;
 }
 
-/// What an attempt left, and under which key it is found again.
+/// Returns an attempt's project, content key and cache entry, or `None` if it is not cacheable.
 fn left(state: &State, attempt: &AttemptKey) -> Option<(ProjectName, Digest, StageCacheEntry)> {
     let (task, ended) = state.attempt(attempt)?;
     let key = task.content_key?;
@@ -75,7 +76,7 @@ fn left(state: &State, attempt: &AttemptKey) -> Option<(ProjectName, Digest, Sta
     Some((attempt.task.project.clone(), key, cached))
 }
 
-/// Whether an earlier result may stand for that of a task.
+/// Returns whether the cache is consulted for a task.
 pub(crate) fn is_asked(state: &State, key: &TaskKey) -> bool {
     let run = key.run().and_then(|run| state.run(&key.project, run));
     run.is_some_and(|run| !run.no_cache)

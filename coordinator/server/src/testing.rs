@@ -1,4 +1,4 @@
-//! A coordinator without a listener: real consensus, a real store, and the routes.
+//! A test coordinator with real consensus, a real store and the routes, but no listener.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -38,7 +38,7 @@ use crate::cluster::blob_migration::BlobMigration;
 use crate::context::ServerContext;
 use crate::web;
 
-/// The address by which the tests' group goes.
+/// The address that the test cluster advertises.
 pub(crate) const HOST: &str = "gpu.example:7443";
 
 pub(crate) const PIPELINE: &str =
@@ -57,7 +57,8 @@ impl TestServer {
         Self::with(coordinator(vec![PeerId(1)]).await).await
     }
 
-    /// One that goes on from `state`; what that names lies in `dir`, in the folder `blobs`.
+    /// Starts a coordinator from `state`. The blobs that it references must be in `blobs` under
+    /// `dir`.
     pub(crate) async fn going_on(state: State, dir: tempfile::TempDir) -> Self {
         Self::with(coordinator_in(dir, vec![PeerId(1)], Some(state)).await).await
     }
@@ -79,7 +80,7 @@ impl TestServer {
         stage
     }
 
-    /// Proposes as soon as there is a leader.
+    /// Proposes `command`, retrying until there is a leader.
     pub(crate) async fn propose(&self, command: Command) {
         let deadline = tokio::time::Instant::now() + Duration::from_secs(30);
         loop {
@@ -91,7 +92,8 @@ impl TestServer {
         }
     }
 
-    /// Puts runs of the default project into its empty archive, as these parts, written at `at_ms`.
+    /// Moves `runs` of the default project into its empty archive, as the records `parts` written
+    /// at `at_ms`.
     pub(crate) async fn archive(&self, runs: &[RunName], parts: Vec<ArchiveRecord>, at_ms: u64) {
         let project = ProjectName::default_project();
         let written = append(&self.ctx.store, &project, &Archive::default(), parts, at_ms);
@@ -111,7 +113,7 @@ impl TestServer {
         self.propose(Command::ArchiveRuns(archive)).await;
     }
 
-    /// Changes the state, and waits until nobody holds on to the one before.
+    /// Changes the state, and waits until the previous version has been dropped.
     pub(crate) async fn until_state_is_let_go(&self) {
         let before = Arc::downgrade(&self.ctx.replicated.local_view().state);
         self.submit("a change").await;
@@ -124,7 +126,7 @@ impl TestServer {
         waited.expect("an old state is kept in memory, with all that has left it since");
     }
 
-    /// With what the token is let in to read.
+    /// Returns the authorization context of the test token as a viewer.
     pub(crate) fn pass(&self) -> AuthzContext {
         AuthzContext {
             token: self.token_id.clone(),
@@ -138,7 +140,7 @@ impl TestServer {
         self.propose(Command::RevokeToken(command)).await;
     }
 
-    /// Submits a run whose commit has this subject.
+    /// Submits a run whose git commit has this subject, and returns its name.
     pub(crate) async fn submit(&self, subject: &str) -> String {
         let request = v1::SubmitRequest {
             idempotency_key: ulid::Ulid::generate().to_string(),
@@ -154,7 +156,7 @@ impl TestServer {
             .run
     }
 
-    /// A call with the token.
+    /// Builds a gRPC request with the test token.
     pub(crate) fn request<T>(&self, message: T) -> tonic::Request<T> {
         let mut request = tonic::Request::new(message);
         let value = format!("Bearer {}", self.token).parse().expect("a value");
@@ -166,7 +168,7 @@ impl TestServer {
         web::router(self.ctx.clone()).oneshot(request).await.expect("it answers")
     }
 
-    /// Asks with the token, as `curl` would.
+    /// Sends a GET request with the test token, as `curl` would.
     pub(crate) async fn get(&self, path: &str) -> TestResponse {
         let request = Request::get(path)
             .header("host", HOST)
@@ -175,7 +177,8 @@ impl TestServer {
     }
 }
 
-/// The coordinator 1 of these, which never have a leader if there are others; and its folder.
+/// Starts coordinator 1 of `voters`, and returns its context and directory. If there are other
+/// voters, no leader is ever elected.
 pub(crate) async fn coordinator(voters: Vec<PeerId>) -> (ServerContext, tempfile::TempDir) {
     coordinator_in(tempfile::tempdir().expect("a folder"), voters, None).await
 }
@@ -246,7 +249,7 @@ async fn coordinator_in(
     (ctx, dir)
 }
 
-/// An answer that was read to its end.
+/// A fully buffered HTTP response.
 #[derive(Debug)]
 pub(crate) struct TestResponse {
     pub(crate) status: u16,

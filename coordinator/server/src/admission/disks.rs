@@ -1,6 +1,7 @@
-//! What is left on the disks that a coordinator needs: that of its log, and that of the blobs.
+//! Monitors free space on the coordinator's WAL disk and blob disk.
 //!
-//! It is for those who look after the group. What is refused for want of room goes by the writes themselves.
+//! The figures are for operators. Requests are rejected for lack of space based on the writes
+//! themselves, not on these figures.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -16,32 +17,34 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-/// Between two looks.
+/// Polling interval.
 const INTERVAL: Duration = Duration::from_secs(2);
-/// A folder of blobs that could not be looked at for so long is out of reach.
+/// The blob directory is reported as unreachable if it could not be polled for this long.
 const SILENT_MAX: Duration = Duration::from_secs(10);
-/// A disk of blobs on which no pack may fit any more is full; of a small one, this part.
+/// The blob disk is full when a maximum-size pack no longer fits. A small disk is full when less
+/// than `1 / PART` of it is free.
 const PART: u64 = 20;
 
-/// The words of [`DiskRoom::state`].
+/// Values of [`DiskRoom::state`].
 pub(crate) const OK: &str = "ok";
 const RESERVE: &str = "reserve";
 pub(crate) const FULL: &str = "full";
 pub(crate) const AWAY: &str = "away";
 
-/// What was last seen of both.
+/// The latest free-space readings of the WAL disk and the blob disk.
 #[derive(Debug, Default)]
 pub(crate) struct DiskMonitor {
     log: CachedDiskSpace,
     blobs: CachedDiskSpace,
-    /// It lies beside the log, and is the first to show that a disk damages what is on it.
+    /// The read model is stored next to the WAL, and is the first to reveal that the disk corrupts
+    /// data.
     read_model: Option<Arc<ReadModel>>,
 }
 
-/// With the time of the look; `None` before the first.
+/// A reading and the time it was taken; `None` before the first poll.
 type CachedDiskSpace = Mutex<Option<(DiskSpace, Instant)>>;
 
-/// What a file system has for who is no superuser, in bytes.
+/// Total size of a file system and the space available to unprivileged users, in bytes.
 #[derive(Debug, Clone, Copy)]
 struct DiskSpace {
     all: u64,
@@ -56,13 +59,13 @@ impl DiskSpace {
 
 #[cfg(test)]
 impl DiskMonitor {
-    /// One on which that of the blobs is full.
+    /// Returns a monitor that reports a full blob disk.
     pub(crate) fn without_room_for_blobs() -> Self {
         let space = DiskSpace { all: 1 << 40, free: 0 };
         Self { blobs: Mutex::new(Some((space, Instant::now()))), ..Self::default() }
     }
 
-    /// One whose folder of blobs has said nothing for so long.
+    /// Returns a monitor whose blob directory last responded `silent` ago.
     pub(crate) fn with_blobs_silent_for(silent: Duration) -> Self {
         let at = Instant::now().checked_sub(silent).expect("the host is up for longer");
         let space = DiskSpace { all: 1 << 40, free: 1 << 40 };
@@ -71,12 +74,13 @@ impl DiskMonitor {
 }
 
 impl DiskMonitor {
-    /// Those of a coordinator with this read model.
+    /// Creates a monitor that also reports when `read_model` had to be rebuilt.
     pub(crate) fn with(read_model: &Arc<ReadModel>) -> Self {
         Self { read_model: Some(Arc::clone(read_model)), ..Self::default() }
     }
 
-    /// Looks at both until `stop`. One may hang, as a file server does that is away, and the other is seen all the same.
+    /// Polls both disks until `stop` is cancelled. They are polled independently, because one may
+    /// hang (an unreachable file server, for example).
     pub(crate) async fn keep(
         self: Arc<Self>,
         log: PathBuf,
@@ -84,7 +88,7 @@ impl DiskMonitor {
         stop: CancellationToken,
     ) {
         tokio::select! {
-            // Dropped, a look that hangs is nobody's business any more.
+            // Cancel-safe: a hung poll is simply abandoned.
             () = stop.cancelled() => {}
             _ = futures::future::join(
                 look(&self.log, log, |_| true),
@@ -93,14 +97,14 @@ impl DiskMonitor {
         }
     }
 
-    /// That of the log, about which consensus says `state`.
+    /// Returns the status of the WAL disk, given the `state` that consensus reports for it.
     pub(crate) fn log(&self, state: DiskState) -> Option<DiskRoom> {
         let (space, _) = seen(&self.log)?;
         let rebuilt_ms = self.read_model.as_ref().map_or(0, |model| model.rebuilt_ms());
         Some(DiskRoom { state: state_label(state).to_owned(), free_bytes: space.free, rebuilt_ms })
     }
 
-    /// That of the blobs.
+    /// Returns the status of the blob disk.
     pub(crate) fn blobs(&self) -> Option<DiskRoom> {
         let (space, at) = seen(&self.blobs)?;
         let state = match space.takes_packs() {
@@ -112,7 +116,7 @@ impl DiskMonitor {
     }
 }
 
-/// What the disk of a log allows, as it is told to others.
+/// Returns the label under which a WAL disk state is reported.
 pub(crate) fn state_label(state: DiskState) -> &'static str {
     match state {
         DiskState::Ready => OK,
@@ -129,7 +133,7 @@ async fn look(disk: &CachedDiskSpace, dir: PathBuf, exists: fn(&Path) -> bool) {
     loop {
         let at = dir.clone();
         let looked = spawn_blocking(move || exists(&at).then(|| statvfs(&at))).await;
-        // A disk that does not say is shown as it was.
+        // If the poll fails, keep the previous reading.
         if let Ok(Some(Ok(found))) = looked {
             let bytes = |blocks: u64| blocks.saturating_mul(found.fragment_size());
             let space =

@@ -1,12 +1,13 @@
-//! How much memory this process may have, and how much it has.
+//! Reads this process's memory limit and current memory use.
 
 use std::path::{Path, PathBuf};
 
-/// What is assumed where the system does not say: a small machine.
+/// The limit assumed if the system reports none: that of a small machine.
 const ASSUMED_BYTES: u64 = 2 << 30;
 const PAGE_BYTES: u64 = 4_096;
 
-/// What the machine has, or the narrowest limit of the control groups that this process is in, in bytes.
+/// Returns the memory limit in bytes: the machine's total memory or this process's lowest cgroup
+/// limit, whichever is smaller.
 pub(crate) fn limit() -> u64 {
     let machine = fs_err::read_to_string("/proc/meminfo").ok().and_then(|text| total(&text));
     let groups = fs_err::read_to_string("/proc/self/cgroup").unwrap_or_default();
@@ -14,14 +15,15 @@ pub(crate) fn limit() -> u64 {
     limits.chain(machine).min().unwrap_or(ASSUMED_BYTES)
 }
 
-/// `MemTotal` of `/proc/meminfo`.
+/// Parses `MemTotal` from `/proc/meminfo`, in bytes.
 fn total(meminfo: &str) -> Option<u64> {
     let line = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
     let kib: u64 = line.trim().strip_suffix("kB")?.trim().parse().ok()?;
     Some(kib << 10)
 }
 
-/// The narrowest memory limit on the way from a group to the root, for a line of `/proc/self/cgroup`.
+/// Returns the lowest memory limit between the cgroup named by a line of `/proc/self/cgroup` and
+/// the root.
 fn narrowest(root: &Path, line: &str) -> Option<u64> {
     let (_, rest) = line.split_once(':')?;
     let (controllers, group) = rest.split_once(':')?;
@@ -37,7 +39,8 @@ fn narrowest(root: &Path, line: &str) -> Option<u64> {
     groups.filter_map(|path: PathBuf| fs_err::read_to_string(path).ok()?.trim().parse().ok()).min()
 }
 
-/// What this process has of its own, in bytes: files that the kernel keeps for it can go at any time.
+/// Returns this process's private resident memory, in bytes. File-backed pages are excluded,
+/// because the kernel can reclaim them at any time.
 pub(super) fn used() -> Option<u64> {
     let text = fs_err::read_to_string("/proc/self/statm").ok()?;
     let mut pages = text.split(' ').skip(1).map_while(|word| word.parse::<u64>().ok());

@@ -20,42 +20,45 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 use tonic::{Extensions, Status};
 
-/// From where a call comes, by whichever coordinator.
+/// Returns the client's IP address, even if another coordinator forwarded the request.
 pub(crate) fn address(extensions: &Extensions) -> Option<IpAddr> {
     extensions.get::<ConnectInfo>().map(|info| info.peer_addr.ip())
 }
 
-/// Calls that are worked on at once, at most; what the log does for many costs hardly more than for one.
+/// Maximum number of requests processed concurrently. Committing many proposals costs little more
+/// than committing one.
 const WORKING_MAX: u64 = 512;
-/// With little memory there are fewer. The largest message fits in so many bytes eight times.
+/// Memory budget per concurrent request, which lowers the limit on small machines. Eight times the
+/// maximum message size.
 const WORKING_BYTES: u64 = 32 << 20;
 const WORKING_MIN: u64 = 16;
-/// For each call that is worked on, so many may be here in all.
+/// Number of admitted requests (waiting or being processed) allowed per processing permit.
 const HERE_PER_WORKING: u64 = 4;
-/// Logs and events are streams that go as slowly as who reads them likes. So much may wait for one who reads nothing, and for
-/// so many bytes of memory one may be open.
+/// Memory budget per open log or event stream. The client sets the pace of these streams, and this
+/// much may be buffered for a client that stops reading.
 const STREAM_BYTES: u64 = 8 << 20;
-/// Most readers keep up, so that there is room for these also where memory is scarce.
+/// Streams allowed even when memory is scarce. This is safe because most readers keep up.
 const STREAMS_MIN: u64 = 256;
 const STREAMS_MAX: u64 = 8_192;
-/// How long a call waits for its turn. Its client has better things to do than to wait for long, and often leaves.
+/// How long a request waits for a processing permit. Kept short, because clients often give up on
+/// long waits.
 const PERMIT_TIMEOUT: Duration = Duration::from_secs(1);
-/// The part of its memory from which on a coordinator takes on nothing new, in hundredths.
+/// Memory use, as a percentage of the limit, above which the coordinator rejects new work.
 const FULL_PERCENT: u64 = 85;
-/// How often the memory is looked at.
+/// How often memory use is sampled.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The places of one coordinator.
+/// One coordinator's limits on concurrent requests, open streams and memory use.
 #[derive(Debug)]
 pub(crate) struct AdmissionControl {
     here: Arc<FairLimiter>,
     working: Arc<Semaphore>,
-    /// Open logs and events, by who reads them.
+    /// Open log and event streams, counted per user.
     streams: Arc<FairLimiter<String>>,
-    /// What this process may have, in bytes.
+    /// This process's memory limit, in bytes.
     memory_max: u64,
     memory: Mutex<MemorySample>,
-    /// How many were sent away.
+    /// Number of requests shed so far.
     shed: AtomicU64,
 }
 
@@ -66,13 +69,13 @@ struct MemorySample {
 }
 
 impl AdmissionControl {
-    /// The places of a coordinator that may have so many bytes of memory.
+    /// Creates limits sized for `memory_max` bytes of memory.
     pub(crate) fn within(memory_max: u64) -> Self {
         let working = (memory_max / WORKING_BYTES).clamp(WORKING_MIN, WORKING_MAX) as usize;
         let here = working * HERE_PER_WORKING as usize;
         let streams = (memory_max / STREAM_BYTES).clamp(STREAMS_MIN, STREAMS_MAX) as usize;
         Self {
-            // One address alone must not fill it.
+            // A single address must not take every slot.
             here: FairLimiter::new(here / 2, here),
             working: Arc::new(Semaphore::new(working)),
             streams: FairLimiter::new(streams / 2, streams),
@@ -82,33 +85,35 @@ impl AdmissionControl {
         }
     }
 
-    /// Lets in a call of a user from `ip`.
+    /// Admits a user request from `ip`.
     ///
     /// # Errors
-    /// `ResourceExhausted` with the time to come back.
+    /// `ResourceExhausted`, with a retry delay.
     pub(crate) fn enter(&self, ip: IpAddr) -> Result<FairPermit, Status> {
         self.here.enter(ip).ok_or_else(|| self.shed())
     }
 
-    /// Waits for the turn of a call that is in and has said what it wants; it is worked on while this is held.
+    /// Waits for a processing permit for a request that has been admitted and received. The request
+    /// is processed while the permit is held.
     ///
     /// # Errors
-    /// `ResourceExhausted` with the time to come back.
+    /// `ResourceExhausted`, with a retry delay.
     ///
     /// # Cancel safety
-    /// A call whose caller leaves gives up its place in the row.
+    /// A cancelled request loses its position in the queue.
     pub(crate) async fn turn(&self) -> Result<OwnedSemaphorePermit, Status> {
         match timeout(PERMIT_TIMEOUT, Arc::clone(&self.working).acquire_owned()).await {
             Ok(Ok(turn)) => Ok(turn),
-            // Nobody closes the semaphore.
+            // The semaphore is never closed.
             Ok(Err(_)) | Err(_) => Err(self.shed()),
         }
     }
 
-    /// The place of a stream that `user` reads, for as long as any of it is here.
+    /// Acquires a stream permit for `user`, to be held as long as any of the stream's data is in
+    /// memory.
     ///
     /// # Errors
-    /// `ResourceExhausted` with the time to come back.
+    /// `ResourceExhausted`, with a retry delay.
     pub(crate) fn open_stream(&self, user: &str) -> Result<FairPermit<String>, Status> {
         self.streams.enter_as(user.to_owned()).ok_or_else(|| {
             self.count("too many open logs and events");
@@ -118,10 +123,10 @@ impl AdmissionControl {
         })
     }
 
-    /// Whether there is memory for something new.
+    /// Checks that there is enough memory to accept new work.
     ///
     /// # Errors
-    /// `ResourceExhausted` with the time to come back.
+    /// `ResourceExhausted`, with a retry delay.
     pub(crate) fn check_memory(&self) -> Result<(), Status> {
         let used = self.memory_used();
         if used <= self.memory_max / 100 * FULL_PERCENT {
@@ -148,7 +153,8 @@ impl AdmissionControl {
         busy("the coordinator has too much to do at the moment; try again in a moment")
     }
 
-    /// Says it for the 1st, 2nd, 4th, 8th …: a flood must not flood the log, too.
+    /// Counts a shed request. Logs only the 1st, 2nd, 4th, 8th and so on, so that a flood of
+    /// requests does not flood the log.
     fn count(&self, why: &str) {
         let count = self.shed.fetch_add(1, Ordering::Relaxed) + 1;
         if count.is_power_of_two() {

@@ -7,15 +7,17 @@ use runyard_support::wall_ms;
 
 use super::disks::{AWAY, DiskMonitor, FULL};
 
-/// A line for each certificate that ends soon.
+/// Returns one line for each certificate that expires soon.
 fn endings(group: &ClusterIdentity, now_ms: u64) -> String {
     let ending = expiry::of_group(group, now_ms);
     ending.iter().map(|one| expiry::describe(one, now_ms) + "\n").collect()
 }
 
-/// What a probe is told, or why neither reads nor writes can be answered.
+/// Returns the body of a successful readiness probe, or the reason why neither reads nor writes can
+/// be served.
 ///
-/// A full disk does not make a coordinator unready: what ends work and gives room back has to reach it.
+/// A full disk does not make the coordinator unready: requests that stop work and free space must
+/// still reach it.
 pub(crate) fn readiness(
     status: &RaftStatus,
     disks: &DiskMonitor,

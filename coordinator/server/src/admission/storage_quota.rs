@@ -7,10 +7,10 @@ use tonic::Status;
 
 use crate::grpc_status::refused;
 
-/// Whether users may give a project more to store.
+/// Checks that users may store more data in `project`.
 ///
 /// # Errors
-/// `ResourceExhausted`, with whom to ask.
+/// `ResourceExhausted` if the quota is used up; the message says whom to ask.
 pub(crate) fn check_stored(
     replicated: &ReplicatedState,
     store: &LocalStore,

@@ -1,4 +1,5 @@
-//! Readers that wait for what an agent sends beside its session: the live end of a log, what it found on its host.
+//! Matches requests sent to an agent with the responses that it sends outside its session, such as
+//! a live log tail or a host check report. A ticket identifies each request.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -9,18 +10,18 @@ use runyard_proto::agent::{ToAgent, to_agent};
 use runyard_types::NodeName;
 use tokio::sync::mpsc;
 
-/// Parts that may wait for a slow reader; then its agent waits.
+/// Number of parts buffered for a slow reader before backpressure reaches the agent.
 const PARTS_WAITING_MAX: usize = 8;
 
-/// The readers that wait for an agent, by ticket.
+/// The readers that are waiting for an agent's response, by ticket.
 #[derive(Debug)]
 pub(crate) struct PendingCallbacks<T> {
-    /// The ways to them; `None` once an agent has come for good, and has it.
+    /// Channels to the readers; `None` once an agent has claimed the channel.
     open: Mutex<BTreeMap<String, Option<mpsc::Sender<T>>>>,
     next: AtomicU64,
 }
 
-/// An open ticket; dropping it tells the agent to stop.
+/// An open ticket. Dropping it tells the agent to stop sending.
 #[derive(Debug)]
 pub(crate) struct PendingCallback<'a, T> {
     pub(crate) name: String,
@@ -39,13 +40,15 @@ impl<T> PendingCallbacks<T> {
     pub(crate) fn open(&self) -> PendingCallback<'_, T> {
         let (send, parts) = mpsc::channel(PARTS_WAITING_MAX);
         let number = self.next.fetch_add(1, Ordering::Relaxed);
-        // Unguessable, so that an agent can only serve what it was asked for.
+        // The ticket is unguessable, so that an agent can only respond to requests that were sent
+        // to it.
         let name = format!("{number}-{}", ulid::Ulid::generate());
         self.with(|open| drop(open.insert(name.clone(), Some(send))));
         PendingCallback { name, parts, tickets: self }
     }
 
-    /// Asks the agent of a node for what it answers by a ticket; `None` if it is not connected.
+    /// Opens a ticket and sends `request` with it to the node's agent. Returns `None` if the agent
+    /// is not connected.
     pub(crate) async fn ask(
         &self,
         live: &LeaderSoftState,
@@ -59,20 +62,22 @@ impl<T> PendingCallbacks<T> {
         Some(ticket)
     }
 
-    /// The only way to its reader, for an agent that has come with a ticket: the reader sees the end of the parts when it is
-    /// dropped, however that comes. `None` if nobody reads any more.
+    /// Takes the only sender for `ticket`, so that the reader sees the end of the stream whenever
+    /// that sender is dropped. Returns `None` if the reader is gone or the ticket is already
+    /// claimed.
     pub(crate) fn claim(&self, ticket: &str) -> Option<mpsc::Sender<T>> {
         self.with(|open| open.get_mut(ticket)?.take())
     }
 
-    /// Hands a part to its reader; false if nobody reads any more.
+    /// Sends a part to the ticket's reader. Returns `false` if the reader is gone.
     pub(crate) async fn deliver(&self, ticket: &str, part: T) -> bool {
         let reader = self.with(|open| open.get(ticket).cloned().flatten());
         let Some(reader) = reader else { return false };
         reader.send(part).await.is_ok()
     }
 
-    /// The agent's connection ended: the reader sees the end of the parts.
+    /// Closes a ticket, for example when the agent's connection ends. The reader sees the end of
+    /// the stream.
     pub(crate) fn finish(&self, ticket: &str) {
         self.with(|open| drop(open.remove(ticket)));
     }
@@ -83,7 +88,7 @@ impl<T> PendingCallbacks<T> {
 }
 
 impl<T> PendingCallback<'_, T> {
-    /// Whether the agent has come with it.
+    /// Returns whether an agent has claimed this ticket.
     pub(crate) fn is_claimed(&self) -> bool {
         self.tickets.with(|open| open.get(&self.name).is_some_and(Option::is_none))
     }

@@ -1,7 +1,8 @@
-//! Two agents that answer as one node: a copied state directory, a cloned image.
+//! Detects two agents that share one node identity, as happens with a copied state directory or a
+//! cloned image.
 //!
-//! A restart shows a process nonce that was not seen before, and the old one never comes back. Two
-//! processes that live take the session from each other again and again.
+//! After a restart, the agent presents a new process nonce and the old one never returns. Two live
+//! processes instead keep taking the session over from each other.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -12,12 +13,12 @@ use runyard_types::NodeName;
 
 use super::context::SessionContext;
 
-/// Alternations are counted within this time.
+/// The window in which alternations are counted.
 const WINDOW_MS: u64 = 60_000;
-/// A, B, A, B: three alternations.
+/// Number of sessions that reveal a clone: A, B, A, B is three alternations.
 const SESSIONS: usize = 4;
 
-/// A process that opened a session, as its hello and its connection describe it.
+/// An agent process that opened a session, as described by its hello and its connection.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct AgentProcess {
     pub(super) nonce: u64,
@@ -27,33 +28,33 @@ pub(super) struct AgentProcess {
 
 impl fmt::Display for AgentProcess {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // A boot id is told to people only so that two hosts with one address can be told apart.
+        // The boot ID is shown only to distinguish two hosts that share an address.
         let boot: String = self.boot_id.chars().take(8).flat_map(char::escape_default).collect();
         write!(f, "process {:016x} at {} (boot {boot})", self.nonce, self.address)
     }
 }
 
-/// The last sessions of each node.
+/// Tracks each node's most recent sessions.
 #[derive(Debug, Default)]
 pub(super) struct CloneDetector {
     nodes: BTreeMap<NodeName, VecDeque<(u64, AgentProcess)>>,
-    /// The nonce of the process that each node is taken for.
+    /// The nonce of the process currently accepted as each node.
     believed: BTreeMap<NodeName, u64>,
 }
 
 impl CloneDetector {
-    /// Whether the node is taken for another process than this.
+    /// Returns whether a process other than `nonce` is currently accepted as `node`.
     pub(super) fn is_other(&self, node: &NodeName, nonce: u64) -> bool {
         self.believed.get(node).is_some_and(|believed| *believed != nonce)
     }
 
-    /// From now on the node is taken for this process.
+    /// Accepts the process `nonce` as `node` from now on.
     pub(super) fn believe(&mut self, node: &NodeName, nonce: u64) {
         self.believed.insert(node.clone(), nonce);
     }
 
-    /// Notes a session that `process` opened at `now_ms` of a clock that only goes forward. The two, in
-    /// a stable order, if they alternated three times in a minute; the count then begins anew.
+    /// Records that `process` opened a session at `now_ms` (monotonic clock). If two processes have
+    /// alternated three times within a minute, returns them in a stable order and resets the count.
     pub(super) fn note(
         &mut self,
         node: &NodeName,
@@ -62,7 +63,7 @@ impl CloneDetector {
     ) -> Option<(AgentProcess, AgentProcess)> {
         let seen = self.nodes.entry(node.clone()).or_default();
         match seen.back_mut() {
-            // Whoever comes again alternates with nobody.
+            // A reconnect by the same process is not an alternation.
             Some((at_ms, last)) if last.nonce == process.nonce => *at_ms = now_ms,
             _ => seen.push_back((now_ms, process)),
         }
@@ -81,7 +82,7 @@ impl CloneDetector {
     }
 }
 
-/// Names two agents that answer as one node, and keeps new work from both; what runs, runs on.
+/// Cordons a node that two agents claim to be, naming both in the reason. Running work continues.
 pub(super) async fn cordon(
     ctx: &SessionContext,
     node: &NodeName,
@@ -104,7 +105,7 @@ pub(super) async fn cordon(
         principal: "coordinator".to_owned(),
     };
     if let Err(error) = ctx.replicated.propose(Command::SetEligibility(command)).await {
-        // They go on alternating, and are found again.
+        // The agents keep alternating, so they will be detected again.
         tracing::warn!(%node, %error, "the node could not be cordoned");
     }
 }
@@ -117,7 +118,8 @@ mod tests {
         AgentProcess { nonce, address: format!("10.0.0.{nonce}"), boot_id: "boot".into() }
     }
 
-    /// Whether the sessions of these nonces, a second apart, show a clone at the last of them.
+    /// Opens a session for each nonce, `apart_ms` apart, and returns for each whether a clone was
+    /// detected.
     fn shows(nonces: &[u64], apart_ms: u64) -> Vec<bool> {
         let node: NodeName = "gpu-7".parse().expect("a name");
         let mut clones = CloneDetector::default();
@@ -138,12 +140,13 @@ mod tests {
     #[test]
     fn f29_restarts_reconnections_and_slow_changes_are_none() {
         for (nonces, apart_ms) in [
-            // A crash loop, one process whose connection breaks, an upgrade with a way back.
+            // A crash loop, one process that keeps reconnecting, and an upgrade that is rolled
+            // back.
             (&[1, 2, 3, 4, 5, 6, 7, 8][..], 100),
             (&[1; 50], 100),
             (&[1, 1, 2, 2, 2, 3, 3], 100),
             (&[1, 2, 1], 100),
-            // A minute has passed since the first.
+            // Four sessions span more than a minute.
             (&[1, 2, 1, 2, 1, 2], 21_000),
         ] {
             assert!(!shows(nonces, apart_ms).contains(&true), "{nonces:?}");

@@ -1,7 +1,9 @@
-//! Whether nodes reach each other as the workers of a gang have to, and how fast.
+//! Probes connectivity and bandwidth between nodes, which the workers of a gang depend on.
 //!
-//! Agents take no calls, so one waits for a moment where another one is sent to. Each node is tried with the next few by name, one
-//! way at a time in the whole cluster. What is found here is forgotten with the leader; that no gang may span a node is the state's.
+//! Agents accept no inbound requests, so for each probe one agent listens briefly and the other
+//! connects to it. Each node is probed against the next few by name, one path at a time across the
+//! cluster. Probe results are lost on a leader change; only the exclusion of a node from gangs is
+//! stored in the replicated state.
 
 mod planner;
 
@@ -17,35 +19,37 @@ use tokio_util::sync::CancellationToken;
 use self::planner::{NetworkPath, PathProbeResult};
 use super::context::ConnectivityContext;
 
-/// Between two looks for what is due, and between two ways that are.
+/// How often to check for due probes, and (`NEXT_AFTER`) the pause between consecutive probes.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 const NEXT_AFTER: Duration = Duration::from_millis(250);
-/// Two agents that look need a little over three seconds at most.
+/// Timeout for one probe. The two agents need at most a little over three seconds.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// Less than this between two hosts is no network for a gang: one port on the way has fallen back to 100 Mbit/s, as a rule.
+/// Minimum bandwidth for a gang, in bytes per second. Less usually means that a port on the path
+/// has fallen back to 100 Mbit/s.
 const PER_SECOND_MIN: u64 = 30_000_000;
-/// A way that has lost so much of what it had is told of, if it was left with less than this: of a faster one, so few bytes say
-/// more about what else its hosts did in those milliseconds.
+/// A path is reported if its bandwidth drops below `1 / PART_MIN` of its best and also below
+/// `PER_SECOND_SURE`. On faster paths, such a small probe mostly measures what else the hosts were
+/// doing in those milliseconds.
 const PART_MIN: u64 = 4;
 const PER_SECOND_SURE: u64 = 500_000_000;
 
-/// What this leader knows of the ways between nodes.
+/// This leader's probe results for the network paths between nodes.
 #[derive(Debug, Default)]
 pub(crate) struct ConnectivityMonitor(Mutex<ConnectivityState>);
 
 #[derive(Debug, Default)]
 struct ConnectivityState {
     ways: BTreeMap<NetworkPath, PathProbeResult>,
-    /// What follows from them for each node.
+    /// Each node's bandwidth, derived from the probe results.
     speeds: BTreeMap<NodeName, NodeBandwidth>,
 }
 
-/// How much comes through between a node and the best of its neighbours.
+/// Bandwidth between a node and its fastest neighbour.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct NodeBandwidth {
-    /// Bytes a second at the last tries; 0 if that is not known.
+    /// Bytes per second in the latest probes; 0 if unknown.
     pub(crate) last: u64,
-    /// The most that it ever was.
+    /// The highest value measured so far.
     best: u64,
 }
 
@@ -66,7 +70,8 @@ impl ConnectivityState {
         self.speeds.clear();
         for (way, found) in &self.ways {
             for node in [&way.from, &way.to] {
-                // Of a way that is slow, the other end may be the cause: then others are faster.
+                // Take the maximum: a slow path may be the other end's fault, in which case this
+                // node's other paths are faster.
                 let speed = self.speeds.entry(node.clone()).or_default();
                 speed.last = speed.last.max(found.speed);
                 speed.best = speed.best.max(found.best);
@@ -76,7 +81,7 @@ impl ConnectivityState {
 }
 
 impl NodeBandwidth {
-    /// What an operator is to know; nothing if it is as it should be, or not known.
+    /// Returns a warning for the operator, or `None` if the bandwidth is normal or unknown.
     pub(crate) fn complaint(self) -> Option<String> {
         let Self { last, best } = self;
         let has_fallen = last < PER_SECOND_SURE.min(best / PART_MIN);
@@ -90,23 +95,24 @@ impl NodeBandwidth {
     }
 }
 
-/// Has agents look, and notes which nodes gangs can't span, until `stop`.
+/// Runs probes and records which nodes gangs cannot span, until `stop` is cancelled.
 pub(crate) async fn run(ctx: ConnectivityContext, stop: CancellationToken) {
     loop {
         let rest = tokio::select! {
-            // Whoever leads next begins anew: nothing is left but a port that closes by itself.
+            // Cancel-safe: the next leader starts over, and the probe's listening port closes by
+            // itself.
             () = stop.cancelled() => return,
             rest = pass(&ctx) => rest,
         };
         tokio::select! {
-            // Both cancel-safe: a token and a clock.
+            // Both branches are cancel-safe.
             () = stop.cancelled() => return,
             () = tokio::time::sleep(rest) => {}
         }
     }
 }
 
-/// Tries one way, if one is due; the time until the next look.
+/// Probes one path if any is due. Returns the delay until the next pass.
 async fn pass(ctx: &ConnectivityContext) -> Duration {
     let view = ctx.replicated.local_view();
     if !view.state.knows_ways_between_nodes() {
@@ -125,7 +131,7 @@ async fn pass(ctx: &ConnectivityContext) -> Duration {
     }
     let view = ctx.replicated.local_view();
     for set in ctx.connectivity.with(|known| planner::news(&view.state, &ways, &known.ways, can)) {
-        // It is found again with the next look.
+        // On failure, the next pass proposes the change again.
         if let Err(error) = ctx.replicated.propose(Command::SetApart(set)).await {
             tracing::debug!(%error, "whether nodes reach each other could not be noted");
         }
@@ -133,7 +139,7 @@ async fn pass(ctx: &ConnectivityContext) -> Duration {
     if due.is_some() { NEXT_AFTER } else { POLL_INTERVAL }
 }
 
-/// Lets one agent wait for the other; `None` if nobody can tell whether they reach each other.
+/// Has one agent listen and the other connect to it. Returns `None` if the probe is inconclusive.
 async fn check(ctx: &ConnectivityContext, way: &NetworkPath, bytes: u64) -> Option<WayReport> {
     let token = ulid::Ulid::generate().to_string();
     let mut check = WayCheck { token, address: way.address.clone(), port: 0, bytes };

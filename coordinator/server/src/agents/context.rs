@@ -25,7 +25,7 @@ pub(crate) struct ReportContext {
     pub(crate) replicated: ReplicatedState,
     pub(crate) live: Arc<LeaderSoftState>,
     pub(crate) store: Arc<LocalStore>,
-    /// What has happened since it began.
+    /// Event counts since startup.
     pub(crate) counters: Arc<EventCounters>,
 }
 
@@ -52,7 +52,7 @@ impl LeaderContext for ReportContext {
 pub(crate) struct InputLookupContext {
     pub(crate) replicated: ReplicatedState,
     pub(crate) live: Arc<LeaderSoftState>,
-    /// What mounts hold.
+    /// Lookups of mount fingerprints and image digests.
     pub(crate) surveys: Arc<FingerprintLookups>,
 }
 
@@ -61,9 +61,9 @@ pub(crate) struct InputLookupContext {
 pub(crate) struct ConnectivityContext {
     pub(crate) replicated: ReplicatedState,
     pub(crate) live: Arc<LeaderSoftState>,
-    /// Who waits for what an agent finds on its host.
+    /// Requests waiting for an agent's check report.
     pub(crate) checkups: Arc<PendingCallbacks<CheckReport>>,
-    /// Whether nodes reach each other.
+    /// Results of connectivity probes between nodes.
     pub(crate) connectivity: Arc<ConnectivityMonitor>,
 }
 
@@ -73,7 +73,7 @@ pub(crate) struct LogReaderContext {
     pub(crate) replicated: ReplicatedState,
     pub(crate) live: Arc<LeaderSoftState>,
     pub(crate) store: Arc<LocalStore>,
-    /// Readers of logs whose end an agent has.
+    /// Readers waiting for a log tail from an agent.
     pub(crate) tails: Arc<PendingCallbacks<LogPart>>,
 }
 
@@ -83,22 +83,22 @@ pub(crate) struct SessionContext {
     pub(crate) replicated: ReplicatedState,
     pub(crate) live: Arc<LeaderSoftState>,
     pub(crate) store: Arc<LocalStore>,
-    /// Readers of logs whose end an agent has.
+    /// Readers waiting for a log tail from an agent.
     pub(crate) tails: Arc<PendingCallbacks<LogPart>>,
-    /// Who waits for what an agent finds on its host.
+    /// Requests waiting for an agent's check report.
     pub(crate) checkups: Arc<PendingCallbacks<CheckReport>>,
-    /// Who waits for what an agent keeps.
+    /// Requests waiting for an agent's cache report.
     pub(crate) caches: Arc<PendingCallbacks<CacheReport>>,
-    /// Users who wait for an agent to let them into a worker.
+    /// Clients waiting for an agent to open an exec tunnel into a worker.
     pub(crate) exec_tunnels: Arc<PendingCallbacks<AgentStream>>,
-    /// What mounts hold.
+    /// Lookups of mount fingerprints and image digests.
     pub(crate) surveys: Arc<FingerprintLookups>,
     pub(crate) group: Arc<ClusterIdentity>,
-    /// Who asked this coordinator for what.
+    /// This coordinator's audit log.
     pub(crate) audit: Arc<AuditLog>,
-    /// Wrong tokens that it was shown.
+    /// Rate limiter for invalid tokens.
     pub(crate) auth_failures: Arc<AuthFailureLimiter>,
-    /// What has happened since it began.
+    /// Event counts since startup.
     pub(crate) counters: Arc<EventCounters>,
 }
 

@@ -10,7 +10,7 @@ use tonic::Status;
 use super::context::ReportContext;
 use crate::grpc_status;
 
-/// Makes what a report says of devices known, if that is news.
+/// Proposes the reported device list if it differs from the stored one.
 pub(super) async fn note(
     ctx: &ReportContext,
     name: &NodeName,
@@ -28,7 +28,8 @@ pub(super) async fn note(
     Ok(())
 }
 
-/// Whether nobody decides otherwise by the new ones. Who uses a device may change all the time.
+/// Compares two device lists, ignoring which process uses a busy device: that changes constantly
+/// and affects no decision.
 fn is_same(known: &[NodeDevice], new: &[NodeDevice]) -> bool {
     let plain = |device: &NodeDevice| NodeDevice {
         busy: device.busy.as_ref().map(|_| String::new()),

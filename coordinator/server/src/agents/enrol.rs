@@ -1,4 +1,5 @@
-//! Letting agents in.
+//! Enrols agents: exchanges a join token and a certificate signing request for an agent
+//! certificate.
 
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -16,7 +17,7 @@ use crate::admission;
 use crate::auth::join_token::{JoinRequester, JoinTokenVerifier, PresentedToken};
 use crate::grpc_status::status;
 
-/// The one call that needs no certificate.
+/// Serves `Enrol.Join`, the only agent RPC that needs no client certificate.
 #[derive(Debug, Clone)]
 pub(crate) struct EnrolService {
     ctx: SessionContext,
@@ -35,8 +36,9 @@ impl EnrolService {
         }
     }
 
-    /// The answer to a token that is over. An agent whose answer was lost asks again with the same key, and gets it;
-    /// anybody else is refused, and that is told.
+    /// Handles a join with a token that is no longer usable. An agent that lost the response and
+    /// retries with the same key gets its certificate. Any other caller is rejected, and the
+    /// attempt is reported.
     fn again(
         &self,
         token: &Token,
@@ -63,11 +65,11 @@ impl Enrol for EnrolService {
         let from = admission::address(request.extensions());
         let request = request.into_inner();
         let shown = PresentedToken::read(&request.token_id, &request.token_secret, from)?;
-        // Looked at before anything is signed or proposed: this call is open to everybody.
+        // This RPC is open to anyone, so check the token before signing or proposing anything.
         if let Some(token) = self.door.look(&shown)? {
             return self.again(&token, visitor, node, &request.csr_der);
         }
-        // Signed before the token is used up: a bad request must not cost it.
+        // Sign before consuming the token, so that a bad request does not use it up.
         let signed = sign(&self.ctx, &request.csr_der, &node)?;
         let command = JoinNode {
             name: node.clone(),
@@ -76,7 +78,7 @@ impl Enrol for EnrolService {
             secret_hash: shown.hash,
         };
         if let Err(denied) = self.ctx.replicated.propose(Command::JoinNode(command)).await {
-            // Two may come with one token at the same moment.
+            // Two requests may race with the same token.
             return match self.door.look(&shown)? {
                 Some(token) => self.again(&token, visitor, node, &request.csr_der),
                 None => Err(status(denied)),
@@ -87,7 +89,8 @@ impl Enrol for EnrolService {
     }
 }
 
-/// A new certificate for the key of a node that is known.
+/// Issues a new certificate for an enrolled node. The key must match the key with which the node
+/// joined.
 pub(super) fn certificate(
     ctx: &SessionContext,
     node: NodeName,

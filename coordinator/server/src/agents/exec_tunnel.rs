@@ -5,10 +5,10 @@ use runyard_proto::v1::WorkerInput;
 use tokio::sync::mpsc;
 use tonic::{Status, Streaming};
 
-/// An agent that came for a ticket, and the ways to it.
+/// Both directions of the stream with which an agent claimed a ticket.
 #[derive(Debug)]
 pub(crate) struct AgentStream {
-    /// Its first word.
+    /// The agent's first message.
     pub(crate) first: EnterOutput,
     pub(crate) output: Streaming<EnterOutput>,
     pub(crate) input: mpsc::Sender<Result<WorkerInput, Status>>,

@@ -16,7 +16,8 @@ use super::context::ReportContext;
 use super::devices;
 use crate::{grpc_status, stage_cache};
 
-/// Puts what waits into one: a worker's later word, which is whole, stands for those before it.
+/// Merges queued reports into one. A worker report is complete in itself, so a later one replaces
+/// earlier ones for the same worker.
 pub(crate) fn merge_reports(reports: impl IntoIterator<Item = Report>) -> Report {
     let mut all = Report::default();
     let mut known: BTreeMap<(String, String), usize> = BTreeMap::new();
@@ -39,7 +40,8 @@ pub(crate) fn merge_reports(reports: impl IntoIterator<Item = Report>) -> Report
             all.orphans = report.orphans;
         }
     }
-    // Nobody says again that a list has become empty: a release is the last word on a worker, also over a list of before.
+    // Agents do not report that the orphan list has become empty. A release is final, so it
+    // overrides an earlier list.
     let workers = &all.workers;
     let is_gone = |key: &String| {
         workers.iter().any(|one| one.phase == Phase::Released as i32 && one.key == *key)
@@ -48,7 +50,7 @@ pub(crate) fn merge_reports(reports: impl IntoIterator<Item = Report>) -> Report
     all
 }
 
-/// Whether all that a report tells is that work is being made ready, or has begun.
+/// Returns whether `report` says only that workers are preparing, running or publishing.
 pub(crate) fn only_begins(report: &Report) -> bool {
     let begins = |worker: &WorkerReport| {
         let begun = [Phase::Preparing as i32, Phase::Running as i32, Phase::Publishing as i32];
@@ -57,20 +59,20 @@ pub(crate) fn only_begins(report: &Report) -> bool {
     report.revisions.is_empty() && report.workers.iter().all(begins)
 }
 
-/// Takes in a report of `node`. What comes back of it could not be noted: how the host is. It is to be taken in again, for
-/// agents tell a change once.
+/// Applies a report from `node`. Returns the health and device data that could not be committed.
+/// The caller must retry it, because agents report each change only once.
 pub(crate) async fn ingest(
     ctx: &ReportContext,
     node: &NodeName,
     mut report: Report,
 ) -> Option<Report> {
     let devices = std::mem::take(&mut report.devices);
-    // Readings come from each node every second, and no reconciler goes by them: what they show of a device's health is in
-    // the state.
+    // Device readings arrive from every node each second and need not wake the reconcilers, which
+    // read device health from the replicated state.
     let is_news = report != Report::default();
     let refused = ingest_host(ctx, node, devices, report.health.as_ref()).await;
     if let Err(error) = ingest_work(ctx, node, report).await {
-        // The liveness monitor takes its workers in again.
+        // The liveness monitor retries the worker reports.
         tracing::warn!(%node, %error, "a report could not be taken in");
     }
     if is_news {
@@ -79,7 +81,7 @@ pub(crate) async fn ingest(
     refused
 }
 
-/// Notes how a host and its devices are. What is refused of that comes back.
+/// Records the health of a host and its devices. Returns whatever could not be committed.
 async fn ingest_host(
     ctx: &ReportContext,
     node: &NodeName,
@@ -104,11 +106,12 @@ async fn ingest_host(
     (refused != Report::default()).then_some(refused)
 }
 
-/// Takes in what a report tells of the work on a node.
+/// Applies the parts of a report that concern the node's workers and revisions.
 async fn ingest_work(ctx: &ReportContext, node: &NodeName, report: Report) -> Result<(), Status> {
     note_revisions(&ctx.live, node, report.revisions);
     ingest_workers(ctx, node, report.workers).await?;
-    // After its ends: who has ended was not asked to. Nothing new comes there since its health was noted.
+    // Evict after applying the worker reports, so that workers that already ended do not count as
+    // evicted. The node's health is already recorded, so nothing new is placed there.
     if report.health.as_ref().is_some_and(|health| health.leaving) {
         evict_all(ctx, node).await?;
     }
@@ -116,7 +119,7 @@ async fn ingest_work(ctx: &ReportContext, node: &NodeName, report: Report) -> Re
     super::orphans::propose_changes(ctx, node).await
 }
 
-/// Makes known why nothing new should run on a node, if that is news.
+/// Proposes the reason why `node` should get no new work, if it has changed.
 async fn note_health(
     ctx: &ReportContext,
     node: &NodeName,
@@ -131,7 +134,7 @@ async fn note_health(
     Ok(())
 }
 
-/// Asks all that are on a node to leave, as its host is about to go.
+/// Evicts all workers from a node whose host is about to shut down.
 async fn evict_all(ctx: &ReportContext, node: &NodeName) -> Result<(), Status> {
     let view = ctx.replicated.local_view();
     let known = view.state.nodes.get(node);
@@ -142,7 +145,7 @@ async fn evict_all(ctx: &ReportContext, node: &NodeName) -> Result<(), Status> {
     Ok(())
 }
 
-/// Takes in what the hello of a new session names: all of the workers that the agent has.
+/// Applies the worker reports in a new session's hello, which lists all of the agent's workers.
 pub(super) async fn ingest_hello(
     ctx: &ReportContext,
     node: &NodeName,
@@ -211,7 +214,7 @@ mod tests {
 
     const ALONE: &str = "version: 1\nname: g\nstages: { a: { run: x, checkpoint: c } }\n";
 
-    /// The only worker of a stage on the node `n1`.
+    /// Places a single-worker stage on node `n1` and returns its worker.
     fn alone(env: &mut StateFixture) -> WorkerKey {
         env.state.version = STATE_VERSION;
         env.node("n1", &[]);
@@ -220,7 +223,7 @@ mod tests {
         WorkerKey { attempt: env.place("g-1/a", &["n1"]), rank: 0 }
     }
 
-    /// Puts an empty tree into the store.
+    /// Stores an empty tree and returns its root.
     fn store_tree(ctx: &ServerContext) -> Digest {
         let mut nodes = Vec::new();
         let root = encode_dir(&[], &mut nodes).expect("encoded");
@@ -228,7 +231,7 @@ mod tests {
         root
     }
 
-    /// What an agent says of a worker that is gone, with an error.
+    /// Returns the report of a worker that failed and was released.
     fn gone(worker: &WorkerKey) -> WorkerReport {
         WorkerReport {
             project: worker.attempt.task.project.to_string(),
@@ -247,7 +250,8 @@ mod tests {
         "n1".parse().expect("a name")
     }
 
-    /// A worker whose last words name a checkpoint that the store has and can't read.
+    /// A fixture in which a worker's final report names a checkpoint that the store has but cannot
+    /// read.
     struct UnreadableCheckpoint {
         stage: TestServer,
         report: WorkerReport,
@@ -271,7 +275,8 @@ mod tests {
                 stage.ctx.store.place(&worker.attempt.task.project, &root).expect("it is there");
             let aside = place.with_extension("elsewhere");
             fs_err::rename(&place, &aside).expect("renamed");
-            // A name that leads to itself: that it can't be opened says nothing about the file.
+            // A symlink loop makes opening fail without implying that the file is missing or
+            // corrupt.
             fs_err::os::unix::fs::symlink(&place, &place).expect("linked");
             let mut report = gone(&worker);
             let root = root.to_string();
@@ -284,7 +289,7 @@ mod tests {
             fs_err::rename(&self.aside, &self.place).expect("renamed");
         }
 
-        /// How the attempt has ended once its report was heard, and how many checkpoints it has.
+        /// Ingests the report, and returns the attempt's outcome and its number of checkpoints.
         async fn heard(&self) -> (Option<Outcome>, usize) {
             let ctx = &self.stage.ctx;
             ingest_workers(&ctx.report_context(), &n1(), vec![self.report.clone()])
@@ -398,7 +403,7 @@ mod tests {
 
     #[tokio::test]
     async fn f8_what_is_refused_of_a_host_costs_no_worker_its_report_and_is_kept() {
-        // Without a leader nothing can be noted.
+        // Without a leader, nothing can be committed.
         let (ctx, _dir) = coordinator(vec![PeerId(1), PeerId(2)]).await;
         let node = "n1".parse().expect("a name");
         let worker = WorkerReport {

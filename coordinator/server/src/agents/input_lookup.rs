@@ -1,9 +1,9 @@
-//! What mounts hold and which images tags name, as agents find it: so a stage that needs one is taken from the cache
-//! like any other.
+//! Asks agents for mount fingerprints and image digests, so that stages that use a mount or an
+//! image tag can be cached like any other.
 //!
-//! For each stage of a run somebody looks who begins after its tasks could be resolved: what was found before may have
-//! changed since. Stages that ask the same share a look; those that come while it is under way share the next. A tag is
-//! looked up once for all stages of a run.
+//! Each stage of a run gets a lookup that starts after its tasks became resolvable, because an
+//! earlier result may be stale. Stages with the same query share a lookup; stages that arrive while
+//! it is in progress share the next one. An image tag is resolved once for all stages of a run.
 
 mod nodes;
 #[cfg(test)]
@@ -25,12 +25,13 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use super::callbacks::PendingCallbacks;
 use super::context::InputLookupContext;
 
-/// What agents are asked about.
+/// The input that a lookup fingerprints.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum FingerprintSubject {
-    /// A host path, and whether it counts by its content. Stages of each project may read it as another user.
+    /// A host path. `content` selects fingerprinting by file contents. The project is included
+    /// because each project's stages may read the path as a different user.
     Mount { project: ProjectName, path: String, content: bool },
-    /// A container image that is named by a tag.
+    /// A container image referenced by tag.
     Image(ImageRef),
 }
 
@@ -43,29 +44,30 @@ impl fmt::Display for FingerprintSubject {
     }
 }
 
-/// What is known of it.
+/// The state of a lookup.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum LookupStatus {
-    /// An agent looks, or is about to be asked.
+    /// An agent is working on the lookup, or is about to be asked.
     Underway,
     Found(InputFingerprint),
-    /// Why nobody can tell, in words for users.
+    /// No agent could determine the fingerprint. Holds the reason, for users.
     Unknown(String),
 }
 
-/// What an agent has found.
+/// The result of a successful lookup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct InputFingerprint {
     pub(crate) digest: Digest,
-    /// Of its node, where that is known: an image may be another one elsewhere.
+    /// The architecture of the node that responded, if known. A tag may resolve to a different
+    /// image on another architecture.
     pub(crate) arch: Option<Arch>,
 }
 
-/// The surveys that waiting stages have asked for.
+/// The lookups requested by waiting stages.
 #[derive(Debug, Default)]
 pub(crate) struct FingerprintLookups {
     asked: Mutex<BTreeMap<(StageRef, FingerprintSubject), PendingLookup>>,
-    /// There are new ones.
+    /// Notified when a lookup is added.
     more: Notify,
     pub(crate) tickets: PendingCallbacks<SurveyReport>,
 }
@@ -74,23 +76,23 @@ pub(crate) struct FingerprintLookups {
 struct PendingLookup {
     survey: LookupStatus,
     demand: Demand,
-    /// Whoever asks the agents has taken it up.
+    /// Whether the lookup has been assigned to a round.
     taken_up: bool,
-    /// Cancelled when the survey is forgotten.
+    /// Cancelled when this entry is dropped.
     wanted: CancellationToken,
     _forgotten: DropGuard,
 }
 
-/// What stages want to know.
+/// A query that several stages can share.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct LookupQuery {
     subject: FingerprintSubject,
-    /// Of the first of them, by which it is judged what nodes could run it.
+    /// The first stage's demand, which determines the nodes that could run it.
     demand: Demand,
 }
 
-/// A question with those who had asked it when it was taken up; each has a token that is cancelled when it no longer
-/// wants to know.
+/// A query and the stages that were waiting for it when the round started. A stage's token is
+/// cancelled when it no longer needs the result.
 #[derive(Debug)]
 struct LookupRound {
     question: LookupQuery,
@@ -98,7 +100,7 @@ struct LookupRound {
 }
 
 impl LookupQuery {
-    /// Whether the answer is also that of a stage with this demand.
+    /// Returns whether this query's result also applies to a stage with `subject` and `demand`.
     fn is_of(&self, subject: &FingerprintSubject, demand: &Demand) -> bool {
         let own = &self.demand;
         self.subject == *subject
@@ -108,7 +110,8 @@ impl LookupQuery {
 }
 
 impl FingerprintLookups {
-    /// What is known of the subject; the first question has it looked into, on nodes where the `demand` could be met.
+    /// Returns the state of the lookup of `subject` for `stage`. The first call starts the lookup,
+    /// on nodes that could satisfy `demand`.
     pub(crate) fn look(
         &self,
         stage: &StageRef,
@@ -133,12 +136,14 @@ impl FingerprintLookups {
         })
     }
 
-    /// Forgets what no waiting stage needs any more: one that is to run again is looked into anew.
+    /// Drops the lookups of stages that are no longer waiting, so that a stage that runs again gets
+    /// a fresh lookup.
     pub(crate) fn keep_waiting(&self, state: &State) {
         self.with(|asked| asked.retain(|(stage, _), _| state.resolvable.contains(stage)));
     }
 
-    /// What nobody has taken up yet, but for what is under way: a look that has begun may have missed a change.
+    /// Groups unassigned lookups into new rounds. Lookups that match a query in `underway` wait for
+    /// the next round, because a round in progress may have missed a change.
     fn take_up(&self, underway: &[LookupQuery]) -> Vec<LookupRound> {
         let mut rounds: Vec<LookupRound> = Vec::new();
         self.with(|asked| {
@@ -161,7 +166,7 @@ impl FingerprintLookups {
         rounds
     }
 
-    /// Notes what was found, unless it was forgotten meanwhile.
+    /// Stores a lookup's result, unless the lookup was dropped in the meantime.
     fn answer(
         &self,
         key: &(StageRef, FingerprintSubject),
@@ -176,7 +181,8 @@ impl FingerprintLookups {
             if !matches!(key.1, FingerprintSubject::Image(_)) {
                 return;
             }
-            // Its run's other stages are to have the same image, also if the tag moves meanwhile.
+            // The run's other stages must get the same image, even if the tag moves in the
+            // meantime.
             let (project, run, _) = &key.0;
             let others = asked.iter_mut().filter(|(other, one)| {
                 other.1 == key.1 && (&other.0.0, &other.0.1) == (project, run) && !one.taken_up
@@ -195,13 +201,13 @@ impl FingerprintLookups {
     }
 }
 
-/// Has agents look into what stages ask for, until `stop`.
+/// Runs the lookups that stages request, until `stop` is cancelled.
 pub(crate) async fn run(ctx: InputLookupContext, stop: CancellationToken) {
     let mut rounds = FuturesUnordered::new();
     let mut underway = Vec::new();
     loop {
         tokio::select! {
-            // Cancel-safe: a token, a notice that is kept, and a set that keeps what has not ended.
+            // Cancel-safe: `Notify` stores its permit, and the set keeps unfinished futures.
             () = stop.cancelled() => return,
             () = ctx.surveys.more.notified() => {}
             Some(settled) = rounds.next() => underway.retain(|one| *one != settled),
@@ -213,14 +219,15 @@ pub(crate) async fn run(ctx: InputLookupContext, stop: CancellationToken) {
     }
 }
 
-/// Finds out about one subject, and wakes who waits for it.
+/// Runs one round, stores the result for its stages, and wakes the reconcilers.
 async fn settle(
     ctx: &InputLookupContext,
     LookupRound { question, stages }: LookupRound,
 ) -> LookupQuery {
     let nobody = join_all(stages.iter().map(|(_, wanted)| wanted.cancelled()));
     let found = tokio::select! {
-        // Cancel-safe: the agent is told that nobody waits when it next says that it still looks.
+        // Cancel-safe: on its next progress report, the agent is told that the result is no longer
+        // needed.
         _ = nobody => return question,
         found = nodes::find_out(ctx, &question) => found,
     };

@@ -1,4 +1,4 @@
-//! Sealing parts of workers' logs and metrics.
+//! Seals segments of workers' logs and metrics.
 
 use std::ops::ControlFlow;
 
@@ -31,7 +31,7 @@ pub(super) async fn seal(
         ControlFlow::Break(sealed_to) => return Ok(SealResponse { sealed_to }),
     };
     let chains_lists = view.state.chains_lists();
-    // The folder of the blobs may take any time.
+    // Release the view first: I/O on the blob directory can block indefinitely.
     drop(view);
     let project = worker.attempt.task.project.clone();
     let manifest = if request.to > request.from {
@@ -103,7 +103,7 @@ mod tests {
     use crate::agents::logs::reader::{LogPlan, follow};
     use crate::testing::TestServer;
 
-    /// More than one list of segments takes.
+    /// More segments than fit in one segment list.
     const LINES: u64 = 70;
     const LINE_BYTES: u64 = 8;
 

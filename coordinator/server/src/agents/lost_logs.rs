@@ -1,8 +1,9 @@
-//! Logs whose agent no longer has them, or is gone for good: sealed as they are, with the cut in them.
+//! Closes logs whose remainder is lost because the agent no longer has it or the node was removed.
+//! They are sealed as they are, with a marker for the gap.
 //!
-//! A hello names every worker of which the agent has anything. A worker that ended, whose log is not whole
-//! in the store and that the hello does not name, is on no disk any more (its folder was wiped, or kept in
-//! vain for a day): without this its log would be `sealing` for ever.
+//! A hello lists every worker for which the agent has any data. If a finished worker's log is
+//! incomplete in the store and the hello omits the worker, the rest is on no disk: its directory
+//! was wiped, or expired after a day. Without this module the log would stay `sealing` forever.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -21,11 +22,12 @@ use super::context::ReportContext;
 use super::log_sealing;
 use crate::grpc_status;
 
-/// A session must have lasted so long before what it does not name is taken for lost: a copy of the
-/// agent's directory, whose hello names less, has the session for one heartbeat at most.
+/// How long a session must last before the workers that its hello omits count as lost. An agent
+/// started from a copied directory lists fewer workers, but holds the session for at most one
+/// heartbeat.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Seals the logs of workers whose node was removed: nobody is left who could send more of them.
+/// Seals the logs of finished workers on removed nodes, which can send no more output.
 pub(crate) async fn close_removed(ctx: &ReportContext, state: &State) {
     for (key, attempt, worker) in open_logs(state) {
         if state.nodes.contains_key(&worker.node) || attempt.outcome.is_none() {
@@ -38,7 +40,8 @@ pub(crate) async fn close_removed(ctx: &ReportContext, state: &State) {
     }
 }
 
-/// Seals the logs of `lost` as they are, each once its attempt has its result, while the session lasts.
+/// Seals the log of each worker in `lost` once its attempt has a result. Stops when the session
+/// ends.
 pub(super) async fn settle(
     ctx: ReportContext,
     node: NodeName,
@@ -48,7 +51,7 @@ pub(super) async fn settle(
 ) {
     let mut changes = ctx.replicated.watch();
     tokio::select! {
-        // Cancel-safe: a clock and a closed channel.
+        // Both branches are cancel-safe.
         () = tokio::time::sleep(TIMEOUT) => {}
         () = open.closed() => return,
     }
@@ -66,19 +69,19 @@ pub(super) async fn settle(
                     %node, worker = %key, sealed_to = worker.log.to, end,
                     "the agent no longer has the rest of this log; it is closed with a cut"
                 ),
-                // Somebody sealed meanwhile, or there is no leader: the next look tells.
+                // A concurrent seal won, or there is no leader. The next iteration checks again.
                 Err(error) => tracing::warn!(%node, worker = %key, %error, "a lost log stays open"),
             }
         }
         tokio::select! {
-            // Cancel-safe: both only observe.
+            // Cancel-safe: neither branch consumes data.
             changed = changes.changed() => if changed.is_err() { return },
             () = open.closed() => return,
         }
     }
 }
 
-/// Ends a log with what is lost of it; the answer is where it ends.
+/// Closes a log, appending a marker for the lost part. Returns the log's end offset.
 async fn close(
     ctx: &ReportContext,
     node: &NodeName,
@@ -97,7 +100,7 @@ async fn close(
         last: true,
         ..SealRequest::default()
     };
-    // All of it was there before its attempt's end said that nobody knows how long it is.
+    // The log may have been fully stored before the attempt's end recorded its length as unknown.
     let known_end = if is_whole(ctx, key, worker) { Some(from) } else { end(ctx, key, attempt) };
     let at_ms = attempt.ended_at.map_or(0, |at| at.0);
     let Some(record) = record(why, from, known_end, at_ms) else {
@@ -123,7 +126,7 @@ async fn close(
     Ok(to)
 }
 
-/// Whether the list of a log's parts has its last one.
+/// Returns whether the log's segment list already includes the final segment.
 fn is_whole(ctx: &ReportContext, key: &WorkerKey, worker: &Worker) -> bool {
     let list = |digest| ctx.store.get_blob(&key.attempt.task.project, &digest).ok();
     let list =
@@ -131,8 +134,8 @@ fn is_whole(ctx: &ReportContext, key: &WorkerKey, worker: &Worker) -> bool {
     list.is_some_and(|list| list.last)
 }
 
-/// Where the log ended, if anybody knows: the exit of an attempt of one worker says it, the worker's own
-/// report as long as this leader remembers it.
+/// Returns the log's end offset, if known. It comes from the exit of a single-worker attempt, or
+/// from the worker's own report while this leader still has it.
 fn end(ctx: &ReportContext, key: &WorkerKey, attempt: &Attempt) -> Option<u64> {
     let alone = attempt.workers.len() == 1;
     let exit = attempt.exit.as_ref().filter(|_| alone).map(|exit| exit.log_end);
@@ -140,8 +143,8 @@ fn end(ctx: &ReportContext, key: &WorkerKey, attempt: &Attempt) -> Option<u64> {
     exit.or_else(|| told.map(|report| report.log_end))
 }
 
-/// What stands for the lost part: a cut of its length where that is known, else a line that says so.
-/// `None`: nothing is lost.
+/// Returns the record that replaces the lost part: a cut of its length if that is known, otherwise
+/// an explanatory line. Returns `None` if nothing was lost.
 fn record(why: &str, from: u64, end: Option<u64>, at_ms: u64) -> Option<SegmentRecord> {
     let cut = SegmentRecord { offset: from, at_ms, stderr: true, data: Bytes::new(), cut_bytes: 0 };
     match end {

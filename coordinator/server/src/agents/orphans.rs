@@ -7,7 +7,7 @@ use tonic::Status;
 use super::context::ReportContext;
 use crate::grpc_status::status;
 
-/// Puts the list into the state where it is another than what is there.
+/// Proposes the node's orphan list if it differs from the stored one.
 pub(super) async fn propose_changes(ctx: &ReportContext, node: &NodeName) -> Result<(), Status> {
     if let Some(command) = news(&ctx.live, &ctx.replicated.local_view().state, node) {
         ctx.replicated.propose(command).await.map_err(status)?;
@@ -47,7 +47,7 @@ mod tests {
         let workers = vec![WorkerPlacement { node: n1, devices: Vec::new() }];
         stage.propose(Command::Place(vec![Placement { task, workers, after: None }])).await;
 
-        // The group that was lost had placed the same attempt there.
+        // Before the restore, the cluster had placed the same attempt on `n2`.
         let key = "one-1/a.1:0".to_owned();
         let phase = Phase::Running as i32;
         let report = WorkerReport {

@@ -1,4 +1,4 @@
-//! Sending a node its desired set, whenever that changes.
+//! Pushes each node's desired set to its agent.
 
 use std::time::Duration;
 
@@ -9,8 +9,8 @@ use runyard_types::NodeName;
 
 use super::context::SessionContext;
 
-/// Sends the node its full desired set whenever it changes; what changes while the connection is busy is sent
-/// together.
+/// Sends the node its full desired set whenever it changes. Changes made while the connection is
+/// busy are coalesced.
 pub(super) async fn push_desired(ctx: SessionContext, node: NodeName, send: SessionSender) {
     let mut changes = ctx.replicated.watch();
     let mut pushed = PushState::default();
@@ -25,7 +25,7 @@ pub(super) async fn push_desired(ctx: SessionContext, node: NodeName, send: Sess
         }
         let wait = pushed.held_ms.map(|until| Duration::from_millis(until.saturating_sub(now_ms)));
         tokio::select! {
-            // Cancel-safe: all only observe.
+            // Cancel-safe: no branch consumes data.
             changed = changes.changed() => if changed.is_err() { return },
             () = sleep(wait) => {}
             () = send.closed() => return,

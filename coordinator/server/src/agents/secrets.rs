@@ -1,4 +1,4 @@
-//! The secrets of a worker, for the node that is about to start it.
+//! Delivers a worker's secrets to the node that is about to start it.
 
 use std::net::IpAddr;
 
@@ -13,7 +13,7 @@ use super::context::SessionContext;
 use crate::audit::AuditRecord;
 use crate::grpc_status::status;
 
-/// Answers with the values that the worker's stage names, and notes who got them.
+/// Returns the secrets that the worker's stage declares, and records the access in the audit log.
 pub(super) async fn give(
     ctx: &SessionContext,
     node: NodeName,
@@ -21,7 +21,7 @@ pub(super) async fn give(
     request: &SecretsRequest,
 ) -> Result<SecretsResponse, Status> {
     let worker = convert::worker_key(&request.project, &request.worker)?;
-    // Whose the attempt is now, only a leader knows that still is one.
+    // A deposed leader may not know which node owns the attempt now, so use a linearizable read.
     let view = ctx.replicated.linearizable_view().await.map_err(status)?;
     let key = || {
         let key = ctx.group.sealing_key_of(&view.state);
@@ -33,7 +33,7 @@ pub(super) async fn give(
             let names: Vec<&str> = secrets.iter().map(|secret| secret.name.as_str()).collect();
             ("ok", names.join(", "))
         }
-        // The door notes it.
+        // The auth middleware audits denials.
         Err(status) if status.code() == tonic::Code::PermissionDenied => return Err(status.clone()),
         Err(status) => ("failed", status.message().to_owned()),
     };

@@ -38,27 +38,29 @@ use crate::auth::authentication;
 use crate::auth::revocation::StreamOwner;
 use crate::grpc_status::status;
 
-/// Reports that are taken in together; the commands that they become have to fit an entry.
+/// Size limit for one batch of reports. The resulting commands must fit in one log entry.
 const REPORTS_BYTES_MAX: usize = 256 << 10;
-/// Between two times that a node's reports are taken in: what ends meanwhile ends in one entry.
+/// Minimum interval between two batches of a node's reports. Workers that end within it share one
+/// log entry.
 const REPORT_BATCH_INTERVAL: Duration = Duration::from_millis(3);
-/// The same where others of their stage wait on the node for the rooms: nobody waits for the news.
+/// The batch interval for a node with prefetched tasks. It can be longer, because the next tasks
+/// start without waiting for the reports.
 const PREFETCHED_BATCH_INTERVAL: Duration = Duration::from_millis(20);
-/// How long a report that only tells of begun work waits for more.
+/// How long reports that only announce started work are held for batching.
 const BEGUN_HELD: Duration = Duration::from_millis(15);
-/// How long what was refused of a report waits for the next one, with which it is tried again.
+/// How long the uncommitted part of a report waits for the next report before it is retried alone.
 const REFUSED_HELD: Duration = Duration::from_secs(1);
-/// Messages of a user on their way to an agent.
+/// Number of client input messages buffered for an agent in an exec tunnel.
 const INPUT_MAX: usize = 4;
-/// What an agent that measures its way here is given at a time.
+/// Maximum response size for an agent's bandwidth measurement.
 const MEASURE_BYTES_MAX: u32 = 1 << 20;
 
-/// Sessions, heartbeats, seals and tails.
+/// Implements the `Agent` service: sessions, heartbeats, log seals and log tails.
 #[derive(Debug, Clone)]
 pub(crate) struct AgentService {
     ctx: SessionContext,
     clones: Arc<Mutex<CloneDetector>>,
-    /// The clock by which sessions alternate.
+    /// Origin of the monotonic clock used for clone detection.
     begun: Instant,
 }
 
@@ -67,7 +69,8 @@ impl AgentService {
         Self { ctx, clones: Arc::default(), begun: Instant::now() }
     }
 
-    /// The node at the other end, known and with a certificate for the key that it joined with.
+    /// Authenticates the calling node. It must be enrolled and present an unexpired certificate for
+    /// the key that it joined with.
     fn node<T>(&self, request: &Request<T>) -> Result<NodeName, Status> {
         let node = self.known(request)?;
         let info = ConnectInfo::of(request);
@@ -77,8 +80,8 @@ impl AgentService {
         }
     }
 
-    /// The node at the other end, known by its key, though its certificate may be over: with such a one
-    /// nothing can be done but to renew it.
+    /// Identifies the calling node by its key, even if its certificate has expired. An expired
+    /// certificate permits only renewal.
     fn known<T>(&self, request: &Request<T>) -> Result<NodeName, Status> {
         let identity = ConnectInfo::of(request).map(|info| &info.identity);
         let Some(
@@ -186,7 +189,7 @@ impl Agent for AgentService {
     ) -> Result<Response<HeartbeatResponse>, Status> {
         let node = self.node(&request)?;
         let request = request.into_inner();
-        // Confirmed only by a leader that still is one.
+        // A deposed leader must not confirm heartbeats, so use a linearizable read.
         let view = self.ctx.replicated.linearizable_view().await.map_err(status)?;
         let is_known = |session| self.ctx.live.confirms(&view.state, &node, session);
         let known = request.session.parse().is_ok_and(is_known);
@@ -219,7 +222,7 @@ impl Agent for AgentService {
     ) -> Result<Response<TailDone>, Status> {
         self.node(&request)?;
         let mut chunks = request.into_inner();
-        // A broken tail is the reader's to open again.
+        // If the tail breaks, the reader reopens it.
         let Some(Ok(first)) = chunks.next().await else { return Ok(Response::new(TailDone {})) };
         if let Some(reader) = self.ctx.tails.claim(&first.ticket) {
             let mut part = first.part;
@@ -229,13 +232,13 @@ impl Agent for AgentService {
                 {
                     break;
                 }
-                // Cancel-safe: a chunk that was not taken stays in the stream; the other observes a closed channel.
+                // Cancel-safe: an unread chunk stays in the stream, and `closed` consumes nothing.
                 part = tokio::select! {
                     chunk = chunks.next() => match chunk {
                         Some(Ok(chunk)) => chunk.part,
                         Some(Err(_)) | None => break,
                     },
-                    // The agent learns by the end of this call that the reader has left.
+                    // Ending the RPC tells the agent that the reader has disconnected.
                     () = reader.closed() => break,
                 };
             }
@@ -247,7 +250,7 @@ impl Agent for AgentService {
         self.node(&request)?;
         let report = request.into_inner();
         let ticket = report.ticket.clone();
-        // Who asked may have left; then nobody wants to know.
+        // If the requester is gone, the report is simply dropped.
         self.ctx.checkups.deliver(&ticket, report).await;
         Ok(Response::new(CheckDone {}))
     }
@@ -308,7 +311,8 @@ impl Agent for AgentService {
     }
 }
 
-/// What an agent is told when its session is open, and again when the group has moved.
+/// Builds the `Welcome` message, which is sent when a session opens and again when the cluster's
+/// addresses change.
 pub(crate) fn welcome(
     replicated: &ReplicatedState,
     group: &ClusterIdentity,
@@ -330,14 +334,15 @@ struct AcceptedSession {
     session: u64,
     nonce: u64,
     caller: StreamOwner,
-    /// The workers of which the agent has anything.
+    /// The workers for which the agent has any data.
     has: BTreeSet<WorkerKey>,
     send: SessionSender,
     incoming: Streaming<FromAgent>,
 }
 
 impl AgentService {
-    /// The open session of another process that the node is taken for.
+    /// Returns the node's open session if it belongs to another process that is currently accepted
+    /// as the node.
     fn rival(&self, node: &NodeName, nonce: u64) -> Option<SessionHandle> {
         let before = self.ctx.live.session(node).filter(|open| !open.send.is_closed())?;
         self.clones().is_other(node, nonce).then_some(before)
@@ -347,12 +352,12 @@ impl AgentService {
         self.clones.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes in what the hello said of workers, and lets reports and desired sets flow.
+    /// Applies the hello's worker reports, then starts receiving reports and pushing desired sets.
     async fn begin(&self, opened: AcceptedSession, workers: Vec<WorkerReport>) {
         let AcceptedSession { node, session, nonce, caller, has, send, incoming } = opened;
         self.clones().believe(&node, nonce);
         if let Err(error) = ingest::ingest_hello(&self.ctx.report_context(), &node, workers).await {
-            // They are taken in again by the liveness monitor.
+            // The liveness monitor retries them.
             tracing::warn!(%node, %error, "the hello's workers could not be taken in");
         }
         let lost = logs::missing(&self.ctx.replicated.local_view().state, &node, &has);
@@ -376,7 +381,7 @@ impl AgentService {
         ));
     }
 
-    /// Names two agents that answer as one node, and keeps new work from both; what runs, runs on.
+    /// Records the new session, and cordons the node if two agents are alternating as it.
     async fn look_for_clones(&self, node: &NodeName, process: AgentProcess) {
         let now_ms = self.begun.elapsed().as_millis() as u64;
         let noted = self.clones().note(node, now_ms, process);
@@ -386,8 +391,8 @@ impl AgentService {
     }
 }
 
-/// The length of a message, and its report. There is a task for each agent that waits for the next one: it needs no room for a hello,
-/// which is much larger.
+/// Returns a message's encoded length and its report. Hellos are dropped here so that each agent's
+/// waiting task need not have space for one; they are much larger.
 fn told(message: Result<FromAgent, Status>) -> Result<(usize, Option<Report>), Status> {
     let message = message?;
     let bytes = message.encoded_len();
@@ -397,7 +402,7 @@ fn told(message: Result<FromAgent, Status>) -> Result<(usize, Option<Report>), S
     }
 }
 
-/// Takes in a node's reports until its session ends.
+/// Receives and applies a node's reports, in batches, until its session ends.
 async fn take_reports(
     ctx: SessionContext,
     node: NodeName,
@@ -412,7 +417,8 @@ async fn take_reports(
         let mut bytes = 0;
         let mut next = match waiting.is_empty() {
             true => Some(incoming.next().await),
-            // Something was refused. Cancel-safe: the stream keeps a message that is not whole.
+            // Part of a report awaits a retry. Cancel-safe: the stream keeps a partly received
+            // message.
             false => tokio::time::timeout(REFUSED_HELD, incoming.next()).await.ok(),
         };
         let is_silent = next.is_none();
@@ -432,18 +438,19 @@ async fn take_reports(
                     break 'session;
                 }
             }
-            // What comes meanwhile shares an entry; who only began may soon have ended.
+            // Batch further reports into the same log entry. A worker that just started may finish
+            // soon.
             let until = match waiting.iter().all(ingest::only_begins) {
                 true => first + BEGUN_HELD,
                 false => taken_in.map_or(first, |at| at + between(&ctx, &node)),
             };
             if bytes < REPORTS_BYTES_MAX {
-                // Cancel-safe: the stream keeps a message that is not whole. What is there already is taken
-                // though the time is over.
+                // Cancel-safe: the stream keeps a partly received message. Messages that have
+                // already arrived are taken even after the deadline.
                 next = tokio::time::timeout_at(until, incoming.next()).await.ok();
             }
         }
-        // A later session of the node has taken over: what this one still says is old.
+        // If a newer session has taken over, this session's reports are stale.
         let is_newest = match is_silent {
             true => ctx.live.session(&node).is_some_and(|open| open.id == session),
             false => ctx.live.record_heartbeat(&node, session),
@@ -451,17 +458,18 @@ async fn take_reports(
         if !is_newest {
             break;
         }
-        // Its answers ended with its certificate or its node; so does what it sends.
+        // The response stream ends when the certificate expires or the node is removed; stop
+        // accepting reports then too.
         if caller.check(&ctx.replicated, wall_ms()).is_err() {
             waiting.clear();
             break;
         }
         let report = ingest::merge_reports(waiting.drain(..));
-        // In a box: sessions rest for most of the time, and there are many.
+        // Boxed to keep this future small: there are many sessions, and they are mostly idle.
         waiting.extend(Box::pin(ingest::ingest(&ctx.report_context(), &node, report)).await);
         taken_in = Some(tokio::time::Instant::now());
     }
-    // What came just before the end still counts.
+    // Apply the reports that arrived just before the session ended.
     if ctx.live.record_heartbeat(&node, session) && !waiting.is_empty() {
         let report = ingest::merge_reports(waiting);
         drop(Box::pin(ingest::ingest(&ctx.report_context(), &node, report)).await);
@@ -470,7 +478,7 @@ async fn take_reports(
     ctx.live.notify();
 }
 
-/// How long what a node tells may wait for more.
+/// Returns the batch interval for `node`'s reports.
 fn between(ctx: &SessionContext, node: &NodeName) -> Duration {
     let view = ctx.replicated.local_view();
     let chained = view.state.nodes.get(node).is_some_and(|node| !node.next.is_empty());

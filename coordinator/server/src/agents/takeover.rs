@@ -1,9 +1,10 @@
-//! A process that takes a node's session from one that may live is not believed at once.
+//! Applies a grace period when a process takes over a node's session from another process that may
+//! still be alive.
 //!
-//! A copy of an agent's directory finds the workers in it dead, and would say so of workers that run. A
-//! process that ended closes its connection, and one that lives takes its session back with its next
-//! heartbeat. So a newcomer waits: what it reports is not read, and it is told nothing, until the other has
-//! had its chance.
+//! An agent started from a copied state directory finds the workers listed there dead, and would
+//! report that although they are running. A process that has exited closes its connection, while a
+//! live one takes its session back on its next heartbeat. So the new process waits: its reports are
+//! not read and it is sent no work until the old one has had its chance.
 
 use std::time::Duration;
 
@@ -13,19 +14,20 @@ use runyard_types::NodeName;
 
 use super::context::SessionContext;
 
-/// Two heartbeats and what a busy host adds.
+/// The grace period: two heartbeats, plus slack for a busy host.
 const TIMEOUT: Duration = Duration::from_millis(2 * HEARTBEAT_MS + 1_000);
-/// Whoever drops its session because it was taken over is back within this.
+/// Time within which a live agent reconnects after dropping a session that was taken over.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Whether the session was not taken back by the process that had it before, whose session was `before`.
+/// Waits out the grace period. Returns `true` if the previous process, whose session was `before`,
+/// did not take the session back.
 pub(super) async fn pass(
     ctx: &SessionContext,
     node: &NodeName,
     session: u64,
     before: &SessionHandle,
 ) -> bool {
-    // Cancel-safe: a closed channel and a clock.
+    // Both branches are cancel-safe.
     tokio::select! {
         () = before.send.closed() => tokio::time::sleep(RECONNECT_TIMEOUT).await,
         () = tokio::time::sleep(TIMEOUT) => {}

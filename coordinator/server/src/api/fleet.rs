@@ -34,7 +34,7 @@ use crate::auth::authentication;
 use crate::cluster::blob_migration;
 use crate::context::ServerContext;
 
-/// The service.
+/// Implements the `Fleet` gRPC service.
 #[derive(Debug, Clone)]
 pub(crate) struct FleetService {
     ctx: ServerContext,

@@ -1,4 +1,4 @@
-//! Models, gates and deployments.
+//! The `Models` service: RPCs for models, gates and deployments.
 
 pub(super) mod lineage;
 mod view;
@@ -22,7 +22,7 @@ use crate::context::ServerContext;
 use crate::grpc_status::status;
 use crate::proposals::propose_idempotent;
 
-/// The service.
+/// Implements the `Models` gRPC service.
 #[derive(Debug, Clone)]
 pub(crate) struct ModelsService {
     ctx: ServerContext,
@@ -34,7 +34,7 @@ impl ModelsService {
     }
 }
 
-/// The gate that a target means: itself, or the one of the run.
+/// Resolves `target` to a gate task: the target itself, or the only gate of the run that it names.
 fn gate_task<'a>(state: &'a State, project: &str, target: &str) -> Result<&'a Task, Status> {
     let project = names::project(project)?;
     let found = names::target(state, &project, target)?;

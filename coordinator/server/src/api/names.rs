@@ -1,4 +1,4 @@
-//! The names in requests, parsed once at the edge.
+//! Parses and resolves the names in requests, once, at the API boundary.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +14,7 @@ fn invalid(error: impl std::fmt::Display) -> Status {
     Status::invalid_argument(error.to_string())
 }
 
-/// The project of a request; `default` where none is named.
+/// Parses a request's project name. An empty name means `default`.
 pub(super) fn project(text: &str) -> Result<ProjectName, Status> {
     if text.is_empty() {
         Ok(ProjectName::default_project())
@@ -40,7 +40,7 @@ pub(super) fn labels(texts: &[String]) -> Result<BTreeMap<String, String>, Statu
     texts.iter().map(|text| read(text).map_err(invalid)).collect()
 }
 
-/// A run by its name, `@last`, or a prefix of its uid that no other run has.
+/// Resolves a run by its name, `@last`, or a unique prefix of its UID.
 pub(super) fn run<'a>(
     state: &'a State,
     project: &ProjectName,
@@ -73,7 +73,7 @@ pub(super) fn run<'a>(
     Err(Status::not_found(format!("there is no run `{text}`; `runyard ps -a` lists them")))
 }
 
-/// What a target names, from the whole run down to one worker.
+/// The entity that a target refers to, from a whole run down to a single worker.
 #[derive(Debug)]
 pub(super) enum ResolvedTarget<'a> {
     Run(&'a Run),
@@ -85,7 +85,8 @@ pub(super) enum ResolvedTarget<'a> {
     Revision(Vec<&'a Task>),
 }
 
-/// Resolves `digits-42`, `digits-42/train`, `…[3]`, `…[seed=0]`, `….2`, `….2:0`, `digits@2`, `digits@2/replica[0]`.
+/// Resolves a target such as `digits-42`, `digits-42/train`, `…[3]`, `…[seed=0]`, `….2`, `….2:0`,
+/// `digits@2` or `digits@2/replica[0]`.
 pub(super) fn target<'a>(
     state: &'a State,
     project: &ProjectName,
@@ -105,7 +106,7 @@ pub(super) fn target<'a>(
     };
     if !head.contains('@') || head == "@last" {
         let run = run(state, project, head)?;
-        // `@last` and prefixes stand for the run's name.
+        // Replace `@last` or a UID prefix with the run's name.
         let full = format!("{}/{tail}", run.name);
         if let Some((stage, label)) = tail.strip_suffix(']').and_then(|open| open.split_once('['))
             && label.parse::<u32>().is_err()
@@ -125,7 +126,8 @@ pub(super) fn target<'a>(
     exact(state, project, text).ok_or_else(missing)
 }
 
-/// The replicas of `digits@2`; none of anything else.
+/// Returns the replicas of a revision such as `digits@2`, or an empty list if `text` names no
+/// revision.
 fn revision<'a>(state: &'a State, project: &ProjectName, text: &str) -> Vec<&'a Task> {
     let named = text.split_once('@').and_then(|(name, number)| {
         Some((DeploymentName::new(name).ok()?, number.parse::<u32>().ok()?))
@@ -152,7 +154,7 @@ fn exact<'a>(state: &'a State, project: &ProjectName, text: &str) -> Option<Reso
 }
 
 impl<'a> ResolvedTarget<'a> {
-    /// The tasks that are meant, in the order of the pipeline.
+    /// Returns the tasks that the target covers, in pipeline order.
     pub(super) fn tasks(&self, state: &'a State) -> Vec<&'a Task> {
         match self {
             Self::Run(run) => {

@@ -1,4 +1,4 @@
-//! What projects may hold at one time, and what they hold.
+//! The RPCs that set project quotas and list them with the current usage.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +14,7 @@ use crate::context::ServerContext;
 use crate::grpc_status::status;
 use crate::proposals::propose_idempotent;
 
-/// `gpus_held`: by all projects.
+/// Returns a project's quota and usage. `gpus_held` has the GPU usage of all projects.
 fn shown(
     ctx: &ServerContext,
     state: &State,
@@ -38,7 +38,8 @@ fn shown(
     }
 }
 
-/// Those of the projects that the caller may read, and that have a quota or hold something.
+/// Lists the quota and usage of each project that the caller may read and that has a quota or uses
+/// resources.
 pub(super) async fn list(
     ctx: &ServerContext,
     grants: &Grants,
@@ -75,7 +76,8 @@ pub(super) async fn set(
     let command = SetQuota { project: project.clone(), quota, principal: principal.name };
     propose_idempotent(&ctx.replicated, principal.key, Command::SetQuota(command)).await?;
     let view = ctx.replicated.local_view();
-    // Quotas may be set before anybody comes; so it is told, and not refused.
+    // A quota may be set before its project exists, so flag an unknown project instead of rejecting
+    // it.
     let is_new = !view.state.knows_project(&project) && ctx.store.chunk_count(&project) == 0;
     Ok(Quota { is_new, ..shown(ctx, &view.state, &view.state.gpus_held(), &project) })
 }

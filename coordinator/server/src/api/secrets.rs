@@ -1,4 +1,4 @@
-//! Secrets of projects: set, listed by name, removed. No call of a user answers with a value.
+//! The RPCs that set, list and remove project secrets. No user-facing RPC returns a secret's value.
 
 use runyard_leader::secrets::store::{name, set_secret};
 use runyard_pipeline::{Pipeline, SecretName, missing_secrets};
@@ -54,7 +54,8 @@ pub(super) async fn set(
         let key = command.key;
         let made =
             propose_idempotent(&ctx.replicated, principal.key, Command::SetSecret(command)).await;
-        // Else another sealing key came while it was on its way, and it is sealed with that one.
+        // If the encryption key was rotated while the proposal was in flight, retry with the new
+        // key.
         if made.is_ok() || ctx.replicated.local_view().state.sealing_key() == key {
             made?;
             break;
@@ -79,7 +80,7 @@ pub(super) async fn remove(
         .map(drop)
 }
 
-/// What is wrong with a pipeline whose stages are to be given secrets that the project does not have.
+/// Checks that the project has every secret that the pipeline's stages use.
 pub(super) fn check_known(
     state: &State,
     project: &ProjectName,

@@ -1,4 +1,4 @@
-//! Users, what they may do, and their tokens.
+//! The RPCs that manage users, their roles and their tokens.
 
 use runyard_proto::v1::{
     CreateTokenRequest, CreateTokenResponse, Grant, ListTokensRequest, ListTokensResponse,
@@ -32,7 +32,7 @@ pub(super) async fn remove_user(
     Ok(RemoveUserResponse {})
 }
 
-/// The longest life of a join token.
+/// Maximum lifetime of a join token.
 const JOIN_TTL_MS_MAX: u64 = 3_600_000;
 
 fn role(text: &str) -> Result<Role, Status> {
@@ -42,7 +42,7 @@ fn role(text: &str) -> Result<Role, Status> {
     })
 }
 
-/// The one project that is meant, if one is.
+/// Parses an optional project name. An empty string means no particular project.
 fn place(text: &str) -> Result<Option<ProjectName>, Status> {
     if text.is_empty() { Ok(None) } else { names::project(text).map(Some) }
 }
@@ -58,7 +58,8 @@ pub(super) fn grants(grants: &Grants) -> Vec<Grant> {
     all.map(|(project, role)| Grant { project, role: role.as_str().to_owned() }).collect()
 }
 
-/// What somebody is told who asks for one project: what a user may do elsewhere is not that one's business.
+/// Converts a user to a response. If `project` is set, shows only the user's grants for it, so that
+/// grants elsewhere are not revealed.
 fn shown(user: &entity::User, project: Option<&ProjectName>) -> User {
     let held = match project {
         None => grants(&user.grants),
@@ -118,7 +119,8 @@ pub(super) async fn create_token(
             "only the token of an agent says something of a node",
         ));
     }
-    // Asked for again, it is the same token: the one before was never seen, and would be good still.
+    // Derive the token from the idempotency key, so that a retry returns the same token. Otherwise
+    // the first token, which the client never saw, would stay valid.
     let call = principal.key.unwrap_or_else(RequestKey::generate);
     let (id, token, ttl, command) = match request.kind.as_str() {
         "user" => {
@@ -142,7 +144,8 @@ pub(super) async fn create_token(
             (id, token.expose(), ttl, command)
         }
         kind @ ("agent" | "peer") => {
-            // They let into the whole group, whatever project was named to get here.
+            // Join tokens grant access to the whole cluster, so they must not be authorized through
+            // a single project.
             if !request.project.is_empty() || !request.role.is_empty() {
                 return Err(Status::invalid_argument(format!(
                     "a token for an {kind} to join with is for no project and no role"
@@ -229,7 +232,7 @@ pub(super) async fn revoke_token(
     let project = place(&request.project)?;
     let view = ctx.replicated.linearizable_view().await.map_err(status)?;
     let id = token_id(&request.id);
-    // Whoever manages one project learns nothing of tokens that open others.
+    // A project's admin must learn nothing about tokens that give access to other projects.
     if project.is_some() && view.state.tokens.get(&id).is_none_or(|token| token.project != project)
     {
         return Err(Status::not_found(format!("there is no token `{id}` for this project alone")));
@@ -240,7 +243,8 @@ pub(super) async fn revoke_token(
         .map(drop)
 }
 
-/// The id of what may be a whole token: whoever finds one somewhere pastes it, and means it.
+/// Returns the token ID in `text`, which may be an ID or a whole token. A user who finds a leaked
+/// token can thus paste it to revoke it.
 fn token_id(text: &str) -> String {
     let user = text.parse().map(|token: UserToken| token.id);
     let id = user.or_else(|_| text.parse().map(|token: JoinToken| token.id));

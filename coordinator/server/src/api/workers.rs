@@ -1,5 +1,8 @@
-//! Ways into running workers: commands, and connections to ports. The agent comes for each with a ticket, as for the live
-//! end of a log; here its bytes and the user's are only handed on.
+//! The `Workers` service: tunnels into running workers, for executing commands and forwarding
+//! ports.
+//!
+//! The agent connects back for each tunnel with a ticket, as it does for live logs. The coordinator
+//! only relays bytes between the agent and the user.
 
 mod relay;
 mod target;
@@ -30,17 +33,18 @@ use crate::auth::authentication;
 use crate::context::ServerContext;
 use crate::grpc_status::status;
 
-/// Ways that are open at once: of all, and of one user.
+/// Limits on open tunnels: in total, and per user.
 const OPEN_MAX: usize = 2_048;
 const OPEN_OF_ONE_MAX: usize = 512;
-/// What has its place and nothing to prepare begins within this.
+/// How long to wait for a placed worker to start. A worker with nothing to prepare starts within
+/// this time.
 const SOON: Duration = Duration::from_secs(3);
-/// Messages on their way to a user.
+/// Maximum number of messages buffered for a user.
 const OUTGOING_MAX: usize = 4;
-/// An agent needs a moment; it may have to connect.
+/// Timeout for the agent to call back. It may have to open a connection first.
 const TIMEOUT: Duration = Duration::from_secs(15);
 
-/// The service.
+/// Implements the `Workers` gRPC service.
 #[derive(Debug, Clone)]
 pub(crate) struct WorkersService {
     ctx: ServerContext,
@@ -52,7 +56,7 @@ impl WorkersService {
         Self { ctx, open: FairLimiter::new(OPEN_OF_ONE_MAX, OPEN_MAX) }
     }
 
-    /// The worker that is meant; one that is about to run is waited for.
+    /// Resolves a target to a running worker, waiting briefly for a worker that is about to start.
     async fn place(
         &self,
         project: &ProjectName,
@@ -66,7 +70,7 @@ impl WorkersService {
             if let Some(place) = target::find(&view.state, project, target, rank)? {
                 return Ok(place);
             }
-            // An error is also that the state is gone.
+            // Treat a state that has shut down like a timeout.
             if !matches!(timeout_at(give_up, changes.changed()).await, Ok(Ok(()))) {
                 return Err(Status::failed_precondition(format!(
                     "{target} is being prepared; `runyard watch {target} --wait-for running` waits for it"
@@ -76,7 +80,7 @@ impl WorkersService {
         }
     }
 
-    /// Has the agent of the worker's node begin.
+    /// Asks the agent on the worker's node to open the tunnel, and waits for its stream.
     async fn call(&self, place: &WorkerLocation, errand: Errand) -> Result<AgentStream, Status> {
         let WorkerLocation { worker, node } = place;
         let away = || {

@@ -1,23 +1,27 @@
-//! What comes again and again is noted once, and then with its count: whoever asks for what he may not have, or for the same
-//! change over and over, must not fill the disk, nor bury what else is noted.
+//! Deduplicates audit records. A repeated record is written once, and again later with a count.
+//!
+//! A client that keeps sending a forbidden request, or the same change, must not fill the disk or
+//! bury other records.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use super::AuditRecord;
 
-/// For how long the same is only counted.
+/// How long duplicates of a written record are only counted.
 const PAUSE: Duration = Duration::from_secs(60);
-/// Calls of strangers that are told apart within that time; further ones are counted together. Their lines are what
-/// anybody can make without a token.
+/// Maximum number of distinct records from unauthenticated clients per `PAUSE`; further ones share
+/// one count. Anyone can cause these records without a token.
 const STRANGERS_MAX: usize = 32;
-/// The same for users and nodes, whom no stranger displaces; further ones are counted by who it was.
+/// Maximum number of distinct unsuccessful requests from users and nodes per `PAUSE`; further ones
+/// are counted per caller. Unauthenticated clients do not use up this budget.
 const KNOWN_MAX: usize = 256;
-/// Changes of one user by one call that are told apart in a day; further ones are counted.
+/// Maximum number of changes recorded individually per user, RPC and day; further ones are only
+/// counted.
 const CHANGES_MAX: u32 = 5_000;
 const DAY: Duration = Duration::from_secs(86_400);
 
-/// Who did what, or did not get it.
+/// The fields by which records count as duplicates.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
 struct DedupKey {
     user: String,
@@ -25,9 +29,10 @@ struct DedupKey {
     call: String,
     project: String,
     result: String,
-    /// Of a call that was carried out, or may have been: each is a change of its own.
+    /// Set only if the request was, or may have been, executed: each subject is then a separate
+    /// change.
     subject: String,
-    /// Of one that was: by which token, and what it said besides.
+    /// The token and the message; set only if the request succeeded.
     said: (String, String),
 }
 
@@ -52,7 +57,7 @@ impl DedupKey {
         self.user.is_empty()
     }
 
-    /// For what is told apart no more.
+    /// Returns the coarser key that is used once the limit on distinct records is reached.
     fn in_short(self) -> Self {
         let is_change = self.is_change();
         let Self { user, call, result, .. } = self;
@@ -65,25 +70,26 @@ impl DedupKey {
 struct DedupEntry {
     since: Instant,
     last: AuditRecord,
-    /// How often it came and was not noted.
+    /// Number of duplicates suppressed so far.
     times: u32,
 }
 
-/// What was noted of late.
+/// Tracks recently written records and counts their duplicates.
 #[derive(Debug, Default)]
 pub(super) struct AuditDeduplicator {
     known: BTreeMap<DedupKey, DedupEntry>,
-    /// Its keys, the oldest first.
+    /// The keys of `known`, oldest first.
     order: VecDeque<DedupKey>,
-    /// How many of them did not end well, of users and of strangers.
+    /// Number of entries for unsuccessful requests: from known callers (index 0) and from
+    /// unauthenticated clients (index 1).
     refusals: [usize; 2],
-    /// How many changes of each user, by each call, were told apart since `day` began.
+    /// Number of distinct changes per user and RPC since `day`.
     changes: BTreeMap<(String, String), u32>,
     day: Option<Instant>,
 }
 
 impl AuditDeduplicator {
-    /// What is to be noted now; nothing of what was noted a moment ago.
+    /// Returns `record` if it should be written now, or `None` if it was counted as a duplicate.
     pub(super) fn take(&mut self, record: AuditRecord, now: Instant) -> Option<AuditRecord> {
         let mut key = DedupKey::of(&record);
         if !self.known.contains_key(&key) && !self.has_room(&key, now) {
@@ -102,7 +108,8 @@ impl AuditDeduplicator {
         Some(record)
     }
 
-    /// Whether one more is told apart.
+    /// Returns whether `key` is within the limits on distinct records. A change is counted against
+    /// the daily limit.
     fn has_room(&mut self, key: &DedupKey, now: Instant) -> bool {
         if !key.is_change() {
             let most = if key.is_stranger() { STRANGERS_MAX } else { KNOWN_MAX };
@@ -116,12 +123,12 @@ impl AuditDeduplicator {
         *changes <= CHANGES_MAX
     }
 
-    /// When something may have to be noted though nothing comes.
+    /// Returns when the oldest entry expires, at which point its count may need writing.
     pub(super) fn due(&self) -> Option<Instant> {
         self.order.front().and_then(|key| Some(self.known.get(key)?.since + PAUSE))
     }
 
-    /// What was counted long enough.
+    /// Removes expired entries and returns summary records for those that had duplicates.
     pub(super) fn over(&mut self, now: Instant) -> Vec<AuditRecord> {
         let mut over = Vec::new();
         while self.due().is_some_and(|due| due <= now) {
@@ -130,7 +137,7 @@ impl AuditDeduplicator {
         over
     }
 
-    /// All that was counted.
+    /// Removes all entries and returns summary records for those that had duplicates.
     pub(super) fn all(&mut self) -> Vec<AuditRecord> {
         let mut all = Vec::new();
         while !self.order.is_empty() {
@@ -139,7 +146,7 @@ impl AuditDeduplicator {
         all
     }
 
-    /// Takes out the oldest.
+    /// Removes the oldest entry and returns its summary record, if it had duplicates.
     fn first(&mut self) -> Option<AuditRecord> {
         let key = self.order.pop_front()?;
         if !key.is_change() {
@@ -192,7 +199,7 @@ mod tests {
             (0..100_000).filter_map(|_| repeats.take(change("ci", "Submit", 0), now)).collect();
         lines.extend(repeats.over(now + PAUSE));
         assert_eq!(lines.iter().map(|line| line.times).collect::<Vec<_>>(), [1, 99_999]);
-        // Nor by changes that differ, and there is no end to those.
+        // An endless series of distinct changes is limited too.
         let noted = (0..100_000).filter_map(|n| repeats.take(change("ci", "Cancel", n), now));
         assert_eq!(noted.count(), CHANGES_MAX as usize + 1);
         for change in [change("ci", "SetUser", 1), change("ada", "Cancel", 1)] {
@@ -200,7 +207,7 @@ mod tests {
         }
         let refusal = record("ci", "10.1.0.1", "refused");
         assert_eq!(repeats.take(refusal.clone(), now), Some(refusal));
-        // The next day they are told apart again.
+        // The limit resets the next day.
         let next = now + DAY;
         repeats.over(next);
         let noted = (0..100).filter_map(|n| repeats.take(change("ci", "Cancel", n), next));
@@ -221,13 +228,13 @@ mod tests {
             assert_eq!(repeats.take(of(project), now), Some(of(project)));
             assert_eq!(repeats.take(of(project), now), None);
         }
-        // Nor does one user hide another.
+        // One user's flood does not hide another user either.
         for n in 0..1_000 {
             repeats.take(of(&format!("p-{n}")), now);
         }
         let eve = record("eve", "10.1.0.1", "refused");
         assert_eq!(repeats.take(eve.clone(), now), Some(eve));
-        // What may have been done is told apart by what it was done to.
+        // Requests that may have been executed are distinguished by subject.
         let mut repeats = AuditDeduplicator::default();
         for subject in ["ada", "eve"] {
             let left = AuditRecord { subject: subject.into(), ..record("bob", "10.1.0.1", "left") };

@@ -1,4 +1,4 @@
-//! The files: one a day, or more where a day has much to tell.
+//! Reads, writes and rotates the audit log's files: one per day, or several on a busy day.
 
 use std::io::{BufRead as _, BufReader, Read as _, Seek as _, SeekFrom, Write as _};
 use std::ops::RangeInclusive;
@@ -11,34 +11,35 @@ use runyard_support::wall_ms;
 
 use super::AuditRecord;
 
-/// The size from which the day goes on in another file.
+/// Size at which a day's log continues in a new file.
 const FILE_BYTES_MAX: u64 = 64 << 20;
-/// For how long they are kept.
+/// Retention period.
 const KEPT: Duration = Duration::from_secs(400 * 86_400);
-/// What all of them may have together. Neither strangers nor a user alone fill that within months: what comes too often is
-/// counted.
+/// Maximum total size of the files. Thanks to deduplication, neither unauthenticated clients nor a
+/// single user can fill this within months.
 pub(super) const FOLDER_BYTES_MAX: u64 = 4 << 30;
-/// Files that go when one is begun. A clock that is years ahead for a moment must not cost all of them.
+/// Maximum number of files deleted per rotation, so that a clock that briefly jumps years ahead
+/// does not delete them all.
 const REMOVED_MAX: usize = 2;
-/// No line is longer.
+/// Maximum line length.
 const LINE_BYTES_MAX: u64 = 64 << 10;
-/// Lines that are written at once.
+/// Maximum number of lines per write.
 const TOGETHER_MAX: usize = 64;
 const DAY_MS: u64 = 86_400_000;
 const ENDING: &str = ".jsonl";
 
-/// A file by its day, as in `2026-12-17`, and its number within that.
+/// Identifies a file by its day (such as `2026-12-17`) and its sequence number within that day.
 pub(super) type AuditFileId = (String, u32);
 
-/// Where lines are appended.
+/// Appends records to the current audit file, rotating as needed.
 #[derive(Debug)]
 pub(super) struct AuditFileWriter {
     dir: PathBuf,
     open: Option<(AuditFileId, File, u64)>,
     bytes_max: u64,
-    /// Whether files went for want of room: that is told once.
+    /// Whether files have been deleted because of the size limit. Used to log that only once.
     is_full: bool,
-    /// Whether the last line could not be written: that is told once.
+    /// Whether the last write failed. Used to log the failure only once.
     fails: bool,
 }
 
@@ -47,7 +48,7 @@ impl AuditFileWriter {
         Self { dir, open: None, bytes_max: FOLDER_BYTES_MAX, is_full: false, fails: false }
     }
 
-    /// Appends lines. Without a disk that takes them there is nobody to tell but the log.
+    /// Appends `records`. Write errors can only be logged.
     pub(super) fn write(&mut self, records: &[AuditRecord]) {
         let of_days = records.chunk_by(|one, next| one.at_ms / DAY_MS == next.at_ms / DAY_MS);
         for some in of_days.flat_map(|of_a_day| of_a_day.chunks(TOGETHER_MAX)) {
@@ -61,7 +62,7 @@ impl AuditFileWriter {
         }
     }
 
-    /// Appends lines of one day.
+    /// Appends records that all belong to the same day.
     fn append(&mut self, records: &[AuditRecord]) -> std::io::Result<()> {
         let Some(first) = records.first() else { return Ok(()) };
         let lines = records.iter().map(line).collect::<std::io::Result<String>>()?;
@@ -74,9 +75,9 @@ impl AuditFileWriter {
             self.open = Some(self.begin(today, lines.len() as u64)?);
         }
         let Some((_, file, bytes)) = &mut self.open else { return Ok(()) };
-        // In one piece, so that a reader finds whole lines.
+        // Use a single write, so that readers see whole lines.
         if let Err(error) = file.write_all(lines.as_bytes()) {
-            // It may have written a part: the next line begins a new one.
+            // The write may have been partial. Reopening the file terminates the torn line.
             self.open = None;
             return Err(error);
         }
@@ -84,7 +85,7 @@ impl AuditFileWriter {
         Ok(())
     }
 
-    /// The day's last file if it has room, else the next.
+    /// Opens the day's last file if `room` more bytes fit in it, otherwise the next file.
     fn begin(&mut self, today: String, room: u64) -> std::io::Result<(AuditFileId, File, u64)> {
         fs_err::create_dir_all(&self.dir)?;
         let known = list(&self.dir)?;
@@ -113,7 +114,7 @@ impl AuditFileWriter {
             let mut end = [0];
             file.seek(SeekFrom::End(-1))?;
             file.read_exact(&mut end)?;
-            // The line before was cut off.
+            // Terminate a torn last line.
             if end != *b"\n" {
                 file.write_all(b"\n")?;
                 bytes += 1;
@@ -123,8 +124,9 @@ impl AuditFileWriter {
     }
 }
 
-/// Removes of the `known` files in `dir` what is too old, and the oldest where they have more than `bytes_max`; `next` is
-/// written to. Whether any went for want of room.
+/// Deletes the oldest of the `known` files in `dir` if they have expired or the total exceeds
+/// `bytes_max`. Never deletes `next`, the file being written. Returns whether any was deleted
+/// because of the size limit.
 pub(super) fn make_room(
     dir: &Path,
     known: &[AuditFileId],
@@ -142,7 +144,7 @@ pub(super) fn make_room(
         }
         is_full |= is_much && old.0 >= oldest;
         total = total.saturating_sub(bytes(old));
-        // What can't be removed keeps nothing from being written.
+        // A failed deletion must not block writing.
         if let Err(error) = fs_err::remove_file(path(dir, old)) {
             tracing::warn!(%error, "an old audit file stays");
         }
@@ -150,7 +152,7 @@ pub(super) fn make_room(
     is_full
 }
 
-/// Gives the records of the files of these days to `take`, until that says no.
+/// Passes each record in the files for the days in `times_ms` to `take`, until it returns `false`.
 pub(super) fn read(
     dir: &Path,
     times_ms: RangeInclusive<u64>,
@@ -161,7 +163,7 @@ pub(super) fn read(
         let mut lines = BufReader::new(File::open(path(dir, &name))?);
         let mut line = Vec::new();
         while (&mut lines).take(LINE_BYTES_MAX).read_until(b'\n', &mut line)? > 0 {
-            // One that was cut off says nothing.
+            // Skip torn lines.
             if let Ok(record) = serde_json::from_slice(&line)
                 && !take(record)
             {
@@ -173,11 +175,11 @@ pub(super) fn read(
     Ok(())
 }
 
-/// One line. Control characters are escaped, also those that JSON leaves as they are: whoever looks at the file looks
-/// at it in a terminal.
+/// Serializes a record as one JSON line. Also escapes the control characters that JSON leaves
+/// alone, because these files are viewed in terminals.
 fn line(record: &AuditRecord) -> std::io::Result<String> {
     let mut json = serde_json::to_string(record)?;
-    // Nearly always: JSON itself escapes what stands before the space.
+    // Fast path: JSON already escapes the ASCII control characters below space.
     if json.bytes().all(|byte| byte < 0x7f) {
         json.push('\n');
         return Ok(json);
@@ -199,9 +201,9 @@ fn line(record: &AuditRecord) -> std::io::Result<String> {
     Ok(line)
 }
 
-/// The day of an instant, in UTC.
+/// Returns the UTC date of a timestamp.
 pub(super) fn day(at_ms: u64) -> String {
-    // humantime prints no year past 9999.
+    // `humantime` cannot format years after 9999.
     let at = UNIX_EPOCH + Duration::from_millis(at_ms.min(253_402_300_799_000));
     humantime::format_rfc3339_seconds(at).to_string().chars().take(10).collect()
 }
@@ -213,7 +215,7 @@ pub(super) fn path(dir: &Path, name: &AuditFileId) -> PathBuf {
     }
 }
 
-/// All files, the oldest first. What goes by other names is not ours.
+/// Lists the audit files in `dir`, oldest first. Files with other names are ignored.
 pub(super) fn list(dir: &Path) -> std::io::Result<Vec<AuditFileId>> {
     let entries = match fs_err::read_dir(dir) {
         Ok(entries) => entries,

@@ -24,46 +24,47 @@ use tokio::sync::watch;
 use self::deduplicator::AuditDeduplicator;
 use self::files::AuditFileWriter;
 
-/// Lines that may wait for the disk. What comes beyond is counted, and the count noted.
+/// Capacity of the write queue. Records that overflow it are dropped, and their number is recorded.
 const WAITING_MAX: usize = 4_096;
-/// What comes within this time is written together; a coordinator that is killed may not have written it.
+/// Records that arrive within this time are written as one batch. They may be lost if the
+/// coordinator is killed.
 const TOGETHER: Duration = Duration::from_millis(10);
 
-/// A line.
+/// One line of the audit log.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct AuditRecord {
     pub(crate) at_ms: u64,
-    /// Empty where nobody knows who it was.
+    /// Empty if the caller is unknown.
     pub(crate) user: String,
-    /// The id of the token.
+    /// The token's ID.
     pub(crate) token: String,
     pub(crate) address: String,
     pub(crate) call: String,
     pub(crate) project: String,
-    /// What it was about, as the caller named it.
+    /// The object of the request, as the caller named it.
     pub(crate) subject: String,
-    /// `ok`, `refused`, `failed` or `left`.
+    /// `ok`, `refused`, `failed`, or `left` if the caller did not wait for the response.
     pub(crate) result: String,
-    /// Why it did not end well, and what the call said besides its subject.
+    /// The error, if any, and request details other than the subject.
     pub(crate) message: String,
-    /// An id of its own.
+    /// A unique ID for this record.
     pub(crate) request: String,
-    /// How often, where the same came again and again.
+    /// Number of requests that this record stands for; more than 1 after deduplication.
     pub(crate) times: u32,
 }
 
-/// Which lines are wanted; what is empty does not matter.
+/// A filter on audit records. Empty fields match everything.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct AuditQuery {
     pub(crate) since_ms: u64,
     pub(crate) until_ms: u64,
     pub(crate) user: String,
     pub(crate) address: String,
-    /// A part of the call's name.
+    /// Case-insensitive substring of the RPC name.
     pub(crate) call: String,
     pub(crate) project: String,
-    /// A part of what it was about.
+    /// Case-insensitive substring of the subject.
     pub(crate) subject: String,
     pub(crate) result: String,
 }
@@ -88,21 +89,21 @@ impl AuditQuery {
     }
 }
 
-/// The audit of this coordinator.
+/// This coordinator's audit log, written by a background thread.
 #[derive(Debug)]
 pub(crate) struct AuditLog {
     dir: PathBuf,
-    /// `None` once it stops.
+    /// The write queue; `None` after shutdown.
     send: Mutex<Option<SyncSender<AuditRecord>>>,
-    /// Lines for which there was no room.
+    /// Number of records dropped because the queue was full.
     lost: std::sync::Arc<AtomicU32>,
-    /// Changes when lines were written.
+    /// Signalled after each write.
     written: watch::Receiver<()>,
     writer: Option<JoinHandle<()>>,
 }
 
 impl AuditLog {
-    /// Writes to files in `dir`, which is made with the first line.
+    /// Starts the writer thread. `dir` is created when the first record is written.
     pub(crate) fn open(dir: PathBuf) -> std::io::Result<Self> {
         let (send, receive) = sync_channel(WAITING_MAX);
         let lost = std::sync::Arc::<AtomicU32>::default();
@@ -114,7 +115,7 @@ impl AuditLog {
         Ok(Self { dir, send: Mutex::new(Some(send)), lost, written, writer: Some(writer) })
     }
 
-    /// Notes it soon; it waits for no disk.
+    /// Queues a record for writing. Never blocks on the disk.
     pub(crate) fn note(&self, record: AuditRecord) {
         let send = self.send.lock().unwrap_or_else(PoisonError::into_inner);
         if send.as_ref().is_none_or(|send| send.try_send(record).is_err()) {
@@ -122,13 +123,14 @@ impl AuditLog {
         }
     }
 
-    /// Where its files lie.
+    /// Returns the directory of the audit files.
     pub(crate) fn dir(&self) -> &Path {
         &self.dir
     }
 }
 
-/// Gives all lines of the files in `dir` that are wanted to `take`, oldest first, until that says no.
+/// Passes each record in `dir` that matches `query` to `take`, oldest first, until it returns
+/// `false`.
 pub(crate) fn read(
     dir: &Path,
     query: &AuditQuery,
@@ -141,7 +143,7 @@ pub(crate) fn read(
 impl Drop for AuditLog {
     fn drop(&mut self) {
         self.send.lock().unwrap_or_else(PoisonError::into_inner).take();
-        // What was noted is written before the process ends.
+        // Flush queued records before the process exits.
         if let Some(Err(_)) = self.writer.take().map(JoinHandle::join) {
             tracing::error!("the audit's writer had panicked");
         }
@@ -162,7 +164,7 @@ fn write(
         };
         let is_over = matches!(next, Err(RecvTimeoutError::Disconnected));
         if next.is_ok() {
-            // Whoever finds this thread at work need not wake it.
+            // Collect a batch. Senders need not wake this thread in the meantime.
             std::thread::sleep(TOGETHER);
         }
         let (now, more) = (Instant::now(), receive.try_iter().take(WAITING_MAX));

@@ -1,4 +1,4 @@
-//! What is known of a call when it begins, and what came of it.
+//! Builds a request's audit record from the request's details and its outcome.
 
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -15,10 +15,10 @@ use super::redact::redact;
 use super::{AuditLog, AuditRecord};
 use crate::rpc_policy::RpcPolicy;
 
-/// What of a text is kept, in characters: callers write them.
+/// Maximum length of a recorded text, in characters. These texts come from callers.
 const TEXT_MAX: usize = 400;
 
-/// What came of a call.
+/// The outcome of a request, for the audit log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum AuditOutcome {
     Ok,
@@ -27,7 +27,8 @@ pub(crate) enum AuditOutcome {
 }
 
 impl AuditOutcome {
-    /// By the head of gRPC's answer: one without a message has its status there.
+    /// Derives the outcome from gRPC response headers, which carry the status if the response has
+    /// no message.
     pub(crate) fn of_call(headers: &HeaderMap) -> Self {
         Status::from_header_map(headers).map_or(Self::Ok, |status| Self::of(&status))
     }
@@ -38,7 +39,8 @@ impl AuditOutcome {
             Code::PermissionDenied | Code::Unauthenticated => {
                 Self::Refused(status.message().to_owned())
             }
-            // It may show lines of the file that was sent: what is in there is the caller's business.
+            // Keep only the first line: the rest may quote the submitted file, whose contents are
+            // private to the caller.
             Code::InvalidArgument => {
                 let first = status.message().lines().next().unwrap_or_default();
                 Self::Failed(format!("invalid argument: {first}"))
@@ -59,7 +61,7 @@ impl AuditOutcome {
     }
 }
 
-/// What a service has to tell the audit of a call: it is left here while the call is under way.
+/// Details that a handler adds to the audit record while it processes a request.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct AuditDetails(Arc<Mutex<AuditDetailsInner>>);
 
@@ -70,12 +72,12 @@ struct AuditDetailsInner {
 }
 
 impl AuditDetails {
-    /// The last word counts.
+    /// Sets the detail text, replacing any earlier one.
     pub(crate) fn say(&self, text: String) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).text = text;
     }
 
-    /// What the call was about, where that has its name only now.
+    /// Sets the subject, for requests in which its name is known only after processing.
     pub(crate) fn about(&self, subject: String) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).subject = subject;
     }
@@ -85,25 +87,25 @@ impl AuditDetails {
     }
 }
 
-/// A call that is under way.
+/// The audit record of a request in progress.
 #[derive(Debug)]
 pub(crate) struct PendingAuditRecord {
     rule: &'static RpcPolicy,
     address: Option<IpAddr>,
     node: Option<NodeName>,
     authorization: Option<HeaderValue>,
-    /// Filled in when it is known.
+    /// Filled in once the caller is authenticated.
     pub(crate) user: String,
-    /// The id; also of one that came in a cookie.
+    /// The token's ID, whether it came in a header or a cookie.
     pub(crate) token: String,
     pub(crate) project: String,
     pub(crate) subject: String,
-    /// What else the message said.
+    /// The request's other audited fields.
     pub(crate) asked: String,
     pub(crate) told: AuditDetails,
-    /// Whether the caller may do it: before that, nothing is.
+    /// Whether the request was authorized. Nothing is executed before that.
     pub(crate) is_let_in: bool,
-    /// Where it is noted that the caller left: he may have got what he wanted.
+    /// The log in which to record a cancelled request, which may still have taken effect.
     audit: Option<Arc<AuditLog>>,
 }
 
@@ -136,7 +138,7 @@ impl PendingAuditRecord {
         }
     }
 
-    /// Notes how it ended, if that is to be noted.
+    /// Records the outcome. Refusals are always recorded; other outcomes only for audited RPCs.
     pub(crate) fn end(mut self, audit: &AuditLog, outcome: &AuditOutcome) {
         self.audit = None;
         match outcome {
@@ -150,13 +152,14 @@ impl PendingAuditRecord {
     }
 
     fn record(&self, result: &str, message: &str) -> AuditRecord {
-        // A secret that was cut off is one no more, but its first half tells much.
+        // Redact before truncating: a truncated secret is no longer recognized, but still reveals a
+        // lot.
         let short = |text: &str| redact(text).chars().take(TEXT_MAX).collect::<String>();
         let AuditDetailsInner { text, subject } = self.told.words();
         let subject = if subject.is_empty() { &self.subject } else { &subject };
         let told = [message.to_owned(), self.asked.clone(), text];
         let told: Vec<String> = told.into_iter().filter(|text| !text.is_empty()).collect();
-        // Of one that is good no more, or never was, the header tells it.
+        // For an expired or invalid token, take the ID from the header.
         let header = self.authorization.as_ref().and_then(|value| value.to_str().ok());
         let shown = header.and_then(UserToken::from_authorization);
         let shown = || shown.map(|token| token.id.as_str().to_owned()).unwrap_or_default();
@@ -179,7 +182,7 @@ impl PendingAuditRecord {
 
 impl Drop for PendingAuditRecord {
     fn drop(&mut self) {
-        // Only of those who were let in: of others nothing was done.
+        // Record only authorized requests; the others had no effect.
         if let Some(audit) = self.audit.take().filter(|_| self.is_let_in) {
             audit.note(self.record("left", "the caller did not wait for the answer"));
         }

@@ -1,11 +1,11 @@
-//! Secrets that callers put where none belongs, as a whole token in the place of its id.
+//! Redacts secrets that callers put in the wrong field, such as a whole token instead of its ID.
 
-/// What an id has at most; a secret is longer.
+/// Maximum length of a token ID. Secrets are longer.
 const ID_CHARS: usize = 16;
-/// How tokens begin, see `runyard_transport::token`.
+/// Token prefixes; see `runyard_transport::token`.
 const BEGINNINGS: [&str; 2] = ["runyard_", "ry1."];
 
-/// The text with each token's id, and without its secret.
+/// Returns `text` with each token's secret replaced by `…`. Token IDs are kept.
 pub(super) fn redact(text: &str) -> String {
     let (mut kept, mut rest) = (String::with_capacity(text.len()), text);
     let next = |rest: &str| {

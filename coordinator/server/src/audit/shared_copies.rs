@@ -1,5 +1,5 @@
-//! What each coordinator of a group has noted, once more beside the blobs that all share: so one that is lost, or was
-//! removed, takes none of it along.
+//! Mirrors each coordinator's audit log to the shared blob directory, so that the records survive
+//! the loss or removal of a coordinator.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader, Read as _, Seek as _, SeekFrom, Write as _};
@@ -15,19 +15,19 @@ use tokio_util::sync::CancellationToken;
 use super::AuditLog;
 use super::files::{AuditFileId, FOLDER_BYTES_MAX, list, make_room, path};
 
-/// In the blob store's folder; below it each coordinator has one, by its id.
+/// Subdirectory of the blob store. It contains one directory per coordinator, named by ID.
 const FOLDER: &str = "audit";
-/// What comes within this time is copied together. So much may be missing of one that ends without a word.
+/// Records written within this time are copied together. A crash may leave this much uncopied.
 const TOGETHER: Duration = Duration::from_secs(1);
-/// Between two tries while the folder can't be written to.
+/// Retry interval while the directory is not writable.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Where the notes of a coordinator lie beside the blobs in `store`.
+/// Returns the directory under `store` that mirrors coordinator `peer`'s audit log.
 pub(crate) fn beside_blobs(store: &Path, peer: u64) -> PathBuf {
     store.join(FOLDER).join(format!("{peer:016x}"))
 }
 
-/// Copies what `audit` notes to the folder `to`, until `stop` and what was noted before that.
+/// Mirrors `audit` to the directory `to` until `stop` is cancelled, then makes a final copy.
 pub(crate) fn copy_continuously(
     audit: &AuditLog,
     to: PathBuf,
@@ -38,7 +38,7 @@ pub(crate) fn copy_continuously(
         let (mut copying, mut failed) = (AuditLogMirror { from, to, done: BTreeMap::new() }, 0_u32);
         loop {
             written.mark_unchanged();
-            // Whoever notes has ended first, or this is to end before him.
+            // Make a final copy if the writer has exited, or if this task is stopped first.
             let is_last = stop.is_cancelled() || written.has_changed().is_err();
             let copied = tokio::task::spawn_blocking(move || (copying.catch_up(), copying)).await;
             let Ok((result, back)) = copied else { return };
@@ -56,13 +56,13 @@ pub(crate) fn copy_continuously(
                 return;
             }
             tokio::select! {
-                // Both cancel-safe: a token and a clock.
+                // Both branches are cancel-safe.
                 () = stop.cancelled() => continue,
                 () = tokio::time::sleep(if failed > 0 { RETRY_INTERVAL } else { TOGETHER }) => {}
             }
             if failed == 0 {
                 tokio::select! {
-                    // Both cancel-safe: a token and a value that is observed.
+                    // Both branches are cancel-safe.
                     () = stop.cancelled() => {}
                     _ = written.changed() => {}
                 }
@@ -71,30 +71,32 @@ pub(crate) fn copy_continuously(
     }
 }
 
-/// Files that only grow, and their copies.
+/// Copies append-only files incrementally.
 #[derive(Debug)]
 struct AuditLogMirror {
     from: PathBuf,
     to: PathBuf,
-    /// What of each file is copied, in bytes.
+    /// Bytes copied so far, per file.
     done: BTreeMap<AuditFileId, u64>,
 }
 
 impl AuditLogMirror {
     fn catch_up(&mut self) -> std::io::Result<()> {
-        // Else it would be a folder on a local disk, whose lines nobody finds, and in the way of the one to be mounted.
+        // If the store is not mounted, copying would create a local directory that no reader finds
+        // and that obstructs the mount.
         if !self.to.ancestors().nth(2).is_some_and(is_marked) {
             let away = "the folder of the blobs is not there; is it mounted?";
             return Err(std::io::Error::new(std::io::ErrorKind::NotFound, away));
         }
-        // Also where nothing was noted yet: a folder that is not there is missed by whoever reads.
+        // Create the directory even if there are no records yet, because readers report a missing
+        // one.
         fs_err::create_dir_all(&self.to)?;
         let own = list(&self.from)?;
         for name in &own {
             let bytes = fs_err::metadata(path(&self.from, name))?.len();
             let done = match self.done.get(name) {
                 Some(done) if *done <= bytes => *done,
-                // What is there after an error, the copy tells.
+                // After a restart or an error, derive the offset from the copy.
                 _ => self.copied(name, bytes)?,
             };
             if done == bytes {
@@ -112,8 +114,10 @@ impl AuditLogMirror {
         Ok(())
     }
 
-    /// How much of a file of so many `bytes` its copy has. That may begin with the lines of another, which is gone here. Then the
-    /// first line tells where this one begins: no other is like it.
+    /// Returns how many of a file's `bytes` are already in its copy.
+    ///
+    /// The copy may start with lines from an earlier file of the same name that no longer exists
+    /// locally. The current file is then located by its first line, which is unique.
     fn copied(&self, name: &AuditFileId, bytes: u64) -> std::io::Result<u64> {
         let copy = path(&self.to, name);
         let length = fs_err::metadata(&copy).map_or(0, |copy| copy.len());
@@ -124,7 +128,7 @@ impl AuditLogMirror {
         BufReader::new(File::open(path(&self.from, name))?).read_until(b'\n', &mut first)?;
         let (mut lines, mut line, mut at) = (BufReader::new(File::open(copy)?), Vec::new(), 0);
         while lines.read_until(b'\n', &mut line)? > 0 {
-            // It may have broken off there.
+            // The copy may end partway through that line.
             if first.starts_with(&line) {
                 return Ok(bytes.min(length - at));
             }
@@ -134,24 +138,26 @@ impl AuditLogMirror {
         Ok(0)
     }
 
-    /// Adds a part of a file to its copy.
+    /// Appends the byte range `part` of a file to its copy.
     fn append(&self, name: &AuditFileId, part: Range<u64>) -> std::io::Result<()> {
         let mut file = File::open(path(&self.from, name))?;
-        // After a power cut the copy would have more than the file, and what comes then would be taken for what it has.
+        // Fsync the source first. Otherwise the copy could be longer than the source after a power
+        // cut, and later records would be mistaken for already copied.
         file.sync_data()?;
         file.seek(SeekFrom::Start(part.start))?;
         let mut options = OpenOptions::new();
         let options = options.create(true).append(true).mode(0o600);
         let mut copy = options.open(path(&self.to, name))?;
         if part.start == 0 && copy.metadata()?.len() > 0 {
-            // The last line of the other file may have broken off.
+            // The earlier file's last line may be torn.
             copy.write_all(b"\n")?;
         }
         std::io::copy(&mut file.take(part.end - part.start), &mut copy)?;
         copy.sync_data()
     }
 
-    /// Removes what is too old or too much when a file begins: also of those that look after nothing any more.
+    /// Applies the retention limits when a new file starts. Covers every coordinator's mirror,
+    /// including those of coordinators that no longer exist.
     fn make_room(&self, next: &AuditFileId) {
         let all = self.to.parent().and_then(|folder| fs_err::read_dir(folder).ok());
         for folder in all.into_iter().flatten().flatten() {
@@ -181,7 +187,7 @@ mod tests {
         found
     }
 
-    /// A folder of blobs, as far as this goes.
+    /// Creates a minimal blob directory.
     fn store() -> tempfile::TempDir {
         let store = tempfile::tempdir().expect("a folder");
         fs_err::write(store.path().join("group"), "").expect("written");
@@ -214,7 +220,7 @@ mod tests {
             };
             tokio::time::timeout(Duration::from_secs(60), copied).await.expect("it is copied");
             note(&audit, &format!("the end of the {life}"));
-            // All that was noted is written when this has returned.
+            // Dropping the log flushes all records.
             drop(audit);
             stop.cancel();
             keeping.await.expect("no panic");
@@ -230,7 +236,8 @@ mod tests {
         let (from, to) = (dir.path().join("own"), beside_blobs(dir.path(), 7));
         fs_err::create_dir_all(&from).expect("a folder");
         let file = path(&from, &(files::day(wall_ms()), 0));
-        // The coordinator starts each time, and has lost its folder before the second.
+        // Each iteration simulates a restart. The coordinator loses its directory before the second
+        // one.
         for (text, all) in [
             ("ab", "ab"),
             ("c", "abc"),

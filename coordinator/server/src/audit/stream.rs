@@ -9,14 +9,15 @@ use tonic::Status;
 
 use super::{AuditQuery, AuditRecord, read};
 
-/// Entries that may wait for a slow reader.
+/// Number of entries buffered for a slow reader.
 pub(crate) const WAITING_MAX: usize = 256;
-/// The most that can be asked for as the newest: they are held together.
+/// Maximum `limit` when requesting the newest entries, which are all held in memory.
 const NEWEST_MAX: u32 = 100_000;
 
 pub(crate) type AuditEntryReceiver = mpsc::Receiver<Result<AuditEntry, Status>>;
 
-/// What a coordinator has noted in the files of a folder: its own, or what it has copied.
+/// Streams the matching audit records of coordinator `peer` from `dir`, which is either its own log
+/// or a mirror.
 pub(crate) fn of_folder(
     dir: &Path,
     peer: u64,

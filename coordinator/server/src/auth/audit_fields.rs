@@ -1,11 +1,13 @@
-//! What of a message the audit has besides its subject: the role that was given, and not only to whom.
+//! Formats request fields other than the subject for the audit log, such as the role granted to a
+//! user.
 
 use tonic::Status;
 
 use super::request_peek::{ProtoFieldValue, field, text};
 use crate::rpc_policy::AuditField;
 
-/// These fields of a message, as in `role admin, disabled no`; those that are not set say nothing.
+/// Formats the fields `tells` of an encoded message, as in `role admin, disabled no`. Unset fields
+/// are omitted.
 pub(super) fn format_fields(message: &[u8], tells: &[AuditField]) -> Result<String, Status> {
     let mut parts = Vec::new();
     for tell in tells {
@@ -35,7 +37,8 @@ pub(super) fn format_fields(message: &[u8], tells: &[AuditField]) -> Result<Stri
     Ok(parts.join(", "))
 }
 
-/// Quoted, unless it is a word: nobody adds a part by what he writes in another.
+/// Quotes `value` unless it is a plain word, so that a caller cannot forge one field by writing it
+/// inside another.
 fn plain(value: &str) -> String {
     let is_word = value.chars().all(|c| c.is_ascii_alphanumeric() || "-_.@".contains(c));
     if is_word { value.to_owned() } else { format!("{value:?}") }

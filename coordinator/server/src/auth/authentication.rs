@@ -14,26 +14,27 @@ use super::context::AuthContext;
 use crate::admission::address;
 use crate::audit::pending_record::AuditDetails;
 
-/// The caller of a user's service.
+/// The authenticated user behind a request.
 #[derive(Debug, Clone)]
 pub(crate) struct Principal {
     pub(crate) name: String,
-    /// The id of the token.
+    /// The token's ID.
     pub(crate) token: String,
-    /// What the token opens.
+    /// The token's permissions.
     pub(crate) grants: Grants,
-    /// Where a service tells the audit what only it knows.
+    /// Lets the handler add details to the audit record.
     pub(crate) told: AuditDetails,
-    /// That of the call, if it has one.
+    /// The request's idempotency key, if any.
     pub(crate) key: Option<RequestKey>,
 }
 
-/// What a token opens at this moment, by its id: for answers that go on while that may change.
+/// Returns the current permissions of the token with ID `token`. Used by streaming responses,
+/// during which permissions may change.
 pub(crate) fn grants_now(state: &State, token: &str) -> Grants {
     state.tokens.get(token).map(|token| state.grants_of(token)).unwrap_or_default()
 }
 
-/// The user behind a call. Whether the call is for it was judged at the door.
+/// Returns the user behind a request. The auth middleware has already authorized it.
 pub(crate) fn user<T>(
     replicated: &ReplicatedState,
     request: &Request<T>,
@@ -44,13 +45,14 @@ pub(crate) fn user<T>(
     Ok(Principal { told, key, ..principal })
 }
 
-/// The user whose token the metadata carries.
+/// Authenticates the bearer token in `metadata`.
 pub(crate) fn user_of(state: &State, metadata: &MetadataMap) -> Result<Principal, Status> {
     let value = metadata.get("authorization").and_then(|value| value.to_str().ok());
     user_by_header(state, value.ok_or_else(no_token)?)
 }
 
-/// The user whose token a caller at the door shows. Wrong ones are counted by address.
+/// Authenticates an `Authorization` header value for the middleware. Invalid tokens are
+/// rate-limited per address.
 pub(crate) fn admit(
     ctx: &AuthContext,
     extensions: &Extensions,
@@ -64,7 +66,8 @@ pub(crate) fn admit(
     let found = user_by_header(state, value);
     match &found {
         Ok(_) => ctx.auth_failures.record_success(from, id),
-        // One that is over was right: its owner has yet to notice.
+        // An expired or revoked token with the right secret is not a guess; its owner has just not
+        // noticed yet.
         Err(_) if token.as_ref().is_some_and(|token| verify_token(state, token).is_some()) => {}
         Err(_) => ctx.auth_failures.record_failure(from, id),
     }
@@ -75,9 +78,9 @@ pub(super) fn no_token() -> Status {
     Status::unauthenticated("no token was sent; run `runyard login`, or set RUNYARD_TOKEN")
 }
 
-/// The user whose token an `Authorization` header carries.
+/// Authenticates the token in an `Authorization` header value.
 pub(crate) fn user_by_header(state: &State, value: &str) -> Result<Principal, Status> {
-    // One text for all: whether a token exists is nobody's business.
+    // Use one message for every failure, so as not to reveal whether a token exists.
     let refused = || {
         Status::unauthenticated(
             "the token is unknown, expired or revoked, or its user is disabled; get a new one from an admin",
@@ -95,14 +98,14 @@ pub(crate) fn user_by_header(state: &State, value: &str) -> Result<Principal, St
     })
 }
 
-/// The user's token that has this id and secret, be it good or over.
+/// Returns the stored user token with this ID and secret, even if it has expired or been revoked.
 fn verify_token<'a>(state: &'a State, token: &UserToken) -> Option<&'a Token> {
     let known = state.tokens.get(token.id.as_str())?;
     let is_right = verify(TokenPurpose::User, &token.id, &token.secret, &known.hash);
     (known.kind == TokenKind::User && is_right).then_some(known)
 }
 
-/// What an agent is told whose connection has outlived its certificate.
+/// Returns the error for an agent whose certificate expired while its connection was open.
 pub(crate) fn certificate_over(node: &NodeName) -> Status {
     Status::unauthenticated(format!(
         "the certificate of node {node} is over, or not good yet by this coordinator's clock; it can only be renewed with it"

@@ -1,4 +1,4 @@
-//! What a call needs, and whether its caller has it: when it begins, and as long as it is open.
+//! Authorizes users' requests by role, both when a request starts and for as long as it stays open.
 
 use runyard_pipeline::{Pipeline, StageKind};
 use runyard_state::entity::{Grants, Role, Token, User};
@@ -9,12 +9,12 @@ use tonic::Status;
 
 use super::authentication::Principal;
 
-/// Where a role must hold.
+/// The scope in which the caller must hold a role.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum AuthzScope {
     Project(ProjectName),
     All,
-    /// In any project: the answer has only what the caller may see.
+    /// Any project. The response is filtered to what the caller may see.
     Somewhere,
 }
 
@@ -38,17 +38,18 @@ impl std::fmt::Display for AuthzScope {
     }
 }
 
-/// With what a user's call was let in. It is looked at again while the call is open.
+/// The token and required role with which a request was authorized. Rechecked while the request is
+/// open.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct AuthzContext {
-    /// The id of the token, whose secret was checked.
+    /// The ID of the token, whose secret has been verified.
     pub(crate) token: String,
-    /// `None`: whoever has a good token.
+    /// The required role; `None` accepts any valid token.
     pub(crate) role: Option<Role>,
     pub(crate) place: AuthzScope,
 }
 
-/// Whether a user's token opens anything at this moment.
+/// Returns whether a user token is currently valid: not revoked, not expired, and its user enabled.
 pub(super) fn is_good(state: &State, token: &Token) -> bool {
     let now = wall_ms();
     !token.revoked
@@ -57,10 +58,11 @@ pub(super) fn is_good(state: &State, token: &Token) -> bool {
 }
 
 impl AuthzContext {
-    /// Whether the call may begin, or go on.
+    /// Checks that the request may start or continue.
     ///
     /// # Errors
-    /// `Unauthenticated` where the token is good no more, `PermissionDenied` where it does not open this.
+    /// `Unauthenticated` if the token is no longer valid; `PermissionDenied` if it lacks the
+    /// required role.
     pub(crate) fn permit(&self, state: &State) -> Result<(), Status> {
         let token = state.tokens.get(&self.token).filter(|token| is_good(state, token));
         let token = token.ok_or_else(|| {
@@ -76,7 +78,8 @@ impl AuthzContext {
         }
     }
 
-    /// Where its own grants would do, for somebody who left out which project he means.
+    /// Returns a hint naming projects in which the caller does hold `role`, in case `--project` was
+    /// forgotten.
     fn elsewhere(&self, grants: &Grants, role: Role) -> String {
         if !matches!(self.place, AuthzScope::Project(_)) {
             return String::new();
@@ -90,8 +93,8 @@ impl AuthzContext {
         if good.is_empty() { String::new() } else { format!(", but is {}", good.join(" and ")) }
     }
 
-    /// Says what is missing and who can give it. It names nobody who is known in one project only: that there is such a
-    /// project is not everybody's business.
+    /// Builds an error that says which role is missing and who can grant it. It never names an
+    /// admin of only one project, because that would reveal that the project exists.
     fn refusal(&self, state: &State, token: &Token, role: Role) -> Status {
         let (name, place, role_word) = (&token.name, &self.place, role.as_str());
         let own = state.users.get(name).and_then(|user| place.role(&user.grants));
@@ -126,8 +129,8 @@ impl AuthzContext {
     }
 }
 
-/// Whether somebody may know of an event. What concerns the group is for those who may read all projects, and who has
-/// which token for its admins.
+/// Returns whether a user with `grants` may see `event`. Cluster-wide events require read access to
+/// all projects; token and user events require the admin role.
 pub(crate) fn sees(grants: &Grants, event: &Event) -> bool {
     let needed = match event.kind {
         EventKind::TokenCreated { .. }
@@ -141,8 +144,8 @@ pub(crate) fn sees(grants: &Grants, event: &Event) -> bool {
     grants.role_in(event.project.as_ref()) >= Some(needed)
 }
 
-/// Runs may move aliases and change what is served, which takes more than submitting. What a file says of gates does not
-/// guard them: whoever submits writes the file.
+/// Checks that the caller may run `pipeline`. Stages that move an alias or deploy require the
+/// operator role. Gates are no protection here, because the submitter writes the pipeline file.
 pub(crate) fn may_run(
     state: &State,
     principal: &Principal,

@@ -14,7 +14,8 @@ use tonic::{Extensions, Status};
 use super::authentication::{certificate_over, user_of};
 use crate::admission::storage_quota::check_stored;
 
-/// Whether a caller may touch a project's blobs: nodes by the work they hold there; users were judged at the door.
+/// Checks that the caller may access a project's blobs. A node must have work in the project. A
+/// user's role has already been checked by the auth middleware.
 pub(crate) fn blobs(
     replicated: &ReplicatedState,
     live: &LeaderSoftState,
@@ -49,6 +50,6 @@ pub(crate) fn blobs(
         )));
     }
     user_of(&view.state, metadata)?;
-    // What runs may always store its logs and results.
+    // The quota applies only to users: running work may always store its logs and results.
     if access == BlobAccess::Write { check_stored(replicated, store, project) } else { Ok(()) }
 }

@@ -13,12 +13,12 @@ use crate::metrics::counters::EventCounters;
 #[derive(Debug, Clone)]
 pub(crate) struct AuthContext {
     pub(crate) replicated: ReplicatedState,
-    /// Who asked this coordinator for what.
+    /// This coordinator's audit log.
     pub(crate) audit: Arc<AuditLog>,
-    /// What it takes on at once.
+    /// Limits on concurrent work.
     pub(crate) admission: Arc<AdmissionControl>,
-    /// Wrong tokens that it was shown.
+    /// Rate limiter for invalid tokens.
     pub(crate) auth_failures: Arc<AuthFailureLimiter>,
-    /// What has happened since it began.
+    /// Event counts since startup.
     pub(crate) counters: Arc<EventCounters>,
 }

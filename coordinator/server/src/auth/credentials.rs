@@ -4,10 +4,11 @@ use axum::http::HeaderMap;
 use axum::http::header::{AUTHORIZATION, COOKIE};
 use tonic::Status;
 
-/// `__Host-` makes browsers insist on TLS, on this very host and on the whole path.
+/// The `__Host-` prefix makes browsers require TLS, this exact host, and the path `/`.
 pub(crate) const COOKIE_NAME: &str = "__Host-runyard";
 
-/// The `authorization` value that a request carries, in the header or as our cookie.
+/// Returns the request's `Authorization` value, taken from the header or else built from the
+/// cookie.
 pub(crate) fn credentials(headers: &HeaderMap) -> Result<String, Status> {
     if let Some(value) = headers.get(AUTHORIZATION) {
         let text = value

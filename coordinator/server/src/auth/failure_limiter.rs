@@ -1,7 +1,9 @@
-//! Wrong tokens: whoever shows many is not listened to for a while (A42).
+//! Rate-limits failed authentication: an address that sends many invalid tokens is blocked for a
+//! while (A42).
 //!
-//! A token is too long to be guessed. This keeps whoever tries all the same from costing more than a look at his address,
-//! and it is why the log names him. Who was let in from there before still is: an office has one address.
+//! Tokens are too long to guess. The limiter reduces the cost of such attempts to an address
+//! lookup, and logs the address. Tokens that previously succeeded from a blocked address still
+//! work, because a whole office may share one address.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -11,48 +13,53 @@ use std::time::{Duration, Instant};
 use runyard_transport::{network_of, retry};
 use tonic::Status;
 
-/// So many wrong tokens an address may show in one go.
+/// Number of invalid tokens that an address may send in a burst.
 const FREE: u32 = 20;
-/// One of them is forgotten in this time.
+/// One failure is forgotten per this interval.
 const FORGOTTEN_IN: Duration = Duration::from_secs(3);
-/// An address with more to forget than this is not listened to.
+/// An address is blocked while its failures would take longer than this to be forgotten.
 const LISTENED_TO: Duration = FORGOTTEN_IN.saturating_mul(FREE - 1);
-/// Tokens that are remembered of an address.
+/// Maximum number of valid token IDs remembered per address.
 const AT_HOME_MAX: usize = 64;
-/// Addresses that are remembered.
+/// Maximum number of addresses tracked.
 const ADDRESSES_MAX: usize = 16_384;
 
-/// What each address has shown.
+/// Tracks authentication failures per address.
 #[derive(Debug, Default)]
 pub(crate) struct AuthFailureLimiter(Mutex<HashMap<IpAddr, AuthFailures>>);
 
 #[derive(Debug)]
 struct AuthFailures {
-    /// When all of its wrong tokens will be forgotten.
+    /// When all of the address's failures will have been forgotten.
     forgotten: Instant,
-    /// Whether the log has it.
+    /// Whether the block has been logged.
     is_told: bool,
-    /// The ids of right ones.
+    /// IDs of tokens that have authenticated from this address.
     at_home: Vec<String>,
 }
 
 impl AuthFailureLimiter {
-    /// Whether the token `id` of a caller at this address is looked at. Where none is known, the call came by no listener.
+    /// Checks whether the token `id` from address `from` may be verified at all. `from` is `None`
+    /// for requests that did not arrive through a listener.
+    ///
+    /// A blocked address has its tokens rejected unchecked, because admitting the valid ones would
+    /// be no limit at all. Accounts are never locked, or anyone who knew a token's ID could lock
+    /// out its owner.
     ///
     /// # Errors
-    /// `ResourceExhausted` with the time to come back.
+    /// `ResourceExhausted`, with a retry delay.
     pub(crate) fn check(&self, from: Option<IpAddr>, id: &str) -> Result<(), Status> {
         from.map_or(Ok(()), |ip| self.listen_at(ip, id, Instant::now()))
     }
 
-    /// Notes that a token was right.
+    /// Records a successful authentication.
     pub(crate) fn record_success(&self, from: Option<IpAddr>, id: &str) {
         if let Some(ip) = from {
             self.right_at(ip, id, Instant::now());
         }
     }
 
-    /// Notes that there is no such token, or that its secret is another one.
+    /// Records an unknown token or a wrong secret.
     pub(crate) fn record_failure(&self, from: Option<IpAddr>, id: &str) {
         if let Some(ip) = from {
             self.wrong_at(ip, id, Instant::now());
@@ -86,7 +93,8 @@ impl AuthFailureLimiter {
     fn wrong_at(&self, ip: IpAddr, id: &str, now: Instant) {
         let mut all = self.lock();
         let Some(shown) = entry(&mut all, network_of(ip), now) else { return };
-        // Whoever knows an id must not have as many tries at its secret as he likes.
+        // Remove the exemption, so that knowing a token's ID does not allow unlimited guesses at
+        // its secret.
         shown.at_home.retain(|known| known != id);
         let before = shown.forgotten.saturating_duration_since(now);
         let left = (before + FORGOTTEN_IN).min(FORGOTTEN_IN * FREE);
@@ -98,12 +106,13 @@ impl AuthFailureLimiter {
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<IpAddr, AuthFailures>> {
-        // Each section leaves it whole, so a panic elsewhere does not spoil it.
+        // Every critical section leaves the map consistent, so poisoning can be ignored.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// What is known of an address; `None` where there are too many who are not forgotten yet.
+/// Returns the entry for `network`, creating it if needed. Returns `None` if the table is full of
+/// addresses with recent failures.
 fn entry(
     all: &mut HashMap<IpAddr, AuthFailures>,
     network: IpAddr,
@@ -136,10 +145,11 @@ mod tests {
         assert!(!hears(office, "guess", begun) && !hears(office, "bob", begun));
         assert!(hears(office, "ada", begun), "she was let in from there before");
         assert!(hears(home, "bob", begun));
-        // A wrong secret for a known id costs it its place.
+        // A wrong secret for a known ID removes its exemption.
         auth_failures.wrong_at(office, "ada", begun);
         assert!(!hears(office, "ada", begun));
-        // However many there were, it is over soon; then there is one try at a time.
+        // However many failures there were, the block ends soon; then one attempt is allowed at a
+        // time.
         (0..1_000).for_each(|_| auth_failures.wrong_at(office, "guess", begun));
         let soon = begun + FORGOTTEN_IN;
         assert!(hears(office, "bob", soon));

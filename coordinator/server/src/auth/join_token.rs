@@ -1,6 +1,8 @@
-//! Join tokens at the doors: whom they let in, and the alarm when one comes that lets nobody in any more (A18).
+//! Verifies join tokens, and raises an alarm when a used, expired or revoked one is presented
+//! (A18).
 //!
-//! Only who has a token's secret raises an alarm: whoever guesses is refused, and leaves nothing behind.
+//! Only a caller who has the token's secret triggers an alarm. A wrong guess is rejected and leaves
+//! no event.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -18,24 +20,26 @@ use tonic::{Request, Status};
 
 use super::failure_limiter::AuthFailureLimiter;
 
-/// Between the first two alarms for one token; what comes meanwhile is counted, and told with the next. Each pause is
-/// twice as long as the one before: a host that starts again and again with a used token must not push everything else
-/// out of the events.
+/// Minimum interval between the first two alarms for a token. Uses in between are counted and
+/// reported with the next alarm.
+///
+/// The interval doubles each time, so that a host that keeps restarting with a used token does not
+/// push everything else out of the event log.
 const PAUSE_MIN: Duration = Duration::from_secs(60);
-/// The longest of these pauses.
+/// Maximum interval between alarms.
 const PAUSE_MAX: Duration = Duration::from_secs(86_400);
 
-/// A token that was shown and is well formed.
+/// A well-formed join token presented by a caller.
 #[derive(Debug, Clone)]
 pub(crate) struct PresentedToken {
     pub(crate) id: TokenId,
     pub(crate) hash: Digest,
-    /// By whom.
+    /// The caller's address.
     from: Option<IpAddr>,
 }
 
 impl PresentedToken {
-    /// The token with this id and secret, which came from there.
+    /// Parses a token's ID and secret, sent from address `from`.
     pub(crate) fn read(id: &str, secret: &str, from: Option<IpAddr>) -> Result<Self, Status> {
         let malformed = || Status::unauthenticated("the join token is malformed; copy it whole");
         let id = TokenId::parse(id).ok_or_else(malformed)?;
@@ -44,11 +48,11 @@ impl PresentedToken {
     }
 }
 
-/// Who showed a token, and as what he wanted to come in.
+/// The caller that presented a join token, and the name under which it asked to join.
 #[derive(Debug, Clone)]
 pub(crate) struct JoinRequester {
     pub(crate) address: String,
-    /// `None` for a coordinator.
+    /// The requested node name; `None` for a coordinator.
     pub(crate) asked: Option<NodeName>,
 }
 
@@ -60,7 +64,7 @@ impl JoinRequester {
     }
 }
 
-/// A door that tokens of one kind open, once each.
+/// Verifies single-use join tokens of one kind.
 #[derive(Debug, Clone)]
 pub(crate) struct JoinTokenVerifier {
     replicated: ReplicatedState,
@@ -78,15 +82,17 @@ impl JoinTokenVerifier {
         Self { replicated, auth_failures, kind, alarms: Arc::default() }
     }
 
-    /// What `runyard token create` is told to make.
+    /// Returns the argument of `runyard token create` for this kind of token.
     fn word(&self) -> &'static str {
         if self.kind == TokenKind::PeerJoin { "peer" } else { "agent" }
     }
 
-    /// The token, if it is over; `None` if it lets somebody in.
+    /// Verifies a token. Returns `None` if it is usable, or the stored token if it is used, expired
+    /// or revoked.
     ///
     /// # Errors
-    /// There is none of this kind with this secret, or too many such came from there.
+    /// Fails if no token of this kind has this secret, or if the address has sent too many invalid
+    /// tokens.
     pub(crate) fn look(&self, shown: &PresentedToken) -> Result<Option<Token>, Status> {
         let auth_failures = &self.auth_failures;
         auth_failures.check(shown.from, shown.id.as_str())?;
@@ -103,10 +109,11 @@ impl JoinTokenVerifier {
         Ok(why_over(known).map(|_| known.clone()))
     }
 
-    /// Tells that a token came which is over; what its bearer is to read.
+    /// Raises a rate-limited alarm for a token that is no longer usable, and returns the error for
+    /// the caller.
     pub(crate) fn alarm(&self, token: &Token, visitor: JoinRequester) -> Status {
         if let Some(times) = self.alarms.note(&token.id, Instant::now()) {
-            // He may be gone before it is written: that must not keep it from being told.
+            // Use a separate task, so that the alarm is committed even if the caller disconnects.
             drop(task::spawn(
                 "token-alarm",
                 raise_alarm(self.replicated.clone(), token.clone(), visitor, times),
@@ -169,21 +176,22 @@ fn refusal(token: &Token, word: &str) -> String {
     }
 }
 
-/// When it was told of which token. As many as there are tokens at most.
+/// Rate-limits alarms per token. Holds at most one entry for each token.
 #[derive(Debug, Default)]
 struct TokenAlarmLimiter(Mutex<BTreeMap<String, AlarmBackoff>>);
 
 #[derive(Debug)]
 struct AlarmBackoff {
     at: Instant,
-    /// Until it is told again, if it comes again.
+    /// Minimum delay before the next alarm.
     pause: Duration,
-    /// How often it came since.
+    /// Number of uses since the last alarm.
     since: u32,
 }
 
 impl TokenAlarmLimiter {
-    /// Notes that a token came. How often it did since it was last told, if it is time to tell it again.
+    /// Records a use of token `id`. If an alarm is due, returns the number of uses since the last
+    /// one.
     fn note(&self, id: &str, now: Instant) -> Option<u32> {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(told) = all.get_mut(id) else {

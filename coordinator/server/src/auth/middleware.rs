@@ -1,4 +1,5 @@
-//! The one place where callers are held to the rules, before a service sees the call.
+//! The auth middleware: the single place where every request is admitted, authorized and audited
+//! before a service sees it.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -27,18 +28,21 @@ use crate::audit::pending_record::{AuditOutcome, PendingAuditRecord};
 use crate::rpc_policy::{CALLS, CallerKind, ROUTES, RequiredRole, RoleScope, RpcPolicy, find};
 use crate::{admission, http_error};
 
-/// Holds all calls of gRPC services to the rules, and ends open ones when their caller may go on no longer.
+/// Wraps the gRPC services so that each request is checked against its policy, and open requests
+/// end when the caller loses access.
 pub(crate) fn calls(ctx: &AuthContext, services: Router) -> Router {
-    // Peers have a port of their own. Here their calls come to the door and no further: it says why.
+    // Peer RPCs are served on a separate port. Route them here only so that the middleware can
+    // reject them with an explanation.
     let peers = CALLS.iter().filter(|rule| rule.whom == CallerKind::Peers);
     let services = peers.fold(services, |services, rule| {
         services.route(rule.call, any(async || StatusCode::NOT_FOUND))
     });
-    // One count goes up for each call, not that of each part.
+    // Wrap the context in one `Arc`, so that each request increments one reference count instead of
+    // one per field.
     services.layer(from_fn_with_state(Arc::new(ctx.clone()), call))
 }
 
-/// Holds a route of HTTP to its rule.
+/// Wraps an HTTP route so that each request is checked against its policy.
 pub(crate) fn route<S: Clone + Send + Sync + 'static>(
     ctx: &AuthContext,
     path: &'static str,
@@ -53,7 +57,7 @@ async fn call(
     next: Next,
 ) -> Response<Body> {
     let Some(rule) = find(CALLS, request.uri().path()) else {
-        // A newer program may know more than this one.
+        // The client may be newer than this coordinator.
         return Status::unimplemented("this coordinator does not know the call").into_http();
     };
     let begun = Instant::now();
@@ -72,7 +76,8 @@ async fn call(
         CallerKind::UsersAndAgents(need) if !is_agent(request.extensions()) => {
             user(&ctx, rule, need, &mut request, &mut note).await.map(Some)
         }
-        // One that is not good from the start is the service's to refuse, or to let renew.
+        // If the certificate is invalid from the start, the service rejects the request or allows a
+        // renewal.
         CallerKind::Agents | CallerKind::UsersAndAgents(_) => {
             Ok(StreamOwner::of_connection(request.extensions())
                 .filter(|caller| caller.check(&ctx.replicated, wall_ms()).is_ok()))
@@ -89,7 +94,7 @@ async fn call(
         (Some(_), Ok(_)) => turn(&ctx, &mut request).await.map(Some),
         _ => Ok(None),
     };
-    // It is held until the answer begins.
+    // The processing permit is held until the response starts.
     let response = match caller.and_then(|caller| Ok((caller, turn?))) {
         Ok((Some(caller), _turn)) => {
             revocation::follow(&ctx.replicated, caller, next.run(request)).await
@@ -117,7 +122,7 @@ async fn visit(
     };
     let mut note = PendingAuditRecord::of(rule, &request, &ctx.audit);
     if let Some((before, _)) = path.split_once('{') {
-        // Which run it was, or whose log.
+        // Record the path parameter: the run or the log that was requested.
         note.subject = request.uri().path().strip_prefix(before).unwrap_or_default().to_owned();
     }
     let pass = match rule.whom {
@@ -128,14 +133,15 @@ async fn visit(
     let pass = match pass {
         Ok(pass) => pass,
         Err(status) => {
-            // The page asks before anybody has logged in, and after a cookie has gone: that is no try of anybody's.
+            // Do not audit requests without credentials. The status page sends them before login
+            // and after its cookie expires.
             if credentials::credentials(request.headers()).is_ok() {
                 note.end(&ctx.audit, &AuditOutcome::of(&status));
             }
             return http_error::refuse(status);
         }
     };
-    // A stream looks at it again.
+    // Streaming handlers use this to recheck access.
     if let Some(pass) = pass {
         request.extensions_mut().insert(pass);
     }
@@ -147,7 +153,7 @@ async fn visit(
     response
 }
 
-/// Who gets a cookie with this answer.
+/// Returns the user whose login cookie this response sets, if any.
 fn logged_in(ctx: &AuthContext, headers: &HeaderMap) -> Option<Principal> {
     let mut given = HeaderMap::new();
     given.insert(COOKIE, headers.get(SET_COOKIE)?.clone());
@@ -159,7 +165,8 @@ fn is_agent(extensions: &Extensions) -> bool {
     matches!(info.map(|info| &info.identity), Some(ClientIdentity::Agent { .. }))
 }
 
-/// The place of a call of users or newcomers. Agents need none, and what everybody may have costs nothing.
+/// Applies admission control to requests from users and joining hosts. Agents are exempt, and so
+/// are public routes, which are cheap.
 fn enter(
     ctx: &AuthContext,
     rule: &RpcPolicy,
@@ -170,7 +177,7 @@ fn enter(
         CallerKind::UsersAndAgents(_) => !is_agent(extensions),
         CallerKind::Everybody | CallerKind::Agents | CallerKind::Peers => false,
     };
-    // What came by no listener is a test's.
+    // Only tests send requests without a peer address.
     let Some(ip) = admission::address(extensions).filter(|_| is_counted) else { return Ok(None) };
     if !rule.gives_back {
         ctx.admission.check_memory()?;
@@ -181,14 +188,16 @@ fn enter(
     }
 }
 
-/// The turn of a call that is here. It is waited for when all is said, or whoever never ends would hold up the others.
+/// Reads the whole request body, then acquires a processing permit. In the other order, a client
+/// that never finishes its request would block others.
 async fn turn(ctx: &AuthContext, request: &mut Request) -> Result<OwnedSemaphorePermit, Status> {
     let body = std::mem::take(request.body_mut());
     *request.body_mut() = request_peek::whole(body).await?;
     ctx.admission.turn().await
 }
 
-/// Lets a user in, after a look at what the message asks for.
+/// Authenticates and authorizes a user's gRPC request, peeking at its first message to find the
+/// required role and project.
 async fn user(
     ctx: &AuthContext,
     rule: &RpcPolicy,
@@ -198,7 +207,7 @@ async fn user(
 ) -> Result<StreamOwner, Status> {
     let header = request.headers().get(AUTHORIZATION).and_then(|value| value.to_str().ok());
     let header = header.ok_or_else(authentication::no_token)?;
-    // Before anything is read that a stranger sends.
+    // Authenticate before reading any of the body.
     let principal = authentication::admit(ctx, request.extensions(), header)?;
     note.user.clone_from(&principal.name);
     let (mut need, mut place) = (need, AuthzScope::Somewhere);
@@ -237,7 +246,7 @@ async fn user(
     Ok(StreamOwner::User(pass))
 }
 
-/// Lets a user of HTTP in.
+/// Authenticates and authorizes a user's HTTP request.
 fn visitor(
     ctx: &AuthContext,
     need: RequiredRole,
@@ -273,7 +282,7 @@ fn pass(
     AuthzContext { token, role: need.role, place }
 }
 
-/// The project that a URI names.
+/// Returns the `project` query parameter of `uri`.
 fn asked(uri: &Uri) -> Result<String, Status> {
     #[derive(Deserialize)]
     struct ProjectParam {
@@ -284,7 +293,7 @@ fn asked(uri: &Uri) -> Result<String, Status> {
     query.map(|query| query.0.project).map_err(|error| Status::invalid_argument(error.to_string()))
 }
 
-/// `default` where none is named, as for the services.
+/// Parses a project name. An empty name means `default`, as it does in the services.
 fn project(text: &str) -> Result<ProjectName, Status> {
     match text {
         "" => Ok(ProjectName::default_project()),

@@ -1,4 +1,5 @@
-//! A look at the first message of a gRPC call: in which project it is, and what it is about.
+//! Peeks at the first message of a gRPC request, so that the middleware can read its project and
+//! subject.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -11,18 +12,18 @@ use hyper::body::{Frame, SizeHint};
 use runyard_transport::limits::MESSAGE_BYTES_MAX;
 use tonic::Status;
 
-/// What gRPC puts before each message: whether it is compressed, and its length.
+/// Length of the gRPC message prefix: a compression flag and the message length.
 pub(super) const PREFIX: usize = 5;
 
-/// How long it may take to come: the largest one over a slow line.
+/// Timeout for receiving the request; enough for the largest message on a slow link.
 const BODY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The first message, empty if none came, and the body as it was.
+/// Returns the first message (empty if there is none) and a body that replays the entire request.
 pub(super) async fn message(body: Body) -> Result<(Bytes, Body), Status> {
     message_within(body, BODY_TIMEOUT).await
 }
 
-/// The same body once all of it is here, for a call that says one thing.
+/// Buffers the entire body of a unary request.
 pub(super) async fn whole(body: Body) -> Result<Body, Status> {
     let late =
         |_| Status::deadline_exceeded(format!("the call was not said within {BODY_TIMEOUT:?}"));
@@ -53,7 +54,7 @@ async fn read(mut body: Body) -> Result<(Bytes, Body), Status> {
             })?,
             None => break None,
         };
-        // What is no data ends a body.
+        // A non-data frame (trailers) ends the body.
         let Ok(data) = frame.into_data() else { break None };
         held.extend_from_slice(&data);
     };
@@ -62,12 +63,13 @@ async fn read(mut body: Body) -> Result<(Bytes, Body), Status> {
     Ok((message, Body::new(ReplayBody { held, rest: body })))
 }
 
-/// Where the first message ends, once its length is known.
+/// Returns the end offset of the first message, or `None` if its prefix is incomplete.
 fn end(held: &[u8]) -> Result<Option<usize>, Status> {
     let Some((prefix, _)) = held.split_first_chunk::<PREFIX>() else { return Ok(None) };
     let [compressed, a, b, c, d] = *prefix;
     if compressed != 0 {
-        // No service here takes any, and what can't be read can't be judged.
+        // No service accepts compressed messages, and a message that cannot be read cannot be
+        // authorized.
         return Err(Status::unimplemented("compressed messages are not taken"));
     }
     let length = u32::from_be_bytes([a, b, c, d]) as usize;
@@ -79,7 +81,7 @@ fn end(held: &[u8]) -> Result<Option<usize>, Status> {
     Ok(Some(PREFIX + length))
 }
 
-/// A body whose beginning was read already.
+/// A body that replays the bytes already read, then continues with the rest.
 struct ReplayBody {
     held: Bytes,
     rest: Body,
@@ -109,7 +111,7 @@ impl hyper::body::Body for ReplayBody {
     }
 }
 
-/// A field as it lies in a message.
+/// The wire value of a protobuf field.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum ProtoFieldValue<'a> {
     Number(u64),
@@ -121,7 +123,8 @@ fn garbled() -> Status {
     Status::invalid_argument("the message cannot be read")
 }
 
-/// The last field of that number: of several, the last one counts.
+/// Returns the value of field `number`. If it occurs more than once, the last value wins, as in
+/// protobuf.
 pub(super) fn field(
     mut message: &[u8],
     number: u32,
@@ -139,7 +142,7 @@ pub(super) fn field(
                 ProtoFieldValue::Bytes(bytes)
             }
             5 => skip(&mut message, 4)?,
-            // Groups are of a time before this protocol.
+            // Protobuf groups are obsolete and not used in this protocol.
             _ => return Err(garbled()),
         };
         if key >> 3 == u64::from(number) {
@@ -170,7 +173,7 @@ fn varint(message: &mut &[u8]) -> Result<u64, Status> {
     Err(garbled())
 }
 
-/// A text of the message; empty where it has none.
+/// Returns string field `number`, or an empty string if it is absent.
 pub(super) fn text(message: &[u8], number: u32) -> Result<&str, Status> {
     match field(message, number)? {
         None => Ok(""),
@@ -179,7 +182,7 @@ pub(super) fn text(message: &[u8], number: u32) -> Result<&str, Status> {
     }
 }
 
-/// Whether a field has another value than that of one which is not there.
+/// Returns whether field `number` has a non-default value.
 pub(super) fn is_set(message: &[u8], number: u32) -> Result<bool, Status> {
     Ok(match field(message, number)? {
         None => false,
@@ -211,7 +214,7 @@ mod tests {
         assert_eq!((read(&bytes, 1), read(&bytes, 2)), ("vision".into(), "digits-1".into()));
         let is_set = |number| is_set(&bytes, number).expect("it can be read");
         assert_eq!((is_set(10), is_set(3), is_set(5)), (true, false, true));
-        // One that names two projects is in the second, for the service as well.
+        // If the project field occurs twice, the last value wins, both here and in the service.
         let other = LogsRequest { project: "speech".into(), ..LogsRequest::default() };
         bytes.extend(other.encode_to_vec());
         assert_eq!(read(&bytes, 1), "speech");

@@ -1,8 +1,9 @@
-//! Open calls end with what opened them: a revoked or expired token, a node that is no longer known, a
-//! certificate that ran out.
+//! Ends open requests when their credentials stop being valid: a token is revoked or expires, a
+//! node is removed, or a certificate expires.
 //!
-//! Callers are judged when a call begins. A stream may be open for days, so each call of gRPC is looked after until it
-//! ends: also where only what its caller may do has changed. (Streams of the status page do the same for themselves.)
+//! Callers are authorized when a request starts, but a stream may stay open for days. Each gRPC
+//! request is therefore rechecked until it ends, which also catches role changes. The status page's
+//! streams do their own rechecking.
 
 use std::future::Future as _;
 use std::pin::Pin;
@@ -21,10 +22,10 @@ use tonic::Status;
 
 use super::authorization::AuthzContext;
 
-/// How often a caller is looked up: what was revoked ends within a second.
+/// How often callers are rechecked, so that revocation takes effect within a second.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Who opened a call, as far as it can be looked up again.
+/// The caller of an open request, with the data needed to recheck its access.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum StreamOwner {
     User(AuthzContext),
@@ -32,7 +33,7 @@ pub(crate) enum StreamOwner {
 }
 
 impl StreamOwner {
-    /// The agent whose connection it is.
+    /// Returns the agent that owns the connection, if any.
     pub(crate) fn of_connection(extensions: &Extensions) -> Option<Self> {
         let info = extensions.get::<ConnectInfo>()?;
         let ClientIdentity::Agent { node, fingerprint } = &info.identity else { return None };
@@ -40,13 +41,14 @@ impl StreamOwner {
         Some(Self::Agent { node, fingerprint, not_after_ms: info.not_after_ms })
     }
 
-    /// Whether the call may go on; its secret was checked when it began.
+    /// Checks that the request may continue. The secret was verified when the request started.
     pub(crate) fn check(&self, replicated: &ReplicatedState, now_ms: u64) -> Result<(), Status> {
         let view = replicated.local_view();
         match self {
             Self::User(pass) => pass.permit(&view.state),
             Self::Agent { node, fingerprint, not_after_ms } => {
-                // One that was over from the start may renew: for that the service decides.
+                // A certificate that had expired before the request started may still renew; the
+                // service decides that.
                 let is_over = not_after_ms.is_some_and(|end| now_ms > end);
                 let known = view.state.nodes.get(node);
                 if !is_over && known.is_some_and(|one| one.fingerprint == *fingerprint) {
@@ -59,7 +61,7 @@ impl StreamOwner {
         }
     }
 
-    /// Why the call must end, once it must.
+    /// Waits until the caller loses access, and returns the error to send.
     async fn revoked(&self, replicated: &ReplicatedState) -> Status {
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -70,16 +72,16 @@ impl StreamOwner {
     }
 }
 
-/// Looks after a call from its beginning to the end of its answer.
+/// Runs the handler future `answer`, rechecking the caller's access until the response ends.
 pub(crate) async fn follow(
     replicated: &ReplicatedState,
     caller: StreamOwner,
     answer: impl Future<Output = Response<Body>>,
 ) -> Response<Body> {
     let response = tokio::select! {
-        // The call first: one that is answered at once costs no timer.
+        // Poll the handler first, so that an immediate response needs no timer.
         biased;
-        // Cut, it is dropped as if its client had left.
+        // On revocation the handler is dropped, as if the client had disconnected.
         response = answer => response,
         status = caller.revoked(replicated) => return status.into_http(),
     };
@@ -92,20 +94,20 @@ pub(crate) async fn follow(
     })
 }
 
-/// An answer that ends early when its caller may no longer have it.
+/// A response body that ends early if the caller loses access.
 struct RevocableBody {
     inner: Body,
     caller: StreamOwner,
     replicated: ReplicatedState,
-    /// The next look at the caller.
+    /// Time of the next access check.
     due: Instant,
-    /// Wakes an answer that has nothing to say.
+    /// Wakes an idle stream for the next check.
     timer: Option<Pin<Box<Sleep>>>,
     over: bool,
 }
 
 impl RevocableBody {
-    /// The last frame, which says why nothing follows.
+    /// Ends the body, and returns the trailers that carry `status`.
     fn end(&mut self, status: &Status) -> Result<Frame<Bytes>, axum::Error> {
         self.over = true;
         self.inner = Body::empty();
@@ -130,7 +132,7 @@ impl hyper::body::Body for RevocableBody {
         loop {
             let now = Instant::now();
             if now >= this.due {
-                // Also of an answer that never pauses.
+                // Check here so that a stream that is never idle is checked too.
                 (this.due, this.timer) = (now + POLL_INTERVAL, None);
                 if let Err(status) = this.caller.check(&this.replicated, wall_ms()) {
                     return Poll::Ready(Some(this.end(&status)));
@@ -152,7 +154,7 @@ impl hyper::body::Body for RevocableBody {
     }
 
     fn size_hint(&self) -> SizeHint {
-        // It may end early.
+        // The size is unknown, because the body may end early.
         SizeHint::default()
     }
 }
@@ -171,7 +173,8 @@ mod tests {
     use super::*;
     use crate::testing::TestServer;
 
-    /// No host is too slow for it: the calls have set their timers before the second begins, and timers go off in their order.
+    /// Does not depend on host speed: the requests set their timers before the one-second timeout
+    /// starts, and timers fire in order.
     #[tokio::test]
     async fn a23_what_was_revoked_ends_within_a_second() {
         const PROMISED: Duration = Duration::from_secs(1);

@@ -1,4 +1,5 @@
-//! Messages of calls that stay open for long, in pieces that cost their reader less.
+//! Splits request bodies at gRPC message prefixes, to reduce the memory that long-lived streams
+//! hold.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -8,18 +9,19 @@ use hyper::body::Frame;
 
 use super::request_peek::PREFIX;
 
-/// A body in whose frames the prefix of a message stands by itself.
+/// A body that yields each message's prefix in a separate frame.
 ///
-/// With the prefix tonic makes room for as many bytes as the message has, behind those that came with it. Of one that came in one piece
-/// that is twice its length, which is kept until the call ends: for months, of each agent.
+/// On reading a prefix, tonic reserves the message's length in addition to the bytes that arrived
+/// with the prefix. For a message in a single frame that is twice its length. The buffer is kept
+/// until the stream ends, which for each agent can be months.
 pub(super) struct SplitPrefixBody {
     rest: Body,
-    /// What came, and was not passed on yet.
+    /// Bytes received but not yet yielded.
     held: Bytes,
     is_prefix: bool,
-    /// Bytes until the prefix, or the message, is over.
+    /// Bytes left in the current prefix or message.
     left: usize,
-    /// Of the message, as far as its prefix was seen.
+    /// The message length, accumulated from the prefix bytes seen so far.
     length: u32,
 }
 
@@ -28,12 +30,12 @@ impl SplitPrefixBody {
         Self { rest, held: Bytes::new(), is_prefix: true, left: PREFIX, length: 0 }
     }
 
-    /// What is held, up to the end of the prefix or of the message.
+    /// Takes the buffered bytes up to the end of the current prefix or message.
     fn piece(&mut self) -> Bytes {
         let piece = self.held.split_to(self.left.min(self.held.len()));
         self.left -= piece.len();
         if self.is_prefix {
-            // Its last four bytes say it; what was there before falls out.
+            // The length is the prefix's last four bytes; earlier bytes are shifted out.
             let more = |length: u32, byte: &u8| (length << 8) | u32::from(*byte);
             self.length = piece.iter().fold(self.length, more);
         }
@@ -80,7 +82,7 @@ mod tests {
     #[tokio::test]
     async fn each_prefix_comes_by_itself_however_the_bytes_were_sent() {
         let mut sent = Vec::new();
-        // Where prefixes and messages end.
+        // End offsets of all prefixes and messages.
         let mut ends = Vec::new();
         for length in [300_u32, 0, 2] {
             sent.push(0);

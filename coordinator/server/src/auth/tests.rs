@@ -1,4 +1,5 @@
-//! Every row of the table, asked as the services are asked: by whoever has the role, and by whoever has not.
+//! Tests every row of the RPC policy table through the real router, with and without the required
+//! role.
 
 mod audit;
 mod non_users;
@@ -56,7 +57,7 @@ fn a21_each_method_and_each_route_has_a_row_and_each_row_is_one() {
     assert_eq!(routes, rows);
 }
 
-/// The door reads these fields by their numbers.
+/// The middleware reads these fields by number.
 #[test]
 fn a21_the_fields_that_rules_name_are_what_they_are_taken_for() {
     for rule in CALLS {
@@ -102,21 +103,22 @@ fn a21_the_fields_that_rules_name_are_what_they_are_taken_for() {
             let field = input.get_field(also.field).expect("a field");
             assert!(also.words.contains(field.name()), "{} of {}", field.name(), rule.call);
         }
-        // What is in a project says so to everybody: no call of one passes as a call of none.
+        // A request has a `project` field exactly if its policy is project-scoped, so none is
+        // authorized without regard to its project.
         let has_project = input.get_field_by_name("project").is_some();
         let looks = !matches!(need.scope, RoleScope::All | RoleScope::Somewhere);
         assert_eq!(has_project, looks, "{}", rule.call);
     }
 }
 
-/// A role, or none, and the project where it is held; all if that has no name.
+/// An optional role and the project in which it is held. An empty name means all projects.
 type RoleGrant = (Option<Role>, &'static str);
 
-/// A coordinator with people of all sorts.
+/// A coordinator with users of every role.
 struct AccessFixture {
     stage: TestServer,
     router: Router,
-    /// By who has them.
+    /// Tokens by user name.
     tokens: Mutex<BTreeMap<String, String>>,
 }
 
@@ -127,7 +129,8 @@ impl AccessFixture {
         Self { stage, router, tokens: Mutex::default() }
     }
 
-    /// Somebody with one role, or none, in a project or in all.
+    /// Returns the token of a user with `role` in project `place`, or in all projects if `place` is
+    /// empty.
     async fn token(&self, role: Option<Role>, place: &str) -> String {
         let name = format!("{}.{place}", role.map_or("none", Role::as_str));
         let name = name.trim_end_matches('.').to_owned();
@@ -156,7 +159,8 @@ impl AccessFixture {
         token.expose()
     }
 
-    /// How the call of a rule ends; its message is in project `place`, and has the field `also`.
+    /// Calls `rule`'s RPC in project `place` and returns the status code. If `also` is true, sets
+    /// the field that requires a further role.
     async fn call(&self, rule: &RpcPolicy, place: &str, also: bool, token: Option<&str>) -> Code {
         let mut message = DynamicMessage::new(method(rule).input());
         if message.descriptor().get_field_by_name("project").is_some() {
@@ -174,7 +178,7 @@ impl AccessFixture {
         code(&self.send(rule.call, &message, token, None).await)
     }
 
-    /// Sends a message as a client does; `info` is of its connection.
+    /// Sends a gRPC request. `info` describes its connection.
     async fn send(
         &self,
         call: &str,
@@ -207,7 +211,7 @@ impl AccessFixture {
         self.router.clone().oneshot(request).await.expect("it answers").status().as_u16()
     }
 
-    /// Who is refused and who is not, for a need.
+    /// Returns the grants that `need` should reject, and those that it should accept.
     fn people(need: RequiredRole, is_in_project: bool) -> (Vec<RoleGrant>, Vec<RoleGrant>) {
         let Some(role) = need.role else {
             return (Vec::new(), vec![(None, ""), (Some(Role::Viewer), OTHER)]);
@@ -244,7 +248,8 @@ async fn a21_each_call_is_refused_below_its_role_and_elsewhere_and_allowed_with_
     let mut asked = 0;
     for rule in CALLS {
         let (CallerKind::Users(need) | CallerKind::UsersAndAgents(need)) = rule.whom else {
-            // No user's token opens what is for others: see `others`, also for whom it is open.
+            // No user token grants access to RPCs for other kinds of caller. `non_users` tests who
+            // may call them.
             if rule.whom != CallerKind::Newcomers {
                 let code = world.call(rule, "", false, Some(&admin)).await;
                 assert!(is_refused(code), "{code:?}: {}", rule.call);
@@ -332,7 +337,7 @@ async fn a21_what_has_no_row_is_not_answered() {
         let code = Status::from_header_map(answer.headers()).map(|status| status.code());
         assert_eq!(code, Some(Code::Unimplemented), "{path}: {}", answer.status());
     }
-    // What MLflow's clients and debuggers look for, none of which is there.
+    // Paths that MLflow clients and debuggers probe for. None of them exists.
     for path in [
         "/api/2.0/mlflow/experiments/search",
         "/api/2.0/mlflow/runs/create",
@@ -353,7 +358,7 @@ async fn a21_what_has_no_row_is_not_answered() {
     }
 }
 
-/// `docs/reference/access.md` has the table between these.
+/// Markers around the generated table in `docs/reference/access.md`.
 const BEGIN: &str = "<!-- begin: printed from coordinator/server/src/rpc_policy.rs -->\n";
 const END: &str = "<!-- end -->\n";
 

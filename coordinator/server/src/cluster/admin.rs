@@ -1,4 +1,5 @@
-//! The group's coordinators as operators see and change them.
+//! Operator commands for the cluster's coordinators: status, removal, leadership transfer and
+//! certificate renewal.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -22,19 +23,19 @@ use super::membership::want_two;
 use crate::admission::disks::OK;
 use crate::grpc_status::status;
 
-/// A peer says something several times a second.
+/// A peer counts as silent after this long. Healthy peers send several messages per second.
 const SILENT_MS: u64 = 3_000;
-/// How long a removal may take before its caller is told to ask again.
+/// How long to wait for a removal before asking the caller to retry.
 const LEAVE_MAX: Duration = Duration::from_secs(10);
-/// How long a peer may take to make new certificates.
+/// Timeout for a peer to renew its certificates.
 const RENEW_MAX: Duration = Duration::from_secs(15);
-/// Between two looks at raft's members.
+/// Polling interval for Raft membership.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// What is said of one whose directory was made, and no more.
+/// Status message for a coordinator that has joined but never started.
 const NOT_STARTED: &str = "it has joined and never run: start it by the second command that was printed for it, or take it out with `runyard cluster remove`";
 
-/// The id that `cluster status` lists.
+/// Parses a coordinator ID, as listed by `cluster status`.
 pub(crate) fn peer_id(text: &str) -> Result<u64, Status> {
     u64::from_str_radix(text, 16).map_err(|_| {
         Status::invalid_argument(format!(
@@ -43,14 +44,17 @@ pub(crate) fn peer_id(text: &str) -> Result<u64, Status> {
     })
 }
 
-/// Whether a leader hears a peer, or is that one, as far as it knows: it may lead for a moment only.
+/// Returns whether `peer` is this leader or has been heard from recently. A new leader may not know
+/// that yet.
 pub(super) fn is_heard(ctx: &ClusterContext, peer: u64) -> bool {
     let clocks = ctx.replicated.clocks();
     peer == ctx.group.peer || clocks.silence_ms(peer, clocks.now()) <= SILENT_MS
 }
 
-/// For how long a peer was not heard that should be. Whoever leads hears all others. Whoever follows hears the leader alone,
-/// but when there is none, also those that look for the next one.
+/// Returns how long `peer` has been silent, if messages from it are overdue.
+///
+/// A leader expects messages from all peers. A follower hears only the leader, but without a leader
+/// it also expects the peers that campaign.
 fn silence_ms(replicated: &ReplicatedState, status: &PeerStatus, peer: u64) -> Option<u64> {
     let clocks = replicated.clocks();
     let silent_ms = clocks.silence_ms(peer, clocks.now());
@@ -68,8 +72,8 @@ fn is_led(status: &PeerStatus) -> bool {
     status.role == RaftRole::Leader || status.leader.is_some()
 }
 
-/// Why nobody can lead, as far as this peer hears the others, and what helps; `None` while there is a leader, or may be one
-/// in a moment.
+/// Returns a message with remedies if this peer cannot reach a quorum. Returns `None` if there is a
+/// leader or one can be elected.
 pub(crate) fn no_majority(replicated: &ReplicatedState) -> Option<String> {
     let status = replicated.status();
     let voters = &status.members.voters;
@@ -83,7 +87,8 @@ pub(crate) fn no_majority(replicated: &ReplicatedState) -> Option<String> {
     })
 }
 
-/// Who does not vote before a third one can, however long it has kept up: two that vote can't do without either.
+/// Returns the learner that will not be promoted until a third coordinator joins, even if it has
+/// caught up. A cluster with two voters cannot survive the loss of either.
 fn waiting(replicated: &ReplicatedState, state: &State, status: &PeerStatus) -> Option<u64> {
     let members = &status.members;
     let is_heard = |id: &&u64| silence_ms(replicated, status, **id).is_none();
@@ -93,7 +98,7 @@ fn waiting(replicated: &ReplicatedState, state: &State, status: &PeerStatus) -> 
     waits.then_some(*first)
 }
 
-/// How those of the peers are that were heard lately.
+/// Returns the health of those `peers` that have reported recently.
 fn healths(ctx: &ClusterContext, peers: impl Iterator<Item = u64>) -> BTreeMap<u64, PeerHealth> {
     let now = Instant::now();
     let of = |id: u64| match (&ctx.links, id == ctx.group.peer) {
@@ -104,7 +109,7 @@ fn healths(ctx: &ClusterContext, peers: impl Iterator<Item = u64>) -> BTreeMap<u
     peers.filter_map(|id| Some((id, of(id)?))).collect()
 }
 
-/// All that ever were in the group, by id.
+/// Returns the status of every coordinator that has ever been in the cluster, ordered by ID.
 pub(crate) fn views(ctx: &ClusterContext) -> Vec<PeerView> {
     let (view, status) = (ctx.replicated.local_view(), ctx.replicated.status());
     let clocks = ctx.replicated.clocks();
@@ -123,7 +128,7 @@ pub(crate) fn views(ctx: &ClusterContext) -> Vec<PeerView> {
         is_awaited.then(|| silence_ms(&ctx.replicated, &status, id)).flatten()
     };
     let role = |id: u64, peer: &Peer| match (peer.removed, status.members.has(PeerId(id))) {
-        // Its vote may still be needed: who reads that it is gone may stop it.
+        // Its vote may still be needed, and an operator who saw `removed` might stop it.
         (true, true) => "leaving",
         (true, false) => "removed",
         (false, _) if peer.halted_at > 0 => "halted",
@@ -134,7 +139,7 @@ pub(crate) fn views(ctx: &ClusterContext) -> Vec<PeerView> {
     };
     let is_put_back = |id| ctx.links.as_ref().is_some_and(|links| links.heard().is_behind(id));
     let is_untimely = |id| ctx.links.as_ref().is_some_and(|links| links.is_untimely(id));
-    // A token that nobody used in time lets nobody in any more.
+    // Ignore a replacement whose token expired unused.
     let replacement = |peer: &Peer| {
         let replacement = peer.replacement.clone()?;
         let token = view.state.tokens.get(&replacement.token);
@@ -156,10 +161,10 @@ pub(crate) fn views(ctx: &ClusterContext) -> Vec<PeerView> {
             trouble: match silent_ms {
                 _ if !peer.removed && is_put_back(*id) => put_back(&place),
                 Some(silent_ms) if is_untimely(*id) => untimely(silent_ms),
-                // It says where it is as soon as it runs.
+                // A coordinator announces its addresses as soon as it starts.
                 Some(_) if peer.addresses.is_empty() => NOT_STARTED.to_owned(),
                 Some(silent_ms) if is_led(&status) => lost(silent_ms, &place),
-                // What helps is said once, of the group: see `no_majority`.
+                // The remedy is given once for the whole cluster; see `no_majority`.
                 Some(silent_ms) => format!("it has not been heard for {} s", silent_ms / 1_000),
                 None => trouble(peer, off_ms.unwrap_or_default(), health, &place),
             },
@@ -177,13 +182,14 @@ pub(crate) fn views(ctx: &ClusterContext) -> Vec<PeerView> {
     peers.iter().map(shown).collect()
 }
 
-/// A coordinator that was always alone, which the state does not name.
+/// Returns the record for a coordinator that has always been standalone, and so is not in the
+/// replicated state.
 fn alone(group: &ClusterIdentity) -> Peer {
     let (addresses, version) = (group.addresses.clone(), VERSION.to_owned());
     Peer { addresses, version, state_version: STATE_VERSION, ..Peer::default() }
 }
 
-/// How another one takes a peer's place, or that one is about to.
+/// Returns advice on replacing a peer, or says that a replacement is pending.
 fn place(id: u64, is_replaced: bool) -> String {
     match is_replaced {
         true => "another one is to take its place".to_owned(),
@@ -200,7 +206,8 @@ fn lost(silence_ms: u64, place: &str) -> String {
     format!("it has not been heard for {seconds} s: start it again; if its disk is lost, {place}")
 }
 
-/// It may be well: whoever replaced it would lose a healthy one.
+/// Returns the message for a peer that is silent because a certificate is outside its validity
+/// period. The peer may be healthy, so this advises against replacing it right away.
 fn untimely(silence_ms: u64) -> String {
     format!(
         "it has not been heard for {} s, because a certificate is not good at this time: compare its clock with the others' before you replace it, see docs/guide/recover.md, \"One with a wrong clock\"",
@@ -208,7 +215,7 @@ fn untimely(silence_ms: u64) -> String {
     )
 }
 
-/// What is wrong with a peer, and what helps.
+/// Describes a peer's problems and their remedies. Empty if there are none.
 fn trouble(peer: &Peer, off_ms: i64, health: Option<&PeerHealth>, place: &str) -> String {
     if peer.removed {
         return String::new();
@@ -232,14 +239,14 @@ fn trouble(peer: &Peer, off_ms: i64, health: Option<&PeerHealth>, place: &str) -
     [clock, disk].into_iter().flatten().collect::<Vec<_>>().join("; ")
 }
 
-/// Why the others can't do without a voter: too few of them are heard, and so nothing could be changed any more, neither could
-/// another one be let in.
+/// Returns the reason why voter `peer` cannot be removed, if the remaining reachable voters would
+/// lack a quorum. The cluster could then commit nothing, not even a new member.
 fn wanted(replicated: &ReplicatedState, peer: u64, wants_two: bool) -> Option<String> {
     let status = replicated.status();
     let (leaving, stay): (Vec<u64>, Vec<u64>) =
         status.members.voters.iter().partition(|voter| **voter == peer);
     if stay.len() == 2 && !wants_two {
-        // The one that leads votes alone from then on.
+        // The leader becomes the only voter.
         return None;
     }
     let silent = stay.iter().find(|id| silence_ms(replicated, &status, **id).is_some())?;
@@ -252,8 +259,10 @@ fn wanted(replicated: &ReplicatedState, peer: u64, wants_two: bool) -> Option<St
     })
 }
 
-/// Takes a peer out of the group, for ever. When it has answered, the peer may be stopped: until then its vote may be
-/// needed, as that of one of two is. Asked again, it goes on waiting. Of two that are left, both vote only if that is wanted.
+/// Permanently removes a peer from the cluster. A repeated request resumes waiting for the removal.
+///
+/// The peer may be stopped only after this succeeds. Until then its vote may be needed, for example
+/// if it is one of two voters. If two coordinators remain, both vote only if `wants_two` is set.
 pub(crate) async fn remove(
     ctx: &ClusterContext,
     id: &str,
@@ -263,10 +272,10 @@ pub(crate) async fn remove(
     let peer = peer_id(id)?;
     let command = Command::RemovePeer(RemovePeer { peer, principal: principal.clone() });
     if peer == ctx.group.peer {
-        // Only a leader can tell when it is done.
+        // Only the leader can tell when a removal is complete, so transfer leadership first.
         let members = ctx.replicated.status().members;
         match members.voters.len() < 2 && members.learners.iter().any(|id| is_heard(ctx, *id)) {
-            // Who follows gets a vote when the state says that the only one that has any leaves.
+            // Marking the only voter as removed causes a learner to be promoted.
             true => drop(ctx.replicated.propose(command).await.map_err(status)?),
             false => transfer(ctx, &format!("{peer:016x}"), "")?,
         }
@@ -293,8 +302,7 @@ pub(crate) async fn remove(
     })
 }
 
-/// Lets the coordinator `to` lead, or if that is empty, another than `from`. Asked again after it worked, it changes
-/// nothing.
+/// Transfers leadership to coordinator `to`, or away from `from` if `to` is empty. Idempotent.
 pub(crate) fn transfer(ctx: &ClusterContext, from: &str, to: &str) -> Result<(), Status> {
     if !to.is_empty() {
         return transfer_to(ctx, peer_id(to)?);
@@ -329,7 +337,7 @@ fn transfer_to(ctx: &ClusterContext, peer: u64) -> Result<(), Status> {
     }
 }
 
-/// Has a coordinator make itself new certificates. Until when they hold.
+/// Asks a coordinator to renew its certificates. Returns their new expiry time.
 pub(crate) async fn renew_certificates(ctx: &ClusterContext, id: &str) -> Result<u64, Status> {
     let peer = peer_id(id)?;
     if peer == ctx.group.peer {

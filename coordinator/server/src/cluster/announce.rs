@@ -1,4 +1,4 @@
-//! Telling the group where this peer is.
+//! Announces this peer's addresses and version to the cluster.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,12 +16,13 @@ use tokio_util::sync::CancellationToken;
 use super::membership::has_left;
 use super::raft_transport::PeerTransport;
 
-/// Between two tries; a leader may have to be elected first.
+/// Retry interval. A leader may have to be elected first.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
-/// What one peer gets for its answer.
+/// Timeout for one peer's response.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
 
-/// Goes on until the state has this peer as it is now; then keeps the book at what the state says of others.
+/// Announces this peer until the replicated state has its current details, and keeps the address
+/// book in sync with that state.
 pub(crate) async fn announce(
     links: PeerTransport,
     replicated: ReplicatedState,
@@ -44,7 +45,8 @@ pub(crate) async fn announce(
             drop(view);
             return leave(&links, &replicated, &stop).await;
         }
-        // One that was halted and has taken over the others' state since is well again.
+        // A halted peer that has since installed the cluster's state is healthy again, and
+        // announces that.
         let is_told = known.is_some_and(|known| {
             known.halted_at == 0
                 && (&known.address, &known.addresses, &known.version, known.known_version())
@@ -62,7 +64,7 @@ pub(crate) async fn announce(
             tell(&links, &replicated, command).await;
         }
         tokio::select! {
-            // All cancel-safe: a token, a clock and a value that is observed.
+            // All branches are cancel-safe.
             () = stop.cancelled() => return,
             () = tokio::time::sleep(RETRY_INTERVAL) => {}
         }
@@ -75,11 +77,12 @@ pub(crate) async fn announce(
     }
 }
 
-/// Waits until raft does without this peer. It may not hear of it any more; then others say so.
+/// Waits until this peer is out of the Raft configuration. If it never receives that change, other
+/// peers tell it.
 async fn leave(links: &PeerTransport, replicated: &ReplicatedState, stop: &CancellationToken) {
     while !has_left(replicated, links.own().peer) {
         tokio::select! {
-            // All cancel-safe: tokens and a clock.
+            // All branches are cancel-safe.
             () = stop.cancelled() => return,
             () = links.left().cancelled() => return,
             () = tokio::time::sleep(RETRY_INTERVAL) => {}
@@ -88,7 +91,8 @@ async fn leave(links: &PeerTransport, replicated: &ReplicatedState, stop: &Cance
     links.note_left();
 }
 
-/// The leader hears it, whoever that is.
+/// Delivers the announcement to the leader: proposes it locally, and otherwise tries each peer in
+/// turn.
 async fn tell(links: &PeerTransport, replicated: &ReplicatedState, command: SetPeer) {
     let own = command.peer;
     let SetPeer { address, addresses, version, state_version, .. } = command.clone();

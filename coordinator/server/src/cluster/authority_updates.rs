@@ -9,12 +9,14 @@ use runyard_replication::ReplicatedState;
 use runyard_support::error_chain;
 use tokio_util::sync::CancellationToken;
 
-/// Between two tries to go by others.
+/// Retry interval after a failure to apply new CAs or keys.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
-/// Between two looks at the state: under load it changes all the time, and each look wakes a thread.
+/// Minimum interval between checks. Under load the state changes constantly, and each check wakes a
+/// thread.
 const REST: Duration = Duration::from_millis(100);
 
-/// Goes by what the state says, until the coordinator stops: with each change, it shows other certificates.
+/// Follows the CAs in the replicated state until the coordinator stops, reissuing this
+/// coordinator's certificates after each change.
 pub(crate) async fn follow(
     replicated: ReplicatedState,
     group: Arc<ClusterIdentity>,
@@ -39,14 +41,15 @@ pub(crate) async fn follow(
                 }
             }
         };
-        // Cancel-safe: a clock, and a value that is observed.
+        // Cancel-safe: it only sleeps and watches a value.
         if stop.run_until_cancelled(change).await != Some(true) {
             return;
         }
     }
 }
 
-/// Takes up what is newer, and has certificates made of new authorities unless these are shown.
+/// Adopts any newer CAs and encryption key. Renews this coordinator's certificates, unless the CAs
+/// are unchanged and `is_shown` says that the certificates are up to date.
 async fn take_over(
     replicated: &ReplicatedState,
     group: &ClusterIdentity,
@@ -82,7 +85,7 @@ mod tests {
     use crate::controllers::agent_certificates::{NEXT_AGENTS, pass};
     use crate::testing::TestServer;
 
-    /// Where one authority follows the other, step by step.
+    /// Produces the state at each step of a CA rotation.
     struct CaRotationFixture {
         old: Ca,
         new: Ca,
@@ -130,7 +133,8 @@ mod tests {
                 assert_eq!(pins, (shown, signs, trusted));
             }
         }
-        // After a power cut its log may end before what others had heard of it.
+        // After a power cut, the local log may be older than the CAs that this coordinator has
+        // already adopted.
         for revision in 1..=3 {
             let state = rotation.state(revision);
             let older = kept().newer(&state, folder.path(), "group", key).expect("it opens");
@@ -146,7 +150,8 @@ mod tests {
         let folder = tempfile::tempdir().expect("a folder");
         let stage = TestServer::going_on(CaRotationFixture::new().state(1), folder).await;
         let again = pass(stage.ctx.controller_context()).await.expect("it leads");
-        // By the authorities of before nobody is behind, and the next look would be a late one.
+        // Under the old CAs no agent looks outdated, so the next pass would otherwise be scheduled
+        // late.
         assert!(matches!(again, Requeue::After(pause) if pause == NEXT_AGENTS));
     }
 }

@@ -1,4 +1,5 @@
-//! A peer that follows keeps up with the blobs that the leader writes, so that it can take over at once.
+//! Keeps a follower's blob index up to date with the packs that the leader writes, so that it can
+//! take over immediately.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -6,14 +7,17 @@ use std::time::{Duration, Instant};
 use runyard_blobs::LocalStore;
 use tokio_util::sync::CancellationToken;
 
-/// Between two looks at the shared folder.
+/// Minimum polling interval for the shared directory.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
-/// A look in a folder of many packs takes longer: the pause is at least so many times as long.
+/// The pause between scans is at least this multiple of a scan's duration, which grows with the
+/// number of packs.
 const REST: u32 = 200;
-/// But never longer than this: whoever takes over has to read what came since.
+/// Maximum pause between scans. A new leader must first read everything written since its last
+/// scan.
 const REST_MAX: Duration = Duration::from_secs(120);
 
-/// Looks for new packs until `stop`. While this peer writes itself, there is nothing to look for.
+/// Polls for new packs until `stop` is cancelled. There is nothing to find while this peer is the
+/// writer.
 pub(crate) async fn follow(store: Arc<LocalStore>, stop: CancellationToken) {
     let (mut failed, mut is_first) = (0_u32, true);
     loop {
@@ -32,14 +36,15 @@ pub(crate) async fn follow(store: Arc<LocalStore>, stop: CancellationToken) {
             Err(_) => return,
         }
         tokio::select! {
-            // Both cancel-safe: a token and a clock.
+            // Both branches are cancel-safe.
             () = stop.cancelled() => return,
             () = tokio::time::sleep(pause) => {}
         }
     }
 }
 
-/// The pause after a look that took so long. The first one reads the indexes of all packs, and tells nothing of the next.
+/// Returns the pause after a scan that lasted `took`. The first scan reads every pack's index, so
+/// its duration does not predict later ones.
 fn pause(took: Duration, is_first: bool) -> Duration {
     if is_first { POLL_INTERVAL } else { took.saturating_mul(REST).clamp(POLL_INTERVAL, REST_MAX) }
 }

@@ -1,7 +1,8 @@
-//! A coordinator that has its blobs to itself moves them to a folder that others will see, while it serves.
+//! Migrates a standalone coordinator's blobs to a shared directory while it keeps serving.
 //!
-//! Almost all is copied first. Then its directory remembers the new folder, and the coordinator begins anew: what came since is
-//! copied by its start, when nobody writes. Where that finds no room, they stay where they were.
+//! Almost everything is copied first. The coordinator then records the new directory and restarts.
+//! Startup copies the remainder while nothing is writing. If that fails for lack of space, the
+//! blobs stay in the old directory.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -22,20 +23,21 @@ use tonic::Status;
 
 use super::context::ClusterContext;
 
-/// What is left to be copied while the coordinator does not serve.
+/// Maximum number of bytes left to copy while the coordinator is down.
 const REST_MAX: u64 = 256 << 20;
-/// Where more than that comes in each round, it does not get less.
+/// Maximum number of copy rounds. If more than `REST_MAX` is written during every round, the
+/// remainder never shrinks.
 const ROUNDS_MAX: usize = 8;
-/// Between two words of how far it is.
+/// Interval between progress reports.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The move of one coordinator's blobs, if there is any.
+/// The state of this coordinator's blob migration, if one is in progress.
 #[derive(Debug)]
 pub(crate) struct BlobMigration {
     home: PathBuf,
-    /// Where other coordinators are to be answered then.
+    /// The address on which the coordinator will listen for peers after the migration.
     peer_listen: SocketAddr,
-    /// Stops the coordinator.
+    /// Cancelling this stops the coordinator.
     stop: CancellationToken,
     way: Mutex<Option<MigrationProgress>>,
     is_done: AtomicBool,
@@ -45,7 +47,7 @@ pub(crate) struct BlobMigration {
 struct MigrationProgress {
     to: PathBuf,
     copied: CopyProgress,
-    /// Why it broke off; told once.
+    /// The error that ended the migration; reported once.
     failed: Option<String>,
 }
 
@@ -54,7 +56,8 @@ impl BlobMigration {
         Self { home, peer_listen, stop, way: Mutex::default(), is_done: AtomicBool::new(false) }
     }
 
-    /// The same after a start that could not copy the rest to a folder, for a reason of which whoever asked for it is told.
+    /// Records that startup failed to copy the remainder. `stayed` holds the target directory and
+    /// the error, which the next migration request receives.
     pub(crate) fn after(self, stayed: Option<(PathBuf, String)>) -> Self {
         let way = stayed.map(|(to, why)| MigrationProgress {
             to,
@@ -64,7 +67,7 @@ impl BlobMigration {
         Self { way: Mutex::new(way), ..self }
     }
 
-    /// Whether the coordinator has stopped to begin anew, with its blobs elsewhere.
+    /// Returns whether the coordinator stopped in order to restart with the new blob directory.
     pub(crate) fn is_done(&self) -> bool {
         self.is_done.load(Ordering::Acquire)
     }
@@ -73,7 +76,7 @@ impl BlobMigration {
         self.way.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether nothing is under way, as it is from now on.
+    /// Marks a migration as in progress. Returns `false` if one already was.
     fn begin(&self, to: &Path) -> bool {
         let mut way = self.way();
         let is_first = way.is_none();
@@ -82,7 +85,7 @@ impl BlobMigration {
         is_first
     }
 
-    /// Notes how far it is; whether it goes on.
+    /// Records progress. Returns whether copying should continue.
     fn note(&self, copied: CopyProgress) -> bool {
         if let Some(way) = self.way().as_mut() {
             way.copied = copied;
@@ -90,7 +93,7 @@ impl BlobMigration {
         !self.stop.is_cancelled()
     }
 
-    /// Copies until little is left, and has the coordinator begin anew.
+    /// Copies until little is left, then triggers a restart of the coordinator.
     fn carry(&self, from: &Path, to: &Path) -> Result<(), String> {
         let copying = StoreCopyOptions { from, to, making: &coming(to), in_use: true };
         for _ in 0..ROUNDS_MAX {
@@ -100,7 +103,7 @@ impl BlobMigration {
                 break;
             }
         }
-        // Stopped by somebody else, it is as if nobody had asked.
+        // If the coordinator is being stopped for another reason, abandon the migration.
         if !self.stop.is_cancelled() {
             remember(&self.home, to).map_err(|error| error_chain(&error))?;
             tracing::info!(to = %to.display(), "the blobs are copied; beginning anew with them there");
@@ -111,8 +114,8 @@ impl BlobMigration {
     }
 }
 
-/// Moves the blobs to the folder `dir`, and tells how far that is until it is done or its caller leaves: it goes on without him.
-/// Asked again after it broke off, it goes on from there.
+/// Migrates the blobs to `dir` and streams progress. The migration continues if the client
+/// disconnects. Repeating the request resumes an interrupted migration.
 pub(crate) async fn follow(
     ctx: ClusterContext,
     dir: String,
@@ -126,7 +129,8 @@ pub(crate) async fn follow(
                 return;
             }
             tokio::select! {
-                // Both cancel-safe: a token and a clock. Its caller asks again, and is answered by the next start.
+                // Both branches are cancel-safe. The client retries, and the restarted coordinator
+                // responds.
                 () = ctx.blob_migration.stop.cancelled() => return,
                 () = tokio::time::sleep(PROGRESS_INTERVAL) => next = ask(&ctx, &dir).await,
             }
@@ -183,7 +187,7 @@ async fn ask(ctx: &ClusterContext, dir: &str) -> Result<MoveBlobsResponse, Statu
         None => {}
     }
     check(ctx, &to).await?;
-    // Of two who ask at once, one begins it.
+    // Of two concurrent requests, only one starts the migration.
     if moving.begin(&to) {
         drop(task::spawn("move-blobs", carry(Arc::clone(moving), from, to)));
     }
@@ -202,12 +206,13 @@ async fn carry(moving: Arc<BlobMigration>, from: PathBuf, to: PathBuf) {
     }
 }
 
-/// What would keep the coordinator from starting with its blobs there is found while it serves.
+/// Checks, while the coordinator is still serving, that it will be able to restart with its blobs
+/// in `to`.
 async fn check(ctx: &ClusterContext, to: &Path) -> Result<(), Status> {
     let (to, group) = (to.to_owned(), ctx.group.id.clone());
     let moving = Arc::clone(&ctx.blob_migration);
     let checked = spawn_blocking(move || {
-        // A typing error, or a file server that is not mounted, would become a folder on a local disk.
+        // Otherwise a typo or an unmounted file server would result in a directory on a local disk.
         if let Some(above) = to.parent().filter(|above| !above.is_dir()) {
             return Err(format!(
                 "there is no folder {} on the coordinator's host: mount what is to be there, or make it first",
@@ -222,7 +227,7 @@ async fn check(ctx: &ClusterContext, to: &Path) -> Result<(), Status> {
         })?;
         let (home, is_alone, has_blobs) = (&moving.home, true, true);
         let sharer = SharedDirSetup { home, group: &group, is_alone, has_blobs };
-        // Its own disk may be full, or be so once all is copied.
+        // The local disk may be full now, or by the time everything is copied.
         prepare(home, &to).map_err(|error| error_chain(&error))?;
         sharer.claim(&to).map_err(|error| error_chain(&error))
     });
@@ -250,7 +255,7 @@ mod tests {
         let own = LocalStore::open(store_dir(&home)).expect("a store");
         own.put_blob(&ProjectName::default_project(), "from before").expect("written");
         drop(own);
-        // As it is left by one that begins anew. What is in the way stands for a disk that takes no more.
+        // Recreate the state just before the restart. The obstructing file simulates a full disk.
         let (identity, _) = load(&home).expect("it is there");
         let sharer =
             SharedDirSetup { home: &home, group: &identity.group, is_alone: true, has_blobs: true };
@@ -279,12 +284,12 @@ mod tests {
         let told = ask(&ctx.cluster_context(), &to).await.expect_err("they are not there");
         let parts = ["the blobs stay where they are", &to];
         assert!(parts.iter().all(|part| told.message().contains(part)), "{told}");
-        // Nor is anything copied while its own disk has no room to remember where.
+        // Nothing is copied either if the local disk has no space to record the new directory.
         let own = home.join("blobs.tmp");
         fs_err::create_dir(&own).expect("made");
         let told = ask(&ctx.cluster_context(), &to).await.expect_err("nothing can be written");
         assert!(told.message().contains("blobs.new"), "{told}");
-        // Once there is room, it goes on from there.
+        // Once there is space, the migration resumes.
         fs_err::remove_dir(own).expect("removed");
         fs_err::remove_file(in_the_way).expect("removed");
         ask(&ctx.cluster_context(), &to).await.expect("it begins");

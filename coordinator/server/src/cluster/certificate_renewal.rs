@@ -1,4 +1,5 @@
-//! The server's own certificates: made anew at each start, and while it runs once a third of them is left.
+//! Renews the server's own certificates. They are issued at every start, and again when a third of
+//! their lifetime remains.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -15,12 +16,13 @@ use tokio_util::sync::CancellationToken;
 
 use super::raft_transport::PeerTransport;
 
-/// The clock is looked at this often: it may be set, as soon after a start, and the host may sleep.
+/// How often to check the wall clock, which may be stepped (often soon after boot) or jump when the
+/// host is suspended.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
-/// The pause after a renewal that failed.
+/// Retry interval after a failed renewal.
 const RETRY_INTERVAL: Duration = Duration::from_secs(3_600);
 
-/// Why the server's own certificate was not renewed.
+/// An error renewing the server's own certificate.
 #[derive(Debug, thiserror::Error)]
 pub enum CertRenewalError {
     #[error("cannot make the server's certificate")]
@@ -33,27 +35,27 @@ pub enum CertRenewalError {
     Take(#[from] TlsConfigError),
 }
 
-/// Whom a certificate is for.
+/// The purpose of a certificate.
 #[derive(Debug)]
 pub(crate) enum CertificateSubject {
-    /// The port for users and agents, by its hosts.
+    /// The listener for users and agents, with its host names.
     Server(Vec<String>),
-    /// This coordinator among others: it shows the same one when it calls them.
+    /// The peer listener. The coordinator also presents this certificate when it connects to peers.
     Peer(PeerTransport),
 }
 
-/// The certificate of a listener.
+/// A listener's current certificate and the means to replace it.
 #[derive(Debug)]
 pub(crate) struct ListenerCertificate {
     holder: CertificateSubject,
     reloader: ListenerControl,
     validity: CertValidity,
-    /// What is told of it.
+    /// The status reported for this certificate.
     held: CertificateStatus,
 }
 
 impl ListenerCertificate {
-    /// The one that the listener has now: `identity`, made for `holder`.
+    /// Tracks the listener's current certificate, `identity`, which was issued for `holder`.
     pub(crate) fn new(
         holder: CertificateSubject,
         reloader: ListenerControl,
@@ -62,13 +64,13 @@ impl ListenerCertificate {
         Ok(Self { holder, reloader, validity: validity(identity)?, held: held(identity)? })
     }
 
-    /// Renews it if it is due at `now`. True: it was.
+    /// Renews the certificate if it is due at `now`. Returns whether it was renewed.
     pub(crate) fn tend(
         &mut self,
         authorities: &CaSet,
         now: SystemTime,
     ) -> Result<bool, CertRenewalError> {
-        // One that is not good yet was made while the clock was ahead.
+        // Also renew a certificate that is not yet valid; it was issued while the clock was ahead.
         let begins = UNIX_EPOCH + Duration::from_millis(self.validity.not_before_ms);
         if (begins..self.due()).contains(&now) {
             return Ok(false);
@@ -76,8 +78,9 @@ impl ListenerCertificate {
         self.renew(authorities, now).map(|()| true)
     }
 
-    /// New connections get the new one. Open ones live on, but for those of other coordinators where an authority is trusted
-    /// no more: what they showed may be from that one.
+    /// Issues a new certificate for new connections. Open connections are kept, except that peer
+    /// connections are closed when a CA is no longer trusted, because their certificates may come
+    /// from that CA.
     pub(crate) fn renew(
         &mut self,
         authorities: &CaSet,
@@ -99,7 +102,8 @@ impl ListenerCertificate {
         Ok(())
     }
 
-    /// Notes until when it holds, what its renewal came to, and how many have asked for that.
+    /// Publishes the certificate's expiry, any renewal error, and the number of renewal requests
+    /// handled.
     fn tell(&self, group: &ClusterIdentity, trouble: Option<String>, answers: u64) {
         let kind = match &self.holder {
             CertificateSubject::Server(_) => USERS,
@@ -119,7 +123,7 @@ fn validity(identity: &TlsIdentity) -> Result<CertValidity, CertRoleError> {
 
 fn held(identity: &TlsIdentity) -> Result<CertificateStatus, CertRenewalError> {
     let pin = |certificate| CaPin::of(certificate).map(|pin| pin.to_string());
-    // Its authority comes behind it.
+    // The issuing CA is second in the chain.
     let [own, authority, ..] = identity.chain.as_slice() else {
         return Err(CertRoleError::Unreadable.into());
     };
@@ -132,7 +136,7 @@ fn held(identity: &TlsIdentity) -> Result<CertificateStatus, CertRenewalError> {
     })
 }
 
-/// Tends it until the server stops, and makes another whenever somebody asks for it.
+/// Renews the certificate when it is due or on request, until the server stops.
 pub(crate) async fn run(
     mut certificate: ListenerCertificate,
     group: Arc<ClusterIdentity>,
@@ -142,7 +146,7 @@ pub(crate) async fn run(
     certificate.tell(&group, None, answered);
     loop {
         let asked = tokio::select! {
-            // Cancel-safe: a clock, a value that is observed, and a token.
+            // All branches are cancel-safe.
             () = tokio::time::sleep(pause) => answered,
             asked = group.certificates.asked(answered) => asked,
             () = stop.cancelled() => return,
@@ -188,7 +192,7 @@ mod tests {
 
     const DAY: Duration = Duration::from_secs(86_400);
 
-    /// The certificate that a new client is shown.
+    /// Returns the certificate that the server presents to a new client.
     async fn shown(target: &ClusterTarget) -> Vec<u8> {
         let stream = target.dial().await.expect("connected");
         let chain = stream.get_ref().1.peer_certificates().expect("a chain");
@@ -200,7 +204,7 @@ mod tests {
         let now = SystemTime::now();
         let ca = Ca::create("test", now - SERVER_LIFETIME).expect("a CA");
         let hosts = vec!["localhost".to_owned()];
-        // Less than a third of it is left, and it is good still.
+        // The certificate is still valid, with less than a third of its lifetime left.
         let begun = now - SERVER_LIFETIME / 3 * 2 - DAY;
         let old = ca.issue_server(&hosts, begun).expect("issued");
         let any = "127.0.0.1:0".parse().expect("an address");

@@ -1,4 +1,4 @@
-//! What the group's coordinators show, as each says of itself.
+//! Asks each coordinator which certificates it presents.
 
 use std::error::Error as _;
 use std::time::Duration;
@@ -11,25 +11,25 @@ use tonic::{Code, Status};
 
 use super::context::ClusterContext;
 
-/// How long a coordinator may take to answer.
+/// Timeout for one coordinator's response.
 const ANSWER_MAX: Duration = Duration::from_secs(3);
 
-/// A coordinator, and what it shows, or why nobody can tell.
+/// A coordinator and its certificates, or the reason why they could not be fetched.
 #[derive(Debug)]
 pub(crate) struct PeerCertificates {
     pub(crate) id: String,
-    /// For users and agents.
+    /// The address for users and agents.
     pub(crate) address: String,
     pub(crate) peer_address: String,
     pub(crate) shown: Result<ShownCertificates, String>,
 }
 
-/// All that have not left.
+/// Returns the certificates of all coordinators that have not been removed.
 pub(crate) async fn certificates(ctx: &ClusterContext) -> Vec<PeerCertificates> {
     let view = ctx.replicated.local_view();
     let mut peers = view.state.peers.clone();
     if !peers.contains_key(&ctx.group.peer) {
-        // It was always alone.
+        // A coordinator that has always been standalone is not in the replicated state.
         let addresses = ctx.group.addresses.clone();
         peers.insert_mut(ctx.group.peer, Peer { addresses, ..Peer::default() });
     }
@@ -48,7 +48,8 @@ pub(crate) async fn certificates(ctx: &ClusterContext) -> Vec<PeerCertificates> 
     join_all(asked).await
 }
 
-/// Of a connection that broke, the status itself says only that.
+/// Returns the error's message. For a broken connection it uses the source chain, because the
+/// status itself has no details.
 fn why(status: &Status) -> String {
     match status.source() {
         Some(cause) if status.code() == Code::Unknown => error_chain(cause),

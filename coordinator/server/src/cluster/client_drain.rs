@@ -1,8 +1,9 @@
-//! Callers go where they can be served.
+//! Drains clients from a coordinator that cannot reach a leader, so that they fail over to another.
 //!
-//! Agents and most users know all addresses of the group, but stay with a coordinator that answers. One that is cut off from
-//! the others, or was removed, answers and can do nothing for them: nodes would be taken for lost, and users would wait.
-//! Whoever knows no other one, or finds none, is answered all the same: an old state may be what he wants.
+//! Agents and most users know all of the cluster's addresses, but stay with any coordinator that
+//! responds. A partitioned or removed coordinator still responds but cannot serve them, so nodes
+//! would be marked lost and users would wait. Clients that know or can reach no other coordinator
+//! are still served, because they may want a stale read.
 
 use std::time::Duration;
 
@@ -14,13 +15,18 @@ use tokio_util::sync::CancellationToken;
 use super::raft_transport::PeerTransport;
 use super::router::LeaderInfo;
 
-/// Elections are over sooner.
+/// How long to be without a leader before draining. Elections finish sooner.
 const TIMEOUT: Duration = Duration::from_secs(3);
-/// Who serves nobody does not learn by their calls that the leader answers again: so often he asks by himself.
+/// How often to probe the leader while drained, since no forwarded requests reveal that it has
+/// recovered.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Serves them while there is a leader who answers, until this peer has `left` the group. One whose clock is years off hears
-/// the leader by connections of before, and can make none: each certificate is over for it, or not good yet.
+/// Admits multi-endpoint clients only while a leader is reachable, and until this peer has left the
+/// cluster.
+///
+/// Knowing the leader is not enough. A peer whose clock is off by years still hears the leader on
+/// existing connections, but cannot open new ones, because every certificate looks expired or not
+/// yet valid.
 pub(crate) async fn run(
     door: ListenerControl,
     leaders: watch::Receiver<LeaderInfo>,
@@ -33,14 +39,15 @@ pub(crate) async fn run(
         async move { links.answers(leader).await }
     };
     tokio::select! {
-        // Cancel-safe: what is admitted is said anew below, or the listener ends as well.
+        // Cancel-safe: admission is set again below, or the listener is stopping too.
         () = follow(admit, leaders, links.silent(), answers) => {}
         () = stop.cancelled() => {}
         () = links.left().cancelled() => door.admit_roaming(false),
     }
 }
 
-/// `answers` makes a call of this peer's own to a leader.
+/// Calls `admit` as the leader becomes unreachable or reachable. `answers` probes a leader with
+/// this peer's own request.
 async fn follow<F: Future<Output = bool>>(
     admit: impl Fn(bool),
     mut leaders: watch::Receiver<LeaderInfo>,
@@ -48,14 +55,15 @@ async fn follow<F: Future<Output = bool>>(
     answers: impl Fn(u64) -> F,
 ) {
     let mut heard = silent.subscribe();
-    // An error is that consensus has stopped.
+    // An error means that consensus has stopped.
     while until(&mut leaders, &mut heard, true).await.is_ok() {
         if timeout(TIMEOUT, until(&mut leaders, &mut heard, false)).await.is_ok() {
             continue;
         }
         let mut is_served = true;
         loop {
-            // Whoever made a call may have broken it. Only a leader that takes none of this peer's own is silent.
+            // A forwarded request may have failed because of its client. Only a failed probe shows
+            // that the leader is unreachable.
             let leader = leaders.borrow().peer;
             if let Some(leader) = leader
                 && answers(leader).await
@@ -77,7 +85,8 @@ async fn follow<F: Future<Output = bool>>(
     }
 }
 
-/// Until this peer is cut off from whoever leads, or is not.
+/// Waits until this peer is cut off from the leader (`cut` is true) or can reach it (`cut` is
+/// false).
 async fn until(
     leaders: &mut watch::Receiver<LeaderInfo>,
     silent: &mut watch::Receiver<Option<u64>>,
@@ -89,7 +98,7 @@ async fn until(
         if (leader.is_none() || is_silent) == cut {
             return Ok(());
         }
-        // Cancel-safe: both observe a value.
+        // Cancel-safe: both branches only watch a value.
         tokio::select! {
             changed = leaders.changed() => changed?,
             changed = silent.changed() => changed?,
@@ -117,7 +126,8 @@ mod tests {
         until(&mut led, &mut heard, true).await.expect("nobody leads");
     }
 
-    /// Has a call break that was handed on, and tells whether callers are served by the time that this has been looked into.
+    /// Simulates a failed forwarded request, and returns whether clients are still served after the
+    /// leader is probed.
     async fn is_served_after_a_broken_call(does_answer: bool) -> bool {
         let (_leaders, led) = watch::channel(LeaderInfo { term: 1, peer: Some(1), is_own: false });
         let (silent, (served, mut admitted)) = (watch::Sender::new(Some(1)), watch::channel(true));

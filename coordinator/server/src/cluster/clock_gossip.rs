@@ -1,7 +1,8 @@
-//! What peers tell each other of their wall clocks, and what one does whose own is wrong.
+//! Exchanges wall-clock readings between peers, and gives up leadership if this peer's clock is
+//! wrong.
 //!
-//! Each message says what its sender's clock shows. A peer that follows hears the leader only, so that one adds what it
-//! hears of the others.
+//! Every message carries its sender's time. Followers hear only the leader, so the leader also
+//! relays the other peers' readings.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,10 +11,10 @@ use std::time::{Duration, Instant};
 use runyard_proto::peer::{Envelope, PeerClock};
 use runyard_replication::{ClockSkewDetector, ReplicatedState, describe_skew};
 
-/// Between two times that a leader tells a peer of the others.
+/// How often the leader relays the other peers' readings to each peer.
 const INTERVAL: Duration = Duration::from_secs(2);
 
-/// Adds the time to what goes to a peer.
+/// Adds clock readings to the messages sent to one peer.
 #[derive(Debug)]
 pub(super) struct ClockGossipSender {
     clocks: Arc<ClockSkewDetector>,
@@ -37,7 +38,7 @@ impl ClockGossipSender {
     }
 }
 
-/// Takes in what others say of the time, and leaves leading to them while this peer's clock is wrong.
+/// Records the peers' clock readings, and keeps this peer from leading while its clock is wrong.
 #[derive(Debug, Clone)]
 pub(super) struct ClockGossipReceiver {
     replicated: ReplicatedState,

@@ -1,7 +1,9 @@
-//! The leader's comparison of the peers' states: one that has another than most stops, and the others go on.
+//! Detects state divergence. The leader compares digests of the peers' states, and halts any peer
+//! that disagrees with the majority.
 //!
-//! `apply` makes the same of the same log everywhere, unless a program or a machine is broken. Nobody would notice from
-//! outside: each peer would answer by what it has, and one day lead.
+//! `apply` is deterministic, so states diverge only through a software bug or a hardware fault.
+//! That would otherwise go unnoticed: the peer would serve its own state and eventually become
+//! leader.
 
 #[cfg(test)]
 mod tests;
@@ -21,19 +23,19 @@ use tokio_util::sync::CancellationToken;
 use super::context::ClusterContext;
 use super::raft_transport::PeerTransport;
 
-/// Between two comparisons, if anything was written in between.
+/// Interval between checks. A check runs only if something has been written since the last.
 const INTERVAL: Duration =
     if cfg!(test) { Duration::from_millis(100) } else { Duration::from_secs(300) };
-/// How long a peer may take for its digest. A large state takes a minute.
+/// Timeout for a peer's digest. Hashing a large state takes a minute.
 const ANSWER_MAX: Duration = Duration::from_secs(300);
 
-/// Compares as long as this peer leads.
+/// Runs consistency checks for as long as this peer is the leader.
 pub(crate) async fn run(ctx: ClusterContext, links: PeerTransport, stop: CancellationToken) {
     let mut changes = ctx.replicated.watch();
     let mut compared = ctx.replicated.local_view().index;
     loop {
         tokio::select! {
-            // All cancel-safe: a token, a clock and a value that is observed.
+            // All branches are cancel-safe.
             () = stop.cancelled() => return,
             () = tokio::time::sleep(INTERVAL) => {}
         }
@@ -43,13 +45,13 @@ pub(crate) async fn run(ctx: ClusterContext, links: PeerTransport, stop: Cancell
         }
         let halt = |peer, index| Command::HaltPeer(HaltPeer { peer, index });
         let others = ctx.replicated.status().members.voters.len() > 1;
-        // Until all know what follows from it, there is no use in it.
+        // A check is pointless until all peers support the `HaltPeer` command.
         if !others || ctx.replicated.local_view().state.admits(&halt(0, 0)).is_err() {
             compared = ctx.replicated.local_view().index;
             continue;
         }
         let looked = tokio::select! {
-            // Given up, it is as if it had not been begun.
+            // Cancel-safe: an abandoned check has no effect.
             () = stop.cancelled() => return,
             looked = compare(&ctx, &links) => looked,
         };
@@ -64,17 +66,17 @@ pub(crate) async fn run(ctx: ClusterContext, links: PeerTransport, stop: Cancell
     }
 }
 
-/// What comes of a comparison.
+/// The result of a consistency check.
 #[derive(Debug, PartialEq, Eq)]
 enum ConsistencyVerdict {
     Equal,
-    /// These have another state than most of the group.
+    /// These peers' states differ from the majority's.
     Odd(BTreeSet<u64>),
-    /// They differ, and no majority has the same: nobody can say who is right.
+    /// The states differ and none has a majority, so the correct one is unknown.
     Open,
 }
 
-/// Has all peers make a digest at the same entry.
+/// Has every peer compute a digest of its state at the same log index, and compares them.
 async fn compare(
     ctx: &ClusterContext,
     links: &PeerTransport,
@@ -85,7 +87,7 @@ async fn compare(
     let others = all.filter(|peer| **peer != own);
     let asked = join_all(others.map(async |peer| Some((*peer, ask(links, *peer, index).await?))));
     let made = tokio::task::spawn_blocking(move || state_digest(&marked.state));
-    // Whoever does not answer is away, or begins anew; the next time tells.
+    // A peer that does not respond is down or restarting; a later check covers it.
     let (own_digest, answers) = tokio::join!(made, asked);
     let Ok(own_digest) = own_digest else { return Ok(None) };
     let mut digests: BTreeMap<u64, Digest> = answers.into_iter().flatten().collect();
@@ -100,18 +102,19 @@ async fn compare(
     Ok(Some((index, verdict)))
 }
 
-/// A peer's digest, if it can be compared with this one's.
+/// Fetches a peer's digest at `index`. Returns `None` if it is unavailable or not comparable.
 async fn ask(links: &PeerTransport, peer: u64, index: u64) -> Option<Digest> {
     let mut client = links.client(peer).ok()?;
     let answer = client.digest(retry::request(DigestRequest { index }, ANSWER_MAX)).await;
     let answer = answer.ok()?.into_inner();
-    // Another version of the program may write the same state in another way.
+    // Another version of the binary may serialize the same state differently.
     let is_same = answer.version == VERSION;
     let bytes: [u8; 32] = answer.digest.as_ref().try_into().ok()?;
     is_same.then(|| Digest::from_bytes(bytes))
 }
 
-/// Only a majority of all who vote is right: so most of the group goes on, whoever is halted.
+/// Compares the digests. A state counts as correct only if a majority of all voters share it, so
+/// halting the other peers always leaves a quorum.
 fn judge(voters: &[u64], digests: &BTreeMap<u64, Digest>) -> ConsistencyVerdict {
     let votes = |digest: &Digest| voters.iter().filter(|p| digests.get(p) == Some(digest)).count();
     let Some(right) = digests.values().max_by_key(|digest| votes(digest)) else {
@@ -139,7 +142,7 @@ async fn act(
             "the coordinators have different states, and no majority has the same, so that none can be halted; keep a backup of each, and look at what they answer"
         ),
         ConsistencyVerdict::Odd(odd) => {
-            // This one last: it stops before the entry that says so.
+            // Halt this peer last, because it stops before applying its own halt entry.
             let (own, others): (Vec<u64>, Vec<u64>) =
                 odd.into_iter().partition(|peer| *peer == ctx.group.peer);
             for peer in others.into_iter().chain(own) {

@@ -21,16 +21,16 @@ pub(crate) struct ClusterContext {
     pub(crate) live: Arc<LeaderSoftState>,
     pub(crate) store: Arc<LocalStore>,
     pub(crate) group: Arc<ClusterIdentity>,
-    /// Who asked this coordinator for what.
+    /// This coordinator's audit log.
     pub(crate) audit: Arc<AuditLog>,
-    /// The way to the other coordinators, where there may be any.
+    /// The transport to the other coordinators; `None` if there can be none.
     pub(crate) links: Option<PeerTransport>,
-    /// What it takes on at once.
+    /// Limits on concurrent work.
     pub(crate) admission: Arc<AdmissionControl>,
-    /// What its disks have left.
+    /// Free space on this coordinator's disks.
     pub(crate) disks: Arc<DiskMonitor>,
-    /// Wrong tokens that it was shown.
+    /// Rate limiter for invalid tokens.
     pub(crate) auth_failures: Arc<AuthFailureLimiter>,
-    /// The way of its blobs to a folder that others share.
+    /// The migration of blobs to a shared directory.
     pub(crate) blob_migration: Arc<BlobMigration>,
 }

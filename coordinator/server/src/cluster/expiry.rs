@@ -10,17 +10,18 @@ use runyard_replication::ReplicatedState;
 use runyard_state::entity::{Grants, Liveness};
 use runyard_transport::ca::Ca;
 
-/// A node's certificate is renewed ten days before its end. With so much left, that has failed for days.
+/// Warning threshold for node certificates. They are renewed ten days before expiry, so with this
+/// little left, renewal has been failing for days.
 const NODE_MS: u64 = 5 * DAY_MS;
 
-/// Until when each certificate holds that this coordinator knows of: kind, name, and its last instant.
+/// Returns the kind, name and expiry time of every certificate that this coordinator knows.
 pub(crate) fn ends(
     replicated: &ReplicatedState,
     live: &LeaderSoftState,
     group: &ClusterIdentity,
 ) -> Vec<(&'static str, String, u64)> {
     let authorities = group.authorities();
-    // Of two that have one name, a series for each would be refused by whoever collects them.
+    // Deduplicate by name, because a metrics scraper would reject two series with the same labels.
     let ends: BTreeMap<String, u64> = authorities.all().filter_map(Ca::first_end).collect();
     let mut all: Vec<_> = ends.into_iter().map(|(name, end)| ("authority", name, end)).collect();
     let (own, name) = (group.certificates.all(), format!("{:016x}", group.peer));
@@ -29,7 +30,7 @@ pub(crate) fn ends(
     all
 }
 
-/// Nodes that are connected, and until when their certificates hold.
+/// Returns the connected nodes and the expiry times of their certificates.
 fn nodes(
     replicated: &ReplicatedState,
     live: &LeaderSoftState,
@@ -43,7 +44,8 @@ fn nodes(
     ends.into_iter()
 }
 
-/// All that end soon, or were not renewed. Those of nodes are for who may list nodes.
+/// Returns the certificates that expire soon or failed to renew. Node certificates are included
+/// only if `grants` allows listing nodes.
 pub(crate) fn ending(
     replicated: &ReplicatedState,
     live: &LeaderSoftState,

@@ -1,4 +1,5 @@
-//! Reads that a peer answers though it does not lead.
+//! Serves reads on a peer that is not the leader: linearizable follower reads and, on request,
+//! stale reads.
 
 use axum::Router;
 use axum::body::Body;
@@ -14,22 +15,23 @@ use crate::grpc_status::status;
 use crate::metrics::METRICS;
 use crate::rpc_policy::{self, ReadConsistency};
 
-/// Says that an old answer will do.
+/// Request header by which a client accepts a stale read.
 pub(crate) const STALE: HeaderName = HeaderName::from_static("runyard-stale");
 
-/// How old a state may be that says whose token is good: one that was revoked where nobody here hears of it must not read on
-/// for ever. A group that has no leader for so long has to be mended first.
+/// Maximum age of the state used to authenticate stale reads. Without a limit, a token revoked
+/// elsewhere would work here forever. A cluster that is leaderless for this long must be repaired
+/// first.
 const AGE_MS_MAX: u64 = 86_400_000;
 
-/// The services over a core that has sessions with nobody.
+/// The services that a follower can run from its local state, without agent sessions.
 #[derive(Debug, Clone)]
 pub(crate) struct FollowerReads {
     pub(crate) replicated: ReplicatedState,
-    /// This peer.
+    /// This peer's ID.
     own: u64,
-    /// They take this peer's view as it is.
+    /// Services that read this peer's local view as it is.
     pub(crate) services: Router,
-    /// What it tells of itself.
+    /// The router for this peer's own metrics.
     metrics: Router,
 }
 
@@ -44,7 +46,8 @@ impl FollowerReads {
         Self { replicated, own, services, metrics }
     }
 
-    /// The answer, if one can be had here; else the request, to be handed on.
+    /// Serves the request locally if possible. Otherwise returns it as `Err`, to be forwarded to
+    /// the leader.
     pub(super) async fn answer(
         &self,
         request: Request<Body>,
@@ -65,21 +68,23 @@ impl FollowerReads {
         if will_do && let Err(refusal) = self.check_age(path) {
             return Ok(refusal.into_http());
         }
-        // Before anybody looks at the caller: his token may be newer than this peer's view, or revoked since.
+        // Catch up before authenticating: the token may be newer than this peer's view, or may have
+        // been revoked since.
         if !will_do && let Err(denied) = self.replicated.linearizable_view().await {
             return Ok(status(denied).into_http());
         }
         Ok(self.ask(request).await)
     }
 
-    /// Whether this peer may still say who is let in, and to what.
+    /// Checks that this peer is still a member, and that its state is recent enough to authorize a
+    /// stale read of `path`.
     fn check_age(&self, path: &str) -> Result<(), Status> {
         if has_left(&self.replicated, self.own) {
             return Err(removed_members::elsewhere(&self.replicated.local_view().state, self.own));
         }
         let age_ms = self.replicated.age_ms();
         if is_too_old(path, age_ms) {
-            // No use in asking again at once, as what is unavailable for a moment is.
+            // Not `Unavailable`, because an immediate retry would not help.
             return Err(Status::failed_precondition(format!(
                 "this coordinator has heard no leader for {}, and does not know whose token is good now; ask another one, or wait for a leader without --stale",
                 DurationMs(age_ms)
@@ -88,7 +93,7 @@ impl FollowerReads {
         Ok(())
     }
 
-    /// What is known here, however old that is.
+    /// Serves the request from the local state, however stale that is.
     pub(super) async fn ask(&self, request: Request<Body>) -> Response<Body> {
         ask(&self.services, request).await
     }
@@ -101,7 +106,8 @@ async fn ask(of: &Router, request: Request<Body>) -> Response<Body> {
     }
 }
 
-/// Whether a call is not answered from a state of that age.
+/// Returns whether a state of age `age_ms` is too stale to serve `path`. Recovery RPCs have no
+/// limit.
 fn is_too_old(path: &str, age_ms: u64) -> bool {
     age_ms > AGE_MS_MAX && !rpc_policy::for_path(path).is_some_and(|rule| rule.is_for_recovery)
 }
@@ -119,7 +125,7 @@ mod tests {
     #[tokio::test]
     async fn a23_one_that_was_removed_answers_nobody_by_what_it_knew() {
         let stage = TestServer::new().await;
-        // Two, since the last one can't leave.
+        // Add two peers, because the last one cannot be removed.
         for peer in [8, 9] {
             let address = format!("10.0.0.{peer}:1");
             let (addresses, version) = (vec![address.clone()], "test".to_owned());
@@ -164,7 +170,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_token_that_may_be_newer_than_the_view_is_not_refused_by_it() {
-        // The other one has never been heard: whatever was made there is not known here.
+        // The other peer has never been heard from, so anything committed there is unknown here.
         let (ctx, _dir) = coordinator(vec![PeerId(1), PeerId(2)]).await;
         let reads = follower_reads(&ctx);
         let token = format!("Bearer {}", UserToken::generate().expose());

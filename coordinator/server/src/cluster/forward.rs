@@ -1,4 +1,4 @@
-//! Handing a call on to the leader, whole: its streams, its trailers, and who made it.
+//! Forwards requests to the leader, including their streams, trailers and caller identity.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -16,27 +16,29 @@ use super::raft_transport::PeerTransport;
 use super::scoped_response::{is_grpc, unavailable, unavailable_not_executed, until};
 use crate::rpc_policy::{self, TrafficClass};
 
-/// Which connection a call takes. Answers that nobody reads fill the window of theirs, and all others on it wait.
+/// The class of connection that a forwarded request uses. Classes are kept apart because unread
+/// responses fill a connection's flow-control window and block its other requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Lane {
-    /// What tells that agents live, and what they are to do.
+    /// Control traffic: agents' liveness and their instructions.
     Pulse,
-    /// Bytes that the leader takes as they come.
+    /// Bulk data that the leader consumes as it arrives.
     Bulk,
     Rest,
-    /// A stream that goes as slowly as who reads it likes: these share connections that are made for it.
+    /// Users' streams, paced by their readers. They share connections sized for that.
     Slow,
-    /// What agents send to users, on others: it waits for these.
+    /// Agents' streams to users, which are paced by those users and so have separate connections.
     ToUsers,
-    /// What agents fetch, on others again: whatever users leave unread.
+    /// Agents' downloads, again on separate connections so that stalled users cannot block them.
     Inputs,
 }
 
-/// Connections for slow streams, which take them in turn. There are few, however many streams there are: the leader
-/// lets go of those who knock when too many do, and raft knocks there as well.
+/// Number of connections per class of slow stream, used round-robin. It stays small however many
+/// streams there are, because the leader drops pending handshakes when too many arrive, and Raft
+/// uses the same port.
 const SLOW_LANES: usize = 4;
-/// Streams that nobody reads before they hold up others on the same connection. What is under way of them lies in
-/// this peer's memory.
+/// Number of unread streams that a connection tolerates before they block others. Their in-flight
+/// data is held in this peer's memory.
 const UNREAD_MAX: u32 = 128;
 
 impl Lane {
@@ -56,18 +58,18 @@ impl Lane {
     }
 }
 
-/// A leader, and the connections to it.
+/// The connections to one leader.
 #[derive(Debug)]
 struct LeaderChannels {
     leader: u64,
     address: Option<String>,
-    /// What is shown to it.
+    /// The TLS identity presented to the leader.
     identity: Arc<TlsIdentity>,
-    /// By lane.
+    /// One connection each for `Pulse`, `Bulk` and `Rest`, indexed by lane.
     channels: [Channel; 3],
-    /// Of users, to users, and inputs.
+    /// Connection pools for `Slow`, `ToUsers` and `Inputs`.
     slow: [[Channel; SLOW_LANES]; 3],
-    /// Slow streams so far.
+    /// Number of slow streams so far, for round-robin selection.
     streams: usize,
 }
 
@@ -84,11 +86,12 @@ impl LeaderChannels {
     }
 }
 
-/// The way to the leader. Connections to it are kept apart from raft's: bulk holds up no heartbeat.
+/// Forwards requests to the leader. Uses connections separate from Raft's, so that bulk data cannot
+/// delay heartbeats.
 #[derive(Debug, Clone)]
 pub(crate) struct LeaderForwarder {
     links: PeerTransport,
-    /// The leader that was last called.
+    /// Connections to the most recently used leader.
     known: Arc<Mutex<Option<LeaderChannels>>>,
 }
 
@@ -111,11 +114,12 @@ impl LeaderForwarder {
         let shared = || Ok::<_, Status>([one()?, one()?, one()?, one()?]);
         let (channels, slow) = ([open()?, open()?, open()?], [shared()?, shared()?, shared()?]);
         let new = LeaderChannels { leader, address, identity, channels, slow, streams: 0 };
-        // Streams that began on the connections before go on there.
+        // Streams that are already open continue on the old connections.
         Ok(known.insert(new).take(lane))
     }
 
-    /// The leader's answer; it ends early when `over` is cancelled.
+    /// Forwards `request` to `leader` and returns the response, which ends early if `over` is
+    /// cancelled.
     pub(super) async fn forward(
         &self,
         leader: u64,
@@ -131,7 +135,7 @@ impl LeaderForwarder {
             };
         let answer = channel.oneshot(request.map(tonic::body::Body::new));
         let answer = tokio::select! {
-            // Dropped, the call is as if its caller had left.
+            // Dropping the request looks like a client disconnect to the leader.
             answer = answer => answer,
             () = over.cancelled() => {
                 return unavailable(is_grpc, "another coordinator leads now; try again");
@@ -145,7 +149,7 @@ impl LeaderForwarder {
                 tracing::info!(leader = format_args!("{leader:016x}"), %error, "the leader does not answer");
                 let why = "the leader does not answer; another will be elected; try again";
                 match is_not_executed(&Status::from_error(Box::new(error))) {
-                    // Nobody took the connection.
+                    // The connection was never established, so the request was not executed.
                     true => unavailable_not_executed(is_grpc, why),
                     false => unavailable(is_grpc, why),
                 }
@@ -180,12 +184,13 @@ mod tests {
     const PIECE: usize = 64 << 10;
     const DEADLINE: Duration = Duration::from_secs(60);
 
-    /// What a leader saw whose blobs have no end, whose logs rest, and who answers heartbeats.
+    /// Observations of a fake leader that serves endless blobs and idle logs, and answers
+    /// heartbeats.
     #[derive(Debug, Clone, Default)]
     struct LeaderObservations {
-        /// Pieces of blobs that it gave.
+        /// Number of blob pieces sent.
         given: Arc<AtomicUsize>,
-        /// Connections by which logs were asked for.
+        /// The connections on which logs were requested.
         connections: Arc<Mutex<BTreeSet<SocketAddr>>>,
     }
 
@@ -221,7 +226,7 @@ mod tests {
         (address, seen)
     }
 
-    /// A follower's way to a leader.
+    /// A follower's forwarder and the fake leader that it connects to.
     struct ForwarderFixture {
         _dir: tempfile::TempDir,
         forwarder: LeaderForwarder,
@@ -255,7 +260,7 @@ mod tests {
         }
     }
 
-    /// Reads more than what may be under way.
+    /// Reads more than one stream window from the response, which shows that it is not blocked.
     async fn goes_on(unread: Response<Body>) {
         let mut pieces = unread.into_body().into_data_stream();
         let mut left = 2 * STREAM_WINDOW_BYTES as usize;
@@ -271,7 +276,7 @@ mod tests {
     #[tokio::test]
     async fn downloads_that_nobody_reads_hold_up_nobody() {
         let way = ForwarderFixture::open().await;
-        // As many on each connection as its window has room for unless it is made for them.
+        // Enough streams to fill each connection's window if it had the default size.
         let mut unread = Vec::new();
         for _ in 0..2 * SLOW_LANES {
             unread.push(way.call("/runyard.v1.Blobs/ReadChunks").await);
@@ -291,11 +296,12 @@ mod tests {
         for _ in 0..SLOW_LANES {
             goes_on(way.call("/runyard.v1.Blobs/ReadChunks").await).await;
         }
-        // And so do those that stood still, once they are read.
+        // Stalled streams resume too, once they are read.
         goes_on(unread.swap_remove(0)).await;
     }
 
-    /// The leader lets go of the oldest where too many knock at once, whoever that is.
+    /// The leader drops the oldest pending handshake when too many arrive at once, regardless of
+    /// the client.
     #[tokio::test]
     async fn many_streams_at_once_take_few_connections() {
         let way = ForwarderFixture::open().await;
@@ -304,7 +310,7 @@ mod tests {
         assert!(open.iter().all(|response| response.status().is_success()));
         let of_users = way.seen.connections.lock().expect("nobody panics").clone();
         assert!((1..=SLOW_LANES).contains(&of_users.len()), "{} connections", of_users.len());
-        // What they leave unread holds up no agent.
+        // Agents use other connections, so users' unread streams cannot block them.
         let agent = ClientIdentity::Agent {
             node: "gpu-7".parse().expect("a name"),
             fingerprint: Digest::of(b"a key"),

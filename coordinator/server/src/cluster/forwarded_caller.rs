@@ -1,4 +1,5 @@
-//! Who made a call that a peer handed on: the leader judges him, and not the peer.
+//! Carries the original caller's identity in a forwarded request, so that the leader authorizes the
+//! caller rather than the forwarding peer.
 
 use axum::http::header::HOST;
 use axum::http::uri::{Authority, Scheme};
@@ -9,10 +10,11 @@ use runyard_transport::{ClientIdentity, ConnectInfo};
 use runyard_types::{Digest, NodeName};
 use tonic::Status;
 
-/// Believed only of peers; of all others it is taken off.
+/// Header with the caller's identity. Trusted only from peers, and stripped from all other
+/// requests.
 const HEADER: HeaderName = HeaderName::from_static("runyard-caller");
 
-/// Writes down who calls, for the leader.
+/// Adds the caller's identity to a request that is about to be forwarded.
 pub(super) fn write<B>(request: &mut Request<B>) -> Result<(), Status> {
     let info = request.extensions().get::<ConnectInfo>();
     let info = info.ok_or_else(|| Status::internal("the call came by no connection"))?;
@@ -40,7 +42,7 @@ pub(super) fn write<B>(request: &mut Request<B>) -> Result<(), Status> {
     Ok(())
 }
 
-/// The host that the caller asked for, in either form of HTTP.
+/// Returns the requested host, from the HTTP/2 authority or the HTTP/1 `Host` header.
 fn authority<B>(request: &Request<B>) -> Option<String> {
     if let Some(authority) = request.uri().authority() {
         return Some(authority.to_string());
@@ -48,7 +50,7 @@ fn authority<B>(request: &Request<B>) -> Option<String> {
     Some(request.headers().get(HOST)?.to_str().ok()?.to_owned())
 }
 
-/// Makes the request what it was when it reached the peer that handed it on.
+/// Restores the caller's connection info and host on a forwarded request.
 pub(super) fn read<B>(request: &mut Request<B>) -> Result<(), Status> {
     let garbled = || Status::invalid_argument("a peer handed on a call without its caller");
     let value = request.headers_mut().remove(HEADER).ok_or_else(garbled)?;
@@ -79,7 +81,7 @@ pub(super) fn read<B>(request: &mut Request<B>) -> Result<(), Status> {
     Ok(())
 }
 
-/// Takes off what a stranger may have written there.
+/// Strips the header, which an untrusted client may have forged.
 pub(super) fn clear<B>(request: &mut Request<B>) {
     request.headers_mut().remove(HEADER);
 }
@@ -107,7 +109,7 @@ mod tests {
         ] {
             let (mut request, info) = call(identity, end);
             write(&mut request).expect("written");
-            // On its way its connection is the peer's, and so is its host.
+            // In transit, the connection and the host are the peer's.
             request.extensions_mut().clear();
             *request.uri_mut() = "https://runyard/api/v1/runs?all=1".parse().expect("a uri");
             read(&mut request).expect("read");

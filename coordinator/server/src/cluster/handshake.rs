@@ -1,30 +1,31 @@
-//! Who may speak as a peer of this group.
+//! The peer handshake: decides from its hello whether a coordinator may take part in this cluster.
 
 use runyard_consensus::RaftStatus;
 use runyard_proto::peer::Envelope;
 use serde::{Deserialize, Serialize};
 
-/// This peer, as it names itself to others.
+/// This peer's identity, as sent to other peers.
 #[derive(Debug, Clone)]
 pub(crate) struct LocalPeer {
     pub(crate) group: u128,
     pub(crate) generation: u64,
     pub(crate) peer: u64,
-    /// `host:port` for other peers.
+    /// The `host:port` at which other peers reach it.
     pub(crate) address: String,
 }
 
-/// How far a peer was when it was last heard.
+/// A peer's durable progress when it was last heard from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(super) struct PeerProgress {
     pub(super) start_count: u64,
     pub(crate) term: u64,
-    /// Entries up to here are durable there and committed.
+    /// Highest log index that is both committed and durable on that peer.
     pub(super) kept_index: u64,
 }
 
 impl From<&RaftStatus> for PeerProgress {
-    /// This peer as it may tell others: nothing that a power cut would take back.
+    /// Takes only durable values, so that a power cut cannot undo the progress that this peer has
+    /// reported.
     fn from(status: &RaftStatus) -> Self {
         Self {
             start_count: status.identity.incarnation,
@@ -34,7 +35,7 @@ impl From<&RaftStatus> for PeerProgress {
     }
 }
 
-/// Why a peer is not listened to.
+/// The reason why a peer's hello is rejected.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum PeerHandshakeError {
     #[error("the stream did not begin with a hello")]
@@ -59,7 +60,7 @@ pub(super) enum PeerHandshakeError {
 }
 
 impl LocalPeer {
-    /// The hello to a peer.
+    /// Builds the hello message for peer `to`.
     pub(super) fn hello(&self, to: u64, now: PeerProgress) -> Envelope {
         let PeerProgress { start_count, term, kept_index: durable_index } = now;
         Envelope {
@@ -75,7 +76,8 @@ impl LocalPeer {
         }
     }
 
-    /// Judges a hello from the holder of the certificate of peer `certified`.
+    /// Validates a hello received with the certificate of peer `certified`. `before` is that peer's
+    /// last known progress. Returns the progress to record.
     pub(super) fn judge(
         &self,
         hello: &Envelope,
@@ -92,7 +94,8 @@ impl LocalPeer {
         if hello.from != certified {
             return Err(PeerHandshakeError::OtherPeer { said: hello.from, certified });
         }
-        // Before the addressee: a restored group answers where the old one did, by another peer.
+        // Check the generation before the addressee: a restored cluster has a different peer at the
+        // old address.
         if hello.generation != self.generation {
             let (peer, said, own) = (certified, hello.generation, self.generation);
             return Err(PeerHandshakeError::OtherGeneration { peer, said, own });
@@ -109,7 +112,8 @@ impl LocalPeer {
             kept_index: hello.durable_index,
         };
         match before {
-            // Its first stream was judged. The hellos of the two may come in any order, and so the older one last.
+            // The first stream's hello has already been validated. The two hellos can arrive in
+            // either order, so this one may be older.
             Some(before) if hello.is_second && now.start_count == before.start_count => Ok(before),
             Some(before)
                 if now.start_count < before.start_count
@@ -118,10 +122,12 @@ impl LocalPeer {
             {
                 Err(PeerHandshakeError::Behind { peer: certified, before, now })
             }
-            // What is durable and not committed may be taken back.
+            // Do not record the hello's index: entries that are durable but uncommitted may still
+            // be truncated.
             before => {
                 let kept_index = before.map_or(0, |before| before.kept_index);
-                // A second stream may come first, and say more than the hello of the first one.
+                // The second stream's hello may arrive first, with a higher term than the first
+                // stream's.
                 let term = match hello.is_second {
                     true => before.map_or(0, |before| before.term),
                     false => now.term,
@@ -171,7 +177,7 @@ mod tests {
             one.judge(&Envelope { is_second: true, ..hello }, 2, Some(before), false)
         };
         assert_eq!(judge(3), Ok(before));
-        // Of another start the first stream was not judged.
+        // With a different start count, no first stream has been validated.
         for start in [2, 4] {
             assert!(
                 matches!(judge(start), Err(PeerHandshakeError::Behind { .. })),
@@ -184,7 +190,7 @@ mod tests {
     async fn f1_a_peer_that_lost_power_is_not_behind_what_it_said() {
         let (ctx, _dir) = coordinator(vec![PeerId(1), PeerId(2)]).await;
         let kept = ctx.replicated.status();
-        // It hears of a new term, says hello, and has no power before its disk has the term.
+        // The peer learns of a new term, sends a hello, and loses power before the term is on disk.
         let status = RaftStatus { term: kept.term + 1, ..kept.clone() };
         let (one, two) = (own(1), own(2));
         let said = two.hello(1, PeerProgress::from(&status));
@@ -215,7 +221,7 @@ mod tests {
         let other = LocalPeer { group: 78, ..own(2) }.hello(1, now);
         assert!(matches!(refused(&other, 2, false), PeerHandshakeError::OtherGroup { .. }));
         for generation in [1, 3] {
-            // As one of before a restore calls the peer that was there then.
+            // A peer from before a restore addresses the peer that used to be there.
             let other = LocalPeer { generation, ..own(2) }.hello(9, now);
             let refused = refused(&other, 2, false);
             assert!(

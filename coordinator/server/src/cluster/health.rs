@@ -1,5 +1,7 @@
-//! What each peer tells of itself: how far it is in the log and what its disks have left, for those who look after the
-//! group, and whether it could lead, for a leader that can't. It goes with raft's messages.
+//! Health data that peers piggyback on Raft messages.
+//!
+//! Applied index and free disk space are for operators. Eligibility to lead lets a leader that must
+//! step down pick a successor.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -12,12 +14,12 @@ use tokio::time::Instant;
 
 use crate::admission::disks::DiskMonitor;
 
-/// Between two times that a peer tells of its disks.
+/// How often a peer sends its disk status.
 const INTERVAL: Duration = Duration::from_secs(2);
-/// What was told so long ago says nothing of now.
+/// Health data older than this is ignored.
 const FRESH: Duration = Duration::from_secs(10);
 
-/// How a peer is.
+/// A peer's applied index and disk status.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub(super) struct PeerHealth {
     pub(super) applied_index: u64,
@@ -26,7 +28,7 @@ pub(super) struct PeerHealth {
 }
 
 impl PeerHealth {
-    /// That of this peer.
+    /// Returns this peer's health.
     pub(super) fn own(status: &RaftStatus, disks: &DiskMonitor) -> Self {
         Self {
             applied_index: status.applied,
@@ -36,7 +38,7 @@ impl PeerHealth {
     }
 }
 
-/// Adds it to what goes to a peer.
+/// Adds this peer's health to the messages sent to one peer.
 #[derive(Debug)]
 pub(super) struct HealthGossipSender {
     disks: Arc<DiskMonitor>,
@@ -58,7 +60,7 @@ impl HealthGossipSender {
     }
 }
 
-/// What the others told last.
+/// The latest health reported by each other peer.
 #[derive(Debug, Default)]
 pub(super) struct PeerHealthTable(Mutex<BTreeMap<u64, PeerHealthEntry>>);
 
@@ -71,7 +73,7 @@ struct PeerHealthEntry {
 
 impl PeerHealthTable {
     pub(super) fn note(&self, peer: u64, envelope: &Envelope, now: Instant) {
-        // A program of before does not say.
+        // Older versions send no health data.
         if envelope.applied_index == 0 {
             return;
         }
@@ -91,12 +93,13 @@ impl PeerHealthTable {
         }
     }
 
-    /// How a peer is, unless it was not heard lately.
+    /// Returns a peer's health, or `None` if it has not reported recently.
     pub(super) fn of(&self, peer: u64, now: Instant) -> Option<PeerHealth> {
         self.lately(peer, now, |last| last.health.clone())
     }
 
-    /// Whether a peer could lead, as it says itself. `None` where it does not say, or was not heard lately.
+    /// Returns whether a peer reports that it is able to lead. `None` if it does not report that,
+    /// or has not reported recently.
     pub(super) fn can_lead(&self, peer: u64, now: Instant) -> Option<bool> {
         self.lately(peer, now, |last| last.can_lead)?
     }

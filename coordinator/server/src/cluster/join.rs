@@ -1,4 +1,4 @@
-//! Entering a group: the new peer's side, and the leader's.
+//! Joins a coordinator to a cluster. Contains both the new peer's side and the leader's.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -31,13 +31,13 @@ use crate::auth::join_token::{JoinRequester, JoinTokenVerifier, PresentedToken};
 use crate::grpc_status::status;
 use crate::proposals::with_key;
 
-/// How long the group may take to answer; it may have to elect a leader.
+/// Timeout for the join request. The cluster may have to elect a leader first.
 const ANSWER_MAX: Duration = Duration::from_secs(20);
 
-/// In the directory of a coordinator that is about to enter: the key of its call.
+/// File in a joining coordinator's directory that holds the idempotency key of its request.
 const KEY: &str = "entering.key";
 
-/// Why a coordinator did not enter a group.
+/// An error joining a cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum JoinClusterError {
     #[error(transparent)]
@@ -52,27 +52,29 @@ pub enum JoinClusterError {
     Alone,
 }
 
-/// What was made of a directory.
+/// The result of joining a cluster.
 #[derive(Debug)]
 pub struct JoinedCluster {
-    /// The group.
+    /// The cluster's ID.
     pub group: String,
-    /// This coordinator's id in it.
+    /// This coordinator's peer ID.
     pub peer: u64,
 }
 
-/// Makes `dir` the directory of a new peer of the group whose token it is. Its start does the rest.
+/// Joins the cluster that issued `token`, and initializes `dir` for the new peer. Starting the
+/// coordinator completes the join.
 pub async fn join(
     dir: &Path,
     token: &JoinToken,
     addresses: &[String],
 ) -> Result<JoinedCluster, JoinClusterError> {
-    // A token is not spent on a directory that can't be used.
+    // Check the directory first, so that the token is not spent on an unusable one.
     init::prepare(dir)?;
     clear_unfinished(dir)?;
     let ca = fetch_ca(addresses, token.pin).await?;
     let channel = ClusterTarget::user(addresses, TrustAnchor::Ca(ca.clone()))?.connect().await?;
-    // Kept until this coordinator is in, so that the token serves again if the answer is lost, and it alone.
+    // Persist the idempotency key until the join completes. If the response is lost, this
+    // coordinator alone can retry with the same token.
     let path = dir.join(KEY);
     let key = RequestKey::kept(&path)
         .map_err(|source| InitError::Secret { path: path.clone(), source })?;
@@ -95,17 +97,17 @@ pub async fn join(
     let answer = answer.into_inner();
     let known: BTreeMap<u64, String> =
         answer.peers.into_iter().map(|known| (known.peer, known.address)).collect();
-    // A group that is older than sealing keys comes to this one by itself.
+    // A cluster that predates encryption keys derives this same key from its CA key.
     let older = EncryptionKey::of_older_group(&answer.ca_key_der);
     let sealing_key = EncryptionKey::parse(&answer.sealing_key).unwrap_or(older);
     let ca_pem = match answer.ca_pem {
-        // From a version that knows no authorities above one.
+        // Older versions send a single CA certificate rather than a chain.
         none if none.is_empty() => {
             certificate_to_pem(&CertificateDer::from(answer.ca_der.to_vec()))
         }
         all => all,
     };
-    // A version before this one does not say; then its start has to be told.
+    // Older versions do not send the blob directory; it must then be given at startup.
     if !answer.blobs.is_empty() {
         remember(dir, Path::new(&answer.blobs))?;
     }
@@ -123,29 +125,29 @@ pub async fn join(
             ca_key: &answer.ca_key_der,
             first_token: None,
             sealing_key: &sealing_key,
-            // There are none while the group has the one that it began with.
+            // Empty until the cluster's original CA is rotated.
             authorities: decode("the group's authorities", &answer.authorities).ok().as_ref(),
             state: None,
         },
     )?;
-    // Left behind, it opens nothing once the coordinator has started.
+    // A leftover key file is harmless: it grants nothing once the coordinator has started.
     let _ = fs_err::remove_file(&path);
     Ok(JoinedCluster { group: answer.group, peer: answer.peer })
 }
 
-/// The id of a peer that enters with this key: the same each time that it asks.
+/// Derives the joining peer's ID from its idempotency key, so that retries get the same ID.
 fn peer_of(key: &RequestKey) -> u64 {
     let digest = key.digest();
     digest.as_bytes().iter().take(8).fold(0, |id, byte| id << 8 | u64::from(*byte)).max(1)
 }
 
-/// Lets coordinators in.
+/// Serves join requests from new coordinators.
 #[derive(Debug)]
 pub(crate) struct PeerJoinService {
     ctx: ClusterContext,
     door: JoinTokenVerifier,
     founders: Vec<u64>,
-    /// Where this peer is reached: the state may not say it yet.
+    /// This peer's address, which may not be in the replicated state yet.
     address: String,
 }
 
@@ -159,8 +161,9 @@ impl PeerJoinService {
         Self { ctx, door, founders, address }
     }
 
-    /// The answer to a token that is over. A coordinator whose answer was lost asks again with the same key, and gets it;
-    /// anybody else is refused, and that is told.
+    /// Handles a join with a token that is no longer usable. A coordinator that lost the response
+    /// and retries with the same key gets it again. Any other caller is rejected, and an alarm is
+    /// raised.
     fn again(
         &self,
         token: &Token,
@@ -170,7 +173,7 @@ impl PeerJoinService {
         let view = self.ctx.replicated.local_view();
         let came_in = |key: &RequestKey| {
             let peer = peer_of(key);
-            // One that has told where it is has its answer.
+            // A peer that has announced its address has evidently received the response.
             let waits =
                 view.state.peers.get(&peer).is_some_and(|p| !p.removed && p.address.is_empty());
             waits
@@ -183,7 +186,7 @@ impl PeerJoinService {
         }
     }
 
-    /// All that the new peer has to know.
+    /// Builds the response with everything that the new peer needs.
     fn welcome(&self, peer: u64) -> Result<Response<EnterResponse>, Status> {
         let view = self.ctx.replicated.local_view();
         let known = view.state.peers.iter().filter(|(_, peer)| !peer.address.is_empty());
@@ -222,7 +225,7 @@ impl Group for PeerJoinService {
         let key = RequestKey::of(request.metadata(), &request.get_ref().token_id)?;
         let request = request.into_inner();
         let shown = PresentedToken::read(&request.token_id, &request.token_secret, from)?;
-        // Looked at before anything is proposed: this call is open to everybody.
+        // This RPC is open to anyone, so check the token before proposing anything.
         if let Some(token) = self.door.look(&shown)? {
             return self.again(&token, visitor, key);
         }
@@ -239,7 +242,7 @@ impl Group for PeerJoinService {
         if let Err(denied) =
             self.ctx.replicated.propose(with_key(&self.ctx.replicated, key, command)?).await
         {
-            // Two may come with one token at the same moment, or one twice.
+            // Two coordinators may race with the same token, or one may send its request twice.
             let own = Some(JoinedMember::Peer(peer));
             return match self.door.look(&shown)? {
                 Some(token) if token.used_by != own => self.again(&token, visitor, key),

@@ -1,8 +1,8 @@
-//! Whether this peer could lead: it reaches the group's folder of blobs, and its log has room. What a leader does that
-//! could not for long.
+//! Tracks whether this peer is able to lead, and makes a leader step down if it is not. A leader
+//! needs access to the shared blob directory and free space for its WAL.
 //!
-//! Raft cannot tell. Whoever lost the folder, or whose disk is full, could win every election, and all others would wait
-//! for it.
+//! Raft knows nothing of this. A peer that lost the directory or has a full disk could otherwise
+//! win every election and stall the cluster.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -17,33 +17,35 @@ use tokio_util::sync::CancellationToken;
 
 use super::raft_transport::PeerTransport;
 
-/// Between two looks at the folder.
+/// Polling interval for the blob directory.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a leader may go on like that before another one is to lead: a file server may be slow for a moment.
+/// How long a leader may be without the blob directory before it steps down. A file server may be
+/// briefly slow.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// Between two tries to have another one lead.
+/// Interval between attempts to transfer leadership.
 const STEP_DOWN_INTERVAL: Duration = Duration::from_secs(3);
-/// How long another peer may take to say whether it could.
+/// Timeout for asking another peer whether it can lead.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
 
-/// Finds out whether this peer could lead, and who else could.
+/// Determines whether this peer, and which other peers, are able to lead.
 #[derive(Debug, Clone)]
 pub(crate) struct LeaderEligibility(PeerTransport);
 
 impl LeaderEligibility {
-    /// That of a peer which has just opened the store in the folder.
+    /// Creates the monitor for a peer that has just opened the blob store, and so is able to lead.
     pub(crate) fn new(links: PeerTransport) -> Self {
         links.note_able(Instant::now());
         Self(links)
     }
 
-    /// Looks at the folder until `stop`. Where a file system does not answer, one look hangs and no other begins.
+    /// Probes the blob directory until `stop` is cancelled. If the file system hangs, so does the
+    /// current probe, and no new one starts.
     pub(crate) async fn keep(self, store: Arc<LocalStore>, stop: CancellationToken) {
         let mut failed = 0_u32;
         loop {
             let (began, looking) = (Instant::now(), Arc::clone(&store));
             let looked = tokio::select! {
-                // Its thread ends by itself.
+                // If cancelled, the blocking thread finishes by itself.
                 looked = tokio::task::spawn_blocking(move || looking.reach()) => looked,
                 () = stop.cancelled() => return,
             };
@@ -64,37 +66,41 @@ impl LeaderEligibility {
                 Err(_) => return,
             }
             tokio::select! {
-                // Both cancel-safe: a token and a clock.
+                // Both branches are cancel-safe.
                 () = stop.cancelled() => return,
                 () = sleep(POLL_INTERVAL) => {}
             }
         }
     }
 
-    /// Whether this peer's log takes whatever a leader may have to write.
+    /// Returns whether the WAL disk has space for everything that a leader may have to write.
     fn has_room(&self) -> bool {
         let consensus = self.0.consensus();
         consensus.is_none_or(|consensus| consensus.status().disk == DiskState::Ready)
     }
 
-    /// The way to the others.
+    /// Returns the transport to the other peers.
     pub(crate) fn links(&self) -> &PeerTransport {
         &self.0
     }
 
-    /// Lets another peer lead whenever this one could not for [`TIMEOUT`], or its log is full, if another one can: when the
-    /// file server itself is away, a new leader would do no better. `able` says when this one last could.
+    /// Transfers leadership whenever this peer has been unable to lead for [`TIMEOUT`] or its WAL
+    /// disk is full. `able` returns when it was last able to lead.
+    ///
+    /// Does so only if another peer is able to lead: if the file server itself is down, a new
+    /// leader would do no better.
     pub(crate) async fn give_way(&self, able: impl Fn() -> Instant) -> Infallible {
         let mut tries = 0;
         loop {
-            // A log without room refuses work from the first moment on, and does not get over it soon.
+            // A full WAL disk rejects work immediately and is unlikely to recover soon, so there is
+            // no grace period.
             let due = able() + if self.has_room() { TIMEOUT } else { Duration::ZERO };
             if Instant::now() < due {
                 sleep_until(due.min(Instant::now() + POLL_INTERVAL)).await;
                 continue;
             }
             let able = self.able_others().await;
-            // Another one each time: whoever was asked may not have caught up.
+            // Rotate through the candidates, because the previous one may not have caught up.
             let next = able.get(tries % able.len().max(1));
             if let (Some(next), Some(consensus)) = (next, self.0.consensus()) {
                 tries += 1;
@@ -107,7 +113,7 @@ impl LeaderEligibility {
         }
     }
 
-    /// Other peers that vote and could lead.
+    /// Returns the other voters that are able to lead.
     async fn able_others(&self) -> Vec<PeerId> {
         let Some(consensus) = self.0.consensus() else { return Vec::new() };
         let (own, members) = (self.0.own().peer, consensus.status().members);
@@ -122,14 +128,17 @@ impl LeaderEligibility {
         if let Some(can_lead) = self.0.told().can_lead(peer, Instant::now()) {
             return can_lead;
         }
-        // A program of before says so only when it is asked. That takes a connection, for which there may be no descriptor.
+        // Older versions must be asked explicitly. That is only a fallback, because it needs a
+        // connection and file descriptors may be exhausted.
         let Ok(mut client) = self.0.client(peer) else { return false };
         matches!(timeout(ANSWER_MAX, client.reach(ReachRequest {})).await, Ok(Ok(_)))
     }
 }
 
-/// The others, beginning with the one behind `own`. Where several only believe that they can lead, each hands over to the
-/// next, and so to whoever can; two of them would else take turns for ever.
+/// Returns the other voters in ring order, starting after `own`.
+///
+/// If several peers wrongly believe that they can lead, leadership moves around the ring until it
+/// reaches one that can. Otherwise two of them could alternate forever.
 fn in_turn(own: u64, voters: &[u64]) -> Vec<u64> {
     let mut others: Vec<u64> = voters.iter().copied().filter(|id| *id != own).collect();
     others.sort_unstable_by_key(|id| (*id < own, *id));
@@ -164,7 +173,7 @@ mod tests {
         links.attach(&ctx.replicated, &ctx.disks);
         assert!(links.can_lead(&voters), "it has just started");
 
-        // Both others have shown for ten seconds that it is an hour later.
+        // For ten seconds, both other peers have reported a time one hour ahead.
         let clocks = ctx.replicated.clocks();
         let now = clocks.now();
         for before in (0..100).rev().map(|tenth| tenth * 100) {

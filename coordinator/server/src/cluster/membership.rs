@@ -1,4 +1,5 @@
-//! The leader's reconciler of the group itself: raft's members are to be the peers that the state names.
+//! The leader's membership reconciler: keeps the Raft configuration in line with the peers in the
+//! replicated state.
 
 use std::time::Duration;
 
@@ -16,10 +17,10 @@ use crate::agents::service::welcome;
 use crate::grpc_status::status;
 use crate::proposals::with_key;
 
-/// Between two looks.
+/// Minimum interval between passes.
 const INTERVAL: Duration = Duration::from_millis(500);
 
-/// Changes one member at a time, as long as this peer leads.
+/// Applies one membership change at a time, for as long as this peer is the leader.
 pub(crate) async fn run(ctx: ClusterContext, stop: CancellationToken) {
     let replicated = ctx.replicated.clone();
     let mut changes = replicated.watch();
@@ -36,7 +37,7 @@ pub(crate) async fn run(ctx: ClusterContext, stop: CancellationToken) {
         replicated.consensus().allow_two(allows_two);
         let due = next(&replicated);
         if due == Some(MembershipChange::Remove(replicated.status().identity.peer)) {
-            // Whoever leads next removes this one.
+            // The next leader will remove this peer.
             replicated.consensus().hand_over();
         } else if let Some(change) = due {
             let (send, receive) = oneshot::channel();
@@ -44,7 +45,8 @@ pub(crate) async fn run(ctx: ClusterContext, stop: CancellationToken) {
             replicated.consensus().change_members(change, done);
             match receive.await {
                 Ok(Ok(())) => tracing::info!(?change, "the group's members changed"),
-                // Another one is under way, or so new that some may not know of it.
+                // Another change is in progress, or is so recent that some peers may not know of
+                // it.
                 Ok(Err(ProposeError::Busy)) | Err(_) => {}
                 Ok(Err(error)) => {
                     tracing::warn!(?change, %error, "the group's members did not change")
@@ -52,14 +54,15 @@ pub(crate) async fn run(ctx: ClusterContext, stop: CancellationToken) {
             }
         }
         tokio::select! {
-            // Cancel-safe: a token and a clock.
+            // Both branches are cancel-safe.
             () = stop.cancelled() => return,
             () = tokio::time::sleep(INTERVAL) => {}
         }
-        // Whether a new one votes by now is no news of the state.
+        // Keep polling while a replacement is pending: its promotion to voter does not change the
+        // replicated state.
         if due.is_none() && successors(&replicated.local_view().state).next().is_none() {
             tokio::select! {
-                // Cancel-safe: a token and a value that is observed.
+                // Both branches are cancel-safe.
                 () = stop.cancelled() => return,
                 changed = changes.changed() => if changed.is_err() { return },
             }
@@ -67,7 +70,7 @@ pub(crate) async fn run(ctx: ClusterContext, stop: CancellationToken) {
     }
 }
 
-/// Notes whether an admin wants two to vote.
+/// Stores whether the admin allows a cluster with exactly two voters.
 pub(crate) async fn want_two(
     ctx: &ClusterContext,
     wants: bool,
@@ -88,7 +91,7 @@ pub(crate) async fn want_two(
     ctx.replicated.propose(command).await.map(drop).map_err(status)
 }
 
-/// Takes out whose place another one has taken that is there.
+/// Removes each replaced peer whose replacement is in place and reachable.
 async fn relieve(ctx: &ClusterContext) {
     let relieved =
         replaced_peers(&ctx.replicated.local_view().state, &ctx.replicated.status().members);
@@ -103,18 +106,20 @@ async fn relieve(ctx: &ClusterContext) {
     }
 }
 
-/// Agents that joined before a peer did must find it when this one is lost.
+/// Sends connected agents the cluster's current addresses, so that they can fail over to peers that
+/// joined after them.
 fn notify_agents(ctx: &ClusterContext) {
     for node in ctx.replicated.local_view().state.nodes.keys() {
         if let Some(session) = ctx.live.session(node) {
-            // One whose queue is full hears it with its next session.
+            // An agent whose queue is full gets the addresses in its next session.
             let _ =
                 session.send.try_send(Box::new(welcome(&ctx.replicated, &ctx.group, session.id)));
         }
     }
 }
 
-/// Whether a peer was removed, and raft does without it. Until then its vote may be needed, even for its own leave.
+/// Returns whether a peer has been removed and is also out of the Raft configuration. Until then
+/// its vote may be needed, even to commit its own removal.
 pub(super) fn has_left(replicated: &ReplicatedState, peer: u64) -> bool {
     replicated.local_view().state.peers.get(&peer).is_some_and(|known| known.removed)
         && !replicated.status().members.has(PeerId(peer))

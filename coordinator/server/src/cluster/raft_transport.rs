@@ -1,7 +1,7 @@
-//! Raft's messages on their way out: two queues and two streams for each other peer.
+//! Sends Raft messages to other peers, with two queues and two streams per peer.
 //!
-//! Entries have one of their own. Over a slow link a large one takes seconds, and a leader that is not heard meanwhile
-//! would be taken for lost.
+//! Log entries have their own stream. A large entry can take seconds on a slow link, and if it
+//! delayed heartbeats the leader would be presumed dead.
 
 #[cfg(test)]
 mod tests;
@@ -40,34 +40,35 @@ use super::rollback_detection::{self, PeerProgressStore};
 use super::{removed_members, snapshots};
 use crate::admission::disks::DiskMonitor;
 
-/// Messages that wait for a peer; a further one is dropped. Raft bounds their bytes by what it has under way.
+/// Capacity of each send queue; further messages are dropped. Raft's in-flight limit bounds their
+/// total size.
 const QUEUE_MAX: usize = 1_024;
-/// How long a peer may take to answer a connection.
+/// Timeout for connecting to a peer.
 const CONNECT_MAX: Duration = Duration::from_secs(1);
-/// The same of a call, with the connection that it is made by.
+/// Timeout for a request, including connecting.
 const ANSWER_MAX: Duration = Duration::from_secs(3);
-/// How long a process that was killed takes from its first closed connection to its last.
+/// How long a killed process takes to close all of its sockets.
 const ENDING: Duration = Duration::from_millis(20);
-/// The pause after a stream that broke.
+/// Initial retry delay after a stream fails.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
-/// The longest pause, for a peer that is away.
+/// Maximum retry delay for an unreachable peer.
 const RETRY_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
-/// Who last could lead so long ago can't now.
+/// A peer counts as able to lead only if its last successful check is more recent than this.
 const ABLE: Duration = Duration::from_secs(5);
 
-/// What shares a queue and a connection.
+/// A class of Raft messages with its own queue and connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum RaftLane {
-    /// All that is short: heartbeats, votes, answers.
+    /// Short messages: heartbeats, votes and responses.
     Pulse,
     Entries,
 }
 
-/// By peer: what is to be sent there.
+/// Send queues by peer and lane.
 type PeerQueues = BTreeMap<(u64, RaftLane), mpsc::Sender<Vec<u8>>>;
 
-/// The ways to the other peers. Cloned freely.
+/// The transport to the other peers. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct PeerTransport(Arc<PeerTransportInner>);
 
@@ -75,37 +76,37 @@ struct PeerTransportInner {
     own: LocalPeer,
     identity: ArcSwap<TlsIdentity>,
     book: PeerAddressBook,
-    /// Weak: consensus holds its transport.
+    /// The handle is weak because consensus owns its transport.
     consensus: OnceLock<(RaftInputSender, Weak<ConsensusHandle>)>,
-    /// What this peer's own messages say of the time.
+    /// Source of the clock readings in outgoing messages.
     clocks: OnceLock<Arc<ClockSkewDetector>>,
-    /// What they say of its disks.
+    /// Source of the disk status in outgoing messages.
     disks: OnceLock<Arc<DiskMonitor>>,
-    /// When this peer could last lead.
+    /// When this peer was last able to lead.
     able: Mutex<Instant>,
-    /// How the other peers are.
+    /// The health that other peers have reported.
     told: PeerHealthTable,
     runtime: Handle,
     queues: Mutex<PeerQueues>,
-    /// Of each peer, what ends with the stream of its heartbeats.
+    /// Per peer, a token that is cancelled when the heartbeat stream ends.
     pulses: Mutex<BTreeMap<u64, CancellationToken>>,
-    /// When a peer last took a piece of a snapshot.
+    /// When each peer last fetched a snapshot chunk.
     fetching: Mutex<BTreeMap<u64, Instant>>,
-    /// Peers whose process has ended, as far as is known.
+    /// Peers whose process is known to have exited.
     gone: Mutex<BTreeSet<u64>>,
-    /// Changes when a peer says that it has started.
+    /// Signalled when a peer announces that it has started.
     started: watch::Sender<()>,
     /// Cancelled once consensus is attached.
     attached: CancellationToken,
-    /// Peers that a certificate of another time keeps away.
+    /// Peers that are unreachable because a certificate is outside its validity period.
     untimely: Mutex<BTreeSet<u64>>,
-    /// What was heard of the others' logs.
+    /// The other peers' last known log progress.
     heard: Arc<PeerProgressStore>,
-    /// Cancelled once another peer has said that this one was removed from the group.
+    /// Cancelled when this peer learns that it was removed from the cluster.
     left: CancellationToken,
-    /// Cancelled once another peer has said that the disk of this one was put back.
+    /// Cancelled when another peer reports that this peer's disk was rolled back.
     put_back: CancellationToken,
-    /// The leader that did not answer the last call which was handed on to it.
+    /// The leader, if it did not respond to the last forwarded request.
     silent: watch::Sender<Option<u64>>,
 }
 
@@ -120,7 +121,8 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl PeerTransport {
-    /// Ways as the peer `own` with its certificate and its directory; they run on the current runtime.
+    /// Creates the transport for peer `own`, with its TLS identity and data directory. Its tasks
+    /// run on the current runtime.
     pub(crate) fn new(own: LocalPeer, identity: TlsIdentity, dir: &Path) -> Self {
         let heard = Arc::new(PeerProgressStore::open(dir, own.generation));
         Self(Arc::new(PeerTransportInner {
@@ -147,7 +149,7 @@ impl PeerTransport {
         }))
     }
 
-    /// Tells whose messages these are. Until then none can be sent.
+    /// Attaches the transport to consensus. No messages can be sent before this.
     pub(crate) fn attach(&self, replicated: &ReplicatedState, disks: &Arc<DiskMonitor>) {
         let consensus = replicated.consensus();
         let _ = self.0.disks.set(Arc::clone(disks));
@@ -156,18 +158,21 @@ impl PeerTransport {
         self.0.attached.cancel();
     }
 
-    /// `None` before it has started and after it has stopped. Never for consensus's own threads, or within its steps: whoever drops
-    /// it last waits for them.
+    /// Returns the consensus handle; `None` before it has started and after it has stopped.
+    ///
+    /// Never call this from consensus's own threads or within its steps: dropping the last handle
+    /// waits for them, and would deadlock.
     pub(super) fn consensus(&self) -> Option<Arc<ConsensusHandle>> {
         self.0.consensus.get()?.1.upgrade()
     }
 
-    /// `None` before it has started.
+    /// Returns the sender for Raft input; `None` before consensus has started.
     pub(super) fn inlet(&self) -> Option<&RaftInputSender> {
         Some(&self.0.consensus.get()?.0)
     }
 
-    /// The same as soon as it has started; `None` if it never will.
+    /// Waits for consensus to start and returns the sender for Raft input. Returns `None` if it
+    /// will never start.
     pub(super) async fn until_inlet(&self) -> Option<&RaftInputSender> {
         if self.inlet().is_none() {
             self.0.put_back.run_until_cancelled(self.0.attached.cancelled()).await?;
@@ -179,17 +184,18 @@ impl PeerTransport {
         &self.0.own
     }
 
-    /// What this peer shows to others.
+    /// Returns the TLS identity that this peer presents.
     pub(crate) fn identity(&self) -> Arc<TlsIdentity> {
         self.0.identity.load_full()
     }
 
-    /// The leader that did not answer the last call which was handed on to it, if there is one.
+    /// Returns a watch channel holding the leader's ID if it did not respond to the last forwarded
+    /// request.
     pub(crate) fn silent(&self) -> &watch::Sender<Option<u64>> {
         &self.0.silent
     }
 
-    /// New connections show `identity` from now on.
+    /// Sets the TLS identity for new connections.
     pub(crate) fn show(&self, identity: TlsIdentity) {
         self.0.identity.store(Arc::new(identity));
     }
@@ -198,12 +204,13 @@ impl PeerTransport {
         &self.0.book
     }
 
-    /// A new connection to a peer, opened at its first call.
+    /// Returns a new channel to `peer`, which connects on first use.
     pub(super) fn channel(&self, peer: u64) -> Result<Channel, Status> {
         Ok(self.target(&self.address(peer)?)?.lazy())
     }
 
-    /// The same for answers that are read as slowly as their readers like: so many `unread` ones hold up no others.
+    /// Returns a new channel to `peer` for streams paced by their readers. Up to `unread` stalled
+    /// streams do not block the others.
     pub(super) fn channel_for(&self, peer: u64, unread: u32) -> Result<Channel, Status> {
         Ok(self.target(&self.address(peer)?)?.lazy_for(unread))
     }
@@ -227,13 +234,14 @@ impl PeerTransport {
         Ok(PeerClient::new(self.channel(peer)?).max_decoding_message_size(MESSAGE_BYTES_MAX))
     }
 
-    /// The same for snapshots, over however slow a link.
+    /// Returns a client for snapshot transfers, which tolerates arbitrarily slow links.
     pub(super) fn patient_client(&self, peer: u64) -> Result<PeerClient<Channel>, Status> {
         let channel = self.target(&self.address(peer)?)?.lazy_patient();
         Ok(PeerClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX))
     }
 
-    /// Whether a peer takes a new connection and answers on it, whatever it says.
+    /// Returns whether `peer` accepts a new connection and responds on it. An error response counts
+    /// too.
     pub(super) async fn answers(&self, peer: u64) -> bool {
         let Ok(mut client) = self.client(peer) else { return false };
         match timeout(ANSWER_MAX, client.reach(ReachRequest {})).await {
@@ -243,65 +251,68 @@ impl PeerTransport {
         }
     }
 
-    /// When this peer could last lead, see [`Reach`](super::leader_eligibility::LeaderEligibility).
+    /// Returns when this peer was last able to lead; see `LeaderEligibility`.
     pub(crate) fn able(&self) -> Instant {
         *locked(&self.0.able)
     }
 
-    /// It could at that time.
+    /// Records that this peer was able to lead at time `at`.
     pub(super) fn note_able(&self, at: Instant) {
         *locked(&self.0.able) = at;
     }
 
-    /// Whether it can now, as far as others are told. One whose clock is wrong would hand over again at once.
+    /// Returns whether this peer advertises that it can lead. A peer with a wrong clock does not,
+    /// because it would step down again immediately.
     pub(super) fn can_lead(&self, voters: &[u64]) -> bool {
         let is_right =
             |clocks: &Arc<ClockSkewDetector>| clocks.wrong(voters, clocks.now()).is_none();
         self.able().elapsed() < ABLE && self.0.clocks.get().is_none_or(is_right)
     }
 
-    /// How the other peers are, as they told.
+    /// Returns the health that other peers have reported.
     pub(super) fn told(&self) -> &PeerHealthTable {
         &self.0.told
     }
 
-    /// A peer takes a snapshot's bytes.
+    /// Records that `peer` has just fetched a snapshot chunk.
     pub(super) fn note_fetching(&self, peer: u64) {
         locked(&self.0.fetching).insert(peer, Instant::now());
     }
 
-    /// When a peer last took some.
+    /// Returns when `peer` last fetched a snapshot chunk.
     pub(super) fn fetched(&self, peer: u64) -> Option<Instant> {
         locked(&self.0.fetching).get(&peer).copied()
     }
 
-    /// Whether a peer's process has ended, and it was not heard since.
+    /// Returns whether `peer`'s process has exited and it has not been heard from since.
     pub(super) fn is_gone(&self, peer: u64) -> bool {
         locked(&self.0.gone).contains(&peer)
     }
 
-    /// A peer's process has ended.
+    /// Records that `peer`'s process has exited.
     pub(super) fn note_gone(&self, peer: u64) {
         locked(&self.0.gone).insert(peer);
     }
 
-    /// A peer has said hello.
+    /// Records that `peer` has sent a hello.
     pub(super) fn note_back(&self, peer: u64) {
         locked(&self.0.gone).remove(&peer);
         self.note_untimely(peer, false);
     }
 
-    /// A peer has started: ways that were cut are tried again at once.
+    /// Signals that a peer has started, so that broken connections are retried immediately.
     pub(super) fn note_started(&self) {
         self.0.started.send_replace(());
     }
 
-    /// Whether a peer is away because a certificate is good at another time: one of the two has a wrong clock.
+    /// Returns whether `peer` is unreachable because a certificate is outside its validity period,
+    /// which means that one of the two clocks is wrong.
     pub(super) fn is_untimely(&self, peer: u64) -> bool {
         locked(&self.0.untimely).contains(&peer)
     }
 
-    /// Notes whether it is. Answers whether that is news to tell.
+    /// Sets or clears `peer`'s certificate time error. Returns `true` if the error is new and
+    /// should be logged.
     fn note_untimely(&self, peer: u64, is_untimely: bool) -> bool {
         let mut untimely = locked(&self.0.untimely);
         if is_untimely {
@@ -311,12 +322,13 @@ impl PeerTransport {
         false
     }
 
-    /// Cancelled once this peer was told that it is no part of the group any more.
+    /// Returns a token that is cancelled when this peer learns that it was removed from the
+    /// cluster.
     pub(crate) fn left(&self) -> &CancellationToken {
         &self.0.left
     }
 
-    /// Another peer says that this one was removed, which is for ever.
+    /// Records that this peer was removed from the cluster, which is permanent.
     pub(super) fn note_left(&self) {
         if !self.0.left.is_cancelled() {
             tracing::error!(
@@ -326,12 +338,13 @@ impl PeerTransport {
         }
     }
 
-    /// What was heard of the others' logs.
+    /// Returns the other peers' last known log progress.
     pub(crate) fn heard(&self) -> &Arc<PeerProgressStore> {
         &self.0.heard
     }
 
-    /// Why this peer takes part no more, if another one has ever said that its disk was put back.
+    /// Returns why this peer no longer takes part, if another peer has ever reported that its disk
+    /// was rolled back.
     pub(crate) fn put_back(&self) -> Option<String> {
         let why = self.0.heard.put_back()?;
         Some(format!(
@@ -339,25 +352,27 @@ impl PeerTransport {
         ))
     }
 
-    /// Waits until another peer says so.
+    /// Waits until another peer reports that this peer's disk was rolled back.
     pub(crate) async fn until_put_back(&self) {
         self.0.put_back.cancelled().await;
     }
 
-    /// Another peer has refused what this one said: perhaps for good.
+    /// Handles another peer's rejection, which is permanent if it reports a removal or a disk
+    /// rollback.
     fn heed(&self, refusal: &Status) {
         if removed_members::is_refusal(refusal.metadata().as_ref()) {
             self.note_left();
         }
         if rollback_detection::is_refusal(refusal.metadata()) && !self.0.put_back.is_cancelled() {
             self.0.heard.note_put_back(refusal.message());
-            // From here on it says nothing, so that no vote of it counts.
+            // Stop sending from here on, so that none of this peer's votes can count.
             self.0.put_back.cancel();
             self.0.heard.save();
         }
     }
 
-    /// Says hello to all others before anything else is said. One whose disk was put back learns of it here, before it has a vote.
+    /// Sends a hello to all other peers before any Raft message. A peer whose disk was rolled back
+    /// finds out here, before it can vote.
     pub(crate) async fn greet(&self, status: &runyard_consensus::RaftStatus) {
         let now = PeerProgress::from(status);
         let others = self.0.book.all().into_keys().filter(|peer| *peer != self.0.own.peer);
@@ -367,14 +382,14 @@ impl PeerTransport {
             let answer = tokio::time::timeout(CONNECT_MAX, client.deliver(hello)).await;
             answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer")))
         });
-        // Of one that is away nothing is learnt.
+        // Errors from unreachable peers have no effect.
         for refusal in join_all(greeted).await.into_iter().filter_map(Result::err) {
             self.heed(&refusal);
         }
     }
 
-    /// What became of a peer to which the way broke. Where nobody listens any more, its process has ended: that is known
-    /// long before its silence tells.
+    /// Probes a peer after its stream failed. A refused connection means that its process has
+    /// exited, which reveals the failure long before a timeout would.
     async fn look_after(&self, peer: u64) {
         let Some(address) = self.0.book.address(peer) else { return self.unreachable(peer) };
         let knock = async || {
@@ -382,12 +397,14 @@ impl PeerTransport {
             tried.map(|tried| tried.map(drop).map_err(|error| error.kind()))
         };
         let mut tried = knock().await;
-        // A process that ends may close its connections before its port. Who follows has nothing to say that would tell later.
+        // An exiting process may close its connections before its listening port, so probe again. A
+        // follower sends nothing that would reveal the exit later.
         if matches!(tried, Ok(Ok(()) | Err(ErrorKind::ConnectionReset))) {
             tokio::time::sleep(ENDING).await;
             tried = knock().await;
         }
-        // Its word on a certificate does not always arrive, so that stands for as long as somebody listens there.
+        // The TLS alert about a certificate does not always arrive, so keep the flag for as long as
+        // the port accepts connections.
         if tried != Ok(Ok(())) {
             self.note_untimely(peer, false);
         }
@@ -400,14 +417,15 @@ impl PeerTransport {
         }
     }
 
-    /// Has raft say again what a peer may not have heard, or not have answered.
+    /// Reports `peer` as unreachable, so that Raft retransmits messages that may have been lost.
     pub(super) fn unreachable(&self, peer: u64) {
         if let Some(inlet) = self.inlet() {
             inlet.unreachable(PeerId(peer));
         }
     }
 
-    /// From any thread, and not in the name of whoever happens to step consensus.
+    /// Spawns a task from any thread, outside the tracing span of the caller that happens to be
+    /// stepping consensus.
     fn spawn(&self, name: &'static str, work: impl Future<Output = ()> + Send + 'static) {
         let _entered = self.0.runtime.enter();
         drop(tracing::info_span!(parent: None, "raft").in_scope(|| task::spawn(name, work)));
@@ -422,11 +440,12 @@ impl PeerTransport {
         locked(&self.0.queues).entry((peer, lane)).or_insert_with(begin).clone()
     }
 
-    /// Sends what is queued for a peer until the coordinator stops.
+    /// Sends one lane's queued messages to `peer`, reconnecting with backoff, until the coordinator
+    /// stops.
     async fn keep(self, peer: u64, lane: RaftLane, mut queue: mpsc::Receiver<Vec<u8>>) {
         let (mut pause, mut started) = (RETRY_INTERVAL, self.0.started.subscribe());
         let mut is_told = false;
-        // A way is opened when there is something to say.
+        // Connect only when there is a message to send.
         while let Some(first) = queue.recv().await {
             if self.left().is_cancelled() || self.0.put_back.is_cancelled() {
                 continue;
@@ -439,16 +458,18 @@ impl PeerTransport {
                     self.heed(&status);
                     if opened.elapsed() > RETRY_INTERVAL_MAX {
                         pause = RETRY_INTERVAL;
-                        // A dial that nobody answers takes as long, but only a way that has stood is cut anew.
+                        // A connect timeout also takes this long, but only the loss of an
+                        // established stream is logged again.
                         if !is_unconnected(&status) {
                             is_told = false;
                         }
                     }
-                    // Of two lanes the one that is always tried.
+                    // Use only the heartbeat lane, which is always active.
                     let is_news = lane == RaftLane::Pulse
                         && is_cert_time_error(&status)
                         && self.note_untimely(peer, true);
-                    // Said once, and not for as long as it is away. A wrong clock shows only when a connection is made anew.
+                    // Log once per outage. Also log a new certificate time error, which shows only
+                    // on reconnecting.
                     if !is_told || is_news {
                         is_told = true;
                         let peer = format_args!("{peer:016x}");
@@ -463,11 +484,12 @@ impl PeerTransport {
             }
             self.look_after(peer).await;
             if timeout(pause, started.changed()).await.is_ok() {
-                // If it is this one, it answers nobody before it has heard its leader: the heartbeats that waited will do.
+                // If this is the peer that started, it serves no clients until it hears from its
+                // leader, so send the queued heartbeats right away.
                 continue;
             }
             pause = (pause * 2).min(RETRY_INTERVAL_MAX);
-            // What waited is old by now; raft says it again, once it knows that it is lost.
+            // Queued messages are stale by now. Drop them and tell Raft, which retransmits.
             if std::iter::from_fn(|| queue.try_recv().ok()).count() > 0 {
                 self.unreachable(peer);
             }
@@ -481,7 +503,8 @@ impl PeerTransport {
         queue: &mut mpsc::Receiver<Vec<u8>>,
     ) -> Result<(), Status> {
         let target = self.target(&self.address(peer)?)?;
-        // Behind a long entry no ping comes through in time, so that stream ends with the other one.
+        // A keepalive ping would time out behind a large entry, so the entries stream ends with the
+        // heartbeat stream instead.
         let (channel, pulse) = match lane {
             RaftLane::Pulse => (target.lazy(), CancellationToken::new()),
             RaftLane::Entries => {
@@ -496,15 +519,15 @@ impl PeerTransport {
         let is_second = lane != RaftLane::Pulse;
         let mut hello = peer::Envelope { is_second, ..self.0.own.hello(peer, now) };
         if is_second {
-            // The first stream is judged by it. This one may come later and know of less, which a program of before would
-            // take for a disk that was put back.
+            // Only the first stream's index is validated. This hello may arrive later with a lower
+            // index, which older versions would mistake for a disk rollback.
             hello.durable_index = u64::MAX;
         }
         let clocks = self.0.clocks.get().ok_or_else(stopping)?;
         let mut time = ClockGossipSender::new(Arc::clone(clocks), peer);
         let disks = self.0.disks.get().ok_or_else(stopping)?;
         let mut health = health::HealthGossipSender::new(Arc::clone(disks));
-        // Ends with the coordinator only; of a stream that broke, its call tells.
+        // This future ends only when the coordinator stops. The RPC itself reports a broken stream.
         let say = async move {
             let _ = send.send(hello).await;
             let mut next = Some(first);
@@ -519,7 +542,7 @@ impl PeerTransport {
                     kept_index: status.commit.min(status.last_durable),
                     ..peer::Envelope::default()
                 };
-                // What waits in a long queue tells a time that is past.
+                // Use only the heartbeat lane: readings that waited in a long queue would be stale.
                 if !is_second {
                     time.add(&mut envelope, status.role == RaftRole::Leader);
                     let can_lead = self.can_lead(&status.members.voters);
@@ -532,7 +555,7 @@ impl PeerTransport {
             }
         };
         tokio::select! {
-            // Whichever ends, the stream is over, and what is lost raft says again.
+            // Whichever branch finishes ends the stream. Raft retransmits any lost messages.
             ended = client.deliver(ReceiverStream::new(receive)) => {
                 ended?;
                 Err(Status::unavailable("the peer ended the stream"))

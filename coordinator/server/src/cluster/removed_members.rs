@@ -1,7 +1,8 @@
-//! What a coordinator answers that was removed from its group, and who knows by itself that a removal is done.
+//! Handles requests that involve a coordinator that was removed from the cluster.
 //!
-//! A removal is for ever, so whoever knows of one can say so, though nobody leads or can be reached. The one that was
-//! removed may be the last to know: the others send it nothing any more. They tell it when it knocks.
+//! Removal is permanent, so any peer that knows of one can confirm it without a leader. The removed
+//! peer may be the last to know, because the others stop sending to it. They tell it when it
+//! contacts them.
 
 use axum::body::{Body, Bytes, to_bytes};
 use axum::http::header::CONTENT_LENGTH;
@@ -12,29 +13,29 @@ use runyard_proto::v1::RemovePeerRequest;
 use runyard_state::State;
 use tonic::Status;
 
-/// Says in a refusal that the peer which called has left the group.
+/// Response header that tells the calling peer that it was removed from the cluster.
 const LEFT: &str = "runyard-left";
 
 const REMOVE: &str = "/runyard.v1.Fleet/RemovePeer";
 const STATUS: &str = "/runyard.v1.Fleet/Status";
-/// A removal names one peer; a longer message is none.
+/// Maximum size of a `RemovePeer` request, which names just one peer.
 const REMOVAL_BYTES_MAX: usize = 4 << 10;
-/// Before each message of gRPC: whether it is compressed, and its length.
+/// Length of the gRPC message prefix: a compression flag and the message length.
 const FRAME_BYTES: usize = 5;
 
-/// The refusal of one that has left.
+/// Builds the rejection sent to a removed peer.
 pub(super) fn refusal(why: String) -> Status {
     let mut status = Status::permission_denied(why);
     status.metadata_mut().insert(LEFT, tonic::metadata::MetadataValue::from_static("1"));
     status
 }
 
-/// Whether these come with such a refusal.
+/// Returns whether `headers` mark a rejection due to removal.
 pub(super) fn is_refusal(headers: &HeaderMap) -> bool {
     headers.contains_key(LEFT)
 }
 
-/// What callers of a coordinator are told that has left.
+/// Returns the error that a removed coordinator gives its clients, listing the others' addresses.
 pub(super) fn elsewhere(state: &State, own: u64) -> Status {
     let others = state.peers.iter().filter(|(id, peer)| **id != own && !peer.removed);
     let others: Vec<&str> =
@@ -45,7 +46,7 @@ pub(super) fn elsewhere(state: &State, own: u64) -> Status {
     ))
 }
 
-/// A call that takes a peer out of the group.
+/// A parsed `RemovePeer` request.
 #[derive(Debug)]
 pub(super) struct PeerRemovalRequest {
     pub(crate) peer: u64,
@@ -53,13 +54,13 @@ pub(super) struct PeerRemovalRequest {
 }
 
 impl PeerRemovalRequest {
-    /// Reads a call if it is one; the call is whole afterwards.
+    /// Parses `request` if it is a `RemovePeer` request, and restores its body.
     pub(super) async fn read(request: &mut Request<Body>) -> Option<Self> {
         if request.uri().path() != REMOVE {
             return None;
         }
         let (call, body) = std::mem::take(request).into_parts();
-        // One that is too long, or breaks off, is refused as an empty message by whoever answers.
+        // An oversized or truncated body is replaced by an empty one, which the handler rejects.
         let bytes = to_bytes(body, REMOVAL_BYTES_MAX).await.unwrap_or_default();
         *request = Request::from_parts(call.clone(), Body::from(bytes.clone()));
         let message = RemovePeerRequest::decode(bytes.get(FRAME_BYTES..)?).ok()?;
@@ -67,7 +68,7 @@ impl PeerRemovalRequest {
         Some(Self { peer, call })
     }
 
-    /// The question that the same answer belongs to: how the group is.
+    /// Converts this into a `Status` request, which has the same response type.
     pub(super) fn as_status(&self) -> Request<Body> {
         let mut call = self.call.clone();
         call.uri = Uri::from_static(STATUS);

@@ -1,7 +1,9 @@
-//! How far the other coordinators had their logs when they were last heard, kept in a file beside the log.
+//! Detects disk rollback by persisting the other coordinators' last known log progress in a file
+//! next to the WAL.
 //!
-//! A disk that was put back to an older state looks whole to whoever starts from it. Only those who heard that peer before
-//! know that it lacks what it once acknowledged. That outlives their own restart, and once the peer is told, its own.
+//! A disk that was restored to an older state looks intact to the peer that starts from it. Only
+//! peers that heard from it earlier know that it lacks entries it once acknowledged. That knowledge
+//! survives their restarts, and once the affected peer has been told, its restarts too.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -15,42 +17,44 @@ use tonic::metadata::{MetadataMap, MetadataValue};
 
 use super::handshake::{PeerHandshakeError, PeerProgress};
 
-/// Between two writes of the file. What was heard since the last one is lost with this process.
+/// Interval between writes of the file. A crash loses the updates since the last write.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Says in a refusal that the disk of the peer which called was put back.
+/// Response header that tells the calling peer that its disk was rolled back.
 const PUT_BACK: &str = "runyard-put-back";
 
-/// What this coordinator has heard of others' logs. Its own word on its own log is worth nothing there.
+/// This coordinator's record of the other peers' log progress. A peer cannot vouch for its own log.
 #[derive(Debug)]
 pub(crate) struct PeerProgressStore {
     path: PathBuf,
     known: Mutex<PeerProgressState>,
-    /// Held by whoever writes the file, so that it never goes back.
+    /// Serializes writes, so that the file never regresses.
     writes: Mutex<()>,
 }
 
 #[derive(Debug, Default)]
 struct PeerProgressState {
     kept: PeerProgressFile,
-    /// Whether the file says less.
+    /// Whether there are unsaved changes.
     is_newer: bool,
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 struct PeerProgressFile {
-    /// The group's. What was heard before a restore or a recovery says nothing of the logs since.
+    /// The cluster's generation. Progress recorded before a restore or recovery does not apply
+    /// afterwards.
     generation: u64,
     peers: BTreeMap<u64, PeerProgress>,
-    /// Those that were last heard with less than they had before.
+    /// Peers whose last hello showed less progress than they had before.
     behind: BTreeSet<u64>,
-    /// Why this coordinator takes part no more: others have heard more of its log than it has.
+    /// Why this coordinator no longer takes part, if other peers have seen more of its log than it
+    /// has.
     put_back: Option<String>,
 }
 
 impl PeerProgressStore {
-    /// What is known in the coordinator's directory `dir` of a group of this generation. A file that is not there or not readable
-    /// is empty: damage is no reason not to start.
+    /// Loads the record for cluster `generation` from the coordinator's directory `dir`. A missing
+    /// or unreadable file counts as empty, so that corruption does not prevent startup.
     pub(super) fn open(dir: &Path, generation: u64) -> Self {
         let path = dir.join("heard.json");
         let kept = match fs_err::read(&path) {
@@ -75,7 +79,8 @@ impl PeerProgressStore {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes in a peer's hello as `judge` finds it, given what was heard of that peer before.
+    /// Validates a peer's hello by calling `judge` with its last known progress, and records the
+    /// result.
     pub(super) fn greet(
         &self,
         peer: u64,
@@ -94,14 +99,15 @@ impl PeerProgressStore {
         }
         known.is_newer = true;
         drop(known);
-        // It may not come again: whoever looks after the group is told from here.
+        // Save immediately: the peer may never connect again, and operators learn of the rollback
+        // from this record.
         if is_news {
             self.save();
         }
         judged.map(drop)
     }
 
-    /// A peer has more on its disk by now.
+    /// Advances a peer's durable index.
     pub(super) fn note(&self, peer: u64, kept_index: u64) {
         let mut known = self.known();
         if let Some(heard) = known.kept.peers.get_mut(&peer)
@@ -112,24 +118,26 @@ impl PeerProgressStore {
         }
     }
 
-    /// Whether a peer came back with less than it had.
+    /// Returns whether a peer came back with less progress than it had before.
     pub(super) fn is_behind(&self, peer: u64) -> bool {
         self.known().kept.behind.contains(&peer)
     }
 
-    /// Why this coordinator takes part no more, if it was told so.
+    /// Returns why this coordinator no longer takes part, if it was told that its disk was rolled
+    /// back.
     pub(super) fn put_back(&self) -> Option<String> {
         self.known().kept.put_back.clone()
     }
 
-    /// Others have heard more of this coordinator's log than it has. That outlives the process once it is [saved](Self::save).
+    /// Records that this coordinator's disk was rolled back. Durable once it is
+    /// [saved](Self::save).
     pub(super) fn note_put_back(&self, why: &str) {
         let mut known = self.known();
         known.kept.put_back = Some(why.to_owned());
         known.is_newer = true;
     }
 
-    /// Writes the file if it says less than is known. One that can't be written is tried again the next time.
+    /// Writes the file if there are unsaved changes. A failed write is retried on the next call.
     pub(super) fn save(&self) {
         let _alone = self.writes.lock().unwrap_or_else(PoisonError::into_inner);
         let mut known = self.known();
@@ -145,13 +153,13 @@ impl PeerProgressStore {
         }
     }
 
-    /// Keeps the file at what is known, until `stop` and once more then.
+    /// Saves periodically until `stop` is cancelled, then saves once more.
     pub(crate) async fn keep(self: Arc<Self>, stop: CancellationToken) {
         loop {
             let is_over =
                 stop.run_until_cancelled(tokio::time::sleep(SAVE_INTERVAL)).await.is_none();
             let logs = Arc::clone(&self);
-            // It fails only where the runtime ends.
+            // This fails only if the runtime is shutting down.
             let _ = tokio::task::spawn_blocking(move || logs.save()).await;
             if is_over {
                 return;
@@ -160,14 +168,14 @@ impl PeerProgressStore {
     }
 }
 
-/// The refusal of a peer that came back with less than it had.
+/// Builds the rejection sent to a peer whose disk was rolled back.
 pub(super) fn refusal(why: String) -> Status {
     let mut status = Status::permission_denied(why);
     status.metadata_mut().insert(PUT_BACK, MetadataValue::from_static("1"));
     status
 }
 
-/// Whether these come with such a refusal.
+/// Returns whether `metadata` marks a rejection due to disk rollback.
 pub(super) fn is_refusal(metadata: &MetadataMap) -> bool {
     metadata.contains_key(PUT_BACK)
 }
@@ -200,7 +208,7 @@ mod tests {
         });
         assert!(refused.is_err() && again.is_behind(2));
         assert!(PeerProgressStore::open(dir.path(), 1).is_behind(2));
-        // A group that began anew has other logs.
+        // A new generation has different logs.
         let anew = PeerProgressStore::open(dir.path(), 2);
         anew.greet(2, |before| before.map_or(Ok(BEFORE), |known| panic!("{known:?}")))
             .expect("heard");

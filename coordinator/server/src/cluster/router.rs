@@ -1,4 +1,5 @@
-//! Who answers a call here: this peer while it leads, the leader otherwise.
+//! Routes each request: serves it locally if this peer is the leader, and otherwise forwards it to
+//! the leader.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -32,7 +33,7 @@ use crate::admission::readiness::readiness;
 use crate::http_error::refuse;
 use crate::rpc_policy::gives_back;
 
-/// Who leads, as raft last said.
+/// The current leader, as last reported by Raft.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct LeaderInfo {
     pub(crate) term: u64,
@@ -47,14 +48,14 @@ impl From<&CoreStatus> for LeaderInfo {
     }
 }
 
-/// What becomes of a call.
+/// Where requests are currently sent.
 #[derive(Clone)]
 pub(crate) enum RequestRoute {
-    /// This peer leads.
+    /// This peer is the leader.
     Local(Router),
-    /// Another one does.
+    /// Another peer is the leader.
     Forward(u64),
-    /// Nobody does, or whoever does is not ready yet.
+    /// There is no leader, or the leader is not ready yet.
     Unavailable(&'static str),
 }
 
@@ -68,10 +69,10 @@ impl std::fmt::Debug for RequestRoute {
     }
 }
 
-/// Answers all calls by the seat of the moment.
+/// Dispatches every request according to the current route.
 #[derive(Debug, Clone)]
 pub(crate) struct LeaderRouter {
-    /// With what ends the calls that were begun under it.
+    /// The current route, and the token that cancels the requests started under it.
     seat: Arc<ArcSwap<(RequestRoute, CancellationToken)>>,
     forwarder: LeaderForwarder,
     links: PeerTransport,
@@ -80,15 +81,16 @@ pub(crate) struct LeaderRouter {
     admission: Arc<AdmissionControl>,
     disks: Arc<DiskMonitor>,
     group: Arc<ClusterIdentity>,
-    /// For calls that wait for a leader.
+    /// Permits for requests that are waiting for a leader.
     places: Arc<Semaphore>,
 }
 
-/// How long a call waits for the next leader. Whoever is sent away comes back too early, or too late.
+/// How long a request waits for a new leader. This is better than rejecting it, because the client
+/// would retry too early or too late.
 const NEXT_LEADER_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a connection may take to end whose caller is sent to other coordinators.
+/// Time allowed for the listener to close the connections of clients that can fail over.
 const DISCONNECT_DELAY: Duration = Duration::from_secs(1);
-/// Calls that may wait at once; further ones are sent away.
+/// Maximum number of requests waiting for a leader. Further ones do not wait.
 const WAITING_MAX: usize = 8_192;
 
 impl LeaderRouter {
@@ -110,14 +112,15 @@ impl LeaderRouter {
         }
     }
 
-    /// Takes another seat: calls begun under the one before are cut.
+    /// Switches to a new route, cancelling the requests started under the previous one.
     pub(crate) fn take(&self, seat: RequestRoute) {
         tracing::info!(?seat, "calls are answered anew");
         let before = self.seat.swap(Arc::new((seat, CancellationToken::new())));
         before.1.cancel();
     }
 
-    /// The service on both ports: peers hand calls on to the one between them.
+    /// Returns the service for both the client port and the peer port, on which forwarded requests
+    /// arrive.
     pub(crate) fn router(&self) -> Router {
         let switch = Arc::new(self.clone());
         Router::new().fallback_service(tower::service_fn(move |request: Request<Body>| {
@@ -149,7 +152,7 @@ impl LeaderRouter {
             return refused(is_grpc, &status);
         }
         match request.uri().path() {
-            // Of this peer, not of the leader.
+            // Health probes describe this peer, so they are never forwarded.
             "/healthz" => return Response::new(Body::from("ok\n")),
             "/readyz" => {
                 return match readiness(&self.replicated.status(), &self.disks, &self.group) {
@@ -162,7 +165,7 @@ impl LeaderRouter {
         let mut removal = None;
         let leads = matches!(self.seat.load().0, RequestRoute::Local(_));
         if !is_handed_on && !leads {
-            // What passes through costs memory here, too. Agents are heard all the same.
+            // Forwarding uses memory here too. Agents are exempt from the check.
             if is_user
                 && !gives_back(request.uri().path())
                 && let Err(status) = self.admission.check_memory()
@@ -170,7 +173,7 @@ impl LeaderRouter {
                 return if is_grpc { status.into_http() } else { refuse(status) };
             }
             removal = PeerRemovalRequest::read(&mut request).await;
-            // An old answer would not do either: it may never get newer.
+            // A removed peer must not serve even stale reads, because its state may never advance.
             if let Some(removed_member_response) =
                 self.removed_member_response(removal.as_ref(), is_grpc).await
             {
@@ -187,7 +190,7 @@ impl LeaderRouter {
             RequestRoute::Local(router) => {
                 let answer = router.clone().oneshot(request);
                 tokio::select! {
-                    // Dropped, the call is as if its caller had left.
+                    // On cancellation the handler is dropped, as if the client had disconnected.
                     answer = answer => match answer {
                         Ok(response) => until(response, over),
                         Err(never) => match never {},
@@ -197,7 +200,8 @@ impl LeaderRouter {
                     }
                 }
             }
-            // Two peers that take each other for the leader must not play ball with a call.
+            // Never forward twice: two peers that each think the other is the leader would pass the
+            // request back and forth.
             RequestRoute::Forward(_) if is_handed_on => unavailable_not_executed(
                 is_grpc,
                 "this coordinator does not lead any more; try again",
@@ -207,7 +211,7 @@ impl LeaderRouter {
                 if removed_members::is_refusal(response.headers()) {
                     self.links.note_left();
                 }
-                // Its way may be cut by the very removal that it is about.
+                // A removal request may have failed because the removal itself cut the connection.
                 match response.headers().contains_key("grpc-status") {
                     true => self
                         .removed_member_response(removal.as_ref(), is_grpc)
@@ -232,7 +236,7 @@ impl LeaderRouter {
         }
     }
 
-    /// The seat of the moment, or the next one if nobody leads now and somebody soon will.
+    /// Returns the current route. If there is no leader, first waits briefly for a new one.
     async fn settled(&self) -> Arc<(RequestRoute, CancellationToken)> {
         let (give_up, mut place) = (Instant::now() + NEXT_LEADER_TIMEOUT, None);
         loop {
@@ -250,7 +254,7 @@ impl LeaderRouter {
                 return seat;
             }
             tokio::select! {
-                // All cancel-safe: tokens and a clock.
+                // All branches are cancel-safe.
                 () = seat.1.cancelled() => {}
                 () = self.links.left().cancelled() => return seat,
                 () = sleep_until(give_up) => return seat,
@@ -258,7 +262,8 @@ impl LeaderRouter {
         }
     }
 
-    /// What this peer answers by itself, because it knows of a removal that is done: perhaps its own.
+    /// Responds locally if the request asks for a removal that is already complete, or if this peer
+    /// itself was removed.
     async fn removed_member_response(
         &self,
         removal: Option<&PeerRemovalRequest>,
@@ -273,8 +278,8 @@ impl LeaderRouter {
                 Some(self.reads.ask(removal.as_status()).await)
             }
             _ if has_left(own) => {
-                // The door sends away whoever knows other coordinators. His connection ends before he is refused here, and
-                // his call is answered by them.
+                // Delay the error so that the listener can first close the connections of
+                // multi-endpoint clients. They then retry on another coordinator.
                 self.links.note_left();
                 sleep(DISCONNECT_DELAY).await;
                 Some(refused(
@@ -287,12 +292,12 @@ impl LeaderRouter {
     }
 }
 
-/// How long others may take to take over before this one stops.
+/// How long to wait for another peer to take over before this one stops.
 const HAND_OVER_MAX: Duration = Duration::from_secs(3);
-/// Asked again after so long: for a moment raft may know of nobody who is there.
+/// Retry interval for the leadership transfer. Raft may briefly know of no live peer.
 const HAND_OVER_RETRY_INTERVAL: Duration = Duration::from_millis(300);
 
-/// Lets another peer lead, if there is one that can.
+/// Transfers leadership to another peer, if possible, before shutdown.
 pub(crate) async fn hand_over(
     replicated: &ReplicatedState,
     leader: &mut watch::Receiver<LeaderInfo>,
@@ -302,10 +307,10 @@ pub(crate) async fn hand_over(
         return;
     }
     let give_up = tokio::time::Instant::now() + HAND_OVER_MAX;
-    // Where consensus has stopped, others hear no leader and take over.
+    // If consensus has stopped, the others miss its heartbeats and elect a leader anyway.
     while tokio::time::Instant::now() < give_up && !replicated.status().stopped {
         replicated.consensus().hand_over();
-        // Whoever steps down does not know the next one yet.
+        // A leader that has just stepped down does not know its successor yet, so wait for both.
         let led = leader.wait_for(|now| !now.is_own && now.peer.is_some());
         match tokio::time::timeout(HAND_OVER_RETRY_INTERVAL, led).await {
             Ok(Ok(now)) => {
@@ -314,7 +319,7 @@ pub(crate) async fn hand_over(
                 tracing::info!(%peer, "another coordinator leads now, so this one can stop");
                 return;
             }
-            // Consensus has stopped: there is nothing left to wait for.
+            // Consensus has stopped, so there is nothing to wait for.
             Ok(Err(_)) => return,
             Err(_) => {}
         }
@@ -338,7 +343,7 @@ mod tests {
     use crate::startup::routes;
     use crate::testing::{TestServer, coordinator};
 
-    /// That of one of two, the other of which was never heard.
+    /// Returns the router of one of two peers, which has never heard from the other.
     async fn switch() -> (LeaderRouter, tempfile::TempDir) {
         let (ctx, dir) = coordinator(vec![PeerId(1), PeerId(2)]).await;
         (switch_of(&ctx, dir.path()), dir)
@@ -362,14 +367,14 @@ mod tests {
         let (switch, _dir) = switch().await;
         for before in [RequestRoute::Unavailable("nobody leads"), RequestRoute::Forward(2)] {
             switch.take(before);
-            // Its process has ended, which is known before another one leads.
+            // The leader's exit is detected before a new leader is elected.
             switch.links.note_gone(2);
             let next = async {
                 switch.take(RequestRoute::Unavailable("this one takes over"));
                 tokio::task::yield_now().await;
                 switch.take(RequestRoute::Local(Router::new().fallback(async || "led")));
             };
-            // The call comes first.
+            // Poll the request first.
             let (answer, ()) = tokio::join!(biased; switch.answer(call()), next);
             let answer = answer.into_body().collect().await.expect("an answer").to_bytes();
             assert_eq!(answer, "led");
@@ -384,7 +389,7 @@ mod tests {
             let call = Request::get("/metrics").header("authorization", format!("Bearer {token}"));
             switch.answer(call.body(Body::empty()).expect("a request")).await
         };
-        // The one that it follows does not answer.
+        // The leader does not respond.
         for seat in [RequestRoute::Forward(2), RequestRoute::Unavailable("nobody leads")] {
             switch.take(seat);
             let told = ask(&stage.token).await;

@@ -1,4 +1,5 @@
-//! Answers that end with what gives them: a leader's with its leadership, a handed-on one with the leader.
+//! Responses scoped to a leadership: a local response ends when this peer stops leading, and a
+//! forwarded one when the leader is lost.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -15,12 +16,12 @@ pub(super) fn is_grpc(headers: &HeaderMap) -> bool {
     headers.get(CONTENT_TYPE).is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
 }
 
-/// What a caller is told who may try again soon. What he wanted may be done.
+/// Returns a retryable error response. The request may already have taken effect.
 pub(super) fn unavailable(is_grpc: bool, why: &str) -> Response<Body> {
     for_now(is_grpc, Status::unavailable(why))
 }
 
-/// The same where nothing was done for the call.
+/// Returns a retryable error response which states that the request was not executed.
 pub(super) fn unavailable_not_executed(is_grpc: bool, why: &str) -> Response<Body> {
     for_now(is_grpc, not_executed(why))
 }
@@ -34,7 +35,7 @@ fn for_now(is_grpc: bool, status: Status) -> Response<Body> {
     response
 }
 
-/// What a caller is told who is not to try again.
+/// Returns an error response that the client should not retry.
 pub(super) fn refused(is_grpc: bool, status: &Status) -> Response<Body> {
     if is_grpc {
         return status.clone().into_http();
@@ -44,8 +45,8 @@ pub(super) fn refused(is_grpc: bool, status: &Status) -> Response<Body> {
     response
 }
 
-/// The answer, cut when `over` is cancelled or its source is lost: gRPC's callers are then told that they may
-/// try again.
+/// Wraps `response` so that it ends early if `over` is cancelled or its source fails. gRPC clients
+/// then get a retryable status.
 pub(super) fn until(response: Response<Body>, over: &CancellationToken) -> Response<Body> {
     if response.body().is_end_stream() {
         return response;
@@ -105,7 +106,7 @@ impl hyper::body::Body for LeaderScopedBody {
     }
 
     fn size_hint(&self) -> SizeHint {
-        // It may end early.
+        // The size is unknown, because the body may end early.
         SizeHint::default()
     }
 }

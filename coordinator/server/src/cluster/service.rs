@@ -1,4 +1,4 @@
-//! What other peers call.
+//! The gRPC service that other coordinators call.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -30,10 +30,11 @@ use crate::audit::AuditLog;
 use crate::audit::stream::of_folder;
 use crate::grpc_status::status;
 
-/// How long this peer may take to come as far as the leader, before it has no copy of its state to compare.
+/// How long a digest request waits for this peer to reach the leader's index and snapshot its state
+/// there.
 const MARK_MAX: Duration = Duration::from_secs(30);
 
-/// The service on the peers' port.
+/// Implements the `Peer` service on the peer port.
 #[derive(Debug, Clone)]
 pub(crate) struct PeerService {
     links: PeerTransport,
@@ -50,7 +51,8 @@ impl PeerService {
         Self { links, replicated, clock, audit: Arc::clone(audit), group: Arc::clone(group) }
     }
 
-    /// The peer whose certificate was shown, unless it has left the group.
+    /// Returns the calling peer's ID from its certificate. Rejects peers that have left the
+    /// cluster.
     fn caller<T>(&self, request: &Request<T>) -> Result<u64, Status> {
         let info = ConnectInfo::of(request);
         let Some(ConnectInfo { identity: ClientIdentity::Peer { id, .. }, .. }) = info else {
@@ -106,15 +108,18 @@ impl Peer for PeerService {
             envelopes.message().await?.ok_or_else(|| refuse(&PeerHandshakeError::NoHello))?;
         self.greet(&hello, peer).map_err(|why| refuse(&why))?;
         if !hello.is_second {
-            // What it answered before may have been lost with the last stream.
+            // The peer's earlier responses may have been lost with its previous stream, so have
+            // Raft retransmit.
             self.links.unreachable(peer);
         }
         let mut received = 0;
         while let Some(envelope) = envelopes.message().await? {
-            // This one may still be greeting others. Sent away, the caller would pause before he comes again.
+            // This peer may still be greeting the others at startup. Wait rather than reject,
+            // because the caller would back off.
             let inlet = self.links.until_inlet().await;
             let inlet = inlet.ok_or_else(|| Status::unavailable("it takes no part"))?;
-            // It may have left since it said hello, and not know it: nobody sends it anything.
+            // The caller may have been removed since its hello without knowing it, because no peer
+            // sends it anything.
             if has_left(&self.replicated, peer) {
                 return Err(refuse(&PeerHandshakeError::Removed { peer }));
             }
@@ -126,7 +131,7 @@ impl Peer for PeerService {
             inlet.receive(envelope.message.into());
             received += 1;
         }
-        // A hello alone is said once, at a start.
+        // A stream with only a hello is the greeting that a peer sends at startup.
         if received == 0 {
             self.links.note_started();
         }

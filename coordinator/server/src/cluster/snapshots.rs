@@ -1,4 +1,4 @@
-//! Snapshots on streams of their own, so that they hold up no heartbeat.
+//! Transfers Raft snapshots on dedicated streams, so that they do not delay heartbeats.
 
 #[cfg(test)]
 mod tests;
@@ -14,19 +14,21 @@ use tonic::Status;
 
 use super::raft_transport::PeerTransport;
 
-/// Bytes in one message. What broke off goes on behind the last whole one.
+/// Bytes per message. An interrupted transfer resumes after the last complete chunk.
 const CHUNK: usize = 64 << 10;
-/// Bytes that are written at once: on a busy host each change of threads takes long.
+/// Bytes per disk write. Writes are batched because handing off to a blocking thread is slow on a
+/// busy host.
 const WRITTEN: usize = 1 << 20;
-/// A peer that took nothing for so long is offered the snapshot again.
+/// A peer that has fetched nothing for this long is offered the snapshot again.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Between two tries to go on with a transfer.
+/// Delay before resuming an interrupted transfer.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
-/// Tries without a byte, after which the leader must offer it anew.
+/// Number of consecutive attempts without progress before giving up. The leader must then offer the
+/// snapshot again.
 const TRIES: u32 = 10;
 
-/// Fetches a snapshot that a leader offered; each try goes on where the one before broke off, also in an earlier life of this
-/// coordinator.
+/// Downloads a snapshot that the leader offered. Each attempt resumes where the previous one
+/// stopped, even across a restart of this coordinator.
 pub(super) async fn fetch(links: PeerTransport, from: u64, mut download: SnapshotDownload) {
     let (index, bytes) = (download.mark().index, download.mark().bytes);
     let taken_up = spawn_blocking(move || {
@@ -41,7 +43,7 @@ pub(super) async fn fetch(links: PeerTransport, from: u64, mut download: Snapsho
     while !download.is_whole() {
         let before = download.arrived();
         let (back, ended) = transfer(&links, from, download).await;
-        // Gone only with the thread that wrote it.
+        // The download is lost only if the writer thread failed or the data is corrupt.
         let Some(back) = back else { return };
         download = back;
         if let Err(status) = ended {
@@ -83,7 +85,7 @@ async fn transfer(
                 continue;
             }
         }
-        // Also what came before the end, or before it broke off.
+        // Also flush buffered data when the stream ends or fails.
         let data = std::mem::take(&mut unwritten);
         let written = spawn_blocking(move || {
             let written = download.write(&data);
@@ -94,7 +96,7 @@ async fn transfer(
             Ok((back, Err(error @ DownloadError::Io { .. }))) => {
                 return (Some(back), Err(Status::internal(error.to_string())));
             }
-            // What is too long will not become right by going on.
+            // The data is longer than announced; resuming cannot fix that.
             Ok((_, Err(error @ DownloadError::Damaged { .. }))) => {
                 return (None, Err(Status::data_loss(error.to_string())));
             }
@@ -108,7 +110,7 @@ async fn transfer(
     }
 }
 
-/// Serves one from `offset` on.
+/// Streams a snapshot to peer `to`, starting at the requested offset.
 pub(super) fn serve(
     links: PeerTransport,
     to: u64,
@@ -117,7 +119,8 @@ pub(super) fn serve(
     let mark = SnapshotMeta::from_bytes(&request.mark)
         .ok_or_else(|| Status::invalid_argument("the snapshot's name is garbled"))?;
     let consensus = links.consensus().ok_or_else(|| Status::unavailable("stopping"))?;
-    // What waits here has been read, and is not on its way yet: a slow peer must not seem to have stopped.
+    // Keep the buffer small. Progress is recorded when a chunk is read, so a large buffer would
+    // make a slow peer look stalled.
     let (send, receive) = mpsc::channel(2);
     let offset = request.offset;
     drop(spawn_blocking(move || {
@@ -146,14 +149,15 @@ fn read(
         links.note_fetching(to);
         offset += data.len() as u64;
         let is_over = data.is_empty();
-        // An error means that the reader left; it comes back for the rest.
+        // A send error means that the peer disconnected. It will resume later.
         if is_over || send.blocking_send(Ok(SnapshotChunk { data: data.into() })).is_err() {
             return Ok(());
         }
     }
 }
 
-/// Tells raft when a peer that was offered a snapshot does not take it: until then it gets nothing else.
+/// Reports a failed transfer to Raft once `peer` stops fetching an offered snapshot. Until then,
+/// Raft sends that peer nothing else.
 pub(super) async fn watch(links: PeerTransport, peer: u64) {
     let offered = Instant::now();
     loop {
@@ -164,7 +168,7 @@ pub(super) async fn watch(links: PeerTransport, peer: u64) {
         tokio::time::sleep_until(last + IDLE_TIMEOUT).await;
     }
     if let Some(inlet) = links.inlet() {
-        // Of one that has arrived and was taken over, this changes nothing.
+        // This has no effect if the snapshot was already installed.
         inlet.snapshot_sent(PeerId(peer), false);
     }
 }

@@ -1,4 +1,4 @@
-//! Real coordinators in the tests' own process.
+//! Test helpers that run real coordinators in the test process.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -9,10 +9,10 @@ use tokio_util::sync::CancellationToken;
 use crate::config::ServerConfig;
 use crate::startup::{RunningServer, ServerError, start};
 
-/// What is waited for comes within this on any machine, or never.
+/// Test timeout, long enough for any machine.
 pub(super) const DEADLINE: Duration = Duration::from_secs(120);
 
-/// Starts one that others know by the address `host`.
+/// Starts a coordinator that advertises the address `host`.
 pub(super) async fn serve(
     home: &Path,
     blobs: &Path,

@@ -1,4 +1,5 @@
-//! Upgrades: what is kept aside before another version of the program works here, and the state's own version.
+//! Coordinator upgrades: backs up the state before a different version of the binary uses it, and
+//! manages the state version.
 
 use std::path::{Path, PathBuf};
 
@@ -12,22 +13,22 @@ use tonic::Status;
 
 use crate::grpc_status::status;
 
-/// In the coordinator's directory: the version of the program that last worked here.
+/// File in the coordinator's directory that holds the version of the binary that last ran there.
 const RAN: &str = "version";
-/// In the same: backups of the state, as it was before another version began.
+/// Subdirectory of the coordinator's directory for pre-upgrade backups.
 const KEPT: &str = "kept";
-/// Of these the newest stay.
+/// Number of pre-upgrade backups to retain.
 const KEPT_MAX: usize = 3;
 
-/// What stands in the way of another version's first start.
+/// The pre-upgrade backup failed, so this version cannot start.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "version {VERSION} starts here for the first time, and the state can't be kept as it is before that; nothing was changed, and the version of before goes on as ever"
 )]
 pub struct PreUpgradeBackupError(#[source] std::io::Error);
 
-/// Before a version of the program does anything with a state on which another one worked, a backup of it is kept.
-/// Where none worked before, there is nothing to go back to.
+/// Backs up the state if a different version of the binary last ran in `dir`. Must be called before
+/// this version changes anything. The first start needs no backup.
 pub(crate) fn pre_upgrade_backup(
     replicated: &ReplicatedState,
     store: &LocalStore,
@@ -82,7 +83,8 @@ fn save(
     Ok(path)
 }
 
-/// A group that has done nothing yet has no way back to lose: it begins with the version of who founds it.
+/// Raises a brand-new cluster to this binary's state version. A cluster with no history has no need
+/// to downgrade.
 pub(crate) async fn begin(replicated: &ReplicatedState) {
     let view = replicated.local_view();
     let is_new = view.state.events.is_empty() && view.state.tokens.is_empty();
@@ -95,7 +97,8 @@ pub(crate) async fn begin(replicated: &ReplicatedState) {
     }
 }
 
-/// The newest state version that all coordinators know, and the newest that one of them does.
+/// Returns the highest state version that all coordinators support, and the highest that any of
+/// them supports.
 pub(crate) fn known(state: &State) -> (u32, u32) {
     let peers = state.peers.values().filter(|peer| !peer.removed && !peer.address.is_empty());
     peers.fold((STATE_VERSION, STATE_VERSION), |(all, one), peer| {
@@ -103,8 +106,10 @@ pub(crate) fn known(state: &State) -> (u32, u32) {
     })
 }
 
-/// Raises the state's version to the newest that a coordinator knows; refused with the name of one that does not. From then on
-/// agents older than `oldest_agent` get no new work, if one is named.
+/// Raises the state version to the highest that any coordinator supports. Fails, naming the
+/// coordinator, if one does not support it.
+///
+/// If `oldest_agent` is given, older agents get no new work from then on.
 pub(crate) async fn finalize(
     replicated: &ReplicatedState,
     group: &ClusterIdentity,
@@ -114,7 +119,7 @@ pub(crate) async fn finalize(
     let oldest_agent = oldest_agent.map(oldest).transpose()?;
     let view = replicated.linearizable_view().await.map_err(status)?;
     let (_, version) = known(&view.state);
-    // It would stop before the first entry that comes after.
+    // This leader would halt at the first entry after the version change.
     if version > STATE_VERSION {
         return Err(Status::failed_precondition(format!(
             "the coordinator that leads, {:016x}, runs version {VERSION} of runyard, which knows state version {STATE_VERSION} and not {version}; upgrade it first",
@@ -133,7 +138,7 @@ pub(crate) async fn finalize(
     Ok(())
 }
 
-/// The version that agents must have at least. None can have a newer one than the coordinators do.
+/// Parses the minimum agent version, which may not be newer than the coordinators' version.
 fn oldest(text: &str) -> Result<ReleaseVersion, Status> {
     let own = ReleaseVersion::parse(VERSION);
     match ReleaseVersion::parse(text) {

@@ -7,21 +7,22 @@ use runyard_proto::agent::{RenewNow, ToAgent, to_agent};
 
 use super::context::ControllerContext;
 
-/// Agents that are asked to renew their certificates at one time.
+/// Number of agents asked to renew per batch.
 const AGENTS_AT_ONCE: usize = 100;
-/// The pause before the next of them are asked.
+/// Delay between batches.
 pub(crate) const NEXT_AGENTS: Duration = Duration::from_secs(1);
-/// Between two looks at what agents know, where none is behind.
+/// Polling interval when no agent is outdated.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Has agents renew their certificates that don't know yet, or still, whom to believe: with a new one they learn it. Each is
-/// asked once in a session, and begins another when it has.
+/// Asks agents whose trusted CAs are outdated to renew their certificates, which also updates their
+/// CAs. Each agent is asked once per session, and opens a new session after renewing.
 pub(crate) async fn pass(ctx: ControllerContext) -> Result<Requeue, tonic::Status> {
     let (view, held) = (ctx.replicated.local_view(), ctx.group.authorities());
     if view.state.authorities.is_none() {
         return Ok(Requeue::OnChange);
     }
-    // Who renewed now would get those of before: `follow` has yet to take up the new ones.
+    // This coordinator has not adopted the new CAs yet (see `authority_updates::follow`), so a
+    // renewal now would hand out the old ones.
     if held.newer_of(&view.state).is_some() {
         return Ok(Requeue::After(NEXT_AGENTS));
     }
@@ -29,7 +30,8 @@ pub(crate) async fn pass(ctx: ControllerContext) -> Result<Requeue, tonic::Statu
     let behind = ctx.live.ask_to_renew(&pins, AGENTS_AT_ONCE);
     for session in &behind {
         let message = ToAgent { message: Some(to_agent::Message::Renew(RenewNow {})) };
-        // There was room a moment ago; one that lacks it now is asked in its next session.
+        // The queue had space a moment ago. If it is full now, the agent is asked in its next
+        // session.
         let _ = session.try_send(Box::new(message));
     }
     Ok(Requeue::After(if behind.is_empty() { POLL_INTERVAL } else { NEXT_AGENTS }))

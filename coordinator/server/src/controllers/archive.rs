@@ -19,10 +19,11 @@ use crate::grpc_status;
 
 const KEPT: RetentionPolicy =
     RetentionPolicy { tasks: 4_000, tasks_batch: 1_000, events_batch: 10_000 };
-/// Between two tries while something is in the way.
+/// Retry interval when archiving is blocked.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Moves what is old, one part of a project after the other. One that can't go now does not hold up the others.
+/// Archives old data, one per-project batch at a time. A project that cannot be archived now does
+/// not block the others.
 pub(super) async fn pass(ctx: ControllerContext) -> Result<Requeue, Status> {
     let mut stuck = BTreeSet::new();
     let mut view = ctx.replicated.local_view();
@@ -39,7 +40,8 @@ pub(super) async fn pass(ctx: ControllerContext) -> Result<Requeue, Status> {
     Ok(again.map_or(Requeue::OnChange, Requeue::After))
 }
 
-/// Whether it has left the state.
+/// Writes a batch to the archive and proposes its removal from the state. Returns whether it was
+/// removed.
 async fn move_out(ctx: &ControllerContext, leaving: ArchiveBatch) -> Result<bool, Status> {
     let leaving = Arc::new(leaving);
     let (store, part) = (Arc::clone(&ctx.store), Arc::clone(&leaving));
@@ -63,7 +65,7 @@ async fn move_out(ctx: &ControllerContext, leaving: ArchiveBatch) -> Result<bool
             tracing::info!(%project, runs, to, "finished runs left the state for the archive");
             Ok(true)
         }
-        // One of them was retried meanwhile.
+        // One of the runs was retried in the meantime.
         Err(ProposalError::Refused(refusal)) => {
             tracing::info!(%project, %refusal, "finished runs stay in the state for now");
             Ok(false)
@@ -91,7 +93,7 @@ mod tests {
     use crate::api::runs::RunsService;
     use crate::testing::TestServer;
 
-    /// A thousand tasks.
+    /// A pipeline with a thousand tasks, once `A` and `B` are filled in.
     const GRID: &str = "version: 1\nname: grid\nstages:\n  sweep: { run: 'true', matrix: { axes: { a: [A], b: [B] } } }\n";
 
     #[test]
@@ -107,7 +109,7 @@ mod tests {
         let key = task("digits@1/replica[0]");
         let (mut most, mut parts) = (0, 0);
         for _ in 0..2_500 {
-            // Longer than any wait before it is tried again.
+            // Longer than any restart backoff.
             env.pass(100_000);
             let attempt = env.place(&key.to_string(), &["n1"]);
             env.finish(attempt, Outcome::Succeeded, 0, Default::default());
@@ -128,7 +130,7 @@ mod tests {
         assert_eq!(numbers, (1..=left.attempts).collect::<Vec<_>>());
     }
 
-    /// Seals what a worker wrote, all of it.
+    /// Seals `text` as a worker's complete log.
     fn seal(env: &mut StateFixture, store: &LocalStore, attempt: &AttemptKey, text: &'static str) {
         let mut writer = SegmentWriter::new(0).expect("a writer");
         let data = text.as_bytes().into();
@@ -202,7 +204,7 @@ mod tests {
         let stage = TestServer::new().await;
         let project = |name: &str| ProjectName::new(name).expect("a name");
         let (lost, sound) = (project("lost"), project("sound"));
-        // The list of its segments is gone from the store.
+        // This project's archive refers to a segment list that is missing from the store.
         stage
             .propose(Command::ArchiveRuns(ArchiveRuns {
                 project: lost.clone(),

@@ -1,4 +1,4 @@
-//! The leader saves the group's state by schedule.
+//! The backup controller: the leader backs up the cluster's state on a schedule.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,16 +15,18 @@ use tonic::Status;
 use super::context::ControllerContext;
 use crate::grpc_status::status;
 
-/// Whoever has just taken over has other things to do first; a schedule of seconds waits for no longer than that.
+/// Delay before a new leader's first backup, so that more urgent work comes first. Capped at the
+/// backup interval.
 const SETTLE: Duration = Duration::from_secs(60);
-/// Between two tries while something is in the way.
+/// Retry interval after a failed backup.
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
-/// The clock is looked at this often: it may be set, and the host may sleep.
+/// How often to check the wall clock, which may be stepped or jump when the host is suspended.
 const POLL_INTERVAL: Duration = Duration::from_secs(60);
-/// How late another schedule is noticed at most.
+/// Maximum delay before a schedule change is noticed.
 const NOTICED: Duration = Duration::from_secs(1);
 
-/// Makes backups when they are due and removes old ones while this coordinator leads: until `stop`.
+/// Creates backups when they are due and prunes old ones. Runs on the leader until `stop` is
+/// cancelled.
 pub(crate) async fn run(ctx: ControllerContext, stop: CancellationToken) {
     let begun = Instant::now();
     let mut failed = None;
@@ -34,11 +36,11 @@ pub(crate) async fn run(ctx: ControllerContext, stop: CancellationToken) {
         let schedule = state.settings.backups;
         let made = state.backups.made.as_ref().map(|made| made.due);
         let saves_itself = state.saves_itself();
-        // While this waits, it would keep all in memory that leaves the state.
+        // Holding this version of the state while sleeping would keep deleted data in memory.
         drop(state);
         let not_before = begun + settle(&schedule);
         let wait = match next_due(&schedule, made, TimestampMs(wall_ms())) {
-            // An older program could not read what would be noted of it.
+            // An older binary could not read the command that records the backup.
             _ if !saves_itself => POLL_INTERVAL,
             BackupAction::Never => POLL_INTERVAL,
             BackupAction::In(wait) => wait.min(POLL_INTERVAL),
@@ -47,7 +49,8 @@ pub(crate) async fn run(ctx: ControllerContext, stop: CancellationToken) {
                     failed.map_or(not_before, |at: Instant| not_before.max(at + RETRY_INTERVAL));
                 if Instant::now() >= again {
                     let saved = tokio::select! {
-                        // The next leader finds what this one made, or removes what it has begun.
+                        // Cancel-safe: the next leader finds the finished backup, or removes the
+                        // partial one.
                         () = stop.cancelled() => return,
                         saved = save(&ctx, due) => saved,
                     };
@@ -71,7 +74,7 @@ pub(crate) async fn run(ctx: ControllerContext, stop: CancellationToken) {
             }
         }
         tokio::select! {
-            // All cancel-safe: a token, a clock and a look at the state.
+            // All branches are cancel-safe.
             () = stop.cancelled() => return,
             () = tokio::time::sleep(wait) => {}
             () = another(&ctx, &schedule) => {}
@@ -84,11 +87,11 @@ fn settle(schedule: &BackupSchedule) -> Duration {
     every.map_or(SETTLE, |every| every.min(SETTLE))
 }
 
-/// Returns when there is another schedule.
+/// Waits until the backup schedule differs from `known`.
 async fn another(ctx: &ControllerContext, known: &BackupSchedule) {
     let mut changes = ctx.replicated.watch();
     while ctx.replicated.local_view().state.settings.backups == *known {
-        // Under load the state changes all the time.
+        // Throttle, because the state changes constantly under load.
         tokio::time::sleep(NOTICED).await;
         if changes.changed().await.is_err() {
             return std::future::pending().await;
@@ -96,7 +99,8 @@ async fn another(ctx: &ControllerContext, known: &BackupSchedule) {
     }
 }
 
-/// Makes one, and tells the group what became of it. An error: it is still to be made, or to be told of.
+/// Creates a backup and records the outcome in the replicated state. On error, the backup still has
+/// to be created or recorded.
 async fn save(ctx: &ControllerContext, due: TimestampMs) -> Result<(), Status> {
     let view = ctx.replicated.linearizable_view().await.map_err(status)?;
     let own = ctx.clone();
@@ -107,7 +111,7 @@ async fn save(ctx: &ControllerContext, due: TimestampMs) -> Result<(), Status> {
         Ok(made) => (RecordBackup::Made(made), None),
         Err(error) => {
             let dir = ctx.store.dir().display();
-            // What lies behind it: the rest names files that change with each try.
+            // Use only the root cause. The outer messages name files that differ on each attempt.
             let first = Some(&error as &dyn std::error::Error);
             let cause = std::iter::successors(first, |error| error.source()).last();
             let cause = cause.map(ToString::to_string).unwrap_or_default();
@@ -151,13 +155,13 @@ mod tests {
         let backups = ctx.replicated.local_view().state.backups.clone();
         let made = backups.made.expect("it is told");
         assert_eq!((made.file.as_str(), backups.trouble), ("20270115T080000Z-1.backup", None));
-        // The leader before could not tell any more.
+        // The previous leader wrote the backup but could not record it.
         let view = ctx.replicated.linearizable_view().await.expect("a view");
         assert!(
             view.index > runyard_backup::inspect(&folder.join(&made.file)).expect("whole").index
         );
         assert_eq!(create_scheduled(&ctx.store, &ctx.group, &view, due).expect("found"), made);
-        // It was killed while it wrote, and what it had begun is cut.
+        // The previous leader was killed while writing, and left a truncated file.
         let bytes = fs_err::read(folder.join(&made.file)).expect("read");
         fs_err::write(folder.join(&made.file), &bytes[..bytes.len() / 2]).expect("written");
         fs_err::write(folder.join(".tmp-1"), "begun").expect("written");
@@ -206,7 +210,7 @@ mod tests {
         let folder = ctx.store.dir().join("backups");
         fs_err::copy(folder.join("19700101T000000Z-1.backup"), folder.join("mine.backup"))
             .expect("copied");
-        // The newest has rotted: it counts for nothing.
+        // The newest backup is corrupt, so it does not count towards the retention limit.
         fs_err::write(folder.join("19700101T030000Z-1.backup"), "rotten").expect("written");
         prune(&ctx.store, &ctx.group, 2).expect("tidied");
         let left = fs_err::read_dir(&folder).expect("a folder").map(|entry| entry.expect("a name"));

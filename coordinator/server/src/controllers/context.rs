@@ -22,15 +22,15 @@ pub(crate) struct ControllerContext {
     pub(crate) replicated: ReplicatedState,
     pub(crate) live: Arc<LeaderSoftState>,
     pub(crate) store: Arc<LocalStore>,
-    /// Who waits for what an agent finds on its host.
+    /// Requests waiting for an agent's check report.
     pub(crate) checkups: Arc<PendingCallbacks<CheckReport>>,
-    /// What mounts hold.
+    /// Lookups of mount fingerprints and image digests.
     pub(crate) surveys: Arc<FingerprintLookups>,
-    /// Whether nodes reach each other.
+    /// Results of connectivity probes between nodes.
     pub(crate) connectivity: Arc<ConnectivityMonitor>,
     pub(crate) read_model: Arc<ReadModel>,
     pub(crate) group: Arc<ClusterIdentity>,
-    /// What has happened since it began.
+    /// Event counts since startup.
     pub(crate) counters: Arc<EventCounters>,
 }
 

@@ -12,7 +12,7 @@ use tonic::Status;
 
 use super::context::ControllerContext;
 
-/// What a warm-up file may hold.
+/// Maximum size of a warm-up file.
 const WARM_UP_BYTES_MAX: u64 = 256 << 10;
 
 pub(super) async fn pass(ctx: ControllerContext) -> Result<Requeue, Status> {
@@ -21,7 +21,7 @@ pub(super) async fn pass(ctx: ControllerContext) -> Result<Requeue, Status> {
     let (commands, due) =
         deploy(&ctx.live, &view.state, now, &|run, root, path| read_text(&ctx, run, root, path));
     for command in commands {
-        // One at a time: a refused one is a decision that came too late.
+        // Propose commands one at a time. A rejection just means that the decision was stale.
         if let Err(ProposalError::Refused(refusal)) = ctx.replicated.propose(command).await {
             tracing::debug!(%refusal, "a step of a deployment was refused");
         }

@@ -1,4 +1,5 @@
-//! Gates: the rows are read from the store, judged in a child process, and the verdict is proposed.
+//! The gate controller: reads result rows from the store, evaluates them in a child process, and
+//! proposes the verdict.
 
 pub(crate) mod child_process;
 mod stored_rows;
@@ -28,16 +29,16 @@ use super::IDLE;
 use super::context::ControllerContext;
 use crate::grpc_status::{self, status};
 
-/// What the rows of one side may hold, in bytes.
+/// Maximum size of one side's rows, in bytes.
 const ROWS_BYTES_MAX: u64 = 256 << 20;
-/// Gates that are judged at the same time: one that takes minutes must not hold up those of others. The statistics of each may
-/// take gigabytes.
+/// Number of gates evaluated concurrently. More than one, so that a gate that takes minutes does
+/// not block others; but few, because each may use gigabytes of memory.
 const TOGETHER_MAX: usize = 2;
-/// How often other gates are looked for while one is judged.
+/// Minimum interval between checks for new gates while one is being evaluated.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// What of the statistics' sentence goes into the state; the record has all of it.
+/// Maximum size of the summary stored in the state. The decision record has the full text.
 const SUMMARY_BYTES_MAX: usize = 4 << 10;
-/// The output under which results are published.
+/// The name of the output that holds an evaluation's results.
 const RESULTS: &str = "results";
 
 pub(super) async fn pass(ctx: ControllerContext) -> Result<Requeue, Status> {
@@ -56,7 +57,7 @@ pub(super) async fn pass(ctx: ControllerContext) -> Result<Requeue, Status> {
             steps.push(async move { (advance(ctx, &view, &key).await, key) });
         }
         tokio::select! {
-            // Cancel-safe: what is under way stays in the set, and the other observes a clock and a value.
+            // Cancel-safe: unfinished steps stay in the set, and the other branch consumes nothing.
             Some((found, key)) = steps.next() => {
                 under_way.remove(&key);
                 let found = found.unwrap_or_else(|error| {
@@ -65,7 +66,7 @@ pub(super) async fn pass(ctx: ControllerContext) -> Result<Requeue, Status> {
                 });
                 next = if found == Requeue::OnChange { next } else { found };
             }
-            // Others may have come, or have what they waited for.
+            // New gates may have appeared, or waiting ones may now be ready.
             () = next_look(&mut changes), if !steps.is_empty() => {
                 view = ctx.replicated.local_view();
                 waiting = open_gates(&view.state, &under_way).into_iter();
@@ -75,21 +76,21 @@ pub(super) async fn pass(ctx: ControllerContext) -> Result<Requeue, Status> {
     }
 }
 
-/// The gates that are to be judged, without those that are `under_way`.
+/// Returns the undecided gates that are not in `under_way`.
 fn open_gates(state: &State, under_way: &BTreeSet<TaskKey>) -> Vec<TaskKey> {
     let tasks = state.active.iter().filter_map(|key| state.tasks.get(key));
     let open = tasks.filter(|task| state.is_undecided(task) && gate_of(state, task).is_some());
     open.map(|task| task.key.clone()).filter(|key| !under_way.contains(key)).collect()
 }
 
-/// Waits for a while, and until something has changed.
+/// Sleeps briefly, then waits for a state change.
 async fn next_look(changes: &mut watch::Receiver<u64>) {
     tokio::time::sleep(POLL_INTERVAL).await;
-    // Some are to be looked at again though nothing changes.
+    // Use a timeout, because some gates need rechecking even if nothing changes.
     let _ = tokio::time::timeout(IDLE, changes.changed()).await;
 }
 
-/// Takes a gate a step further, if it need not wait; when it is to be looked at again though nothing changes.
+/// Advances a gate by one step, unless it has to wait. Returns when to check it again.
 async fn advance(
     ctx: &ControllerContext,
     view: &Arc<StateView>,
@@ -107,7 +108,7 @@ async fn advance(
     };
     let promotes = gate.promote.is_some();
     let may = if promotes { permissions::still_deploys(&view.state, run) } else { Ok(()) };
-    // Rows are read and decoded: not on a thread that serves others.
+    // Reading and decoding rows blocks, so keep it off the async runtime's threads.
     let prepared = if let Err(reason) = may {
         Err(reason)
     } else {
@@ -120,7 +121,8 @@ async fn advance(
         Ok(GateStep::Wait) => return Ok(Requeue::OnChange),
         Ok(GateStep::Reference(command)) => *command,
         Ok(GateStep::Judge(job)) => match ask(&ctx.group.program, job).await {
-            // The alias moved while it was judged: against the new one, in the next pass.
+            // The alias moved during the evaluation. The next pass compares against the new
+            // champion.
             Ok(_)
                 if against_root(&ctx.replicated.local_view().state, run, gate)
                     != against_root(&view.state, run, gate) =>
@@ -153,14 +155,14 @@ fn gate_of<'a>(state: &'a State, task: &Task) -> Option<(&'a Run, &'a Gate)> {
     }
 }
 
-/// The model that the gate compares with, as things stand.
+/// Returns the root of the model that the gate currently compares against.
 fn against_root(state: &State, run: &Run, gate: &Gate) -> Option<Digest> {
     model_root(state, &run.project, &gate.against.as_ref()?.model).ok()
 }
 
 enum GateStep {
     Wait,
-    /// The champion must be judged by this run's evaluation first.
+    /// The champion must first be scored by this run's evaluation stage.
     Reference(Box<Command>),
     Judge(Box<GateJob>),
 }
@@ -181,7 +183,8 @@ fn prepare(
     let options = evaluation.results.clone().unwrap_or_default();
     let swapped = evaluation.evaluates.iter().next();
     let first = candidates.first().ok_or_else(|| format!("stage {} has no tasks", gate.results))?;
-    // It may have to wait for its champion, and is looked at at each change: so the rows come last.
+    // Only check that results exist. Rows are read last, because a gate that waits for its champion
+    // is rechecked on every state change.
     candidates.iter().try_for_each(|task| results(task).map(drop))?;
     let champion = match &gate.against {
         None => GateSideLookup::Nothing,
@@ -255,7 +258,7 @@ fn prepare(
             GateSideLookup::Broken(reason) => Some(Err(reason)),
             GateSideLookup::Nothing => None,
         },
-        // The same gate of the same run draws the same resamples.
+        // Seed from the task key, so that the same gate of the same run draws the same resamples.
         seed: u64::from_le_bytes(first_eight(&Digest::of(task.key.to_string().as_bytes()))),
         set_uses: uses(state, run, task),
     })))
@@ -286,12 +289,12 @@ fn label_of(state: &State, run: &Run, against: &runyard_pipeline::Against) -> St
     }
 }
 
-/// How often this gate of this pipeline has judged before.
+/// Returns how many times this gate of this pipeline has been evaluated before.
 fn uses(state: &State, run: &Run, task: &Task) -> u32 {
     let count = state
         .tasks
         .values()
-        // One that is judged again counts once.
+        // Re-evaluating the same gate task counts only once.
         .filter(|other| other.gate.is_some() && other.stage == task.stage && other.key != task.key)
         .filter(|other| {
             let pipeline = other.key.run().map(|name| &name.pipeline);
@@ -311,7 +314,8 @@ fn input_root(task: &Task, input: &str) -> Option<String> {
     })
 }
 
-/// What defines the test: the content key of the evaluation without the model that is swapped.
+/// Returns the key that identifies the test: the evaluation's content key without the swapped model
+/// input.
 fn evaluation_key(
     ctx: &ControllerContext,
     state: &State,
@@ -329,7 +333,8 @@ fn evaluation_key(
     let mut inputs: Vec<_> =
         task.inputs.iter().filter(|input| Some(input.name.as_str()) != swapped).cloned().collect();
     for input in &mut inputs {
-        // Of one side it may not be known. That the examples are the same is seen by the rows.
+        // Ignore mount fingerprints, which may be unknown for one side. The rows show whether the
+        // examples are the same.
         if let ResolvedSource::Mount { found, .. } = &mut input.source {
             *found = None;
         }
@@ -344,7 +349,8 @@ enum ReferenceLookup {
     Rows(String, ResultFiles),
 }
 
-/// The champion's rows by this run's evaluation: restored where equal work was done, else run.
+/// Gets the champion's rows under this run's evaluation, by adding a reference task that is either
+/// restored from the cache or run.
 fn reference(
     ctx: &ControllerContext,
     state: &State,
@@ -390,13 +396,13 @@ fn reference(
     }
 }
 
-/// The stages of a run that its gates asked for.
+/// Returns the stages that gates have added to `run`.
 fn added(run: &Run) -> impl Iterator<Item = &StageName> {
     run.stages.keys().filter(|stage| run.pipeline.stage(stage.as_str()).is_none())
 }
 
-/// The task that judges a model, by what it judges, not by its name: the alias may have moved since another was
-/// asked for.
+/// Finds the reference task that evaluates the model `root`. It matches by model rather than by
+/// name, because the alias may have moved since an earlier task was added.
 fn reference_task<'a>(
     state: &'a State,
     run: &Run,
@@ -418,7 +424,7 @@ fn results(task: &Task) -> Result<&OutputRoot, String> {
     })
 }
 
-/// The results files of some tasks.
+/// Reads the result files of `tasks`.
 pub(super) fn rows(ctx: &ControllerContext, tasks: &[&Task]) -> Result<ResultFiles, String> {
     let mut files = Vec::new();
     let mut left = ROWS_BYTES_MAX;
@@ -491,7 +497,7 @@ mod tests {
         env.model();
         env.submit(GATED);
         env.work("digits-1/train", "n1", "model");
-        // The store has none of it: whoever reads it fails.
+        // The results are not in the store, so any attempt to read them fails.
         env.work("digits-1/eval", "n1", RESULTS);
         let step = |env: &StateFixture| {
             let gate = &env.state.tasks[&task("digits-1/gate")];
@@ -560,7 +566,7 @@ mod tests {
         assert_eq!(found(&env, "model", roots[0]), None);
         env.ok(reference("eval.champion", roots[0]));
         assert_eq!(found(&env, "model", roots[0]).as_deref(), Some("digits-1/eval.champion"));
-        // The alias has moved: the rows of the one before are not its.
+        // The alias has moved, so the previous champion's rows do not apply.
         assert_eq!(found(&env, "model", roots[1]), None);
         assert_eq!(found(&env, "tokenizer", roots[0]), None);
         env.ok(reference("eval.champion-2", roots[1]));

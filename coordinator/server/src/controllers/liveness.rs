@@ -13,7 +13,7 @@ use super::upgrade;
 use crate::agents::{ingest, lost_logs};
 use crate::grpc_status::status;
 
-/// Between two looks at all nodes, unless one of them may be unheard for too long before.
+/// Maximum interval between passes. A pass runs sooner if a node's heartbeat deadline comes first.
 const POLL_INTERVAL_MS: u64 = 1_000;
 
 pub(super) async fn pass(ctx: ControllerContext) -> Result<Requeue, Status> {
@@ -34,7 +34,7 @@ pub(super) async fn pass(ctx: ControllerContext) -> Result<Requeue, Status> {
     Ok(if idle { Requeue::OnChange } else { Requeue::After(next_look(&ctx, &view.state)) })
 }
 
-/// In how long the next node may be unheard for too long.
+/// Returns the time until the next node's heartbeat deadline, at most `POLL_INTERVAL_MS`.
 fn next_look(ctx: &ControllerContext, state: &State) -> Duration {
     let ready = state.nodes.values().filter(|node| node.liveness == Liveness::Ready);
     let due = ready.filter_map(|node| {

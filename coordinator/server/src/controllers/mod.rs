@@ -31,10 +31,11 @@ use tokio_util::task::TaskTracker;
 use self::context::ControllerContext;
 use crate::agents::{connectivity, input_lookup};
 
-/// How long a reconciler sleeps without a notice; it bounds how late a wait by the clock is noticed.
+/// How long a controller sleeps without a notification when it has to retry or recheck. Bounds how
+/// late a time-based condition is noticed.
 const IDLE: Duration = Duration::from_secs(1);
 
-/// Starts all reconcilers.
+/// Starts all controllers.
 pub(crate) fn start(ctx: &ControllerContext, tracker: &TaskTracker, stop: &CancellationToken) {
     let ms = Duration::from_millis;
     let loops: [(&'static str, Duration, ReconcileFn); 9] = [
@@ -60,14 +61,14 @@ pub(crate) fn start(ctx: &ControllerContext, tracker: &TaskTracker, stop: &Cance
     drop(task::spawn("backups", tracker.track_future(backups)));
 }
 
-/// One pass: what it found to do is done or proposed when it returns.
+/// One pass of a controller. When it returns, all the work that it found has been done or proposed.
 type ReconcileFn =
     fn(
         ControllerContext,
     ) -> std::pin::Pin<Box<dyn Future<Output = Result<Requeue, tonic::Status>> + Send>>;
 
-/// Runs the passes: at once after a rest, and between two of them no less than `every`, so that what changes in
-/// quick succession costs one pass.
+/// Runs a controller's passes. A change after an idle period triggers a pass immediately.
+/// Consecutive passes start at least `every` apart, so that a burst of changes costs one pass.
 async fn run(
     name: &'static str,
     every: Duration,
@@ -82,13 +83,14 @@ async fn run(
         reports.mark_unchanged();
         let begun = tokio::time::Instant::now();
         let pass = tokio::select! {
-            // Whoever leads next makes the same pass. One that is cut off leaves what a lost leader leaves: it awaits
-            // proposals, which stand or fall without it, threads that read and store blobs by digest and end by
-            // themselves, and a gate's child, which is killed.
+            // Cancel-safe: the next leader repeats the pass, and a cancelled pass leaves only what
+            // a crashed leader would. It awaits proposals, which commit or fail on their own;
+            // blocking threads, which access blobs by digest and finish on their own; and a gate's
+            // child process, which is killed.
             () = stop.cancelled() => return,
             pass = AssertUnwindSafe(step(ctx.clone())).catch_unwind() => pass,
         };
-        // One that has panicked would do so again at the next change.
+        // Back off after a panic, which would otherwise recur on the next change.
         let rest = if pass.is_err() { IDLE } else { every };
         let next = match pass {
             Ok(Ok(next)) => next,
@@ -96,7 +98,7 @@ async fn run(
                 tracing::warn!(reconciler = name, %error, "a pass failed and is tried again");
                 Requeue::After(IDLE)
             }
-            // Nobody else would do its work while this peer leads.
+            // Keep the loop alive: nothing else does its work while this peer is the leader.
             Err(panic) => {
                 let panic = task::panic_text(&*panic);
                 tracing::error!(reconciler = name, panic, "a pass panicked and is tried again");
@@ -105,7 +107,7 @@ async fn run(
         };
         if next != Requeue::Idle {
             tokio::select! {
-                // Both cancel-safe: a token and a clock.
+                // Both branches are cancel-safe.
                 () = stop.cancelled() => return,
                 () = tokio::time::sleep_until(begun + rest) => {}
             }
@@ -127,7 +129,7 @@ async fn wait(
         Requeue::OnChange | Requeue::Idle => Duration::from_secs(3600),
     };
     tokio::select! {
-        // All cancel-safe: they observe a value, a token and a clock.
+        // All branches are cancel-safe.
         () = stop.cancelled() => None,
         changed = changes.changed() => changed.ok(),
         changed = reports.changed() => changed.ok(),

@@ -17,7 +17,7 @@ pub(super) async fn pass(ctx: ControllerContext) -> Result<Requeue, Status> {
         ctx.counters.timings.scheduled(begun.elapsed());
     }
     for commands in entries {
-        // One that came too late is refused by itself.
+        // Stale placements are rejected individually.
         ctx.replicated.propose_all(commands).await.map_err(status)?;
     }
     Ok(next)

@@ -1,4 +1,5 @@
-//! Who has stored all that his quota gives him. What runs may store its results all the same, so somebody is to know.
+//! The quota controller: records when a project reaches or drops below its storage quota. Running
+//! work may still store its results, so operators need to be told.
 
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use tonic::Status;
 use super::context::ControllerContext;
 use crate::grpc_status::status;
 
-/// How often it is looked while nothing else changes.
+/// Polling interval when the state does not change.
 const INTERVAL: Duration = Duration::from_secs(10);
 
 pub(super) async fn pass(ctx: ControllerContext) -> Result<Requeue, Status> {

@@ -8,10 +8,11 @@ use tonic::Status;
 use super::context::ControllerContext;
 use crate::grpc_status::{internal, status};
 
-/// Secrets that are sealed anew at one time, of 64 KiB at most.
+/// Number of secrets re-encrypted per batch. Each is at most 64 KiB.
 pub(crate) const AT_ONCE: usize = 64;
 
-/// Seals some of the secrets anew that a key before has sealed. Whether there were any.
+/// Re-encrypts one batch of the secrets that were encrypted with an earlier key. Returns whether
+/// there were any.
 pub(crate) async fn reencrypt_all(ctx: &ControllerContext) -> Result<bool, Status> {
     let view = ctx.replicated.local_view();
     let state = &view.state;
@@ -20,7 +21,7 @@ pub(crate) async fn reencrypt_all(ctx: &ControllerContext) -> Result<bool, Statu
     }
     let now = ctx.group.sealing_key_of(state).map_err(|error| internal(&error))?;
     let commands = state.sealed_before().filter_map(|((project, name), secret)| {
-        // What a key has sealed that was lost stays as it is until somebody sets it.
+        // A secret whose key was lost stays as it is until it is set again.
         let value = open_secret(&now, project, name, &secret.sealed)?;
         let sealed = seal(&now, project, name, &value).ok()?;
         let (project, name, key) = (project.clone(), name.clone(), state.sealing_key());
@@ -30,12 +31,12 @@ pub(crate) async fn reencrypt_all(ctx: &ControllerContext) -> Result<bool, Statu
     if commands.is_empty() {
         return Ok(false);
     }
-    // One that was set or removed meanwhile is refused, and has no need of it.
+    // The command is rejected, harmlessly, for a secret that was set or removed in the meantime.
     ctx.replicated.propose_all(commands).await.map_err(status)?;
     Ok(true)
 }
 
-/// Goes on where a leader before was lost over it.
+/// Re-encrypts all remaining secrets, resuming any rotation that a previous leader left unfinished.
 pub(crate) async fn pass(ctx: ControllerContext) -> Result<Requeue, Status> {
     if ctx.replicated.local_view().state.sealing.is_some() {
         while reencrypt_all(&ctx).await? {}

@@ -1,4 +1,5 @@
-//! Waiting tasks whose needs are at their end: conditions, inputs, and what equal work left.
+//! The resolve controller. For each waiting task whose dependencies have finished, it evaluates
+//! conditions, resolves inputs and looks up the stage cache.
 
 mod images;
 mod mounts;
@@ -24,9 +25,9 @@ use super::context::ControllerContext;
 use crate::grpc_status::status;
 use crate::stage_cache;
 
-/// Tasks resolved by one entry.
+/// Maximum number of tasks resolved per log entry.
 const BATCH: usize = 256;
-/// What one task's resolution, and a batch of them, may take: half of what an entry may.
+/// Maximum size of one task's resolution, and of a whole batch: half the maximum log entry size.
 const ITEM_BYTES_MAX: usize = 512 << 10;
 
 pub(super) async fn pass(ctx: ControllerContext) -> Result<Requeue, Status> {
@@ -37,7 +38,7 @@ pub(super) async fn pass(ctx: ControllerContext) -> Result<Requeue, Status> {
     }
     let worker = ctx.clone();
     let state = Arc::clone(&view.state);
-    // Those that wait for a survey are looked at again when it has come.
+    // Tasks that are waiting for a fingerprint lookup are revisited when it completes.
     let items = tokio::task::spawn_blocking(move || resolve_all(&worker, &state))
         .await
         .map_err(|_| Status::internal("resolving was cut off"))?;
@@ -51,7 +52,8 @@ pub(super) async fn pass(ctx: ControllerContext) -> Result<Requeue, Status> {
     Ok(Requeue::OnChange)
 }
 
-/// Cuts the resolutions into entries that the log takes; one that is too large by itself fails its task.
+/// Splits resolutions into batches that fit in a log entry. A resolution that is too large on its
+/// own fails its task.
 fn batches(items: Vec<(TaskKey, Resolution)>) -> Vec<Vec<(TaskKey, Resolution)>> {
     let mut batches = vec![Vec::new()];
     let mut bytes = 0;
@@ -79,7 +81,7 @@ fn batches(items: Vec<(TaskKey, Resolution)>) -> Vec<Vec<(TaskKey, Resolution)>>
     batches
 }
 
-/// What becomes of the waiting tasks of a run that is only thought of: nothing is kept of it.
+/// Resolves the waiting tasks of a hypothetical run, for a plan. Stores nothing.
 pub(crate) fn dry_run(
     ctx: &ControllerContext,
     state: &State,
@@ -107,7 +109,7 @@ pub(crate) fn dry_run(
                 Ok(ResolveDecision::Is(resolution) | ResolveDecision::Runs(resolution, _)) => {
                     resolution
                 }
-                // It asks for no survey.
+                // A dry run requests no lookups, so this does not occur.
                 Ok(ResolveDecision::Later) => continue,
                 Err((cause, reason)) => Resolution::Fail { cause, reason },
             };
@@ -149,7 +151,7 @@ fn resolutions(
                     latest.set(ctx, &task.key, &components);
                     resolution
                 }
-                // All of a stage read the same mounts and have the same image.
+                // All tasks of a stage share their mounts and image, so the rest must wait too.
                 Ok(ResolveDecision::Later) => break,
                 Err((cause, reason)) => Resolution::Fail { cause, reason },
             };
@@ -164,19 +166,19 @@ fn resolutions(
 
 type CodeDigests = Option<BTreeMap<String, String>>;
 
-/// What is known beyond the state.
+/// The inputs to a resolution that are not in the replicated state.
 struct ResolveContext<'a> {
     code: &'a mut CodeDigests,
     latest: &'a mut CacheKeyHistory,
     mounts: MountPolicy,
 }
 
-/// What becomes of a task.
+/// The result of resolving one task.
 enum ResolveDecision {
     Is(Resolution),
-    /// It runs, with these components.
+    /// The task has to run, with these cache key inputs.
     Runs(Resolution, CacheKeyInputs),
-    /// What its mounts hold, or which image it gets, is being looked into.
+    /// A mount fingerprint or image digest is still being looked up.
     Later,
 }
 
@@ -193,7 +195,8 @@ fn decide(
         TaskReadiness::Is(resolution) => return done(resolution),
         TaskReadiness::Runs(inputs) => inputs,
     };
-    // One that is not taken from the cache now may leave its result for others.
+    // Fingerprint mounts even if this run bypasses the cache, because later runs may reuse its
+    // result.
     let mut held = match stage.cache {
         true => mounts.fill(ctx, latest, task, &mut inputs),
         false => FingerprintStatus::Unknown(String::new()),

@@ -1,4 +1,4 @@
-//! What the reconcilers make of a state.
+//! Tests the controller loop: recovery from a panic, and cancellation when leadership ends.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
@@ -30,7 +30,8 @@ async fn a_pass_that_panics_is_made_again() {
     tokio::time::timeout(Duration::from_secs(60), both).await.expect("it is made again");
 }
 
-/// A gate may be judged for minutes; as long as a pass holds the blob store, no other coordinator can lead.
+/// A gate evaluation can take minutes, and no other coordinator can lead while a pass holds the
+/// blob store.
 #[tokio::test]
 async fn f12_a_pass_ends_with_the_leadership_however_long_it_would_take() {
     let stage = TestServer::new().await;

@@ -6,7 +6,7 @@ use runyard_state::entity::NodeUpgrade;
 
 use super::context::ControllerContext;
 
-/// Tells those agents that were asked and have not said that they heard it.
+/// Sends the upgrade request to each agent that is due to upgrade and has not acknowledged it.
 pub(super) fn send_requests(ctx: &ControllerContext, state: &State) {
     let Some(upgrade) = state.upgrade.as_deref() else { return };
     for (name, node) in &upgrade.nodes {
@@ -25,7 +25,7 @@ pub(super) fn send_requests(ctx: &ControllerContext, state: &State) {
             within_ms: upgrade.within.0,
         });
         if let Some(session) = ctx.live.session(name) {
-            // One that is too busy to listen is told again in a moment.
+            // If the agent's queue is full, the next pass sends the request again.
             let _ = session.send.try_send(Box::new(ToAgent { message: Some(message) }));
         }
     }

@@ -1,6 +1,6 @@
-//! What has happened since this coordinator began, counted for `/metrics`.
+//! Counts events since this coordinator started, for `/metrics`.
 //!
-//! All coordinators see the same events, so each counts the same, but from its own start on.
+//! All coordinators see the same events, but each counts from its own start.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -14,17 +14,18 @@ use tokio_util::sync::CancellationToken;
 use super::latency::LatencyMetrics;
 use crate::stage_cache;
 
-/// Between two times that it counts: events stay in the state for much longer.
+/// Minimum interval between counts. Events stay in the state for much longer than this.
 const INTERVAL: std::time::Duration = std::time::Duration::from_secs(1);
 
-/// How an attempt ended whose place was wanted, or whose turn had not come: the state has it among the errors, and yet
-/// nothing went wrong.
+/// Outcome label for an attempt that was requeued: preempted, evicted, or released before its turn.
+/// The state records these as errors although nothing went wrong.
 const GIVEN_BACK: &str = "given_back";
 
-/// Series of durations by stage. Their names are users' own: what is beyond is told under none.
+/// Maximum number of per-stage duration series. Users choose the names, so further stages are
+/// reported with empty labels.
 const STAGES_MAX: usize = 100;
 
-/// Counts that only rise.
+/// Monotonic counters derived from events.
 #[derive(Debug, Default)]
 pub(crate) struct EventCounters {
     counts: Mutex<EventCounts>,
@@ -33,29 +34,29 @@ pub(crate) struct EventCounters {
 
 #[derive(Debug, Default)]
 struct EventCounts {
-    /// The newest event that is in.
+    /// The last event counted.
     seen: EventNumber,
-    /// By how they ended.
+    /// Finished runs by final state.
     runs: BTreeMap<String, u64>,
     attempts: BTreeMap<String, u64>,
     lost: u64,
-    /// Attempts that came after another one, by why.
+    /// Retries, by how the previous attempt ended.
     retries: BTreeMap<&'static str, u64>,
     preemptions: u64,
     rollbacks: u64,
-    /// Tasks that the cache had the result of, and those for which it was asked in vain.
+    /// Tasks restored from the cache, and (`cache_misses`) tasks whose cache lookup found nothing.
     cache_hits: u64,
     cache_misses: u64,
-    /// From ready to placed.
+    /// Time from queued to placed.
     queued: Histogram,
-    /// Of tasks, from placed to their end.
+    /// Time from a task's last placement to its end.
     took: BTreeMap<FinishedTaskLabels, Histogram>,
 }
 
-/// Pipeline, stage and state of tasks that came to their end.
+/// Labels of a finished task: pipeline, stage and final state.
 type FinishedTaskLabels = [String; 3];
 
-/// Counts until the coordinator stops.
+/// Counts new events until the coordinator stops.
 pub(crate) async fn follow(
     counters: Arc<EventCounters>,
     replicated: ReplicatedState,
@@ -66,12 +67,12 @@ pub(crate) async fn follow(
     while !stop.is_cancelled() {
         counters.count(&replicated.local_view().state);
         tokio::select! {
-            // Cancel-safe: a clock and a token.
+            // Both branches are cancel-safe.
             () = tokio::time::sleep(INTERVAL) => {}
             () = stop.cancelled() => break,
         }
         tokio::select! {
-            // Cancel-safe: it observes a value, and a token.
+            // Both branches are cancel-safe.
             changed = changes.changed() => if changed.is_err() { break },
             () = stop.cancelled() => break,
         }
@@ -83,7 +84,7 @@ impl EventCounters {
         self.counts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Passes over what happened before.
+    /// Skips the events that are already in `state`.
     fn begin_at(&self, state: &State) {
         self.counts().seen = state.events.last().map_or((0, 0), |(number, _)| *number);
     }
@@ -97,7 +98,7 @@ impl EventCounters {
         }
     }
 
-    /// Writes the families.
+    /// Writes the metric families to `all`.
     pub(crate) fn families(&self, all: &mut PrometheusEncoder) {
         let counts = self.counts();
         let by = |family: &mut runyard_telemetry::MetricFamily<'_>,
@@ -167,7 +168,7 @@ impl EventCounts {
                 }
             }
             EventKind::TaskRestored { .. } => self.cache_hits += 1,
-            // One that is queued again says why.
+            // Count only the first time a task is queued. A requeue has a reason.
             EventKind::TaskQueued { task, reason } if reason.is_empty() => {
                 self.cache_misses += u64::from(stage_cache::is_asked(state, task));
             }
@@ -181,7 +182,7 @@ impl EventCounts {
         }
     }
 
-    /// Where it is noted how long tasks took that are like this one.
+    /// Returns the duration histogram for `task`'s pipeline, stage and result.
     fn took_of(&mut self, task: &TaskKey, result: &str) -> &mut Histogram {
         let (pipeline, stage) = match &task.parent {
             Parent::Stage { run, stage } => (run.pipeline.to_string(), stage.to_string()),
@@ -195,7 +196,7 @@ impl EventCounts {
     }
 }
 
-/// How the attempt before this one ended; `None`: it is the first.
+/// Returns the retry reason: how the previous attempt ended. `None` for a first attempt.
 fn came_after(state: &State, task: &TaskKey, attempt: &str) -> Option<&'static str> {
     let key = AttemptKey::parse(&task.project, attempt).ok()?;
     let mut attempts = state.tasks.get(task)?.attempts.iter().rev();
@@ -208,7 +209,7 @@ fn came_after(state: &State, task: &TaskKey, attempt: &str) -> Option<&'static s
     })
 }
 
-/// Whether an attempt ended because it was asked to leave its place.
+/// Returns whether an attempt ended because it was requeued, as by preemption or eviction.
 fn is_given_back(state: &State, task: &TaskKey, attempt: &str) -> bool {
     let key = AttemptKey::parse(&task.project, attempt).ok();
     let stop = key.and_then(|key| state.attempt(&key)?.1.stop.as_ref());

@@ -1,6 +1,6 @@
-//! How long this coordinator takes for what others wait for, and what goes through it, for `/metrics`.
+//! Latency and throughput metrics of this coordinator, for `/metrics`.
 //!
-//! What [`Tally`](super::counters::EventCounters) counts is the same for all coordinators. This is each one's own.
+//! Unlike the `EventCounters`, which are the same on all coordinators, these are specific to each.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -11,11 +11,11 @@ use runyard_blobs::BlobTraffic;
 use runyard_telemetry::{Histogram, PrometheusEncoder};
 use tonic::Code;
 
-/// From its start on.
+/// Latency histograms and traffic counters since startup.
 #[derive(Debug, Default)]
 pub(crate) struct LatencyMetrics {
     inner: Mutex<LatencyMetricsInner>,
-    /// Of chunks and packs.
+    /// Bytes of chunks and packs sent and received.
     pub(crate) traffic: Arc<BlobTraffic>,
 }
 
@@ -23,9 +23,9 @@ pub(crate) struct LatencyMetrics {
 struct LatencyMetricsInner {
     written: Histogram,
     scheduled: Histogram,
-    /// By service.
+    /// Request latency by service.
     answered: BTreeMap<&'static str, Histogram>,
-    /// By service and gRPC's number of how they ended.
+    /// Request counts by service and gRPC status code.
     calls: BTreeMap<(&'static str, i32), u64>,
     log_bytes: u64,
     log_dropped: u64,
@@ -49,17 +49,17 @@ impl LatencyMetrics {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The log has made entries durable.
+    /// Records the duration of a WAL write and fsync.
     pub(crate) fn written(&self, took: Duration) {
         self.inner().written.add(took.as_secs_f64());
     }
 
-    /// The scheduler has looked at what waits.
+    /// Records the duration of a scheduler pass.
     pub(crate) fn scheduled(&self, took: Duration) {
         self.inner().scheduled.add(took.as_secs_f64());
     }
 
-    /// The answer of a call, such as `Runs/Submit`, has begun.
+    /// Records the time until the response to `call`, such as `Runs/Submit`, started.
     pub(crate) fn answered(&self, call: &'static str, code: Code, took: Duration) {
         let service = call.split('/').next().unwrap_or(call);
         let mut inner = self.inner();
@@ -67,16 +67,16 @@ impl LatencyMetrics {
         inner.answered.entry(service).or_insert_with(Histogram::short).add(took.as_secs_f64());
     }
 
-    /// More of a worker's log is in the store, but for what was `dropped` of it.
+    /// Records a sealed log segment that spans `bytes`, of which `dropped` were not stored.
     pub(crate) fn sealed(&self, bytes: u64, dropped: u64) {
         let mut inner = self.inner();
         inner.log_bytes += bytes.saturating_sub(dropped);
         inner.log_dropped += dropped.min(bytes);
     }
 
-    /// Writes the families.
+    /// Writes the metric families to `all`.
     pub(crate) fn families(&self, all: &mut PrometheusEncoder) {
-        // The log does not wait for this text.
+        // Work on a copy, so that WAL writes do not wait for the lock during formatting.
         let inner = self.inner().clone();
         let help = "How long the log's disk took to write entries and make them durable.";
         all.histogram("runyard_raft_fsync_seconds", help).durations(&[], &inner.written);

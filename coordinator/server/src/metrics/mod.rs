@@ -3,5 +3,5 @@
 pub(crate) mod counters;
 mod latency;
 
-/// What each coordinator tells of itself, whoever leads.
+/// The metrics path, which each coordinator serves itself rather than forwarding to the leader.
 pub(crate) const METRICS: &str = "/metrics";

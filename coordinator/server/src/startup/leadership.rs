@@ -1,4 +1,5 @@
-//! What begins and ends with leadership: writing blobs, sessions, reconcilers.
+//! Starts and stops the leader's work as leadership changes: blob writes, agent sessions and
+//! controllers.
 
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -14,10 +15,11 @@ use crate::cluster::router::{LeaderInfo, LeaderRouter, RequestRoute};
 use crate::cluster::{consistency_check, membership};
 use crate::context::ServerContext;
 
-/// Between two tries to take over.
+/// Retry interval for taking over.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Takes the seat that raft gives to this peer, until the coordinator stops.
+/// Follows Raft's leader changes until the coordinator stops, leading or forwarding requests
+/// accordingly.
 pub(crate) async fn run(
     base: BaseContext,
     switch: LeaderRouter,
@@ -33,7 +35,7 @@ pub(crate) async fn run(
                     .take(RequestRoute::Unavailable("this coordinator is taking over; try again"));
                 let term = stop.child_token();
                 tokio::select! {
-                    // Dropped, whatever was begun ends with its token.
+                    // Cancel-safe: the tasks that `lead` started stop with the term's token.
                     () = lead(&base, now.term, &switch, &reach, &term) => {}
                     _ = leaders.wait_for(|next| *next != now) => {}
                     () = stop.cancelled() => {}
@@ -47,14 +49,14 @@ pub(crate) async fn run(
             )),
         }
         tokio::select! {
-            // Cancel-safe: a token and a value that is observed.
+            // Both branches are cancel-safe.
             () = stop.cancelled() => return,
             changed = leaders.wait_for(|next| *next != now) => if changed.is_err() { return },
         }
     }
 }
 
-/// Leads in the term `number` until it is dropped.
+/// Acts as the leader in term `number`, until this future is dropped.
 async fn lead(
     base: &BaseContext,
     number: u64,
@@ -64,7 +66,8 @@ async fn lead(
 ) {
     let refused = OnceLock::new();
     let links = reach.links();
-    // One that takes long because there is much to read is given its time.
+    // Only a failed takeover counts towards stepping down. A takeover that is slow because it has
+    // much to read does not.
     let able = || refused.get().map_or_else(|| links.able(), |at: &Instant| links.able().min(*at));
     let ctx = tokio::select! {
         ctx = take_over(base, number, &refused) => ctx,
@@ -88,13 +91,13 @@ async fn lead(
     match reach.give_way(|| links.able()).await {}
 }
 
-/// Tries until it works; notes when it first did not.
+/// Retries the takeover until it succeeds. Stores the time of the first failure in `refused`.
 async fn take_over(base: &BaseContext, number: u64, refused: &OnceLock<Instant>) -> ServerContext {
     let mut tries = 0_u32;
     loop {
         match base.take_over(number).await {
             Ok(ctx) => return ctx,
-            // The folder of blobs may be out of reach for a moment.
+            // The blob directory may be briefly unreachable.
             Err(error) => {
                 tries += 1;
                 refused.get_or_init(Instant::now);

@@ -61,18 +61,18 @@ use crate::context::ServerContext;
 use crate::controllers;
 use crate::metrics::counters::{self, EventCounters};
 
-/// What notes who asked this coordinator for what.
+/// Opens the audit log in the coordinator's directory.
 pub(crate) fn audit(dir: &Path) -> Result<AuditLog, InitError> {
     let dir = dir.join("audit");
     AuditLog::open(dir.clone()).map_err(InitError::io(&dir))
 }
 
-/// How long the log's replay may take before the start is given up.
+/// Timeout for replaying the WAL at startup.
 const REPLAY_MAX: Duration = Duration::from_secs(600);
-/// How long open calls may take to end when the coordinator stops.
+/// Grace period for open requests at shutdown.
 const DRAIN: Duration = Duration::from_secs(2);
 
-/// Why a coordinator did not start, or stopped.
+/// An error that prevented a coordinator from starting, or made it stop.
 #[derive(Debug, thiserror::Error)]
 pub enum ServerError {
     #[error(transparent)]
@@ -85,10 +85,12 @@ pub enum ServerError {
     },
     #[error("the log in {} was not replayed within {} s", dir.display(), REPLAY_MAX.as_secs())]
     Replay { dir: PathBuf },
-    /// The log has an entry that this program does not understand.
+    /// The coordinator cannot continue, for example because the log has an entry that this binary
+    /// does not understand.
     #[error("{0}")]
     Stopped(String),
-    /// Alone it would answer for all of them.
+    /// A member of a multi-coordinator cluster was started without the shared blob directory. It
+    /// would act as if it were the whole cluster.
     #[error("the coordinator in {} is one of several; start it with --blobs DIR, the folder that they share: it is remembered from then on", dir.display())]
     OneOfSeveral { dir: PathBuf },
     #[error(transparent)]
@@ -118,7 +120,8 @@ pub enum ServerError {
 }
 
 impl ServerError {
-    /// Whether the directory is a coordinator's whose log is gone or damaged: it never comes back, another one has to.
+    /// Returns whether the coordinator's WAL is missing or corrupt. Such a coordinator cannot
+    /// recover and must be replaced.
     pub fn has_lost_log(&self) -> bool {
         let Self::Consensus { source, .. } = self else { return false };
         matches!(
@@ -130,38 +133,39 @@ impl ServerError {
     }
 }
 
-/// A coordinator that serves.
+/// A handle to a running coordinator.
 #[derive(Debug)]
 pub struct RunningServer {
-    /// The address that was bound, with its port.
+    /// The bound address for users and agents, including the port.
     pub address: SocketAddr,
-    /// The same for other peers, if it is one of several.
+    /// The bound address for other peers, if the coordinator has a peer listener.
     pub peer_address: Option<SocketAddr>,
     serving: tokio::task::JoinHandle<Result<(), tonic::transport::Error>>,
     tracker: TaskTracker,
     stop: CancellationToken,
-    /// Its caller wants it to stop.
+    /// Cancelled when the caller requests shutdown.
     asked: CancellationToken,
     stopped: Arc<OnceLock<String>>,
     base: BaseContext,
 }
 
-/// Why a coordinator has stopped in order.
+/// The reason for a clean shutdown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ShutdownReason {
-    /// Its caller wanted it to.
+    /// The caller requested it.
     Stopped,
-    /// It has to be started again: its blobs lie elsewhere now.
+    /// The blobs were moved to another directory, and the coordinator must be restarted.
     BeginsAnew,
 }
 
-/// What a coordinator has whether it leads or not.
+/// The handles that a coordinator has whether or not it is the leader.
 #[derive(Debug, Clone)]
 pub(crate) struct BaseContext {
     replicated: ReplicatedState,
     read_model: Arc<ReadModel>,
     group: Arc<ClusterIdentity>,
-    /// Open in every peer, so that the next leader knows most of it; only the leader writes.
+    /// Open on every peer, so that a new leader's index is nearly up to date. Only the leader
+    /// writes.
     store: Arc<LocalStore>,
     identity: Arc<ServerIdentity>,
     audit: Arc<AuditLog>,
@@ -172,13 +176,13 @@ pub(crate) struct BaseContext {
     blob_migration: Arc<BlobMigration>,
     node_timeouts: NodeTimeouts,
     links: Option<PeerTransport>,
-    /// Where other peers reach this one, if there are to be any.
+    /// The address at which other peers reach this one; `None` for a standalone coordinator.
     peer_address: Option<String>,
 }
 
 impl BaseContext {
-    /// What the leader of a term works with, or a coordinator alone. It knows every write that was acknowledged, by
-    /// whomever.
+    /// Prepares to lead in `term`, or to run standalone, and returns the context. By then the state
+    /// and the blob store include every write that any leader acknowledged.
     pub(crate) async fn take_over(&self, term: u64) -> Result<ServerContext, ServerError> {
         let (begun, store) = (Instant::now(), Arc::clone(&self.store));
         let state = async {
@@ -189,7 +193,7 @@ impl BaseContext {
             let taken = on_store(self.store.dir().to_owned(), move |_| store.take_over(term)).await;
             (taken, begun.elapsed())
         };
-        // Neither needs the other.
+        // The two steps are independent, so run them concurrently.
         let ((read, state_after), (taken, blobs_after)) = tokio::join!(state, blobs);
         read?;
         taken?;
@@ -197,12 +201,13 @@ impl BaseContext {
         Ok(self.ctx())
     }
 
-    /// Writes no more blobs in a term that is over.
+    /// Stops writing blobs for a term that has ended.
     pub(crate) fn resign(&self, term: u64) {
         self.store.resign(term);
     }
 
-    /// What a peer reads the state with that does not lead: it has sessions with nobody, and writes no blobs.
+    /// Returns a context with empty leader state. This is enough for a follower, which has no agent
+    /// sessions and writes no blobs.
     fn ctx(&self) -> ServerContext {
         ServerContext {
             replicated: self.replicated.clone(),
@@ -227,7 +232,7 @@ impl BaseContext {
     }
 }
 
-/// Does with the blob store in `dir` what may take long.
+/// Runs a slow operation on the blob store in `dir` on a blocking thread.
 async fn on_store<T: Send + 'static>(
     dir: PathBuf,
     work: impl FnOnce(&Path) -> Result<T, StoreError> + Send + 'static,
@@ -238,8 +243,9 @@ async fn on_store<T: Send + 'static>(
         .map_err(|source| ServerError::Store { dir, source: Box::new(source) })
 }
 
-/// Starts a coordinator, which serves when this returns: one that is alone, or one that shares a folder of blobs and so is one
-/// of several, or may be.
+/// Starts a coordinator, and returns once it is serving. Cancelling `asked` stops it.
+///
+/// With a shared blob directory it can be one of several coordinators. Otherwise it is standalone.
 pub async fn start(
     config: ServerConfig,
     asked: CancellationToken,
@@ -251,13 +257,15 @@ pub async fn start(
         }
         started => return started,
     };
-    // It has begun to move them while it served. They were only copied: its own directory has them all.
+    // An online blob migration could not be finished. The blobs were only copied, so the old
+    // directory still has them all.
     tracing::error!(to = %to.display(), %why, "the blobs could not be moved, and stay where they are");
     forget(&config.dir)?;
     Box::pin(try_start(config, asked, Some((to, why)))).await
 }
 
-/// `stayed`: where its blobs were to go, and why they did not.
+/// Makes one attempt to start. `stayed` holds the target directory and the error of a failed blob
+/// migration.
 async fn try_start(
     config: ServerConfig,
     asked: CancellationToken,
@@ -265,11 +273,12 @@ async fn try_start(
 ) -> Result<RunningServer, ServerError> {
     let stop = asked.child_token();
     let shared = match &config.blobs {
-        // It is remembered, and the next start may have another working directory.
+        // Make the path absolute: it is persisted, and the next start may have a different working
+        // directory.
         Some(dir) => Some(std::path::absolute(dir).unwrap_or_else(|_| dir.clone())),
         None => remembered(&config.dir)?,
     };
-    // Before the listener asks how many connections it may keep.
+    // Raise the limit before the listener derives its connection limit from it.
     let descriptors = raise_descriptor_limit();
     let memory_max = config.memory_bytes.unwrap_or_else(limit);
     let room = ListenerLimits::of(descriptors).within(memory_max);
@@ -315,11 +324,12 @@ async fn try_start(
         }));
     }
     let consensus = start_consensus(settings, Arc::clone(&published)).await?;
-    // This one has the directory for itself now, and the end of its log takes a while.
+    // The directory is now locked, so open the read model while the WAL replays.
     let read_model = directory::read_model_dir(&config.dir);
     let read_model = tokio::task::spawn_blocking(move || ReadModel::open(&read_model));
     let consensus = replayed(consensus, &config.dir, &stopped).await?;
-    // The log may end with the entry that raised the version: no other tells of it.
+    // Check explicitly: if the entry that raised the version is the last one, no later entry
+    // triggers the error.
     if let Some(why) = too_new(published.view().state.version) {
         return Err(ServerError::Stopped(why));
     }
@@ -346,7 +356,8 @@ async fn try_start(
     let store = match opened.await.map_err(|_| ServerError::Lost("opening the blob store"))? {
         Ok(store) => store,
         Err(error) => {
-            // The directory is free when this returns: it may be started in another way.
+            // Release the directory before returning, because the caller may retry with other
+            // settings.
             stop.cancel();
             drop(read_model.await);
             drop(tokio::task::spawn_blocking(move || consensus.shutdown()).await);
@@ -415,7 +426,8 @@ async fn try_start(
     let (log, blobs) = (directory::raft_dir(&config.dir), base.store.dir().to_owned());
     let seen = Arc::clone(&base.disks).keep(log, blobs, stop.clone());
     drop(task::spawn("disks", tracker.track_future(seen)));
-    // Also where another leads: it may have to take over, and building it takes long.
+    // Followers maintain the read model too, because they may have to take over and building it is
+    // slow.
     let followed = read_model_updater::follow(
         base.ctx().history_context(),
         group.id_and_generation(),
@@ -449,7 +461,7 @@ async fn try_start(
     Ok(RunningServer { address, peer_address, serving, tracker, stop, asked, stopped, base })
 }
 
-/// The store in the folder that is shared, or else the coordinator's own. Blocks for the disk.
+/// Opens the blob store in the shared directory, or else the coordinator's own. Blocks on disk I/O.
 fn open_store(
     sharer: &SharedDirSetup<'_>,
     shared: Option<PathBuf>,
@@ -471,7 +483,8 @@ fn open_store(
     opened.map_err(|source| ServerError::Store { dir, source: Box::new(source) })
 }
 
-/// With the newest snapshot; what the log has behind it is being applied.
+/// Starts consensus from the latest snapshot. Later log entries are still being applied when this
+/// returns.
 async fn start_consensus(
     settings: RaftConfig,
     published: Arc<PublishedState>,
@@ -485,7 +498,7 @@ async fn start_consensus(
     started.await.map_err(|_| ServerError::Lost("starting consensus"))?
 }
 
-/// Waits until all that was in the log is applied.
+/// Waits until the WAL has been replayed.
 async fn replayed(
     consensus: ConsensusHandle,
     dir: &Path,
@@ -500,7 +513,8 @@ async fn replayed(
     }
 }
 
-/// Begins what a leader does, until `term` is cancelled; the service for users and agents.
+/// Starts the leader's work, which runs until `term` is cancelled. Returns the router for users and
+/// agents.
 pub(crate) async fn begin(
     ctx: &ServerContext,
     base: &BaseContext,
@@ -521,26 +535,27 @@ impl RunningServer {
         self.base.ctx()
     }
 
-    /// The address of the status page.
+    /// Returns the URL of the status page.
     pub fn page(&self) -> &str {
         &self.base.group.page
     }
 
-    /// Serves until the stop token is cancelled, or it has to begin anew; then lets calls end.
+    /// Serves until shutdown is requested or a restart is needed, then drains open requests.
     pub async fn wait(self) -> Result<ShutdownReason, ServerError> {
         let Self { serving, tracker, stop, asked, stopped, base, .. } = self;
         let mut serving = serving;
         tokio::select! {
-            // Cancel-safe: the handle is kept and awaited below.
+            // Cancel-safe: the join handle is only borrowed, and is used again below.
             ended = &mut serving => match ended {
-                // It may hear of the stop before this does.
+                // The server task may see the stop signal first.
                 Ok(result) => result.map_err(ServerError::Serve)?,
                 Err(_) => return Err(ServerError::Lost("serving")),
             },
             () = stop.cancelled() => {}
         }
         tracker.close();
-        // Followers and sessions are open for ever: after the grace they are cut.
+        // Follow streams and agent sessions never end by themselves, so abort them after the grace
+        // period.
         let _ = tokio::time::timeout(DRAIN, tracker.wait()).await;
         serving.abort();
         base.replicated.close().await;
@@ -554,8 +569,9 @@ impl RunningServer {
     }
 }
 
-/// What ends the process where nothing may be written any more; one that is only too old for its log stops in
-/// order, and says so.
+/// Builds the hook for fatal consensus errors. If nothing may be written any more, it calls
+/// `abort`. If an entry cannot be applied, as when the binary is too old for its log, it shuts down
+/// cleanly and records why.
 fn on_fatal(
     abort: FatalHook,
     stopped: &Arc<OnceLock<String>>,
@@ -572,7 +588,7 @@ fn on_fatal(
     })
 }
 
-/// Ends a coordinator in order once another one says that its disk was put back.
+/// Shuts down cleanly if another coordinator reports that this one's disk was rolled back.
 async fn stop_if_put_back(
     links: PeerTransport,
     stopped: Arc<OnceLock<String>>,
@@ -587,7 +603,7 @@ async fn stop_if_put_back(
     }
 }
 
-/// The admin's token of `server init`, known from the first start on.
+/// Stores the admin token that `server init` generated, if it is not in the state yet.
 async fn put_first_token(ctx: &ServerContext, (id, hash): &(String, Digest)) {
     if ctx.replicated.local_view().state.tokens.contains_key(id) {
         return;

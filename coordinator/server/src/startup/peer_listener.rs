@@ -1,4 +1,4 @@
-//! The port between peers, and what a coordinator does there.
+//! Serves the peer port, and starts the background tasks of a coordinator that can have peers.
 
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -27,10 +27,10 @@ use crate::cluster::service::PeerService;
 use crate::cluster::{blob_follower, client_drain};
 use crate::config::ServerConfig;
 
-/// Calls that one peer may have handed on at once.
+/// Maximum number of concurrent forwarded requests on one peer connection.
 const FORWARDED_MAX: u32 = 1 << 16;
 
-/// The port and the ways between peers.
+/// The listener for incoming peer connections and the transport for outgoing ones.
 pub(super) struct PeerListener {
     pub(super) listener: TlsListener,
     certificate: ListenerCertificate,
@@ -67,17 +67,20 @@ impl PeerListener {
         Ok(Self { listener, certificate, links })
     }
 
-    /// Shows certificates of these, which are newer than what lay beside the log.
+    /// Reissues the peer certificate from `authorities`, which are newer than the CAs stored on
+    /// disk.
     pub(super) fn go_by(&mut self, authorities: &CaSet) -> Result<(), CertRenewalError> {
         self.certificate.renew(authorities, SystemTime::now())
     }
 
-    /// Answers other peers, and takes the seat that raft gives. Returned are the service for users and agents,
-    /// and what stops it: `stop`, once another peer leads.
+    /// Starts serving other peers and following Raft's leader changes.
+    ///
+    /// Returns the router for users and agents, and the token that stops it. That token is
+    /// cancelled after `stop`, once leadership has been handed over.
     ///
     /// # Errors
     ///
-    /// If another peer says that the disk of this one was put back.
+    /// Fails if another peer reports that this peer's disk was rolled back.
     pub(super) async fn serve(
         self,
         base: &BaseContext,
@@ -98,7 +101,7 @@ impl PeerListener {
         let stopping = closing.clone();
         drop(task::spawn("serve-peers", async move {
             let served = server()
-                // What all clients of a peer ask for comes by a few connections.
+                // A peer forwards all of its clients' requests over a few connections.
                 .max_concurrent_streams(FORWARDED_MAX)
                 .add_routes(tonic::service::Routes::from(peers))
                 .serve_with_incoming_shutdown(listener, async move { stopping.cancelled().await })
@@ -107,7 +110,8 @@ impl PeerListener {
                 tracing::error!(%error, "serving peers broke off");
             }
         }));
-        // They are answered by now: of two that start together, neither waits for the other.
+        // Greet only after serving has begun, so that two peers that start together do not wait for
+        // each other.
         links.greet(&base.replicated.status()).await;
         if let Some(why) = links.put_back() {
             closing.cancel();

@@ -1,4 +1,4 @@
-//! What the leader, or a coordinator alone, answers.
+//! Assembles the coordinator's gRPC services and HTTP routes.
 
 use std::sync::Arc;
 
@@ -41,7 +41,7 @@ pub(crate) fn follower_reads(ctx: &ServerContext) -> FollowerReads {
     FollowerReads::new(replicated, ctx.group.peer, services, router_of_metrics(ctx))
 }
 
-/// All of it, before which stands the one door.
+/// Builds the full router of a leader or standalone coordinator, behind the auth middleware.
 pub(super) fn routes(ctx: &ServerContext, base: &BaseContext) -> axum::Router {
     let mut services = services(ctx);
     if let Some(address) = &base.peer_address {
@@ -52,13 +52,13 @@ pub(super) fn routes(ctx: &ServerContext, base: &BaseContext) -> axum::Router {
     with_auth(ctx, services)
 }
 
-/// gRPC and HTTP, with the one door before them.
+/// Merges `services` with the HTTP routes, all behind the auth middleware.
 pub(crate) fn with_auth(ctx: &ServerContext, services: tonic::service::Routes) -> axum::Router {
     web::router(ctx.clone())
         .merge(middleware::calls(&ctx.auth_context(), services.into_axum_router()))
 }
 
-/// The bytes of projects, for those who may have them.
+/// Builds the blob service, with per-project access checks.
 pub(crate) fn blobs(ctx: &ServerContext) -> BlobsServer<BlobService> {
     let (replicated, live, store) =
         (ctx.replicated.clone(), Arc::clone(&ctx.live), Arc::clone(&ctx.store));
@@ -70,7 +70,7 @@ pub(crate) fn blobs(ctx: &ServerContext) -> BlobsServer<BlobService> {
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
 }
 
-/// What users and agents call.
+/// Builds the gRPC services for users and agents.
 pub(crate) fn services(ctx: &ServerContext) -> tonic::service::Routes {
     tonic::service::Routes::from(axum::Router::new())
         .add_service(
@@ -87,7 +87,8 @@ pub(crate) fn services(ctx: &ServerContext) -> tonic::service::Routes {
         )
         .add_service(
             WorkersServer::new(WorkersService::new(ctx.clone()))
-                // Some wait here for a worker that takes nothing.
+                // Use a lower limit, because these messages may be buffered here while a worker is
+                // not reading.
                 .max_decoding_message_size(flow_control::MESSAGE_BYTES_MAX),
         )
         .add_service(blobs(ctx))

@@ -1,4 +1,4 @@
-//! `/api/v1`: the services' answers as JSON, asked with the caller's own token.
+//! The `/api/v1` JSON API. Each handler calls a gRPC service with the caller's own token.
 
 use axum::extract::{Path, Query, State};
 use axum::http::HeaderMap;
@@ -25,10 +25,10 @@ use crate::context::ServerContext;
 use crate::grpc_status;
 use crate::http_error::ApiError;
 
-/// Runs in one page of a list.
+/// Maximum number of runs per page.
 const PAGE: u32 = 1_000;
 
-/// Which project; `default` where none is named.
+/// The `project` query parameter. Empty means `default`.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct ProjectQuery {
@@ -36,13 +36,13 @@ pub(super) struct ProjectQuery {
     project: String,
 }
 
-/// Which runs.
+/// The query parameters for listing runs.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 #[derive(Default)]
 pub(super) struct RunFilter {
     project: String,
-    /// Those at their end, too.
+    /// Whether to include finished runs.
     all: bool,
     pipeline: String,
     state: String,
@@ -76,7 +76,8 @@ pub(super) async fn runs(
     list("runyard.v1.ListRunsResponse", answer.get_ref())
 }
 
-/// Runs by pipeline or state: found in the read model, shown from the state unless that let them go.
+/// Searches the read model for runs by pipeline or state. Their details come from the replicated
+/// state unless they are archived.
 async fn search(ctx: &ServerContext, filter: RunFilter) -> JsonResult {
     let own = project(&filter.project)?;
     let view = ctx.replicated.linearizable_view().await.map_err(grpc_status::status)?;
@@ -105,7 +106,7 @@ async fn search(ctx: &ServerContext, filter: RunFilter) -> JsonResult {
     list("runyard.v1.ListRunsResponse", &answer)
 }
 
-/// What a caller is told about the read model.
+/// Converts a read model error into an API error.
 pub(super) fn read_model(error: ReadModelError) -> ApiError {
     let text = error.to_string();
     ApiError(match error {

@@ -1,4 +1,5 @@
-//! Events: past ones out of the read model, new ones as a stream.
+//! The event endpoints: past events from the read model, and new events as a server-sent event
+//! stream.
 
 use axum::extract::{Query, State};
 use axum::http::HeaderMap;
@@ -25,23 +26,23 @@ use crate::context::ServerContext;
 use crate::grpc_status::status;
 use crate::http_error::{API_VERSION, ApiError};
 
-/// Events in one page of a list.
+/// Maximum number of events per page.
 const PAGE: u32 = 1_000;
 
-/// Which events.
+/// The query parameters for events.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(super) struct EventFilter {
     project: String,
-    /// The first number wanted, `index.n`; the oldest that is held if empty.
+    /// The first event number to return, as `index.n`. Empty means the oldest retained event.
     from: String,
     subject: String,
     limit: u32,
-    /// The newest so many, instead of those from a number on.
+    /// If non-zero, return this many of the newest events instead of starting at `from`.
     last: u32,
 }
 
-/// A page of events, oldest first, and where to go on.
+/// Returns a page of events, oldest first, with the cursor for the next page.
 pub(super) async fn list(
     State(ctx): State<ServerContext>,
     headers: HeaderMap,
@@ -104,13 +105,13 @@ fn number(text: &str) -> Result<EventNumber, Status> {
     })
 }
 
-/// The number behind the one that a browser saw last.
+/// Returns the event number after the last one that a browser received.
 fn behind(last: EventNumber) -> EventNumber {
     last.1.checked_add(1).map_or((last.0 + 1, 0), |n| (last.0, n))
 }
 
-/// New events as they come, from the present or from where a browser was cut off. A bookmark's number says
-/// that nothing of its index follows.
+/// Streams new events, starting now or resuming where a browser was disconnected. A bookmark's ID
+/// means that no more events with its log index follow.
 pub(super) async fn stream(
     State(ctx): State<ServerContext>,
     Extension(pass): Extension<AuthzContext>,

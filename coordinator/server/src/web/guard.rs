@@ -1,4 +1,5 @@
-//! Who may talk to the page at all: the right host, the right origin, no frames, no sniffing.
+//! Browser security for the status page: host and origin checks against DNS rebinding and CSRF, and
+//! headers against framing and MIME sniffing.
 
 use axum::extract::{Request, State};
 use axum::http::header::{AUTHORIZATION, HOST, ORIGIN};
@@ -9,7 +10,8 @@ use axum::response::{IntoResponse as _, Response};
 use crate::context::ServerContext;
 use crate::http_error;
 
-/// Only our own files, only from here, no frame around them, and no text that becomes markup.
+/// The content security policy: only same-origin resources, no framing, and no conversion of
+/// strings to markup.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
     img-src 'self'; base-uri 'none'; form-action 'self'; frame-ancestors 'none'; \
     require-trusted-types-for 'script'; trusted-types 'none'";
@@ -24,7 +26,7 @@ const HEADERS: [(&str, &str); 7] = [
     ("cache-control", "no-store"),
 ];
 
-/// Puts the protective headers on every answer, errors included.
+/// Adds the security headers to every response, including errors.
 pub(super) async fn headers(mut response: Response) -> Response {
     for (name, value) in HEADERS {
         let name = HeaderName::from_static(name);
@@ -33,9 +35,10 @@ pub(super) async fn headers(mut response: Response) -> Response {
     response
 }
 
-/// Refuses requests that a foreign page made a browser send.
+/// Rejects requests that another site made a browser send (CSRF and DNS rebinding).
 ///
-/// A request with a bearer token is let through: no browser adds one by itself, so whoever sends it knows it.
+/// Requests with a bearer token are exempt: browsers never add one automatically, so the sender
+/// must know the token.
 pub(super) async fn check(
     State(ctx): State<ServerContext>,
     request: Request,
@@ -55,7 +58,8 @@ pub(super) async fn check(
     next.run(request).await
 }
 
-/// Why a request is not from our page: DNS rebinding shows in the host, a forged request in the origin.
+/// Checks that a request comes from the status page. DNS rebinding shows in the host, and a forged
+/// request in the origin.
 fn judge(
     addresses: &[String],
     method: &Method,
@@ -74,7 +78,8 @@ fn judge(
         Some(origin) => Err(format!("requests from pages of {origin:?} are refused")),
         None if method == Method::GET || method == Method::HEAD => {
             match value(HeaderName::from_static("sec-fetch-site")) {
-                // Typed addresses and links lead to the page; everything else must come from it.
+                // Typed URLs and links from other sites may open the page. Every other request must
+                // come from the page itself.
                 None | Some("same-origin" | "none") => Ok(()),
                 Some(_) if uri.path() == "/" => Ok(()),
                 Some(site) => Err(format!("a {site} page asked for this")),
@@ -84,7 +89,8 @@ fn judge(
     }
 }
 
-/// The host that the client asked for: HTTP/2 puts it into the URI, HTTP/1 into a header.
+/// Returns the host that the client requested, which HTTP/2 puts in the URI and HTTP/1 in the
+/// `Host` header.
 fn authority(uri: &Uri, headers: &HeaderMap) -> Option<String> {
     let mut named = headers.get_all(HOST).iter();
     let header = named.next();
@@ -99,7 +105,8 @@ fn authority(uri: &Uri, headers: &HeaderMap) -> Option<String> {
     }
 }
 
-/// Names are ours if the group goes by them. Addresses are always: rebinding needs a name.
+/// Returns whether `host` is one of the cluster's names or `localhost`. IP addresses are always
+/// accepted, because DNS rebinding needs a name.
 fn is_ours(addresses: &[String], host: &str) -> bool {
     let name = without_port(host);
     let literal = name.trim_start_matches('[').trim_end_matches(']');

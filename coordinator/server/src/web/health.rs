@@ -1,4 +1,5 @@
-//! `/healthz` and `/readyz`, open to all: they say whether, and what the host lacks.
+//! The unauthenticated `/healthz` and `/readyz` probes. They report only the status and any problem
+//! with the host.
 
 use axum::extract::State;
 use axum::http::StatusCode;
@@ -6,12 +7,13 @@ use axum::http::StatusCode;
 use crate::admission::readiness::readiness;
 use crate::context::ServerContext;
 
-/// The process answers.
+/// The liveness probe: succeeds whenever the process responds.
 pub(super) async fn alive() -> &'static str {
     "ok\n"
 }
 
-/// The peer has its whole log and knows a leader, so that reads and writes can be answered.
+/// The readiness probe: succeeds if the peer has its whole log and knows a leader, so that it can
+/// serve reads and writes.
 pub(super) async fn ready(State(ctx): State<ServerContext>) -> (StatusCode, String) {
     match readiness(&ctx.replicated.status(), &ctx.disks, &ctx.group) {
         Ok(words) => (StatusCode::OK, words),

@@ -1,4 +1,4 @@
-//! gRPC's answers as JSON, its refusals as HTTP's.
+//! Converts gRPC responses to JSON, and gRPC errors to HTTP errors.
 
 use axum::Json;
 use axum::extract::Request;
@@ -10,22 +10,23 @@ use tonic::Status;
 
 use crate::http_error::{API_VERSION, ApiError, error};
 
-/// What a handler answers with.
+/// The return type of JSON handlers.
 pub(super) type JsonResult = Result<Json<Value>, ApiError>;
 
-/// One message as JSON.
+/// Converts a message of the protobuf type `name` to JSON.
 pub(super) fn value(name: &str, message: &impl prost::Message) -> Result<Value, ApiError> {
     runyard_proto::to_json(name, message).map_err(|error| {
         ApiError(Status::internal(format!("cannot show the answer as JSON: {error}")))
     })
 }
 
-/// One message as an answer.
+/// Converts a message to a JSON response.
 pub(super) fn message(name: &str, message: &impl prost::Message) -> JsonResult {
     value(name, message).map(Json)
 }
 
-/// A list of messages; a list's message has its `index` and `items`.
+/// Converts a list message, which has `index` and `items`, to a JSON response, and adds
+/// `api_version`.
 pub(super) fn list(name: &str, message: &impl prost::Message) -> JsonResult {
     let mut value = value(name, message)?;
     if let Some(fields) = value.as_object_mut() {
@@ -34,7 +35,7 @@ pub(super) fn list(name: &str, message: &impl prost::Message) -> JsonResult {
     Ok(Json(value))
 }
 
-/// Paths that are neither ours nor a known service's.
+/// Handles paths that match neither an HTTP route nor a known gRPC service.
 pub(super) async fn unknown(request: Request) -> Response {
     let is_grpc = request
         .headers()

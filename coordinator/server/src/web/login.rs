@@ -1,7 +1,7 @@
-//! Who asks: a bearer token in the header, or the same token in a cookie that scripts cannot read.
+//! HTTP authentication: a bearer token in a header, or the same token in an `HttpOnly` cookie.
 //!
-//! The cookie is the token itself, so any peer knows it, a restart forgets nobody, and revoking the token
-//! ends the session with it. The server keeps no copy.
+//! The cookie is the token itself, so every coordinator accepts it, sessions survive restarts, and
+//! revoking the token ends the session. The server stores no session data.
 
 use axum::Json;
 use axum::extract::State;
@@ -17,17 +17,17 @@ use crate::auth::credentials::{COOKIE_NAME, credentials};
 use crate::context::ServerContext;
 use crate::http_error::{API_VERSION, ApiError};
 
-/// How long a browser keeps it.
+/// Lifetime of the cookie.
 const COOKIE_SECONDS: u32 = 12 * 3_600;
 
-/// What the form sends.
+/// The body of a login request.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct LoginForm {
     token: String,
 }
 
-/// The same caller's request to a gRPC service.
+/// Builds a gRPC request that carries the HTTP caller's credentials.
 pub(super) fn request<T>(headers: &HeaderMap, message: T) -> Result<Request<T>, Status> {
     let value = credentials(headers)?;
     let mut request = Request::new(message);
@@ -38,7 +38,7 @@ pub(super) fn request<T>(headers: &HeaderMap, message: T) -> Result<Request<T>, 
     Ok(request)
 }
 
-/// Turns a token into a cookie.
+/// Validates a token and sets it as the session cookie.
 pub(super) async fn login(
     State(ctx): State<ServerContext>,
     extensions: Extensions,
@@ -50,7 +50,7 @@ pub(super) async fn login(
     Ok(([(SET_COOKIE, cookie(token, COOKIE_SECONDS)?)], body).into_response())
 }
 
-/// Makes the browser forget the cookie. The token stays valid elsewhere.
+/// Clears the session cookie. The token itself stays valid.
 pub(super) async fn logout() -> Result<Response, ApiError> {
     Ok((StatusCode::NO_CONTENT, [(SET_COOKIE, cookie("", 0)?)]).into_response())
 }

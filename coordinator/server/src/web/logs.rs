@@ -1,4 +1,4 @@
-//! A log as a stream, resumed where a browser was cut off.
+//! Streams logs as server-sent events, resuming where a browser was disconnected.
 
 use axum::Extension;
 use axum::extract::{Path, Query, State};
@@ -19,13 +19,13 @@ use crate::auth::authorization::AuthzContext;
 use crate::context::ServerContext;
 use crate::http_error::ApiError;
 
-/// Which part of a log.
+/// The query parameters for logs.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(super) struct LogFilter {
     project: String,
     follow: bool,
-    /// About the last so many lines; all if 0.
+    /// Approximate number of trailing lines to return, or 0 for all.
     tail: u64,
     since_ms: u64,
     failed: bool,
@@ -33,7 +33,8 @@ pub(super) struct LogFilter {
     worker: Option<u32>,
 }
 
-/// The records of a run, stage, task, attempt or worker. An event's id is `WORKER@END`, the offset behind it.
+/// Streams the log records of a run, stage, task, attempt or worker. Each event's ID is
+/// `WORKER@END`, where `END` is the offset after the record.
 pub(super) async fn stream(
     State(ctx): State<ServerContext>,
     Extension(pass): Extension<AuthzContext>,
@@ -56,7 +57,7 @@ pub(super) async fn stream(
         worker: filter.worker,
         from_offset,
         system: false,
-        // It resumes by the place of one worker.
+        // Do not interleave workers, because a stream resumes from a single worker's offset.
         together: false,
     };
     let ctx = ctx.with_archived(&ask.project, &ask.target).await?;
@@ -81,12 +82,12 @@ fn seen(id: &str) -> Option<(String, u64)> {
     Some((worker.to_owned(), offset.parse().ok()?))
 }
 
-/// Where a browser was when it was cut off.
+/// The position at which a browser was disconnected.
 #[derive(Debug)]
 struct LogResumePoint {
     worker: String,
     offset: u64,
-    /// When that worker was placed; workers are shown in that order.
+    /// When that worker was placed. Workers are streamed in placement order.
     placed: Option<u64>,
     reached: bool,
 }
@@ -96,14 +97,15 @@ impl LogResumePoint {
         Self { placed: placed(&worker), worker, offset, reached: false }
     }
 
-    /// What of a record was not seen before.
+    /// Returns the part of a record that the browser has not received yet.
     fn unseen(
         &mut self,
         mut record: LogRecord,
         placed: impl Fn(&str) -> Option<u64>,
     ) -> Option<LogRecord> {
         if record.worker != self.worker {
-            // A worker placed later was not shown yet, whether or not the one resumed is still asked for.
+            // A worker that was placed later has not been sent yet, whether or not the request
+            // still covers the resumed worker.
             let earlier = !self.reached && placed(&record.worker) <= self.placed;
             return (!earlier).then_some(record);
         }
@@ -123,7 +125,7 @@ impl LogResumePoint {
     }
 }
 
-/// Records as events.
+/// Encodes log records as server-sent events.
 #[derive(Debug, Default)]
 struct LogEventEncoder {
     resume: Option<LogResumePoint>,
@@ -155,7 +157,7 @@ impl LogEventEncoder {
             text += &self.utf8.finish();
         }
         let end = record.offset + record.cut_bytes + record.data.len() as u64;
-        // Half a character is sent again after a break.
+        // Exclude an incomplete character from the ID, so that it is sent again on resume.
         let id = format!("{}@{}", record.worker, end.saturating_sub(self.utf8.waiting() as u64));
         let data = json!({
             "worker": record.worker, "offset": record.offset, "at_ms": record.at_ms, "stderr": record.stderr,
@@ -178,7 +180,7 @@ mod tests {
     fn records() -> Vec<LogRecord> {
         let mut all = Vec::new();
         for worker in WORKERS {
-            // Two of the cuts go through a character.
+            // Two of the record boundaries split a character.
             let bytes = "eins €zwei 🙂\ndrei\n".as_bytes();
             for (from, to) in [(0, 6), (6, 15), (15, 18), (18, 23)] {
                 all.push(LogRecord {

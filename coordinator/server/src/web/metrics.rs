@@ -1,7 +1,8 @@
-//! `/metrics`: what Prometheus scrapes from a coordinator, with a user's token.
+//! The Prometheus `/metrics` endpoint of a coordinator. It requires a user token.
 //!
-//! Each tells of itself, and the leader of the cluster as well: so nothing of that is counted twice, nor told by one that has
-//! not heard of the others for long.
+//! Every coordinator reports its own metrics, but only the leader reports cluster-wide ones. Those
+//! are thus never counted twice, or reported by a coordinator that has long been partitioned from
+//! the others.
 
 use std::collections::BTreeMap;
 
@@ -19,21 +20,21 @@ use crate::build_info::COMMIT;
 use crate::cluster::expiry;
 use crate::context::ServerContext;
 
-/// The age from which a device's sample says nothing about now, in milliseconds.
+/// A node's device samples are stale once it has been silent for this many milliseconds.
 const SAMPLE_AGE_MS_MAX: u64 = 30_000;
 
-/// What tasks wait for that may begin now.
+/// The `reason` label of queued tasks that are only waiting to be placed.
 const PLACE: &str = "place";
 
-/// What is wanted beyond the usual.
+/// The query parameters that enable additional metrics.
 #[derive(Debug, Default, serde::Deserialize)]
 pub(super) struct MetricsQuery {
-    /// `dcgm`: GPUs also under the names that dcgm-exporter gives.
+    /// `dcgm` also exports GPU metrics under the names that dcgm-exporter uses.
     #[serde(default)]
     names: String,
 }
 
-/// All families.
+/// Serves all metric families.
 pub(super) async fn metrics(
     State(ctx): State<ServerContext>,
     Query(wanted): Query<MetricsQuery>,
@@ -192,7 +193,7 @@ fn stages(state: &Truth, all: &mut PrometheusEncoder) {
     for run in state.runs.values() {
         for (name, progress) in &run.stages {
             let kind = run.pipeline.stage(name.as_str()).map(|stage| stage.kind.noun());
-            // One that a gate has added is in no file.
+            // A stage that a gate added is not in the pipeline file.
             let labels = (progress.state().as_str(), kind.unwrap_or("evaluation"));
             *stages.entry(labels).or_default() += 1;
         }
@@ -206,7 +207,8 @@ fn stages(state: &Truth, all: &mut PrometheusEncoder) {
 
 fn queue(ctx: &ServerContext, state: &Truth, all: &mut PrometheusEncoder) {
     let now = ctx.replicated.elapsed(state);
-    // The project that everybody has is shown even when nothing waits, so that an alert can tell 0 from absent.
+    // Always report the default project, even with an empty queue, so that an alert can distinguish
+    // 0 from absent.
     let default = runyard_types::ProjectName::default_project();
     let mut waiting = BTreeMap::from([((default, PLACE), 0_u64)]);
     let mut oldest: BTreeMap<_, TimestampMs> = BTreeMap::new();
@@ -264,7 +266,7 @@ fn fleet(state: &Truth, all: &mut PrometheusEncoder) {
     }
 }
 
-/// How nodes reach each other, as gangs need it.
+/// Adds the metrics on connectivity between nodes, which gangs depend on.
 fn links(ctx: &ServerContext, state: &Truth, all: &mut PrometheusEncoder) {
     let apart = state.nodes.values().filter(|node| !node.apart.is_empty()).count();
     all.gauge(
@@ -284,7 +286,8 @@ fn links(ctx: &ServerContext, state: &Truth, all: &mut PrometheusEncoder) {
     }
 }
 
-/// What is heard of a node. One that has gone when it had said, as at the end of a Slurm job, is not missed.
+/// Returns a node's `liveness` label. A node that left at its announced end time, such as the end
+/// of a Slurm job, is `gone` rather than `lost`.
 fn liveness(node: &Node, now_ms: u64) -> &'static str {
     match node.liveness {
         Liveness::Lost if node.until.is_some_and(|until| until.0 <= now_ms) => "gone",
@@ -292,7 +295,7 @@ fn liveness(node: &Node, now_ms: u64) -> &'static str {
     }
 }
 
-/// Devices that were heard of lately.
+/// Returns the GPU metrics of recently seen nodes.
 fn gpus(ctx: &ServerContext, state: &Truth) -> Vec<GpuMetrics> {
     let is_heard = |node: &&std::sync::Arc<Node>| {
         let silence = ctx.live.silence(&node.name);
@@ -324,7 +327,7 @@ fn device_state(node: &Node, device: &NodeDevice) -> &'static str {
     }
 }
 
-/// One series that joins devices to work, instead of a run's labels on every series.
+/// Adds an info metric for joining devices to runs, instead of putting run labels on every series.
 fn allocations(state: &Truth, all: &mut PrometheusEncoder) {
     let mut family = all.gauge("runyard_gpu_allocation_info", "Which run holds a device.");
     for node in state.nodes.values() {

@@ -1,6 +1,8 @@
-//! HTTP beside gRPC on the same port: the status page, its JSON, health and metrics.
+//! The HTTP endpoints that share the gRPC port: the status page, its JSON API, health probes and
+//! metrics.
 //!
-//! Invariant: nothing here changes the state. The JSON is what gRPC answers, asked with the caller's own token.
+//! Invariant: nothing here changes the state. The JSON API returns the gRPC responses, requested
+//! with the caller's own token.
 
 mod api;
 mod events;
@@ -24,10 +26,11 @@ use crate::auth;
 use crate::context::ServerContext;
 use crate::metrics::METRICS;
 
-/// The largest body taken, in bytes: a token in JSON.
+/// Maximum request body size in bytes. The only body is a token in JSON.
 const BODY_BYTES_MAX: usize = 4 << 10;
 
-/// All routes that are not gRPC's. Which role each needs stands in `access::rules`; one without a row there is closed.
+/// Returns all non-gRPC routes. `rpc_policy` defines the role that each requires, and a route
+/// without a rule is denied.
 fn routes() -> [(&'static str, MethodRouter<ServerContext>); 21] {
     [
         ("/healthz", get(health::alive)),
@@ -54,14 +57,15 @@ fn routes() -> [(&'static str, MethodRouter<ServerContext>); 21] {
     ]
 }
 
-/// Probes come by any address.
+/// The probe paths. They are exempt from the host check, because probes may use any address.
 const PROBES: [&str; 2] = ["/healthz", "/readyz"];
 
 pub(crate) fn router(ctx: ServerContext) -> Router {
     router_of(ctx, |_| true)
 }
 
-/// What one that does not lead answers by itself, behind the same door.
+/// Returns the router for `/metrics` alone, which a non-leader serves itself, behind the same auth
+/// middleware.
 pub(crate) fn router_of_metrics(ctx: ServerContext) -> Router {
     router_of(ctx, |path| path == METRICS)
 }
@@ -84,7 +88,7 @@ fn router_of(ctx: ServerContext, is_wanted: impl Fn(&str) -> bool) -> Router {
         .with_state(ctx)
 }
 
-/// The paths of all routes.
+/// Returns the paths of all routes.
 #[cfg(test)]
 pub(crate) fn paths() -> Vec<&'static str> {
     routes().iter().map(|(path, _)| *path).collect()

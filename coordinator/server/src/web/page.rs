@@ -1,4 +1,4 @@
-//! The status page's own files, part of the program.
+//! Serves the status page's static files, which are embedded in the binary.
 
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE, ETAG, IF_NONE_MATCH};
 use axum::http::{HeaderMap, StatusCode};
@@ -25,7 +25,8 @@ pub(super) async fn icon(headers: HeaderMap) -> Response {
     file(&headers, "image/svg+xml", ICON)
 }
 
-/// A browser asks each time whether a file changed, so that an upgrade needs no reload by hand.
+/// Serves a file with an ETag. Browsers revalidate it on every request, so an upgrade needs no
+/// manual reload.
 fn file(headers: &HeaderMap, kind: &'static str, text: &'static str) -> Response {
     let tag = format!("\"{}\"", &blake3::hash(text.as_bytes()).to_hex()[..16]);
     let caching = [(CACHE_CONTROL, "no-cache".to_owned()), (ETAG, tag.clone())];

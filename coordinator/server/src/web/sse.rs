@@ -1,4 +1,4 @@
-//! Server-sent events out of gRPC's streams.
+//! Converts gRPC streams to server-sent events (SSE).
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -17,19 +17,21 @@ use crate::auth::revocation::POLL_INTERVAL;
 use crate::context::ServerContext;
 use crate::http_error::ApiError;
 
-/// Pages that may watch or read at once; a browser opens a few each.
+/// Maximum number of concurrent event and log streams. Each browser opens a few.
 const STREAMS_MAX: usize = 512;
-/// Events that may wait for a slow reader; then its source waits.
+/// Maximum number of events buffered for a slow client. Beyond that, backpressure blocks the
+/// source.
 const WAITING_MAX: usize = 64;
 
 static STREAMS: Semaphore = Semaphore::const_new(STREAMS_MAX);
 
-/// What a service streams.
+/// A response stream of a gRPC service.
 pub(super) type SseSource<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
-/// Shows each message of a source as an event, then `end`, or `failed` with the reason.
+/// Sends each message of `source` as an event, followed by `end`, or by `failed` with the reason.
 ///
-/// A browser reconnects by itself after a lost connection; after `end` and `failed` the page closes.
+/// A browser reconnects automatically after a lost connection. After `end` or `failed`, the page
+/// closes the stream.
 pub(super) fn answer<T: Send + 'static>(
     ctx: &ServerContext,
     pass: AuthzContext,
@@ -62,18 +64,20 @@ pub(super) fn answer<T: Send + 'static>(
             let _ = send.send(Ok(last)).await;
         };
         let refused = tokio::select! {
-            // Cut, it gives no more; the others are a clock and a closed channel.
+            // Cancel-safe: cancelling `give` just ends the stream, and the other branches wait on a
+            // timer and for a channel to close.
             () = give => return,
             refused = refused(&ctx, &pass) => refused,
             () = send.closed() => return,
         };
-        // Nobody waits for a reader who does not read: when he does, the answer has ended.
+        // Do not wait for a stalled client. If it reads again, it finds that the stream has ended.
         let _ = send.try_send(Ok(failed(&refused)));
     }));
     Ok(Sse::new(ReceiverStream::new(receive)).keep_alive(KeepAlive::default()).into_response())
 }
 
-/// Why the caller may have no more, once that is so; also while he takes nothing.
+/// Waits until the caller loses authorization, and returns the error. This works even while the
+/// client is not reading.
 async fn refused(ctx: &ServerContext, pass: &AuthzContext) -> Status {
     let mut look = tokio::time::interval(POLL_INTERVAL);
     loop {
@@ -101,7 +105,7 @@ mod tests {
     #[tokio::test]
     async fn a23_who_reads_nothing_keeps_no_stream_that_he_may_not_have() {
         let stage = TestServer::new().await;
-        // The source has more than the reader takes, and knows when it is dropped.
+        // An endless source that signals when it is dropped.
         let (open, mut is_open) = mpsc::channel::<()>(1);
         let source = tokio_stream::iter(std::iter::repeat_with(move || {
             let _ = &open;

@@ -1,4 +1,4 @@
-//! The routes as browsers and scripts meet them.
+//! Tests the HTTP routes as browsers and scripts use them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -17,7 +17,7 @@ use crate::testing::{HOST, TestResponse, TestServer, coordinator};
 
 const EVIL: &str = "<script>alert(1)</script><img src=x onerror=alert(2)>";
 
-/// What a page of `origin` can make a browser with our cookie send.
+/// Builds a request that a page from `origin` could make a logged-in browser send.
 fn browser(
     method: &str,
     path: &str,
@@ -35,7 +35,8 @@ fn browser(
 
 #[test]
 fn a33_the_page_makes_no_markup_out_of_text() {
-    // Assembled, so that this list is not found by itself.
+    // The script must not use any API that turns text into markup or code, or load anything
+    // external.
     for sink in [
         "innerHTML",
         "outerHTML",
@@ -286,7 +287,8 @@ async fn streams_give_new_events_with_numbers_and_end_with_the_token() {
     assert_eq!(response.headers()["content-type"], "text/event-stream");
     let mut body = response.into_body();
     let mut text = String::new();
-    // Of the whole: comments that keep the stream alive come for ever.
+    // Use one overall deadline, because keep-alive comments would reset a per-frame timeout
+    // forever.
     let deadline = tokio::time::Instant::now() + Duration::from_secs(30);
     while !text.contains("event: bookmark") {
         let frame = tokio::time::timeout_at(deadline, body.frame())
@@ -314,7 +316,7 @@ async fn metrics_need_a_token_and_are_sound_prometheus() {
     let request =
         Request::get("/metrics").header("host", HOST).body(Body::empty()).expect("a request");
     assert_eq!(TestResponse::of(stage.send(request).await).await.status, 401);
-    // Whatever is committed is applied when this is answered.
+    // A linearizable read returns only after everything committed has been applied.
     stage.ctx.replicated.linearizable_view().await.expect("it leads");
     let answer = stage.get("/metrics").await;
     assert_eq!(answer.header("content-type"), "text/plain; version=0.0.4; charset=utf-8");
@@ -379,7 +381,7 @@ async fn of_the_cluster_only_the_leader_tells() {
     }
 }
 
-/// A node with two devices, one of which tells little.
+/// Adds a node with two devices, one of which reports few metrics.
 async fn add_node(stage: &TestServer) {
     use runyard_state::entity::{NodeDevice, TokenKind};
     use runyard_state::{Command, CreateToken, JoinNode, NodeHello};
@@ -473,7 +475,7 @@ async fn add_node(stage: &TestServer) {
     stage.ctx.live.set_devices(&name, vec![live(0, full), live(1, little)]);
 }
 
-/// The rules of `promtool check metrics` and of the text format; gives the samples.
+/// Checks the rules of `promtool check metrics` and of the text format, and returns the samples.
 fn lint(text: &str) -> BTreeMap<String, f64> {
     assert!(text.ends_with('\n'));
     let (mut samples, mut families) = (BTreeMap::new(), BTreeSet::new());

@@ -1,13 +1,13 @@
-//! Text out of bytes that are cut anywhere.
+//! Incremental UTF-8 decoding of bytes that may be split at any position.
 
-/// Decodes UTF-8 piece by piece; a character that is cut in two waits for its second half.
+/// Decodes UTF-8 incrementally, buffering an incomplete character until the rest arrives.
 #[derive(Debug, Default)]
 pub(super) struct Utf8Decoder {
     pending: Vec<u8>,
 }
 
 impl Utf8Decoder {
-    /// The text that is complete with these bytes; what is no UTF-8 becomes U+FFFD.
+    /// Appends `bytes` and returns the text that is now complete. Invalid UTF-8 becomes U+FFFD.
     pub(super) fn push(&mut self, bytes: &[u8]) -> String {
         self.pending.extend_from_slice(bytes);
         let keep = unfinished(&self.pending);
@@ -17,18 +17,18 @@ impl Utf8Decoder {
         text
     }
 
-    /// What is left when nothing follows.
+    /// Returns the buffered bytes as text at the end of the input.
     pub(super) fn finish(&mut self) -> String {
         String::from_utf8_lossy(&std::mem::take(&mut self.pending)).into_owned()
     }
 
-    /// Bytes that were taken and not yet given back as text.
+    /// Returns the number of buffered bytes that have not been returned as text yet.
     pub(super) fn waiting(&self) -> usize {
         self.pending.len()
     }
 }
 
-/// How many bytes at the end begin a character that is not complete.
+/// Returns the length of the incomplete character at the end of `bytes`, or 0 if there is none.
 fn unfinished(bytes: &[u8]) -> usize {
     for back in 1..=bytes.len().min(3) {
         let byte = bytes[bytes.len() - back];

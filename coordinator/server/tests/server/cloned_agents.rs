@@ -1,4 +1,4 @@
-//! F29: one identity, two processes.
+//! F29: tests two agent processes that share one node identity.
 
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ async fn f29_a_cloned_agent_is_named_and_cordoned_and_nothing_is_stopped() {
     first.report(report(key, Phase::Running)).await;
     first.desired(|set| set.workers.iter().any(|worker| worker.started)).await;
 
-    // A copy of its directory, on another connection; then both again.
+    // A clone connects, then the original and the clone each reconnect.
     let mut open = vec![first];
     for (counter, nonce) in [(2, 0xb), (3, 0xa)] {
         let session = Session::open(group.agent(&identity), hello("node-1", nonce, counter)).await;
@@ -48,7 +48,7 @@ async fn f29_a_cloned_agent_is_named_and_cordoned_and_nothing_is_stopped() {
     for part in ["000000000000000a", "000000000000000b", "127.0.0.1", "boot-10", "boot-11"] {
         assert!(named[0].contains(part), "`{part}` is missing in {}", named[0]);
     }
-    // The newest session has the node; its set still wants the worker and stops nothing.
+    // The newest session owns the node. Its desired set still has the worker and stops nothing.
     let last = open.last_mut().expect("one is open");
     let set = last.desired(|set| !set.workers.is_empty()).await;
     assert!(set.workers.iter().any(|worker| worker.key == key && worker.started), "{set:?}");
@@ -71,7 +71,7 @@ async fn f29_a_higher_session_counter_takes_over_and_a_lower_one_does_not() {
     };
     let old = Session::open(agent.clone(), hello("node-1", 1, 7)).await.expect("open");
     assert!(beat(&old).await);
-    // A restart: another process, a higher counter.
+    // A restart: a new process with a higher counter.
     let new = Session::open(agent.clone(), hello("node-1", 2, 8)).await.expect("it takes over");
     assert!(beat(&new).await && !beat(&old).await, "the old one learns it by its heartbeat");
     let late = Session::open(agent.clone(), hello("node-1", 1, 7)).await.err().expect("too old");
@@ -99,7 +99,7 @@ async fn f29_what_a_copy_says_of_workers_is_not_believed_while_the_original_live
     original.desired(|set| set.workers.iter().any(|worker| worker.key == key)).await;
     original.report(report(key, Phase::Running)).await;
     original.desired(|set| set.workers.iter().any(|worker| worker.started)).await;
-    // The copy finds the worker's folder and no shim that lives.
+    // The clone finds the worker's directory but no live shim.
     let dead = || WorkerReport {
         result: Some(Outcome {
             succeeded: false,
@@ -116,7 +116,8 @@ async fn f29_what_a_copy_says_of_workers_is_not_believed_while_the_original_live
     };
     let copy = Session::open(group.agent(&identity), hello("node-1", 2, 2)).await.expect("open");
     copy.report(dead()).await;
-    // The original learns of it by its heartbeat, and must be back within a second: over the same connection.
+    // The original finds out through its heartbeat. It must be back within a second, so it reuses
+    // the connection.
     wait_for("the original to learn of it", async || {
         let answer = agent.clone().heartbeat(beat.clone()).await.expect("answered").into_inner();
         if answer.known { Err("its session is the newest".to_owned()) } else { Ok(()) }
@@ -124,7 +125,8 @@ async fn f29_what_a_copy_says_of_workers_is_not_believed_while_the_original_live
     .await;
     let mut again = hello("node-1", 1, 3);
     again.workers = vec![report(key, Phase::Running)];
-    // Before it lets go of the old one: from then on it has a second to be back, which a busy machine may take.
+    // Open the new session before dropping the old one. Dropping it starts a one-second deadline,
+    // which a busy machine might miss.
     let old = original;
     let mut original = Session::open(agent, again).await.expect("open");
     drop(old);
@@ -132,7 +134,7 @@ async fn f29_what_a_copy_says_of_workers_is_not_believed_while_the_original_live
     tokio::time::sleep(Duration::from_secs(6)).await;
     assert_eq!(group.run_state("one-1").await, "running", "the copy was believed");
 
-    // Once the original is gone for good, whoever has its identity is the node.
+    // Once the original is gone for good, the clone is accepted as the node.
     drop((original, copy));
     let copy = Session::open(group.agent(&identity), hello("node-1", 2, 4)).await.expect("open");
     copy.report(dead()).await;

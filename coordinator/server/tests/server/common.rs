@@ -1,4 +1,4 @@
-//! A coordinator served for real, and agents that the tests play.
+//! Test helpers: a real coordinator with a listener, and fake agents.
 #![allow(dead_code, reason = "each test binary uses its part")]
 
 use std::path::{Path, PathBuf};
@@ -30,12 +30,12 @@ use tonic::Status;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 
-/// What is waited for comes within this on any machine, or never.
+/// Test timeout, long enough for any machine.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(60);
 
 pub(crate) type Authed = InterceptedService<Channel, AuthInterceptor>;
 
-/// A served coordinator.
+/// A running test cluster with one coordinator.
 pub(crate) struct Group {
     pub(crate) address: String,
     pub(crate) ca: Ca,
@@ -50,12 +50,12 @@ impl Group {
         Self::start_as(false, |_| {}).await
     }
 
-    /// The same after something was done to its folder.
+    /// Starts a coordinator after applying `change` to its directory.
     pub(crate) async fn start_after(change: impl FnOnce(&Path)) -> Self {
         Self::start_as(false, change).await
     }
 
-    /// The first of several coordinators: it lets others in.
+    /// Starts a coordinator that other coordinators can join.
     pub(crate) async fn start_first() -> Self {
         Self::start_as(true, |_| {}).await
     }
@@ -86,7 +86,7 @@ impl Group {
         }
     }
 
-    /// Where it keeps its data.
+    /// Returns the coordinator's data directory.
     pub(crate) fn dir(&self) -> &Path {
         self.dir.path()
     }
@@ -95,7 +95,7 @@ impl Group {
         vec![self.address.clone()]
     }
 
-    /// As somebody without a certificate.
+    /// Returns a connection target without a client certificate.
     pub(crate) fn anybody(&self) -> ClusterTarget {
         let trust = TrustAnchor::Ca(self.ca.certificate().clone());
         ClusterTarget::user(&self.addresses(), trust).expect("a target")
@@ -109,14 +109,15 @@ impl Group {
         RunsClient::with_interceptor(self.anybody().lazy(), AuthInterceptor::new(token))
     }
 
-    /// Gives somebody a role in a project, or in all if none is named; `none` takes it away.
+    /// Grants a user a role in `project`, or in all projects if it is empty. The role `none`
+    /// revokes it.
     pub(crate) async fn grant(&self, name: &str, role: &str, project: &str) {
         let (name, role, project) = (name.into(), role.into(), project.into());
         let request = SetUserRequest { project, name, role, disabled: None };
         self.fleet(&self.admin).set_user(request).await.expect("granted");
     }
 
-    /// A token of the kind `agent`, or `user` for one who may submit.
+    /// Creates a token of kind `agent` or `user`. A user is also granted the submitter role.
     pub(crate) async fn token(&self, kind: &str, name: &str, ttl_ms: u64) -> String {
         if kind == "user" {
             self.grant(name, "submitter", "").await;
@@ -127,12 +128,12 @@ impl Group {
         made.into_inner().token
     }
 
-    /// Joins a node; its certificate holds as long as the product's do.
+    /// Joins a node. Its certificate has the normal lifetime.
     pub(crate) async fn join(&self, node: &str) -> AgentIdentity {
         self.join_by(&self.token("agent", node, 0).await, node).await
     }
 
-    /// The same with a token that was made for it.
+    /// Joins a node with the given join token.
     pub(crate) async fn join_by(&self, token: &str, node: &str) -> AgentIdentity {
         let token: JoinToken = token.parse().expect("a join token");
         let key = AgentKey::generate().expect("a key");
@@ -149,7 +150,8 @@ impl Group {
         key.with_certificate(joined.certificate_der.to_vec().into(), ca).expect("it fits")
     }
 
-    /// The same key with a certificate made at `now` for `lifetime`, as the group would have made it.
+    /// Returns `identity` with a new certificate from the cluster's CA, issued at `now` for
+    /// `lifetime`.
     pub(crate) fn certificate(
         &self,
         identity: &AgentIdentity,
@@ -177,14 +179,14 @@ impl Group {
         self.runs(&self.admin).get(request).await.expect("the run").into_inner().state
     }
 
-    /// All events so far about `subject`.
+    /// Returns all events about `subject` so far.
     pub(crate) async fn events(&self, subject: &str) -> Vec<Event> {
         let request = EventsRequest { subject: subject.into(), ..EventsRequest::default() };
         let stream = self.runs(&self.admin).events(request).await.expect("events").into_inner();
         stream.map(|event| event.expect("an event")).collect().await
     }
 
-    /// What the audit has of such calls.
+    /// Returns the audit entries that match `request`.
     pub(crate) async fn noted(&self, request: AuditRequest) -> Vec<AuditEntry> {
         let stream = self.fleet(&self.admin).audit(request).await.expect("the audit").into_inner();
         stream.map(|entry| entry.expect("an entry")).collect().await
@@ -199,7 +201,7 @@ impl Group {
     }
 }
 
-/// The group's authority, from its directory.
+/// Loads the cluster's CA from the coordinator's directory.
 fn ca(dir: &Path, pem: &str) -> Ca {
     let key = std::fs::read_to_string(dir.join("ca.key")).expect("the key");
     let key: Vec<u8> = (0..key.trim().len() / 2)
@@ -208,7 +210,7 @@ fn ca(dir: &Path, pem: &str) -> Ca {
     Ca::from_der(&certificate_from_pem(pem).expect("pem"), &key).expect("usable")
 }
 
-/// A hello of a node with four CPUs.
+/// Returns the hello of a node with four CPUs.
 pub(crate) fn hello(node: &str, nonce: u64, counter: u64) -> Hello {
     Hello {
         node: node.into(),
@@ -227,7 +229,7 @@ pub(crate) fn hello(node: &str, nonce: u64, counter: u64) -> Hello {
     }
 }
 
-/// An open session.
+/// A fake agent's open session.
 pub(crate) struct Session {
     pub(crate) id: String,
     send: mpsc::Sender<FromAgent>,
@@ -250,7 +252,7 @@ impl Session {
         Ok(Self { id: welcome.session, send, receive })
     }
 
-    /// The next desired set that fulfils `want`.
+    /// Waits for the next desired set that satisfies `want`.
     pub(crate) async fn desired(&mut self, want: impl Fn(&DesiredSet) -> bool) -> DesiredSet {
         let wait = async {
             while let Some(message) = self.receive.next().await {
@@ -265,7 +267,7 @@ impl Session {
         tokio::time::timeout(DEADLINE, wait).await.expect("no such set came")
     }
 
-    /// Until the coordinator ends the session; what it says then.
+    /// Waits for the coordinator to end the session, and returns its error status, if any.
     pub(crate) async fn ended(&mut self) -> Option<Status> {
         let wait = async {
             loop {
@@ -297,7 +299,7 @@ impl Session {
     }
 }
 
-/// What an agent says of a worker.
+/// Returns a minimal worker report.
 pub(crate) fn report(key: &str, phase: Phase) -> WorkerReport {
     WorkerReport {
         project: "default".into(),
@@ -307,7 +309,7 @@ pub(crate) fn report(key: &str, phase: Phase) -> WorkerReport {
     }
 }
 
-/// Looks again and again until `look` finds what it wants.
+/// Polls `look` until it succeeds.
 pub(crate) async fn wait_for<T, F>(what: &str, mut look: impl FnMut() -> F) -> T
 where
     F: Future<Output = Result<T, String>>,

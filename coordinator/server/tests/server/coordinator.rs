@@ -1,4 +1,4 @@
-//! A coordinator served for real, with an agent that the test plays.
+//! Tests basic run handling against a real coordinator with fake agents.
 
 use std::path::Path;
 use std::time::Duration;
@@ -27,12 +27,12 @@ use tonic::Code;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 
-/// What is waited for comes within this on any machine, or never.
+/// Test timeout, long enough for any machine.
 const DEADLINE: Duration = Duration::from_secs(60);
 
 type Authed = InterceptedService<Channel, AuthInterceptor>;
 
-/// A served coordinator.
+/// A running coordinator.
 struct Coordinator {
     started: Option<RunningServer>,
     stop: CancellationToken,
@@ -88,14 +88,14 @@ impl Coordinator {
     }
 }
 
-/// An agent as the wire sees it.
+/// A fake agent that speaks the wire protocol.
 struct Agent {
     send: mpsc::Sender<FromAgent>,
     receive: tonic::Streaming<ToAgent>,
 }
 
 impl Agent {
-    /// An agent that holds no worker back, as one of an earlier version.
+    /// Joins as an agent without prefetch support, like an older version.
     async fn join(coordinator: &Coordinator, node: &str) -> Self {
         Self::join_as(coordinator, node, false).await
     }
@@ -162,7 +162,7 @@ impl Agent {
         Self { send, receive }
     }
 
-    /// The next desired set that fulfils `want`.
+    /// Waits for the next desired set that satisfies `want`.
     async fn desired(&mut self, want: impl Fn(&DesiredSet) -> bool) -> DesiredSet {
         let mut last = None;
         let wait = async {
@@ -236,11 +236,11 @@ async fn wait_state(runs: &mut RunsClient<Authed>, run: &str, state: &str) {
     assert!(waited.is_ok(), "{run} is {last}, not {state}");
 }
 
-/// Two of its tasks fit on a node of the tests.
+/// A pipeline of ten short tasks, of which two fit on a test node at once.
 const MANY: &str = "version: 1\nname: many\nstages:\n  short:\n    run: 'true'\n    cache: false\n    resources: { cpu: 2 }\n    matrix: { axes: { n: [0, 1, 2, 3, 4, 5, 6, 7, 8, 9] } }\n";
 
-/// Does what the sets say, each worker as soon as it may, until nothing is left to do. Of those that wait for
-/// another's room, the most that were seen at one time.
+/// Completes each desired worker as soon as it may run, until `tasks` are done. Returns the highest
+/// number of prefetched workers seen waiting at once.
 async fn work_off(agent: &mut Agent, tasks: usize) -> usize {
     let (mut done, mut most) = (std::collections::BTreeSet::new(), 0);
     while done.len() < tasks {
@@ -252,12 +252,13 @@ async fn work_off(agent: &mut Agent, tasks: usize) -> usize {
         assert!(with_room <= 2, "the node has room for two: {set:?}");
         most = most.max(behind);
         let mut reports = Vec::new();
-        // One has its room, and then, before a word of the coordinator, each whose turn it is.
+        // Run the workers that have capacity, then those queued behind them, without waiting for
+        // the coordinator.
         for _ in 0..set.workers.len() {
             for worker in &set.workers {
                 let may = worker.after.is_empty() || done.contains(&worker.after);
                 if may && done.insert(worker.key.clone()) {
-                    // The last comes first: the coordinator puts them in order.
+                    // Report in reverse order; the coordinator must reorder them.
                     reports.insert(0, released(&worker.key, true));
                 }
             }
@@ -294,7 +295,8 @@ async fn what_waits_for_another_says_so_and_is_given_back_when_that_one_takes_lo
     let mut agent = Agent::join_as(&coordinator, "node-1", true).await;
     let mut runs = coordinator.runs().await;
     let run = runs.submit(submission(MANY)).await.expect("submitted").into_inner().run;
-    // Tasks are placed ahead once the last ones were short; on a busy machine the first may not have been.
+    // Tasks are prefetched only after recent ones were short. On a busy machine the first may not
+    // have been.
     let mut done = std::collections::BTreeSet::new();
     let behind = loop {
         let waits = |w: &&DesiredWorker| !w.after.is_empty() && !done.contains(&w.after);
@@ -319,7 +321,7 @@ async fn what_waits_for_another_says_so_and_is_given_back_when_that_one_takes_lo
     let why = runs.why(target).await.expect("why").into_inner().sentence;
     assert!(why.contains("node-1") && why.contains(before), "{why}");
 
-    // Those with a room go on; nobody waits behind them for ever.
+    // The running workers do not finish, so the prefetched one is eventually requeued.
     let set = agent.desired(|set| set.tombstones.iter().any(|stop| stop.key == behind.key)).await;
     let tombstone = set.tombstones.iter().find(|stop| stop.key == behind.key).expect("it is there");
     assert!(tombstone.reason.contains("given back"), "{tombstone:?}");
@@ -396,7 +398,7 @@ async fn a_failure_skips_what_needs_it_and_why_says_so() {
     let run = runs.submit(submission(TWO)).await.expect("submitted").into_inner().run;
     let waited = tokio::time::timeout(DEADLINE, async {
         let target = WhyRequest { project: String::new(), target: run.clone() };
-        // First its inputs are resolved, then it waits for a node.
+        // The task waits for a node only after its inputs are resolved.
         while !runs
             .why(target.clone())
             .await

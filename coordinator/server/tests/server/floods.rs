@@ -1,5 +1,5 @@
-//! A38: floods of handshakes and of HTTP/2 frames against the port of a served coordinator. Users and
-//! agents are served meanwhile, no node is taken for lost, and memory stays bounded.
+//! A38: floods a coordinator's port with handshakes and HTTP/2 frames. Users and agents must still
+//! be served, no node may be marked lost, and memory must stay bounded.
 
 mod lock;
 
@@ -19,7 +19,7 @@ use tokio_rustls::client::TlsStream;
 use self::lock::Alone;
 use crate::common::{DEADLINE, Group, Session, hello};
 
-/// What this process, client and server together, may grow by under attack.
+/// Maximum memory growth of this process (client and server together) during a flood.
 const GROWTH_BYTES_MAX: u64 = 128 << 20;
 
 fn resident_bytes() -> u64 {
@@ -28,12 +28,12 @@ fn resident_bytes() -> u64 {
     pages.expect("the second word is a number") * 4096
 }
 
-/// An honest agent and an honest user, who call and connect anew all the time.
+/// A legitimate agent and user that keep sending requests and reconnecting during a flood.
 struct Witness {
     stop: Arc<AtomicBool>,
-    /// How many pairs of calls were answered.
+    /// Number of request pairs (a heartbeat and a status) served so far.
     served: Arc<AtomicU32>,
-    /// The slowest pair.
+    /// The background task, which returns the latency of the slowest pair.
     seen: tokio::task::JoinHandle<Duration>,
     memory: u64,
 }
@@ -46,7 +46,7 @@ impl Witness {
         let (stop, served) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU32::new(0)));
         let (group, stopped, counted) = (group.clone(), stop.clone(), served.clone());
         let seen = task::spawn("witness", async move {
-            // Whole, so that it stays open.
+            // Move the whole session into the task, so that it stays open.
             let session = session;
             let beat = HeartbeatRequest {
                 node: "node-1".into(),
@@ -73,13 +73,14 @@ impl Witness {
             worst
         });
         let mut this = Self { stop, served, seen, memory: 0 };
-        // What the first calls cost is not the attack's.
+        // Warm up first, so that the memory used by the first requests is not attributed to the
+        // flood.
         this.await_answers(10).await;
         this.memory = resident_bytes();
         this
     }
 
-    /// Waits until so many more pairs of calls are answered, or somebody was not served.
+    /// Waits until `more` further request pairs are served, or a request fails.
     async fn await_answers(&self, more: u32) {
         let wanted = self.served.load(Ordering::Relaxed) + more;
         while self.served.load(Ordering::Relaxed) < wanted && !self.seen.is_finished() {
@@ -87,7 +88,8 @@ impl Witness {
         }
     }
 
-    /// Ends the watch; panics if somebody honest was not served.
+    /// Stops the witness. Panics if a legitimate request failed, memory grew too much, or the node
+    /// was marked unreachable.
     async fn check(self, group: Arc<Group>, attack: &str) {
         let grown = resident_bytes().saturating_sub(self.memory);
         self.await_answers(5).await;
@@ -110,7 +112,7 @@ impl Witness {
     }
 }
 
-/// A TCP connection from one of many addresses of this host.
+/// Opens a TCP connection from one of many loopback addresses.
 async fn from_address(group: &Group, number: usize) -> std::io::Result<TcpStream> {
     let octet = |value: usize| u8::try_from(value % 250).expect("small");
     let source = Ipv4Addr::new(127, 7, octet(number / 250), octet(number) + 1);
@@ -130,7 +132,7 @@ async fn a38_ten_thousand_half_open_handshakes_keep_nobody_out() {
     let group = Arc::new(Group::start().await);
     let witness = Witness::watch(&group).await;
     let room = limits::ListenerLimits::of(descriptor_limit());
-    // The attacker's own descriptors are in this process, too.
+    // The flood's client sockets use this process's file descriptors too.
     let held_max = (usize::try_from(descriptor_limit()).expect("fits") / 2).min(ATTACKS);
     let mut held = VecDeque::new();
     let (mut refused, mut saw_eviction) = (0, false);
@@ -138,7 +140,7 @@ async fn a38_ten_thousand_half_open_handshakes_keep_nobody_out() {
         let begun = Instant::now();
         match from_address(&group, number % 200).await {
             Ok(mut stream) => {
-                // The beginning of a ClientHello that never goes on.
+                // The start of a ClientHello that is never completed.
                 let _ = stream.write_all(&[0x16, 3, 1, 2, 0, 1]).await;
                 held.push_back((begun, stream));
             }
@@ -153,9 +155,10 @@ async fn a38_ten_thousand_half_open_handshakes_keep_nobody_out() {
         }
     }
     assert!(refused < ATTACKS / 10, "{refused} connections were not even taken");
-    // Among so many answers is one to somebody who connected after the last of them: the server has them all.
+    // Eleven responses include one on a connection opened after the flood, which shows that the
+    // server has accepted all of the flood's connections.
     witness.await_answers(11).await;
-    // The oldest gave way to the others: they are closed, and not because their own time was over.
+    // The oldest handshakes were evicted: they are closed although they have not timed out.
     let (closed, open) = count_surplus(&held, room.half_open);
     eprintln!("{closed} gave way, {open} are about to");
     assert!(closed > 0 || open == 0, "{open} are open that have no place");
@@ -174,10 +177,11 @@ fn count_surplus(held: &VecDeque<(Instant, TcpStream)>, limit: usize) -> (usize,
     (closed.len(), open.len())
 }
 
-/// A bare HTTP/2 connection that keeps to no rules.
+/// A raw HTTP/2 connection that can violate the protocol.
 struct Raw {
     write: WriteHalf<TlsStream<TcpStream>>,
-    /// How the server ended it: the error code of its GOAWAY, if it sent one.
+    /// Resolves when the server closes the connection, to the error code of its GOAWAY if it sent
+    /// one.
     ended: tokio::task::JoinHandle<Option<u32>>,
 }
 
@@ -212,14 +216,14 @@ fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     [&length[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
 }
 
-/// The headers of a call of `Fleet.Status`, by HPACK's literals without indexing.
+/// Returns the headers of a `Fleet.Status` request, encoded as HPACK literals without indexing.
 fn call_headers() -> Vec<u8> {
     let text = |prefix: &[u8], value: &str| {
         let length = u8::try_from(value.len()).expect("short");
         [prefix, &[length], value.as_bytes()].concat()
     };
     [
-        // POST, https; then :path, :authority, content-type, te.
+        // POST and https, then `:path`, `:authority`, `content-type` and `te`.
         vec![0x83, 0x87],
         text(&[0x04], "/runyard.v1.Fleet/Status"),
         text(&[0x01], "runyard"),
@@ -236,7 +240,7 @@ async fn a38_rapid_resets_end_their_connection_and_nobody_elses() {
     if runyard_testkit::delegate_to_own_process() {
         return;
     }
-    // CVE-2023-44487: a stream opened and reset in one breath, again and again.
+    // CVE-2023-44487 (rapid reset): repeatedly open a stream and reset it immediately.
     const CALM: u32 = 0xb;
     let _alone = Alone::wait().await;
     let group = Arc::new(Group::start().await);
@@ -257,7 +261,7 @@ async fn a38_rapid_resets_end_their_connection_and_nobody_elses() {
             if raw.write.write_all(&burst).await.is_err() {
                 break;
             }
-            // Far more than the sockets between the two can hold: the server has read most of them.
+            // This is far more than the socket buffers hold, so the server has read most of them.
             assert!(stream < 600_000, "300,000 resets on one connection were put up with");
         }
         let goaway = tokio::time::timeout(DEADLINE, raw.ended).await;
@@ -265,7 +269,8 @@ async fn a38_rapid_resets_end_their_connection_and_nobody_elses() {
     }
     eprintln!("{cut} connections were told to calm down");
     assert!(cut > 0, "nobody was told why");
-    // Reset only once the server has begun each of them: allowed, and no more than work.
+    // Resetting each stream after the server has started it is allowed, and costs only ordinary
+    // work.
     let mut raw = Raw::open(&group).await.expect("a connection");
     for stream in (1..20_000).step_by(2) {
         let opened = raw.write.write_all(&frame(1, 0x5, stream, &headers)).await;
@@ -289,7 +294,7 @@ async fn a38_endless_headers_end_their_connection() {
     let witness = Witness::watch(&group).await;
     for _ in 0..20 {
         let mut raw = Raw::open(&group).await.expect("a connection");
-        // HEADERS without its end, then CONTINUATION for ever.
+        // A HEADERS frame without END_HEADERS, followed by endless CONTINUATION frames.
         let filler: Vec<u8> = [&[0x00, 2][..], b"xx", &[100], &[b'y'; 100]].concat().repeat(80);
         let mut open = raw.write.write_all(&frame(1, 0, 1, &call_headers())).await.is_ok();
         let mut frames = 0;

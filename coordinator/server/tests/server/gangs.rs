@@ -1,4 +1,4 @@
-//! What a node says of its workers, where others are concerned.
+//! Tests how one node's reports affect other workers and nodes, especially in gangs.
 
 use runyard_proto::agent::enrol_client::EnrolClient;
 use runyard_proto::agent::{
@@ -61,7 +61,7 @@ async fn a_gang_ends_by_the_worker_that_failed_not_by_one_that_was_stopped() {
     sessions[0].report(ended(&keys[0], "failure", "exit status 3", 2_000)).await;
     let set = sessions[1].desired(|set| !set.tombstones.is_empty()).await;
     assert!(set.tombstones[0].reason.contains("exit status 3"), "{set:?}");
-    // By its own clock, which is behind, it ended first.
+    // The stopped worker's clock is behind, so it appears to have ended first.
     sessions[1].report(ended(&keys[1], "cancelled", "asked to stop", 1_000)).await;
     wait_for("the end", async || match group.run_state("gang-1").await {
         state if state == "failed" => Ok(()),
@@ -75,7 +75,8 @@ async fn a_gang_ends_by_the_worker_that_failed_not_by_one_that_was_stopped() {
     group.stop().await;
 }
 
-/// A hello of a host with this address. It comes from 127.0.0.1: one that has another is behind NAT.
+/// Returns the hello of a host with `address`. Connections come from 127.0.0.1, so any other
+/// address looks like NAT.
 fn hello_at(address: &str, node: &str, counter: u64, networks: &[&str]) -> Hello {
     let address = address.to_owned();
     let inventory = hello(node, 1, counter).inventory.map(|inventory| Inventory {
@@ -150,7 +151,7 @@ async fn one_strange_worker_does_not_cost_the_others_their_reports() {
 async fn a_join_that_is_refused_costs_the_log_nothing() {
     let group = Group::start().await;
     let token: JoinToken = group.token("agent", "node-1", 0).await.parse().expect("a join token");
-    // A list answers with the index of all that was acknowledged before.
+    // A list response carries the index of the latest acknowledged write.
     let applied = async || {
         let request = ListTokensRequest::default();
         group.fleet(&group.admin).list_tokens(request).await.expect("a list").into_inner().index

@@ -1,4 +1,4 @@
-//! A15: an agent reaches what belongs to its own work, and nothing of others.
+//! A15: an agent can access only the data of its own work.
 
 use runyard_blobs::RemoteStore;
 use runyard_blobs::segment::{SegmentRecord, SegmentWriter};
@@ -18,7 +18,7 @@ use crate::common::{Group, Session, hello, report, wait_for};
 const KEY: &str = "one-1/a.1:0";
 const LOG: &[u8] = b"the model's name is a secret\n";
 
-/// The only worker of a run in `project`, begun on the node that takes work.
+/// Submits a single-worker run in `project`, and starts it on the node of `session`.
 async fn begin(group: &Group, session: &mut Session, project: &str) {
     let submission = SubmitRequest {
         project: project.into(),
@@ -60,7 +60,7 @@ fn seal(project: &str, segment: &Digest) -> SealRequest {
     }
 }
 
-/// What each of the doors to a project's blobs answers.
+/// Calls every blob RPC on `project`, and returns the status codes.
 async fn blobs(channel: tonic::transport::Channel, project: &str, id: &Digest) -> Vec<Code> {
     let mut blobs = BlobsClient::new(channel);
     let (project, id) = (project.to_owned(), vec![id.as_bytes().to_vec().into()]);
@@ -102,7 +102,7 @@ async fn a15_an_agent_reaches_blobs_logs_and_workers_of_its_own_work_only() {
     let log = remote.put_blob(segment()).await.expect("stored");
     group.agent(&owner).seal(seal("default", &log)).await.expect("sealed");
 
-    // Before it has any work, and when it has work of another project.
+    // Access is denied both when the node has no work and when it has work in another project.
     let denied = vec![Code::PermissionDenied; 6];
     assert_eq!(blobs(channel(&group, &stranger), "default", &log).await, denied);
     let closed = SetEligibilityRequest {
@@ -116,7 +116,7 @@ async fn a15_an_agent_reaches_blobs_logs_and_workers_of_its_own_work_only() {
     begin(&group, &mut strangers, "other").await;
     assert_eq!(blobs(channel(&group, &stranger), "default", &log).await, denied);
 
-    // The other's log: not to be read, not to be written.
+    // It can neither read nor write the other node's log.
     let refused = group.agent(&stranger).seal(seal("default", &log)).await.expect_err("not its");
     assert_eq!(refused.code(), Code::PermissionDenied, "{refused:?}");
     wait_for("a note of it", async || {
@@ -128,13 +128,14 @@ async fn a15_an_agent_reaches_blobs_logs_and_workers_of_its_own_work_only() {
     let logs = LogsRequest { target: "one-1".into(), ..LogsRequest::default() };
     let refused = RunsClient::new(channel(&group, &stranger)).logs(logs).await;
     assert_eq!(refused.expect_err("a user's call").code(), Code::Unauthenticated);
-    // The other's worker: its end is not the stranger's to tell. What it says of its own comes after.
+    // It cannot report the end of the other node's worker. Its own report follows, which shows that
+    // this one was processed.
     let result = WorkerResult { succeeded: true, ..WorkerResult::default() };
     let ended =
         |project| WorkerReport { result: Some(result.clone()), ..of(project, Phase::Released) };
     strangers.report(ended("default")).await;
 
-    // Its own is given to it.
+    // It can access its own project.
     let own = RemoteStore::new(channel(&group, &stranger), "other".parse().expect("a name"));
     let written = own.put_blob(segment()).await.expect("stored");
     assert_eq!(&own.get_blob(&written).await.expect("read")[..], &segment()[..]);
@@ -142,7 +143,7 @@ async fn a15_an_agent_reaches_blobs_logs_and_workers_of_its_own_work_only() {
     strangers.report(ended("other")).await;
     strangers.desired(|set| set.workers.is_empty()).await;
 
-    // Nothing came of all that.
+    // None of the denied requests had any effect.
     assert_eq!(group.run_state("one-1").await, "running");
     let planted = Digest::of(b"planted");
     assert_eq!(remote.find_missing(&[planted, log]).await.expect("an answer"), [planted]);

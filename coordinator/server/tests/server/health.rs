@@ -1,4 +1,5 @@
-//! What an agent says of its host decides whether new work goes there; what an operator says is another matter.
+//! Tests that an agent's health report controls whether its node gets new work, independently of
+//! the eligibility that operators set.
 
 use runyard_proto::agent::{
     HeartbeatRequest, Hello, NodeHealth, Phase, Result as WorkerResult, WorkerReport,
@@ -57,7 +58,7 @@ async fn f34_a_node_whose_disk_is_full_takes_no_new_work_until_there_is_room() {
     let fields = (told.liveness.as_str(), told.eligibility.as_str(), told.health.as_str());
     assert_eq!(fields, ("ready", "open", FULL));
 
-    // An operator's word stands, whatever becomes of the disk.
+    // An operator's cordon stays in force when the disk recovers.
     set(&group, "cordoned").await;
     session.health(health("")).await;
     wait_for("the disk to have room", async || match group.node("node-1").await {
@@ -69,7 +70,7 @@ async fn f34_a_node_whose_disk_is_full_takes_no_new_work_until_there_is_room() {
     assert!(why(&group).await.contains("cordoned (new fan)"));
     set(&group, "open").await;
     let set = session.desired(|set| !set.workers.is_empty()).await;
-    // What runs there runs on when the disk fills up again.
+    // Running work continues when the disk fills up again.
     session.report(report(&set.workers[0].key, Phase::Running)).await;
     session.desired(|set| set.workers.iter().any(|worker| worker.started)).await;
     session.health(health(FULL)).await;
@@ -94,7 +95,7 @@ async fn who_is_on_a_host_that_is_about_to_go_is_asked_to_leave_and_tried_again_
     session.report(report(&key, Phase::Running)).await;
     session.desired(|set| set.workers.iter().any(|worker| worker.started)).await;
 
-    // An agent says so again and again.
+    // Agents repeat this report.
     let goes = NodeHealth { leaving: true, ..health("its pod was told to end") };
     session.health(goes.clone()).await;
     session.health(goes).await;
@@ -110,7 +111,7 @@ async fn who_is_on_a_host_that_is_about_to_go_is_asked_to_leave_and_tried_again_
     })
     .await;
 
-    // Another host, or the same one anew.
+    // The host is replaced or restarted.
     session.health(health("")).await;
     let set = session.desired(|set| !set.workers.is_empty()).await;
     assert_eq!(set.workers[0].key, key.replace(".1:0", ".2:0"));
@@ -151,7 +152,7 @@ async fn a40_an_agent_that_is_too_old_ends_what_it_has_and_gets_nothing_new() {
         told => Err(told),
     })
     .await;
-    // A new session of the same agent changes nothing, and what runs there runs on.
+    // Reconnecting with the same version changes nothing, and running work continues.
     let running = || vec![report(&key, Phase::Running)];
     let again = Hello { workers: running(), ..greeting(2, "0.0.9") };
     let mut session = Session::open(group.agent(&identity), again).await.expect("served");

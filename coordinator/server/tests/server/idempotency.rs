@@ -1,4 +1,5 @@
-//! F17: calls whose answer was lost. Asked again with their key, they change nothing more and are answered as before.
+//! F17: a request that is retried with its idempotency key, after a lost response, has no further
+//! effect and gets the same response.
 
 use runyard_proto::v1::{
     CreateTokenRequest, ListMaintenanceRequest, ListTokensRequest, PlanMaintenanceRequest,
@@ -33,7 +34,7 @@ async fn f17_a_change_whose_answer_was_lost_is_made_once_and_answered_the_same()
     let listed = listed.expect("a list").into_inner().items;
     assert_eq!(listed.iter().filter(|token| token.name == "eve").count(), 2);
 
-    // It would be planned twice without a key.
+    // Without a key, the window would be planned twice.
     group.join("node-1").await;
     let plan = async |key: Option<&RequestKey>| {
         let (node, from_ms, lasts_ms) = ("node-1".into(), u64::MAX / 2, 1_000);
@@ -52,7 +53,7 @@ async fn f17_a_change_whose_answer_was_lost_is_made_once_and_answered_the_same()
     let planned = group.fleet(&group.admin).list_maintenance(ListMaintenanceRequest {}).await;
     assert_eq!(planned.expect("a list").into_inner().items.len(), 3);
 
-    // What was removed is not missed by who removed it.
+    // Retrying a removal succeeds instead of returning `NotFound`.
     let remove = async |key: &RequestKey| {
         let request = RemoveUserRequest { name: "eve".into() };
         group.fleet(&group.admin).remove_user(keyed(key, request)).await

@@ -1,4 +1,4 @@
-//! A18: a join token that is shown once more is refused, and that is told.
+//! A18: a reused join token is rejected and raises an alarm.
 
 use runyard_proto::agent::enrol_client::EnrolClient;
 use runyard_proto::agent::{JoinRequest, JoinResponse};
@@ -51,7 +51,7 @@ async fn alarm(group: &Group, token: &JoinToken) -> Event {
     .await
 }
 
-/// How much was written to the log.
+/// Returns the latest log index.
 async fn written(group: &Group) -> u64 {
     let list = group.fleet(&group.admin).list_tokens(ListTokensRequest::default()).await;
     list.expect("a list").into_inner().index
@@ -86,7 +86,7 @@ async fn a18_a_stolen_token_that_came_first_raises_an_alarm_when_its_owner_comes
     }
     assert!(!format!("{event:?}{refused:?}").contains(token.secret.expose()), "{event:?}");
 
-    // Whoever comes again and again writes nothing more.
+    // Further attempts write nothing to the log.
     let before = written(&group).await;
     for _ in 0..50 {
         join(&group, &token, "node-1", &key()).await.expect_err("it is good once");
@@ -134,7 +134,7 @@ async fn a17_what_a_join_token_says_of_a_node_outweighs_what_its_agent_says() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a18_a_coordinators_token_lets_in_one_that_may_ask_again_and_raises_an_alarm_for_others() {
     let group = Group::start_first().await;
-    // It takes its seat a moment after it listens.
+    // The coordinator becomes the leader shortly after it starts listening.
     let token: JoinToken = wait_for("a token", async || {
         let request = CreateTokenRequest { kind: "peer".into(), ..CreateTokenRequest::default() };
         let made = group.fleet(&group.admin).create_token(request).await;
@@ -154,7 +154,7 @@ async fn a18_a_coordinators_token_lets_in_one_that_may_ask_again_and_raises_an_a
         GroupClient::new(group.anybody().lazy()).enter(request).await
     };
     let key = RequestKey::generate();
-    // Both at once, as where the first is thought to be lost, and once more.
+    // Send two concurrently, as a client does that assumes the first was lost, and then a third.
     let (one, two) = tokio::join!(enter(&key), enter(&key));
     let first = one.expect("it enters").into_inner();
     for again in [two, enter(&key).await] {
@@ -182,7 +182,8 @@ async fn a18_who_asks_again_with_the_same_key_gets_the_answer_that_was_lost_and_
     let again = join(&group, &first, "node-1", &key).await.expect("the answer was lost");
     key.with_certificate(again.certificate_der.to_vec().into(), group.ca.certificate().clone())
         .expect("it is for the same key");
-    // The alarm of another token comes later than one of the first would have come.
+    // Use another token's alarm as a barrier: an alarm for the first token would have arrived
+    // before it.
     join(&group, &other, "node-2", &self::key()).await.expect("it joins");
     join(&group, &other, "node-2", &self::key()).await.expect_err("another key is somebody else");
     alarm(&group, &other).await;

@@ -1,4 +1,4 @@
-//! F34: logs that an agent no longer has are closed with the cut in them.
+//! F34: a log that its agent no longer has is closed with a marker for the gap.
 
 use std::time::Duration;
 
@@ -15,12 +15,12 @@ use tokio_stream::StreamExt;
 use crate::common::{Group, Session, hello, report, wait_for};
 
 const KEY: &str = "one-1/a.1:0";
-/// What was sealed before the loss.
+/// The part of the log that was sealed before the loss.
 const HEAD: &[u8] = b"the first line\n";
-/// Where the log of a worker with an exit ends.
+/// The log's end offset, for a worker that reports its exit.
 const END: u64 = 350;
 
-/// A worker of node-1 that ended and of whose log only [`HEAD`] is in the store.
+/// Runs a worker on node-1 to its end, with only [`HEAD`] of its log in the store.
 async fn ended(group: &Group, identity: &AgentIdentity, exit: Option<Exit>) {
     let mut session =
         Session::open(group.agent(identity), hello("node-1", 1, 1)).await.expect("open");
@@ -73,7 +73,7 @@ async fn seal_head(group: &Group, identity: &AgentIdentity) {
     group.agent(identity).seal(request).await.expect("sealed");
 }
 
-/// The run's state, and how its only task's log stands.
+/// Returns the run's state and the log state of its only task.
 async fn state(group: &Group) -> (String, String) {
     let request = GetRunRequest { project: String::new(), run: "one-1".into() };
     let run = group.runs(&group.admin).get(request).await.expect("the run").into_inner();
@@ -100,16 +100,16 @@ async fn f34_a_log_that_its_agent_lost_is_sealed_with_the_cut_and_its_length() {
     let group = Group::start().await;
     let identity = group.join("node-1").await;
     ended(&group, &identity, Some(exit())).await;
-    // A copy of its directory, without the worker, has the session for a moment; then the agent is back.
+    // A clone without the worker briefly holds the session, then the real agent returns.
     let copy = Session::open(group.agent(&identity), hello("node-1", 2, 2)).await.expect("open");
     let mut keeps = hello("node-1", 1, 3);
     keeps.workers = vec![report(KEY, Phase::Publishing)];
     let kept = Session::open(group.agent(&identity), keeps).await.expect("open");
-    // Longer than a session must last before anything is given up.
+    // Wait longer than a session must last before logs are given up.
     tokio::time::sleep(Duration::from_millis(5_500)).await;
     assert_eq!(state(&group).await.1, "sealing", "its spool may hold the rest");
     drop((copy, kept));
-    // Its directory was wiped: nothing is named any more.
+    // The agent's directory was wiped, so its hello lists no workers.
     let _wiped = Session::open(group.agent(&identity), hello("node-1", 4, 4)).await.expect("open");
     let records = sealed(&group).await;
     let shown: Vec<_> =

@@ -1,4 +1,4 @@
-//! A log with an entry of a newer program.
+//! Tests startup with a log that contains an entry from a newer version.
 
 use std::path::Path;
 use std::sync::{Arc, Mutex};
@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// All entries, as bytes.
+/// A state machine that collects all entries as raw bytes.
 #[derive(Default)]
 struct Entries(Arc<Mutex<Vec<Vec<u8>>>>);
 
@@ -32,7 +32,7 @@ impl StateMachine for Entries {
     }
 }
 
-/// Adds entries to the log of a coordinator that does not run; answers with all that are there.
+/// Appends entries to the log of a stopped coordinator, and returns all of its entries.
 fn append(dir: &Path, entries: &[Vec<u8>]) -> Vec<Vec<u8>> {
     let raft = dir.join("raft");
     let identity = runyard_consensus::identity(&raft, &OsDisk).expect("a peer");
@@ -71,7 +71,7 @@ async fn f20_a_coordinator_stops_before_what_it_does_not_understand_and_loses_no
             peer_listen: "127.0.0.1:0".parse().expect("an address"),
             node_timeouts: Default::default(),
         };
-        // A first life, so that there is something to lose.
+        // Run once first, so that there is data to lose.
         let stop = CancellationToken::new();
         let started = start(config(), stop.clone()).await.expect("starts");
         stop.cancel();
@@ -95,7 +95,7 @@ async fn f20_a_coordinator_stops_before_what_it_does_not_understand_and_loses_no
     }
 }
 
-/// After `cluster finalize` nothing need have been written.
+/// The entry from `cluster finalize` may be the last one in the log.
 #[tokio::test(flavor = "multi_thread")]
 async fn f20_a_program_that_is_too_old_for_the_state_changes_nothing_though_it_reads_the_log() {
     let dir = tempfile::tempdir().expect("a directory");

@@ -1,4 +1,4 @@
-//! A coordinator's directory in which another version of the program worked.
+//! Tests startup in a directory that a different version last used.
 
 use runyard_server::{ServerConfig, VERSION, init, start, verify};
 use runyard_state::STATE_VERSION;
@@ -38,7 +38,7 @@ async fn f20_the_state_is_kept_aside_before_another_version_begins_and_only_then
     live_once().await.expect("it works");
     assert!(!kept.exists(), "this version has worked here");
 
-    // Without it there would be no way back.
+    // If the backup fails, startup fails, because a downgrade would be impossible.
     fs_err::write(dir.join("version"), "0.0.9\n").expect("written");
     fs_err::remove_dir_all(dir.join("kept")).expect("removed");
     fs_err::write(dir.join("kept"), "in the way").expect("written");

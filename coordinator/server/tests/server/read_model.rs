@@ -1,4 +1,4 @@
-//! F10: what lists and searches are answered from is made anew, and nothing waits for it.
+//! F10: a corrupt read model is rebuilt without blocking requests.
 
 use runyard_proto::v1::{ListRunsRequest, SubmitRequest};
 

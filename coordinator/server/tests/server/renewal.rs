@@ -1,4 +1,4 @@
-//! F42: certificates of agents are renewed for the key that joined, also when they are over.
+//! F42: an agent can renew its certificate for the key that it joined with, even after expiry.
 
 use std::time::{Duration, SystemTime};
 
@@ -39,12 +39,13 @@ async fn f42_a_known_key_renews_though_its_certificate_is_over_and_may_do_nothin
 async fn f42_only_the_key_that_joined_renews() {
     let group = Group::start().await;
     let joined = group.join("node-1").await;
-    // Another key in the request, by the right connection.
+    // The right connection, but a different key in the request.
     let other = AgentKey::generate().expect("a key").signing_request().expect("a request");
     let refused = group.agent(&joined).renew(renewal(other)).await.expect_err("another key");
     assert_eq!(refused.code(), Code::PermissionDenied, "{refused:?}");
     assert!(refused.message().contains("another key"), "{refused:?}");
-    // A node that the group signed once and does not know (it was restored from an older state).
+    // A node with a valid certificate that the cluster does not know, as after a restore from an
+    // older backup.
     let stranger = AgentKey::generate().expect("a key");
     let request = stranger.signing_request().expect("a request");
     let name = "node-9".parse().expect("a name");
@@ -57,7 +58,7 @@ async fn f42_only_the_key_that_joined_renews() {
     assert!(refused.message().contains("not part of this group"), "{refused:?}");
     let junk = group.agent(&joined).renew(renewal(vec![1, 2, 3])).await.expect_err("junk");
     assert_eq!(junk.code(), Code::InvalidArgument, "{junk:?}");
-    // Without a certificate at all.
+    // No certificate at all.
     let mut nobody = runyard_proto::agent::agent_client::AgentClient::new(group.anybody().lazy());
     let request = joined.signing_request().expect("a request");
     let refused = nobody.renew(renewal(request)).await.expect_err("nobody");
@@ -70,7 +71,8 @@ async fn f42_a_session_ends_with_the_certificate_that_opened_it() {
     let group = Group::start().await;
     let joined = group.join("node-1").await;
     let mut open = None;
-    // On a busy machine a certificate may be over before it is shown; then the next one holds longer.
+    // On a busy machine the certificate may expire before it is used; then retry with a longer
+    // lifetime.
     for seconds in [3, 30] {
         let short = group.certificate(&joined, SystemTime::now(), Duration::from_secs(seconds));
         let agent = group.agent(&short);
@@ -86,7 +88,7 @@ async fn f42_a_session_ends_with_the_certificate_that_opened_it() {
     let status = session.ended().await.expect("it says why");
     assert_eq!(status.code(), Code::Unauthenticated, "{status:?}");
     assert!(status.message().contains("certificate ended"), "{status:?}");
-    // The same connection, which outlives its certificate.
+    // Reuse the connection, which has outlived its certificate.
     let beat = agent.heartbeat(HeartbeatRequest::default()).await.expect_err("over");
     assert_eq!(beat.code(), Code::Unauthenticated, "{beat:?}");
     let request = short.signing_request().expect("a request");

@@ -1,4 +1,4 @@
-//! A23: a revoked or expired token ends the open streams of gRPC.
+//! A23: a revoked or expired token ends its open gRPC streams.
 
 use std::time::{Duration, Instant};
 
@@ -11,7 +11,7 @@ use tonic::{Code, Status, Streaming};
 
 use crate::common::{DEADLINE, Group};
 
-/// What ends the stream; messages before it are passed over.
+/// Skips messages until the stream fails, and returns its status.
 async fn end<T>(stream: &mut Streaming<T>) -> Status {
     let wait = async {
         loop {
@@ -49,7 +49,8 @@ async fn a23_a_revoked_token_ends_its_open_streams() {
     let token: UserToken = group.token("user", "ada", 0).await.parse().expect("a token");
     let (mut events, mut logs) = open(&group, &token).await.expect("opened");
     let (mut others, _logs) = open(&group, &group.admin).await.expect("opened");
-    // Open for longer than a look takes, so that it is the revocation that ends them.
+    // Stay open for longer than the recheck interval, to show that it is the revocation that ends
+    // the streams.
     let quiet = tokio::time::timeout(Duration::from_millis(1_200), logs.next()).await;
     assert!(quiet.is_err(), "{quiet:?}");
 
@@ -61,7 +62,7 @@ async fn a23_a_revoked_token_ends_its_open_streams() {
     }
     let refused = group.fleet(&token).status(StatusRequest {}).await.expect_err("revoked");
     assert_eq!(refused.code(), Code::Unauthenticated);
-    // Other people's streams go on: the revocation itself is an event.
+    // Other users' streams continue, and receive the revocation event.
     let revoked = async {
         while let Some(event) = others.next().await {
             if event.expect("open").subject == token.id.as_str() {
@@ -77,7 +78,8 @@ async fn a23_a_revoked_token_ends_its_open_streams() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a23_a_token_that_expires_ends_its_open_streams() {
     let group = Group::start().await;
-    // On a busy machine a token may be over before its streams are open; then the next one lives longer.
+    // On a busy machine the token may expire before its streams are open; then retry with a longer
+    // lifetime.
     for ttl_ms in [2_000, 10_000, 40_000] {
         let begun = Instant::now();
         let token = group.token("user", "ada", ttl_ms).await.parse().expect("a token");

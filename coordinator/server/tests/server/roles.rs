@@ -1,4 +1,4 @@
-//! A21–A24: roles as callers of a served coordinator meet them, and what is noted of it.
+//! A21–A24: tests role enforcement and audit logging against a running coordinator.
 
 use runyard_proto::agent::{Exit, NodeHealth, Phase, Result as WorkerResult, WorkerReport};
 use runyard_proto::v1::models_client::ModelsClient;
@@ -17,7 +17,7 @@ use crate::common::{DEADLINE, Group, Session, hello, report, wait_for};
 const PLAIN: &str = "version: 1\nname: one\nstages:\n  a: { run: 'true', cache: false }\n";
 const DEPLOYS: &str = "version: 1\nname: two\nstages:\n  a: { run: 'true' }\n  serve:\n    deploy: { name: digits, model: digits@1, run: x }\n    needs: a\n";
 
-/// Somebody's token, as an admin makes it.
+/// Creates a user token, as an admin.
 async fn token(group: &Group, name: &str, role: &str, project: &str) -> UserToken {
     let request = CreateTokenRequest {
         kind: "user".into(),
@@ -75,7 +75,7 @@ async fn a24_a_submitter_deploys_nothing_by_a_file_or_by_doing_it_again() {
     group.grant("bob", "operator", "vision").await;
     group.runs(&bob).retry(retry()).await.expect("with the same token, as soon as he may");
 
-    // One that was made for less stays so, and says so.
+    // A token created with a lower role keeps that limit, and the error says so.
     let narrow = token(&group, "bob", "viewer", "vision").await;
     let refused = submit(&group, &narrow, "vision", PLAIN).await.expect_err("refused");
     assert!(refused.message().contains("this token was made for less"), "{refused:?}");
@@ -110,7 +110,8 @@ async fn a24_who_may_deploy_no_longer_when_the_stage_begins_deploys_nothing() {
         .await;
     };
     why("bob, for whom the run acts, has only the role submitter in project default by now").await;
-    // Now it is done for an admin, and gets as far as there is a model.
+    // Retried by an admin, the stage passes the role check and fails only because the model is
+    // missing.
     let retry = RetryRequest { run: run.clone(), ..RetryRequest::default() };
     group.runs(&group.admin).retry(retry).await.expect("begun again");
     why("there is no model `digits`").await;
@@ -179,14 +180,14 @@ async fn a22_who_may_read_one_project_learns_nothing_of_others() {
     })
     .await;
     assert_eq!(nodes(&bob).await[0].health, "its disk is full");
-    // A project that there is and one that there is not are refused alike.
+    // Existing and nonexistent projects get the same error.
     let ask = async |project: &str| {
         let request = ListRunsRequest { project: project.into(), all: true, ..Default::default() };
         let status = group.runs(&bob).list(request).await.expect_err("refused");
         (status.code(), status.message().replace(project, "X"))
     };
     assert_eq!(ask("speech").await, ask("nosuch").await);
-    // Events of the group, and of its tokens, are not his.
+    // A project admin sees no cluster-wide or token events.
     let events = EventsRequest { project: "vision".into(), ..EventsRequest::default() };
     let events = group.runs(&bob).events(events).await.expect("events").into_inner();
     let events: Vec<_> = events.collect().await;
@@ -198,12 +199,13 @@ async fn a22_who_may_read_one_project_learns_nothing_of_others() {
     assert_eq!(names, ["admin", "bob"]);
     let status = group.fleet(&bob).status(StatusRequest {}).await.expect("anybody").into_inner();
     assert_eq!((status.grants.len(), status.grants[0].role.as_str()), (1, "admin"));
-    // A token to join with opens the whole group, whatever project is named.
+    // A project admin cannot create a join token, which gives access to the whole cluster whatever
+    // project is named.
     let join =
         CreateTokenRequest { kind: "agent".into(), project: "vision".into(), ..Default::default() };
     let refused = group.fleet(&bob).create_token(join).await.expect_err("refused");
     assert_eq!(refused.code(), Code::InvalidArgument, "{refused:?}");
-    // So does a token of an admin.
+    // Nor a token for a cluster admin.
     let of_admin = |project: &str| CreateTokenRequest {
         kind: "user".into(),
         name: "admin".into(),
@@ -212,7 +214,7 @@ async fn a22_who_may_read_one_project_learns_nothing_of_others() {
     };
     let refused = group.fleet(&bob).create_token(of_admin("")).await.expect_err("refused");
     assert_eq!(refused.code(), Code::PermissionDenied);
-    // Nor does a project's admin act in the name of somebody who holds more than his project.
+    // Nor a project token for a user who has roles outside that project.
     let refused = group.fleet(&bob).create_token(of_admin("vision")).await.expect_err("refused");
     assert_eq!(refused.code(), Code::PermissionDenied);
     let foreign =
@@ -271,7 +273,7 @@ async fn changes_and_refusals_are_noted_with_who_from_where_and_what() {
     assert!(strangers.iter().any(|entry| entry.user.is_empty() && entry.call == "Runs/List"));
     let newest = group.noted(AuditRequest { limit: 1, ..Default::default() }).await;
     assert_eq!(newest.len(), 1);
-    // Nobody finds a secret there.
+    // The audit file contains no secrets.
     let file = std::fs::read_dir(group.dir().join("audit")).expect("a folder").next();
     let text =
         std::fs::read_to_string(file.expect("a file").expect("an entry").path()).expect("text");

@@ -1,4 +1,5 @@
-//! What is too large is refused, split or ended by name; nothing goes round for ever.
+//! Tests that oversized data is rejected, split, or fails with a specific error, rather than being
+//! retried forever.
 
 use std::collections::BTreeMap;
 
@@ -33,7 +34,7 @@ async fn wait_state(group: &Group, name: &str, state: &str) {
     .await;
 }
 
-/// The end of a worker that leaves a value of so many bytes.
+/// Returns the final report of a worker with an output value of `bytes` bytes.
 fn leaving(key: &str, bytes: usize) -> WorkerReport {
     WorkerReport {
         exit: Some(Exit { code: Some(0), ..Exit::default() }),
@@ -58,7 +59,7 @@ async fn a_result_that_is_too_large_ends_its_attempt_and_is_named() {
     wait_state(&group, &name, "failed").await;
     let task = run(&group, &name).await.stages[0].tasks[0].clone();
     assert!(task.reason.contains("its values ($RUNYARD_OUTPUT): 20971"), "{}", task.reason);
-    // Its devices are back: nothing holds the node.
+    // The worker's resources are released.
     wait_for("the release", async || match group.node("node-1").await.workers {
         workers if workers.is_empty() => Ok(()),
         workers => Err(format!("{workers:?}")),
@@ -76,7 +77,7 @@ async fn what_many_workers_leave_is_split_over_entries() {
     let many = "version: 1\nname: many\nstages:\n  a:\n    run: 'true'\n    cache: false\n    resources: { cpu: 0.5 }\n    matrix: { axes: { n: [0, 1, 2, 3, 4, 5, 6, 7] } }\n";
     let name = submit(&group, submission(many)).await.expect("submitted");
     let set = session.desired(|set| set.workers.len() == 8).await;
-    // Together more than an entry takes, each within its limit.
+    // Each report is within its limit, but together they exceed one log entry.
     let reports = set.workers.iter().map(|worker| leaving(&worker.key, 200_000)).collect();
     session.report_all(reports).await;
     wait_state(&group, &name, "succeeded").await;

@@ -1,4 +1,4 @@
-//! What an attempt measures after another one has its place counts for nothing.
+//! Tests that metrics from a superseded attempt are ignored.
 
 use runyard_blobs::RemoteStore;
 use runyard_blobs::segment::{SegmentRecord, SegmentWriter};
@@ -11,7 +11,7 @@ use crate::common::{Group, Session, hello, report};
 
 const PIPELINE: &str = "version: 1\nname: one\nstages:\n  a: { run: sleep 60, cache: false }\n";
 
-/// Seals a line of metrics that a worker wrote at `from`; answers with where the next one begins.
+/// Seals one line of a worker's metrics at offset `from`, and returns the next offset.
 async fn measure(
     group: &Group,
     identity: &AgentIdentity,

@@ -1,4 +1,4 @@
-//! Agents and workers that do not fit what the coordinator remembers, and nodes that it forgets.
+//! Tests orphaned workers, agents that are ahead of the log, and removed nodes.
 
 use runyard_proto::agent::{Hello, Phase};
 use runyard_proto::v1::{RemoveNodeRequest, StopOrphanRequest};

@@ -1,4 +1,4 @@
-//! F12: a coordinator that lost the folder of blobs leads nobody for long, though raft sees nothing wrong with it.
+//! F12: a leader that loses the blob directory soon steps down, although Raft sees nothing wrong.
 
 use std::os::unix::fs::symlink;
 use std::path::Path;
@@ -16,7 +16,7 @@ async fn status(fleet: &FleetClient<Authed>) -> Result<StatusResponse, String> {
     answer.map(tonic::Response::into_inner).map_err(|status| status.to_string())
 }
 
-/// Waits until a coordinator leads, in this term or a later one, and answers as the leader.
+/// Waits until `peer` responds as the leader of `term` or a later term.
 async fn leads(fleet: &FleetClient<Authed>, peer: u64, term: u64) -> StatusResponse {
     wait_for("another leader", async || match status(fleet).await? {
         status if status.peer == peer && status.term >= term => Ok(status),
@@ -25,7 +25,7 @@ async fn leads(fleet: &FleetClient<Authed>, peer: u64, term: u64) -> StatusRespo
     .await
 }
 
-/// A link that is put in the place of another one leads elsewhere at once.
+/// Atomically points the symlink `link` at `to`.
 fn point(link: &Path, to: &Path) {
     let aside = link.with_extension("new");
     symlink(to, &aside).expect("links");
@@ -41,7 +41,7 @@ async fn f12_a_coordinator_without_the_blobs_lets_another_one_lead() {
     point(&blobs, &shared);
     let fleet = first.fleet(&first.admin);
     wait_for("the first one to lead", async || status(&fleet).await).await;
-    // Two that vote, so that it is certain who leads next.
+    // Use exactly two voters, so that the next leader is certain.
     let add = AddPeerRequest { host: "b".into(), two: true };
     let made = fleet.clone().add_peer(add).await.expect("a way in").into_inner();
     let token = made.token.parse().expect("a join token");
@@ -70,12 +70,12 @@ async fn f12_a_coordinator_without_the_blobs_lets_another_one_lead() {
     let mut fleet =
         FleetClient::with_interceptor(target.lazy(), AuthInterceptor::new(&first.admin));
 
-    // The first one loses the folder while it leads.
+    // The first coordinator loses the directory while it is the leader.
     std::fs::rename(&shared, &moved).expect("renames");
     point(&blobs, &moved);
     let now = leads(&fleet, entered.peer, 0).await;
 
-    // And is elected without it.
+    // Then it is elected again, still without the directory.
     let request =
         TransferLeaderRequest { from: format!("{:016x}", entered.peer), to: String::new() };
     fleet.transfer_leader(request).await.expect("hands over");

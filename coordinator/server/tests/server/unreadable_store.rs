@@ -1,4 +1,5 @@
-//! F41: what the store cannot read now is not missing, and nobody pays for it but with time.
+//! F41: a transient read error in the store is not treated as missing data, and causes only a
+//! delay.
 
 use std::path::Path;
 use std::time::Duration;
@@ -24,8 +25,8 @@ fn submission(code_root: &str) -> SubmitRequest {
     }
 }
 
-/// Puts links that lead to themselves in the place of all files: opening them fails with an error that says
-/// nothing about the files.
+/// Replaces every file in `dir` with a symlink loop. Opening one then fails without implying that
+/// the file is missing or corrupt.
 fn hide(dir: &Path) {
     let names: Vec<_> = std::fs::read_dir(dir).expect("lists").map(|e| e.expect("lists")).collect();
     for file in names {
@@ -78,11 +79,11 @@ async fn f41_a_disk_that_fails_for_a_while_costs_neither_a_result_nor_an_upload(
             ..report(KEY, Phase::Released)
         })
         .await;
-    // The same tree as code: to be submitted again, not to be uploaded again.
+    // Submitting the same tree as code must ask for a retry, not for another upload.
     let refused = group.runs(&group.admin).submit(submission(&tree.root.to_string())).await;
     let refused = refused.expect_err("the store cannot say");
     assert_eq!(refused.code(), Code::Unavailable, "{refused:?}");
-    // Long enough for the report to be taken in, and again by the monitor.
+    // Long enough for the report to be ingested, and then retried by the liveness monitor.
     tokio::time::sleep(Duration::from_millis(1_500)).await;
     assert_eq!(group.run_state("one-1").await, "running");
     show(&packs);

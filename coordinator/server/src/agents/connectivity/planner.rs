@@ -1,4 +1,5 @@
-//! Which way is to be tried when, and what follows from those that are closed.
+//! Schedules connectivity probes, and decides from the failed ones which nodes to exclude from
+//! gangs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,27 +12,29 @@ use runyard_state::{SetUnreachableNodes, State};
 use runyard_support::shortened;
 use runyard_types::{NodeName, WorkerKey};
 
-/// A node is tried with so many of those that follow it by name on each of its networks, and with as many before it. A gang
-/// is given nodes that stand together, where they are alike.
+/// On each of its networks, a node is probed against this many nodes after it in name order, and as
+/// many before it. Among equivalent nodes, a gang is given adjacent ones.
 const NEXT: usize = 3;
-/// Between two tries of a way that is open.
+/// Probe interval for a working path.
 const INTERVAL: Duration = Duration::from_secs(3_600);
-/// The same of one that is closed, or of which nobody could tell.
+/// Probe interval for a path that is blocked or has no conclusive result yet.
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
-/// After the first failure, which may be chance; so many in a row are none.
+/// Retry delay after a first failure, which may be transient. `SURE` consecutive failures mark the
+/// path as blocked.
 const SOON: Duration = Duration::from_secs(2);
 const SURE: u32 = 2;
-/// What of an agent's words on it is kept.
+/// Maximum stored length of the agent's failure message.
 const WHY_BYTES_MAX: usize = 200;
-/// What is sent to see how fast a way is: a thirtieth of a second on a gigabit link.
+/// Bytes sent to measure bandwidth: a thirtieth of a second on a gigabit link.
 const BYTES: u64 = 4_000_000;
 
-/// A way from one node to another, at the address that the workers of a gang use.
+/// A directed path from one node to another, at the address that a gang's workers use.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct NetworkPath {
     pub(super) from: NodeName,
     pub(super) to: NodeName,
-    /// The one that a gang wants by name, if the node has an address of its own there; else empty.
+    /// The network name that a gang would request, if the node has a separate address on that
+    /// network; otherwise empty.
     network: String,
     pub(super) address: String,
 }
@@ -42,22 +45,24 @@ impl NetworkPath {
     }
 }
 
-/// What is known of a way.
+/// The accumulated probe results for one path.
 #[derive(Debug, Clone)]
 pub(super) struct PathProbeResult {
-    /// When it was last tried.
+    /// Time of the last probe.
     at: Instant,
-    /// How often in a row the other end was not reached; `None` if nobody could tell yet.
+    /// Number of consecutive failures; `None` until a probe is conclusive.
     failures: Option<u32>,
-    /// What the last failure was.
+    /// Message of the last failure.
     why: String,
-    /// Bytes a second when that was last measured, and at most; 0 if it never was.
+    /// The last measured bandwidth, and (`best`) the highest, in bytes per second; 0 if never
+    /// measured.
     pub(super) speed: u64,
     pub(super) best: u64,
 }
 
 impl PathProbeResult {
-    /// `report`: what an agent has found, if one could tell.
+    /// Returns `before` updated with a probe's `report`, which is `None` if the probe was
+    /// inconclusive.
     pub(super) fn after(before: Option<Self>, report: Option<WayReport>, at: Instant) -> Self {
         let new = Self { at, failures: None, why: String::new(), speed: 0, best: 0 };
         let mut found = Self { at, ..before.unwrap_or(new) };
@@ -82,12 +87,12 @@ impl PathProbeResult {
         self.failures >= Some(SURE)
     }
 
-    /// It has failed, and not often enough to be told of.
+    /// Returns whether the path has failed, but not yet often enough to be reported.
     fn is_in_doubt(&self) -> bool {
         matches!(self.failures, Some(1..SURE))
     }
 
-    /// When it is to be tried again.
+    /// Returns when the next probe is due.
     fn next(&self) -> Instant {
         self.at
             + match self.failures {
@@ -98,7 +103,7 @@ impl PathProbeResult {
     }
 }
 
-/// The ways by which it is judged whether nodes reach each other.
+/// Returns the paths to probe.
 pub(super) fn ways(state: &State) -> BTreeSet<NetworkPath> {
     let mut on: BTreeMap<&str, Vec<&Node>> = BTreeMap::new();
     for node in state.nodes.values().filter(|node| is_there(node)) {
@@ -110,7 +115,7 @@ pub(super) fn ways(state: &State) -> BTreeSet<NetworkPath> {
     for (network, nodes) in on {
         for (at, node) in nodes.iter().enumerate() {
             let next = nodes.iter().cycle().skip(at + 1).take(NEXT.min(nodes.len() - 1));
-            // It may name a network twice.
+            // A node may list the same network twice.
             for other in next.filter(|other| other.name != node.name) {
                 for (from, to) in [(node, other), (other, node)] {
                     let way = |network: &str, address: &str| NetworkPath {
@@ -132,7 +137,7 @@ fn is_there(node: &Node) -> bool {
     matches!(node.liveness, Liveness::Ready | Liveness::Unreachable) && !node.address.is_empty()
 }
 
-/// The networks on which gangs may span the node, as the scheduler has them.
+/// Returns the networks on which gangs may use `node`, by the same rule as the scheduler.
 fn networks(node: &Node) -> Vec<&str> {
     if node.networks.is_empty() {
         return vec![node.reach.behind.as_deref().unwrap_or(DEFAULT_NETWORK)];
@@ -140,8 +145,8 @@ fn networks(node: &Node) -> Vec<&str> {
     node.networks.iter().map(String::as_str).collect()
 }
 
-/// The way that is to be tried now, and how many bytes are to be sent there. `can`: whether the agent of a node can look, if it is
-/// connected.
+/// Returns the path to probe now and the number of bytes to send. `can` returns whether a node's
+/// agent supports probes, or `None` if the agent is not connected.
 pub(super) fn due(
     state: &State,
     ways: &BTreeSet<NetworkPath>,
@@ -160,7 +165,8 @@ pub(super) fn due(
         if !is_due || !can_look(&way.from) || !can_look(&way.to) {
             return None;
         }
-        // A second failure is to be known before a gang goes there, and thousands of others may be due.
+        // Recheck suspect paths first: thousands of others may be due, and a failure should be
+        // confirmed before a gang is placed there.
         let may_wait = !found.is_some_and(PathProbeResult::is_in_doubt);
         Some((
             (may_wait, next),
@@ -171,8 +177,10 @@ pub(super) fn due(
     due.min_by_key(|(turn, _, _)| *turn).map(|(_, way, bytes)| (way.clone(), bytes))
 }
 
-/// How much may be sent over a way while others use its nodes. A gang that runs over one that was open is left in peace: `None`.
-/// Over another one it may be looking for its workers in vain, and somebody should know why.
+/// Returns how many bytes a probe may send: 0 if either node runs workers.
+///
+/// Returns `None` (skip the probe) if a gang runs on either node and the path worked last time. If
+/// it did not work, the gang may be unable to reach its workers, and the probe shows why.
 fn room(state: &State, way: &NetworkPath, was_open: bool) -> Option<u64> {
     let mut bytes = BYTES;
     for node in [&way.from, &way.to].into_iter().filter_map(|name| state.nodes.get(name)) {
@@ -189,7 +197,7 @@ fn room(state: &State, way: &NetworkPath, was_open: bool) -> Option<u64> {
     Some(bytes)
 }
 
-/// What the state does not say yet of nodes that no gang can span.
+/// Returns the commands that bring the replicated state's record of unreachable nodes up to date.
 pub(super) fn news(
     state: &State,
     ways: &BTreeSet<NetworkPath>,
@@ -197,7 +205,8 @@ pub(super) fn news(
     can: impl Fn(&NodeName) -> Option<bool>,
 ) -> Vec<SetUnreachableNodes> {
     let mut apart = apart(state, known);
-    // What another leader has found stands until this one has looked, but where an agent is too old to.
+    // A previous leader's finding stands until this leader has probed the path, unless an agent is
+    // too old to probe.
     let is_awaited = |way: &NetworkPath| {
         !known.get(way).is_some_and(|found| found.is_open() || found.is_closed())
             && can(&way.from) != Some(false)
@@ -206,7 +215,8 @@ pub(super) fn news(
     let may_stand = |node: &Node| {
         let own: Vec<&NetworkPath> = ways.iter().filter(|way| way.touches(&node.name)).collect();
         match own.is_empty() {
-            // While it is away, or all others are, nothing has changed between them: hosts that begin anew come back to it.
+            // Keep the finding while this node, or every other node, is offline: restarted hosts
+            // come back to the same network problem.
             true => !is_there(node) || has_neighbours(state, node),
             false => own.into_iter().any(is_awaited),
         }
@@ -221,7 +231,7 @@ pub(super) fn news(
     news.collect()
 }
 
-/// Whether a gang could span the node and another one, were they there.
+/// Returns whether any other node, online or not, shares a network with `node`.
 fn has_neighbours(state: &State, node: &Node) -> bool {
     let own = networks(node);
     state.nodes.values().any(|other| {
@@ -229,9 +239,11 @@ fn has_neighbours(state: &State, node: &Node) -> bool {
     })
 }
 
-/// The nodes without which all others reach each other, as far as that is known, by network; and why it is they. Those with the most
-/// closed ways go first; of two, the one that was left out already, and then the one that is not reached: its own firewall is the cause,
-/// as a rule.
+/// Picks, per network, the nodes to exclude so that no known blocked path remains, with a reason
+/// for each.
+///
+/// Nodes with the most blocked paths are picked first. Ties go to a node that is already excluded,
+/// then to the node that cannot be reached, because its own firewall is the usual cause.
 fn apart(
     state: &State,
     known: &BTreeMap<NetworkPath, PathProbeResult>,
@@ -254,7 +266,7 @@ fn apart(
             .max_by_key(|((network, node), (all, comes))| (*all, is_noted(network, node), *comes));
         let Some(((network, node), _)) = most else { return apart };
         let is_own = |way: &NetworkPath| way.network == network && way.touches(node);
-        // That others don't reach it says more than the other way round.
+        // Prefer an inbound failure as the reason; it is more informative than an outbound one.
         let own = closed.iter().filter(|(way, _)| is_own(way));
         if let Some((way, found)) = own.min_by_key(|(way, _)| way.to != *node) {
             let why = match way.to == *node {
@@ -291,7 +303,8 @@ mod tests {
         Some(WayReport { failed: why.into(), ..WayReport::default() })
     }
 
-    /// What is known once all ways were tried; `is_closed` by the names of their ends.
+    /// Returns the results of probing every path twice. `is_closed` selects the blocked paths by
+    /// node names.
     fn tried(
         ways: &BTreeSet<NetworkPath>,
         is_closed: impl Fn(&str, &str) -> bool,
@@ -372,7 +385,7 @@ mod tests {
         let still = "it can't reach n1 at 127.0.0.1: no answer within 3 s";
         assert_eq!(words.collect::<Vec<_>>(), [("n2", still)], "it stays the one");
 
-        // The next leader knows nothing yet.
+        // A new leader has no probe results yet.
         assert!(news(&env.state, &all, &BTreeMap::new(), can).is_empty());
         assert!(news(&env.state, &all, &BTreeMap::new(), |_| None).is_empty());
         let open = tried(&all, |_, _| false);
@@ -381,7 +394,7 @@ mod tests {
         let too_old = news(&env.state, &all, &BTreeMap::new(), |_| Some(false));
         assert!(over(too_old), "nobody would ever look again");
 
-        // Their hosts are started anew, and come back to the same firewall.
+        // The other hosts reboot, and will come back to the same firewall.
         for node in ["n1", "n3"].map(|name| name.parse::<NodeName>().expect("a name")) {
             env.ok(Command::SetLiveness(SetLiveness { node, liveness: Liveness::Lost }));
         }

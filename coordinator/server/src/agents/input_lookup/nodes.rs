@@ -1,5 +1,7 @@
-//! Whose word counts: that of any node that could run the stage where it reads from a file server or a registry, and that
-//! of all of them where each has disks of its own. On which it will run is not known yet.
+//! Chooses the nodes to ask in a lookup. The node that will run the stage is not known yet.
+//!
+//! For data on a file server or in a registry, any node that could run the stage may answer. For
+//! data on local disks, all such nodes must agree.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,51 +17,54 @@ use tokio::time::Instant;
 use super::{FingerprintSubject, InputFingerprint, LookupQuery};
 use crate::agents::context::InputLookupContext;
 
-/// An agent that looks says so every two seconds.
+/// Timeout between an agent's progress reports, which it sends every two seconds.
 const SILENCE_MAX: Duration = Duration::from_secs(15);
-/// A node that can't tell what a mount holds is followed by another one within this time only: where the file server
-/// is dead, all would wait for it.
+/// After a node fails a mount lookup, another node is tried only within this time from the start.
+/// If the file server is down, every node would block on it.
 const OTHER_NODES_TIMEOUT: Duration = Duration::from_secs(20);
-/// A registry that can't be reached, or has had enough of us for now, is asked for so long, by all nodes in turn: a run is
-/// not to end by it after hours of work.
+/// How long to retry an unreachable or rate-limiting registry, on each node in turn. A transient
+/// registry error should not fail a run after hours of work.
 const REGISTRY_TIMEOUT: Duration = Duration::from_secs(300);
-/// Between two of these rounds.
+/// Delay between rounds of registry retries.
 const ROUND_AFTER: Duration = Duration::from_secs(10);
-/// Between looks for an agent that is about to connect.
+/// Polling interval while waiting for an agent to connect.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// Between looks for a node that runs containers, without which no stage with an image can begin.
+/// Polling interval while waiting for a node that can run containers, without which a stage with an
+/// image cannot start.
 const NODE_AWAITED: Duration = Duration::from_secs(2);
-/// Nodes that are asked about one subject.
+/// Maximum number of nodes asked about one subject.
 const NODES_MAX: usize = 64;
 
-/// How the agent of a node can be asked.
+/// Whether a node's agent can be asked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum AgentAvailability {
     Open,
-    /// Its node is thought to be well, and it is about to connect.
+    /// The node is considered healthy, and its agent is expected to connect soon.
     Awaited,
-    /// It is of a version that can't look into mounts.
+    /// The agent's version is too old to support lookups.
     Earlier,
 }
 
-/// What a node found.
+/// One node's lookup result.
 #[derive(Debug, Clone, Copy)]
 struct NodeFingerprint {
     digest: Digest,
-    /// On a file server or in a registry, where the others find the same.
+    /// Whether the data is on a file server or in a registry, so that other nodes would get the
+    /// same digest.
     shared: bool,
 }
 
-/// Why a node could not tell.
+/// The reason a lookup failed on one node.
 #[derive(Debug, Clone)]
 struct LookupFailure {
-    /// In words for users.
+    /// The message for users.
     why: String,
-    /// It may be over soon.
+    /// Whether the failure is transient.
     passing: bool,
 }
 
-/// The digest of a subject wherever the stages could run that ask; else why that is not known, in words for users.
+/// Returns the fingerprint that the subject has on every node that could run the stages, or a
+/// message for users that says why it is unknown.
 pub(super) async fn find_out(
     ctx: &InputLookupContext,
     question: &LookupQuery,
@@ -79,7 +84,8 @@ pub(super) async fn find_out(
                 match ask(ctx, &question.subject, node).await {
                     Ok(found) => break (node.clone(), found),
                     Err(why) => {
-                        // What a registry has said counts for more than that it can't be reached from elsewhere.
+                        // A definite answer from the registry takes precedence over another node's
+                        // transient failure to reach it.
                         if !why.passing || refused.as_ref().is_none_or(|one| one.passing) {
                             refused = Some(why);
                         }
@@ -107,7 +113,7 @@ pub(super) async fn find_out(
     let digest = match refused {
         _ if found.shared => found.digest,
         Some(refused) if !refused.passing => return Err(refused.why),
-        // Who refused in passing is asked again there.
+        // `on_all` retries the nodes that failed transiently.
         _ => on_all(ctx, question, &first, found.digest).await?,
     };
     let view = ctx.replicated.local_view();
@@ -115,7 +121,7 @@ pub(super) async fn find_out(
     Ok(InputFingerprint { digest, arch })
 }
 
-/// The same digest, if all other nodes find it too on their own disks.
+/// Returns `digest` if all other candidate nodes find the same digest on their local disks.
 async fn on_all(
     ctx: &InputLookupContext,
     question: &LookupQuery,
@@ -131,7 +137,8 @@ async fn on_all(
         if nodes.values().any(|link| *link == AgentAvailability::Earlier) {
             return Err(nobody(&nodes));
         }
-        // Liveness soon says that one is unreachable, if it is.
+        // An agent that never connects does not block this for long: the liveness monitor soon
+        // marks its node unreachable.
         if nodes.values().all(|link| *link == AgentAvailability::Open) {
             break nodes;
         }
@@ -159,7 +166,7 @@ async fn on_all(
     Ok(digest)
 }
 
-/// Why none of these nodes can tell.
+/// Returns a message explaining why `nodes` cannot answer the lookup.
 fn nobody(nodes: &BTreeMap<NodeName, AgentAvailability>) -> String {
     let earlier = nodes.iter().find(|(_, link)| **link == AgentAvailability::Earlier);
     match earlier {
@@ -170,7 +177,7 @@ fn nobody(nodes: &BTreeMap<NodeName, AgentAvailability>) -> String {
     }
 }
 
-/// The nodes that could run the stage, and whether they can be asked.
+/// Returns the nodes that could run the stage, with the availability of their agents.
 fn candidates(ctx: &InputLookupContext, demand: &Demand) -> BTreeMap<NodeName, AgentAvailability> {
     let link = |node: &NodeName| {
         let session = ctx.live.session(node).filter(|session| !session.send.is_closed());
@@ -188,9 +195,9 @@ fn candidates(ctx: &InputLookupContext, demand: &Demand) -> BTreeMap<NodeName, A
     linked.collect()
 }
 
-/// The nodes on which the scheduler would put such a task if nothing else ran there.
+/// Returns the nodes on which the scheduler would place a task with `demand` if they were idle.
 fn could_run(state: &State, demand: &Demand) -> Vec<NodeName> {
-    // Of a gang, too, each reads what its own node has.
+    // Each worker of a gang reads from its own node, so consider nodes individually.
     let demand = Demand { nodes: 1, ..demand.clone() };
     let limits = PassOptions { reasons: false, ..PassOptions::default() };
     let takes_it = |alone: &ClusterSnapshot| {

@@ -1,4 +1,4 @@
-//! A coordinator whose reconcilers run, with agents that the test plays.
+//! Tests input lookups against a coordinator with running reconcilers and fake agents.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,14 +33,14 @@ const READS_BYTES: &str = "version: 1\nname: read\nstages:\n  a: { run: 'true', 
 const IN_IMAGE: &str =
     "version: 1\nname: read\nstages:\n  a: { run: 'true', image: 'python:3.12' }\n";
 
-/// A coordinator that leads.
+/// A coordinator that is the leader.
 struct LookupFixture {
     stage: TestServer,
     stop: CancellationToken,
     runs: u64,
 }
 
-/// What the coordinator says to the agent of a node.
+/// Receives the coordinator's messages to one agent.
 type AgentReceiver = mpsc::Receiver<Box<ToAgent>>;
 
 impl LookupFixture {
@@ -50,12 +50,13 @@ impl LookupFixture {
         Self { stage, stop, runs: 0 }
     }
 
-    /// A node that gives `/data`, with an open session; `surveys`: its agent can look into it.
+    /// Adds a node that offers `/data` and has an open session. `surveys` sets whether its agent
+    /// supports lookups.
     async fn node(&self, name: &str, surveys: bool) -> AgentReceiver {
         self.node_with(name, surveys, 8).await
     }
 
-    /// The same with so many CPUs.
+    /// Like `node`, with `cpus` CPUs.
     async fn node_with(&self, name: &str, surveys: bool, cpus: u64) -> AgentReceiver {
         for mut command in node(name, &["/data"]) {
             if let Command::NodeHello(hello) = &mut command {
@@ -68,7 +69,7 @@ impl LookupFixture {
         let can = AgentCapabilities { survey: surveys, ..AgentCapabilities::default() };
         let session = ctx.live.open_session(&name, send, can);
         let stop = self.stop.clone();
-        // Who is silent for ten seconds is not asked.
+        // A node that is silent for ten seconds is not asked, so send heartbeats.
         drop(task::spawn("heartbeat", async move {
             while !stop.is_cancelled() && ctx.live.record_heartbeat(&name, session) {
                 tokio::time::sleep(Duration::from_millis(100)).await;
@@ -77,7 +78,7 @@ impl LookupFixture {
         told
     }
 
-    /// From now on these nodes run containers.
+    /// Enables containers on the named nodes.
     async fn containers(&self, names: &[&str]) {
         let raise = SetVersion { version: STATE_VERSION, principal: "ada".into() };
         self.stage.propose(Command::SetVersion(raise)).await;
@@ -90,7 +91,7 @@ impl LookupFixture {
         }
     }
 
-    /// Submits a run; the key of its task.
+    /// Submits a run and returns its task's key.
     async fn submit(&mut self, pipeline: &str) -> String {
         self.runs += 1;
         self.stage.propose(submission(pipeline, Uid(ulid::Ulid::generate()))).await;
@@ -118,12 +119,12 @@ impl LookupFixture {
         }
     }
 
-    /// Once it is known whether it runs.
+    /// Waits until the task is resolved, either as cached or as having to run.
     async fn resolved(&self, key: &str) -> Arc<Task> {
         self.until(key, |task| task.state != TaskState::Waiting).await
     }
 
-    /// Answers for data on a file server.
+    /// Answers a lookup as for data on a file server.
     async fn answer(&self, request: SurveyRequest, holds: &str) {
         self.tell(SurveyReport { shared: true, ..found(request, holds) }).await;
     }
@@ -133,7 +134,7 @@ impl LookupFixture {
         assert!(self.stage.ctx.surveys.tickets.deliver(&ticket, report).await, "nobody waits");
     }
 
-    /// Lets a task run on its node, and end well.
+    /// Reports that the task ran successfully on its node.
     async fn work(&self, key: &str, mounts_held: bool) {
         let placed = self.until(key, |task| !task.attempts.is_empty()).await;
         let node: NodeName = placed.attempts[0].workers[0].node.clone();
@@ -168,13 +169,13 @@ impl Drop for LookupFixture {
     }
 }
 
-/// What an agent says that finds this on its node's own disk.
+/// Returns the report of an agent that finds `holds` on its local disk.
 fn found(request: SurveyRequest, holds: &str) -> SurveyReport {
     let digest = Digest::of(holds.as_bytes()).to_string();
     SurveyReport { ticket: request.ticket, digest, ..SurveyReport::default() }
 }
 
-/// The next survey that an agent is asked for.
+/// Waits for the next lookup request sent to an agent.
 async fn asked(told: &mut AgentReceiver) -> SurveyRequest {
     loop {
         let next = tokio::time::timeout(LONG, told.recv()).await.expect("it is asked");
@@ -192,7 +193,7 @@ async fn a_stage_that_reads_a_mount_is_cached_as_long_as_that_holds_the_same() {
     let plan = scene.plan(READS).await;
     assert_eq!(plan.stages[0].reason, "it has not run before");
 
-    // It waits for the answer, and says so.
+    // The task waits for the lookup, and `why` says so.
     let first = scene.submit(READS).await;
     let request = asked(&mut told).await;
     assert_eq!((request.path.as_str(), request.content), ("/data/rows", false));
@@ -211,7 +212,7 @@ async fn a_stage_that_reads_a_mount_is_cached_as_long_as_that_holds_the_same() {
     let reason = "restored if mount:/data/rows still holds what it held for read-1/a.1, else run";
     assert_eq!((plan.stages[0].cached, plan.stages[0].reason.as_str()), (false, reason));
 
-    // Each run has it looked into anew.
+    // Each run triggers a new lookup.
     let same = scene.submit(READS).await;
     scene.answer(asked(&mut told).await, "rows").await;
     let same = scene.resolved(&same).await;
@@ -220,7 +221,7 @@ async fn a_stage_that_reads_a_mount_is_cached_as_long_as_that_holds_the_same() {
     let changed = scene.submit(READS).await;
     scene.answer(asked(&mut told).await, "other rows").await;
     assert_eq!(scene.resolved(&changed).await.cache_reason, "changed: input data");
-    // On the node where it ran there was something else again: that is nobody else's.
+    // The mount differed again on the node that ran the task, so the result must not be reused.
     scene.work(&changed, false).await;
     let again = scene.submit(READS).await;
     scene.answer(asked(&mut told).await, "other rows").await;
@@ -249,7 +250,7 @@ async fn what_nobody_can_tell_is_no_failure_and_says_why() {
     let reason = scene.resolved(&task).await.cache_reason.clone();
     assert!(reason.starts_with(&unknown("the agent of node n1 is of an earlier")), "{reason}");
 
-    // One that refuses is followed by another one.
+    // If one node fails the lookup, another is asked.
     let mut second = scene.node("n2", true).await;
     let mut third = scene.node("n3", true).await;
     let refuse = |request: SurveyRequest, refused: &str| SurveyReport {
@@ -282,7 +283,7 @@ async fn a_matrix_shares_one_survey_and_a_cancelled_run_wants_none() {
         assert_eq!(task.cache_reason, "it has not run before");
     }
     scene.submit(READS).await;
-    // The next that is asked for is the second run's.
+    // The next request belongs to the second run.
     let request = asked(&mut told).await;
     let cancel = runyard_state::CancelRun {
         project: runyard_types::ProjectName::default_project(),
@@ -333,7 +334,7 @@ async fn a_node_that_could_not_run_the_stage_says_nothing_of_its_data() {
     let mut large = scene.node_with("n2", true, 8).await;
     let large_stage = READS.replace("run: 'true'", "run: 'true', resources: { cpu: 4 }");
     let task = scene.submit(&large_stage).await;
-    // On its own disk; that the other one has something else there is no matter.
+    // The data is on a local disk, but the small node's copy is irrelevant.
     scene.tell(found(asked(&mut large).await, "rows")).await;
     assert!(scene.resolved(&task).await.content_key.is_some());
 }

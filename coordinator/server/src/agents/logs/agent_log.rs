@@ -1,4 +1,4 @@
-//! The agents' own logs: each agent keeps its last lines, and sends them when asked.
+//! Streams an agent's own log. Each agent buffers its most recent lines and sends them on request.
 
 use runyard_proto::agent::TailRequest;
 use runyard_types::NodeName;
@@ -7,8 +7,8 @@ use tonic::Status;
 use super::reader::{LogReadCursor, LogSink, RETRY, read_live};
 use crate::agents::context::LogReaderContext;
 
-/// Sends what the agent of a node has of its own log; with `follow` also what it will write, across its
-/// restarts. Returns false when the reader has left.
+/// Sends the buffered log of a node's agent to `sink`. With `follow`, also streams new lines,
+/// across agent restarts. Returns `false` if the reader has disconnected.
 pub(crate) async fn follow_agent(
     ctx: &LogReaderContext,
     node: &NodeName,
@@ -37,7 +37,7 @@ pub(crate) async fn follow_agent(
             None => {}
         }
         tokio::select! {
-            // Cancel-safe: a clock and a closed channel.
+            // Both branches are cancel-safe.
             () = tokio::time::sleep(RETRY) => {}
             () = sink.closed() => return Ok(false),
         }

@@ -1,4 +1,5 @@
-//! Logs: sealed segments and the live end, joined by offset; and the agents' own, which only they have.
+//! Reads logs: workers' logs (sealed segments and the live tail, joined by offset) and agents' own
+//! logs, which only the agents store.
 
 pub(crate) mod agent_log;
 pub(crate) mod reader;

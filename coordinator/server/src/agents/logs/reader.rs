@@ -1,4 +1,5 @@
-//! Reading a worker's log from an offset to its end, wherever its bytes are.
+//! Reads a worker's log from an offset to its end, from both sealed segments and the agent's live
+//! tail.
 
 use std::time::Duration;
 
@@ -14,38 +15,40 @@ use tonic::Status;
 use crate::agents::context::LogReaderContext;
 use crate::grpc_status;
 
-/// What a reader wants of one worker's log.
+/// A request to read one worker's log.
 #[derive(Debug, Clone)]
 pub(crate) struct LogPlan {
     pub(crate) worker: WorkerKey,
     pub(crate) from: u64,
     pub(crate) since_ms: u64,
-    /// Wait for what is still to be written.
+    /// Whether to wait for new output.
     pub(crate) follow: bool,
 }
 
-/// Where records go.
+/// The channel that delivers log records to the reader.
 pub(crate) type LogSink = mpsc::Sender<Result<LogRecord, Status>>;
 
-/// How long a reader that cannot reach the agent waits before it looks again.
+/// Retry delay when the agent cannot be reached.
 pub(super) const RETRY: Duration = Duration::from_millis(500);
-/// How long a live tail may be silent before it is asked whether it still is one.
+/// How long a live tail may be idle before checking whether the log is complete or the session has
+/// closed.
 const IDLE_TIMEOUT: Duration = Duration::from_millis(if cfg!(test) { 20 } else { 2_000 });
-/// After so many of them an agent that has not come is asked anew.
+/// Number of idle timeouts after which a tail request that the agent has not claimed is sent again.
 const SILENCES_MAX: u32 = 15;
 
-/// How far the reader of one log has come.
+/// A reader's position in one log.
 pub(super) struct LogReadCursor<'a> {
-    /// What the log is called in its records.
+    /// The log's name, as sent in its records.
     pub(super) log: String,
     pub(super) since_ms: u64,
     pub(super) at: u64,
     pub(super) sink: &'a LogSink,
 }
 
-/// Sends a worker's records in order, without gap or duplicate, then `end` once the log is complete.
+/// Sends a worker's log records in order, without gaps or duplicates, then an `end` record once the
+/// log is complete.
 ///
-/// Returns false when the reader has left.
+/// Returns `false` if the reader has disconnected.
 pub(crate) async fn follow(
     ctx: &LogReaderContext,
     plan: &LogPlan,
@@ -62,7 +65,7 @@ pub(crate) async fn follow(
         };
         let sealed = worker.log.clone();
         let (node, ended) = (worker.node.clone(), attempt.outcome.is_some());
-        // Of a node that was removed, the leader ends the log: that is waited for.
+        // A removed node does not count as lost: the leader closes its logs, so wait for that.
         let liveness = view.state.nodes.get(&node).map(|node| node.liveness);
         let lost = liveness == Some(Liveness::Lost);
         drop(view);
@@ -74,7 +77,7 @@ pub(crate) async fn follow(
             let end = LogRecord { worker, offset, end: true, ..Default::default() };
             return Ok(sink.send(Ok(end)).await.is_ok());
         }
-        // After a failover, who follows goes on as soon as the agent is here.
+        // After a failover, resume following as soon as the agent reconnects.
         let session = match plan.follow && liveness.is_some() && !lost {
             true => ctx.live.wait_for_session(&node).await,
             false => ctx.live.session(&node),
@@ -94,17 +97,18 @@ pub(crate) async fn follow(
                 if !read_live(ctx, &session.send, ask, &mut reading, complete).await {
                     return Ok(false);
                 }
-                // Not "until nothing new came": of a stage that keeps writing, that is never.
+                // Do not read until no new data arrives: that never happens if the stage keeps
+                // writing.
                 if !plan.follow && (ended || reading.at >= sealed_to(ctx, plan)) {
                     return Ok(true);
                 }
             }
-            // What a lost node did not seal may never come.
+            // Output that a lost node did not seal may never arrive.
             None if !plan.follow || ended && lost => return Ok(true),
             None => {}
         }
         tokio::select! {
-            // Cancel-safe: it observes a value, a clock and a closed channel.
+            // Cancel-safe: no branch consumes data.
             changed = changes.changed() => if changed.is_err() { return Ok(false) },
             () = tokio::time::sleep(RETRY) => {}
             () = sink.closed() => return Ok(false),
@@ -112,7 +116,8 @@ pub(crate) async fn follow(
     }
 }
 
-/// How far the log is sealed now: what lies before it may have gone from the agent's spool.
+/// Returns the log's current sealed offset. Earlier data may already be gone from the agent's
+/// spool.
 fn sealed_to(ctx: &LogReaderContext, plan: &LogPlan) -> u64 {
     ctx.replicated.local_view().state.worker(&plan.worker).map_or(0, |(_, worker)| worker.log.to)
 }
@@ -146,7 +151,8 @@ async fn read_sealed(
     Ok(true)
 }
 
-/// Reads the end of a log that only its agent has; `ask` says which. Returns false when the reader has left.
+/// Streams the live tail that `ask` selects from the agent. Returns `false` if the reader has
+/// disconnected.
 pub(super) async fn read_live(
     ctx: &LogReaderContext,
     session: &SessionSender,
@@ -154,7 +160,7 @@ pub(super) async fn read_live(
     reading: &mut LogReadCursor<'_>,
     complete: impl Fn() -> bool,
 ) -> bool {
-    // The call by which the agent comes may be lost on its way.
+    // The agent's `Tail` request may get lost, so ask again after a timeout.
     let mut patience = SILENCES_MAX;
     loop {
         let mut tail = ctx.tails.open();
@@ -181,7 +187,8 @@ pub(super) async fn read_live(
                     }
                 }
                 () = reading.sink.closed() => return false,
-                // An agent that never dialled, or died while it did, must not hold the reader for ever.
+                // An agent that never connected, or died while connecting, must not block the
+                // reader forever.
                 () = tokio::time::sleep(IDLE_TIMEOUT) => {
                     silences += 1;
                     if complete() || session.is_closed() {
@@ -190,13 +197,15 @@ pub(super) async fn read_live(
                 }
             }
         }
-        // Or it waits behind what others leave unread, and each further one would wait there, too.
+        // Back off: the request may instead be stuck behind data that other readers have not
+        // consumed, and retries would queue there too.
         patience = patience.saturating_mul(2);
     }
 }
 
 impl LogReadCursor<'_> {
-    /// Sends what of a record lies at or behind the place reached, which moves to its end.
+    /// Sends the part of `record` at or after the cursor, and advances the cursor to the record's
+    /// end. Returns `false` if the reader has disconnected.
     async fn send(&mut self, mut record: SegmentRecord) -> bool {
         let (at, end) = (self.at, record.end());
         self.at = at.max(end);
@@ -236,7 +245,8 @@ mod tests {
     use super::*;
     use crate::testing::TestServer;
 
-    /// A leader that stays new, and so would wait for a node for ever; the plan to follow a log that this node has yet to seal.
+    /// Returns a leader with a frozen clock, which would therefore wait for a node forever, and a
+    /// plan to follow a log that this node has not sealed yet.
     async fn new_leader(then: impl FnOnce(&mut StateFixture, NodeName)) -> (TestServer, LogPlan) {
         let mut env = StateFixture::new();
         env.state.version = STATE_VERSION;
@@ -310,7 +320,7 @@ mod tests {
             let next = next.expect("nobody asks again");
             assert!(ctx.tails.claim(&lost).is_none(), "it would tell all twice");
             let _way = ctx.tails.claim(&next).expect("somebody reads");
-            // A stage may have nothing to say for long.
+            // A stage may be silent for a long time.
             let again = tokio::time::timeout(IDLE_TIMEOUT * SILENCES_MAX * 3, asked()).await;
             assert!(again.is_err(), "it was there");
         };

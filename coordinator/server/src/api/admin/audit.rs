@@ -1,4 +1,4 @@
-//! What coordinators have noted of calls: this one, or all of the group.
+//! Serves the audit log of this coordinator, or the merged audit logs of the whole cluster.
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
@@ -20,8 +20,8 @@ use crate::audit::stream::{AuditEntryReceiver, WAITING_MAX, of_folder};
 use crate::cluster::raft_transport::PeerTransport;
 use crate::context::ServerContext;
 
-/// How long another coordinator may take to answer. To read on in its files it may take as long as it needs: where it is
-/// gone, the connection ends.
+/// Timeout for another coordinator's initial response. Streaming its files has no timeout, because
+/// the connection closes if that coordinator goes away.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 type AuditEntryStream = Pin<Box<dyn Stream<Item = Result<AuditEntry, Status>> + Send>>;
@@ -62,7 +62,7 @@ pub(crate) fn serve(
     Ok(receive)
 }
 
-/// The notes of another coordinator, as it has them itself.
+/// Requests another coordinator's own audit log.
 async fn ask(
     links: &PeerTransport,
     peer: u64,
@@ -75,15 +75,18 @@ async fn ask(
     Ok(Box::pin(entries))
 }
 
-/// What another coordinator has left in the folder `copy`. Of one that is only `silent` the last ones may be missing, which is
-/// said at the end; an error if there are none.
+/// Reads the copy of another coordinator's audit log in the directory `copy`.
+///
+/// `silent` is the error from that coordinator if it did not respond. Its latest entries may then
+/// be missing, so the stream ends with an error that says so. If there is no copy, the stream
+/// yields only an error.
 async fn left(
     copy: PathBuf,
     peer: u64,
     request: &AuditRequest,
     silent: Option<Status>,
 ) -> AuditEntryStream {
-    // The file server may not answer either.
+    // The file server may be unresponsive too.
     let looked = copy.clone();
     let is_there =
         timeout(RESPONSE_TIMEOUT, tokio::task::spawn_blocking(move || looked.is_dir())).await;
@@ -101,13 +104,13 @@ async fn left(
             );
             Box::pin(ReceiverStream::new(entries).chain(end(Status::unavailable(told))))
         }
-        // Why it does not answer tells more.
+        // Prefer the reason why the coordinator did not respond, which is more informative.
         (Err(missing), silent) => Box::pin(end(silent.unwrap_or(missing))),
     }
 }
 
-/// Gives the entries of all sources in the order of time, of which each keeps its own; only the newest if there is a
-/// `limit`. A source that fails is named, and the others go on.
+/// Merges the sources by timestamp, preserving the order within each. A non-zero `limit` keeps only
+/// that many of the newest entries. A source that fails is reported, and the others continue.
 async fn merge(
     mut sources: Vec<(u64, AuditEntryStream)>,
     limit: usize,
@@ -140,7 +143,8 @@ async fn merge(
     }
 }
 
-/// The next entry of a source; where it fails, its reader is told instead.
+/// Returns the next entry of a source. If the source fails, reports that to the client and ends the
+/// source.
 async fn next(
     peer: u64,
     source: &mut AuditEntryStream,
@@ -156,7 +160,7 @@ async fn next(
         message: failure.message().to_owned(),
         ..AuditEntry::default()
     };
-    // Nobody may be there any more to be told.
+    // The client may have disconnected.
     let _ = send.send(Ok(missing)).await;
     *source = Box::pin(futures::stream::empty());
     None

@@ -1,4 +1,4 @@
-//! Writing a backup to whoever asks for it, while the group works on.
+//! Streams a backup to a client while the cluster keeps running.
 
 use std::io;
 use std::sync::Arc;
@@ -16,12 +16,13 @@ use tonic::Status;
 
 use crate::context::ServerContext;
 
-/// Parts on their way that the caller has not taken: he sets the pace.
+/// Maximum number of buffered chunks. A slow client applies backpressure to the writer.
 const PARTS_MAX: usize = 2;
-/// How long he may take none: he has one of few places, and a state that gets old stays in memory for him.
+/// Timeout for a client that reads nothing. Such a client holds one of only a few permits and keeps
+/// an old state in memory.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(if cfg!(test) { 5 } else { 300 });
 
-/// Where the parts go.
+/// A blocking writer that sends each write to the client as a chunk.
 struct BackupStreamWriter(mpsc::Sender<Result<BackupChunk, Status>>);
 
 impl io::Write for BackupStreamWriter {
@@ -42,8 +43,10 @@ impl io::Write for BackupStreamWriter {
     }
 }
 
-/// The bytes of a backup of this view, which is `age_ms` old at most. A view never changes, so all of it is of one
-/// moment, however slowly it is taken; no more of it is in memory than a few parts. `place` is given back at its end.
+/// Streams a backup of `view`, which is at most `age_ms` stale.
+///
+/// Views are immutable, so the backup is consistent however slowly it is read. Only a few chunks
+/// are in memory at a time. The permit `place` is released when the backup ends.
 pub(crate) fn save(
     ctx: ServerContext,
     view: Arc<StateView>,
@@ -61,7 +64,7 @@ pub(crate) fn save(
             Ok(()) => tracing::info!(index, "a backup was taken"),
             Err(error) => {
                 tracing::warn!(index, %error, "a backup broke off");
-                // Nobody hears it if the caller left.
+                // The client may have disconnected.
                 let _ = send.send(Err(Status::internal(error_chain(&error)))).await;
             }
         }
@@ -80,7 +83,7 @@ mod tests {
     #[tokio::test]
     async fn a_caller_who_takes_nothing_gives_up_his_place_and_is_told_why() {
         let (stage, places) = (TestServer::new().await, Arc::new(Semaphore::new(1)));
-        // So long that it stands still in the middle of the state.
+        // Make the state large enough for the writer to block partway through it.
         let name = "n".repeat(1 << 20);
         let mut state = runyard_state::State::clone(&stage.ctx.replicated.local_view().state);
         let (id, token) = state.tokens.iter().next().expect("the stage's token");

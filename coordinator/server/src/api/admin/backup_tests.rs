@@ -53,7 +53,7 @@ fn key_file(stage: &TestServer, path: PathBuf) -> PathBuf {
     path
 }
 
-/// What a directory's log begins with.
+/// Returns the state and generation that a data directory's log starts from.
 fn state_in(dir: &Path) -> (State, u64) {
     let (identity, _) = directory::load(dir).expect("a group");
     let group = ClusterId(directory::group_number(&identity.group));
@@ -112,7 +112,7 @@ async fn a44_a_backup_opens_with_its_groups_key_only_and_is_taken_whole_or_not_a
     assert!(matches!(again, BackupError::Init(InitError::Exists { .. })), "{again}");
     let alone = recover(&dir).expect_err("it has no others");
     assert!(matches!(alone, BackupError::Alone { .. }), "{alone}");
-    // The same backup once more is another life.
+    // Restoring the same backup again yields a new generation.
     let second = restore(&file, &at("second"), RestoreCa::Sealed(&key)).expect("restored");
     assert!(second.generation > restored.generation);
 
@@ -121,7 +121,7 @@ async fn a44_a_backup_opens_with_its_groups_key_only_and_is_taken_whole_or_not_a
         let authority = RestoreCa::New { key: from, given: None };
         let new = restore(&file, &at(name), authority).expect("restored");
         assert_ne!(new.made.pin, restored.made.pin);
-        // With it go the secrets of projects.
+        // The encryption key, and with it the project secrets, survives only if it is supplied.
         assert_eq!(sealing(&at(name)) == sealing(&dir), from.is_some(), "{name}");
     }
     let authority = RestoreCa::New { key: Some(&wrong), given: None };
@@ -146,7 +146,7 @@ async fn what_comes_back_opens_with_the_newest_key_alone() {
     let command = SetCaBundle { authorities: authorities.clone(), key: 0, principal: principal() };
     stage.propose(Command::SetAuthorities(Box::new(command))).await;
     save_to(&stage, &at("before")).await;
-    // There is another key, and nothing is sealed with it yet.
+    // The key has been rotated, but nothing has been re-encrypted yet.
     let old = group.sealing_key_of(&state).expect("it has it");
     let (new, handed_on) = old.replaced(&group.id).expect("made");
     let (handed_on, authorities) = (Ciphertext(handed_on), Some(authorities));
@@ -176,7 +176,8 @@ async fn what_broke_off_is_begun_again_and_files_for_another_user_are_not_made()
     save_to(&stage, &file).await;
     let key = key_file(&stage, root.path().join("key"));
     let first = restore(&file, &dir, RestoreCa::Sealed(&key)).expect("restored");
-    // What is written last was not written: there is a log, and no group.
+    // Simulate an interruption before the last write: the Raft log exists, but the identity file
+    // does not.
     fs_err::remove_file(dir.join("group.json")).expect("removed");
     let again = restore(&file, &dir, RestoreCa::Sealed(&key)).expect("it can be repeated");
     assert!(again.generation > first.generation);

@@ -1,4 +1,4 @@
-//! Backups that the group makes by itself: when, and what is there.
+//! The backup RPCs: saving a backup, listing scheduled backups, and changing their schedule.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ use crate::context::ServerContext;
 use crate::grpc_status::status;
 use crate::proposals::propose_idempotent;
 
-/// The schedule, and what came of it last.
+/// Returns the backup schedule and the outcome of the last scheduled backup.
 pub(super) fn schedule(state: &State) -> BackupSchedule {
     let entity::BackupSchedule { every, keep } = state.settings.backups;
     let entity::BackupStatus { made, trouble } = &state.backups;
@@ -73,10 +73,11 @@ pub(crate) async fn set(
     Ok(schedule(&ctx.replicated.local_view().state))
 }
 
-/// Backups that are taken at once: each keeps a thread for as long as its caller takes.
+/// Maximum number of concurrent backup streams. Each occupies a thread for as long as its client
+/// takes.
 pub(crate) const BACKUPS_MAX: usize = 4;
 
-/// Streams a backup of the current state. `permits` limits how many are taken at once.
+/// Streams a backup of the current state. `permits` limits the number of concurrent backups.
 pub(crate) async fn save(
     ctx: &ServerContext,
     permits: &Arc<Semaphore>,
@@ -89,7 +90,7 @@ pub(crate) async fn save(
         ))
     })?;
     let view = ctx.replicated.linearizable_view().await.map_err(status)?;
-    // Else this peer has asked the leader how far it must have come.
+    // Unless this is a stale read, this peer has caught up to the leader's read index.
     let is_old = request.metadata().contains_key(STALE.as_str());
     let age_ms = if is_old { ctx.replicated.age_ms() } else { 0 };
     tracing::info!(principal = principal.name, index = view.index, "a backup begins");

@@ -1,4 +1,4 @@
-//! The group's certificates, and another authority in the place of its own.
+//! Lists and renews the cluster's certificates, and rotates its CA.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -23,13 +23,13 @@ use crate::context::ServerContext;
 use crate::grpc_status::status;
 use crate::proposals::propose_idempotent;
 
-/// How long coordinators may take to show certificates of another authority.
+/// Timeout for all coordinators to present certificates from the new CA.
 const ROLLOUT_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// Of those that are behind, so many are named.
+/// Maximum number of lagging nodes or coordinators that an error message names.
 const NAMED_MAX: usize = 5;
 
-/// Those of the authority, the coordinators and the nodes.
+/// Lists the certificates of the CAs, the coordinators and the nodes.
 pub(crate) async fn list(ctx: &ServerContext) -> Result<ListCertificatesResponse, Status> {
     let view = ctx.replicated.linearizable_view().await.map_err(status)?;
     let authorities = authorities(ctx, &view.state)?;
@@ -52,7 +52,7 @@ pub(crate) async fn list(ctx: &ServerContext) -> Result<ListCertificatesResponse
     }
     let newest = authorities.newest().pin().to_string();
     items.extend(view.state.nodes.values().map(|node| {
-        // Who knows the newest has its certificate from it.
+        // A node that trusts the newest CA got its certificate from that CA.
         let known = ctx.live.authorities(&node.name).unwrap_or_default();
         Certificate {
             kind: "node".to_owned(),
@@ -80,7 +80,8 @@ fn authority(ca: &Ca) -> Certificate {
     }
 }
 
-/// Puts another authority beside the group's, or, to finish, in its place. Asked again, it goes on from where it is.
+/// Begins a CA rotation by adding a second CA, or finishes it by removing the old CA. A repeated
+/// request resumes where the previous one stopped.
 pub(crate) async fn rotate(
     ctx: &ServerContext,
     principal: String,
@@ -97,14 +98,14 @@ pub(crate) async fn rotate(
     Ok(RotateAuthorityResponse { fingerprint, is_alone: now.all().count() == 1 })
 }
 
-/// One authority follows another.
+/// The steps of a CA rotation.
 struct CaRotation<'a> {
     ctx: &'a ServerContext,
     principal: String,
 }
 
 impl CaRotation<'_> {
-    /// From here on both are trusted.
+    /// Adds the new CA, after which both CAs are trusted.
     async fn begin(&self, request: &RotateAuthorityRequest) -> Result<(), Status> {
         let view = self.ctx.replicated.linearizable_view().await.map_err(status)?;
         let now = authorities(self.ctx, &view.state)?;
@@ -139,7 +140,8 @@ impl CaRotation<'_> {
             let both = entity::CaBundle { revision, shown, next, last: None };
             return self.set(state, both).await;
         }
-        // Its certificate was renewed: whoever trusted it does so still.
+        // The key is unchanged, so this only renews the CA's certificate, and existing trust
+        // remains valid.
         if new.name() != now.shown.name() {
             return Err(Status::invalid_argument(format!(
                 "this is the key of the group's authority under another name, `{}` instead of `{}`: nobody would know it; take another key, or the same name",
@@ -151,7 +153,7 @@ impl CaRotation<'_> {
         self.set(state, entity::CaBundle { revision, shown, next: None, last: None }).await
     }
 
-    /// Coordinators show certificates of the new one, and then nobody trusts the one before.
+    /// Switches the coordinators to certificates from the new CA, then stops trusting the old CA.
     async fn finish(&self, force: bool) -> Result<(), Status> {
         let view = self.ctx.replicated.linearizable_view().await.map_err(status)?;
         let now = authorities(self.ctx, &view.state)?;
@@ -182,7 +184,7 @@ impl CaRotation<'_> {
         self.ctx.group.seal(state, ca)
     }
 
-    /// Sets what was sealed for `state`.
+    /// Proposes a CA bundle that was encrypted with the key of `state`.
     async fn set(&self, state: &State, authorities: entity::CaBundle) -> Result<(), Status> {
         let (key, principal) = (state.sealing_key(), self.principal.clone());
         let command = SetCaBundle { authorities, key, principal };
@@ -191,7 +193,8 @@ impl CaRotation<'_> {
             .map(drop)
     }
 
-    /// Fails with the names of those who would not know the group any more.
+    /// Checks that all coordinators and, unless `force` is set, all nodes trust the new CA. The
+    /// error names those that would stop trusting the cluster.
     async fn check_known(&self, state: &State, new: &str, force: bool) -> Result<(), Status> {
         let coordinators: Vec<String> = certificates(&self.ctx.cluster_context())
             .await
@@ -248,7 +251,7 @@ impl CaRotation<'_> {
     }
 }
 
-/// That of the next change.
+/// Returns the revision number for the next CA bundle.
 fn revision(state: &State) -> u64 {
     state.authorities.as_ref().map_or(0, |known| known.revision) + 1
 }

@@ -1,4 +1,4 @@
-//! Ways in for further coordinators, and for one that takes another's place.
+//! Issues join tokens for additional and replacement coordinators.
 
 use std::path::Path;
 
@@ -20,28 +20,28 @@ use crate::cluster::membership::want_two;
 use crate::context::ServerContext;
 use crate::grpc_status::{refused, status};
 
-/// What is noted with the token of one whose host nobody named.
+/// The token name that is used if no host was specified.
 const UNNAMED: &str = "a new coordinator";
 
-/// The host of `host:port`.
+/// Returns the host part of `host:port`.
 fn host_of(address: &str) -> &str {
     address.rsplit_once(':').map_or(address, |(host, _)| host)
 }
 
-/// Join tokens for coordinators that let somebody in now.
+/// Returns the coordinator join tokens that are currently valid.
 fn open_tokens(state: &State) -> impl Iterator<Item = &Token> {
     let now = TimestampMs(wall_ms());
     let tokens = state.tokens.values().filter(|token| token.kind == TokenKind::PeerJoin);
     tokens.filter(move |token| token.why_over(now).is_none())
 }
 
-/// Whose place the holder of a token is to take.
+/// Returns the coordinator that the holder of `token` is to replace.
 fn place_of(state: &State, token: &Token) -> Option<u64> {
     let waits = |peer: &Peer| peer.replacement.as_ref().is_some_and(|it| it.token == token.id);
     state.peers.iter().find(|(_, peer)| waits(peer)).map(|(id, _)| *id)
 }
 
-/// Coordinators that may come now.
+/// Lists the coordinators that have a valid invitation to join.
 pub(super) fn awaited(state: &State) -> Vec<AwaitedPeer> {
     let shown = |token: &Token| AwaitedPeer {
         host: token.name.clone(),
@@ -51,7 +51,7 @@ pub(super) fn awaited(state: &State) -> Vec<AwaitedPeer> {
     open_tokens(state).map(shown).collect()
 }
 
-/// Makes a way in for one more.
+/// Invites an additional coordinator.
 pub(crate) async fn add(
     ctx: &ServerContext,
     principal: Principal,
@@ -68,7 +68,8 @@ pub(crate) async fn add(
     if let Some((id, _)) = there {
         return Ok(AddPeerResponse { peer: format!("{id:016x}"), host, ..Default::default() });
     }
-    // Those whose hosts nobody named may be for several.
+    // Revoke only earlier tokens for the same host. Tokens without a host may be meant for
+    // different coordinators.
     let before = open_tokens(&view.state).filter(|token| {
         !host.is_empty() && token.name == host && place_of(&view.state, token).is_none()
     });
@@ -76,7 +77,7 @@ pub(crate) async fn add(
     invite(ctx, &principal, host, before).await
 }
 
-/// Makes a way in for one that is to take the place of another.
+/// Invites a coordinator that is to replace an existing one.
 pub(crate) async fn replace(
     ctx: &ServerContext,
     principal: Principal,
@@ -103,7 +104,8 @@ pub(crate) async fn replace(
     let command = |token: String| {
         Command::ReplacePeer(ReplacePeer { peer, token, principal: principal.name.clone() })
     };
-    // Before there is a token: it would let somebody in who takes nobody's place.
+    // Validate before creating the token, which would otherwise admit a coordinator that replaces
+    // no other.
     view.state.admits(&command(String::new())).map_err(|refusal| refused(&refusal))?;
     let host = match request.host.trim() {
         "" => known.addresses.first().map_or("", |address| host_of(address)),
@@ -114,7 +116,8 @@ pub(crate) async fn replace(
     let before: Vec<String> = before.map(|token| token.id.clone()).collect();
     let made = invite(ctx, &principal, host.to_owned(), before).await?;
     if let Err(denied) = ctx.replicated.propose(command(made.id.clone())).await {
-        // After any other failure it is asked for again. Nobody has seen it yet.
+        // Revoke the token only on a rejection. After any other failure the client retries, and it
+        // has not seen the token yet.
         if matches!(denied, ProposalError::Refused(_)) {
             revoke(ctx, &principal, made.id).await?;
         }
@@ -123,7 +126,8 @@ pub(crate) async fn replace(
     Ok(made)
 }
 
-/// A group can't use local disks.
+/// Checks that this coordinator uses a shared blob directory. Multiple coordinators cannot use
+/// local disks.
 fn check_shares(ctx: &ServerContext) -> Result<(), Status> {
     match ctx.links {
         Some(_) => Ok(()),
@@ -133,7 +137,8 @@ fn check_shares(ctx: &ServerContext) -> Result<(), Status> {
     }
 }
 
-/// Makes a token with all that has to be known beside it. Those of `before` are worthless from then on.
+/// Creates a join token and returns it with everything else that the new coordinator needs. Revokes
+/// the tokens in `before`.
 async fn invite(
     ctx: &ServerContext,
     principal: &Principal,
@@ -143,7 +148,7 @@ async fn invite(
     let name = if host.is_empty() { UNNAMED.to_owned() } else { host.clone() };
     let request = CreateTokenRequest { kind: "peer".to_owned(), name, ..Default::default() };
     let made = users::create_token(ctx, principal.clone(), request).await?;
-    // Where the answer was lost, the one that is asked for again is among them.
+    // If this is a retry after a lost response, `before` includes the token that is being returned.
     for id in before.into_iter().filter(|id| *id != made.id) {
         revoke(ctx, principal, id).await?;
     }
@@ -160,7 +165,8 @@ async fn invite(
     })
 }
 
-/// A folder as another host can be told of it, wherever this process was started.
+/// Returns a directory's absolute path, so that it is meaningful on another host regardless of this
+/// process's working directory.
 fn whole(folder: &Path) -> String {
     let whole = std::path::absolute(folder);
     whole.as_deref().unwrap_or(folder).display().to_string()
@@ -168,13 +174,13 @@ fn whole(folder: &Path) -> String {
 
 async fn revoke(ctx: &ServerContext, principal: &Principal, id: String) -> Result<(), Status> {
     let request = RevokeTokenRequest { id, ..Default::default() };
-    // The call's key is that of the token which it makes.
+    // The request's idempotency key belongs to the creation of the token.
     users::revoke_token(ctx, Principal { key: None, ..principal.clone() }, request).await
 }
 
-/// From another host, a way by which this one reaches itself leads nowhere; it stays if there is no other.
+/// Removes loopback addresses, which are useless from another host, unless there are no others.
 fn ways(all: Vec<String>) -> Vec<String> {
-    // On one host several coordinators may have addresses of their own in 127.0.0.0/8.
+    // Several coordinators on one host may each have their own address in 127.0.0.0/8.
     let is_own = |address: &String| {
         let host = host_of(address);
         host.starts_with("127.") || matches!(host, "localhost" | "[::1]")

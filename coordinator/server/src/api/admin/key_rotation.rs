@@ -1,7 +1,8 @@
-//! Another sealing key in the place of the group's.
+//! Rotates the cluster's encryption key (the "sealing key").
 //!
-//! The state hands it on, sealed with the one before, so that each coordinator has it as soon as it comes as far. What the one
-//! before has sealed is then sealed anew: here, or by whoever leads next.
+//! The new key is stored in the state, encrypted with the previous key, so each coordinator gets it
+//! as it catches up. Data encrypted with the previous key is then re-encrypted, either here or by
+//! the next leader.
 
 use runyard_encryption::reencrypt;
 use runyard_proto::v1::RotateSealingKeyResponse;
@@ -33,9 +34,11 @@ pub(crate) async fn rotate(
     };
     propose_idempotent(&ctx.replicated, principal.key, Command::SetSealingKey(Box::new(command)))
         .await?;
-    // Who asked for it makes a backup next, in which the key before is to open nothing.
+    // Re-encrypt everything before responding: the client takes a backup next, and the old key must
+    // not decrypt any of it.
     while reencrypt_all(&ctx.controller_context()).await? {}
-    // It is that of the first answer, where this one is asked for again. With that it is on this coordinator's disk.
+    // Read the key from the state, so that a retry returns the same key as the first response. This
+    // also persists the key on this coordinator's disk.
     let key = group
         .sealing_key_of(&ctx.replicated.local_view().state)
         .map_err(|error| internal(&error))?;
@@ -71,7 +74,7 @@ mod tests {
         service.set_secret(stage.request(request)).await.expect("set");
     }
 
-    /// The values that a key opens, of all secrets that there are.
+    /// Decrypts every secret with `key`, returning `None` for those that it cannot decrypt.
     fn opened(stage: &TestServer, key: &EncryptionKey) -> Vec<Option<String>> {
         let view = stage.ctx.replicated.local_view();
         let open = view.state.secrets.iter().map(|((project, name), secret)| {
@@ -87,7 +90,7 @@ mod tests {
         let group = &stage.ctx.group;
         let key =
             || group.sealing_key_of(&stage.ctx.replicated.local_view().state).expect("it has it");
-        // More than are sealed anew at one time.
+        // More secrets than one re-encryption batch holds.
         let count = AT_ONCE + 3;
         for number in 0..count {
             set(&stage, &service, &format!("K{number}"), &format!("the value {number}")).await;
@@ -114,7 +117,7 @@ mod tests {
         let held = group.authorities_of(&state).expect("they open");
         assert_eq!(held.shown.pin(), group.authorities().shown.pin());
 
-        // What leads from the old one to the new one is in the state, and in no backup.
+        // The wrapped new key, which the old key decrypts, is in the state but not in backups.
         let handed_on = &state.sealing.as_ref().expect("there is another").handed_on[0].0;
         let parts = service.backup(stage.request(BackupRequest {})).await.expect("it is given");
         let parts: Vec<_> = parts.into_inner().collect().await;
@@ -124,7 +127,7 @@ mod tests {
         assert!(has(&known.shown.key.0) && !has(handed_on));
         assert!(has(new.id().as_bytes()), "it says which key opens it");
 
-        // It goes on from there.
+        // The key can be rotated again.
         set(&stage, &service, "K0", "another value").await;
         rotate().await.expect("another one");
         assert!(opened(&stage, &new).iter().all(Option::is_none));
@@ -141,7 +144,7 @@ mod tests {
             let (_, handed_on) = old.replaced(&group.id).expect("made");
             let (handed_on, principal) = (Ciphertext(handed_on), "ada".to_owned());
             let command = SetEncryptionKey { number, handed_on, authorities: None, principal };
-            // It is on its way when the secret is sealed.
+            // The rotation is in flight while the secret is being encrypted.
             let replaced = stage.propose(Command::SetSealingKey(Box::new(command)));
             tokio::join!(replaced, set(&stage, &service, "KEY", "hunter22"));
             assert_eq!(stage.ctx.replicated.local_view().state.sealed_before().count(), 0);

@@ -1,4 +1,5 @@
-//! How a model version came to be and what became of it, from the state and its events.
+//! Builds a model version's lineage from the state and its events: how the version was produced and
+//! what happened to it afterwards.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,7 +16,8 @@ use crate::api::names;
 use crate::api::runs::event_view;
 use crate::context::ServerContext;
 
-/// Events of one subject that the state has let go of, at most.
+/// Maximum number of events per subject to fetch from the read model, for events that the state no
+/// longer has.
 const OLDER_EVENTS_MAX: usize = 10_000;
 
 pub(crate) fn lineage(
@@ -67,7 +69,8 @@ pub(crate) fn lineage(
             answer.evaluation_root.clone_from(&record.candidate.results_digest);
         }
     }
-    // Deployments of this version, so that their later moves are found by revision.
+    // Collect the revisions that deploy this version, because their later events identify only the
+    // revision.
     let revisions: Vec<_> = state
         .deployments
         .values()
@@ -101,7 +104,8 @@ pub(crate) fn lineage(
             | EventKind::RevisionMoved { deployment, revision, .. } => {
                 revisions.contains(&(deployment.clone(), *revision))
             }
-            // Of what took over again it tells why, and how many requests the other one had failed.
+            // Include rollbacks to this version too: the event says why it took over again, and how
+            // many requests the other revision failed.
             EventKind::RolledBack { deployment, from, to, .. } => [Some(*from), *to]
                 .into_iter()
                 .flatten()
@@ -116,7 +120,8 @@ pub(crate) fn lineage(
     Ok(answer)
 }
 
-/// What the state has let go of, from the read model and the archive; what can't be read now is not told.
+/// Fetches the events that the state no longer has from the read model and the archive. Events that
+/// cannot be read now are omitted.
 fn older_events(
     ctx: &ServerContext,
     state: &State,
@@ -153,7 +158,7 @@ fn fill_run(
         remote: git.remote.clone(),
         tag: git.tag.clone(),
     });
-    // The data that went in, through all stages that the version's task stands on.
+    // Collect the input data of the version's task and of all its upstream stages.
     let mut stages = vec![version.task.clone()];
     let mut seen = BTreeSet::new();
     while let Some(key) = stages.pop() {
@@ -176,7 +181,7 @@ fn fill_run(
     }
 }
 
-/// What went into a task by one of its inputs; without a digest where that is not known.
+/// Describes one input of a task. The digest is empty if it is unknown.
 fn data(task: &Task, input: &ResolvedInput) -> DataInput {
     let unsure = task.result.mounts_unsure.contains(&input.name);
     let root = match &input.source {

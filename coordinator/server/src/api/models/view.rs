@@ -1,4 +1,4 @@
-//! Models, gates, deployments.
+//! Converts models, gates and deployments to response messages.
 
 use runyard_evaluation::gate::DecisionRecord;
 use runyard_proto::v1;
@@ -9,7 +9,7 @@ use crate::context::ServerContext;
 
 pub(crate) fn model(state: &State, model: &Model) -> v1::Model {
     let commit = |version: &runyard_state::entity::ModelVersion| {
-        // One of a time when versions did not know it.
+        // Fall back to the run for a version that predates the `commit` field.
         let run = || state.run(&model.project, version.task.run()?);
         match version.commit.as_str() {
             "" => Some(run()?.git.commit.clone()),
@@ -50,7 +50,7 @@ pub(crate) fn model(state: &State, model: &Model) -> v1::Model {
     }
 }
 
-/// A gate task with its record, if it has decided.
+/// Converts a gate task to a response, including its decision record if it has one.
 pub(crate) fn gate(ctx: &ServerContext, task: &Task) -> v1::GateView {
     let mut view = v1::GateView {
         task: task.key.to_string(),
@@ -89,7 +89,8 @@ pub(crate) fn deployment(
 ) -> v1::Deployment {
     let rolling = deployment.rolling();
     let newest = deployment.revisions.last();
-    // What it does now: what became of a revision before is told by that.
+    // Show the deployment's current activity. The outcome of an earlier revision is shown with that
+    // revision.
     let word = match (rolling, deployment.serving) {
         (Some(rolling), _) => rolling.state.as_str(),
         (None, Some(_)) => RevisionState::Serving.as_str(),

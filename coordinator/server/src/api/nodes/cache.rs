@@ -1,4 +1,4 @@
-//! What a node keeps so that the next stages begin sooner.
+//! Lists and prunes the cache that a node keeps to start later stages faster.
 
 use std::time::Duration;
 
@@ -9,10 +9,11 @@ use tonic::Status;
 
 use crate::context::ServerContext;
 
-/// Measuring many environments takes a while on a slow disk. Less than what users' calls wait for an answer.
+/// Timeout for the agent's response. Measuring many environments takes a while on a slow disk, but
+/// this must be shorter than the client's request timeout.
 const TIMEOUT: Duration = Duration::from_secs(15);
 
-/// What is there, and what of it goes.
+/// Asks a node's agent to list its cache and, if `prune` is set, to prune it.
 pub(super) async fn ask(
     ctx: &ServerContext,
     node: &NodeName,

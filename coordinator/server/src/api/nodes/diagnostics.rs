@@ -1,4 +1,4 @@
-//! Having an agent look at its host.
+//! Runs host diagnostics on a node through its agent.
 
 use std::time::Duration;
 
@@ -11,11 +11,11 @@ use tonic::Status;
 use super::view::CLOCK_MS_MAX;
 use crate::context::ServerContext;
 
-/// An agent that looks needs a second or two; a driver that hangs would take for ever. Less than what users'
-/// calls wait for an answer.
+/// Timeout for the agent's response. The checks take a second or two, but a hung driver would block
+/// forever. Shorter than the client's request timeout.
 const TIMEOUT: Duration = Duration::from_secs(15);
 
-/// What the agent of a node finds on its host now.
+/// Asks a node's agent to run its host checks, and adds a check of its clock.
 pub(super) async fn ask(ctx: &ServerContext, node: &NodeName) -> Result<Vec<HostCheck>, Status> {
     let away = || {
         Status::failed_precondition(format!(

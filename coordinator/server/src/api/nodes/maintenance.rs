@@ -1,4 +1,4 @@
-//! When nodes will be away.
+//! The RPCs that list, plan and cancel maintenance windows.
 
 use runyard_proto::v1::{self, ListMaintenanceResponse, PlanMaintenanceRequest};
 use runyard_state::entity::{Maintenance, NodeSelector};

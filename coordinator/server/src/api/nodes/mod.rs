@@ -32,7 +32,8 @@ pub(super) fn no_node(name: &NodeName) -> Status {
     Status::not_found(format!("there is no node `{name}`; `runyard nodes ls` lists them"))
 }
 
-/// A node as somebody sees it who may not read all projects: that it works for others, and not on what.
+/// Returns a node as visible to a caller with `grants`. For projects that the caller may not read,
+/// it shows that the node is in use but not by which workers.
 fn seen(ctx: &ServerContext, state: &State, node: &entity::Node, grants: &Grants) -> Node {
     let mut shown = view::node(ctx, state, node);
     let is_seen = |key: &WorkerKey| grants.role_in(Some(&key.attempt.task.project)).is_some();
@@ -185,7 +186,7 @@ pub(super) async fn stop_orphan(
     Ok(view::node(ctx, &view.state, node))
 }
 
-/// Has a node's agent run its host checks.
+/// Runs the host checks on a node's agent.
 pub(super) async fn check(
     ctx: &ServerContext,
     request: Request<CheckNodeRequest>,

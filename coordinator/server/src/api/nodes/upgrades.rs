@@ -1,4 +1,4 @@
-//! Another program for the agents, as an operator wants it.
+//! The RPCs that begin, control and inspect a rolling upgrade of the agents.
 
 use std::collections::BTreeMap;
 
@@ -17,13 +17,13 @@ use crate::context::ServerContext;
 use crate::grpc_status::status;
 use crate::proposals::propose_idempotent;
 
-/// Of the nodes that are upgraded, so many go at one time unless somebody says otherwise.
+/// Default percentage of the selected nodes that are upgraded at once.
 const PERCENT: u32 = 10;
-/// How long a node is to be well before the next ones are asked, unless somebody says otherwise.
+/// Default time that an upgraded node must stay healthy before the next batch starts.
 const SETTLE_MS: u64 = 30_000;
-/// How long a new program may take to be where the old one was, unless somebody says otherwise.
+/// Default timeout for the new binary to take over from the old one.
 const DEFAULT_TIMEOUT_MS: u64 = 60_000;
-/// No time that is said may be longer.
+/// Upper limit on the durations in a request.
 const WAIT_MS_MAX: u64 = 7 * 86_400_000;
 
 pub(crate) async fn begin(
@@ -57,14 +57,15 @@ pub(crate) async fn begin(
     get(ctx).await
 }
 
-/// So many percent of the nodes, rounded down; one at least.
+/// Returns `percent` percent of `nodes`, rounded down, but at least one.
 fn part(nodes: usize, percent: u32) -> u32 {
     let nodes = u64::try_from(nodes).unwrap_or(u64::MAX);
     let part = nodes.saturating_mul(u64::from(percent.min(100))) / 100;
     u32::try_from(part).unwrap_or(u32::MAX).max(1)
 }
 
-/// The programs, each of which is in the store as one file.
+/// Checks that each given binary is in the store as a single file, and returns the binaries by
+/// platform.
 async fn programs(
     ctx: &ServerContext,
     given: Vec<AgentProgram>,
@@ -101,7 +102,7 @@ async fn programs(
         .map_err(|_| Status::internal("looking for the programs was cut off"))?
 }
 
-/// The nodes that are meant.
+/// Returns the nodes that the request selects by name and label.
 fn select(state: &State, request: &UpgradeNodesRequest) -> Result<Vec<NodeName>, Status> {
     let named = request.nodes.iter().map(|name| {
         let name = node_name(name)?;

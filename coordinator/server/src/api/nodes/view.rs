@@ -1,4 +1,4 @@
-//! Nodes.
+//! Converts nodes to response messages.
 
 use runyard_leader::scheduling::drain::awaited;
 use runyard_proto::v1;
@@ -9,7 +9,7 @@ use runyard_types::{DurationMs, ProjectName, TimestampMs, WorkerKey};
 
 use crate::context::ServerContext;
 
-/// The difference of clocks beyond which times mislead.
+/// Clock offset beyond which timestamps are misleading.
 pub(crate) const CLOCK_MS_MAX: u64 = 2_000;
 
 pub(crate) fn node(ctx: &ServerContext, state: &State, node: &Node) -> v1::Node {
@@ -39,7 +39,7 @@ pub(crate) fn node(ctx: &ServerContext, state: &State, node: &Node) -> v1::Node 
             ..live
         })
         .collect();
-    // Of maintenance that has closed it, it says how long that lasts.
+    // If a maintenance window has closed the node, show when it ends.
     let maintained = state.maintained(node);
     let until = maintained.filter(|_| state.is_maintained(node)).map(|(_, until)| until);
     let reason = match until {
@@ -88,12 +88,14 @@ pub(crate) fn node(ctx: &ServerContext, state: &State, node: &Node) -> v1::Node 
     }
 }
 
-/// Why no gang spans a node, with the network that this is about if it has an address of its own there.
+/// Describes why no gang can include a node. Names the network if the node has a separate address
+/// on it.
 fn apart((network, why): (&String, &String)) -> String {
     if network.is_empty() { why.clone() } else { format!("on network {network}, {why}") }
 }
 
-/// One that is drained says so once nothing is left there.
+/// Returns the node's eligibility for display. A draining node is shown as `drained` once it is
+/// empty.
 fn eligibility(node: &Node) -> &'static str {
     let is_empty = node.workers.is_empty() && node.orphans.is_empty();
     match node.eligibility {
@@ -102,7 +104,7 @@ fn eligibility(node: &Node) -> &'static str {
     }
 }
 
-/// A worker that can't be ended; `None` if it can.
+/// Describes a wedged worker, which cannot be killed. Returns `None` for any other worker.
 pub(crate) fn wedged(state: &State, key: &WorkerKey) -> Option<v1::WedgedWorker> {
     let (_, worker) = state.worker(key)?;
     let since = state.nodes.get(&worker.node).and_then(|node| node.wedged.get(key));
@@ -113,7 +115,7 @@ pub(crate) fn wedged(state: &State, key: &WorkerKey) -> Option<v1::WedgedWorker>
     })
 }
 
-/// What is said of it, behind its name.
+/// Formats the text that follows a wedged worker's name.
 pub(crate) fn in_words(wedged: &v1::WedgedWorker) -> String {
     let since = match wedged.since_ms {
         0 => String::new(),
@@ -122,7 +124,8 @@ pub(crate) fn in_words(wedged: &v1::WedgedWorker) -> String {
     format!("can't be ended{since}: {}", wedged.why)
 }
 
-/// How a node is, in words. `disk_owners` is for those who may read all projects, and `wedged` what the caller may know of.
+/// Describes a node's health. Pass `disk_owners` only for callers that may read all projects, and
+/// in `wedged` only the workers that the caller may see.
 pub(crate) fn health(node: &Node, disk_owners: &str, wedged: &[v1::WedgedWorker]) -> String {
     let sick = node.devices.iter().filter(|device| device.unhealthy.is_some()).count();
     let devices = (sick > 0).then(|| format!("{sick} of {} devices unhealthy", node.devices.len()));
@@ -140,7 +143,7 @@ pub(crate) fn health(node: &Node, disk_owners: &str, wedged: &[v1::WedgedWorker]
     if all.is_empty() { "ok".to_owned() } else { all.join("; ") }
 }
 
-/// What is wrong with a node's clock.
+/// Returns a warning if a node's clock is skewed.
 fn clock(ahead_ms: i64) -> Option<String> {
     let off_ms = ahead_ms.unsigned_abs();
     (off_ms > CLOCK_MS_MAX).then(|| {
@@ -150,7 +153,8 @@ fn clock(ahead_ms: i64) -> Option<String> {
     })
 }
 
-/// A worker as nodes tell of it, and as `nodes stop-orphan` takes it: with its project, where that is not the usual one.
+/// Formats a worker's name as node listings show it and `nodes stop-orphan` accepts it: prefixed
+/// with its project, unless that is the default one.
 pub(crate) fn worker_name(key: &WorkerKey) -> String {
     let project = &key.attempt.task.project;
     if *project == ProjectName::default_project() {

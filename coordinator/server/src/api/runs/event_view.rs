@@ -1,4 +1,4 @@
-//! Events.
+//! Converts events to response messages.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ pub(crate) fn event(event: &Event) -> v1::Event {
     }
 }
 
-/// What programs want to know without reading the message.
+/// Returns an event's machine-readable attributes, so that clients need not parse its message.
 fn attributes(kind: &EventKind) -> BTreeMap<String, String> {
     let mut all = BTreeMap::new();
     let mut put = |name: &str, value: String| drop(all.insert(name.to_owned(), value));

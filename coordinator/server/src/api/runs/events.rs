@@ -1,4 +1,4 @@
-//! Events from a number on.
+//! Streams events, starting at a given event number.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,15 +16,16 @@ use crate::api::names;
 use crate::auth::{authentication, authorization};
 use crate::context::ServerContext;
 
-/// Events sent between two looks at the state.
+/// Maximum number of events read from one state view.
 const BATCH: usize = 1_000;
-/// Between two looks for one who follows: what happens in quick succession costs one, with however many watchers.
+/// Minimum interval between reads of the state when following. A burst of changes then costs one
+/// read, however many watchers there are.
 const INTERVAL: Duration = Duration::from_millis(20);
-/// Between two bookmarks.
+/// Minimum interval between bookmarks.
 const BOOKMARK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Sends the events that the bearer of `token` may know of, until the reader leaves, or until the present if it does not
-/// follow.
+/// Sends the events that `token` is authorized to see. With `follow`, continues until the client
+/// disconnects; otherwise stops at the newest event.
 pub(super) async fn events(
     ctx: ServerContext,
     token: String,
@@ -36,12 +37,13 @@ pub(super) async fn events(
         Err(error) => return drop(send.send(Err(error)).await),
     };
     let mut changes = ctx.replicated.watch();
-    // The request names the first event wanted.
+    // The start position is inclusive.
     let mut next = (request.from_index, request.from_n);
     if request.from_index == 0 && request.limit > 0 {
         next = last(&ctx, &token, &project, &request).await;
     }
-    // Whoever follows and is too slow is told so, and lists again: there are no events of archived runs in that past.
+    // A following client that falls behind gets an error and must list again, because the read
+    // model lacks the events of archived runs.
     let mut looks_back = !request.follow || request.from_index == 0;
     let mut marked: Option<Instant> = None;
     loop {
@@ -52,7 +54,8 @@ pub(super) async fn events(
         let grants = authentication::grants_now(&view.state, &token);
         let here = view.state.events.range(next..).take(BATCH);
         let here: Vec<_> = here.map(|(number, event)| (*number, Arc::clone(event))).collect();
-        // Sending takes as long as the reader likes, and a whole state would stay in memory for each who does not read.
+        // Drop the view before sending. Otherwise each stalled client would keep a whole state in
+        // memory.
         drop(view);
         if looks_back && floor != (0, 0) && next <= floor {
             let found =
@@ -112,14 +115,15 @@ pub(super) async fn events(
             changed
         };
         tokio::select! {
-            // Cancel-safe: it observes a value and a clock, and a closed channel.
+            // Cancel-safe: a watch channel, a timer, and waiting for a channel to close.
             changed = next_look => if changed.is_err() { return },
             () = send.closed() => return,
         }
     }
 }
 
-/// Where the last `limit` events begin, as far as it is known.
+/// Returns the number of the first of the last `limit` matching events, as far as it can be
+/// determined.
 async fn last(
     ctx: &ServerContext,
     token: &str,

@@ -1,4 +1,5 @@
-//! What is said of an exclusive stage of which something may live that nobody can ask.
+//! Explains why an exclusive stage is waiting when a previous attempt may still be running and that
+//! cannot be confirmed.
 
 use runyard_leader::liveness::replaceable_at;
 use runyard_leader::node_timeouts::NodeTimeouts;
@@ -7,7 +8,8 @@ use runyard_state::entity::{Task, WorkerPhase};
 use runyard_support::instant;
 use runyard_types::{AttemptKey, TimestampMs, WorkerKey};
 
-/// Where its attempt is and when another may begin, if its node is not heard and that is still waited for.
+/// Describes where the attempt is and when another may start, if its node is unreachable and its
+/// lease has not expired.
 pub(crate) fn unheard(state: &State, timeouts: NodeTimeouts, task: &Task) -> Option<String> {
     let lease = state.lease_of(&task.key)?;
     let attempt = task.attempts.last().filter(|attempt| !attempt.lease_over)?;
@@ -23,7 +25,7 @@ pub(crate) fn unheard(state: &State, timeouts: NodeTimeouts, task: &Task) -> Opt
     ))
 }
 
-/// Which earlier attempt keeps the next one from beginning, though it has ended.
+/// Describes the earlier attempt that blocks the next one even though it has ended.
 pub(crate) fn held_up(state: &State, task: &Task) -> Option<String> {
     let lease = state.lease_of(&task.key)?;
     let attempt = state.holding(task)?;

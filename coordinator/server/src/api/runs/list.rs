@@ -1,4 +1,4 @@
-//! Pages of a project's runs, whether the state has them or let them go.
+//! Lists a project's runs in pages, including archived runs.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -12,13 +12,13 @@ use tonic::Status;
 
 use crate::context::ServerContext;
 
-/// Runs in one page of a list.
+/// Maximum number of runs per page.
 const PAGE: usize = 1_000;
 
-/// By what runs are ordered: when they were created, and their uid.
+/// The sort key of a run: its creation time and UID.
 type RunSortKey = (u64, Uid);
 
-/// The newest first.
+/// Returns one page of runs, newest first.
 pub(super) async fn page(
     ctx: &ServerContext,
     view: &StateView,
@@ -39,7 +39,7 @@ pub(super) async fn page(
         && let Some(archive) = view.state.archives.get(&project)
     {
         let (model, own) = (Arc::clone(&ctx.read_model), project.clone());
-        // It may still have those that were deleted last.
+        // Fetch extra rows, because the read model may still have recently deleted runs.
         let count = limit + 1 + archive.deleted.map_or(0, |deleted| deleted.runs as usize);
         let rows = tokio::task::spawn_blocking(move || model.archived_runs(&own, behind, count));
         let rows = rows.await.map_err(|_| Status::internal("the list was cut off"))?;
@@ -62,7 +62,7 @@ pub(super) async fn page(
         .filter(|(order, _)| behind.is_none_or(|behind| *order < behind))
         .collect();
     live.sort_by_key(|(order, _)| Reverse(*order));
-    // One that was archived since the view was taken is here once all the same.
+    // The map deduplicates a run that was archived after the view was taken.
     let shown = live.into_iter().take(limit + 1);
     found.extend(
         shown.map(|(order, run)| (Reverse(order), run_summary::run_summary(&view.state, run))),

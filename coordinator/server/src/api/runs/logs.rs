@@ -1,4 +1,4 @@
-//! Logs of runs, stages, tasks, attempts and workers.
+//! Streams the logs of runs, stages, tasks, attempts and workers.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -18,12 +18,12 @@ use crate::api::names::{self, ResolvedTarget};
 use crate::context::ServerContext;
 use crate::grpc_status;
 
-/// Logs that are read at the same time.
+/// Maximum number of logs that one request reads concurrently.
 const TOGETHER_MAX: usize = 64;
-/// How often workers that have begun are looked for while others are read.
+/// How often to check for newly started workers while other logs are being read.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Whether the request names something; said before the stream begins.
+/// Checks that the request's target exists, so that the error is returned before the stream starts.
 pub(super) fn check(ctx: &ServerContext, request: &LogsRequest) -> Result<(), Status> {
     let project = names::project(&request.project)?;
     let view = ctx.replicated.local_view();
@@ -33,8 +33,9 @@ pub(super) fn check(ctx: &ServerContext, request: &LogsRequest) -> Result<(), St
     }
 }
 
-/// Sends the records of all workers meant, one worker after the other in the order in which they began; those
-/// that run at the same time at once, if the reader can tell them apart.
+/// Sends the log records of all selected workers, one worker at a time in start order. With
+/// `together`, which means that the client can distinguish them, concurrent workers are
+/// interleaved.
 pub(super) async fn serve(
     ctx: ServerContext,
     request: LogsRequest,
@@ -58,7 +59,8 @@ async fn run(
     let mut changes = ctx.replicated.watch();
     let mut begun: BTreeSet<WorkerKey> = BTreeSet::new();
     let mut reading = FuturesUnordered::new();
-    // A worker that had ended before it was read is being read: the next such one waits for its turn.
+    // Whether the log of an already finished worker is being read. Such logs are read one at a
+    // time.
     let mut past = false;
     loop {
         changes.mark_unchanged();
@@ -68,7 +70,8 @@ async fn run(
         for worker in workers(&view.state, &target, request) {
             let attempt = view.state.worker(&worker).map(|(attempt, _)| attempt);
             let ended = attempt.is_none_or(|attempt| attempt.outcome.is_some());
-            // A server that a stage has started writes for as long as it serves: of its log, what is there.
+            // A replica that a stage started logs for as long as it serves, so send only what it
+            // has logged so far.
             let serves = attempt.is_some_and(|a| a.outcome.is_none() && a.stop.is_none());
             let follow =
                 request.follow && !(of_run && serves && worker.attempt.task.run().is_none());
@@ -89,7 +92,8 @@ async fn run(
         let more = request.together || reading.is_empty();
         let pause = if reading.is_empty() { Duration::ZERO } else { POLL_INTERVAL };
         tokio::select! {
-            // Cancel-safe: what is being read stays in the set; the others observe a value and a closed channel.
+            // Cancel-safe: unfinished reads stay in the set, and the other branches wait on a watch
+            // channel and for a channel to close.
             Some(read) = reading.next() => {
                 let (stays, ended) = read?;
                 if !stays {
@@ -103,15 +107,16 @@ async fn run(
     }
 }
 
-/// Waits until others may have begun; false when there is no state any more. Of the changes within a pause one
-/// look takes notice.
+/// Waits for a state change, after which new workers may have started, and then for `pause`, to
+/// coalesce further changes. Returns `false` if the state has shut down.
 async fn next_look(changes: &mut watch::Receiver<u64>, pause: Duration) -> bool {
     let known = changes.changed().await.is_ok();
     tokio::time::sleep(pause).await;
     known
 }
 
-/// Sends one worker's records. Whether the reader is still there, and `ended` again.
+/// Sends one worker's records. Returns whether the client is still connected, and passes `ended`
+/// through.
 async fn read(
     ctx: &ServerContext,
     request: &LogsRequest,
@@ -126,7 +131,7 @@ async fn read(
     Ok((follow(&ctx.log_reader_context(), &plan, send).await?, ended))
 }
 
-/// Sends the logs of the agents themselves: one after the other, or all at once where they are followed.
+/// Sends the agents' own logs: one after another, or concurrently when following.
 async fn agents(
     ctx: &ServerContext,
     request: &LogsRequest,
@@ -139,7 +144,7 @@ async fn agents(
     if request.follow {
         return futures::future::try_join_all(nodes.iter().map(read)).await.map(drop);
     }
-    // What one cannot tell does not hide what the next one can.
+    // An error from one node must not hide the logs of the others.
     let mut failed = Ok(());
     for node in &nodes {
         match read(node).await {
@@ -151,7 +156,7 @@ async fn agents(
     failed
 }
 
-/// The node that is named, or those that have or had the workers that are meant.
+/// Returns the node that the request names, or the nodes that run or ran the selected workers.
 fn nodes(
     state: &State,
     project: &ProjectName,
@@ -187,8 +192,10 @@ fn nodes(
     Ok(nodes)
 }
 
-/// The tasks whose logs are meant: of a deploy stage, the servers that it has started. Those that serve go on writing,
-/// and are asked for by the stage's name; of a run, only those that it has failed for.
+/// Returns the tasks whose logs are requested, including the replicas that a deploy stage started.
+///
+/// Serving replicas keep logging, so they are included only when the stage is requested by name. A
+/// whole run includes only the replicas of a deploy stage that failed.
 fn with_servers<'a>(
     state: &'a State,
     target: &ResolvedTarget<'a>,
@@ -209,7 +216,7 @@ fn with_servers<'a>(
     all
 }
 
-/// The workers that are meant and have begun, in the order in which they did.
+/// Returns the selected workers that have started, in start order.
 fn workers(state: &State, target: &ResolvedTarget<'_>, request: &LogsRequest) -> Vec<WorkerKey> {
     let mut found = Vec::new();
     for task in with_servers(state, target, request.failed) {
@@ -239,7 +246,8 @@ fn attempt_number(task: &Task, target: &ResolvedTarget<'_>, request: &LogsReques
     }
 }
 
-/// An offset with at least `lines` lines behind it among what is sealed; the reader cuts the rest.
+/// Returns an offset that is followed by at least `lines` sealed lines. The client trims the
+/// excess.
 fn tail_offset(ctx: &ServerContext, worker: &WorkerKey, lines: u64) -> Result<u64, Status> {
     let view = ctx.replicated.local_view();
     let Some((_, known)) = view.state.worker(worker) else { return Ok(0) };

@@ -1,4 +1,4 @@
-//! Metric points of tasks, from their sealed and live ends.
+//! Serves the metric series of tasks, from sealed segments and live device samples.
 
 use std::collections::BTreeMap;
 
@@ -13,11 +13,12 @@ use crate::api::names;
 use crate::context::ServerContext;
 use crate::grpc_status::{self, status};
 
-/// Points of a series that are answered unless fewer are asked for.
+/// Default limit on the points returned per series.
 const POINTS_MAX: usize = 10_000;
-/// Points of all series of a task that are in memory at once, and of all that is answered; with many series, each has fewer.
+/// Limit on the total points of a task's series in memory, and on the total points in a response.
+/// The more series there are, the fewer points each gets.
 const POINTS_OF_TASK_MAX: usize = 1_000_000;
-/// Series of one answer.
+/// Maximum number of series in one response.
 const SERIES_ANSWERED_MAX: usize = 50_000;
 
 pub(super) async fn metrics(
@@ -46,7 +47,7 @@ fn read(ctx: &ServerContext, request: &MetricsRequest) -> Result<MetricsResponse
         let worker = task.attempts.last().and_then(|attempt| attempt.workers.first());
         let newest = worker.and_then(|worker| worker.metrics.manifest);
         let segments = segments_from(&ctx.store, &project, newest, 0);
-        // A line may be cut anywhere, also where a segment ends.
+        // A line may be split anywhere, including across segments.
         let (mut lines, mut at_ms) = (Lines::default(), 0);
         for reference in segments.map_err(grpc_status::list)? {
             let bytes = ctx.store.get_blob(&project, &reference.digest);
@@ -75,7 +76,8 @@ fn read(ctx: &ServerContext, request: &MetricsRequest) -> Result<MetricsResponse
     Ok(answer)
 }
 
-/// What each device that a task holds now did in the last minute; the last reading is whole.
+/// Returns the last minute of samples for each device that a task currently holds. Only the last
+/// sample has all fields.
 fn devices(ctx: &ServerContext, task: &Task) -> Vec<DeviceSeries> {
     let attempt = task.attempts.last().filter(|attempt| attempt.outcome.is_none());
     let workers = attempt.into_iter().flat_map(|attempt| &attempt.workers);
@@ -94,7 +96,7 @@ fn devices(ctx: &ServerContext, task: &Task) -> Vec<DeviceSeries> {
     held
 }
 
-/// What the attempts of a task made of their devices.
+/// Returns the device usage of a task's attempts.
 fn used(task: &Task) -> Vec<DeviceUse> {
     let of = |attempt: &Attempt| {
         let key = AttemptKey { task: task.key.clone(), number: attempt.number };
@@ -123,7 +125,8 @@ fn used(task: &Task) -> Vec<DeviceUse> {
     task.attempts.iter().flat_map(of).collect()
 }
 
-/// Reads the points of a segment whose records are parts of lines, and says when the newest was written.
+/// Parses a segment, whose records are fragments of lines, into `series`. Returns the timestamp of
+/// its last record.
 fn points(
     bytes: bytes::Bytes,
     lines: &mut Lines,
@@ -144,14 +147,14 @@ fn points(
 struct TaskSeries(BTreeMap<String, DownsampledSeries>);
 
 impl TaskSeries {
-    /// Adds the points of a line. Of a line that was refused, its agent has told.
+    /// Adds the points of a line. The agent has already reported any invalid line.
     fn take(&mut self, line: Line, at_ms: u64) {
         for (name, value) in line.values {
             self.put(&name, line.step, at_ms, value);
         }
     }
 
-    /// Adds a point; one without a step has its number among those of its series.
+    /// Adds a point. If it has no step, its index in the series is used.
     fn put(&mut self, name: &str, step: Option<i64>, at_ms: u64, value: f64) {
         let most = (POINTS_OF_TASK_MAX / self.0.len().max(1)).clamp(2, 2 * POINTS_MAX);
         if !self.0.contains_key(name) {
@@ -167,13 +170,13 @@ impl TaskSeries {
     }
 }
 
-/// Points of a series that may be endless: every n-th, and the newest.
+/// A bounded sample of a series of any length: every n-th point, plus the newest.
 #[derive(Debug, Default)]
 struct DownsampledSeries {
     points: Vec<Point>,
     newest: Option<Point>,
     seen: usize,
-    /// Each point whose number is a multiple of this power of two is kept.
+    /// A point is kept if its index is a multiple of `2^halvings`.
     halvings: u32,
 }
 
@@ -187,7 +190,7 @@ impl DownsampledSeries {
         }
         self.seen += 1;
         if self.points.len() > most {
-            // It may be among those that go.
+            // The newest point may be among those that are dropped.
             let newest =
                 self.points.last().filter(|_| self.points.len().is_multiple_of(2)).cloned();
             let mut at = 0;
@@ -206,7 +209,7 @@ impl DownsampledSeries {
     }
 }
 
-/// Every n-th point, the last one always.
+/// Downsamples to every n-th point, always including the last.
 fn thin(points: Vec<Point>, limit: usize) -> Vec<Point> {
     if points.len() <= limit || limit == 0 {
         return points;
@@ -289,7 +292,7 @@ mod tests {
         };
         let json = runyard_proto::to_json("runyard.v1.MetricsResponse", &answer).expect("JSON");
         assert_eq!(json["series"][0]["points"][1]["value"], "NaN");
-        // The newest one is there once, also where others went.
+        // The newest point appears exactly once, even after downsampling.
         let mut endless = DownsampledSeries::default();
         for step in 0..9 {
             endless.push(Point { step, at_ms: 7, value: f64::NAN }, 4);
@@ -313,7 +316,7 @@ mod tests {
             points.windows(2).map(|two| two[1].step - two[0].step).collect();
         assert!(gaps.len() <= 2 && gaps.iter().all(|gap| (1..=8).contains(gap)), "{gaps:?}");
         assert_eq!(points.last().map(|point| point.step), Some(100_002));
-        // Of many series each has its part.
+        // Many series share the total limit.
         for name in 0..1_000 {
             for number in 0..3_000 {
                 series.put(&name.to_string(), Some(number), 7, 1.0);

@@ -1,4 +1,5 @@
-//! Runs: submission, lists, logs, events, reasons.
+//! The `Runs` service: submitting, listing and controlling runs, and their logs, events, metrics
+//! and explanations.
 
 pub(crate) mod event_view;
 mod events;
@@ -40,7 +41,7 @@ use crate::context::ServerContext;
 use crate::grpc_status::status;
 use crate::proposals::{already_applied, propose_idempotent};
 
-/// The service.
+/// Implements the `Runs` gRPC service.
 #[derive(Debug, Clone)]
 pub(crate) struct RunsService {
     ctx: ServerContext,
@@ -51,7 +52,7 @@ impl RunsService {
         Self { ctx }
     }
 
-    /// A view that has the run which a call names, also where that is in the archive.
+    /// Returns a view that includes the run that a request names, even if the run is archived.
     async fn view_of(
         &self,
         project: &str,
@@ -65,10 +66,12 @@ impl RunsService {
 
 type RpcResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
-/// Records of a log that may wait for their reader; then their source does.
+/// Maximum number of log records buffered for a client. Beyond that, backpressure blocks the
+/// source.
 const RECORDS_WAITING_MAX: usize = 16;
 
-/// What a task sends, with its `place` until the reader has all of it: that waits here though the task has ended.
+/// Turns a channel into a response stream that holds the permit `place` until the client has read
+/// everything, because buffered messages outlive the task that sent them.
 fn answers<T: Send + 'static>(
     sent: mpsc::Receiver<Result<T, Status>>,
     place: FairPermit<String>,
@@ -215,7 +218,7 @@ impl Runs for RunsService {
         let LineageRequest { project, model, selector, .. } = &request;
         let ctx = self.ctx.with_model_origin(project, model, selector).await?;
         let view = ctx.replicated.linearizable_view().await.map_err(status)?;
-        // It reads the archive.
+        // Building the lineage reads the archive, which blocks.
         let told =
             tokio::task::spawn_blocking(move || lineage::lineage(&ctx, &view.state, &request));
         told.await.map_err(|_| Status::internal("the lineage was cut off"))?.map(Response::new)
@@ -244,7 +247,7 @@ impl Runs for RunsService {
             .ctx
             .admission
             .open_stream(&authentication::user(&self.ctx.replicated, &request)?.name)?;
-        // Whoever takes what is there does not wait for what is to come.
+        // Stale reads do not support `follow`.
         let is_old = request.metadata().contains_key(STALE.as_str());
         let request = request.into_inner();
         let request = LogsRequest { follow: request.follow && !is_old, ..request };

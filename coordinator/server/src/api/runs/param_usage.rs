@@ -1,7 +1,8 @@
-//! Which stages read a parameter in their own code.
+//! Detects which stages read a parameter in their code.
 //!
-//! A parameter that some stage names in the pipeline file belongs to the stages that name it. A script may read
-//! one too, and what it reads must be given to it, and count for its results.
+//! A parameter that the pipeline file references in some stages goes only to those stages. A script
+//! may read it too, in which case it must be passed to that script's stage and be part of the
+//! stage's cache key.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,16 +13,16 @@ use runyard_pipeline::{Pipeline, param_variable};
 use runyard_proto::v1::CodeFile;
 use runyard_types::{Digest, Name, ProjectName, StageName};
 
-/// Stages by the parameters that their code reads.
+/// For each parameter, the stages whose code reads it.
 pub(crate) type ParamUsage = BTreeMap<Name, BTreeSet<StageName>>;
 
-/// How the variables of parameters begin.
+/// The prefix of parameter environment variables.
 const PREFIX: &str = "RUNYARD_PARAM_";
-/// A file of more chunks is no script.
+/// A file with more chunks is assumed not to be a script.
 const CHUNKS_MAX: usize = 4;
 
-/// Looks for the parameters that some stages name and others don't; only of these it matters. What of the code is
-/// not in the store, as before a plan, is not looked at.
+/// Scans the code for parameters that some stages reference and others do not, the only ones for
+/// which it matters. Files that are not in the store, as may be the case for a plan, are skipped.
 pub(crate) fn param_usage(
     store: &LocalStore,
     project: &ProjectName,
@@ -48,7 +49,7 @@ pub(crate) fn param_usage(
     for file in files {
         let Some(text) = text(store, project, file) else { continue };
         for (name, variable, others) in &doubtful {
-            // A name that the script puts together itself may be any.
+            // A script that builds the variable name from the bare prefix may read any parameter.
             if stage_spec::names(&text, variable) || stage_spec::names(&text, PREFIX) {
                 let readers = others.iter().filter(|s| counts[&s.name].contains_key(&file.path));
                 found.entry((*name).clone()).or_default().extend(readers.map(|s| s.name.clone()));
@@ -58,7 +59,7 @@ pub(crate) fn param_usage(
     found
 }
 
-/// The file's text, if it names any parameter.
+/// Returns the file's text if it mentions any parameter variable.
 fn text(store: &LocalStore, project: &ProjectName, file: &CodeFile) -> Option<String> {
     if file.chunks.len() > CHUNKS_MAX {
         return None;

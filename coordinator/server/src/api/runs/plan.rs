@@ -1,4 +1,4 @@
-//! What a submission would do.
+//! The `Plan` RPC: a dry run that shows what a submission would do.
 
 pub(super) mod predict;
 
@@ -32,7 +32,7 @@ fn answer(ctx: &ServerContext, request: &SubmitRequest) -> Result<PlanResponse, 
     let foreseen = predict(ctx, &view.state, view.index, &checked, request)?;
     checked.warnings.extend(foreseen.warnings);
     checked.warnings.extend(submit::missing(ctx, &checked, request)?);
-    // Where a stage would go on a cluster that is as now, but empty.
+    // Compute placements on the current nodes as if they were empty.
     let nodes = emptied(cluster(&view.state));
     let number = u64::MAX;
     let name = runyard_types::RunName { pipeline: checked.pipeline.name.clone(), number };
@@ -56,7 +56,7 @@ fn answer(ctx: &ServerContext, request: &SubmitRequest) -> Result<PlanResponse, 
                 planned.cached = stage.cached;
                 planned.reason.clone_from(&stage.reason);
             }
-            // What is not run needs no room.
+            // A stage that does not run on a node needs no placement.
             if stage_spec::runs_on_coordinator(stage) || planned.cached {
                 return planned;
             }
@@ -103,7 +103,7 @@ fn answer(ctx: &ServerContext, request: &SubmitRequest) -> Result<PlanResponse, 
     Ok(PlanResponse { stages, warnings: checked.warnings })
 }
 
-/// The host path that an input is.
+/// Returns the host path of a mount input.
 fn mount(input: &Input) -> Option<String> {
     match &input.source {
         Source::Mount { path, .. } => Some(path.clone()),

@@ -1,4 +1,4 @@
-//! Doing again what is in the archive. Nothing changes there: it becomes another run.
+//! Retries an archived run by submitting it as a new run, because the archive is immutable.
 
 use std::sync::Arc;
 
@@ -16,8 +16,11 @@ use crate::auth::authentication::Principal;
 use crate::context::ServerContext;
 use crate::proposals::propose_idempotent;
 
-/// Submits an archived run anew, for a principal that may run it, and names the new one. What had succeeded comes from the
-/// cache; with a stage, that one and what needs it are all of the new run.
+/// Resubmits an archived run and returns the new run's name. The caller must have checked that
+/// `principal` may run it.
+///
+/// Tasks that had succeeded are restored from the cache. With `stage`, the new run consists of only
+/// that stage and the stages that depend on it.
 pub(super) async fn resubmit(
     ctx: &ServerContext,
     principal: Principal,
@@ -42,7 +45,7 @@ pub(super) async fn resubmit(
         key: Uid(ulid::Ulid::generate()),
         request: Digest::of(run.uid.to_string().as_bytes()),
     };
-    // Also one that was to take nothing from the cache is not to do its good work twice.
+    // Use the cache even if the original run disabled it, so that successful work is not repeated.
     let command = checked.into_command(idempotency, Default::default(), false, run.priority);
     let again = ctx.replicated.local_view().state.archives_all().then(|| run.name.clone());
     let command = SubmitRun { git: run.git.clone(), again, ..command };
@@ -67,7 +70,8 @@ fn whole(run: &Run) -> ValidatedSubmission {
     }
 }
 
-/// The same from a stage on, if what it takes of others is in the cache.
+/// Builds a submission of `run` from `stage` onwards. Fails unless the upstream results that it
+/// needs are in the cache.
 fn from(ctx: &ServerContext, run: &Run, stage: &StageName) -> Result<ValidatedSubmission, Status> {
     let selection = Selection { from: vec![stage.to_string()], ..Selection::default() };
     let chosen = run.pipeline.select(&selection);

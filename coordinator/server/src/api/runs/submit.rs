@@ -1,4 +1,5 @@
-//! Accepting a submission: parse again, resolve, check that the bytes are there, propose.
+//! Handles a submission: parses the pipeline again, resolves its parameters, checks that its blobs
+//! are stored, and proposes the run.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,14 +23,15 @@ use crate::auth::authorization;
 use crate::context::ServerContext;
 use crate::grpc_status::{refused, status};
 
-/// What a submission's priority may be, either way.
+/// Maximum absolute value of a submission's priority.
 const PRIORITY_MAX: u32 = 1_000;
-/// What a stage, and what the parameters, may take: workers are told both.
+/// Size limit of one stage, and separately of the parameters. Both are sent to workers.
 const SPEC_BYTES_MAX: usize = 256 << 10;
-/// What a pipeline with its parameters may take, with room in the entry for files and the commit.
+/// Size limit of a pipeline with its parameters. Leaves space in the log entry for files and the
+/// Git commit.
 const RUN_BYTES_MAX: usize = 768 << 10;
 
-/// A submission that was understood.
+/// A submission that has been parsed and validated.
 #[derive(Debug, Clone)]
 pub(crate) struct ValidatedSubmission {
     pub(crate) project: ProjectName,
@@ -38,7 +40,8 @@ pub(crate) struct ValidatedSubmission {
     pub(crate) code_root: Option<Digest>,
     pub(crate) files: BTreeMap<String, Digest>,
     pub(super) readers: ParamUsage,
-    /// Stages that were not asked for, and whose results are: they must be in the cache.
+    /// Stages that were not selected but whose results the selected stages need. They must be in
+    /// the cache.
     pub(super) cached_upstream: BTreeSet<StageName>,
     /// The files of the code snapshot.
     pub(super) code_files: Vec<CodeFile>,
@@ -57,7 +60,7 @@ pub(super) async fn submit(
     let (git, no_cache, priority) =
         (request.git.clone().unwrap_or_default(), request.no_cache, request.priority);
     let worker = ctx.clone();
-    // Parsing a hostile file takes bounded time, but time.
+    // Parse on a blocking thread: a hostile file takes a bounded but significant time.
     let look = move || {
         let checked = check(&worker, &request, BlobRequirement::Stored)?;
         match missing(&worker, &checked, &request)? {
@@ -97,16 +100,16 @@ pub(super) async fn submit(
     }
 }
 
-/// Whether what a submission names must be in the store already.
+/// Whether the blobs that a submission references must already be in the store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum BlobRequirement {
     Stored,
-    /// For a plan: they would be sent.
+    /// For a plan: the digests are known, but the blobs would be uploaded later.
     Known,
 }
 
 impl ValidatedSubmission {
-    /// The command that makes a run of it.
+    /// Converts the submission into the command that creates its run.
     pub(super) fn into_command(
         self,
         idempotency: IdempotencyKey,
@@ -138,7 +141,7 @@ impl ValidatedSubmission {
     }
 }
 
-/// Everything that can be refused before anything changes.
+/// Validates a submission without changing anything.
 pub(super) fn check(
     ctx: &ServerContext,
     request: &SubmitRequest,
@@ -214,8 +217,8 @@ pub(super) fn check(
         None => request.code_files.clone(),
     };
     let readers = param_usage(&ctx.store, &project, &listed, &whole);
-    // A parameter that only stages name which are left out is not one that nobody names: those that are left are
-    // given what they would be with all the others, and find the same results in the cache.
+    // Drop parameters used only by deselected stages. Otherwise they would count as unreferenced,
+    // be passed to every remaining stage, and change its cache key.
     params.retain(|name, _| {
         let Ok(name) = Name::new(name) else { return true };
         let names = |stage: &&Stage| stage_spec::mentions(stage, &name);
@@ -237,7 +240,7 @@ pub(super) fn check(
     })
 }
 
-/// Why nodes that are there can't run the stage's image.
+/// Returns a message if the stage has an image but no node can run containers.
 fn lacks_containers(cluster: &ClusterSnapshot, stage: &Stage) -> Option<String> {
     let image = stage.image.as_ref()?;
     let lack = cluster.nodes.values().all(|node| !node.containers);
@@ -248,7 +251,8 @@ fn lacks_containers(cluster: &ClusterSnapshot, stage: &Stage) -> Option<String> 
     })
 }
 
-/// The stage whose results are taken by those that were asked for, and are not in the cache, with the reason.
+/// Returns a message that names the first upstream stage whose results the selected stages need but
+/// that is not in the cache, with the reason.
 pub(super) fn missing(
     ctx: &ServerContext,
     checked: &ValidatedSubmission,
@@ -272,7 +276,7 @@ pub(super) fn missing(
     }))
 }
 
-/// Beyond it a submission would outweigh the classes of the pipeline file.
+/// Rejects a priority so large that it would outweigh the priority classes in the pipeline file.
 fn check_priority(priority: i32) -> Result<(), Status> {
     if priority.unsigned_abs() <= PRIORITY_MAX {
         return Ok(());
@@ -282,7 +286,8 @@ fn check_priority(priority: i32) -> Result<(), Status> {
     )))
 }
 
-/// What a worker is told, and what a run is in the log, has to fit: said here, with the place.
+/// Checks that each worker's specification and the run's log entry fit their size limits. Checking
+/// here lets the error name the oversized part.
 fn check_size(pipeline: &Pipeline, params: &BTreeMap<String, String>) -> Result<(), Status> {
     let params_bytes = encode(params).len();
     let sizes = pipeline.stages.iter().map(|stage| (stage, encode(stage).len()));
@@ -317,8 +322,8 @@ fn check_size(pipeline: &Pipeline, params: &BTreeMap<String, String>) -> Result<
     Ok(())
 }
 
-/// The pipeline with some of its stages, and those beside them whose results they take. What they only wait for is
-/// taken to be over.
+/// Reduces the pipeline to `stages` and the upstream stages whose results they use, which are also
+/// returned. Dependencies that only impose an order are treated as finished.
 pub(super) fn only(
     mut pipeline: Pipeline,
     stages: &[String],

@@ -1,4 +1,4 @@
-//! Runs, stages, tasks, attempts.
+//! Converts runs, stages, tasks and attempts to response messages.
 
 use runyard_history::run_summary::{base, idle, note_cost, stage_base};
 use runyard_leader::reports::checkpoints;
@@ -13,7 +13,7 @@ use runyard_types::{AttemptKey, Cause, Outcome, TimestampMs, WorkerKey};
 
 use super::exclusive;
 
-/// A run with all that is known of it.
+/// Returns a run with all of its details.
 pub(crate) fn run(state: &State, live: &LeaderSoftState, run: &Run) -> v1::Run {
     let mut view = base(run);
     let defined = run
@@ -94,7 +94,8 @@ fn task(state: &State, live: &LeaderSoftState, task: &Task) -> v1::Task {
     }
 }
 
-/// What the user of a gang that runs should know now, and not when its work is lost.
+/// Returns a warning about a running gang's checkpoints, so that the user learns of the problem
+/// before work is lost.
 fn complaint(
     state: &State,
     live: &LeaderSoftState,
@@ -111,7 +112,8 @@ fn complaint(
     checkpoints::complaint(state, &key, attempt, &reports?)
 }
 
-/// When the attempt began. Start and end of a short one are heard together: then its process's own time counts.
+/// Returns when the attempt started. A short attempt's start and end are reported together, so its
+/// process's own duration is used.
 fn began(attempt: &Attempt, ended: Option<TimestampMs>) -> u64 {
     let heard = attempt.started_at.map_or(0, |at| at.0);
     match (&attempt.exit, ended) {
@@ -122,7 +124,7 @@ fn began(attempt: &Attempt, ended: Option<TimestampMs>) -> u64 {
     }
 }
 
-/// The state of a task in one word, with what its attempt is doing.
+/// Returns a one-word state for a task, refined by the status of its attempt.
 fn word(state: &State, task: &Task, last: Option<&Attempt>) -> String {
     let Some(attempt) = last.filter(|_| task.state == TaskState::Active) else {
         return task.state.as_str().to_owned();
@@ -141,7 +143,7 @@ fn word(state: &State, task: &Task, last: Option<&Attempt>) -> String {
     }
 }
 
-/// Where a task waits that was placed ahead.
+/// Describes where a prefetched task is waiting.
 fn behind(attempt: &Attempt) -> String {
     let node = attempt.workers.first().map(|worker| worker.node.to_string()).unwrap_or_default();
     let before = attempt.after.as_ref().map(|before| before.task.to_string()).unwrap_or_default();
@@ -199,7 +201,8 @@ fn attempt(state: &State, live: &LeaderSoftState, task: &Task, attempt: &Attempt
     }
 }
 
-/// Whether it ended because another took its place while its node was lost: the command that placed that one asked it to stop.
+/// Returns whether the attempt ended because it was replaced while its node was lost. In that case,
+/// the command that placed the replacement also requested the stop.
 fn is_replaced(task: &Task, attempt: &Attempt) -> bool {
     let asked = attempt.stop.as_ref().map(|stop| stop.index);
     let mut later = task.attempts.iter().filter(|other| other.number > attempt.number);
@@ -218,7 +221,8 @@ fn worker(
     report: Option<WorkerReport>,
     attempt: &Attempt,
 ) -> v1::Worker {
-    // Of a gang, the attempt keeps the decisive worker's exit; each worker's own is the agent's last word.
+    // A gang's attempt stores only the decisive worker's exit status, so take each worker's own
+    // from its agent's last report.
     let own = report.as_ref().and_then(|report| report.exit.as_ref());
     let kept = attempt.exit.as_ref().filter(|_| attempt.workers.len() == 1);
     let phase = match report.as_ref().and_then(|report| Phase::try_from(report.phase).ok()) {

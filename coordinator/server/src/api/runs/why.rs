@@ -1,4 +1,5 @@
-//! Why a task does not run, from the scheduler's own predicate; where it is; how it ended.
+//! The `Why` RPC: explains why a task is not running (using the scheduler's own checks), where it
+//! is running, or how it ended.
 
 mod active;
 mod ended;
@@ -25,7 +26,8 @@ use super::exclusive;
 use crate::api::names;
 use crate::api::nodes::view;
 
-/// `grants` are the caller's: whoever holds what is missing is named to those who may know of him.
+/// Explains the state of a target. `grants` are the caller's: workers that hold the needed
+/// resources are named only if the caller may read their project.
 pub(super) fn why(
     state: &State,
     timeouts: NodeTimeouts,
@@ -35,7 +37,8 @@ pub(super) fn why(
     let project = names::project(&request.project)?;
     let target = names::target(state, &project, &request.target)?;
     let tasks = target.tasks(state);
-    // The task that holds the others up: the first that is queued, else waiting, else the last.
+    // Pick the task that holds up the others: the first queued one, else the first active one, else
+    // the first waiting one, else the decisive finished one.
     let task = tasks
         .iter()
         .find(|task| task.state == TaskState::Queued)
@@ -61,7 +64,8 @@ pub(super) fn why(
     Ok(answer)
 }
 
-/// The nodes with all who hold something of them, whom the reasons name.
+/// Returns the scheduler's view of the cluster with the workers that hold each node's resources, so
+/// that reasons can name them.
 fn inhabited(state: &State, grants: &Grants) -> ClusterSnapshot {
     let mut cluster = cluster(state);
     let name = |worker: &WorkerKey| match grants.role_in(Some(&worker.attempt.task.project)) {
@@ -89,7 +93,7 @@ fn inhabited(state: &State, grants: &Grants) -> ClusterSnapshot {
     cluster
 }
 
-/// What of an attempt can't be ended and keeps what it has.
+/// Describes a wedged worker of the attempt, which cannot be killed and keeps its resources.
 fn wedged(state: &State, task: &Task, attempt: &Attempt) -> Option<String> {
     (0..).zip(&attempt.workers).find_map(|(rank, worker)| {
         let attempt = AttemptKey { task: task.key.clone(), number: attempt.number };
@@ -98,10 +102,11 @@ fn wedged(state: &State, task: &Task, attempt: &Attempt) -> Option<String> {
     })
 }
 
-/// What those are called of whom the caller may not know.
+/// The placeholder for tasks and workers that the caller may not see.
 const ANOTHER_PROJECT: &str = "another project";
 
-/// Tasks that wait as well, by the names that the scheduler gives them: without their project.
+/// The queued tasks of projects that the caller may not read, by their scheduler names, which omit
+/// the project. Used to redact explanations.
 struct OtherProjectTasks(BTreeSet<String>);
 
 impl OtherProjectTasks {
@@ -208,7 +213,8 @@ fn queued(state: &State, grants: &Grants, task: &Task, answer: &mut WhyResponse)
     }
 }
 
-/// What is to be said where no node is in the way, but the project's quota of GPUs.
+/// Returns the explanation if the task is blocked by the project's GPU quota rather than by any
+/// node.
 fn of_quota(project: &ProjectName, reason: &Cause) -> Option<String> {
     match reason {
         Cause::Quota { wanted, held, most } => {
@@ -276,7 +282,7 @@ mod tests {
             .expect("an answer")
     }
 
-    /// A run whose deploy stage has made a revision that wants so many devices.
+    /// Creates a run whose deploy stage has created a revision that needs `devices` devices.
     fn deploying(devices: u32) -> StateFixture {
         let mut env = StateFixture::new();
         env.model();

@@ -1,4 +1,4 @@
-//! Handing bytes on between a user and an agent, and the audit's word on it.
+//! Relays bytes between a user and an agent, and records the session in the audit log.
 
 use std::future::pending;
 use std::net::IpAddr;
@@ -20,12 +20,12 @@ use crate::context::ServerContext;
 
 const LEFT: &str = "the caller left";
 
-/// Somebody in a worker.
+/// A user's interactive session in a worker.
 #[derive(Debug)]
 pub(super) struct ExecSession {
     principal: Principal,
     address: Option<IpAddr>,
-    /// As he named it.
+    /// The target as the user named it.
     target: String,
     place: WorkerLocation,
     begun: Instant,
@@ -43,7 +43,8 @@ impl ExecSession {
         Self { principal, address, target, place, begun: Instant::now() }
     }
 
-    /// Why he may be there no longer, once that is so: the door looks after his token, but not after whose the worker is.
+    /// Waits until the user loses access to the worker, and returns the error. The auth middleware
+    /// keeps checking the token, but not who owns the worker.
     async fn refused(&self, ctx: &ServerContext) -> Status {
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -55,7 +56,8 @@ impl ExecSession {
         }
     }
 
-    /// The line that says how long he was there; the one before says what for.
+    /// Returns the audit record with the session's duration. The record from the start of the
+    /// session gives its purpose.
     fn over(self, how: &str) -> AuditRecord {
         let lasted = Duration::from_millis(self.begun.elapsed().as_millis() as u64);
         let lasted = humantime::format_duration(lasted);
@@ -75,7 +77,8 @@ impl ExecSession {
     }
 }
 
-/// Hands on what both say until it is over. A user who has only said the first of it is at `incoming`.
+/// Relays data in both directions until the session ends. `incoming` is the input in the user's
+/// first message, and the stream of further messages.
 pub(super) async fn relay(
     ctx: ServerContext,
     visit: ExecSession,
@@ -90,7 +93,7 @@ pub(super) async fn relay(
         () = send.closed() => LEFT.to_owned(),
         status = visit.refused(&ctx) => {
             let how = status.message().to_owned();
-            // Whoever reads nothing any more need not know.
+            // Best effort: a client that has stopped reading does not need the error.
             let _ = send.try_send(Err(status));
             how
         }
@@ -98,7 +101,7 @@ pub(super) async fn relay(
     ctx.audit.note(visit.over(&how));
 }
 
-/// To the user, until the last word; how it ended.
+/// Forwards the agent's output to the user until it ends. Returns a description of how it ended.
 async fn hand_out(
     place: &WorkerLocation,
     first: EnterOutput,
@@ -125,7 +128,7 @@ async fn hand_out(
                 let WorkerLocation { worker, node } = place;
                 let why =
                     format!("the agent of node {node}, by which {worker} was reached, was lost");
-                // He may have left as well.
+                // The user may have disconnected too.
                 let _ = send.send(Err(Status::unavailable(why.clone()))).await;
                 return why;
             }
@@ -133,7 +136,8 @@ async fn hand_out(
     }
 }
 
-/// To the agent, until the user has left; one who only says no more waits for the answer.
+/// Forwards the user's input to the agent until the user disconnects. A user who only closes the
+/// input stream still waits for output.
 async fn hand_in(
     (first, mut incoming): (Option<WorkerInput>, Streaming<OpenRequest>),
     input: mpsc::Sender<Result<WorkerInput, Status>>,
@@ -143,7 +147,7 @@ async fn hand_in(
         if let Some(said) = next
             && input.send(Ok(said)).await.is_err()
         {
-            // The agent hears no more; what it said last is on its way.
+            // The agent accepts no more input, but its final output may still be in transit.
             return pending().await;
         }
         next = match incoming.message().await {

@@ -1,4 +1,4 @@
-//! Which worker is meant, and who may enter it.
+//! Resolves a target to a running worker, and authorizes access to that worker.
 
 use runyard_state::State;
 use runyard_state::entity::{Role, WorkerPhase};
@@ -8,17 +8,18 @@ use tonic::Status;
 use crate::api::names::{self, ResolvedTarget};
 use crate::auth::authorization::{self, AuthzContext};
 
-/// Workers that are named where one has to be chosen.
+/// Maximum number of workers listed in the error for an ambiguous target.
 const NAMED_MAX: usize = 5;
 
-/// A worker that runs, and where.
+/// A running worker and its node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct WorkerLocation {
     pub(super) worker: WorkerKey,
     pub(super) node: NodeName,
 }
 
-/// The only running worker of a target; `rank`: of its gang. `None`: none runs yet, but one has its place.
+/// Returns the only running worker of a target. `rank` selects a worker of a gang. Returns `None`
+/// if no worker is running yet but one has been placed.
 pub(super) fn find(
     state: &State,
     project: &ProjectName,
@@ -70,8 +71,9 @@ pub(super) fn find(
     }
 }
 
-/// Whether a user may be in a worker: he on whose behalf its run acts, who could have had his command run there as well, and
-/// operators. What is served belongs to no run.
+/// Checks that a user may enter a worker. That is allowed for operators, and for the run's owner,
+/// who could have run the same command there anyway. Replicas belong to no run and so have no
+/// owner.
 pub(super) fn check(
     state: &State,
     user: &str,
@@ -128,7 +130,7 @@ mod tests {
             env.queue(stage, Vec::new());
             let attempt = env.place(stage, nodes);
             assert_eq!(ask(&env, stage, None), Ok(String::new()), "it is being prepared");
-            // None of a gang begins before all are prepared.
+            // No worker of a gang starts until all are prepared.
             for step in [WorkerStep::Prepared { port: 0 }, WorkerStep::Running { port: 0 }] {
                 for (rank, name) in (0..).zip(nodes) {
                     let key = WorkerKey { attempt: attempt.clone(), rank };

@@ -1,4 +1,4 @@
-//! What the audit has of calls, and what nobody can do to it.
+//! Tests what the audit log records about requests, and that callers cannot abuse it.
 
 use std::time::Duration;
 
@@ -13,10 +13,10 @@ use crate::audit::{self, AuditQuery, AuditRecord};
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 impl AccessFixture {
-    /// All that was noted so far.
+    /// Returns all audit records so far.
     async fn noted(&self) -> Vec<AuditRecord> {
         let audit = &self.stage.ctx.audit;
-        // Lines are written in order: with this one all before it are there.
+        // Records are written in order, so once this marker appears all earlier ones have too.
         let request = ulid::Ulid::generate().to_string();
         let (call, result) = ("mark".to_owned(), "ok".to_owned());
         let subject = request.clone();
@@ -44,7 +44,7 @@ impl AccessFixture {
         }
     }
 
-    /// The one answer of a call that goes well.
+    /// Sends a unary request that must succeed, and returns its response.
     async fn ask<T: prost::Message + Default>(
         &self,
         call: &str,
@@ -98,7 +98,7 @@ async fn what_was_given_is_noted_and_no_secret() {
         disabled: None,
     };
     let _: User = world.ask("/runyard.v1.Fleet/SetUser", &grant(OTHER, "viewer"), &admin).await;
-    // Whoever manages one project is told of that one.
+    // An admin of one project sees only the grants in that project.
     let own = world.token(Some(Role::Admin), OWN).await;
     let bob: User = world.ask("/runyard.v1.Fleet/SetUser", &grant(OWN, "operator"), &own).await;
     let held: Vec<_> = bob.grants.iter().map(|grant| grant.project.as_str()).collect();
@@ -112,7 +112,7 @@ async fn what_was_given_is_noted_and_no_secret() {
     };
     let made: CreateTokenResponse =
         world.ask("/runyard.v1.Fleet/CreateToken", &create, &admin).await;
-    // Who finds a token pastes all of it.
+    // A person who finds a leaked token is likely to paste all of it.
     let revoke = RevokeTokenRequest { id: made.token.clone(), project: String::new() };
     let _: runyard_proto::v1::RevokeTokenResponse =
         world.ask("/runyard.v1.Fleet/RevokeToken", &revoke, &admin).await;

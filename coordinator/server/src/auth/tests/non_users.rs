@@ -1,4 +1,4 @@
-//! Rows that no user's token opens: those of newcomers, agents and peers.
+//! Tests the RPCs that no user token may call: those for joining hosts, agents and peers.
 
 use runyard_proto::agent::JoinRequest;
 use runyard_proto::peer::EnterRequest;
@@ -14,7 +14,7 @@ use super::*;
 use crate::cluster::join::PeerJoinService;
 
 impl AccessFixture {
-    /// A token to join with, as an admin makes it.
+    /// Creates a join token, as an admin would.
     async fn join_token(&self, kind: TokenKind) -> JoinToken {
         let token = JoinToken::generate(self.stage.ctx.group.authorities().shown.pin());
         let create = CreateToken {
@@ -29,7 +29,7 @@ impl AccessFixture {
         token
     }
 
-    /// The connection of a node that has joined with the key of that fingerprint.
+    /// Enrols a node with the key `fingerprint`, and returns its connection info.
     async fn node(&self, name: &str, fingerprint: Digest) -> ConnectInfo {
         let (token, node) = (self.join_token(TokenKind::AgentJoin).await, name.parse());
         let node: NodeName = node.expect("a name");
@@ -53,7 +53,7 @@ fn agent(node: NodeName, fingerprint: Digest) -> ConnectInfo {
     }
 }
 
-/// An empty message of a call, in a project if it is in one.
+/// Returns an empty request for `rule`, with `project` set if the message has that field.
 fn empty(rule: &RpcPolicy, project: &str) -> DynamicMessage {
     let mut message = DynamicMessage::new(method(rule).input());
     if message.descriptor().get_field_by_name("project").is_some() {
@@ -154,7 +154,8 @@ async fn a21_peers_are_told_that_this_is_not_their_port() {
     assert!(asked >= 4, "{asked}");
 }
 
-/// A call that was not made as an agent, though perhaps by one: only the server name `agent.runyard` asks for its certificate.
+/// Even an agent may connect without its certificate: only the server name `agent.runyard` requests
+/// one.
 #[tokio::test(flavor = "multi_thread")]
 async fn a20_an_agents_call_without_its_certificate_is_refused_whatever_token_comes_with_it() {
     let world = AccessFixture::new().await;
@@ -171,7 +172,7 @@ async fn a20_an_agents_call_without_its_certificate_is_refused_whatever_token_co
     assert!(asked >= 16, "{asked}");
 }
 
-/// A connection without a certificate, from one of some addresses.
+/// Returns a connection without a certificate from `10.0.0.{last}`.
 fn stranger(last: u8) -> ConnectInfo {
     let peer_addr = ([10, 0, 0, last], 4_711).into();
     ConnectInfo { peer_addr, identity: ClientIdentity::Anonymous, not_after_ms: None }
@@ -196,7 +197,7 @@ async fn a42_whoever_guesses_is_not_listened_to_and_others_are() {
     assert_eq!(ask(&bob, 7).await, Code::ResourceExhausted, "a guess might be right");
     assert_eq!(ask(&right, 7).await, Code::Ok, "who came from there before still does");
     assert_eq!(ask(&bob, 8).await, Code::Ok, "from elsewhere");
-    // Other doors are closed to that address, too.
+    // The address is blocked for joining and logging in, too.
     let join = JoinToken::generate(world.stage.ctx.group.authorities().shown.pin());
     let join = JoinRequest {
         token_id: join.id.as_str().to_owned(),
@@ -225,7 +226,8 @@ async fn a42_whoever_guesses_is_not_listened_to_and_others_are() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a38_calls_that_are_never_said_hold_up_nobody() {
     let world = AccessFixture::new().await;
-    // As many as one address may have here: twice as many as are worked on at once.
+    // Enough to fill one address's share of admitted requests, which is twice the number of
+    // processing permits.
     let mut unsaid = Vec::new();
     for _ in 0..1_000 {
         let body = Body::from_stream(tokio_stream::pending::<std::io::Result<Vec<u8>>>());

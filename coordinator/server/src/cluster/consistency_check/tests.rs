@@ -1,3 +1,5 @@
+//! Tests the detection of state divergence and the halting of diverged peers.
+
 use runyard_consensus::RaftRole;
 use runyard_datadir::init::init;
 use runyard_state::entity::TokenKind;
@@ -33,7 +35,7 @@ fn f11_only_a_majority_of_all_who_vote_can_say_who_is_wrong() {
         (3, vec![(1, "a"), (2, "b")], ConsistencyVerdict::Open),
         (3, vec![(1, "a"), (2, "b"), (3, "c")], ConsistencyVerdict::Open),
         (2, vec![(1, "a"), (2, "b")], ConsistencyVerdict::Open),
-        // Four and five only learn: they are judged, and have no vote.
+        // Peers 4 and 5 are learners: they are checked, but have no vote.
         (3, vec![(1, "a"), (2, "a"), (3, "a"), (4, "b"), (5, "b")], odd(&[4, 5])),
         (3, vec![(1, "a"), (2, "b"), (4, "b"), (5, "b")], ConsistencyVerdict::Open),
         (5, vec![(1, "b"), (2, "b"), (3, "a"), (4, "a"), (5, "a")], odd(&[1, 2])),
@@ -43,7 +45,7 @@ fn f11_only_a_majority_of_all_who_vote_can_say_who_is_wrong() {
     }
 }
 
-/// Changes something by whoever leads.
+/// Commits a command through whichever peer is the leader.
 async fn write(
     peers: &[(ServerContext, Option<RunningServer>)],
     id: &str,
@@ -65,14 +67,14 @@ async fn write(
     }
 }
 
-/// Three real coordinators in this process.
+/// Starts a cluster of three real coordinators in this process.
 async fn three(root: &TempDir) -> Vec<(ServerContext, Option<RunningServer>)> {
     let (first, blobs) = (root.path().join("1"), root.path().join("blobs"));
     let made = init(&first).expect("a group");
     let started = serve(&first, &blobs, "127.0.0.1").await.expect("starts");
     let addresses = [started.address.to_string()];
     let mut peers = vec![(started.ctx(), Some(started))];
-    // It begins with the newest version, unless somebody was quicker.
+    // A new cluster starts at the newest state version, unless another write gets in first.
     until("a new group", || {
         (peers[0].0.replicated.local_view().state.version == STATE_VERSION).then_some(())
     })
@@ -114,7 +116,7 @@ async fn one_goes_wrong(is_leader: bool) {
         assert!(why.contains(part), "`{part}` is missing in {why}");
     }
 
-    // The others go on, and say what became of it.
+    // The other two continue, and report the halted peer.
     drop(peers.remove(at));
     write(&peers, "two", TokenKind::AgentJoin, Digest::of(b"two")).await;
     for (ctx, _) in &peers {

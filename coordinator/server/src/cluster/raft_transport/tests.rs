@@ -1,3 +1,5 @@
+//! Tests how the Raft transport detects exited peers and retries after a restart.
+
 use std::pin::pin;
 use std::time::SystemTime;
 
@@ -18,7 +20,7 @@ async fn f1_a_peer_whose_port_is_closed_a_moment_after_its_connections_is_known_
     let (links, _dir) = links();
     let port = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
     links.book().note(2, &port.local_addr().expect("its address").to_string());
-    // On this one thread, the port is closed before any clock is looked at again.
+    // The test is single-threaded, so the port closes before any timer fires.
     let ends = async move { drop(port.accept().await) };
     tokio::join!(biased; ends, links.look_after(2));
     assert!(links.is_gone(2));
@@ -29,7 +31,7 @@ async fn what_waited_for_a_peer_that_has_started_again_is_sent_and_not_given_up(
     let (links, _dir) = links();
     let (send, queue) = mpsc::channel(QUEUE_MAX);
     let mut keep = pin!(links.clone().keep(2, RaftLane::Pulse, queue));
-    // It is not known where that one is: each try takes one, and fails at once.
+    // The peer's address is unknown, so each attempt consumes one message and fails immediately.
     (0..3).for_each(|_| send.try_send(Vec::new()).expect("there is room"));
     let waiting = || send.max_capacity() - send.capacity();
     assert!(poll!(&mut keep).is_pending());

@@ -1,3 +1,5 @@
+//! Tests that a snapshot transfer resumes after repeated disconnects.
+
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,22 +16,23 @@ use tokio::net::{TcpListener, TcpStream};
 use crate::cluster::join::join;
 use crate::cluster::testing::{serve, until};
 
-/// A connection is cut when so many bytes have come by it.
+/// The proxy cuts a connection after this many bytes.
 const CUT_AFTER: u64 = 1 << 20;
-/// Those that are cut; later ones are left in peace.
+/// Number of connections to cut. Later ones are left alone.
 const CUTS: u64 = 5;
-/// What the state has at least: so many tokens with notes of this size.
+/// The state holds at least `TOKENS` tokens with notes of `NOTE` bytes each.
 const TOKENS: usize = 12;
 const NOTE: usize = 600_000;
 
-/// What has passed a door to another coordinator's port.
+/// Traffic counters of the proxy in front of a coordinator's peer port.
 #[derive(Debug, Default)]
 struct ProxyCounters {
     bytes: AtomicU64,
     cuts: AtomicU64,
 }
 
-/// Carries one connection to `to`. What it has let through arrives, as over a network that breaks.
+/// Proxies one connection to `to`, cutting it like a failing network. Bytes forwarded before the
+/// cut still arrive.
 async fn carry(
     caller: TcpStream,
     to: SocketAddr,
@@ -60,7 +63,7 @@ async fn carry(
     }
 }
 
-/// Text of that size, of which no two are alike.
+/// Returns a distinct text of `NOTE` bytes for each `number`.
 fn note(number: usize) -> String {
     let digests = (0..NOTE / 64).map(|part| Digest::of(format!("{number} {part}").as_bytes()));
     digests.map(|digest| digest.to_string()).collect()
@@ -71,7 +74,7 @@ async fn f19_a_snapshot_whose_way_is_cut_again_and_again_comes_once() {
     let root = tempfile::tempdir().expect("a folder");
     let (home, blobs) = (root.path().join("1"), root.path().join("blobs"));
     let made = init(&home).expect("a group");
-    // Others find it at an address where there is only the door.
+    // The coordinator advertises an address at which only the proxy listens.
     let first = serve(&home, &blobs, "127.0.0.2").await.expect("starts");
     let behind = first.peer_address.expect("it answers others");
     let door = TcpListener::bind(("127.0.0.2", behind.port())).await.expect("a port");
@@ -110,7 +113,7 @@ async fn f19_a_snapshot_whose_way_is_cut_again_and_again_comes_once() {
     .await;
 
     assert_eq!(passed.cuts.load(Ordering::Relaxed), CUTS);
-    // From its beginning each time, it would have been half as much again at least.
+    // Restarting from the beginning each time would have transferred at least 50% more.
     let (came, state) = (passed.bytes.load(Ordering::Relaxed), (TOKENS * NOTE) as u64);
     assert!((state..state * 5 / 4).contains(&came), "{came} bytes came for {state}");
 }

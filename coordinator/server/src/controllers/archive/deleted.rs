@@ -1,4 +1,4 @@
-//! Archives that still have something of deleted runs.
+//! Purges deleted runs from archives by rewriting them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,10 +15,11 @@ use super::RETRY_INTERVAL;
 use crate::controllers::context::ControllerContext;
 use crate::grpc_status;
 
-/// After the last deletion: others may follow, and each time the log is read from where the oldest of them began.
+/// Delay after the last deletion, to batch further ones. Each rewrite reads the archive from the
+/// start of the oldest deleted run.
 const REST: Duration = Duration::from_secs(10);
 
-/// Has the archives written anew whose time has come, and says when to look again.
+/// Rewrites the archives that are due. Returns the delay until the next check, if one is needed.
 pub(super) async fn drop_all(
     ctx: &ControllerContext,
     state: &Arc<State>,
@@ -36,7 +37,8 @@ pub(super) async fn drop_all(
     Ok(again)
 }
 
-/// When to try again, if it is not done.
+/// Rewrites one project's archive without its deleted runs. Returns a retry delay if that did not
+/// succeed.
 async fn drop_from(
     ctx: &ControllerContext,
     state: &Arc<State>,
@@ -63,7 +65,7 @@ async fn drop_from(
             tracing::info!(%project, runs = deleted.runs, "deleted runs left the archive");
             Ok(None)
         }
-        // It has grown meanwhile.
+        // The archive has grown in the meantime.
         Err(ProposalError::Refused(_)) => Ok(Some(RETRY_INTERVAL)),
         Err(denied) => Err(grpc_status::status(denied)),
     }

@@ -1,4 +1,5 @@
-//! The child process that judges a gate's rows: bytes in, a decision record out, under limits.
+//! The child process that computes a gate's statistics under resource limits. It reads a job from
+//! stdin and writes a decision record to stdout.
 
 use std::io::{Read as _, Write as _};
 use std::path::Path;
@@ -17,16 +18,16 @@ use runyard_types::{decode, encode};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-/// How long the statistics may take.
+/// Wall-clock timeout for the child.
 const CHILD_TIMEOUT: Duration = Duration::from_secs(300);
-/// Address space, in bytes.
+/// Address space limit, in bytes.
 const MEMORY_BYTES_MAX: u64 = 4 << 30;
-/// CPU time, in seconds.
+/// CPU time limit, in seconds.
 const CPU_SECONDS_MAX: u64 = 240;
-/// Input, in bytes.
+/// Maximum input size, in bytes.
 const INPUT_BYTES_MAX: u64 = 600 << 20;
 
-/// What is to be judged.
+/// The child's input: a gate's rule and the rows to evaluate.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct GateJob {
     pub(crate) rule: GateJobRule,
@@ -34,16 +35,16 @@ pub(crate) struct GateJob {
     pub(crate) error_rows: String,
     pub(crate) missing_at_most: Option<f64>,
     pub(crate) candidate: GateSideInput,
-    /// `None` without a champion; the reason where it could not be evaluated.
+    /// `None` if there is no champion; `Err` with the reason if it could not be evaluated.
     pub(crate) champion: Option<Result<GateSideInput, String>>,
     pub(crate) seed: u64,
     pub(crate) set_uses: u32,
 }
 
-/// Results files by their names.
+/// Result files, as pairs of name and contents.
 pub(crate) type ResultFiles = Vec<(String, Vec<u8>)>;
 
-/// One model's rows.
+/// The result rows of one model, either the candidate or the champion.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct GateSideInput {
     pub(crate) label: String,
@@ -52,7 +53,7 @@ pub(crate) struct GateSideInput {
     pub(crate) files: ResultFiles,
 }
 
-/// The gate's keys.
+/// The gate's settings from the pipeline file.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct GateJobRule {
     pub(crate) checks: Vec<GateJobCheck>,
@@ -61,7 +62,7 @@ pub(crate) struct GateJobRule {
     pub(crate) stored: bool,
 }
 
-/// A check's keys.
+/// One check's settings from the pipeline file.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct GateJobCheck {
     pub(crate) name: String,
@@ -77,7 +78,7 @@ pub(crate) struct GateJobCheck {
     pub(crate) warn: bool,
 }
 
-/// What was decided.
+/// The child's output: the decision record, verdict and summary.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct GateJobResult {
     pub(crate) record: Vec<u8>,
@@ -120,7 +121,8 @@ impl GateJobRule {
     }
 }
 
-/// Runs the statistics in a child process with limits of its own: rows are a user's data.
+/// Runs the statistics in a child process with its own resource limits, because the rows are
+/// untrusted user data.
 pub(super) async fn ask(program: &Path, job: Box<GateJob>) -> Result<GateJobResult, String> {
     let mut child = tokio::process::Command::new(program)
         .arg("__gate")
@@ -136,7 +138,7 @@ pub(super) async fn ask(program: &Path, job: Box<GateJob>) -> Result<GateJobResu
         return Err("the gate's process has no pipes".to_owned());
     };
     let input = encode(&job);
-    // Its child has the rows, for minutes perhaps.
+    // Free the rows now; the child may run for minutes.
     drop(job);
     let talk = async {
         let write = async move {
@@ -165,9 +167,9 @@ pub(super) async fn ask(program: &Path, job: Box<GateJob>) -> Result<GateJobResu
         .map_err(|error| error.to_string())?
 }
 
-/// The body of the child process; its exit code.
+/// Entry point of the gate's child process. Returns the exit code.
 pub fn gate_child_main() -> i32 {
-    // A limit that cannot be set is no reason not to judge: the parent still has its clock.
+    // Continue even if a limit cannot be set: the parent still enforces its timeout.
     let _ = setrlimit(Resource::RLIMIT_AS, MEMORY_BYTES_MAX, MEMORY_BYTES_MAX);
     let _ = setrlimit(Resource::RLIMIT_CPU, CPU_SECONDS_MAX, CPU_SECONDS_MAX);
     let _ = setrlimit(Resource::RLIMIT_CORE, 0, 0);
@@ -269,8 +271,10 @@ fn spec(rule: &GateJobRule) -> Result<GateSpec, String> {
     })
 }
 
-/// Why, in a line, for lists and events. One broken condition is enough to fail. A pass needed all of them, of which what was
-/// found beside the champion says the most, and then a bound of the check's own.
+/// Returns a one-line explanation of the verdict, for lists and events.
+///
+/// One failed condition is enough to explain a failure. A pass needs all conditions, so it shows
+/// the most informative ones: the comparison with the champion, then an absolute bound.
 fn summary(record: &DecisionRecord) -> String {
     let decisive: Vec<(&CheckRecord, &ConditionRecord)> = record
         .checks
@@ -290,7 +294,7 @@ fn summary(record: &DecisionRecord) -> String {
         Verdict::Fail | Verdict::Inconclusive | Verdict::CannotTest => [decisive.first(), None],
     };
     let told = told.into_iter().flatten().map(|(check, condition)| {
-        // Under `by` the figures are those of some examples, and not of all.
+        // With `by`, the figures cover only one slice of the examples, so name it.
         let slice =
             condition.slice.as_ref().map_or_else(String::new, |slice| format!(" [{slice}]"));
         format!("{}{slice}: {}", check.name, condition.reason)
@@ -308,7 +312,7 @@ mod tests {
 
     use super::*;
 
-    /// A model that got each `nth` of 899 examples wrong.
+    /// Returns the rows of a model that gets every `nth` of 899 examples wrong.
     fn side(label: &str, nth: usize) -> GateSideInput {
         let row = |i: usize| {
             let predicted = if i.is_multiple_of(nth) { 99 } else { i % 10 };
@@ -324,7 +328,8 @@ mod tests {
         }
     }
 
-    /// Only warns below 99 %, and decides by 80 % and two points less than the champion.
+    /// Returns the verdict and summary of a gate that warns below 99%, and requires 80% and at most
+    /// two points less than the champion.
     fn told(
         candidate: GateSideInput,
         champion: Option<GateSideInput>,

@@ -1,4 +1,5 @@
-//! The rows by which a champion was let pass, for gates that accept them though the test may be another by now.
+//! Loads the rows with which a champion passed its own gate, for gates with `stored: allow`. The
+//! evaluation may have changed since.
 
 use std::sync::Arc;
 
@@ -16,10 +17,11 @@ use super::child_process::ResultFiles;
 use super::rows;
 use crate::controllers::context::ControllerContext;
 
-/// The view with the run whose gate judged the champion, where a gate takes its rows and it has left the state.
+/// Returns a view that includes the run whose gate evaluated the champion, loading it from the
+/// archive if `gate` accepts stored rows and the run has been archived.
 ///
 /// # Errors
-/// While it is not known where the archive has that run.
+/// Fails while the run's position in the archive is not known yet.
 pub(super) async fn with_judge(
     ctx: &ControllerContext,
     view: &Arc<StateView>,
@@ -31,7 +33,7 @@ pub(super) async fn with_judge(
     };
     match load_archived(&ctx.history_context(), project.as_str(), &run.to_string()).await {
         Ok(replicated) => Ok(replicated.local_view()),
-        // It won't come back: the champion is judged anew.
+        // The run is lost for good, so the champion will be evaluated again.
         Err(status) if status.code() == Code::DataLoss => Ok(Arc::clone(view)),
         Err(status) => Err(status),
     }
@@ -43,8 +45,8 @@ fn archived_judge<'a>(state: &'a State, project: &ProjectName, gate: &Gate) -> O
     state.is_archived(project, run).then_some(run)
 }
 
-/// The evaluation key and rows that the model's own gate judged; `None` where they are not there any more, or no gate
-/// has judged it.
+/// Returns the evaluation key and rows that the model's own gate evaluated. Returns `None` if they
+/// are gone or no gate evaluated the model.
 pub(super) fn stored(
     ctx: &ControllerContext,
     state: &State,
@@ -82,7 +84,7 @@ mod tests {
 
     const STORED: &str = "{ model: digits@1, stored: allow }";
 
-    /// With a model whose version was judged by this gate.
+    /// Adds a model whose version was evaluated by `gate`.
     fn judged_by(gate: &str, state: &mut State) {
         let mut env = StateFixture::new();
         env.model();

@@ -1,5 +1,5 @@
-//! Which image a stage's tag names. It is looked up once for each run: later stages and attempts have the same, and the
-//! content key goes by it.
+//! Resolves a stage's image tag to a digest. A tag is resolved once per run, so later stages and
+//! attempts get the same image. The digest is part of the content key.
 
 use runyard_leader::content_key;
 use runyard_leader::scheduling::demands::demand;
@@ -14,7 +14,8 @@ use super::previous_inputs::CacheKeyHistory;
 use crate::agents::input_lookup::{FingerprintSubject, LookupStatus};
 use crate::controllers::context::ControllerContext;
 
-/// The image that a task is to have, among its inputs; with it, what is known of it. An error says why nobody can tell.
+/// Returns the task's image as a resolved input, with the status of its digest. On error, returns
+/// the reason why the lookup failed.
 pub(super) fn resolve(
     ctx: &ControllerContext,
     latest: &mut CacheKeyHistory,
@@ -59,7 +60,7 @@ pub(super) fn resolve(
     }
 }
 
-/// What another stage of the run has got for the same name.
+/// Returns the image that another stage of the run has already resolved for the same name.
 fn of_run<'a>(
     state: &'a State,
     run: &Run,
@@ -69,7 +70,7 @@ fn of_run<'a>(
     let name = image.to_string();
     let wanted = task.resources.constraints.as_ref().and_then(|constraints| constraints.arch);
     let stages = run.pipeline.stages.iter().filter(|stage| stage.image.as_ref() == Some(image));
-    // All tasks of a stage have the same.
+    // All tasks of a stage have the same image, so check only the first.
     let mut tasks =
         stages.filter_map(|stage| state.stage_tasks(&run.project, &run.name, &stage.name).next());
     tasks.find_map(|task| {
@@ -82,11 +83,12 @@ fn of_run<'a>(
     })
 }
 
-/// An image that was built on nodes must be the same on all that could run the task.
+/// Returns the lookup demand for a locally built image, which must be identical on every node that
+/// could run the task.
 fn where_it_runs(run: &Run, task: &Task) -> Demand {
     let stage = task.stage.as_ref().and_then(|name| run.pipeline.stage(name.as_str()));
     let inputs = stage.iter().flat_map(|stage| stage.inputs.values());
-    // Its inputs are not in the state yet.
+    // The task's inputs are not in the state yet, so take the mounts from the stage.
     let mounts = inputs.filter_map(|input| match &input.source {
         Source::Mount { path, .. } => Some(path.clone()),
         Source::Output { .. } | Source::File(_) | Source::Model(_) => None,
@@ -94,10 +96,12 @@ fn where_it_runs(run: &Run, task: &Task) -> Demand {
     Demand { mounts: mounts.collect(), container: true, ..demand(task) }
 }
 
-/// Any node with podman or docker can ask the registry, whatever else the task needs.
+/// Returns the lookup demand for a registry image. Any node with podman or docker can query the
+/// registry, regardless of the task's other requirements.
 fn anywhere(task: &Task) -> Demand {
     let mut resources = Resources { cpu: CpuMilli(0), ..Resources::default() };
-    // A tag may name an image for each architecture: asked is a node of one that the stage can have.
+    // A tag may name a different image per architecture, so ask a node with an architecture that
+    // the stage allows.
     resources.constraints.clone_from(&task.resources.constraints);
     Demand { container: true, lasts_ms: Some(0), ..Demand::new(task.key.clone(), resources) }
 }

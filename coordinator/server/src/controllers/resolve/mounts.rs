@@ -1,4 +1,4 @@
-//! What is known of the mounts that a task reads when it is decided whether equal work was done.
+//! Determines the fingerprints of a task's mounts for the cache lookup.
 
 use runyard_leader::scheduling::demands::demand;
 use runyard_scheduler::Demand;
@@ -9,30 +9,31 @@ use super::previous_inputs::CacheKeyHistory;
 use crate::agents::input_lookup::{FingerprintSubject, LookupStatus};
 use crate::controllers::context::ControllerContext;
 
-/// By what a mount is judged.
+/// The source of mount fingerprints.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum MountPolicy {
-    /// By what an agent finds there now.
+    /// Ask an agent for the current fingerprint.
     Surveyed,
-    /// As if it held what it did when the task ran last: for a plan, which has nobody look.
+    /// Assume that the mount is unchanged since the task last ran. Used for plans, which do not
+    /// query agents.
     AsBefore,
 }
 
-/// What is known of all of a task's mounts, or of its image.
+/// The combined fingerprint status of a task's mounts, or that of its image.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum FingerprintStatus {
-    /// What they hold; there may be none.
+    /// All fingerprints are known, or there are none to find.
     Known,
-    /// What they held before: their names.
+    /// The previous fingerprints are assumed. Holds the names of those inputs.
     Assumed(String),
-    /// An agent looks into one of them.
+    /// A lookup is in progress.
     Underway,
-    /// Nobody can tell what one of them holds: why the task runs, in words for its user.
+    /// A fingerprint cannot be determined. Holds the reason why the task runs, for the user.
     Unknown(String),
 }
 
 impl FingerprintStatus {
-    /// What is known of both.
+    /// Combines two statuses into the less certain one.
     pub(crate) fn and(self, other: Self) -> Self {
         match (self, other) {
             (Self::Known, one) | (one, Self::Known) => one,
@@ -44,7 +45,7 @@ impl FingerprintStatus {
 }
 
 impl MountPolicy {
-    /// Notes in the inputs what their mounts hold.
+    /// Fills in the fingerprints of the mounts in `inputs`, and returns their combined status.
     pub(super) fn fill(
         self,
         ctx: &ControllerContext,
@@ -68,7 +69,8 @@ impl MountPolicy {
             };
             let found = match one {
                 Ok(found) => found,
-                // All are asked for at once; one of which nobody can tell makes the others no matter.
+                // Continue so that all lookups start at once. One unknown fingerprint overrides the
+                // others' status.
                 Err(why) => {
                     if !matches!(held, FingerprintStatus::Unknown(_)) {
                         held = why;
@@ -94,7 +96,7 @@ impl MountPolicy {
     }
 }
 
-/// `paths`: all that the task reads of its host.
+/// Looks up the current fingerprint of `mount`. `paths` lists all host paths that the task reads.
 fn surveyed(
     ctx: &ControllerContext,
     task: &Task,
@@ -105,7 +107,7 @@ fn surveyed(
         return Err(FingerprintStatus::Unknown("only stages read mounts".to_owned()));
     };
     let stage = (task.key.project.clone(), run.clone(), stage.clone());
-    // Its inputs are not in the state yet.
+    // The task's inputs are not in the state yet, so pass the mounts explicitly.
     let demand = || Demand { mounts: paths.to_vec(), ..demand(task) };
     match ctx.surveys.look(&stage, mount, demand) {
         LookupStatus::Found(found) => Ok(found.digest),

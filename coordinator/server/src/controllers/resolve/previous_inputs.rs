@@ -1,7 +1,7 @@
-//! With what the tasks of a stage ran before, to say what has changed since.
+//! Stores the cache key inputs with which each task last ran, to explain cache misses.
 //!
-//! The tasks of a matrix differ in little: so some dozens of them share an object of the store, with what is common to them
-//! kept once.
+//! The tasks of a matrix differ only slightly, so several dozen share one store object that holds
+//! their common inputs once.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -12,25 +12,26 @@ use serde::{Deserialize, Serialize};
 
 use crate::controllers::context::ControllerContext;
 
-/// Tasks that share an object.
+/// Number of tasks per store object.
 const TASKS: u32 = 64;
 
-/// What is known of earlier runs, loaded as it is asked for, and kept by [`CacheKeyHistory::store`].
+/// The cache key inputs of earlier runs. Loaded on demand and persisted by
+/// [`CacheKeyHistory::store`].
 #[derive(Debug, Default)]
 pub(crate) struct CacheKeyHistory {
     known: BTreeMap<(ProjectName, Digest), (StoredKeyInputs, bool)>,
 }
 
-/// What is kept of some tasks.
+/// The stored cache key inputs of up to `TASKS` tasks.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct StoredKeyInputs {
     common: CacheKeyInputs,
-    /// How each differs from that; `None`: it lacks the component.
+    /// Each task's differences from `common`. `None` means that the task lacks that component.
     tasks: BTreeMap<u32, BTreeMap<String, Option<String>>>,
 }
 
 impl CacheKeyHistory {
-    /// The components with which the task ran before.
+    /// Returns the cache key inputs with which the task last ran.
     pub(crate) fn get(
         &mut self,
         ctx: &ControllerContext,
@@ -39,7 +40,7 @@ impl CacheKeyHistory {
         self.load(ctx, task).0.get(place(task).1)
     }
 
-    /// Notes the components with which the task is about to run.
+    /// Records the cache key inputs with which the task is about to run.
     pub(crate) fn set(
         &mut self,
         ctx: &ControllerContext,
@@ -55,7 +56,7 @@ impl CacheKeyHistory {
         kept.set(place(task).1, components);
     }
 
-    /// Puts what was noted into the store. What can't be kept costs a reason, nothing more.
+    /// Writes the changes to the store. A failure only loses the explanation of a later cache miss.
     pub(crate) fn store(self, ctx: &ControllerContext) {
         for ((project, key), (kept, _)) in
             self.known.into_iter().filter(|(_, (_, changed))| *changed)
@@ -96,7 +97,7 @@ impl StoredKeyInputs {
         self.tasks.insert(task, differs.collect());
     }
 
-    /// From now on these are what is common: as a rule they differ least from those that follow.
+    /// Makes `common` the new baseline, which usually differs least from the tasks that follow.
     fn rebase(&mut self, common: &CacheKeyInputs) {
         let before = self.clone();
         self.common = common.clone();
@@ -108,13 +109,13 @@ impl StoredKeyInputs {
     }
 }
 
-/// The bytes of an object: long lists of files are too large for one, unless they are compressed.
+/// Encodes and compresses an object. Long file lists would exceed the size limit uncompressed.
 fn pack(kept: &StoredKeyInputs) -> Vec<u8> {
     let plain = encode(kept);
     zstd::encode_all(plain.as_slice(), zstd::DEFAULT_COMPRESSION_LEVEL).unwrap_or(plain)
 }
 
-/// Reads what [`pack`] wrote, or an earlier version, which compressed nothing.
+/// Decodes what [`pack`] wrote, or the uncompressed format of earlier versions.
 fn unpack(bytes: &[u8]) -> Option<StoredKeyInputs> {
     let plain = match bytes.starts_with(&zstd::zstd_safe::MAGICNUMBER.to_le_bytes()) {
         true => Cow::Owned(zstd::decode_all(bytes).ok()?),
@@ -123,7 +124,8 @@ fn unpack(bytes: &[u8]) -> Option<StoredKeyInputs> {
     decode("the latest components", &plain).ok()
 }
 
-/// Under which key a task's are kept, whatever its run, and its place there.
+/// Returns the task's store key, which is the same for every run of its pipeline, and its index
+/// within that object.
 fn place(task: &TaskKey) -> (Digest, u32) {
     let index = task.index.unwrap_or(0);
     let name = match &task.parent {
@@ -141,7 +143,7 @@ mod tests {
 
     use super::*;
 
-    /// Those of a repository with so many files, in packages of a hundred.
+    /// Returns the cache key inputs of a repository with `files` files, in packages of a hundred.
     fn repository(files: usize) -> CacheKeyInputs {
         let file = |n: usize| {
             let hash = Digest::of(&n.to_le_bytes()).to_string();
@@ -198,7 +200,7 @@ mod tests {
         assert_eq!(read.get(3), Some(of("3")));
         assert_eq!(read.get(7), Some(components(&[("seed", "7"), ("file", "new")])));
         assert_eq!(read.get(TASKS), None);
-        // The code changed, and one of them runs anew: the others are as they were.
+        // The code changes and one task runs again. The others' inputs are unaffected.
         let mut next = read;
         next.rebase(&components(&[("code", "y"), ("seed", "5")]));
         next.set(5, &components(&[("code", "y"), ("seed", "5")]));

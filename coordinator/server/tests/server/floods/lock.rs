@@ -1,17 +1,17 @@
-//! One flood at a time, whether the tests are threads of one process or processes of their own.
+//! A file lock that runs flood tests one at a time, whether they are threads or separate processes.
 
 use std::fs::File;
 use std::path::Path;
 
 use nix::fcntl::{Flock, FlockArg};
 
-/// While this lives, no other flood begins. The kernel gives it back for one that was killed.
+/// Holds the lock until dropped. The kernel releases it if the process is killed.
 pub(crate) struct Alone {
     _lock: Flock<File>,
 }
 
 impl Alone {
-    /// Waits until no other flood is under way.
+    /// Waits until no other flood test is running.
     pub(crate) async fn wait() -> Self {
         let take = || {
             let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join("floods.lock");

@@ -1,5 +1,7 @@
-//! Which stages equal work has done before: the submission is made in a copy of the state, and resolved
-//! there by the same code that resolves real ones. Nothing of it is proposed or kept.
+//! Predicts which stages of a submission would be restored from the cache.
+//!
+//! The submission is applied to a copy of the state and resolved by the same code as a real one.
+//! Nothing is proposed or persisted.
 
 use std::collections::BTreeMap;
 
@@ -17,22 +19,22 @@ use crate::context::ServerContext;
 use crate::controllers::resolve::dry_run;
 use crate::grpc_status::refused;
 
-/// What is foreseen of a submission.
+/// The predicted cache results of a submission.
 #[derive(Debug, Default)]
 pub(crate) struct CachePrediction {
     pub(crate) stages: BTreeMap<StageName, StagePrediction>,
     pub(crate) warnings: Vec<String>,
 }
 
-/// What is foreseen of a stage.
+/// The predicted cache result of a stage.
 #[derive(Debug, Default)]
 pub(crate) struct StagePrediction {
-    /// All its tasks would be restored.
+    /// Whether all of the stage's tasks would be restored from the cache.
     pub(crate) cached: bool,
     pub(crate) reason: String,
 }
 
-/// The tasks of one stage by what becomes of them, with the first one's reason.
+/// The number of a stage's tasks with each resolution, and the reason of the first of them.
 #[derive(Debug, Default)]
 struct StageOutcomeCounts {
     restored: (u32, String),
@@ -63,14 +65,15 @@ pub(crate) fn predict(
         Ok(CommandReply::Run { name, .. }) => name,
         Ok(_) => return Err(Status::internal("the plan was answered oddly")),
         Err(refusal) => {
-            // It is no error of the file: said, and the rest of the plan goes on without it.
+            // The pipeline file is not at fault, so warn and continue the plan without cache
+            // predictions.
             let status = refused(&refusal);
             let warning = format!("it would be refused now: {}", status.message());
             return Ok(CachePrediction { warnings: vec![warning], ..CachePrediction::default() });
         }
     };
     let mut tallies: BTreeMap<StageName, StageOutcomeCounts> = BTreeMap::new();
-    // Each round settles a stage at least, or is the last.
+    // Each round resolves at least one stage, or is the last.
     for _ in 0..=checked.pipeline.stages.len() {
         let Some(run) = state.run(&checked.project, &name).cloned() else { break };
         let items = dry_run(&ctx.controller_context(), &state, &run, &checked.code_files);
@@ -112,7 +115,7 @@ fn stage_of(task: &TaskKey) -> Option<&StageName> {
     }
 }
 
-/// Why nothing can be said of a stage yet.
+/// Explains why a stage's result cannot be predicted yet.
 fn open(run: &Run, stage: &StageName) -> String {
     let Some(stage) = run.pipeline.stage(stage.as_str()) else { return String::new() };
     let needs: Vec<String> = stage
@@ -127,7 +130,7 @@ fn open(run: &Run, stage: &StageName) -> String {
     }
 }
 
-/// The copy of the state, moved on.
+/// Applies commands to the copy of the state.
 struct DryRun {
     index: u64,
 }

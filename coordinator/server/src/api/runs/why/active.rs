@@ -1,4 +1,4 @@
-//! Where a task is whose attempt lives: on which nodes, and whether these are heard.
+//! Explains an active task: which nodes it is on, and whether they are reachable.
 
 use runyard_leader::liveness::replaceable_at;
 use runyard_leader::node_timeouts::NodeTimeouts;
@@ -65,7 +65,8 @@ pub(super) fn tell(
     answer.next = format!("runyard logs {}", task.key);
 }
 
-/// How far the revision is that a deploy stage waits for: the replica that holds it up is explained as any task.
+/// Explains the progress of the revision that a deploy stage is waiting for. The replica that holds
+/// it up is explained like any other task.
 fn rollout(
     state: &State,
     timeouts: NodeTimeouts,
@@ -95,7 +96,7 @@ fn rollout(
     );
 }
 
-/// What is known of a worker on a node that is not heard, and what will become of it.
+/// Describes a worker on an unreachable node, and what will happen to it.
 fn unheard(
     state: &State,
     timeouts: NodeTimeouts,
@@ -139,7 +140,7 @@ fn unheard(
             let wanted = retry.on.contains(&runyard_pipeline::RetryOn::Error);
             wanted && task.errors < retry.max
         }
-        // A replica is started again as long as its revision should serve.
+        // A replica is restarted for as long as its revision should serve.
         Parent::Revision { .. } => true,
     };
     let (fate, later) = match again {
@@ -184,7 +185,7 @@ fn heard(attempt: &Attempt) -> String {
     }
 }
 
-/// Of a gang, which node the others do not reach, or it them.
+/// For a gang, describes a node that has no connectivity to or from the others.
 fn apart(state: &State, task: &Task, attempt: &Attempt) -> Option<String> {
     if attempt.workers.len() < 2 {
         return None;
@@ -195,7 +196,7 @@ fn apart(state: &State, task: &Task, attempt: &Attempt) -> Option<String> {
     })
 }
 
-/// The nodes of an attempt, each once, in the order of its workers.
+/// Returns the distinct nodes of an attempt, in worker order.
 fn attempt_nodes(attempt: &Attempt) -> Vec<String> {
     let mut nodes: Vec<String> = Vec::new();
     for worker in &attempt.workers {

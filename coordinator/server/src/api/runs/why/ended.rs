@@ -1,4 +1,4 @@
-//! How a task ended: the reason that decided it, the exit, and where to read on.
+//! Explains a finished task: the reason for its outcome, its exit status, and where to look next.
 
 use runyard_proto::v1::WhyResponse;
 use runyard_state::State;
@@ -7,8 +7,8 @@ use runyard_types::{AttemptKey, ExitReport, Parent, WorkerKey};
 
 use super::wedged;
 
-/// Of tasks that have all ended, the one that the others' ends follow from: the first that failed, else
-/// the first that was cancelled, else the last.
+/// Returns the task that determined the outcome of these finished tasks: the first to fail, else
+/// the first to be cancelled, else the last.
 pub(super) fn decisive<'a, 'b>(tasks: &'b [&'a Task]) -> Option<&'b &'a Task> {
     let first = |wanted: &[TaskState]| {
         tasks
@@ -27,7 +27,7 @@ pub(super) fn tell(state: &State, task: &Task, answer: &mut WhyResponse) {
         Parent::Revision { .. } => None,
     };
     answer.sentence = sentence(state, task);
-    // Its result did not wait for that, and what it has goes to nobody else.
+    // The task finished without waiting for its wedged worker, whose resources remain unavailable.
     if let Some(stuck) = task.attempts.iter().find_map(|attempt| wedged(state, task, attempt)) {
         answer.sentence.push_str(&format!("\n{stuck}"));
     }
@@ -47,7 +47,7 @@ pub(super) fn tell(state: &State, task: &Task, answer: &mut WhyResponse) {
     if !failed {
         return;
     }
-    // A deploy stage has no log of its own: its servers' tell why they did not start.
+    // A deploy stage has no log of its own. Its replicas' logs show why they did not start.
     let replicas = state.replicas_of(task);
     let server = decisive(&replicas).copied().filter(|_| task.attempts.is_empty());
     let told = server.unwrap_or(task);
@@ -57,7 +57,8 @@ pub(super) fn tell(state: &State, task: &Task, answer: &mut WhyResponse) {
     }
 }
 
-/// The worker whose log tells why: where none is known to have decided the end, the first is as good as any.
+/// Returns the worker whose log explains the outcome. Defaults to the first if the decisive worker
+/// is unknown.
 fn decisive_worker(task: &Task, attempt: &Attempt) -> WorkerKey {
     WorkerKey {
         attempt: AttemptKey { task: task.key.clone(), number: attempt.number },
@@ -89,7 +90,7 @@ fn sentence(state: &State, task: &Task) -> String {
     let mut told = word.to_owned();
     let reason = match task.state {
         TaskState::Succeeded if task.cached => &task.cache_reason,
-        // Of a run that was cancelled, each task was because the run was.
+        // A task that was cancelled with its run has the run's reason.
         TaskState::Cancelled if task.reason.is_empty() => {
             return match cancelled(state, task) {
                 Some(reason) if !reason.is_empty() => format!("{told}: {reason}"),
@@ -113,7 +114,7 @@ fn cancelled(state: &State, task: &Task) -> Option<String> {
     state.run(&task.key.project, task.key.run()?)?.cancelled.clone()
 }
 
-/// `attempt 2 of 2, on gpu-01: exit code 3 after 12 s`.
+/// Describes the last attempt, such as `attempt 2 of 2, on gpu-01: exit code 3 after 12 s`.
 fn last_attempt(task: &Task, attempt: &Attempt) -> String {
     let nodes: Vec<String> = attempt.workers.iter().map(|worker| worker.node.to_string()).collect();
     let count = task.newest();
@@ -126,7 +127,8 @@ fn last_attempt(task: &Task, attempt: &Attempt) -> String {
         Some(_) => "no exit was reported".to_owned(),
         None => "it never started".to_owned(),
     });
-    // The process's own times: the coordinator hears of start and end together, where they are close.
+    // Use the process's own times, because the start and end of a short attempt reach the
+    // coordinator together.
     let ran = attempt.exit.as_ref().map(|exit| exit.ended_at.since(exit.started_at));
     let took = match ran {
         Some(ran) if ran.0 > 0 => format!(" after {ran}"),
