@@ -1,4 +1,5 @@
-//! Checks of devices between jobs: each is a process that is killed when it takes too long, or when a worker comes.
+//! Runs GPU self-tests between jobs. Each test is a child process that is killed on timeout, or
+//! when a worker is assigned the device.
 
 use std::io::Read as _;
 use std::os::unix::process::CommandExt as _;
@@ -12,33 +13,36 @@ use runyard_types::{ByteSize, TimestampMs};
 use crate::health::Symptom;
 use crate::self_test::{SelfTestResult, VERB};
 
-/// One takes a second or two; a driver that is asleep wakes first.
+/// Timeout for a self-test. A test normally takes a second or two, but an idle driver has to wake
+/// up first.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(60);
-/// Between two looks at it: so long it holds up a worker at most.
+/// How often the test process is polled. This bounds how long a test delays a worker.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// Who was killed and is still there after so long hangs in the driver.
+/// A killed process that has not exited after this long is stuck in the driver.
 const KILL_TIMEOUT: Duration = Duration::from_secs(2);
-/// Less than one lane of PCIe 3 carries, in bytes a second.
+/// Copy bandwidth, in bytes per second, below which a device counts as slow. This is less than one
+/// PCIe 3 lane.
 const SLOW: u64 = 900_000_000;
 
-/// What a check of a device has shown.
+/// The result of a device's self-test.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DeviceCheck {
     pub at: TimestampMs,
-    /// Whether it computed and copied right; `None`: it could not be checked, which says nothing of it.
+    /// Whether the device computed and copied correctly. `None` if the test could not run, which
+    /// implies nothing about the device.
     pub passed: Option<bool>,
-    /// What was found, for people.
+    /// Human-readable description of the result.
     pub found: String,
-    /// What it copies from the host's memory in a second.
+    /// Host-to-device copy bandwidth per second.
     pub copied: Option<ByteSize>,
 }
 
-/// Starts checks.
+/// Spawns and supervises self-test processes.
 #[derive(Debug)]
 pub(crate) struct DeviceChecker {
     exe: PathBuf,
     library: Option<PathBuf>,
-    /// Those that were killed and do not end, as the driver holds them.
+    /// Killed test processes that have not exited because they are stuck in the driver.
     stuck: Mutex<Vec<Child>>,
 }
 
@@ -47,7 +51,8 @@ impl DeviceChecker {
         Self { exe, library, stuck: Mutex::default() }
     }
 
-    /// Checks a device. It blocks until that is done, is `unwanted`, or takes too long: then it is a sign, too.
+    /// Runs a self-test on a device. Blocks until the test finishes, `unwanted` returns `true`, or
+    /// the test times out. A timeout is itself a symptom.
     pub(crate) fn check(&self, uuid: &str, unwanted: impl Fn() -> bool) -> CheckOutcome {
         let mut stuck = self.stuck.lock().unwrap_or_else(PoisonError::into_inner);
         stuck.retain_mut(|child| matches!(child.try_wait(), Ok(None)));
@@ -66,7 +71,7 @@ impl DeviceChecker {
             match child.try_wait() {
                 Ok(Some(_)) => break None,
                 Ok(None) if unwanted() => break Some(CheckOutcome::Unwanted),
-                // That the host has no processor for it says nothing of the device.
+                // CPU starvation on the host is not the device's fault, so `hangs` discounts it.
                 Ok(None) if hangs(begun.elapsed(), &child) => {
                     let took = format!("after {} s", CHECK_TIMEOUT.as_secs());
                     break Some(CheckOutcome::bad(Symptom::CheckHangs, took));
@@ -82,7 +87,7 @@ impl DeviceChecker {
             return given_up;
         }
         let mut said = String::new();
-        // One that was killed for want of memory, as one that crashed, has said nothing.
+        // A process that crashed or was OOM-killed leaves no output.
         let _ = child.stdout.take().map(|mut stdout| stdout.read_to_string(&mut said));
         match serde_json::from_str::<SelfTestResult>(&said) {
             Ok(found) => found.into(),
@@ -90,7 +95,7 @@ impl DeviceChecker {
         }
     }
 
-    /// Kills one that is not wanted any more.
+    /// Kills an abandoned test process, and records it as stuck if it does not exit.
     fn end(&self, mut child: Child) {
         let _ = child.kill();
         let killed = Instant::now();
@@ -110,31 +115,31 @@ impl DeviceChecker {
     }
 }
 
-/// Whether a check takes too long, also without the time for which others had the processors.
+/// Returns whether a test has timed out, not counting the time it spent waiting for a CPU.
 fn hangs(took: Duration, child: &Child) -> bool {
     took >= CHECK_TIMEOUT && took >= CHECK_TIMEOUT + starved(child)
 }
 
-/// For how long a process could have run and did not.
+/// Returns how long a process has been runnable without running.
 fn starved(child: &Child) -> Duration {
-    // Its second number, in ns; kernels that don't count have no such file.
+    // The second field, in nanoseconds. Kernels without scheduler statistics do not have this file.
     let told = std::fs::read_to_string(format!("/proc/{}/schedstat", child.id())).ok();
     let waited_ns: Option<u64> = told.and_then(|text| text.split_whitespace().nth(1)?.parse().ok());
     Duration::from_nanos(waited_ns.unwrap_or(0))
 }
 
-/// What follows from a check.
+/// The outcome of a self-test.
 #[derive(Debug)]
 pub(crate) enum CheckOutcome {
     Done {
-        /// Bytes that it copies from the host's memory in a second.
+        /// Host-to-device copy bandwidth in bytes per second.
         copied: Option<u64>,
-        /// What is wrong with it.
+        /// The symptom found, if any, with its details.
         sign: Option<(Symptom, String)>,
     },
-    /// It could not be made.
+    /// The test could not be run.
     Unknown(String),
-    /// A worker came.
+    /// The test was cancelled because a worker was assigned the device.
     Unwanted,
 }
 

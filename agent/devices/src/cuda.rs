@@ -1,6 +1,6 @@
-//! NVIDIA's CUDA driver, opened at run time: as much of it as a check of a device needs.
+//! Minimal bindings to NVIDIA's CUDA driver API for the GPU self-test, loaded at run time.
 //!
-//! Nothing is given back: the process that uses it ends with its check.
+//! Resources are never freed, because the process exits when its test ends.
 #![expect(unsafe_code, reason = "a C library has no safe interface")]
 
 use std::ffi::{CStr, c_char, c_int, c_uint, c_void};
@@ -8,10 +8,11 @@ use std::path::Path;
 
 use libloading::Library;
 
-/// Threads of a block.
+/// Threads per block.
 const BLOCK: c_uint = 256;
 
-/// One entry, `sums`: each thread writes one word to the memory that it is given, see [`crate::self_test`].
+/// PTX source with one entry point, `sums`. Each thread writes one word to the output buffer; see
+/// [`crate::self_test`].
 const PROGRAM: &CStr = c"
 .version 6.0
 .target sm_50
@@ -53,14 +54,15 @@ again:
 
 macro_rules! functions {
     ($($name:ident = $symbol:literal: fn($($argument:ty),*);)*) => {
-        /// What is used of the library.
+        /// The library functions in use.
         #[derive(Debug)]
         struct Functions { $($name: unsafe extern "C" fn($($argument),*) -> c_int,)* }
 
         impl Functions {
             fn load(library: &'static Library) -> Result<Self, libloading::Error> {
                 $(
-                    // SAFETY: the type is that of `cuda.h` for the function of this name, and the library stays loaded.
+                    // SAFETY: the signature matches the declaration of this function in `cuda.h`,
+                    // and the library stays loaded.
                     let $name = unsafe { library.get(concat!($symbol, "\0").as_bytes()) };
                     let $name = $name.map(|symbol| *symbol)?;
                 )*
@@ -86,93 +88,95 @@ functions! {
     error_name = "cuGetErrorName": fn(c_int, *mut *const c_char);
 }
 
-/// The driver refuses a call, or a device has failed.
+/// A CUDA call failed, because the driver rejected it or the device has a fault.
 #[derive(Debug, thiserror::Error)]
 #[error("{what}: {name} ({code})")]
 pub(crate) struct CudaError {
     what: &'static str,
-    /// By `cuda.h`.
+    /// The error code, as defined in `cuda.h`.
     pub(crate) code: i32,
     name: String,
 }
 
-/// The library, with its first device in use.
+/// The loaded CUDA library, operating on the first visible device.
 #[derive(Debug)]
 pub(crate) struct Cuda {
     functions: Functions,
 }
 
-/// Memory of the device.
+/// An allocation in device memory.
 #[derive(Debug)]
 pub(crate) struct DeviceBuffer {
     address: u64,
     bytes: usize,
 }
 
-/// The program, ready to run.
+/// The loaded self-test kernel, ready to launch.
 #[derive(Debug)]
 pub(crate) struct SelfTestKernel {
     entry: *mut c_void,
 }
 
 impl Cuda {
-    /// Opens the library.
+    /// Loads the CUDA library.
     ///
     /// # Errors
-    /// There is none, or it is not CUDA's.
+    /// Fails if the library is missing or is not the CUDA driver.
     pub(crate) fn open(library: Option<&Path>) -> Result<Self, libloading::Error> {
         let path = library.unwrap_or(Path::new("libcuda.so.1"));
-        // SAFETY: the driver's library may be loaded by any thread at any time.
+        // SAFETY: the driver library may be loaded from any thread at any time.
         let library = Box::leak(Box::new(unsafe { Library::new(path) }?));
         Ok(Self { functions: Functions::load(library)? })
     }
 
-    /// Starts the driver.
+    /// Initializes the driver.
     pub(crate) fn start(&self) -> Result<(), CudaError> {
-        // SAFETY: 0 is the only flag that there is.
+        // SAFETY: 0 is the only valid value for the flags.
         self.done("CUDA does not start", unsafe { (self.functions.init)(0) })
     }
 
-    /// Begins to use the first device that the environment shows.
+    /// Makes the primary context of the first visible device current.
     pub(crate) fn begin(&self) -> Result<(), CudaError> {
         let (mut device, mut context) = (0, std::ptr::null_mut());
-        // SAFETY: it writes one number to where it is told.
+        // SAFETY: the call writes one integer through a valid pointer.
         let found = unsafe { (self.functions.device)(&mut device, 0) };
         self.done("no device", found)?;
-        // SAFETY: the same of a pointer; the device is the driver's own word.
+        // SAFETY: the call writes one context handle through a valid pointer, and `device` came
+        // from the driver.
         let made = unsafe { (self.functions.context)(&mut context, device) };
         self.done("no program can begin on it", made)?;
-        // SAFETY: the context was just made, and is never released.
+        // SAFETY: the context was just retained and is never released.
         self.done("no program can begin on it", unsafe { (self.functions.enter)(context) })
     }
 
-    /// Memory of the device, a multiple of 1 KiB.
+    /// Allocates device memory. `bytes` must be a multiple of 1 KiB.
     pub(crate) fn allocate(&self, bytes: usize) -> Result<DeviceBuffer, CudaError> {
         let mut address = 0;
-        // SAFETY: it writes an address to where it is told.
+        // SAFETY: the call writes one address through a valid pointer.
         let made = unsafe { (self.functions.allocate)(&mut address, bytes) };
         self.done("no memory", made)?;
         Ok(DeviceBuffer { address, bytes })
     }
 
-    /// Memory of the host that the device reads and writes by itself; it holds zeros.
+    /// Allocates zeroed, pinned host memory that the device can access directly.
     pub(crate) fn allocate_host(&self, bytes: usize) -> Result<&'static mut [u8], CudaError> {
         let mut address = std::ptr::null_mut();
-        // SAFETY: it writes a pointer to where it is told.
+        // SAFETY: the call writes one address through a valid pointer.
         let made = unsafe { (self.functions.allocate_host)(&mut address, bytes) };
         self.done("no memory of the host", made)?;
         let address = address.cast::<u8>();
-        // SAFETY: the driver gave so many bytes to us alone, they are written before they are read, and never freed.
+        // SAFETY: the driver allocated `bytes` bytes for our exclusive use. They are initialized
+        // before being read and are never freed.
         Ok(unsafe {
             address.write_bytes(0, bytes);
             std::slice::from_raw_parts_mut(address, bytes)
         })
     }
 
-    /// Copies to the device, and waits until that is done.
+    /// Copies to the device and waits for the copy to finish.
     pub(crate) fn upload(&self, from: &[u8], to: &DeviceBuffer) -> Result<(), CudaError> {
         let bytes = from.len().min(to.bytes);
-        // SAFETY: both sides have so many bytes.
+        // SAFETY: both buffers hold at least `bytes` bytes.
         let copied = unsafe { (self.functions.upload)(to.address, from.as_ptr().cast(), bytes) };
         self.done("copying to it", copied)?;
         self.wait("copying to it")
@@ -181,25 +185,27 @@ impl Cuda {
     /// Copies from the device.
     pub(crate) fn download(&self, from: &DeviceBuffer, to: &mut [u8]) -> Result<(), CudaError> {
         let bytes = to.len().min(from.bytes);
-        // SAFETY: both sides have so many bytes; it returns when they are there.
+        // SAFETY: both buffers hold at least `bytes` bytes, and the call returns only after the
+        // copy has finished.
         let copied =
             unsafe { (self.functions.download)(to.as_mut_ptr().cast(), from.address, bytes) };
         self.done("copying from it", copied)
     }
 
-    /// Makes the program ready.
+    /// Loads the self-test kernel.
     pub(crate) fn sums(&self) -> Result<SelfTestKernel, CudaError> {
         let (mut module, mut entry) = (std::ptr::null_mut(), std::ptr::null_mut());
-        // SAFETY: the text ends in a zero; the module is written to where it is told.
+        // SAFETY: `PROGRAM` is NUL-terminated, and the module handle is written through a valid
+        // pointer.
         let loaded = unsafe { (self.functions.load)(&mut module, PROGRAM.as_ptr().cast()) };
         self.done("no program can be loaded", loaded)?;
-        // SAFETY: the module was just made, and is never unloaded; the name ends in a zero.
+        // SAFETY: the module was just loaded and is never unloaded, and the name is NUL-terminated.
         let found = unsafe { (self.functions.entry)(&mut entry, module, c"sums".as_ptr()) };
         self.done("no program can be loaded", found)?;
         Ok(SelfTestKernel { entry })
     }
 
-    /// Fills memory with the program's words, and waits until that is done.
+    /// Launches the kernel to fill `into`, and waits for it to finish.
     pub(crate) fn run(
         &self,
         sums: &SelfTestKernel,
@@ -209,8 +215,8 @@ impl Cuda {
         let blocks = c_uint::try_from(into.bytes / 4 / BLOCK as usize).unwrap_or(c_uint::MAX);
         let (mut address, mut rounds) = (into.address, rounds);
         let mut arguments = [(&raw mut address).cast(), (&raw mut rounds).cast::<c_void>()];
-        // SAFETY: the arguments are the program's two, of its types, and are read before the call returns; its threads
-        // write a word each, for which there is room.
+        // SAFETY: the two arguments match the kernel's parameter types and are read before the call
+        // returns. Each thread writes one word, and the buffer has space for all of them.
         let launched = unsafe {
             (self.functions.launch)(
                 sums.entry,
@@ -231,7 +237,7 @@ impl Cuda {
     }
 
     fn wait(&self, what: &'static str) -> Result<(), CudaError> {
-        // SAFETY: it takes nothing.
+        // SAFETY: the call takes no arguments.
         self.done(what, unsafe { (self.functions.wait)() })
     }
 
@@ -240,7 +246,8 @@ impl Cuda {
             return Ok(());
         }
         let mut name = std::ptr::null();
-        // SAFETY: it writes a pointer to where it is told: to a text that ends in a zero and stays, or to nothing.
+        // SAFETY: the call writes either null or the address of a static NUL-terminated string
+        // through a valid pointer.
         let name = unsafe {
             (self.functions.error_name)(code, &mut name);
             (!name.is_null()).then(|| CStr::from_ptr(name))

@@ -1,4 +1,4 @@
-//! What is known of a device.
+//! Types that describe a device: static properties, health and telemetry samples.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -6,147 +6,153 @@ use std::path::PathBuf;
 use runyard_types::{ByteSize, TimestampMs, WorkerKey};
 use serde::{Deserialize, Serialize};
 
-/// A device of this host.
+/// A device on this host.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct DeviceInfo {
-    /// The position in the driver's order; it may change at a reboot, the uuid does not.
+    /// The device's index in the driver's order. Unlike the UUID, it may change on reboot.
     pub index: u32,
-    /// `GPU-…` or `MIG-…` as the driver gives it, `SIM-…` for a simulated one.
+    /// `GPU-…` or `MIG-…` as reported by the driver, or `SIM-…` for a simulated device.
     pub uuid: String,
-    /// The driver's name of the model, or `simulated-gpu`.
+    /// The model name reported by the driver, or `simulated-gpu`.
     pub model: String,
-    /// All memory of the device; absent where the driver does not tell.
+    /// Total device memory, if the driver reports it.
     pub memory: Option<ByteSize>,
-    /// No hardware is behind it.
+    /// Whether the device is simulated rather than real hardware.
     pub simulated: bool,
-    /// The driver's version; absent for simulated devices.
+    /// The driver version. `None` for simulated devices.
     pub driver: Option<String>,
-    /// The newest CUDA version that the driver can run, such as `12.4`.
+    /// The newest CUDA version that the driver supports, such as `12.4`.
     pub cuda: Option<String>,
-    /// What its processors can do, such as `9.0`.
+    /// The CUDA compute capability, such as `9.0`.
     pub compute_capability: Option<String>,
-    /// The version of the program that is burnt into it.
+    /// The VBIOS (firmware) version.
     pub vbios: Option<String>,
-    /// Its address on the PCI bus.
+    /// The PCI bus address.
     pub pci: Option<String>,
-    /// The NUMA node that it is nearest to.
+    /// The nearest NUMA node.
     pub numa_node: Option<u32>,
-    /// PCI addresses of what its NVLinks lead to: other devices, or switches.
+    /// PCI addresses of the devices or switches connected by NVLink.
     pub nvlink_peers: Vec<String>,
-    /// What lies between it and each other device of the host but for these links, by that one's index and in the words of
-    /// `nvidia-smi topo`.
+    /// The connection to each other device on the host, ignoring NVLink. Keyed by device index, in
+    /// the notation of `nvidia-smi topo`.
     #[serde(default)]
     pub topology: BTreeMap<u32, String>,
-    /// The uuid of the device of which it is a MIG instance.
+    /// For a MIG instance, the UUID of its parent device.
     pub slice_of: Option<String>,
-    /// It is in MIG mode: its instances are offered in its place.
+    /// Whether the device is in MIG mode, in which case its instances are offered instead.
     pub divided: bool,
-    /// What a program has to open to use it, beside what all devices have in common. Empty where the driver does not tell.
+    /// The device files that a process must open to use this device, besides those common to all
+    /// devices. Empty if the driver does not report them.
     #[serde(default)]
     pub files: Vec<PathBuf>,
-    /// The worker that has it, as the daemon said by `set_holder`.
+    /// The worker that holds the device, as set by the daemon through `set_holder`.
     #[serde(skip)]
     pub held_by: Option<WorkerKey>,
-    /// Whether it can be offered, by the rules of [`crate::health`].
+    /// Whether the device can be offered, according to the rules in [`crate::health`].
     #[serde(skip)]
     pub health: HealthStatus,
-    /// What its hardware shows, though it is offered: an operator has something to do about it. The words stay the same for as
-    /// long as the sign does.
+    /// A hardware symptom that needs an operator's attention although the device is still offered.
+    /// The text stays the same while the symptom persists.
     #[serde(skip)]
     pub sign: Option<String>,
 }
 
 impl DeviceInfo {
-    /// The uuid of the hardware behind it.
+    /// Returns the UUID of the physical device, which is the parent's for a MIG instance.
     pub(crate) fn hardware(&self) -> &str {
         self.slice_of.as_deref().unwrap_or(&self.uuid)
     }
 }
 
-/// Whether a device can be offered.
+/// Whether a device can be offered for scheduling.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum HealthStatus {
-    /// It is well.
+    /// The device is healthy.
     #[default]
     Ok,
-    /// It can be offered, and an operator should know this.
+    /// The device can be offered, with a warning for the operator.
     Warned(String),
-    /// It is well, and somebody who is not ours has it.
+    /// The device is healthy but in use by a process outside Runyard.
     Busy(String),
-    /// It can't be offered, for this reason.
+    /// The device cannot be offered, for the given reason.
     Faulty(String),
 }
 
-/// One reading of a device. A value that the driver does not support is absent.
+/// One telemetry sample of a device. Values that the driver does not support are `None`.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct DeviceSample {
     pub uuid: String,
     pub at: TimestampMs,
-    /// The share of the last sampling period in which a kernel ran, from 0 to 1.
+    /// The fraction of the last sampling period in which a kernel was running, from 0 to 1.
     pub utilization_ratio: Option<f64>,
-    /// The same of when its memory was read or written, and of its video encoder and decoder.
+    /// The fraction of the last sampling period in which device memory was read or written. The
+    /// next two fields give the same ratio for the video encoder and decoder.
     pub memory_busy_ratio: Option<f64>,
     pub encoder_ratio: Option<f64>,
     pub decoder_ratio: Option<f64>,
     pub memory_used: Option<ByteSize>,
-    /// Neither used nor free: its driver keeps it.
+    /// Memory reserved by the driver, which is neither used nor free.
     pub memory_reserved: Option<ByteSize>,
-    /// Of the chip, in degrees Celsius.
+    /// Chip temperature in degrees Celsius.
     pub temperature_celsius: Option<f64>,
     pub memory_celsius: Option<f64>,
-    /// Of the board, in watts.
+    /// Board power draw in watts.
     pub power_watts: Option<f64>,
-    /// What it may draw.
+    /// Power limit in watts.
     pub power_limit_watts: Option<f64>,
-    /// Since the driver was loaded, in joules.
+    /// Energy consumed since the driver was loaded, in joules.
     pub energy_joules: Option<f64>,
-    /// Of the processors, in MHz.
+    /// Streaming multiprocessor clock in MHz.
     pub sm_clock_mhz: Option<u32>,
-    /// Of the memory, in MHz.
+    /// Memory clock in MHz.
     pub memory_clock_mhz: Option<u32>,
-    /// Why its clocks are held down, in words; empty if they are not.
+    /// Why the clocks are throttled, as text. Empty if they are not.
     pub slowed: Option<String>,
-    /// Sent to the host and received from it since the driver was loaded.
+    /// Bytes sent to the host since the driver was loaded. `pcie_received` counts the other
+    /// direction.
     pub pcie_sent: Option<ByteSize>,
     pub pcie_received: Option<ByteSize>,
-    /// What was sent again over the bus.
+    /// Number of PCIe retransmissions.
     pub pcie_replays: Option<u64>,
-    /// NVLinks that are up.
+    /// Number of NVLinks that are up.
     pub nvlinks: Option<u32>,
-    /// Over all of them since the driver was loaded, without what the links themselves add.
+    /// Payload bytes sent over all NVLinks since the driver was loaded, excluding protocol
+    /// overhead.
     pub nvlink_sent: Option<ByteSize>,
     pub nvlink_received: Option<ByteSize>,
-    /// Wrong checksums, what was sent again for them, and links that had to begin anew.
+    /// Total of NVLink CRC errors, replays and link recoveries.
     pub nvlink_errors: Option<u64>,
-    /// Memory errors since the driver was loaded.
+    /// Corrected ECC memory errors since the driver was loaded.
     pub ecc_corrected: Option<u64>,
     pub ecc_uncorrected: Option<u64>,
-    /// The same since it was made.
+    /// Corrected ECC memory errors over the device's lifetime.
     pub ecc_corrected_ever: Option<u64>,
     pub ecc_uncorrected_ever: Option<u64>,
-    /// Rows of memory that spare ones have replaced, and those of them that had errors which can't be corrected.
+    /// Memory rows remapped to spare rows. `rows_remapped_uncorrected` counts those remapped
+    /// because of uncorrectable errors.
     pub rows_remapped: Option<u32>,
     pub rows_remapped_uncorrected: Option<u32>,
-    /// A row is replaced with the next reset.
+    /// Whether a row remapping is pending until the next reset.
     pub remap_pending: Option<bool>,
-    /// A row could not be replaced.
+    /// Whether a row remapping has failed.
     pub remap_failed: Option<bool>,
-    /// The newest XID error that counts; 0 if there is none, absent where the driver tells of none.
+    /// The most recent XID error that is still active, or 0 if there is none. `None` if the driver
+    /// does not report XIDs.
     pub last_xid: Option<u64>,
-    /// How many there were of each since this agent began.
+    /// Number of occurrences of each XID since this agent started.
     pub xids: BTreeMap<u64, u64>,
-    /// Those that compute on it; absent where the driver does not tell.
+    /// The compute processes on the device, if the driver reports them.
     pub processes: Option<Vec<DeviceProcess>>,
-    /// Memory that no process has which the driver names.
+    /// Used memory that is not attributed to any process listed by the driver.
     pub memory_unowned: Option<ByteSize>,
-    /// Set when the device did not answer as a working one does; the values are then absent.
+    /// Set if the device did not respond like a working device. The other values are then `None`.
     pub fault: Option<String>,
 }
 
-/// A process that uses a device, be it ours or not.
+/// A process that uses a device, whether or not Runyard started it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeviceProcess {
     pub pid: u32,
-    /// Absent where the driver does not tell, as inside containers.
+    /// `None` if the driver does not report it, as inside containers.
     pub memory_used: Option<ByteSize>,
 }

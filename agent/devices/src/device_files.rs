@@ -1,7 +1,8 @@
-//! The files by which programs get at a device: a host decides by them who can use it.
+//! Finds the device files through which processes access a GPU. The host controls access to a GPU
+//! through these files.
 //!
-//! Each device has one. Instances of a device in MIG mode share it, and have files more: who can open those may use their memory
-//! and their processors.
+//! Each GPU has one device file. MIG instances share their parent's file and have additional
+//! capability files, which grant access to the instance's memory and compute units.
 #![expect(unsafe_code, reason = "two calls that the driver's wrapper lacks")]
 
 use std::ffi::c_uint;
@@ -9,15 +10,16 @@ use std::path::PathBuf;
 
 use nvml_wrapper::{Device, Nvml};
 
-/// Lists these further files by their numbers, a line each: `gpu0/gi7/ci0/access 68`.
+/// Lists the minor numbers of the MIG capability files, one per line: `gpu0/gi7/ci0/access 68`.
 const NUMBERS: &str = "/proc/driver/nvidia-caps/mig-minors";
 
-/// That of a whole device; none where the driver does not tell its number.
+/// Returns the device file of a physical GPU, or nothing if the driver does not report its minor
+/// number.
 pub(crate) fn of_device(device: &Device<'_>) -> Vec<PathBuf> {
     device.minor_number().ok().map(file).into_iter().collect()
 }
 
-/// Those of all whole devices of this host, whatever the driver says.
+/// Returns the device files of all physical GPUs in `/dev`, without consulting the driver.
 pub(crate) fn of_all_devices() -> Vec<PathBuf> {
     let is_one = |name: &str| {
         let number = name.strip_prefix("nvidia");
@@ -30,12 +32,14 @@ pub(crate) fn of_all_devices() -> Vec<PathBuf> {
         .collect()
 }
 
-/// The kernel's list for [`of_slice`]; empty where there are no instances.
+/// Reads the kernel's list of MIG minor numbers for [`of_slice`]. Empty if there are no MIG
+/// instances.
 pub(crate) fn numbers() -> String {
     std::fs::read_to_string(NUMBERS).unwrap_or_default()
 }
 
-/// Those of an instance: its device's, and its own as far as it is known which they are.
+/// Returns the device files of a MIG instance: its parent's, plus its own capability files if they
+/// can be determined.
 pub(crate) fn of_slice(
     nvml: &Nvml,
     parent: &Device<'_>,
@@ -53,19 +57,20 @@ fn file(device: u32) -> PathBuf {
     format!("/dev/nvidia{device}").into()
 }
 
-/// The numbers of an instance's part of the memory, and of its part of the processors in that.
+/// Returns the GPU instance ID (memory partition) and compute instance ID of a MIG instance.
 fn instance(nvml: &Nvml, slice: &Device<'_>) -> Option<(u32, u32)> {
     let library = nvml.lib();
     let memory = library.nvmlDeviceGetGpuInstanceId.as_ref().ok()?;
     let processors = library.nvmlDeviceGetComputeInstanceId.as_ref().ok()?;
     let (mut one, mut other): (c_uint, c_uint) = (0, 0);
-    // SAFETY: the handle is of this library and lives as long as `slice`; both calls write one number to where they are told.
+    // SAFETY: the handle belongs to this library and lives as long as `slice`. Each call writes one
+    // integer through a valid pointer.
     let said =
         unsafe { [memory(slice.handle(), &mut one), processors(slice.handle(), &mut other)] };
     (said == [0, 0]).then_some((one, other))
 }
 
-/// The files for both parts of an instance, by the kernel's list.
+/// Looks up the capability files of a GPU instance and its compute instance in the kernel's list.
 fn keys(numbers: &str, device: u32, (memory, processors): (u32, u32)) -> Option<[PathBuf; 2]> {
     let key = |name: String| {
         let number = numbers.lines().find_map(|line| line.strip_prefix(&*name)?.strip_prefix(' '));

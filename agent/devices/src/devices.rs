@@ -1,4 +1,4 @@
-//! The devices that an agent offers.
+//! `DeviceManager`, the agent's interface to the devices that it offers.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -19,67 +19,71 @@ use crate::simulated::SimulatedDevices;
 use crate::usage::{UsageAccumulator, WorkerDeviceUsage};
 use crate::{DeviceCheck, DeviceInfo, DeviceProcess, DeviceSample};
 
-/// Names the driver's library where it is not the system's, e.g. on NixOS or in tests.
+/// Environment variable that overrides the path of the NVML library, for example on NixOS or in
+/// tests.
 pub const NVML_LIB_VARIABLE: &str = "RUNYARD_NVML_LIB";
-/// The same of CUDA's, by which devices are checked.
+/// Environment variable that overrides the path of the CUDA library, which self-tests use.
 pub const CUDA_LIB_VARIABLE: &str = "RUNYARD_CUDA_LIB";
 
-/// Simulated devices of one host at most.
+/// Maximum number of simulated devices per host.
 const SIMULATED_MAX: u32 = 64;
-/// For how long the first look is waited for; devices that are seen later are offered then.
+/// Timeout for the first poll. Devices that are discovered later are offered from then on.
 pub const FIRST_POLL_TIMEOUT: Duration = Duration::from_secs(10);
-/// The same of any other, which may have to wait for the one before it.
+/// Timeout for later polls, which may have to wait for the previous poll to finish.
 const POLL_TIMEOUT: Duration = Duration::from_secs(12);
-/// For how long the thread is waited for that looks, once it is to end.
+/// How long to wait for the monitor thread to exit on shutdown.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Why the devices could not be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum DevicesError {
-    /// Too many simulated devices.
+    /// Too many simulated devices were requested.
     #[error("{0} simulated devices were asked for; at most {SIMULATED_MAX} can be had")]
     TooMany(u32),
-    /// A library was named and is of no use; that it is absent by default is no error.
+    /// An explicitly configured library is unusable. A missing default library is not an error.
     #[error(
         "`{NVML_LIB_VARIABLE}` names `{}`, which cannot be used as the NVIDIA driver's library ({why}); unset it or name another",
         path.display()
     )]
     Library {
-        /// The library.
+        /// The configured path.
         path: PathBuf,
-        /// What is wrong with it.
+        /// Why the library is unusable.
         why: String,
     },
-    /// The thread that looks at them can't be had.
+    /// The monitor thread could not be started.
     #[error("cannot start the thread that looks at the devices")]
     Thread(#[source] std::io::Error),
 }
 
-/// Which devices to offer.
+/// Configures which devices to offer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DevicesConfig {
-    /// This many simulated devices instead of the host's own.
+    /// Offer this many simulated devices instead of the host's real ones.
     pub simulated: Option<u32>,
-    /// The memory of each simulated device.
+    /// The memory size of each simulated device.
     pub simulated_memory: ByteSize,
-    /// The node's name, which makes the uuids of simulated devices differ between nodes.
+    /// The node name, used to give simulated devices different UUIDs on each node.
     pub node: String,
-    /// The driver's library, if not the system's.
+    /// Path of the NVML library, if not the system default.
     pub nvml_library: Option<PathBuf>,
-    /// That of CUDA, if not the system's.
+    /// Path of the CUDA library, if not the system default.
     pub cuda_library: Option<PathBuf>,
-    /// The program that becomes the process that calls the driver; its `main` calls [`crate::dispatch`] first.
+    /// The binary to run as the driver helper process. Its `main` must call [`crate::dispatch`]
+    /// first.
     pub exe: PathBuf,
-    /// Where faults are noted that outlast an agent; `None`: nowhere.
+    /// Where to persist faults across agent restarts. `None` disables persistence.
     pub records: Option<PathBuf>,
-    /// Where the kernel logs the driver's errors; it may be unreadable.
+    /// Path of the kernel log, where the driver logs its errors. It may be unreadable.
     pub kernel_log: PathBuf,
-    /// An agent of this host offers the devices, and notes their faults: these are read and left as they are.
+    /// Set if an agent on this host already offers the devices and persists their faults. The fault
+    /// records are then read but never modified.
     pub beside_agent: bool,
 }
 
 impl DevicesConfig {
-    /// The host's own devices, with the library that the environment names; this program calls the driver.
+    /// Returns a configuration for the host's real devices, with library paths from the environment
+    /// and the current binary as the driver helper.
     pub fn from_environment(node: &str) -> Self {
         let named = |variable: &str| {
             let path = std::env::var_os(variable).filter(|path| !path.is_empty());
@@ -99,19 +103,19 @@ impl DevicesConfig {
     }
 }
 
-/// The devices of this host, as they were seen a second ago at most.
+/// Tracks the devices on this host. Its view is at most one second old.
 #[derive(Debug)]
 pub struct DeviceManager {
     inner: Arc<MonitorShared>,
     inbox: Sender<MonitorEvent>,
     checker: DeviceChecker,
-    /// The driver's library, if it was named.
+    /// The path of the NVML library, if configured explicitly.
     library: Option<PathBuf>,
     kernel_log: PathBuf,
     beside_agent: bool,
 }
 
-/// What the thread that looks shares with everybody else.
+/// State shared between the monitor thread and the users of `DeviceManager`.
 #[derive(Debug)]
 pub(crate) struct MonitorShared {
     state: Mutex<MonitorState>,
@@ -121,34 +125,38 @@ pub(crate) struct MonitorShared {
 #[derive(Debug)]
 struct MonitorState {
     known: DeviceRegistry,
-    /// Looks that were begun, and the newest of them that is done.
+    /// Number of polls started. `done` is the number of the latest completed poll.
     begun: u64,
     done: u64,
-    /// Moves with every look and every word of the driver.
+    /// Change counter, incremented on every poll and every driver event.
     news: u64,
-    /// Why the driver's library can't be opened.
+    /// Why the NVML library could not be loaded.
     library: Option<String>,
-    /// Nobody looks any more.
+    /// Whether the monitor thread has exited.
     closed: bool,
 }
 
 impl DeviceManager {
-    /// Opens the devices of `config`. A host without a driver has none, which is no error; they are offered once
-    /// it is there. It waits for the first look, up to ten seconds: call it on a thread that may block.
+    /// Opens the devices described by `config`. A host without a driver has no devices, which is
+    /// not an error; they are offered once the driver appears.
+    ///
+    /// Blocks for up to ten seconds until the first poll completes, so call it on a thread that may
+    /// block.
     ///
     /// # Errors
-    /// More simulated devices than there can be, and a library that was named and is none.
+    /// Fails if too many simulated devices are requested, or if an explicitly configured library is
+    /// unusable.
     pub fn open(config: &DevicesConfig) -> Result<Self, DevicesError> {
         let devices = Self::begin(config)?;
         devices.first_look(FIRST_POLL_TIMEOUT)?;
         Ok(devices)
     }
 
-    /// The same without waiting: until [`Self::first_look`] there are no devices, but those of which an earlier agent has noted
-    /// a fault.
+    /// Starts monitoring the devices without waiting for the first poll. Until [`Self::first_look`]
+    /// returns, the only known devices are those for which an earlier agent recorded a fault.
     ///
     /// # Errors
-    /// More simulated devices than there can be.
+    /// Fails if too many simulated devices are requested.
     pub fn begin(config: &DevicesConfig) -> Result<Self, DevicesError> {
         let (inbox, heard) = mpsc::channel();
         let is_real = config.simulated.is_none();
@@ -196,10 +204,10 @@ impl DeviceManager {
         })
     }
 
-    /// Blocks until all devices have been looked at once, or the time is over.
+    /// Blocks until all devices have been polled once or the timeout `within` expires.
     ///
     /// # Errors
-    /// A library that was named and is none.
+    /// Fails if an explicitly configured library is unusable.
     pub fn first_look(&self, within: Duration) -> Result<(), DevicesError> {
         let first = self.inner.until(within, |state| state.done > 0);
         match (&self.library, &first.library) {
@@ -210,21 +218,23 @@ impl DeviceManager {
         }
     }
 
-    /// All devices, in the driver's order.
+    /// Returns all devices, in the driver's order.
     pub fn inventory(&self) -> Vec<DeviceInfo> {
         self.inner.lock().known.inventory()
     }
 
-    /// Whether no hardware is behind a device; also of one that is not here.
+    /// Returns whether `uuid` denotes a simulated device. Also works for a device that is not
+    /// present.
     pub fn is_simulated(&self, uuid: &str) -> bool {
         self.inner.lock().known.is_simulated(uuid)
     }
 
-    /// The files of devices that somebody who has these has no business with: those of all other devices of this host.
+    /// Returns the device files that the holder of the devices `own` must not access: those of all
+    /// other devices on this host.
     pub fn files_of_others(&self, own: &[String]) -> Vec<PathBuf> {
         let mut files = self.inner.lock().known.files_of_others(own);
         if own.is_empty() {
-            // The driver may not have named them yet.
+            // The driver may not have reported the devices yet.
             files.extend(device_files::of_all_devices());
             files.sort();
             files.dedup();
@@ -232,48 +242,52 @@ impl DeviceManager {
         files
     }
 
-    /// The last reading of each device.
+    /// Returns the latest sample of each device.
     pub fn samples(&self) -> Vec<DeviceSample> {
         self.inner.lock().known.samples()
     }
 
-    /// Looks at all devices now. It blocks until that is done; a driver that hangs is given up.
+    /// Polls all devices now. Blocks until the poll completes, or until a timeout if the driver
+    /// hangs.
     pub fn look(&self) {
         let wanted = self.inner.lock().begun + 1;
-        // The thread lives as long as we do.
+        // The monitor thread lives as long as `self`.
         let _ = self.inbox.send(MonitorEvent::Look);
         drop(self.inner.until(POLL_TIMEOUT, |state| state.done >= wanted));
     }
 
-    /// Blocks until there is news after `seen`, or for two seconds; answers what is to be given next time.
+    /// Blocks until the change counter exceeds `seen`, for at most two seconds. Returns the value
+    /// to pass to the next call.
     pub fn wait(&self, seen: u64) -> u64 {
         self.inner.until(Duration::from_secs(2), |state| state.news > seen).news
     }
 
-    /// Why nothing new should run on this host at all, if a device is so ill.
+    /// Returns the reason to drain this host, if a device fault is severe enough that no new work
+    /// should start on it.
     pub fn drains(&self) -> Option<String> {
         self.inner.lock().known.drains()
     }
 
-    /// What the devices of a worker have shown since it has them, if that says something of its work; with the
-    /// device and the sign in words.
+    /// Returns how symptoms seen since `worker` acquired its devices affect its workload, if at
+    /// all, with a description of the device and the symptom.
     pub fn work(&self, worker: &WorkerKey) -> Option<(WorkloadImpact, String)> {
         self.inner.lock().known.work(worker)
     }
 
-    /// What a worker has made of its devices since it has them.
+    /// Returns the device utilization of `worker` since it acquired its devices.
     pub fn uses(&self, worker: &WorkerKey) -> WorkerDeviceUsage {
         self.inner.lock().known.uses(worker)
     }
 
-    /// What was left on a device at the last look, in words and with the processes that the driver names. `None`: it
-    /// is empty, or nobody can tell.
+    /// Returns the leftover processes on a device at the last poll, with a description of what was
+    /// left. Returns `None` if the device is empty or its state is unknown.
     pub fn left_on(&self, uuid: &str) -> Option<(Vec<DeviceProcess>, String)> {
         self.inner.lock().known.left_on(uuid)
     }
 
-    /// Has a device compute and copy for a moment, and notes what that shows; it blocks until then. It ends at once when
-    /// a worker is given the device meanwhile. Nobody else is to use it.
+    /// Runs a brief compute and copy self-test on a device and records the result. Blocks until the
+    /// test ends, and cancels it immediately if a worker is assigned the device. The device must
+    /// otherwise be idle.
     pub fn check(&self, uuid: &str) {
         let holder = || self.inner.lock().known.holders.get(uuid).map(|one| one.worker.clone());
         let before = holder();
@@ -284,7 +298,7 @@ impl DeviceManager {
             return;
         }
         let checked = self.checker.check(uuid, || holder() != before);
-        // The first reading without its process.
+        // Take a fresh sample that no longer includes the test process.
         self.look();
         tracing::info!(uuid, ?checked, "a device was checked");
         self.inner.told(|known| {
@@ -294,32 +308,33 @@ impl DeviceManager {
         self.inner.keep();
     }
 
-    /// What the last check of each device has shown, by uuid.
+    /// Returns the latest self-test result of each device, by UUID.
     pub fn checks(&self) -> BTreeMap<String, DeviceCheck> {
         self.inner.lock().known.checks.clone()
     }
 
-    /// Errors of devices since the host was started, as far as the kernel's log still has them, whatever was done about them;
-    /// `None` where it can't be read.
+    /// Returns the device errors since boot that are still in the kernel log, including resolved
+    /// ones. Returns `None` if the log is unreadable.
     pub fn past_errors(&self) -> Option<Vec<DeviceErrorCount>> {
         let mut log = KernelLog::open(&self.kernel_log)?;
         Some(kernel_log::past(&mut log, &self.inventory()))
     }
 
-    /// Whether a device is withheld, and a check can show that it need not be any more. Only one by its agent has it offered
-    /// again.
+    /// Returns whether a device is cordoned and a passing self-test would clear that. Only a test
+    /// run by the device's own agent makes it available again.
     pub fn awaits_check(&self, uuid: &str) -> bool {
         !self.beside_agent && self.inner.lock().known.awaits_check(uuid)
     }
 
-    /// Tells who has a device. Simulated devices look busy while held; a uuid that is not here is
-    /// remembered and shown nowhere.
+    /// Sets or clears the worker that holds a device. Simulated devices appear busy while held. An
+    /// unknown UUID is remembered but not reported anywhere.
     pub fn set_holder(&self, uuid: &str, worker: Option<WorkerKey>) {
         self.set_holder_at(uuid, worker, now(), &WorkerDeviceUsage::default());
     }
 
-    /// The same of a worker that has the device since a time, as one that ran before this agent: faults count for
-    /// it from then on. `before`: what it had made of its devices by the word of an earlier agent.
+    /// Like `set_holder`, for a worker that has held the device from `since`, possibly before this
+    /// agent started. Faults from that time on are attributed to the worker. `before` is its
+    /// utilization so far, as recorded by an earlier agent.
     pub fn set_holder_at(
         &self,
         uuid: &str,
@@ -330,7 +345,7 @@ impl DeviceManager {
         let holders = &mut self.inner.lock().known.holders;
         match worker {
             None => drop(holders.remove(uuid)),
-            // Said again, it holds since it was first said.
+            // Setting the same holder again keeps the original start time.
             Some(worker) if holders.get(uuid).is_some_and(|holder| holder.worker == worker) => {}
             Some(worker) => {
                 let usage =
@@ -344,18 +359,20 @@ impl DeviceManager {
 impl Drop for DeviceManager {
     fn drop(&mut self) {
         let _ = self.inbox.send(MonitorEvent::Stop);
-        // Whoever opens them next reads what is still being written down.
+        // Wait for pending writes, because the next manager to open the devices reads the fault
+        // records.
         drop(self.inner.until(SHUTDOWN_TIMEOUT, |state| state.closed));
     }
 }
 
 impl MonitorShared {
     fn lock(&self) -> MutexGuard<'_, MonitorState> {
-        // Each section replaces whole values, so a panic elsewhere leaves them whole.
+        // Critical sections only replace whole values, so the state is consistent even after a
+        // panic.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The state once something is true of it, or when the time is over.
+    /// Waits until `is_so` holds or the timeout expires, and returns the locked state.
     fn until(
         &self,
         within: Duration,
@@ -381,12 +398,12 @@ impl MonitorShared {
         self.changed.notify_all();
     }
 
-    /// A look begins.
+    /// Records the start of a poll.
     pub(crate) fn begin(&self) {
         self.lock().begun += 1;
     }
 
-    /// It is done, and this was found.
+    /// Records the end of a poll and applies its results.
     pub(crate) fn looked(&self, take: impl FnOnce(&mut DeviceRegistry)) {
         self.change(|state| {
             take(&mut state.known);
@@ -394,12 +411,12 @@ impl MonitorShared {
         });
     }
 
-    /// The driver says something by itself.
+    /// Applies an update that arrived outside a poll, such as a driver event.
     pub(crate) fn told(&self, take: impl FnOnce(&mut DeviceRegistry)) {
         self.change(|state| take(&mut state.known));
     }
 
-    /// Writes down what a restart must not forget. Nobody waits for the disk meanwhile.
+    /// Persists the state that must survive a restart. The lock is not held during disk I/O.
     pub(crate) fn keep(&self) {
         let Some(unwritten) = self.lock().known.unwritten() else { return };
         if let Some(mark) = unwritten.write() {
@@ -407,13 +424,13 @@ impl MonitorShared {
         }
     }
 
-    /// The driver does not answer.
+    /// Records that the driver is unresponsive.
     pub(crate) fn silent(&self, why: &str) {
         tracing::warn!(why, "the GPU driver does not answer");
         self.looked(|known| known.silent(why, now()));
     }
 
-    /// There is no driver, or no more.
+    /// Records that the driver is missing or has been unloaded.
     pub(crate) fn no_driver(&self, why: &str, library: bool) {
         tracing::debug!(why, "no NVIDIA driver; this node offers no devices");
         self.change(|state| {

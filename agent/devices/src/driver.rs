@@ -1,4 +1,5 @@
-//! The helper as its agent sees it: started, asked, killed when it does not answer, and started anew.
+//! The agent's client for the driver helper process: spawns it, sends requests, kills it on
+//! timeout, and restarts it with backoff.
 
 use std::fs::File;
 use std::io::{BufRead as _, BufReader, Write as _};
@@ -12,30 +13,31 @@ use crate::helper::{HelperMessage, VERB};
 use crate::kernel_log::{KernelLog, LoggedXid};
 use crate::monitor::MonitorEvent;
 
-/// A driver that takes longer for an answer hangs.
+/// A driver that takes longer than this to respond is considered hung.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The first answer waits until the devices are awake.
+/// The first response takes longer because the devices have to wake up.
 const FIRST_RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Between the end of a helper and the start of the next: doubled each time, up to the second.
+/// Initial delay before restarting the helper. It doubles each time, up to `RESTART_DELAY_MAX`.
 const RESTART_DELAY: Duration = Duration::from_secs(1);
 const RESTART_DELAY_MAX: Duration = Duration::from_secs(60);
-/// Helpers that were killed and do not end, as the driver holds them: with more there would be no end of them.
+/// Maximum number of killed helpers stuck in the driver. At this limit no new helper starts, so
+/// they cannot pile up.
 const STUCK_MAX: usize = 3;
 
-/// The way to the driver.
+/// Talks to the GPU driver through a helper process.
 #[derive(Debug)]
 pub(crate) struct DriverClient {
     exe: PathBuf,
     library: Option<PathBuf>,
     inbox: Sender<MonitorEvent>,
     helper: Option<HelperProcess>,
-    /// How many were started: the number of the present one.
+    /// Number of helpers started so far, which also identifies the current one.
     started: u32,
-    /// Ends without an answer in between.
+    /// Number of consecutive helper exits without a response in between.
     failed: u32,
     again_at: Instant,
     ended: Vec<Child>,
-    /// Where the driver tells of its errors though no helper listens.
+    /// The kernel log, where the driver reports errors even while no helper is listening.
     log: Option<KernelLog>,
 }
 
@@ -47,7 +49,7 @@ struct HelperProcess {
 }
 
 impl DriverClient {
-    /// Starts nothing yet. What the helper says goes to `inbox`.
+    /// Creates a client without starting a helper. Helper messages are sent to `inbox`.
     pub(crate) fn new(
         exe: PathBuf,
         library: Option<PathBuf>,
@@ -67,12 +69,13 @@ impl DriverClient {
         }
     }
 
-    /// The errors that the kernel has logged since the last time.
+    /// Returns the errors that the kernel has logged since the last call.
     pub(crate) fn logged(&mut self) -> Vec<LoggedXid> {
         self.log.as_mut().map(KernelLog::news).unwrap_or_default()
     }
 
-    /// Asks for all devices; answers until when the answer must be there. `None`: nobody can be asked now.
+    /// Requests a poll of all devices and returns the deadline for the response. Returns `None` if
+    /// no helper is available.
     pub(crate) fn ask(&mut self) -> Option<Instant> {
         self.ended.retain_mut(|child| matches!(child.try_wait(), Ok(None)));
         if self.helper.is_none() {
@@ -87,17 +90,17 @@ impl DriverClient {
         Some(Instant::now() + within)
     }
 
-    /// When the next helper may be started.
+    /// Returns the earliest time at which the next helper may start.
     pub(crate) fn again_at(&self) -> Instant {
         self.again_at
     }
 
-    /// Whether a word is the present helper's, not that of one before it.
+    /// Returns whether `number` identifies the current helper rather than an earlier one.
     pub(crate) fn is_from(&self, number: u32) -> bool {
         self.helper.is_some() && number == self.started
     }
 
-    /// It has answered: it works.
+    /// Records that the helper responded, which resets the backoff.
     pub(crate) fn answered(&mut self) {
         self.failed = 0;
         if let Some(helper) = &mut self.helper {
@@ -105,13 +108,13 @@ impl DriverClient {
         }
     }
 
-    /// Ends the helper; the next one comes a while later.
+    /// Kills the helper and schedules a restart with exponential backoff.
     pub(crate) fn drop_helper(&mut self) {
         let wait = RESTART_DELAY * (1 << self.failed.min(6));
         self.failed += 1;
         self.again_at = Instant::now() + wait.min(RESTART_DELAY_MAX);
         if let Some(HelperProcess { mut child, .. }) = self.helper.take() {
-            // One that ended by itself is gone already.
+            // The helper may already have exited.
             let _ = child.kill();
             self.ended.push(child);
         }
@@ -126,7 +129,8 @@ impl DriverClient {
         }
         let mut command = Command::new(&self.exe);
         command.arg(VERB).args(&self.library).stdin(Stdio::piped()).stdout(Stdio::piped());
-        // A terminal's Ctrl-C is its agent's, who still tells of the devices while it closes its session.
+        // Shield the helper from the terminal's Ctrl-C: the agent still reports on devices while it
+        // closes its session.
         command.process_group(0);
         let (mut child, ask, said) = match command.spawn() {
             Ok(mut child) => match (child.stdin.take(), child.stdout.take()) {
@@ -155,24 +159,26 @@ impl Drop for DriverClient {
     fn drop(&mut self) {
         if let Some(helper) = &mut self.helper {
             let _ = helper.child.kill();
-            // Killed, and not in the driver as a rule; if it is, somebody else reaps it.
+            // A killed helper normally exits at once. If it is stuck in the driver, another process
+            // reaps it later.
             let _ = helper.child.try_wait();
         }
     }
 }
 
-/// Whether the host has a sign of NVIDIA's devices or driver. On all others a helper would be started in vain.
+/// Returns whether the host shows any sign of an NVIDIA device or driver. Otherwise starting a
+/// helper is pointless.
 fn may_have_driver() -> bool {
     let is_nvidia = |entry: std::io::Result<std::fs::DirEntry>| {
         let vendor = entry.and_then(|entry| std::fs::read_to_string(entry.path().join("vendor")));
         vendor.is_ok_and(|vendor| vendor.trim() == "0x10de")
     };
-    // The second is what Windows gives its Linux.
+    // `/dev/dxg` is the GPU device under WSL.
     ["/dev/nvidiactl", "/dev/dxg"].iter().any(|path| Path::new(path).exists())
         || std::fs::read_dir("/sys/bus/pci/devices").is_ok_and(|mut all| all.any(is_nvidia))
 }
 
-/// Hands on what a helper says, until it ends.
+/// Forwards a helper's messages to `inbox` until the helper exits.
 fn hear(number: u32, said: File, inbox: &Sender<MonitorEvent>) {
     for line in BufReader::new(said).lines() {
         let Ok(line) = line else { break };
@@ -185,6 +191,6 @@ fn hear(number: u32, said: File, inbox: &Sender<MonitorEvent>) {
             Err(error) => tracing::debug!(%error, "the GPU driver's helper says something odd"),
         }
     }
-    // Nobody listens any more once the devices are closed.
+    // The receiver is gone once the devices are closed.
     let _ = inbox.send(MonitorEvent::Over(number));
 }

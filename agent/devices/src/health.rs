@@ -1,7 +1,7 @@
-//! What is made of a device's signs: one table, and who goes by it.
+//! Evaluates device health by applying the rule table to observed symptoms.
 //!
-//! Invariant: no clock and no I/O. Signs and times go in, a verdict comes out. The table is printed in
-//! `docs/reference/health.md`.
+//! Invariant: no clock and no I/O. Symptoms and timestamps are inputs, and a verdict is the output.
+//! The table is printed in `docs/reference/health.md`.
 
 use std::collections::BTreeMap;
 
@@ -13,18 +13,19 @@ pub use crate::health_rules::{
     ClearCondition, HealthAction, HealthRule, RULES, RuleSource, Symptom, WorkloadImpact,
 };
 
-/// For how long a sign counts that is over as soon as it is seen.
+/// How long a momentary symptom stays active after it was last seen.
 const REMEMBERED_MS: u64 = 60 * 60 * 1_000;
-/// For how long a device is still withheld when the sign is gone: one that comes and goes is no news each time.
+/// How long a device stays cordoned after its symptom disappears, so that a flapping symptom is not
+/// reported each time.
 const STEADY_MS: u64 = 30_000;
 
-/// What the hardware of one device has shown.
+/// The hardware symptoms observed on one device.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct HealthRecord {
     signs: Vec<RecordedSymptom>,
-    /// As it was read last: it begins anew with the driver.
+    /// The last value of the energy counter, which restarts when the driver is reloaded.
     energy_joules: Option<f64>,
-    /// How many errors the driver told of since this process began, by their numbers.
+    /// Number of errors reported by the driver since this process started, by XID.
     #[serde(skip)]
     pub(crate) xids: BTreeMap<u64, u64>,
 }
@@ -32,28 +33,30 @@ pub struct HealthRecord {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 struct RecordedSymptom {
     sign: Symptom,
-    /// When it last said something new: work that began later is not hit by it.
+    /// When the symptom last occurred or changed. Work that started later is not affected by it.
     at: TimestampMs,
-    /// The last time that it was seen.
+    /// When the symptom was last seen.
     #[serde(default)]
     seen: TimestampMs,
-    /// The driver's own words, where it had some.
+    /// The driver's description, if any.
     detail: String,
 }
 
-/// What follows from a record.
+/// The conclusion drawn from a `HealthRecord`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HealthVerdict {
-    /// What is done with the device.
+    /// What to do with the device.
     pub action: HealthAction,
-    /// Why, and what helps.
+    /// The reason for the action, and the remedy.
     pub reason: String,
-    /// The sign in words that stay the same, if the device is offered and an operator has something to do about it.
+    /// A stable description of the symptom, if the device is still offered but needs an operator's
+    /// attention.
     pub sign: Option<String>,
 }
 
 impl HealthRecord {
-    /// Notes a sign. An XID is an event, and new each time; all else is a state, and new when it changes.
+    /// Records a symptom. An XID is an event and counts as new each time. Any other symptom is a
+    /// state and counts as new only when its detail changes.
     pub fn note(&mut self, sign: Symptom, at: TimestampMs, detail: &str) {
         if let Symptom::Xid(number) = sign {
             *self.xids.entry(number).or_default() += 1;
@@ -72,7 +75,8 @@ impl HealthRecord {
         }
     }
 
-    /// Takes in a reading: what it no longer shows is over.
+    /// Updates the record from a sample, adding the symptoms that it shows and clearing those that
+    /// have ended.
     pub fn read(&mut self, sample: &DeviceSample) {
         let shown = signs(sample);
         let stays = |noted: &RecordedSymptom| match noted.sign.rule().until {
@@ -96,12 +100,12 @@ impl HealthRecord {
         }
     }
 
-    /// A check of the device went well.
+    /// Records a passed self-test, clearing the symptoms that were waiting for one.
     pub(crate) fn passed(&mut self) {
         self.signs.retain(|noted| noted.sign.rule().until != ClearCondition::Checked);
     }
 
-    /// Whether a check can show that the device may be offered again.
+    /// Returns whether a passing self-test would make the device available again.
     pub(crate) fn awaits_check(&self) -> bool {
         let withheld =
             || self.signs.iter().filter(|noted| noted.sign.rule().action > HealthAction::Warn);
@@ -109,7 +113,7 @@ impl HealthRecord {
             && withheld().all(|noted| noted.sign.rule().until == ClearCondition::Checked)
     }
 
-    /// What follows for the device; `None` if it is well. Of several signs the gravest counts.
+    /// Returns the verdict for the most severe symptom, or `None` if the device is healthy.
     pub fn verdict(&self) -> Option<HealthVerdict> {
         let grave = |noted: &&RecordedSymptom| (noted.sign.rule().action, noted.sign.rule().asks());
         let gravest = self.signs.iter().max_by_key(grave)?;
@@ -123,16 +127,18 @@ impl HealthRecord {
         })
     }
 
-    /// Whether the whole host is to be left alone.
+    /// Returns whether the whole host must be drained.
     pub(crate) fn drains(&self) -> bool {
         self.verdict().is_some_and(|verdict| verdict.action == HealthAction::Drain)
     }
 
-    /// What follows for work that has had the device since a time, and the sign in words. `in_part`: it has a MIG instance,
-    /// and others may have the rest.
+    /// Returns the impact on a workload that has held the device from `since`, with a description
+    /// of the symptom. `in_part` means that the workload holds a MIG instance and may share the
+    /// physical device.
     pub fn work(&self, since: TimestampMs, in_part: bool) -> Option<(WorkloadImpact, String)> {
         let said = |noted: &RecordedSymptom| match noted.sign {
-            // Devices that can be divided contain such an error: it ends whom it hits, and XID 95 says if it may be anybody.
+            // MIG-capable devices contain this error: it terminates only the affected process, and
+            // XID 95 is raised if others may be affected.
             Symptom::Xid(48) if in_part => WorkloadImpact::Excused,
             sign => sign.rule().work,
         };
@@ -142,12 +148,12 @@ impl HealthRecord {
         (work != WorkloadImpact::Untouched).then(|| (work, gravest.words()))
     }
 
-    /// Whether a sign was new at a time, or later.
+    /// Returns whether `sign` occurred or changed at or after `since`.
     pub(crate) fn is_new_since(&self, sign: Symptom, since: TimestampMs) -> bool {
         self.signs.iter().any(|noted| noted.sign == sign && noted.at >= since)
     }
 
-    /// The newest error of the driver's that stands; 0 if there is none.
+    /// Returns the most recent active XID, or 0 if there is none.
     pub(crate) fn last_xid(&self) -> u64 {
         let errors = self.signs.iter().filter_map(|noted| match noted.sign {
             Symptom::Xid(number) => Some((noted.at, number)),
@@ -156,7 +162,7 @@ impl HealthRecord {
         errors.max().map_or(0, |(_, number)| number)
     }
 
-    /// The signs that stand.
+    /// Returns the active symptoms.
     pub(crate) fn signs(&self) -> Vec<Symptom> {
         self.signs.iter().map(|noted| noted.sign).collect()
     }
@@ -183,7 +189,7 @@ impl RecordedSymptom {
     }
 }
 
-/// The signs that a reading shows, with the driver's words.
+/// Returns the symptoms that a sample shows, each with the driver's description.
 fn signs(sample: &DeviceSample) -> Vec<(Symptom, String)> {
     let mut shown = Vec::new();
     let mut note = |sign, detail: &str| shown.push((sign, detail.to_owned()));

@@ -1,107 +1,114 @@
-//! The table of health rules: which sign does what, until when, and who says so.
+//! The health rule table: for each symptom, the action to take, the condition that clears it, and
+//! the rule's source.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// Something that tells of a device's health.
+/// An observation that indicates a device health problem.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Symptom {
-    /// An error that the driver told of, by NVIDIA's number.
+    /// An error reported by the driver, identified by NVIDIA's XID number.
     Xid(u64),
-    /// The driver has lost the device, or has not named it for a while.
+    /// The driver has lost the device or has not listed it for a while.
     Missing,
-    /// The driver does not answer.
+    /// The driver is unresponsive.
     Silent,
-    /// The device's own answer is an error, or the driver does not name it now.
+    /// Querying the device returns an error, or the driver does not currently list it.
     Fault,
-    /// A bad row of memory is replaced with the next reset.
+    /// A bad memory row will be remapped at the next reset.
     RemapPending,
-    /// A bad row of memory could not be replaced.
+    /// A bad memory row could not be remapped.
     RemapFailed,
-    /// Memory errors that could not be corrected.
+    /// The device has uncorrectable memory errors.
     Uncorrected,
-    /// The hardware holds its clocks down.
+    /// The hardware is throttling the clocks.
     Slowed,
-    /// A check of it has given wrong results.
+    /// The self-test produced wrong results.
     WrongResults,
-    /// A check of it has met an error that is the device's own.
+    /// The self-test failed with a device error.
     CheckFails,
-    /// A check of it does not end.
+    /// The self-test timed out.
     CheckHangs,
-    /// CUDA does not start for it.
+    /// CUDA fails to initialize for the device.
     NoCuda,
-    /// It copies from the host's memory more slowly than any seat of a device allows.
+    /// Host-to-device copies are slower than any PCIe slot should allow.
     SlowCopies,
 }
 
-/// What a sign does to what is offered. The graver, the later.
+/// How a symptom affects which devices are offered. Variants are in order of increasing severity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum HealthAction {
-    /// It is told.
+    /// Only report the symptom.
     Warn,
-    /// The device is not offered.
+    /// Stop offering the device.
     Cordon,
-    /// No device of the node is offered: what runs on the others may end, and then the host is to be seen to.
+    /// Stop offering all devices of the node. Work on the other devices may finish, and then the
+    /// host needs maintenance.
     Drain,
 }
 
-/// What a sign says of the work that has the device. The graver, the later.
+/// How a symptom affects the workload that holds the device. Variants are in order of increasing
+/// severity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum WorkloadImpact {
-    /// Nothing.
+    /// The workload is not affected.
     Untouched,
-    /// It is the program's own doing, as a rule: if it fails, that is said with its failure.
+    /// The workload probably caused the symptom. If it fails, the symptom is included in its
+    /// failure message.
     Own,
-    /// It runs on; if it fails, that is an error of the machine, and it is tried again elsewhere.
+    /// The workload keeps running. If it fails, that counts as an infrastructure error and it is
+    /// retried elsewhere.
     Excused,
-    /// It can't go on: it is stopped, as an error of the machine, and tried again elsewhere.
+    /// The workload cannot continue. It is stopped with an infrastructure error and retried
+    /// elsewhere.
     Stopped,
 }
 
-/// What clears a sign.
+/// The condition that clears a symptom.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ClearCondition {
-    /// It is no longer seen; where the device was withheld for it, not for half a minute.
+    /// The symptom is no longer seen. If it cordoned the device, it must stay absent for 30
+    /// seconds.
     Gone,
-    /// It was not seen for an hour.
+    /// The symptom has not been seen for an hour.
     Hour,
-    /// A check of the device went well; or as with [`Self::Reset`].
+    /// A self-test passed, or the condition of [`Self::Reset`] is met.
     Checked,
-    /// The device was reset or its driver loaded anew, so that its count of energy began anew; or the host was
-    /// started anew.
+    /// The device was reset or its driver reloaded, as detected by a restart of its energy counter,
+    /// or the host was rebooted.
     Reset,
 }
 
-/// One row.
+/// One row of the health rule table.
 #[derive(Debug)]
 pub struct HealthRule {
     pub sign: Symptom,
-    /// In a few words, for whoever reads the reason.
+    /// A short description of the symptom, shown in the reason.
     pub means: &'static str,
     pub action: HealthAction,
     pub work: WorkloadImpact,
     pub until: ClearCondition,
-    /// What an operator does about it; empty where nothing is to be done.
+    /// What an operator should do. Empty if no action is needed.
     pub remedy: &'static str,
-    /// Where this is from.
+    /// Where the rule comes from.
     pub source: RuleSource,
 }
 
-/// Who says so.
+/// The origin of a health rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RuleSource {
-    /// NVIDIA's catalogue of XIDs.
+    /// NVIDIA's XID catalogue.
     Catalogue,
-    /// NVIDIA's guidelines for whoever looks for a fault.
+    /// NVIDIA's GPU debugging guidelines.
     Guidelines,
-    /// NVIDIA's own plugin for Kubernetes takes these for errors of applications.
+    /// NVIDIA's Kubernetes device plugin, which treats these XIDs as application errors.
     Plugin,
-    /// The errors of DCGM, NVIDIA's tool for data centres.
+    /// The error list of DCGM, NVIDIA's data centre management tool.
     Dcgm,
-    /// The documentation of NVML.
+    /// The NVML documentation.
     Nvml,
-    /// Nobody but us.
+    /// Runyard's own rule, with no external source.
     Own,
 }
 
@@ -109,7 +116,7 @@ const RESET: &str = "reset it when it is idle: stop the agent, `nvidia-smi -r`, 
 const REBOOT: &str = "start the host anew; if it comes again, have the device replaced";
 const REPLACE: &str = "have the device replaced";
 
-/// A row about an XID.
+/// Builds the rule for an XID.
 const fn xid(
     number: u64,
     means: &'static str,
@@ -120,18 +127,20 @@ const fn xid(
     HealthRule { sign: Symptom::Xid(number), means, action, work, until, remedy, source }
 }
 
-/// The program's own errors: the device is as good as before.
+/// Policy for application errors, which leave the device healthy.
 const PROGRAMS: (HealthAction, WorkloadImpact, ClearCondition) =
     (HealthAction::Warn, WorkloadImpact::Own, ClearCondition::Hour);
-/// The device can't be worked with until it is reset.
+/// Policy for errors that make the device unusable until it is reset.
 const BROKEN: (HealthAction, WorkloadImpact, ClearCondition) =
     (HealthAction::Cordon, WorkloadImpact::Stopped, ClearCondition::Reset);
-/// The same, and the whole host has to be seen to.
+/// Policy for errors that make the device unusable and require maintenance of the whole host.
 const FATAL: (HealthAction, WorkloadImpact, ClearCondition) =
     (HealthAction::Drain, WorkloadImpact::Stopped, ClearCondition::Reset);
 
-/// All rows. An XID without one warns for an hour. What says that work was hit withholds the device, too: that work is never tried
-/// again on it before the sign is over, also where there is no other.
+/// All health rules. An XID without a rule causes a warning for one hour.
+///
+/// Every rule that excuses or stops a workload also withholds the device. The workload is therefore
+/// never retried on it before the symptom clears, even if there is no other device.
 pub const RULES: &[HealthRule] = &[
     xid(13, "a kernel went wrong, as by an access out of bounds", PROGRAMS, "", RuleSource::Plugin),
     xid(
@@ -150,7 +159,8 @@ pub const RULES: &[HealthRule] = &[
         RuleSource::Plugin,
     ),
     xid(46, "the device stopped working", BROKEN, RESET, RuleSource::Catalogue),
-    // To be reset, a host is to be empty. Whose work it hit is another question: see `Record::work`.
+    // The host must be empty for the reset. `HealthRecord::work` decides separately which workloads
+    // were affected.
     xid(
         48,
         "its memory had an error that can't be corrected",
@@ -266,7 +276,7 @@ pub const RULES: &[HealthRule] = &[
         means: "its hardware holds its clocks down",
         action: HealthAction::Warn,
         work: WorkloadImpact::Untouched,
-        // It may come and go by the second.
+        // Throttling can come and go from second to second.
         until: ClearCondition::Hour,
         remedy: "see to its cooling and its power",
         source: RuleSource::Dcgm,
@@ -318,7 +328,7 @@ pub const RULES: &[HealthRule] = &[
     },
 ];
 
-/// Of an XID that has no row.
+/// The fallback rule for an XID that is not in the table.
 static UNLISTED: HealthRule = xid(
     0,
     "an error that has no rule",
@@ -328,14 +338,14 @@ static UNLISTED: HealthRule = xid(
 );
 
 impl HealthRule {
-    /// Whether an operator has something to do about it, and it is known what.
+    /// Returns whether the rule has a specific remedy for an operator to apply.
     pub(crate) fn asks(&self) -> bool {
         !self.remedy.is_empty() && self.sign != UNLISTED.sign
     }
 }
 
 impl Symptom {
-    /// What it does.
+    /// Returns the rule for this symptom.
     pub fn rule(self) -> &'static HealthRule {
         RULES.iter().find(|rule| rule.sign == self).unwrap_or(&UNLISTED)
     }

@@ -1,7 +1,8 @@
-//! The process that calls the driver. Whatever the driver does to it, the agent goes on.
+//! The helper process that calls the GPU driver, so that the agent survives driver hangs and
+//! crashes.
 //!
-//! It answers each line on stdin with one on stdout, tells of XIDs as they happen, and dies with whoever holds the
-//! other end of its stdin.
+//! The helper responds to each line on stdin with one line on stdout, reports XIDs as they occur,
+//! and exits when its stdin is closed.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -22,27 +23,29 @@ use crate::devices::now;
 use crate::nvml::{self, NvmlReader};
 use crate::{DeviceInfo, DeviceSample, self_test};
 
-/// The first argument by which the process knows what it is.
+/// The first command-line argument, which selects helper mode.
 pub(crate) const VERB: &str = "__devices";
-/// How long the driver is waited for at a time when it has no event to tell of.
+/// Timeout for each wait for a driver event.
 const EVENT_TIMEOUT_MS: u32 = 5_000;
 
-/// A line of the helper.
+/// One line of the helper's output.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum HelperMessage {
-    /// What there is now, in the driver's order.
+    /// The current devices and their samples, in the driver's order.
     Devices(Vec<(DeviceInfo, DeviceSample)>),
-    /// An error that the driver told of.
+    /// An error reported by the driver.
     Xid { uuid: String, number: u64 },
     /// The driver has lost a device.
     Lost { uuid: String },
-    /// There is no driver to ask, and it ends. `library`: not even the library can be opened.
+    /// No driver is available, and the helper exits. `library` is set if the library itself could
+    /// not be loaded.
     Gone { why: String, library: bool },
 }
 
-/// Becomes a process that calls the driver when the command line says so; returns otherwise.
+/// Runs the driver helper or a self-test and exits if the command line selects one. Otherwise
+/// returns.
 ///
-/// It belongs before anything else in `main`, beside the agent's other processes of the same program.
+/// Call this at the start of `main`, along with the dispatch for the agent's other subprocesses.
 pub fn dispatch() {
     let mut args = std::env::args_os().skip(1);
     let verb = args.next();
@@ -55,14 +58,15 @@ pub fn dispatch() {
     std::process::exit(0);
 }
 
-/// Ends this process. Nothing else does for certain whose other threads are in the driver.
+/// Kills this process with SIGKILL, the only reliable way to exit while other threads are inside
+/// the driver.
 pub(crate) fn die() {
     let _ = kill(getpid(), Signal::SIGKILL);
 }
 
 fn serve(library: Option<PathBuf>) {
     let (ask, asked) = mpsc::channel();
-    // Of its own, so that the end is heard while the driver hangs.
+    // Read stdin on a separate thread, so that EOF is noticed even while the driver hangs.
     std::thread::spawn(move || {
         for line in std::io::stdin().lock().lines() {
             if line.is_err() || ask.send(()).is_err() {
@@ -80,7 +84,7 @@ fn serve(library: Option<PathBuf>) {
         }
     };
     let mut reader = NvmlReader::new(nvml);
-    // By uuid, whether its events are still listened to.
+    // For each device UUID, whether its event listener is still running.
     let mut heard: BTreeMap<String, Arc<AtomicBool>> = BTreeMap::new();
     for () in asked {
         let devices = match reader.look(now()) {
@@ -91,10 +95,12 @@ fn serve(library: Option<PathBuf>) {
         };
         heard.retain(|uuid, listens| {
             let is_found = devices.iter().any(|(info, _)| info.uuid == *uuid);
-            // Who listens to one that is gone ends by this: when it is back, it has to be registered anew.
+            // Stop the listener of a device that has disappeared. The device must be registered
+            // again when it returns.
             listens.fetch_and(is_found, Ordering::Relaxed) && is_found
         });
-        // Before they are told: what happens to a device that is known is heard.
+        // Register listeners before reporting the devices, so that no event on a known device is
+        // missed.
         for (info, _) in devices.iter().filter(|(info, _)| info.slice_of.is_none()) {
             if !heard.contains_key(&info.uuid)
                 && let Some(listens) = listen(nvml, info)
@@ -106,15 +112,19 @@ fn serve(library: Option<PathBuf>) {
     }
 }
 
-/// Writes a line. Whoever does not want it any more has ended, and this process with him.
+/// Writes one message line. Write errors are ignored: they mean that the parent has exited, which
+/// also ends this process.
 fn say(said: &HelperMessage) {
     let Ok(mut line) = serde_json::to_vec(said) else { return };
     line.push(b'\n');
     let _ = std::io::stdout().lock().write_all(&line);
 }
 
-/// Tells of a device's XIDs from now on, on a thread of its own: an event names no device that has fallen off the bus.
-/// Answers whether that goes on, which either side may end; `None`: it is to be tried again.
+/// Starts reporting a device's XIDs. Each device gets its own thread, because an event does not
+/// identify a device that has fallen off the bus.
+///
+/// Returns a flag that stays set while the listener runs and that either side may clear. Returns
+/// `None` if registration should be retried.
 fn listen(nvml: &'static Nvml, info: &DeviceInfo) -> Option<Arc<AtomicBool>> {
     let register = || {
         let set = nvml.create_event_set()?;
@@ -124,7 +134,7 @@ fn listen(nvml: &'static Nvml, info: &DeviceInfo) -> Option<Arc<AtomicBool>> {
     let listens = Arc::new(AtomicBool::new(true));
     let set = match register() {
         Ok(set) => set,
-        // Old devices have none.
+        // Old devices do not support events.
         Err(NvmlError::NotSupported) => return Some(listens),
         Err(_) => return None,
     };
@@ -142,7 +152,8 @@ fn listen(nvml: &'static Nvml, info: &DeviceInfo) -> Option<Arc<AtomicBool>> {
                     say(&HelperMessage::Lost { uuid });
                     break;
                 }
-                // As after a reset: with the next look it is registered anew.
+                // This happens after a reset, for example. The next poll registers the device
+                // again.
                 Err(_) => break,
             }
         }

@@ -1,7 +1,8 @@
-//! The kernel's log: the driver writes its errors there, too, also while no agent listens to it.
+//! Reads XID errors from the kernel log, where the driver records them even while no agent is
+//! listening.
 //!
-//! The driver's own events tell of an error at once. But of several that come together they may tell the last one alone, and
-//! whoever begins to listen hears nothing of those before.
+//! Driver events report errors immediately, but they may report only the last of a burst, and a new
+//! listener receives no earlier errors.
 
 use std::fs::{File, OpenOptions};
 use std::io::{BufRead as _, BufReader, ErrorKind};
@@ -16,41 +17,45 @@ use crate::devices::now;
 use crate::health::Symptom;
 use crate::pci::PciAddress;
 
-/// More than the longest line: the kernel gives a line whole or not at all.
+/// Buffer size. It must exceed the longest line, because the kernel returns a line whole or not at
+/// all.
 const LINE_MAX: usize = 16 << 10;
 
-/// An error of a device, as it stands there.
+/// A device error parsed from the kernel log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct LoggedXid {
-    /// The number of its line since the host was started.
+    /// The line's sequence number since boot. Errors are ordered by this number because kernel log
+    /// timestamps drift by minutes per month, which would blame a worker for an earlier worker's
+    /// error.
     pub(crate) line: u64,
     pub(crate) address: PciAddress,
     pub(crate) xid: u64,
-    /// When the log was read before: it is newer than that.
+    /// The time of the previous read of the log. The error occurred after it.
     pub(crate) after: TimestampMs,
 }
 
 impl LoggedXid {
-    /// Whether a device is the one whose error it is. Those of MIG instances are the whole device's.
+    /// Returns whether the error belongs to the device `info`. Errors of MIG instances belong to
+    /// the parent device.
     pub(crate) fn is_of(&self, info: &DeviceInfo) -> bool {
         info.slice_of.is_none()
             && info.pci.as_deref().and_then(PciAddress::parse) == Some(self.address)
     }
 }
 
-/// The log, read as far as it goes.
+/// An incremental reader of the kernel log.
 #[derive(Debug)]
 pub(crate) struct KernelLog {
     lines: BufReader<File>,
-    /// The part that is there of a line.
+    /// The incomplete line read so far.
     line: Vec<u8>,
     read_at: TimestampMs,
 }
 
 impl KernelLog {
-    /// Opens it; `None` where only others may read it, as without root.
+    /// Opens the log. Returns `None` if it is unreadable, for example without root.
     pub(crate) fn open(path: &Path) -> Option<Self> {
-        // Its end is waited for by nobody.
+        // Non-blocking, so that a read at the end of the log returns immediately.
         let opened =
             OpenOptions::new().read(true).custom_flags(OFlag::O_NONBLOCK.bits()).open(path);
         let file = opened
@@ -60,7 +65,8 @@ impl KernelLog {
         Some(Self { lines, line: Vec::new(), read_at: TimestampMs(0) })
     }
 
-    /// The errors since the last time; at first all that the log still has.
+    /// Returns the errors logged since the last call. The first call returns all errors still in
+    /// the log.
     pub(crate) fn news(&mut self) -> Vec<LoggedXid> {
         let after = std::mem::replace(&mut self.read_at, now());
         let mut found = Vec::new();
@@ -76,36 +82,36 @@ impl KernelLog {
                     }));
                     self.line.clear();
                 }
-                // Lines were written over before they were read: it goes on with the oldest that are there.
+                // Unread lines were overwritten. Reading continues with the oldest remaining line.
                 Err(error) if error.kind() == ErrorKind::BrokenPipe => {}
-                // There is no more for now.
+                // No more lines for now.
                 _ => return found,
             }
         }
     }
 }
 
-/// The number of a line that tells of an error, with the device's address and the error:
+/// Parses an XID line into its sequence number, PCI address and XID. Example:
 /// `4,1234,5678901,-;NVRM: Xid (PCI:0000:3b:00): 79, pid=7, name=python, GPU has fallen off the bus.`
 fn error(line: &str) -> Option<(u64, PciAddress, u64)> {
     let (head, text) = line.split_once(';')?;
     let (place, rest) = text.strip_prefix("NVRM: Xid (")?.split_once("): ")?;
-    // Behind the address an instance may be named; old drivers have no `PCI:`.
+    // A MIG instance may follow the address. Old drivers omit `PCI:`.
     let address = place.strip_prefix("PCI:").unwrap_or(place).split(' ').next()?;
     let xid = rest.split(|after: char| !after.is_ascii_digit()).next()?;
     Some((head.split(',').nth(1)?.parse().ok()?, PciAddress::parse(address)?, xid.parse().ok()?))
 }
 
-/// Errors of one kind of one device since the host was started.
+/// The number of errors of one kind on one device since boot.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DeviceErrorCount {
-    /// `GPU 0`, or the address of one that the driver does not name.
+    /// A name such as `GPU 0`, or the PCI address if the driver does not list the device.
     pub device: String,
     pub sign: Symptom,
     pub times: usize,
 }
 
-/// What a log has of errors, by device and kind.
+/// Counts the errors in the kernel log by device and kind.
 pub(crate) fn past(log: &mut KernelLog, devices: &[DeviceInfo]) -> Vec<DeviceErrorCount> {
     let mut all: Vec<DeviceErrorCount> = Vec::new();
     for error in log.news() {

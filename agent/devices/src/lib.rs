@@ -1,11 +1,11 @@
-//! Devices of a host: NVML, simulated devices, telemetry, health.
+//! GPU discovery, telemetry and health for one host, using NVML or simulated devices.
 //!
-//! The driver's library is called in a process of its own ([`dispatch`]), because it may hang or crash;
-//! [`DeviceManager`] asks it once a second and says what became of it. What follows from a device's signs stands in
-//! one table, [`health::RULES`].
+//! The driver library may hang or crash, so it is called in a separate helper process
+//! ([`dispatch`]). [`DeviceManager`] polls the helper once a second and exposes the results. One
+//! table, [`health::RULES`], defines the response to each symptom.
 //!
-//! Invariant: a value that the driver does not give is absent, never a number that stands for
-//! "unknown"; a simulated device says so in its model, its uuid and a flag.
+//! Invariant: a value that the driver does not report is `None`, never a sentinel number. A
+//! simulated device is identified as such by its model, its UUID and a flag.
 
 mod check;
 mod cuda;

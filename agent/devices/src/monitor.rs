@@ -1,4 +1,5 @@
-//! The thread that looks at the devices: every second, when somebody asks, and when the driver tells of an error.
+//! The monitor thread, which polls the devices every second and on request, and handles errors
+//! reported by the driver.
 
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
@@ -9,33 +10,32 @@ use crate::helper::HelperMessage;
 use crate::occupancy::{DeviceOccupants, OccupancyTracker};
 use crate::simulated::SimulatedDevices;
 
-/// Between two looks.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What the thread hears.
+/// A message to the monitor thread.
 #[derive(Debug)]
 pub(crate) enum MonitorEvent {
-    /// Somebody wants a look now.
+    /// Requests an immediate poll.
     Look,
-    /// A helper says something, by its number.
+    /// A message from the helper with the given number.
     Said(u32, HelperMessage),
-    /// A helper has ended.
+    /// The helper with the given number has exited.
     Over(u32),
-    /// The devices are closed.
+    /// The `DeviceManager` was dropped.
     Stop,
 }
 
-/// Where devices come from.
+/// The source of device data: the real driver or a simulation.
 #[derive(Debug)]
 pub(crate) enum DeviceSource {
     Driver(Box<DriverClient>),
     Simulated(SimulatedDevices),
 }
 
-/// Looks until the devices are closed.
+/// Runs the monitor loop until the `DeviceManager` is dropped.
 pub(crate) fn run(inner: &MonitorShared, mut source: DeviceSource, inbox: &Receiver<MonitorEvent>) {
     let mut next = Instant::now();
-    // Until when the answer to the look that is under way must be there.
+    // The response deadline of the poll in flight, if any.
     let mut asked: Option<Instant> = None;
     let mut users = OccupancyTracker::default();
     loop {
@@ -84,7 +84,7 @@ pub(crate) fn run(inner: &MonitorShared, mut source: DeviceSource, inbox: &Recei
                 asked = None;
                 inner.silent("it hangs");
             }
-            // Of a helper before the present one, or it is time to look.
+            // A stale message from an earlier helper, or the next poll is due.
             (
                 Ok(MonitorEvent::Said(..) | MonitorEvent::Over(_)) | Err(RecvTimeoutError::Timeout),
                 _,
@@ -103,7 +103,8 @@ pub(crate) fn run(inner: &MonitorShared, mut source: DeviceSource, inbox: &Recei
                 });
             }
             DeviceSource::Driver(driver) => {
-                // Before the devices are read: they tell whether a reset has ended it since.
+                // Read the log before polling, so that the poll shows whether a reset has since
+                // cleared these errors.
                 let logged = driver.logged();
                 if !logged.is_empty() {
                     inner.told(|known| known.logged(&logged, now()));
@@ -111,7 +112,7 @@ pub(crate) fn run(inner: &MonitorShared, mut source: DeviceSource, inbox: &Recei
                 }
                 asked = driver.ask();
                 if asked.is_none() {
-                    // A host without a driver is not looked at every second.
+                    // Back off rather than poll a host without a driver every second.
                     next = next.max(driver.again_at());
                     inner.looked(|_| {});
                 }

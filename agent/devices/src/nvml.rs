@@ -1,4 +1,4 @@
-//! NVIDIA devices, by the driver's own library, opened at run time.
+//! Reads NVIDIA devices through NVML, which is loaded at run time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -19,23 +19,23 @@ use crate::nvml_fields::NvmlFields;
 use crate::pci::{self, PciAddress};
 use crate::{DeviceInfo, DeviceProcess, DeviceSample, device_files};
 
-/// What hardly ever changes is read anew with every so many looks.
+/// Number of polls between refreshes of properties that rarely change.
 const POLLS_PER_REFRESH: u32 = 30;
-/// More NVLinks than any device has.
+/// An upper bound on the number of NVLinks of any device.
 const NVLINKS_MAX: u32 = 36;
 
-/// Reads devices.
+/// Reads device properties and telemetry from NVML.
 #[derive(Debug)]
 pub(crate) struct NvmlReader {
     nvml: &'static Nvml,
     driver: Option<String>,
     cuda: Option<String>,
-    /// By uuid; with the number of NVLinks that were up.
+    /// Cached static properties and the number of active NVLinks, by UUID.
     facts: BTreeMap<String, (DeviceInfo, Option<u32>)>,
     looks: u32,
 }
 
-/// Opens the library; for ever, as the process that does so has nothing else to do.
+/// Loads NVML. The handle is leaked, because the helper process needs it for its whole lifetime.
 pub(crate) fn open(library: Option<&Path>) -> Result<&'static Nvml, NvmlError> {
     let nvml = match library {
         Some(path) => Nvml::builder().lib_path(path.as_os_str()).init()?,
@@ -59,10 +59,11 @@ impl NvmlReader {
         }
     }
 
-    /// All devices that can be opened now, in the driver's order, each followed by its MIG instances.
+    /// Returns all devices that can currently be opened, in the driver's order, each followed by
+    /// its MIG instances.
     ///
     /// # Errors
-    /// The driver does not count them: it is gone.
+    /// Fails if the driver cannot count the devices, which means that the driver is gone.
     pub(crate) fn look(
         &mut self,
         at: TimestampMs,
@@ -70,15 +71,15 @@ impl NvmlReader {
         let is_time = self.looks.is_multiple_of(POLLS_PER_REFRESH);
         self.looks = self.looks.wrapping_add(1);
         let mut found = Vec::new();
-        // Devices are looked up anew each time: a handle does not outlive a reset of its device.
+        // Get new handles on every poll, because a device reset invalidates them.
         let count = self.nvml.device_count()?;
         for index in 0..count {
-            // One that can't be opened or has no uuid can neither be offered nor named.
+            // A device that cannot be opened or has no UUID can be neither offered nor identified.
             let Ok(device) = self.nvml.device_by_index(index) else { continue };
             let Ok(uuid) = device.uuid() else { continue };
             let memory = legacy_nvml::memory(self.nvml, &device);
             let total = memory.as_ref().ok().map(|memory| memory.total);
-            // Nor can one that has fallen off the bus.
+            // Also skip a device that has fallen off the bus.
             let Some(sample) = read(&device, uuid.clone(), memory, at) else { continue };
             let (mut info, nvlinks) = match self.facts.get(&uuid) {
                 Some(known) if !is_time => known.clone(),
@@ -86,7 +87,7 @@ impl NvmlReader {
                     let mut read = self.facts(&device, &uuid);
                     read.0.topology =
                         topology(self.nvml, &device, (0..count).filter(|one| *one != index));
-                    // It has as much as before, though the driver does not tell it now.
+                    // Keep the previous memory size if the driver does not report it this time.
                     read.0.memory = total.or(known.and_then(|(before, _)| before.memory));
                     if read.0.memory.is_some() {
                         self.facts.insert(uuid, read.clone());
@@ -95,7 +96,7 @@ impl NvmlReader {
                 }
             };
             info.index = index;
-            // 1: it is in MIG mode.
+            // 1 means that MIG mode is enabled.
             info.divided = device.mig_mode().is_ok_and(|mode| mode.current == 1);
             let slices = if info.divided { self.slices(&device, &info, at) } else { Vec::new() };
             found.push((info, DeviceSample { nvlinks, ..sample }));
@@ -127,7 +128,8 @@ impl NvmlReader {
         (info, nvlinks)
     }
 
-    /// The instances of a device in MIG mode. Of their telemetry the driver tells memory and processes.
+    /// Returns the instances of a device in MIG mode. Their telemetry is limited to memory and
+    /// processes.
     fn slices(
         &self,
         parent: &Device<'_>,
@@ -163,7 +165,7 @@ impl NvmlReader {
     }
 }
 
-/// How many NVLinks are up, and the PCI addresses that they lead to.
+/// Returns the number of active NVLinks and the PCI addresses of their peers.
 fn nvlinks(device: &Device<'_>) -> (Option<u32>, Vec<String>) {
     let (mut up, mut peers) = (None, BTreeSet::new());
     for link in 0..NVLINKS_MAX {
@@ -177,7 +179,7 @@ fn nvlinks(device: &Device<'_>) -> (Option<u32>, Vec<String>) {
     (up, peers.into_iter().collect())
 }
 
-/// What lies between a device and others.
+/// Returns how `device` is connected to each of `others`, in the notation of `nvidia-smi topo`.
 fn topology(
     nvml: &Nvml,
     device: &Device<'_>,
@@ -186,7 +188,7 @@ fn topology(
     let way = |index| {
         let level = device.topology_common_ancestor(nvml.device_by_index(index).ok()?).ok()?;
         let word = match level {
-            // One switch at most, be it on the board.
+            // At most one PCIe switch, possibly on the board itself.
             TopologyLevel::Internal | TopologyLevel::Single => "PIX",
             TopologyLevel::Multiple => "PXB",
             TopologyLevel::HostBridge => "PHB",
@@ -198,14 +200,15 @@ fn topology(
     others.filter_map(way).collect()
 }
 
-/// A reading; `None`: the device is lost.
+/// Takes a telemetry sample. Returns `None` if the device is lost.
 fn read(
     device: &Device<'_>,
     uuid: String,
     memory: Result<MemoryInfo, NvmlError>,
     at: TimestampMs,
 ) -> Option<DeviceSample> {
-    // Each working device tells of its memory; of other calls, this error may mean anything.
+    // Every working device reports its memory, so `Unknown` is a fault here. From other calls it
+    // can mean anything.
     let mut fault = matches!(memory, Err(NvmlError::Unknown)).then_some(NvmlError::Unknown);
     let memory = given(memory, &mut fault);
     let utilization = given(device.utilization_rates(), &mut fault);
@@ -262,7 +265,7 @@ fn read(
         rows_remapped_uncorrected: bad_rows,
         remap_pending: told(field_id::NVML_FI_DEV_REMAPPED_PENDING).map(|value| value > 0),
         remap_failed: told(field_id::NVML_FI_DEV_REMAPPED_FAILURE).map(|value| value > 0),
-        // Who hears the driver's events adds them.
+        // The registry fills in the XID fields from driver events.
         last_xid: None,
         xids: BTreeMap::new(),
         processes,
@@ -271,15 +274,17 @@ fn read(
     })
 }
 
-/// The processes that compute there, and the memory that is no process's, as far as the driver tells.
+/// Returns the compute processes on a device and the used memory not attributed to any process, if
+/// the driver reports them.
 fn processes(
     device: &Device<'_>,
     used: Option<ByteSize>,
 ) -> (Option<Vec<DeviceProcess>>, Option<ByteSize>) {
     let Ok(mut computing) = legacy_nvml::compute_processes(device) else { return (None, None) };
-    // Those of a desktop are no reason not to offer it; but their memory is theirs.
+    // Graphics processes, such as a desktop, do not make the device busy, but their memory counts
+    // as attributed.
     let drawing = legacy_nvml::graphics_processes(device).unwrap_or_default();
-    // Who does both is in both lists.
+    // A process that does both compute and graphics appears in both lists.
     computing.retain(|info| drawing.iter().all(|other| other.pid != info.pid));
     let process = |info: &ProcessInfo| DeviceProcess { pid: info.pid, memory_used: owned(info) };
     let all: Vec<DeviceProcess> = computing.iter().map(process).collect();
@@ -295,7 +300,8 @@ fn owned(info: &ProcessInfo) -> Option<ByteSize> {
     }
 }
 
-/// Why clocks are held down. That a device is idle, or is run as its owner set it, is no reason.
+/// Describes why the clocks are throttled. Idleness and user-configured clock settings do not count
+/// as throttling.
 fn in_words(reasons: ThrottleReasons) -> String {
     let named = [
         (ThrottleReasons::SW_POWER_CAP, "power cap"),
@@ -308,7 +314,8 @@ fn in_words(reasons: ThrottleReasons) -> String {
     given.map(|(_, words)| *words).collect::<Vec<_>>().join(", ")
 }
 
-/// The value, or nothing where it can't be had. Of errors that are faults of the device one is kept: that it is lost, if it is.
+/// Returns the value, or `None` on error. An error that indicates a device fault is stored in
+/// `fault`, where `GpuLost` takes precedence.
 fn given<T>(result: Result<T, NvmlError>, fault: &mut Option<NvmlError>) -> Option<T> {
     match result {
         Ok(value) => Some(value),
@@ -321,7 +328,8 @@ fn given<T>(result: Result<T, NvmlError>, fault: &mut Option<NvmlError>) -> Opti
     }
 }
 
-/// Whether the device itself is ill. Drivers have many other errors for what they do not tell.
+/// Returns whether `error` indicates a device fault. Drivers return many other errors for values
+/// that they do not support.
 fn is_fault(error: &NvmlError) -> bool {
     matches!(error, NvmlError::GpuLost | NvmlError::ResetRequired | NvmlError::IrqIssue)
 }

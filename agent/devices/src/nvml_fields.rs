@@ -1,4 +1,4 @@
-//! What the driver tells by number, all of it with one call.
+//! Reads NVML field values, identified by field ID, in a single call.
 #![expect(unsafe_code, reason = "the driver's wrapper can't ask for all NVLinks together")]
 
 use std::ffi::{c_int, c_uint};
@@ -10,7 +10,7 @@ use nvml_wrapper::struct_wrappers::device::FieldValueSample;
 use nvml_wrapper_sys::bindings::{field_id, nvmlFieldValue_t};
 use runyard_types::ByteSize;
 
-/// The fields, each of the device as a whole.
+/// The fields to read, each for the whole device.
 const FIELDS: [c_uint; 13] = [
     field_id::NVML_FI_DEV_REMAPPED_COR,
     field_id::NVML_FI_DEV_REMAPPED_UNC,
@@ -26,14 +26,14 @@ const FIELDS: [c_uint; 13] = [
     field_id::NVML_FI_DEV_NVLINK_RECOVERY_ERROR_COUNT_TOTAL,
     field_id::NVML_FI_DEV_MEMORY_TEMP,
 ];
-/// Those that are told of one link, unless all are asked for.
+/// Fields that are reported for a single link unless `ALL_LINKS` is requested.
 const OF_LINKS: [c_uint; 2] = [
     field_id::NVML_FI_DEV_NVLINK_THROUGHPUT_DATA_TX,
     field_id::NVML_FI_DEV_NVLINK_THROUGHPUT_DATA_RX,
 ];
 const ALL_LINKS: c_uint = c_uint::MAX;
 
-/// What a device tells of itself so. Counts are since the driver was loaded.
+/// The values of `FIELDS` for one device. Counters start when the driver is loaded.
 #[derive(Debug, Default)]
 pub(crate) struct NvmlFields([Option<u64>; FIELDS.len()]);
 
@@ -47,13 +47,15 @@ impl NvmlFields {
         all
     }
 
-    /// By its number in NVIDIA's header; `None`: the driver does not tell it.
+    /// Returns a value by its field ID in NVIDIA's header, or `None` if the driver does not report
+    /// it.
     pub(crate) fn get(&self, field: c_uint) -> Option<u64> {
         let at = FIELDS.iter().position(|one| *one == field)?;
         self.0[at]
     }
 
-    /// What went over all NVLinks together, which the driver counts in KiB.
+    /// Returns a throughput counter for all NVLinks together, converted from the driver's KiB to
+    /// bytes.
     pub(crate) fn link_bytes(&self, field: c_uint) -> Option<ByteSize> {
         self.get(field).map(|kib| ByteSize(kib.saturating_mul(1 << 10)))
     }
@@ -62,15 +64,15 @@ impl NvmlFields {
 fn read(device: &Device<'_>) -> Result<Vec<nvmlFieldValue_t>, NvmlError> {
     let call = nvml_sym(device.nvml().lib().nvmlDeviceGetFieldValues.as_ref())?;
     let ask = |field: &c_uint| {
-        // SAFETY: it is numbers, and zeros are numbers, too.
+        // SAFETY: the struct holds only numbers, so all zeros is a valid value.
         let mut value: nvmlFieldValue_t = unsafe { std::mem::zeroed() };
         value.fieldId = *field;
         value.scopeId = if OF_LINKS.contains(field) { ALL_LINKS } else { 0 };
         value
     };
     let mut values: Vec<nvmlFieldValue_t> = FIELDS.iter().map(ask).collect();
-    // SAFETY: the handle is of this library and lives as long as `device`; there are as many values as is said, each with its
-    // field named.
+    // SAFETY: the handle belongs to this library and lives as long as `device`. `values` has the
+    // stated length, and every element has its field ID set.
     unsafe { nvml_try(call(device.handle(), FIELDS.len() as c_int, values.as_mut_ptr()))? };
     Ok(values)
 }

@@ -1,4 +1,4 @@
-//! Who uses the devices, in words.
+//! Detects and describes what occupies each device: processes or leftover memory.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt as _;
@@ -7,28 +7,32 @@ use runyard_types::ByteSize;
 
 use crate::{DeviceInfo, DeviceSample};
 
-/// Memory that is no process's, and that a driver may keep for itself all the same: as long as it is not known how much it does.
+/// The most unattributed memory that is assumed to be the driver's own, until the device's baseline
+/// is known.
 const KEPT_MAX: ByteSize = ByteSize(512 << 20);
-/// By so much that may grow. A program that was killed and is not gone leaves more.
+/// Allowed growth above the baseline. A killed process that has not released the device leaves more
+/// than this.
 const KEPT_MORE: ByteSize = ByteSize(128 << 20);
 
-/// Who or what uses a device, by its uuid. One that is empty, as far as the driver tells, is not in it.
+/// A description of each device's occupant, by UUID. Devices that the driver reports as empty are
+/// omitted.
 pub(crate) type DeviceOccupants = BTreeMap<String, String>;
 
-/// Knows users by their uid, and drivers by what they keep for themselves.
+/// Describes device occupants. Caches user names and each device's baseline of driver memory.
 #[derive(Debug, Default)]
 pub(crate) struct OccupancyTracker {
-    /// Each is asked for once: a host may have to ask a server for them.
+    /// User names by UID. Cached because a lookup may involve a network request.
     names: BTreeMap<u32, String>,
-    /// The least memory that was in use of each device while no process was on it.
+    /// The baseline of each device: the lowest memory usage seen while it had no process.
     kept: BTreeMap<String, ByteSize>,
-    /// The helper that read it. Another one may have another driver, which keeps more.
+    /// The number of the helper that measured the baselines. A new helper may have a different
+    /// driver that uses more memory.
     helper: u32,
 }
 
 impl OccupancyTracker {
-    /// Who or what uses these devices, which a helper has read. It may block: nothing that others wait for is to be held
-    /// meanwhile.
+    /// Returns the occupants of the devices read by helper number `helper`. May block, so do not
+    /// call it while holding a lock.
     pub(crate) fn on(
         &mut self,
         helper: u32,
@@ -60,7 +64,7 @@ impl OccupancyTracker {
         None
     }
 
-    /// Whose process it is.
+    /// Returns the name of the user who owns process `pid`.
     fn owner(&mut self, pid: u32) -> &str {
         let Ok(process) = std::fs::metadata(format!("/proc/{pid}")) else {
             return "a process that can't be seen from here";

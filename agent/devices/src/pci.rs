@@ -1,12 +1,12 @@
-//! Addresses on the PCI bus, which the driver and the kernel write each in its own way.
+//! Parses PCI addresses, which the driver and the kernel format differently.
 
 use std::fmt;
 use std::path::Path;
 
-/// Where the kernel lists the devices of the bus.
+/// The sysfs directory that lists PCI devices.
 pub(crate) const DEVICES: &str = "/sys/bus/pci/devices";
 
-/// A place on the bus, without the functions of what is there.
+/// A PCI address without the function number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct PciAddress {
     domain: u32,
@@ -15,7 +15,7 @@ pub(crate) struct PciAddress {
 }
 
 impl PciAddress {
-    /// Reads `00000000:3B:00.0`, as the driver has it, or `0000:3b:00`, as the kernel's log does.
+    /// Parses the driver's format (`00000000:3B:00.0`) or the kernel log's (`0000:3b:00`).
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let (place, _) = text.split_once('.').unwrap_or((text, ""));
         let numbers: Result<Vec<u32>, _> =
@@ -24,11 +24,11 @@ impl PciAddress {
         Some(Self { domain, bus, slot })
     }
 
-    /// The NUMA node that it is nearest to, by the kernel's list of `devices`. The driver's own call is for hosts whose GPUs
-    /// are NUMA nodes themselves.
+    /// Returns the nearest NUMA node according to the sysfs directory `devices`. The driver's own
+    /// call is meant for hosts whose GPUs are NUMA nodes themselves.
     pub(crate) fn numa_node(self, devices: &Path) -> Option<u32> {
         let told = std::fs::read_to_string(devices.join(format!("{self}.0/numa_node"))).ok()?;
-        // -1 says that there is none.
+        // -1 means no NUMA node, and parses to `None`.
         told.trim().parse().ok()
     }
 }

@@ -1,4 +1,5 @@
-//! What is known of the devices now: the last look, their records, who holds them.
+//! The current state of all devices: latest samples, health records and holders. Health records are
+//! persisted across agent restarts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -13,16 +14,18 @@ use crate::occupancy::DeviceOccupants;
 use crate::usage::{UsageAccumulator, WorkerDeviceUsage};
 use crate::{DeviceCheck, DeviceInfo, DeviceProcess, DeviceSample, HealthStatus};
 
-/// Looks until a device is forgotten that only an earlier agent has seen, and that is no reason to leave the host
-/// alone: the next job of a cluster's scheduler may be given other devices, and the same folder.
+/// Number of polls after which a device seen only by an earlier agent is forgotten, unless it
+/// requires draining the host. A batch scheduler may give its next job different devices but the
+/// same directory.
 const RESTORED_POLLS: u32 = 60;
-/// A device that the driver has not named for so long is lost. One whose driver is loaded anew is there again by then.
+/// A device that the driver has not listed for this long counts as lost. After a driver reload,
+/// devices reappear within this time.
 const LOST_AFTER_MS: u64 = 10_000;
-/// Looks between two writings of the file when nothing else is new: counts of energy are to be fresh, by which the next
-/// agent knows of a reset.
+/// Number of polls between writes of the records file when nothing else changes. This keeps the
+/// stored energy counters fresh, because the next agent uses them to detect a reset.
 const POLLS_PER_WRITE: u32 = 3_600;
 
-/// A worker on a device, since when.
+/// The worker that holds a device, with its start time and utilization.
 #[derive(Debug, Clone)]
 pub(crate) struct DeviceHolder {
     pub(crate) worker: WorkerKey,
@@ -30,52 +33,54 @@ pub(crate) struct DeviceHolder {
     pub(crate) usage: UsageAccumulator,
 }
 
-/// Who holds which device, by uuid.
+/// The holder of each device, by UUID.
 pub(crate) type DeviceHolders = BTreeMap<String, DeviceHolder>;
 
-/// The devices as they are known.
+/// Everything that the agent knows about its devices.
 #[derive(Debug, Default)]
 pub(crate) struct DeviceRegistry {
     devices: Vec<(DeviceInfo, DeviceSample)>,
-    /// By the uuid of the hardware.
+    /// Health records, by the UUID of the physical device.
     records: BTreeMap<String, HealthRecord>,
     pub(crate) holders: DeviceHolders,
-    /// Who uses devices by the last reading, and by the last two.
+    /// Occupants according to the last sample. `busy` has those confirmed by two consecutive
+    /// samples.
     in_use: DeviceOccupants,
     busy: DeviceOccupants,
     looks: u32,
-    /// Hardware that the driver does not name, since when.
+    /// Physical devices that the driver no longer lists, with the time at which each went missing.
     missed: BTreeMap<String, TimestampMs>,
-    /// Those that are being checked now: what is on them meanwhile is nobody's.
+    /// Devices with a self-test in progress. Processes on them do not count as occupants.
     pub(crate) checking: BTreeSet<String>,
-    /// The last check of each, by uuid.
+    /// The latest self-test result of each device, by UUID.
     pub(crate) checks: BTreeMap<String, DeviceCheck>,
-    /// Hardware that an earlier agent has read since the host was started, and whether the host was to be drained for it.
+    /// Physical devices that an earlier agent saw during this boot, and whether each required
+    /// draining the host.
     earlier: BTreeMap<String, bool>,
-    /// The last error of the kernel's log that was taken in, by its line; `None` where nobody can read it.
+    /// The sequence number of the last kernel log error processed. `None` if the log is unreadable.
     logged: Option<u64>,
-    /// Where records are kept, and what stands there.
+    /// The file that stores the records. `written` identifies its current contents.
     file: Option<PathBuf>,
     pub(crate) written: RecordsVersion,
 }
 
-/// By which it is known whether the file has what is to be kept.
+/// A summary of the records, compared to decide whether the file needs rewriting.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct RecordsVersion {
-    /// The signs of each device that has some.
+    /// The symptoms of each device that has any.
     signs: Vec<(String, Vec<Symptom>)>,
     logged: Option<u64>,
-    /// Grows with the looks, by [`POLLS_PER_WRITE`].
+    /// Increases by one every [`POLLS_PER_WRITE`] polls.
     age: u32,
 }
 
-/// Records as they are kept: they are of the boot in which they were made.
+/// The on-disk form of the records. They are valid only for the boot in which they were written.
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 struct PersistedRecords {
     boot: String,
-    /// Those that were withheld.
+    /// Devices that were cordoned.
     devices: Vec<DeviceInfo>,
-    /// All others.
+    /// All other devices.
     #[serde(default)]
     offered: Vec<DeviceInfo>,
     records: BTreeMap<String, HealthRecord>,
@@ -83,7 +88,7 @@ struct PersistedRecords {
     logged: Option<u64>,
 }
 
-/// Records that differ from those that stand in the file.
+/// Records that differ from the file and need to be written.
 #[derive(Debug)]
 pub(crate) struct UnsavedRecords {
     file: PathBuf,
@@ -92,8 +97,9 @@ pub(crate) struct UnsavedRecords {
 }
 
 impl DeviceRegistry {
-    /// With what an earlier agent has noted since the host was started, and with what the kernel has `logged` since that agent
-    /// ended. What came before the first one is not judged: nobody knows what was done about it.
+    /// Loads the records that an earlier agent wrote during this boot, and applies the errors in
+    /// `logged` that occurred after that agent exited. Errors from before the first agent are
+    /// ignored, because they may have been dealt with already.
     pub(crate) fn load(
         file: Option<PathBuf>,
         logged: Option<Vec<LoggedXid>>,
@@ -128,17 +134,17 @@ impl DeviceRegistry {
         let devices = kept.devices.into_iter().map(unread).collect();
         let drains = |(uuid, record): (&String, &HealthRecord)| (uuid.clone(), record.drains());
         let earlier = kept.records.iter().map(drains).collect();
-        // In a log without errors the next one is the first.
+        // If the log has no errors, use 0 so that any later error counts as new.
         let logged = logged.map(|all| all.last().map_or(0, |error| error.line));
         Self { devices, records: kept.records, earlier, logged, file, written, ..Self::default() }
     }
 
-    /// The same, with what is noted from now on written nowhere.
+    /// Disables persistence, so that later changes stay in memory.
     pub(crate) fn unkept(self) -> Self {
         Self { file: None, ..self }
     }
 
-    /// Takes in what the driver names now, and who uses it.
+    /// Applies the result of a poll: the devices that the driver lists and their occupants.
     pub(crate) fn take(
         &mut self,
         found: Vec<(DeviceInfo, DeviceSample)>,
@@ -161,7 +167,8 @@ impl DeviceRegistry {
         let missing = std::mem::take(&mut self.devices).into_iter().filter(|(info, sample)| {
             let is_ours = sample.at.get() > 0 || self.holders.contains_key(&info.uuid);
             let drains = is_as_before && self.earlier.get(info.hardware()) == Some(&true);
-            // Instances of a device that is there were made anew by somebody.
+            // If a missing MIG instance's parent is present, the device was repartitioned, so drop
+            // the instance.
             !is_found(&info.uuid)
                 && !info.slice_of.as_deref().is_some_and(is_found)
                 && (is_ours || drains || self.looks < RESTORED_POLLS)
@@ -182,23 +189,24 @@ impl DeviceRegistry {
         self.devices.sort_by_key(|(info, _)| info.index);
     }
 
-    /// A device is busy when two readings in a row say so: one alone may have met what is gone at once.
+    /// Updates the occupants. A device is busy only after two consecutive samples show an occupant,
+    /// because one sample may catch a short-lived process.
     fn note_users(&mut self, mut in_use: DeviceOccupants) {
         in_use.retain(|uuid, _| !self.checking.contains(uuid));
         let is_read = |uuid: &str| {
             self.devices.iter().any(|(info, sample)| info.uuid == uuid && sample.at.get() > 0)
         };
         let mut busy = in_use.clone();
-        // The first reading has none before it.
+        // A device's first sample needs no confirmation.
         busy.retain(|uuid, _| self.in_use.contains_key(uuid) || !is_read(uuid));
         (self.in_use, self.busy) = (in_use, busy);
     }
 
-    /// Notes that the driver does not answer.
+    /// Records that the driver is unresponsive.
     pub(crate) fn silent(&mut self, why: &str, at: TimestampMs) {
         self.in_use.clear();
         self.busy.clear();
-        // Those that a driver does not name at first which was loaded anew may need a moment.
+        // Restart the grace period: a reloaded driver may take a moment to list all devices.
         self.missed.clear();
         for (info, sample) in &mut self.devices {
             *sample = unread(sample);
@@ -207,12 +215,13 @@ impl DeviceRegistry {
         }
     }
 
-    /// Notes an error that the driver told of.
+    /// Records an XID reported by the driver.
     pub(crate) fn xid(&mut self, uuid: &str, number: u64, at: TimestampMs) {
         self.records.entry(uuid.to_owned()).or_default().note(Symptom::Xid(number), at, "");
     }
 
-    /// Notes errors that the kernel has logged. Of most the driver has told already.
+    /// Records errors from the kernel log, skipping those that the driver has already reported,
+    /// which is most of them.
     pub(crate) fn logged(&mut self, news: &[LoggedXid], at: TimestampMs) {
         for error in news {
             self.logged = Some(error.line);
@@ -226,14 +235,14 @@ impl DeviceRegistry {
         }
     }
 
-    /// Notes that the driver has lost a device.
+    /// Records that the driver has lost a device.
     pub(crate) fn lost(&mut self, uuid: &str, at: TimestampMs) {
         self.records.entry(uuid.to_owned()).or_default().note(Symptom::Missing, at, "");
-        // It is not waited for.
+        // Skip the grace period.
         self.missed.insert(uuid.to_owned(), TimestampMs(0));
     }
 
-    /// Notes what a check has shown.
+    /// Records the outcome of a self-test.
     pub(crate) fn checked(&mut self, uuid: &str, checked: CheckOutcome, at: TimestampMs) {
         let Some((info, _)) = self.devices.iter().find(|(info, _)| info.uuid == uuid) else {
             return;
@@ -258,14 +267,14 @@ impl DeviceRegistry {
         self.checks.insert(uuid.to_owned(), check);
     }
 
-    /// Whether a check can show that a device may be offered again.
+    /// Returns whether a passing self-test would make a device available again.
     pub(crate) fn awaits_check(&self, uuid: &str) -> bool {
         let found = self.devices.iter().find(|(info, _)| info.uuid == uuid);
         let record = found.and_then(|(info, _)| self.records.get(info.hardware()));
         record.is_some_and(HealthRecord::awaits_check)
     }
 
-    /// All devices, with who has them and whether they can be offered.
+    /// Returns all devices, each with its holder and health status.
     pub(crate) fn inventory(&self) -> Vec<DeviceInfo> {
         let described = self.devices.iter().map(|(info, _)| {
             let held_by = self.holders.get(&info.uuid).map(|holder| holder.worker.clone());
@@ -300,7 +309,7 @@ impl DeviceRegistry {
         }
     }
 
-    /// What is to be opened for devices other than these, and for none of these.
+    /// Returns the device files that other devices need and the devices in `own` do not.
     pub(crate) fn files_of_others(&self, own: &[String]) -> Vec<PathBuf> {
         let files = |is_own: bool| {
             let of = move |(info, _): &&(DeviceInfo, _)| own.contains(&info.uuid) == is_own;
@@ -316,7 +325,7 @@ impl DeviceRegistry {
         named.is_none_or(|(info, _)| info.simulated)
     }
 
-    /// The readings of the last look.
+    /// Returns the samples from the last poll.
     pub(crate) fn samples(&self) -> Vec<DeviceSample> {
         let read = |(info, sample): &(DeviceInfo, DeviceSample)| {
             let is_real = !info.simulated && sample.at.get() > 0;
@@ -327,7 +336,7 @@ impl DeviceRegistry {
         self.devices.iter().map(read).collect()
     }
 
-    /// Why no device of the host is to be offered, if one of them says so.
+    /// Returns the reason to drain the host, if any device's health requires it.
     pub(crate) fn drains(&self) -> Option<String> {
         let drain = |(info, _): &(DeviceInfo, DeviceSample)| {
             let record = self.records.get(info.hardware()).filter(|record| record.drains())?;
@@ -336,7 +345,8 @@ impl DeviceRegistry {
         self.devices.iter().find_map(drain)
     }
 
-    /// What the signs that its devices have shown since it has them say of a worker.
+    /// Returns the most severe impact on `worker` of the symptoms seen since it acquired its
+    /// devices.
     pub(crate) fn work(&self, worker: &WorkerKey) -> Option<(WorkloadImpact, String)> {
         let held = self.holders.iter().filter(|(_, holder)| holder.worker == *worker);
         let hits = held.filter_map(|(uuid, holder)| {
@@ -348,20 +358,21 @@ impl DeviceRegistry {
         hits.max_by_key(|(work, _)| *work)
     }
 
-    /// What a worker has made of its devices so far.
+    /// Returns the device utilization of `worker` so far.
     pub(crate) fn uses(&self, worker: &WorkerKey) -> WorkerDeviceUsage {
         let held = self.holders.iter().filter(|(_, holder)| holder.worker == *worker);
         WorkerDeviceUsage(held.map(|(uuid, holder)| (uuid.clone(), holder.usage.clone())).collect())
     }
 
-    /// What is left on a device, whoever it is of; `None` if it is empty, or nobody can tell.
+    /// Returns the processes on a device, regardless of owner, with a description. Returns `None`
+    /// if the device is empty or its state is unknown.
     pub(crate) fn left_on(&self, uuid: &str) -> Option<(Vec<DeviceProcess>, String)> {
         let (_, sample) = self.devices.iter().find(|(info, _)| info.uuid == uuid)?;
         let words = self.in_use.get(uuid)?;
         Some((sample.processes.clone().unwrap_or_default(), words.clone()))
     }
 
-    /// The records, if the file has others or old ones.
+    /// Returns the records to write if the file differs from them or is stale.
     pub(crate) fn unwritten(&self) -> Option<UnsavedRecords> {
         let file = self.file.clone()?;
         let age = self.looks.div_ceil(POLLS_PER_WRITE);
@@ -383,7 +394,7 @@ fn is_withheld(records: &BTreeMap<String, HealthRecord>, info: &DeviceInfo) -> b
 }
 
 impl UnsavedRecords {
-    /// Writes them down; answers what then stands there, and `None` if it fails.
+    /// Writes the records. Returns the version now on disk, or `None` on failure.
     pub(crate) fn write(self) -> Option<RecordsVersion> {
         match write(&self.file, &self.kept) {
             Ok(()) => Some(self.mark),
@@ -406,12 +417,12 @@ fn write(file: &Path, kept: &PersistedRecords) -> std::io::Result<()> {
     fs_err::rename(&new, file)
 }
 
-/// A reading of a device that gave none.
+/// Returns an empty sample for a device that could not be read.
 fn unread(sample: &DeviceSample) -> DeviceSample {
     DeviceSample { uuid: sample.uuid.clone(), at: sample.at, ..DeviceSample::default() }
 }
 
-/// The kernel's name for this boot.
+/// Returns the kernel's boot ID.
 fn boot() -> String {
     let text = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
     text.trim().to_owned()

@@ -1,5 +1,5 @@
-//! A short check of a device: that it computes and copies right, and how fast it copies. It is done in a process of its
-//! own, which shows the driver that one device alone.
+//! A short GPU self-test that verifies computation and copies, and measures copy bandwidth. It runs
+//! in its own process, in which only the device under test is visible.
 
 use std::io::Write as _;
 use std::path::Path;
@@ -10,35 +10,37 @@ use serde::{Deserialize, Serialize};
 use crate::cuda::{Cuda, CudaError};
 use crate::helper;
 
-/// The first argument by which the process knows what it is.
+/// The first command-line argument, which selects self-test mode.
 pub(crate) const VERB: &str = "__devices-check";
 
-/// Memory that is filled, copied and compared: enough that a copy's speed is that of the way.
+/// Size of the buffer that is filled, copied and compared. Large enough that copy speed reflects
+/// the link's bandwidth.
 const BYTES: usize = 16 << 20;
-/// Threads whose sums differ; all others have the same.
+/// Number of threads with distinct results. All other threads repeat these results.
 const LANES: u32 = 1_024;
 const ROUNDS: u32 = 64;
-/// Each time the device fills all of the memory.
+/// Number of kernel launches. Each fills the whole buffer.
 const RUNS: u32 = 500;
-/// The fastest copy counts: others may use the same way.
+/// Number of timed copies. The fastest counts, because other processes may share the link.
 const COPIES: u32 = 16;
 
-/// What became of it.
+/// The result that the self-test process reports.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) enum SelfTestResult {
-    /// It computes and copies right; from the host so many bytes a second.
+    /// The device computes and copies correctly. Includes the host-to-device bandwidth in bytes per
+    /// second.
     Right { copied_per_second: u64 },
-    /// It does not: what came out is not what must.
+    /// The device produced incorrect results.
     Wrong { what: String },
-    /// The device fails.
+    /// The device failed with an error.
     Failed { why: String },
-    /// CUDA fails before it comes to the device.
+    /// CUDA failed to initialize, before reaching the device.
     NoCuda { why: String },
-    /// It could not be checked, and that says nothing of it.
+    /// The test could not run, which implies nothing about the device.
     Unchecked { why: String },
 }
 
-/// Checks the device that the environment shows, and says what became of it.
+/// Tests the visible device and writes the result to stdout.
 pub(crate) fn serve(library: Option<&Path>) {
     std::thread::spawn(|| {
         let _ = std::io::copy(&mut std::io::stdin().lock(), &mut std::io::sink());
@@ -63,10 +65,11 @@ fn check(cuda: &Cuda) -> SelfTestResult {
     })
 }
 
-/// Whether an error is the device's own. All others may come of who else uses it, or of what is installed.
+/// Returns whether a CUDA error code indicates a device fault. Other errors may be caused by other
+/// users of the device or by the installed software.
 fn is_its_fault(code: i32) -> bool {
-    // By `cuda.h`: memory and NVLink errors that can't be corrected, then what becomes of a right program on a device
-    // that fails.
+    // From `cuda.h`: uncorrectable ECC and NVLink errors, then the errors that a correct kernel
+    // hits on a failing device.
     matches!(code, 214 | 220 | 700 | 702 | 714..=719 | 999)
 }
 
@@ -104,7 +107,8 @@ fn on_device(cuda: &Cuda) -> Result<SelfTestResult, CudaError> {
     Ok(SelfTestResult::Right { copied_per_second: per_second as u64 })
 }
 
-/// What a thread of the device's program comes to: whole numbers and fractions, each step exact by its standard.
+/// Computes the expected result of one kernel thread. It uses integer and floating-point operations
+/// whose results are exactly specified.
 fn sum(lane: u32, rounds: u32) -> u32 {
     let (mut whole, mut fraction) = (lane, lane as f32);
     for _ in 0..rounds {

@@ -1,8 +1,8 @@
-//! Devices without hardware, for demonstrations and tests on machines that have none.
+//! Simulated devices, for demos and tests on machines without GPUs.
 //!
-//! A reading is a function of uuid, time and holder alone. An idle device is cool and empty; a held
-//! one works: memory fills within seconds, the temperature follows with a lag, all with a ripple so
-//! that graphs look alive.
+//! A sample depends only on the UUID, the time and the holder. An idle device is cool and empty. On
+//! a held device, memory fills within seconds and the temperature rises with a lag. A small ripple
+//! makes graphs look realistic.
 
 use runyard_types::{ByteSize, Digest, TimestampMs};
 
@@ -14,9 +14,9 @@ const IDLE_CELSIUS: f64 = 34.0;
 const BUSY_CELSIUS: f64 = 67.0;
 const IDLE_WATTS: f64 = 55.0;
 const BUSY_WATTS: f64 = 310.0;
-/// The chip is at 63 % of its way to the busy temperature after this time.
+/// Thermal time constant in seconds: the time to cover 63% of the rise to the busy temperature.
 const WARM_UP_S: f64 = 20.0;
-/// A worker has its memory after this time.
+/// Seconds until a worker's memory usage reaches its final level.
 const FILL_S: f64 = 3.0;
 
 #[derive(Debug)]
@@ -28,9 +28,9 @@ pub(crate) struct SimulatedDevices {
 #[derive(Debug)]
 struct SimulatedDevice {
     uuid: String,
-    /// Where its ripple begins, in radians, so that devices don't swing together.
+    /// Phase of the ripple in radians, so that devices do not oscillate in step.
     phase: f64,
-    /// The share of the memory that a worker takes.
+    /// The fraction of device memory that a worker uses.
     appetite: f64,
 }
 
@@ -51,7 +51,7 @@ impl SimulatedDevices {
         Self { devices, memory }
     }
 
-    /// All devices, with a reading.
+    /// Returns all devices, each with a sample.
     pub(crate) fn look(
         &self,
         at: TimestampMs,

@@ -1,6 +1,6 @@
-//! What a worker made of a device: how busy it was, its memory, its energy.
+//! Accumulates a worker's usage of a device: utilization, memory and energy.
 //!
-//! Invariant: no clock and no I/O; it stays small however long the work takes.
+//! Invariant: no clock and no I/O. The state has a bounded size however long the worker runs.
 
 use std::collections::BTreeMap;
 
@@ -9,66 +9,68 @@ use serde::{Deserialize, Serialize};
 
 use crate::DeviceSample;
 
-/// Parts of the time of which it is known how busy the device was.
+/// Maximum number of time buckets in the utilization history.
 const PARTS_MAX: usize = 64;
-/// The shortest part: each has a reading.
+/// Minimum bucket length, chosen so that every bucket contains a sample.
 const PART_MS_MIN: u64 = 2_000;
-/// A gap between two readings over which little is known.
+/// A longer interval between two samples counts as unobserved.
 const GAP_MS_MAX: u64 = 30_000;
 
-/// A worker's use of a device. What the driver does not tell is absent.
+/// A summary of a worker's usage of one device. Values that the driver does not report are `None`.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct DeviceUse {
     pub uuid: String,
-    /// From when the worker got it to the last reading.
+    /// Time from when the worker acquired the device until the last sample.
     pub time: DurationMs,
-    /// The part of that over which nobody read it, as while no agent ran: of it nothing is known but the energy.
+    /// The part of `time` without samples, for example while no agent was running. Only energy is
+    /// known for this part.
     pub unread: DurationMs,
-    /// The part of the time in which a kernel ran, from 0 to 1.
+    /// The fraction of time in which a kernel was running, from 0 to 1.
     pub utilization_ratio: Option<f64>,
-    /// The same of equal parts of the time, one after the other: 64 at most. `None`: nobody read it then.
+    /// Utilization in up to 64 consecutive buckets of equal length. `None` for a bucket without
+    /// samples.
     pub utilization_parts: Vec<Option<f64>>,
     pub memory_peak: Option<ByteSize>,
     pub energy_joules: Option<f64>,
-    /// For how long its clocks were held down.
+    /// Total time for which the clocks were throttled.
     pub slowed: Option<DurationMs>,
 }
 
-/// What a worker has made of its devices so far, in the form from which another agent can go on.
+/// A worker's device usage so far, in a serializable form from which another agent can resume.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct WorkerDeviceUsage(pub(crate) BTreeMap<String, UsageAccumulator>);
 
 impl WorkerDeviceUsage {
-    /// What it comes to, for each device that was read.
+    /// Returns a summary for each device that has been sampled.
     pub fn sums(&self) -> Vec<DeviceUse> {
         let read = self.0.iter().filter(|(_, usage)| usage.last.is_some());
         read.map(|(uuid, usage)| usage.sum(uuid)).collect()
     }
 }
 
-/// Adds up readings.
+/// Accumulates the samples of one device.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct UsageAccumulator {
-    /// When the worker got the device.
+    /// When the worker acquired the device.
     since: TimestampMs,
-    /// When it was read last, and its count of energy then.
+    /// The time and energy counter of the last sample.
     last: Option<(TimestampMs, Option<f64>)>,
     unread_ms: u64,
     memory_peak: Option<ByteSize>,
     energy_joules: Option<f64>,
     slowed_ms: Option<u64>,
-    /// Busy and all milliseconds, of parts that are equally long.
+    /// Busy and observed milliseconds for each bucket. All buckets are `part_ms` long.
     parts: Vec<(f64, f64)>,
     part_ms: u64,
 }
 
 impl UsageAccumulator {
-    /// That of a worker which has the device from this time on.
+    /// Creates an accumulator for a worker that acquired the device at `since`.
     pub(crate) fn since(since: TimestampMs) -> Self {
         Self { since, ..Self::default() }
     }
 
-    /// Takes in a reading; each is newer than those before it.
+    /// Adds a sample. Samples must arrive in time order.
     pub(crate) fn add(&mut self, sample: &DeviceSample) {
         self.memory_peak = self.memory_peak.max(sample.memory_used);
         let before = self.last.replace((sample.at, sample.energy_joules));
@@ -78,7 +80,8 @@ impl UsageAccumulator {
             self.unread_ms += ms;
         }
         let Some((_, energy_before)) = before else { return };
-        // The counter goes on while nobody reads it, and begins anew with the driver; without one, power over time will do.
+        // The energy counter keeps running between samples and restarts when the driver is
+        // reloaded. Without a usable counter, integrate power over time.
         let counted = energy_before.zip(sample.energy_joules).map(|(was, is)| is - was);
         let watts = sample.power_watts.filter(|_| !is_gap);
         let drawn = || watts.map(|watts| watts * ms as f64 / 1_000.0);
@@ -189,7 +192,7 @@ mod tests {
         let at = |ms: u64| DeviceSample {
             at: TimestampMs(ms),
             utilization_ratio: Some(1.0),
-            // 100 W, whoever reads it.
+            // A constant 100 W, whether or not an agent is sampling.
             energy_joules: Some(ms as f64 / 10.0),
             ..DeviceSample::default()
         };
@@ -208,7 +211,7 @@ mod tests {
         let parts = &sum.utilization_parts;
         assert!(parts.contains(&None) && parts.iter().flatten().all(|part| *part > 0.99));
 
-        // One that knows nothing of the time before says so.
+        // An accumulator without earlier state reports that time as unobserved.
         let mut anew = UsageAccumulator::since(TimestampMs(0));
         (2 * HOUR..=3 * HOUR).step_by(1_000).for_each(|ms| anew.add(&at(ms)));
         let sum = anew.sum("GPU-1");

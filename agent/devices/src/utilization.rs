@@ -1,7 +1,7 @@
-//! How busy a device was over the last while.
+//! A device's utilization over a sliding time window.
 //!
-//! Invariant: no clock and no I/O; it stays small however long the while is. What the driver does not tell counts
-//! neither as work nor as idleness.
+//! Invariant: no clock and no I/O. The state has a bounded size however long the window is. Time
+//! for which the driver reports nothing counts as neither busy nor idle.
 
 use std::collections::VecDeque;
 
@@ -9,14 +9,14 @@ use runyard_types::{DurationMs, TimestampMs};
 
 use crate::DeviceSample;
 
-/// Equal parts of the while that are kept, beside the one that has just begun.
+/// Number of equal buckets per window, not counting the current partial one.
 const PARTS: u64 = 30;
-/// Nothing is said of a while of which less than this part is known.
+/// Minimum fraction of the window that must have been observed to report a value.
 const KNOWN_MIN: f64 = 0.9;
-/// A gap between two readings over which nothing is known.
+/// A longer interval between two samples counts as unobserved.
 const GAP_MS_MAX: u64 = 10_000;
 
-/// A device's use over the last `span`.
+/// A device's utilization over the last `span`.
 #[derive(Debug, Clone)]
 pub struct UtilizationWindow {
     span: DurationMs,
@@ -33,12 +33,12 @@ struct UtilizationBucket {
 }
 
 impl UtilizationWindow {
-    /// Of the time from now on.
+    /// Creates an empty window of length `span`.
     pub fn new(span: DurationMs) -> Self {
         Self { span, first: None, last: TimestampMs(0), parts: VecDeque::new() }
     }
 
-    /// Takes in a reading; one that is no newer than the last says nothing.
+    /// Adds a sample, unless it is no newer than the last one.
     pub fn add(&mut self, sample: &DeviceSample) {
         if sample.at <= self.last {
             return;
@@ -60,8 +60,8 @@ impl UtilizationWindow {
         }
     }
 
-    /// The part of the while in which a kernel ran, from 0 to 1; `None` before it is over once, and where too little of
-    /// it is known.
+    /// Returns the fraction of the window in which a kernel was running, from 0 to 1. Returns
+    /// `None` until one full window has elapsed, or if too little of it was observed.
     pub fn busy(&self) -> Option<f64> {
         let is_over = self.first.is_some_and(|first| self.last.since(first) >= self.span);
         let sum = |read: fn(&UtilizationBucket) -> f64| self.parts.iter().map(read).sum::<f64>();
@@ -77,7 +77,7 @@ mod tests {
 
     const SPAN: u64 = 600;
 
-    /// A device that was read every second, so busy in each.
+    /// Returns a window fed with one sample per second, with the given utilization ratios.
     fn read(ratios: impl IntoIterator<Item = Option<f64>>) -> UtilizationWindow {
         let mut recent = UtilizationWindow::new(DurationMs(SPAN * 1_000));
         for (second, ratio) in (0..).zip(ratios) {
@@ -109,7 +109,7 @@ mod tests {
         assert_eq!(read(seconds(None, 3 * SPAN)).busy(), None);
         let silent = seconds(Some(0.0), SPAN).chain(seconds(None, SPAN / 4));
         assert_eq!(read(silent.chain(seconds(Some(0.0), 5))).busy(), None);
-        // The second after a pause of the agent counts for nothing either.
+        // The first sample after a pause of the agent does not count either.
         let mut paused = read(seconds(Some(0.0), 1));
         let at = TimestampMs(5_000 + 2 * SPAN * 1_000);
         let late = DeviceSample { at, utilization_ratio: Some(0.0), ..DeviceSample::default() };

@@ -1,4 +1,5 @@
-//! Bodies on their way through: requests that can be sent again, answers that are watched to their end.
+//! Streaming bodies: request bodies that can be replayed for a retry, and response bodies that are
+//! tracked until they end.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -14,20 +15,20 @@ use hyper::body::{Body, Frame, Incoming, SizeHint};
 use crate::exchange::RequestAttempt;
 
 pub(crate) type BoxError = Box<dyn std::error::Error + Send + Sync>;
-/// The body of every answer.
+/// The body type of all responses.
 pub(crate) type ResponseBody = UnsyncBoxBody<Bytes, BoxError>;
 
-/// Of a request body so much is kept for a second try; a longer one is sent once.
+/// Maximum number of request body bytes buffered for a retry. A longer body is sent only once.
 const REPLAY_MAX: usize = 256 * 1024;
 
 pub(crate) fn full(bytes: impl Into<Bytes>) -> ResponseBody {
     Full::new(bytes.into()).map_err(|never| match never {}).boxed_unsync()
 }
 
-/// A request body that streams through and remembers its beginning.
+/// A request body that streams through while buffering its start for retries.
 ///
-/// Every [`AttemptBody`] begins at the first byte again: it hands out what is remembered, then goes on
-/// reading. Nothing waits for the body to be complete.
+/// Each [`AttemptBody`] starts at the first byte: it replays the buffered data and then continues
+/// reading from the client. Forwarding never waits for the complete body.
 #[derive(Debug, Clone)]
 pub(crate) struct ReplayableBody(Arc<Mutex<ReplayState>>);
 
@@ -36,22 +37,23 @@ struct ReplayState {
     rest: Option<Incoming>,
     kept: Vec<Bytes>,
     kept_bytes: usize,
-    /// More than [`REPLAY_MAX`] went through, so the beginning is lost.
+    /// More than [`REPLAY_MAX`] bytes have passed, so the buffer was discarded.
     too_long: bool,
     trailers: Option<http::HeaderMap>,
-    /// Fresh bytes go to the latest sending only; an earlier one that still polls gets an error.
+    /// The number of the latest attempt. Only that attempt receives new bytes; an earlier attempt
+    /// that still polls gets an error.
     sending: u64,
     awaited: AwaitedParty,
-    /// Since when that is so, or when the last bytes went through.
+    /// When `awaited` was last set or data last passed through.
     since: Instant,
 }
 
-/// Whose turn it is while a request is sent.
+/// The side that the gateway is waiting for while it forwards a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum AwaitedParty {
-    /// To send more of the body.
+    /// The client has to send more of the body.
     User,
-    /// To take what there is of the body, or to answer.
+    /// The replica has to read the available body data or respond.
     Replica,
 }
 
@@ -70,7 +72,8 @@ impl ReplayableBody {
         })))
     }
 
-    /// Comes back when one side has been awaited for `within` without a byte going through.
+    /// Idle timeout: completes when one side has made no progress for `within`, and returns that
+    /// side.
     pub(crate) async fn overdue(&self, within: Duration) -> AwaitedParty {
         loop {
             let (awaited, since) = {
@@ -85,7 +88,7 @@ impl ReplayableBody {
         }
     }
 
-    /// Whether a second try would send the same bytes.
+    /// Returns whether the body can still be replayed in full for a retry.
     pub(crate) fn can_repeat(&self) -> bool {
         !lock(&self.0).too_long
     }
@@ -105,7 +108,7 @@ impl ReplayState {
     }
 }
 
-/// One try at sending a [`ReplayableBody`].
+/// One attempt at sending a [`ReplayableBody`].
 #[derive(Debug)]
 pub(crate) struct AttemptBody {
     source: Arc<Mutex<ReplayState>>,
@@ -188,7 +191,8 @@ impl Body for AttemptBody {
     }
 }
 
-/// An answer's body, passed on frame by frame; its end settles the exchange.
+/// A response body that is forwarded frame by frame, and records the attempt's outcome when it
+/// ends.
 #[derive(Debug)]
 pub(crate) struct TrackedBody {
     inner: Incoming,
@@ -202,7 +206,8 @@ impl TrackedBody {
         watched
     }
 
-    /// A body whose length is known may be left by the server without a last poll.
+    /// Settles the attempt if the stream has ended. The server may skip the final poll of a body
+    /// whose length is known.
     fn settle_if_ended(&mut self) {
         if self.inner.is_end_stream() {
             self.settle(false);

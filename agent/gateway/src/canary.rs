@@ -1,17 +1,19 @@
-//! The error watch of one revision that is on trial.
+//! Monitors the errors of a canary revision to decide on automatic rollback.
 
 use runyard_evaluation::watch::{ErrorRate, ErrorRatio, WATCH_ALPHA};
 
-/// Both watches: of the revision beside others, and of the revision alone.
+/// Two sequential tests for one revision: `ratio` while it shares traffic with others, and `rate`
+/// while it serves alone.
 #[derive(Debug)]
 pub(crate) struct CanaryMonitor {
     revision: u32,
     ratio: Option<ErrorRatio>,
-    /// Begun at the first request that it got alone, by what was known of its predecessor then.
+    /// Started at the first request that the revision serves alone, with the predecessor's baseline
+    /// as known at that time.
     rate: Option<ErrorRate>,
-    /// The evidence of the watch that was fed last.
+    /// The e-value (accumulated evidence) of the test that was updated last.
     e_value: f64,
-    /// It was said that it crossed and nothing could be done.
+    /// Whether it has been logged that the threshold was crossed with no revision to roll back to.
     said: bool,
 }
 
@@ -20,12 +22,13 @@ impl CanaryMonitor {
         Self { revision, ratio: None, rate: None, e_value: 1.0, said: false }
     }
 
-    /// Counts a request that went to `from` while this revision's share was `share`; answers whether
-    /// the watch has crossed.
+    /// Records a request served by revision `from` while this revision's traffic share was `share`.
+    /// Returns whether the rollback threshold has been crossed.
     ///
-    /// Beside others only errors tell: under equal error rates each comes from here with probability
-    /// `share`. Alone, each request is one observation of the error rate, which is held against that of
-    /// the `baseline`: errors and requests of the revision before it, as far as known at the first.
+    /// While traffic is split, only errors are informative: under equal error rates, each comes
+    /// from this revision with probability `share`. While this revision serves alone, each request
+    /// is one observation of its error rate. That rate is compared with `baseline`, the previous
+    /// revision's errors and requests as known at the first such request.
     pub(crate) fn observe(
         &mut self,
         from: u32,
@@ -44,7 +47,7 @@ impl CanaryMonitor {
             return false;
         }
         let ratio = match &mut self.ratio {
-            // A weight strictly between 0 and 1 is never refused.
+            // A weight strictly between 0 and 1 is always accepted.
             Some(ratio) => ratio.set_weight(share).ok().map(|()| ratio),
             none => ErrorRatio::new(share, WATCH_ALPHA).ok().map(|ratio| none.insert(ratio)),
         };
@@ -58,12 +61,13 @@ impl CanaryMonitor {
         self.e_value.min(f64::MAX)
     }
 
-    /// Answers true the first time.
+    /// Returns `true` only on the first call, so that a warning is logged once.
     pub(crate) fn say_once(&mut self) -> bool {
         !std::mem::replace(&mut self.said, true)
     }
 
-    /// Why it crossed, in words that also stand behind the name of another revision: the one that took over.
+    /// Explains why the threshold was crossed. The text names this revision, so that it also reads
+    /// correctly after the name of the revision that took over.
     pub(crate) fn reason(&self, share: f64) -> String {
         if let Some(rate) = self.rate.as_ref().filter(|_| share >= 1.0) {
             let (errors, requests) = rate.counts();
@@ -103,7 +107,7 @@ mod tests {
     #[test]
     fn alone_it_is_held_to_the_old_rate() {
         let mut watch = CanaryMonitor::new(2);
-        // One in twenty failed before, and does now.
+        // One request in twenty fails, the same as the baseline.
         assert!((0..400).all(|n| !watch.observe(2, 1.0, n % 20 == 0, (50, 1_000))));
         assert!((0..200).any(|n| watch.observe(2, 1.0, n % 3 == 0, (50, 1_000))));
     }

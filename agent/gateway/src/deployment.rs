@@ -1,4 +1,5 @@
-//! A deployment: its revisions, who gets traffic, and the way back.
+//! The gateway's state for one deployment: its revisions, the traffic split and the rollback
+//! target.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
@@ -17,17 +18,18 @@ use crate::revision::Revision;
 use crate::route::{RevisionReport, Route};
 use crate::traffic_split::{AtomicRng, TrafficSplit};
 
-/// A request that was drawn just before the traffic moved counts as in flight by then.
+/// Grace period before an idle revision counts as drained. By then, a request routed just before
+/// the traffic moved is counted as in flight.
 const SELECTION_GRACE: Duration = Duration::from_millis(100);
 /// The weight of a revision that gets every request.
 const ALL: u32 = 1_000;
 
-/// What all deployments of a gateway share.
+/// State shared by all deployments of a gateway.
 #[derive(Debug)]
 pub(crate) struct GatewayContext {
     pub(crate) draws: AtomicRng,
     pub(crate) latches: LatchStore,
-    /// Counts what a report should not wait for: readiness, failures, rollbacks.
+    /// Counts changes that should be reported immediately: readiness, failures and rollbacks.
     pub(crate) changes: watch::Sender<u64>,
 }
 
@@ -37,7 +39,7 @@ pub(crate) struct Deployment {
     pub(crate) name: DeploymentName,
     pub(crate) shared: Arc<GatewayContext>,
     pub(crate) recent: Mutex<RecentResponses>,
-    /// Read by every request; written under `state`'s lock only.
+    /// The current traffic split. Read by every request, and written only while `state` is locked.
     choice: ArcSwap<TrafficSplit>,
     state: Mutex<DeploymentState>,
 }
@@ -49,7 +51,7 @@ pub(crate) struct DeploymentState {
     latched_by_route: u32,
     pub(crate) latch: Option<RollbackLatch>,
     drain: Duration,
-    /// Of the revisions on trial, and of the one that all falls back to.
+    /// Error monitors for the canary revisions and the fallback revision.
     pub(crate) watches: BTreeMap<u32, CanaryMonitor>,
 }
 
@@ -57,15 +59,18 @@ pub(crate) struct DeploymentState {
 pub(crate) struct RevisionEntry {
     pub(crate) revision: Arc<Revision>,
     weight: u32,
-    /// No longer in the route; kept until nothing is in flight.
+    /// The revision is no longer in the route, and is kept only until it has drained.
     pub(crate) leaving: bool,
-    /// Errors and requests of the revision before it, as the route has them.
+    /// The previous revision's errors and requests, according to the route.
     pub(crate) baseline: (u64, u64),
 }
 
 impl DeploymentState {
-    /// The revision that traffic falls back to. A route that still names a rolled back one as serving
-    /// is behind the latch, unless it no longer has the one before: then a bad one is better than none.
+    /// Returns the revision that traffic falls back to.
+    ///
+    /// If the route still names a rolled-back revision as serving, the route is stale and the
+    /// latch's target wins. The exception is a route that no longer contains that target, because a
+    /// bad revision is better than none.
     pub(crate) fn serving(&self) -> u32 {
         let is_there = |number| self.revisions.get(&number).is_some_and(|entry| !entry.leaving);
         match &self.latch {
@@ -80,7 +85,8 @@ impl DeploymentState {
         }
     }
 
-    /// May get traffic besides the serving one.
+    /// Returns whether a revision is newer than every rollback, and may therefore get traffic
+    /// besides the serving one.
     fn is_open(&self, number: u32) -> bool {
         let latched = self.latch.as_ref().map_or(0, |latch| latch.revision);
         number > latched.max(self.latched_by_route)
@@ -103,7 +109,7 @@ impl Deployment {
         self.choice.load_full()
     }
 
-    /// Takes over a route, or its absence; answers the replicas that are new.
+    /// Applies a new route, or its removal. Returns the newly added replicas.
     pub(crate) fn update(&self, route: Option<&Route>) -> Vec<(Arc<Revision>, Arc<ReplicaState>)> {
         let mut new = Vec::new();
         let mut state = self.lock();
@@ -140,17 +146,17 @@ impl Deployment {
         new
     }
 
-    /// Ends the probers of all replicas.
+    /// Stops the readiness probes of all replicas.
     pub(crate) fn stop_probing(&self) {
         self.lock().revisions.values().for_each(|entry| entry.revision.stop_probing());
     }
 
-    /// Nothing of it is left.
+    /// Returns whether the deployment has no revisions left.
     pub(crate) fn is_over(&self) -> bool {
         self.lock().revisions.is_empty()
     }
 
-    /// A replica became ready, or doubtful.
+    /// Recomputes the traffic split after a replica became ready or unready.
     pub(crate) fn readiness_changed(&self) {
         self.rearrange(&mut self.lock());
         self.changed();
@@ -160,14 +166,15 @@ impl Deployment {
         self.shared.changes.send_modify(|count| *count += 1);
     }
 
-    /// Computes who gets traffic now, and swaps it in.
+    /// Recomputes the traffic split and publishes it atomically.
     pub(crate) fn rearrange(&self, state: &mut DeploymentState) {
         let now = Instant::now();
         let serving = state.serving();
         for (number, entry) in &state.revisions {
             entry.revision.refresh(now);
             if (*number == serving || entry.weight >= ALL) && entry.revision.is_ready() {
-                // It was late, but it is the one that should serve, and now it can.
+                // The revision missed its readiness deadline, but it is meant to serve and is now
+                // ready.
                 entry.revision.status().failed = false;
             }
         }
@@ -181,8 +188,8 @@ impl Deployment {
             .map(|(_, entry)| (entry.weight, Arc::clone(&entry.revision)))
             .collect();
         let fallback = state.revisions.get(&serving).filter(|entry| !entry.leaving);
-        // One that can't be reached just now is better than none: first what all falls back to, then
-        // what should have most of the traffic.
+        // A currently unreachable revision is better than none. Prefer the fallback revision, then
+        // the one with the highest weight.
         let last_resort = others
             .filter(|(_, entry)| entry.revision.was_ready())
             .max_by_key(|(_, entry)| entry.weight)
@@ -214,7 +221,7 @@ impl Deployment {
         self.choice.store(Arc::new(choice));
     }
 
-    /// Why no revision can answer, in words.
+    /// Explains why no revision can serve requests.
     pub(crate) fn why_not(&self) -> String {
         let state = self.lock();
         let parts = state.revisions.iter().filter(|(_, entry)| !entry.leaving).map(|(n, entry)| {
@@ -267,7 +274,7 @@ impl Deployment {
     }
 }
 
-/// Requests whose user met an error.
+/// Returns the number of requests for which the client saw an error.
 pub(crate) fn affected(revision: &Revision) -> u64 {
     let errors = revision.counters.errors.load(Ordering::Relaxed);
     errors.saturating_sub(revision.counters.rescued.load(Ordering::Relaxed))

@@ -1,4 +1,5 @@
-//! One try at a request: counted while it runs, settled once, whatever way it ends.
+//! One attempt at serving a request. It counts as in flight while it exists, and its outcome is
+//! recorded at most once.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -9,14 +10,15 @@ use crate::replica::ReplicaState;
 use crate::revision::Revision;
 use crate::traffic_split::{TrafficShares, TrafficSplit};
 
-/// Dropped without being settled it counts as neither good nor bad: the user has left.
+/// An attempt to serve a request on one replica. If it is dropped without being settled, the client
+/// has disconnected and it counts as neither success nor failure.
 #[derive(Debug)]
 pub(crate) struct RequestAttempt {
     deployment: Arc<Deployment>,
     pub(crate) revision: Arc<Revision>,
     pub(crate) replica: Arc<ReplicaState>,
-    /// The shares at the draw; `None` on a second try, of which the watch knows nothing, because it
-    /// did not get there by chance.
+    /// The traffic shares when the revision was chosen. `None` for a retry, which the error monitor
+    /// must not see because it was not routed at random.
     shares: Option<Arc<TrafficShares>>,
     started: Instant,
     settled: bool,
@@ -36,12 +38,12 @@ impl RequestAttempt {
         Self { deployment, revision, replica, shares, started, settled: false }
     }
 
-    /// The first byte of the answer is here.
+    /// Records the latency to the first byte of the response.
     pub(crate) fn answered(&self) {
         self.revision.counters.count_latency(self.started.elapsed());
     }
 
-    /// Counts the error, and stays in flight.
+    /// Records an error. The attempt remains in flight.
     pub(crate) fn failed(&mut self) {
         self.count(true);
     }
@@ -50,12 +52,12 @@ impl RequestAttempt {
         self.shares.clone()
     }
 
-    /// Who gets traffic now.
+    /// Returns the current traffic split.
     pub(crate) fn choice(&self) -> Arc<TrafficSplit> {
         self.deployment.choice()
     }
 
-    /// The end.
+    /// Records the outcome and ends the attempt.
     pub(crate) fn settle(mut self, is_error: bool) {
         self.count(is_error);
     }

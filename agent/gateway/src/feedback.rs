@@ -1,9 +1,9 @@
-//! `POST /DEPLOYMENT/-/feedback {"request_id": …, "score": …}`: what users say of an answer, because
-//! bad models answer 200.
+//! The feedback endpoint, `POST /DEPLOYMENT/-/feedback {"request_id": …, "score": …}`. Clients use
+//! it to rate responses, because a bad model still returns 200.
 //!
-//! A score of 0 or less says that the answer was bad and counts as an error of the revision that gave
-//! it: thumbs as 1 and 0 work, and as 1 and −1. Each answer takes one, while it is among the last
-//! [`RECENT_MAX`] of its deployment.
+//! A score of 0 or less marks the response as bad and counts as an error of the revision that
+//! served it. Thumbs up and down can therefore be sent as 1 and 0, or as 1 and −1. Each response
+//! accepts one score, as long as it is among the last [`RECENT_MAX`] of its deployment.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::Ordering;
@@ -22,15 +22,15 @@ use crate::response;
 use crate::revision::Revision;
 use crate::traffic_split::TrafficShares;
 
-/// Answers of a deployment that can still get feedback.
+/// Number of recent responses per deployment that can still receive feedback.
 const RECENT_MAX: usize = 65_536;
 const BODY_MAX: usize = 4 * 1024;
 
-/// Who gave the last answers.
+/// Remembers which revision served each recent response.
 #[derive(Debug, Default)]
 pub(crate) struct RecentResponses {
     by_id: HashMap<Bytes, ServedResponse>,
-    /// With the number under which the id was remembered; an id that came again is in here twice.
+    /// Request IDs with their sequence numbers. A reused ID appears more than once.
     oldest_first: VecDeque<(Bytes, u64)>,
     count: u64,
 }
@@ -39,7 +39,8 @@ pub(crate) struct RecentResponses {
 struct ServedResponse {
     number: u64,
     revision: Arc<Revision>,
-    /// `None` where it was not drawn by chance, which the watch must not hear of.
+    /// `None` if the request was not routed at random, in which case the error monitor must not see
+    /// it.
     shares: Option<Arc<TrafficShares>>,
     is_error: bool,
 }
@@ -51,7 +52,7 @@ struct Feedback {
 }
 
 impl Deployment {
-    /// Remembers who answered. A repeated id belongs to its last answer.
+    /// Records which revision served a request. A reused ID refers to its latest response.
     pub(crate) fn remember(
         &self,
         id: &HeaderValue,
@@ -76,13 +77,14 @@ impl Deployment {
         }
     }
 
-    /// Counts a score; answers the revision, or `None` if the id is unknown.
+    /// Records a score. Returns the revision that served the request, or `None` if the ID is
+    /// unknown.
     fn score(&self, id: &str, is_bad: bool) -> Option<u32> {
         let given = {
             let mut recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
             recent.by_id.remove(id.as_bytes())?
         };
-        // An answer that was an error is counted already.
+        // A response that was an error has already been counted.
         if !given.is_error {
             if is_bad {
                 given.revision.counters.errors.fetch_add(1, Ordering::Relaxed);
@@ -95,7 +97,7 @@ impl Deployment {
     }
 }
 
-/// Answers a request to `/-/feedback`.
+/// Handles a request to `/-/feedback`.
 pub(crate) async fn take(
     deployment: &Deployment,
     method: &Method,
@@ -110,7 +112,7 @@ pub(crate) async fn take(
         answer.headers_mut().insert(header::ALLOW, HeaderValue::from_static("POST"));
         return answer;
     }
-    // A page of another origin can send neither JSON nor anything else without being asked first.
+    // Requiring JSON blocks cross-origin pages: a browser cannot send it without a CORS preflight.
     let kind = headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
     let is_json = kind.is_some_and(|kind| {
         kind.split(';').next().is_some_and(|k| k.trim().eq_ignore_ascii_case("application/json"))

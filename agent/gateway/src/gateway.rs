@@ -1,4 +1,4 @@
-//! The gateway as the daemon holds it.
+//! `Gateway`, the handle through which the daemon starts, configures and stops the gateway.
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};
@@ -31,32 +31,33 @@ use crate::traffic_split::AtomicRng;
 use crate::{headers, response, server};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Shorter than the five seconds after which common servers close an idle connection, which would
-/// lose the request sent at that moment.
+/// Shorter than the five seconds after which common servers close an idle connection. A request
+/// sent just as the server closes would be lost.
 const IDLE_CONNECTION_TIMEOUT: Duration = Duration::from_secs(3);
-/// Until a latch that the disk refused is written again.
+/// Delay before retrying a failed write of the rollback latches.
 const LATCH_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What a gateway needs to start.
+/// Options for starting a gateway.
 #[derive(Debug, Clone)]
 pub struct GatewayOptions {
-    /// Where users connect; port 0 takes a free one.
+    /// The address on which to listen for clients. Port 0 picks a free port.
     pub address: SocketAddr,
-    /// Its own folder, made if missing; holds `latches.json`.
+    /// The directory that holds `latches.json`. Created if missing.
     pub state_dir: PathBuf,
-    /// A replica that so long after the last byte of the request has not begun to answer, or takes
-    /// nothing of a body for so long, has failed: 504. A user who sends nothing of a body for so long
-    /// gets 408, which is nobody's error.
+    /// Response timeout. A replica fails with 504 if it has not started responding this long after
+    /// the last request byte, or reads none of the body for this long. A client that sends none of
+    /// its body for this long gets 408, which does not count as a replica error.
     pub answer_within: Duration,
-    /// Connections from users at a time; more wait.
+    /// Maximum number of concurrent client connections. Further connections wait.
     pub connections_max: usize,
-    /// A connection that has not sent a request's head by then is closed, an idle one too. Bodies may
-    /// take as long as they like, as long as they go on.
+    /// Timeout for receiving a request's headers. It also closes idle connections. Bodies may take
+    /// any time as long as they make progress.
     pub head_within: Duration,
 }
 
 impl GatewayOptions {
-    /// Five minutes for an answer to begin, 10,000 connections, half a minute for a head.
+    /// Returns the default options: a 5-minute response timeout, 10,000 connections and a 30-second
+    /// header timeout.
     pub fn new(address: SocketAddr, state_dir: PathBuf) -> Self {
         let answer_within = Duration::from_secs(300);
         let head_within = Duration::from_secs(30);
@@ -64,7 +65,7 @@ impl GatewayOptions {
     }
 }
 
-/// Why a gateway does not start.
+/// Why a gateway failed to start.
 #[derive(Debug, thiserror::Error)]
 pub enum GatewayError {
     #[error("the gateway can't listen on {address}")]
@@ -77,8 +78,8 @@ pub enum GatewayError {
     Latch(#[from] LatchError),
 }
 
-/// A running gateway. Dropping it without [`Gateway::shutdown`] cuts its connections when the runtime
-/// ends.
+/// A running gateway. If it is dropped without [`Gateway::shutdown`], its connections are aborted
+/// when the runtime shuts down.
 #[derive(Debug)]
 pub struct Gateway {
     inner: Arc<GatewayInner>,
@@ -86,7 +87,7 @@ pub struct Gateway {
     runtime: tokio::runtime::Handle,
     stop: CancellationToken,
     connections: TaskTracker,
-    /// Has the writer of latches alone.
+    /// Tracks only the task that persists rollback latches.
     latch_writer: TaskTracker,
     latch_writer_stop: CancellationToken,
 }
@@ -98,18 +99,19 @@ pub(crate) struct GatewayInner {
     shared: Arc<GatewayContext>,
     proxy: Proxy,
     probe_client: ProbeClient,
-    /// All deployments with anything left; changed by `set_routes` only.
+    /// All deployments that are routed or still draining. Modified only by `set_routes`.
     deployments: Mutex<BTreeMap<DeploymentKey, Arc<Deployment>>>,
-    /// Those that are served, by name and then project; read by every request.
+    /// The routed deployments, by name and then by project. Read by every request.
     table: ArcSwap<BTreeMap<DeploymentName, Vec<Arc<Deployment>>>>,
 }
 
 impl Gateway {
-    /// Binds the address, reads the latches, and serves; without routes it answers 404.
+    /// Loads the rollback latches, binds the address and starts serving. Responds with 404 until
+    /// routes are set.
     pub async fn start(options: GatewayOptions) -> Result<Self, GatewayError> {
         let latches = {
             let folder = options.state_dir.clone();
-            // A start-up read; nothing else runs on this gateway yet.
+            // Blocking is acceptable at startup, because nothing else runs on this gateway yet.
             LatchStore::open(&folder)?
         };
         let address = options.address;
@@ -157,12 +159,13 @@ impl Gateway {
         Ok(Self { inner, address, runtime, stop, connections, latch_writer, latch_writer_stop })
     }
 
-    /// Where it listens.
+    /// Returns the address on which the gateway listens.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Takes over the whole desired set. What is in no route gets nothing new and drains.
+    /// Replaces the full set of routes. Revisions that are in no route receive no new requests and
+    /// drain.
     pub fn set_routes(&self, routes: Vec<Route>) {
         let _runtime = self.runtime.enter();
         let inner = &self.inner;
@@ -193,18 +196,20 @@ impl Gateway {
         inner.table.store(Arc::new(table));
     }
 
-    /// What is known of every revision that is in a route or still has requests.
+    /// Returns a report for every revision that is in a route or still has requests in flight.
     pub fn reports(&self) -> Vec<RevisionReport> {
         let deployments = self.inner.deployments.lock().unwrap_or_else(PoisonError::into_inner);
         deployments.values().flat_map(|deployment| deployment.reports()).collect()
     }
 
-    /// Changes whenever a report should be sent at once: readiness, failure, rollback.
+    /// Returns a counter that changes whenever reports should be sent immediately: on readiness
+    /// changes, failures and rollbacks.
     pub fn changes(&self) -> watch::Receiver<u64> {
         self.inner.shared.changes.subscribe()
     }
 
-    /// Stops accepting, lets what runs come to its end for at most `drain`, and writes the latches.
+    /// Shuts down gracefully: stops accepting, waits up to `drain` for open connections to finish,
+    /// and persists the rollback latches.
     pub async fn shutdown(&self, drain: Duration) {
         self.stop.cancel();
         self.connections.close();
@@ -235,7 +240,7 @@ fn connector() -> HttpConnector {
     connector
 }
 
-/// Writes latches as they come, and what is left at the end.
+/// Persists rollback latches whenever they change, retrying on failure, and once more at shutdown.
 async fn write_latches(shared: Arc<GatewayContext>, stop: CancellationToken) {
     loop {
         let is_last = stop.is_cancelled();
@@ -256,7 +261,7 @@ async fn write_latches(shared: Arc<GatewayContext>, stop: CancellationToken) {
         if is_last {
             return;
         }
-        // Cancel-safe: a missed notice is kept by `Notify`, the others hold nothing.
+        // Cancel-safe: `Notify` stores a missed notification, and the other branches hold no state.
         tokio::select! {
             () = shared.latches.unwritten.notified() => {}
             () = tokio::time::sleep(LATCH_RETRY_INTERVAL), if failed => {}
@@ -266,7 +271,7 @@ async fn write_latches(shared: Arc<GatewayContext>, stop: CancellationToken) {
 }
 
 impl GatewayInner {
-    /// Answers any request.
+    /// Looks up the deployment for a request and proxies the request to it.
     pub(crate) async fn handle(
         &self,
         peer: SocketAddr,

@@ -1,4 +1,4 @@
-//! Headers that end at the gateway, and those it adds.
+//! HTTP header handling: strips hop-by-hop headers, and adds forwarding headers and request IDs.
 
 use std::net::SocketAddr;
 
@@ -12,10 +12,10 @@ const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 const FORWARDED_PREFIX: HeaderName = HeaderName::from_static("x-forwarded-prefix");
-/// A longer request id is replaced.
+/// Maximum length of a client's request ID. A longer one is replaced.
 const REQUEST_ID_MAX: usize = 128;
 
-/// Whether the message asks for, or grants, another protocol on the connection.
+/// Returns whether the message requests or confirms a protocol upgrade.
 pub(crate) fn is_upgrade(headers: &HeaderMap) -> bool {
     headers.contains_key(header::UPGRADE) && connection_options(headers).any(|o| o == "upgrade")
 }
@@ -25,8 +25,8 @@ fn connection_options(headers: &HeaderMap) -> impl Iterator<Item = String> {
     values.flat_map(|value| value.split(',')).map(|option| option.trim().to_ascii_lowercase())
 }
 
-/// Removes what belongs to one connection (RFC 9110 §7.6.1), apart from a wanted upgrade. `TE:
-/// trailers` stays, without which gRPC servers refuse.
+/// Removes hop-by-hop headers (RFC 9110 §7.6.1), except for the upgrade headers if `keep_upgrade`
+/// is set. `TE: trailers` is kept because gRPC servers require it.
 pub(crate) fn strip_hop_by_hop(headers: &mut HeaderMap, keep_upgrade: bool) {
     let upgrade = headers.get(header::UPGRADE).filter(|_| keep_upgrade).cloned();
     let named: Vec<String> = connection_options(headers).collect();
@@ -53,7 +53,7 @@ pub(crate) fn strip_hop_by_hop(headers: &mut HeaderMap, keep_upgrade: bool) {
     }
 }
 
-/// Says where the request came from and under which address.
+/// Adds the `X-Forwarded-*` headers, which identify the client and the address that it requested.
 pub(crate) fn add_forwarded(
     headers: &mut HeaderMap,
     peer: SocketAddr,
@@ -76,7 +76,7 @@ pub(crate) fn add_forwarded(
     }
 }
 
-/// The caller's request id if it is short and printable, else a fresh one.
+/// Returns the client's request ID if it is short and printable, or otherwise a new one.
 pub(crate) fn request_id(headers: &HeaderMap, fresh: impl FnOnce() -> u64) -> HeaderValue {
     let given = headers.get(&REQUEST_ID).filter(|value| {
         let bytes = value.as_bytes();

@@ -1,4 +1,4 @@
-//! Rollbacks that outlive the process: `latches.json` in the gateway's folder.
+//! Persists rollbacks across restarts, in `latches.json` in the gateway's state directory.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -14,12 +14,13 @@ use tokio::sync::Notify;
 const FILE: &str = "latches.json";
 const VERSION: u32 = 1;
 
-/// The file of latches can't be used.
+/// The file of rollback latches could not be used.
 #[derive(Debug, thiserror::Error)]
 pub enum LatchError {
     #[error("can't read or write the record of rollbacks")]
     Io(#[from] io::Error),
-    /// Starting without it could put a revision back that was rolled back for cause.
+    /// The file is corrupt or has an unknown version. Starting without it could send traffic to a
+    /// revision that was rolled back for a reason.
     #[error(
         "{path} is not a record of rollbacks of version {VERSION}; restore it, or remove it to let \
          the revisions named in it serve again"
@@ -31,7 +32,7 @@ pub enum LatchError {
     },
 }
 
-/// A revision that this host's gateway took out of service.
+/// Records that this host's gateway rolled back a revision.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct RollbackLatch {
     pub(crate) project: ProjectName,
@@ -51,19 +52,19 @@ struct LatchFile {
 
 type LatchKey = (ProjectName, DeploymentName);
 
-/// The newest latch of each deployment.
+/// Stores the latest rollback latch of each deployment.
 #[derive(Debug)]
 pub(crate) struct LatchStore {
     path: PathBuf,
     known: Mutex<LatchStoreState>,
-    /// Wakes the task that writes.
+    /// Wakes the writer task.
     pub(crate) unwritten: Notify,
 }
 
 #[derive(Debug, Default)]
 struct LatchStoreState {
     latches: BTreeMap<LatchKey, RollbackLatch>,
-    /// Counts changes; those up to `written` are on disk.
+    /// Change counter. Changes up to `written` are on disk.
     changes: u64,
     written: u64,
     tried: u64,
@@ -71,7 +72,8 @@ struct LatchStoreState {
 }
 
 impl LatchStore {
-    /// Reads the file; none is no latch, an unreadable one is an error.
+    /// Loads the latches from `folder`. A missing file means no latches; an unreadable file is an
+    /// error.
     pub(crate) fn open(folder: &Path) -> Result<Self, LatchError> {
         fs::create_dir_all(folder)?;
         let path = folder.join(FILE);
@@ -100,7 +102,7 @@ impl LatchStore {
         self.lock().latches.get(&(project.clone(), deployment.clone())).cloned()
     }
 
-    /// Adds a latch and wakes the writer.
+    /// Sets a deployment's latch and wakes the writer task.
     pub(crate) fn set(&self, latch: RollbackLatch) {
         let mut known = self.lock();
         known.changes += 1;
@@ -112,14 +114,16 @@ impl LatchStore {
         self.unwritten.notify_one();
     }
 
-    /// Whether the latch of the deployment may be told: it is on disk, or the disk refused it.
+    /// Returns whether a deployment's latch may be reported, which requires that writing it has
+    /// succeeded or failed.
     pub(crate) fn may_be_said(&self, project: &ProjectName, deployment: &DeploymentName) -> bool {
         let known = self.lock();
         let key = (project.clone(), deployment.clone());
         known.changed_at.get(&key).is_none_or(|change| *change <= known.tried)
     }
 
-    /// Writes what is not on disk yet: temp, fsync, rename, fsync the folder.
+    /// Persists pending changes atomically: writes a temporary file, fsyncs it, renames it and
+    /// fsyncs the directory.
     pub(crate) fn write(&self) -> io::Result<()> {
         let (change, contents) = {
             let known = self.lock();

@@ -1,12 +1,14 @@
-//! Traffic to served models: weights, readiness, drain, canary watch, local rollback.
+//! A reverse proxy for served models, with weighted routing, readiness probes, draining, canary
+//! monitoring and local rollback.
 //!
-//! A request for `/DEPLOYMENT/rest` goes as `/rest` to a replica of one of the deployment's revisions.
-//! The daemon says which revisions there are and what share each gets ([`Gateway::set_routes`]); the
-//! gateway finds out which are ready, moves traffic without failing a request, watches for errors, and
-//! goes back by itself.
+//! A request for `/DEPLOYMENT/rest` is forwarded as `/rest` to a replica of one of the deployment's
+//! revisions. The daemon supplies the revisions and their traffic shares ([`Gateway::set_routes`]).
+//! The gateway probes which are ready, shifts traffic without failing requests, monitors errors and
+//! rolls back automatically.
 //!
-//! Invariant: the gateway only ever goes back, never forward; it needs no coordinator to do so; and no
-//! request of a user reaches a revision before that has answered its own readiness requests.
+//! Invariant: on its own the gateway only rolls back, never forward, and it needs no coordinator to
+//! do so. No client request reaches a revision before that revision has passed its readiness
+//! checks.
 
 mod body;
 mod canary;

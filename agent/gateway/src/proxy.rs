@@ -1,4 +1,5 @@
-//! A request on its way: which deployment, which revision, which replica, and what if that fails.
+//! Proxies a request: picks the revision and the replica, forwards the request and retries on
+//! failure.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -24,32 +25,33 @@ use crate::revision::Revision;
 use crate::traffic_split::TrafficSplit;
 use crate::{feedback, headers, response, upgrade};
 
-/// Tries at one request, the first included.
+/// Maximum number of attempts per request, including the first.
 const TRIES_MAX: usize = 3;
 
 pub(crate) type ReplicaClient = Client<HttpConnector, AttemptBody>;
 
-/// What every request needs.
+/// The HTTP clients and settings shared by all proxied requests.
 #[derive(Debug)]
 pub(crate) struct Proxy {
     pub(crate) http1: ReplicaClient,
-    /// For gRPC, which needs HTTP/2 from end to end.
+    /// Used for gRPC, which needs HTTP/2 end to end.
     pub(crate) http2: ReplicaClient,
     pub(crate) answer_within: Duration,
     pub(crate) upgrades: TaskTracker,
 }
 
-/// How a try at a replica ended without an answer for the user.
+/// Why an attempt produced no response for the client.
 struct AttemptFailure {
     status: StatusCode,
     problem: String,
-    /// It never reached the replica, so it may be sent again whatever it asks for.
+    /// The request never reached the replica, so it can be retried even if it is not idempotent.
     unsent: bool,
-    /// The user stopped sending: no fault of the replica, and nobody waits for an answer.
+    /// The client stopped sending. This is not the replica's fault, and the client is no longer
+    /// waiting for a response.
     by_user: bool,
 }
 
-/// The request as it is sent, again and again if need be.
+/// A request prepared for forwarding, which can be sent again on a retry.
 struct UpstreamRequest {
     parts: Parts,
     body: ReplayableBody,
@@ -57,19 +59,20 @@ struct UpstreamRequest {
     is_grpc: bool,
 }
 
-/// The deployment's part and the rest of a path: `/digits/predict?x=1` → `digits`, `/predict?x=1`.
+/// Splits a path into the deployment name and the rest: `/digits/predict?x=1` → `digits`,
+/// `/predict?x=1`.
 pub(crate) fn split_path(uri: &Uri) -> (&str, PathAndQuery) {
     let text = uri.path_and_query().map_or("/", PathAndQuery::as_str);
     let text = text.strip_prefix('/').unwrap_or(text);
     let end = text.find(['/', '?']).unwrap_or(text.len());
     let (name, rest) = text.split_at(end);
     let rest = if rest.starts_with('/') { rest.to_owned() } else { format!("/{rest}") };
-    // A part of a valid path and query that begins with a slash is valid.
+    // A suffix of a valid path and query is itself valid if it starts with a slash.
     (name, rest.parse().unwrap_or_else(|_| PathAndQuery::from_static("/")))
 }
 
 impl Proxy {
-    /// Answers a request for `deployment`; `rest` is the path as the replica sees it.
+    /// Handles a request for `deployment`. `rest` is the path that the replica sees.
     pub(crate) async fn handle(
         &self,
         deployment: &Arc<Deployment>,
@@ -136,7 +139,7 @@ impl Proxy {
         let mut failures: Vec<Arc<Revision>> = Vec::new();
         loop {
             let Some(replica) = revision.replica(&deployment.shared.draws, &tried) else {
-                // Its replicas were replaced since the draw.
+                // The revision's replicas were replaced after it was chosen.
                 let serving = deployment.choice().serving.clone();
                 match serving.filter(|serving| !Arc::ptr_eq(serving, &revision)) {
                     Some(serving) => {
@@ -205,8 +208,9 @@ impl Proxy {
         }
     }
 
-    /// The revision that may answer instead, by a replica not tried yet: the same, if it serves alone;
-    /// else the one that all falls back to.
+    /// Returns the revision on which to retry, or `None` if no retry is possible. It must have an
+    /// untried replica. Prefers the same revision if that serves alone, and otherwise uses the
+    /// fallback revision.
     fn next(
         &self,
         exchange: &RequestAttempt,
@@ -218,7 +222,7 @@ impl Proxy {
         if tried.len() + 1 >= TRIES_MAX || !may_repeat || !outgoing.body.can_repeat() {
             return None;
         }
-        // Read afresh: the failure may just have moved the traffic.
+        // Reload the split, because this failure may just have shifted the traffic.
         let choice: Arc<TrafficSplit> = exchange.choice();
         let is_other = |replica: &Arc<ReplicaState>| {
             replica.was_ready()
@@ -238,7 +242,8 @@ impl Proxy {
         let address = &exchange.replica.replica.address;
         let request = outgoing.request(address)?;
         let client = if outgoing.is_grpc { &self.http2 } else { &self.http1 };
-        // Cancel-safe: a request that is dropped closes its connection, the other holds nothing.
+        // Cancel-safe: dropping the request closes its connection, and the other branch holds no
+        // state.
         let answer = tokio::select! {
             biased;
             answer = client.request(request) => Ok(answer),
@@ -303,15 +308,16 @@ impl Proxy {
     }
 }
 
-/// Counts the error as one that no user sees: before the watch hears of it, because that may roll back
-/// at once and tell how many users were affected.
+/// Records an error that a retry hides from the client. It is marked as rescued before the error
+/// monitor sees it, because the monitor may roll back immediately and report how many requests were
+/// affected.
 fn rescue(exchange: &mut RequestAttempt, failures: &mut Vec<Arc<Revision>>) {
     exchange.revision.counters.rescued.fetch_add(1, Ordering::Relaxed);
     failures.push(Arc::clone(&exchange.revision));
     exchange.failed();
 }
 
-/// Takes that back: in the end the user met an error.
+/// Undoes `rescue` for the earlier attempts, because the client got an error after all.
 fn not_rescued(failures: &[Arc<Revision>]) {
     for failed in failures {
         failed.counters.rescued.fetch_sub(1, Ordering::Relaxed);
@@ -323,7 +329,7 @@ fn is_error(answer: &Response<Incoming>) -> bool {
         || answer.headers().get(headers::ERROR).is_some_and(|value| value == "1")
 }
 
-/// Whether sending failed because the body from the user did.
+/// Returns whether sending failed because reading the client's body failed.
 fn is_by_user(error: &hyper_util::client::legacy::Error) -> bool {
     let cause = std::error::Error::source(error);
     cause.and_then(|cause| cause.downcast_ref::<hyper::Error>()).is_some_and(hyper::Error::is_user)
@@ -349,7 +355,8 @@ impl UpstreamRequest {
         Ok(request)
     }
 
-    /// It may be carried out twice: by its method, or because its caller said so by a key.
+    /// Returns whether the request is safe to execute twice, because of its method or an
+    /// `Idempotency-Key` header.
     fn is_idempotent(&self) -> bool {
         let method = &self.parts.method;
         !self.is_upgrade

@@ -1,4 +1,4 @@
-//! Finding out whether a replica is ready, by real requests.
+//! Readiness probes: checks whether a replica is ready by sending it real requests.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -16,15 +16,17 @@ use crate::warm_up::{self, WarmUpRequest};
 
 pub(crate) type ProbeClient = Client<HttpConnector, Full<Bytes>>;
 
-/// Between two tries; doubled up to [`PAUSE_MAX`].
+/// Initial delay between probes. It doubles up to [`PAUSE_MAX`].
 const PAUSE: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
-/// For one answer to the readiness path.
+/// Timeout for one request to the readiness path.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
-/// For one warm-up request where the revision sets no time: the first may load a model.
+/// Timeout for one warm-up request if the revision sets no limit. It is long because the first
+/// request may load a model.
 const WARM_UP_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Probes a replica until it is ready, and again whenever it is doubted, until it is gone.
+/// Probes a replica until it is ready, and again after each connection failure. Runs until the
+/// replica is removed.
 pub(crate) async fn keep_probing(
     deployment: Arc<Deployment>,
     revision: Arc<Revision>,
@@ -44,7 +46,7 @@ pub(crate) async fn keep_probing(
             replica.doubted.notified().await;
         }
     };
-    // Nothing is lost by dropping a probe half way.
+    // Cancel-safe: dropping a probe midway loses nothing.
     tokio::select! {
         () = probing => {}
         () = gone.cancelled() => {}
@@ -69,7 +71,7 @@ async fn become_ready(
             Ok(()) => return,
             Err(problem) => {
                 let mut status = revision.status();
-                // Of a failed revision what it failed of stays on record.
+                // A failed revision keeps its original failure reason.
                 if !status.failed {
                     status.detail = format!("{}: {problem}", replica.replica.task);
                 }
@@ -88,7 +90,7 @@ async fn become_ready(
     }
 }
 
-/// What is left of `within`; `None` without a limit.
+/// Returns the time left until the readiness deadline, or `None` if there is no limit.
 fn time_left(revision: &Revision) -> Option<Duration> {
     let within = Duration::from_millis(revision.ready.within_ms);
     let since = revision.status().unready_since;
@@ -102,7 +104,7 @@ async fn probe(
     client: &ProbeClient,
     left: Option<Duration>,
 ) -> Result<(), String> {
-    // A serving revision is asked on after its time is over.
+    // A serving revision is still probed after its deadline has passed.
     let left = left.filter(|left| !left.is_zero());
     let deadline = |most: Duration| left.map_or(most, |left| left.min(most));
     let address = &replica.replica.address;
@@ -141,7 +143,7 @@ async fn probe(
     Ok(())
 }
 
-/// Sends a request, takes the answer in whole, and gives its status.
+/// Sends a request, reads the whole response and returns its status code.
 async fn ask(
     client: &ProbeClient,
     address: &str,
@@ -172,7 +174,7 @@ async fn ask(
     }
 }
 
-/// An error with its causes in a line.
+/// Formats an error and its causes on one line.
 pub(crate) fn error_chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();

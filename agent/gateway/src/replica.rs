@@ -1,4 +1,4 @@
-//! One process that serves, as the gateway sees it.
+//! The gateway's state for one replica.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -11,12 +11,12 @@ use crate::route::Replica;
 pub(crate) struct ReplicaState {
     pub(crate) replica: Replica,
     pub(crate) in_flight: AtomicU64,
-    /// It answered its readiness requests, and no connection to it has failed since.
+    /// The replica passed its readiness checks, and no connection to it has failed since.
     ready: AtomicBool,
     was_ready: AtomicBool,
-    /// Wakes its prober when a connection has failed.
+    /// Wakes the replica's prober when a connection has failed.
     pub(crate) doubted: Notify,
-    /// Ends its prober.
+    /// Stops the replica's prober.
     pub(crate) gone: CancellationToken,
 }
 
@@ -45,8 +45,8 @@ impl ReplicaState {
         self.ready.store(true, Ordering::Release);
     }
 
-    /// A connection to it failed: no new requests until it has answered its prober again. Answers
-    /// whether that is news.
+    /// Marks the replica as unready after a connection failure, until it passes another probe.
+    /// Returns whether it was ready before.
     pub(crate) fn doubt(&self) -> bool {
         let was = self.ready.swap(false, Ordering::AcqRel);
         if was {

@@ -1,4 +1,4 @@
-//! One revision: its replicas, whether it is ready, and what it did.
+//! The gateway's state for one revision: replicas, readiness and request counters.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -10,7 +10,8 @@ use crate::replica::ReplicaState;
 use crate::route::{ReadinessProbe, Replica, RouteRevision};
 use crate::traffic_split::AtomicRng;
 
-/// Upper ends of the latency buckets, in milliseconds; a last bucket has no end.
+/// Upper bounds of the latency histogram buckets, in milliseconds. An additional last bucket is
+/// unbounded.
 pub const LATENCY_BUCKETS_MS: [u64; 13] =
     [1, 2, 5, 10, 20, 50, 100, 200, 500, 1_000, 2_000, 5_000, 10_000];
 
@@ -45,13 +46,14 @@ impl RevisionCounters {
 
 #[derive(Debug, Default)]
 pub(crate) struct RevisionReadiness {
-    /// All replicas were ready at one moment.
+    /// All replicas have been ready at the same time at least once.
     pub(crate) once_ready: bool,
     pub(crate) failed: bool,
     pub(crate) detail: String,
-    /// Since when it has had replicas but not been ready: what `within` counts from.
+    /// Since when the revision has had replicas without being ready. The readiness timeout counts
+    /// from here.
     pub(crate) unready_since: Option<Instant>,
-    /// Since when it has had no traffic.
+    /// Since when the revision has had no share of the traffic.
     pub(crate) idle_since: Option<Instant>,
 }
 
@@ -70,7 +72,7 @@ impl Revision {
         self.status.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes over a list of replicas; answers those that are new.
+    /// Replaces the list of replicas. Returns the newly added ones.
     pub(crate) fn set_replicas(&self, wanted: &[Replica]) -> Vec<Arc<ReplicaState>> {
         let old = self.replicas.load_full();
         let mut new = Vec::new();
@@ -91,12 +93,12 @@ impl Revision {
         new
     }
 
-    /// Ends the probers of its replicas.
+    /// Stops the readiness probes of the revision's replicas.
     pub(crate) fn stop_probing(&self) {
         self.replicas.load().iter().for_each(|replica| replica.gone.cancel());
     }
 
-    /// Brings the status up to date with the replicas.
+    /// Recomputes the readiness status from the replicas.
     pub(crate) fn refresh(&self, now: Instant) {
         let replicas = self.replicas.load();
         let mut status = self.status();
@@ -115,7 +117,8 @@ impl Revision {
         }
     }
 
-    /// Notes that `within` has passed; answers whether that is news.
+    /// Marks the revision as failed if its readiness timeout has expired. Returns whether it newly
+    /// failed.
     pub(crate) fn fail_if_late(&self, now: Instant) -> bool {
         let mut status = self.status();
         let within = Duration::from_millis(self.ready.within_ms);
@@ -133,23 +136,23 @@ impl Revision {
         true
     }
 
-    /// New requests may go to it.
+    /// Returns whether the revision can take new requests.
     pub(crate) fn is_ready(&self) -> bool {
         self.status().once_ready && self.replicas.load().iter().any(|replica| replica.is_ready())
     }
 
-    /// How many of its replicas take requests.
+    /// Returns the number of ready replicas.
     pub(crate) fn ready_replicas(&self) -> u32 {
         self.replicas.load().iter().filter(|replica| replica.is_ready()).count() as u32
     }
 
-    /// It was ready; requests may go to it when nothing better is left.
+    /// Returns whether the revision has been ready, which lets it take requests as a last resort.
     pub(crate) fn was_ready(&self) -> bool {
         self.status().once_ready && self.replicas.load().iter().any(|replica| replica.was_ready())
     }
 
-    /// The replica for a request: of two drawn at random, the one with less to do. Those in `tried`
-    /// come last, as do those whose last connection failed.
+    /// Picks a replica for a request: the less loaded of two random choices. Replicas in `tried`
+    /// are excluded, and those whose last connection failed are a last resort.
     pub(crate) fn replica(
         &self,
         draws: &AtomicRng,

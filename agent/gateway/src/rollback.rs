@@ -1,4 +1,5 @@
-//! Going back by itself: what the watches see, and what follows from it.
+//! Automatic rollback: feeds request outcomes to the error monitors and acts when one crosses its
+//! threshold.
 
 use std::sync::atomic::Ordering;
 
@@ -8,9 +9,9 @@ use crate::revision::Revision;
 use crate::traffic_split::TrafficShares;
 
 impl Deployment {
-    /// Feeds the watches with the outcome of a request drawn with `shares`.
+    /// Updates the error monitors with the outcome of a request that was routed with `shares`.
     pub(crate) fn observe(&self, from: u32, shares: &TrafficShares, is_error: bool) {
-        // Beside others only errors tell anything.
+        // While traffic is split, only errors are informative.
         if !is_error && shares.of(from) < 1.0 {
             return;
         }
@@ -20,7 +21,7 @@ impl Deployment {
         let mut crossed = Vec::new();
         for (&number, watch) in &mut state.watches {
             let share = shares.of(number);
-            // What all falls back to is not on trial beside those that are.
+            // The fallback revision is not judged while it shares traffic with canaries.
             if (number != serving || share >= 1.0) && watch.observe(from, share, is_error, baseline)
             {
                 crossed.push((number, share));
@@ -31,8 +32,8 @@ impl Deployment {
         }
     }
 
-    /// Takes all traffic from a revision at once, for good, if there is one to go back to; if not, says
-    /// so once.
+    /// Immediately and permanently takes all traffic away from a revision. If there is no revision
+    /// to roll back to, logs one warning instead.
     fn roll_back(&self, state: &mut DeploymentState, number: u32, share: f64) {
         let to = state.serving();
         let target = state.revisions.get(&to).filter(|entry| to != number && !entry.leaving);
@@ -65,15 +66,15 @@ impl Deployment {
             affected = latch.affected, "rolled back"
         );
         state.latch = Some(latch.clone());
-        // First the traffic, then the disk; the report waits for both.
+        // Shift the traffic first, then persist. The rollback is reported only after both.
         self.rearrange(state);
         self.shared.latches.set(latch);
     }
 }
 
 impl DeploymentState {
-    /// Errors and requests of the revision before `number`, by whoever saw more of it: the route, or
-    /// this gateway.
+    /// Returns the errors and requests of the revision before `number`. Uses the route's counts or
+    /// this gateway's, whichever cover more requests.
     fn baseline(&self, number: u32) -> (u64, u64) {
         let routed = self.revisions.get(&number).map_or((0, 0), |entry| entry.baseline);
         let before = self.serving();

@@ -1,19 +1,20 @@
-//! What the daemon tells the gateway, and what the gateway tells the daemon.
+//! The types exchanged between the daemon and the gateway: routes and reports.
 
 use runyard_types::{DeploymentName, ProjectName, TaskKey};
 
-/// One deployment: all its revisions that have or may get traffic.
+/// The routing configuration of one deployment: all revisions that have or may get traffic.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Route {
     pub project: ProjectName,
     pub deployment: DeploymentName,
     pub revisions: Vec<RouteRevision>,
-    /// Revisions up to this one were rolled back and get nothing, `serving` apart.
+    /// Revisions up to this number were rolled back and get no traffic, except for `serving`.
     pub latch: u32,
-    /// The revision that gets what no other does, and to which a rollback goes: beside a canary the one
-    /// that serves, else the one before that, for as long as its replicas are kept warm.
+    /// The revision that gets the remaining traffic and is the rollback target. During a canary it
+    /// is the stable revision. Otherwise it is the previous revision, for as long as its replicas
+    /// are kept warm.
     pub serving: u32,
-    /// How long requests of a revision that lost its traffic may still take.
+    /// How long in-flight requests may continue after their revision has lost its traffic.
     pub drain_ms: u64,
 }
 
@@ -21,16 +22,17 @@ pub struct Route {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RouteRevision {
     pub number: u32,
-    /// Its share of the requests in thousandths, once it is ready.
+    /// The revision's share of requests in thousandths, once it is ready.
     pub weight_permille: u32,
     pub replicas: Vec<Replica>,
     pub ready: ReadinessProbe,
-    /// Requests and errors of the revision before it: what it is held to when it serves alone.
+    /// The previous revision's request count. With `baseline_errors`, it gives the error rate that
+    /// this revision is compared with when it serves alone.
     pub baseline_requests: u64,
     pub baseline_errors: u64,
 }
 
-/// A process that serves.
+/// A serving process of a revision.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Replica {
     pub task: TaskKey,
@@ -38,50 +40,58 @@ pub struct Replica {
     pub address: String,
 }
 
-/// When a revision may have traffic.
+/// The checks that a revision must pass before it gets traffic.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ReadinessProbe {
-    /// Asked with GET until it answers 2xx. Empty: `/`, and any answer below 500 will do.
+    /// The path polled with GET until it returns 2xx. If empty, `/` is polled and any status below
+    /// 500 passes.
     pub path: String,
-    /// Time for all replicas to become ready, from when the first is placed; 0: no limit.
+    /// Timeout for all replicas to become ready, counted from the placement of the first. 0 means
+    /// no limit.
     pub within_ms: u64,
-    /// Requests sent to each replica before the first user's: a JSON object a line, with `path`, and
-    /// optionally `method` (POST with a body, else GET), `headers`, `body` (text as it is, anything
-    /// else as JSON) and `expect_status` (any 2xx).
+    /// Warm-up requests sent to each replica before any client request, as one JSON object per
+    /// line. `path` is required. The optional keys are `method` (default: POST with a body,
+    /// otherwise GET), `headers`, `body` (a string is sent as is, anything else as JSON) and
+    /// `expect_status` (default: any 2xx).
     pub warm_up: Vec<u8>,
 }
 
-/// What a gateway knows of one revision. Whole, not a difference; counted since the gateway started.
+/// A gateway's report on one revision. Counters are totals since the gateway started, not deltas.
 #[derive(Debug, Clone, PartialEq)]
 pub struct RevisionReport {
     pub project: ProjectName,
     pub deployment: DeploymentName,
     pub revision: u32,
-    /// All its replicas were ready together, and at least one is now.
+    /// All replicas have been ready at the same time, and at least one is ready now.
     pub ready: bool,
-    /// So many of its replicas are ready now.
+    /// The number of replicas that are ready now.
     pub ready_replicas: u32,
-    /// What is missing for readiness, or what the last failed attempt met; empty if nothing.
+    /// Why the revision is not ready, or the error of the last failed attempt. Empty if there is
+    /// neither.
     pub detail: String,
-    /// It did not become ready in time, or was ready and then unreachable for as long.
+    /// The revision did not become ready within its timeout, or later became unreachable for that
+    /// long.
     pub failed: bool,
     pub requests: u64,
-    /// 5xx, resets, timeouts, answers with `x-runyard-error: 1`, and bad feedback; not 429.
+    /// Counts 5xx responses, connection resets, timeouts, responses with `x-runyard-error: 1` and
+    /// negative feedback. 429 is not an error.
     pub errors: u64,
-    /// Of the errors, those that no user saw because another replica answered.
+    /// The errors that no client saw, because a retry on another replica succeeded.
     pub rescued: u64,
-    /// Requests not yet answered to their end.
+    /// Requests whose response is not yet complete.
     pub in_flight: u64,
-    /// It gets no traffic and has nothing in flight, or its drain time is over: it may be stopped. A
-    /// revision in no report has nothing in flight either.
+    /// The revision may be stopped: it gets no traffic, and either has nothing in flight or has
+    /// exceeded its drain timeout. A revision that appears in no report also has nothing in flight.
     pub drained: bool,
-    /// Counts per bucket of [`crate::LATENCY_BUCKETS_MS`], the last above all: until the first byte.
+    /// Histogram of the time to first byte, with one count per bucket of
+    /// [`crate::LATENCY_BUCKETS_MS`] and a final overflow bucket.
     pub latency: Vec<u64>,
-    /// The evidence of the error watch against it; 1 is none.
+    /// The error monitor's evidence against the revision, as an e-value. 1 means no evidence.
     pub e_value: f64,
-    /// This gateway, or one before it on this host, took its traffic away; set once that is on disk.
+    /// This gateway, or an earlier one on this host, rolled the revision back. Set after the
+    /// rollback has been written to disk, or the write has failed.
     pub rolled_back: bool,
     pub reason: String,
-    /// Requests whose user met an error before the rollback.
+    /// Requests for which the client saw an error before the rollback.
     pub affected: u64,
 }

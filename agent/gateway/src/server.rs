@@ -1,4 +1,4 @@
-//! The listener: connections from users, HTTP/1.1 and HTTP/2 without TLS.
+//! Accepts and serves client connections, over HTTP/1.1 and HTTP/2 without TLS.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -19,21 +19,22 @@ use tokio_util::task::TaskTracker;
 
 use crate::gateway::GatewayInner;
 
-/// Streams that one HTTP/2 connection may have open.
+/// Maximum number of concurrent streams per HTTP/2 connection.
 const STREAMS_MAX: u32 = 256;
-/// After a failed accept, for example for want of file descriptors.
+/// Delay after a failed accept, for example when file descriptors run out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// What connections from users may take.
+/// Limits on client connections.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ConnectionLimits {
     pub(crate) connections_max: usize,
-    /// For a request's head to come, the first one included; also how long an idle HTTP/1.1
-    /// connection is kept.
+    /// Timeout for receiving request headers, including those of the first request. Also the idle
+    /// timeout of HTTP/1.1 connections.
     pub(crate) head_within: Duration,
 }
 
-/// Accepts until `stop`; at most so many at a time as the limits say, further ones wait in the kernel's queue.
+/// Accepts connections until `stop` is cancelled. At the connection limit it applies backpressure:
+/// further connections wait in the kernel's accept queue.
 pub(crate) async fn accept(
     listener: TcpListener,
     inner: Arc<GatewayInner>,
@@ -43,7 +44,7 @@ pub(crate) async fn accept(
 ) {
     let slots = Arc::new(Semaphore::new(limits.connections_max));
     loop {
-        // Cancel-safe: neither a permit nor a connection is lost when the other branch wins.
+        // Cancel-safe: no permit or connection is lost when the other branch wins.
         let next = async {
             let slot = Arc::clone(&slots).acquire_owned().await.expect("it is never closed");
             (slot, listener.accept().await)
@@ -93,12 +94,14 @@ async fn serve(
         .keep_alive_timeout(Duration::from_secs(20));
     let connection = builder.serve_connection_with_upgrades(TokioIo::new(stream), service);
     let mut connection = std::pin::pin!(connection);
-    // Protocol detection has no time limit of its own, so who sends nothing is cut here.
+    // Protocol detection has no timeout of its own, so this timer disconnects clients that send
+    // nothing.
     let mut first = std::pin::pin!(tokio::time::sleep(limits.head_within));
     let mut is_first = true;
     let mut is_stopping = false;
     loop {
-        // Cancel-safe: the connection is polled on, the others hold no data.
+        // Cancel-safe: the connection is polled again on the next iteration, and the other branches
+        // hold no data.
         tokio::select! {
             result = connection.as_mut() => {
                 if let Err(error) = result {

@@ -1,4 +1,4 @@
-//! Which revision gets a request: shares in thousandths, drawn without bias.
+//! Weighted, unbiased random choice of the revision for a request. Weights are in thousandths.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::revision::Revision;
 
-/// Draws that many threads can take at once: a counter hashed by SplitMix64.
+/// A lock-free random number generator: an atomic counter hashed with SplitMix64.
 #[derive(Debug)]
 pub(crate) struct AtomicRng(AtomicU64);
 
@@ -15,7 +15,8 @@ impl AtomicRng {
         Self(AtomicU64::new(seed))
     }
 
-    /// A number evenly drawn from `0..below`; the bias of the multiplication is under 2⁻³² × `below`.
+    /// Returns a uniform random number in `0..below`. The bias from the multiplication is less than
+    /// 2⁻³² × `below`.
     pub(crate) fn below(&self, below: u32) -> u32 {
         let upper = self.next() >> 32;
         ((upper * u64::from(below)) >> 32) as u32
@@ -30,7 +31,7 @@ impl AtomicRng {
     }
 }
 
-/// The probability with which each revision was drawn, kept with every request for the watch.
+/// The probability of choosing each revision. Stored with every request for the error monitor.
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct TrafficShares(BTreeMap<u32, f64>);
 
@@ -40,10 +41,11 @@ impl TrafficShares {
     }
 }
 
-/// The revisions that get traffic now. Replaced as a whole: a rollback is the swap of a pointer.
+/// The revisions that currently get traffic. It is replaced as a whole, so a rollback is one
+/// pointer swap.
 #[derive(Debug, Default)]
 pub(crate) struct TrafficSplit {
-    /// Each with the end of its part of `0..total`.
+    /// Each revision with the end of its subrange of `0..total`.
     parts: Vec<(u32, Arc<Revision>)>,
     total: u32,
     pub(crate) serving: Option<Arc<Revision>>,
@@ -51,8 +53,9 @@ pub(crate) struct TrafficSplit {
 }
 
 impl TrafficSplit {
-    /// `weighted`: revisions other than `serving` that are ready, with their weights. What they leave
-    /// of `whole` is the serving revision's; without one they share all among themselves.
+    /// Builds a split from `weighted`, the ready revisions other than `serving` with their weights.
+    /// `serving` gets the remainder of `whole`. Without a serving revision, the others share all
+    /// traffic.
     pub(crate) fn new(
         weighted: Vec<(u32, Arc<Revision>)>,
         serving: Option<Arc<Revision>>,
@@ -77,7 +80,7 @@ impl TrafficSplit {
         Self { parts: all, total, serving, shares }
     }
 
-    /// A revision for a request; `None` if none is ready.
+    /// Picks a revision for a request. Returns `None` if none is ready.
     pub(crate) fn draw(&self, draws: &AtomicRng) -> Option<&Arc<Revision>> {
         let at = match self.parts.len() {
             0 => return None,
@@ -110,7 +113,7 @@ mod tests {
 
     #[test]
     fn shares_stay_within_the_band_of_chance() {
-        // 99.9 % of binomial draws lie within 3.29 standard deviations.
+        // 99.9% of binomial samples lie within 3.29 standard deviations.
         for (seed, weight) in [(1, 1), (2, 50), (3, 200), (4, 333), (5, 999)] {
             let choice = TrafficSplit::new(vec![(weight, revision(2))], Some(revision(1)), 1_000);
             let draws = AtomicRng::new(seed);

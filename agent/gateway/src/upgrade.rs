@@ -1,4 +1,4 @@
-//! Websockets and other protocols that take over the connection: bytes go both ways untouched.
+//! Tunnels upgraded connections such as WebSockets, copying bytes unchanged in both directions.
 
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
@@ -6,7 +6,8 @@ use tokio_util::task::TaskTracker;
 
 use crate::exchange::RequestAttempt;
 
-/// Joins the two connections once both sides have switched, until either ends.
+/// Spawns a task that waits for both sides to upgrade, and then copies bytes between them until the
+/// connection ends.
 pub(crate) fn join(
     tasks: &TaskTracker,
     user: OnUpgrade,
@@ -23,7 +24,7 @@ pub(crate) fn join(
         };
         let (mut user, mut replica) = (TokioIo::new(user), TokioIo::new(replica));
         if let Err(error) = tokio::io::copy_bidirectional(&mut user, &mut replica).await {
-            // Most often one side left without a farewell; whose fault it is can't be told.
+            // Usually one side disconnected abruptly. Which side is at fault cannot be determined.
             tracing::debug!(%error, "an upgraded connection broke");
         }
         exchange.settle(false);

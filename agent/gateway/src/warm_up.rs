@@ -1,4 +1,4 @@
-//! Warm-up requests: what a replica must answer before a user's request reaches it.
+//! Parses warm-up requests, which a replica must serve before it gets client requests.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use bytes::Bytes;
 use http::{HeaderName, HeaderValue, Method};
 use serde::Deserialize;
 
-/// A line of the warm-up can't be used.
+/// A line of the warm-up requests is invalid.
 #[derive(Debug, thiserror::Error)]
 #[error("line {line} of the warm-up: {problem}")]
 pub(crate) struct WarmUpError {
@@ -17,11 +17,11 @@ pub(crate) struct WarmUpError {
 #[derive(Debug, PartialEq)]
 pub(crate) struct WarmUpRequest {
     pub(crate) method: Method,
-    /// Begins with a slash.
+    /// Starts with a slash.
     pub(crate) path: String,
     pub(crate) headers: Vec<(HeaderName, HeaderValue)>,
     pub(crate) body: Bytes,
-    /// `None`: any 2xx.
+    /// `None` accepts any 2xx status.
     pub(crate) expect_status: Option<u16>,
 }
 
@@ -36,7 +36,7 @@ struct Line {
     expect_status: Option<u16>,
 }
 
-/// Reads JSON lines; blank ones are passed over.
+/// Parses warm-up requests from JSON lines, skipping blank lines.
 pub(crate) fn parse(bytes: &[u8]) -> Result<Vec<WarmUpRequest>, WarmUpError> {
     let lines = bytes.split(|&b| b == b'\n').enumerate();
     let lines = lines.filter(|(_, line)| !line.trim_ascii().is_empty());

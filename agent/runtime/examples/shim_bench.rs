@@ -1,10 +1,11 @@
-//! What a shim costs: `/bin/true` at two slots, bare and through shims, and the rate of its log.
+//! Benchmarks shim overhead: runs `/bin/true` on two slots with and without shims, and measures log
+//! throughput.
 //!
 //! `cargo run --release -p runyard-runtime --example shim_bench [SHIMS] [MEGABYTES] [BINARY]`
 //!
-//! CPU time is that of all processes that take part, from a cgroup of their own (root, cgroup2): on
-//! a machine that others load as well it says more than the rate. `BINARY` is whose shims are
-//! measured; this program's own without it, which is a smaller one than `runyard`.
+//! CPU time covers all participating processes and is read from a dedicated cgroup, which needs
+//! root and cgroup v2. On a shared machine it is more meaningful than the rate. `BINARY` is the
+//! binary whose shims are measured. It defaults to this example, which is smaller than `runyard`.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -27,7 +28,7 @@ fn main() {
     let mut args = std::env::args().skip(1);
     let mut number = |or: u32| args.next().map_or(or, |a| a.parse().expect("a number"));
     let (count, megabytes) = (number(1000), number(500));
-    // Before the zygote is started, so that it and its shims are in it.
+    // Create the cgroup before starting the zygote, so that the zygote and its shims are inside it.
     let meter = Meter::new();
     let launcher = match args.next() {
         Some(binary) => Launcher::new(Path::new(&binary)),
@@ -77,7 +78,7 @@ fn main() {
     }
 }
 
-/// A median with its lowest and highest.
+/// Prints the median, minimum and maximum of `values`.
 fn spread(what: &str, values: impl Iterator<Item = f64>) {
     let mut values: Vec<f64> = values.collect();
     values.sort_by(f64::total_cmp);
@@ -90,7 +91,7 @@ fn log_rates(launcher: &Launcher, root: &Path, megabytes: u32) {
     println!("{megabytes} MB through shim, spool and a following reader:");
     let blocks = format!("head -c {megabytes}000000 /dev/zero");
     let lines = format!("yes {} | head -c {megabytes}000000", "x".repeat(99));
-    // One write call for each line, as a program that flushes every line does.
+    // One `write` call per line, like a process that flushes every line.
     let single = format!(
         "exec python3 -c 'import os\nl = b\"x\" * 99 + b\"\\n\"\nfor _ in range({}): os.write(1, l)'",
         megabytes * 10_000
@@ -105,11 +106,11 @@ fn log_rates(launcher: &Launcher, root: &Path, megabytes: u32) {
     }
 }
 
-/// What one of many cost.
+/// The average cost of one iteration.
 struct Cost {
-    /// How many a second.
+    /// Iterations per second.
     rate: f64,
-    /// CPU time of all processes, where it can be had.
+    /// CPU time of all processes, if available.
     cpu_us: Option<f64>,
     /// CPU time of this process.
     own_us: f64,
@@ -125,7 +126,8 @@ fn measure(count: u32, meter: &Option<Meter>, one: impl Fn(u32) + Sync) -> Cost 
     Cost { rate, cpu_us, own_us: each(own_after - own_before) }
 }
 
-/// A cgroup for this process and all that it starts, whoever reaps them.
+/// A cgroup that accounts for this process and all its descendants, regardless of which process
+/// reaps them.
 struct Meter {
     dir: PathBuf,
 }
@@ -182,7 +184,8 @@ fn rate(count: u32, one: impl Fn(u32) + Sync) -> f64 {
     f64::from(count) / begin.elapsed().as_secs_f64()
 }
 
-/// Folder, spec, launch, wait for the end, status, remove: all that an agent does for a task.
+/// Runs one worker as an agent does for a task: creates its directory and spec, launches it, waits,
+/// reads the status and cleans up.
 fn one(
     launcher: &Launcher,
     spares: &WorkerDirPool,
@@ -191,7 +194,7 @@ fn one(
     isolation: IsolationMode,
     private: bool,
 ) {
-    // The agent uses these again, too.
+    // The agent reuses temporary directories too.
     let tmp = root.join(format!(".tmp-{}", n % 2));
     if private {
         let _ = std::fs::create_dir(&tmp);

@@ -1,4 +1,4 @@
-//! Users of this host, as whom stages run.
+//! Looks up the host's user accounts that stages run as.
 
 use std::ffi::CString;
 use std::io;
@@ -8,20 +8,20 @@ use nix::unistd::{Gid, Uid, getgrouplist};
 use crate::spec::UnixUser;
 use crate::sys;
 
-/// A user of this host.
+/// A user account on this host.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Account {
-    /// Its name.
+    /// The user name.
     pub name: String,
-    /// Its numbers, with those of all groups that it is in: they open devices to it, such as GPUs.
+    /// The UID and GID, with all supplementary groups. Groups grant access to devices such as GPUs.
     pub user: UnixUser,
 }
 
 impl Account {
-    /// The user of that name, or number; `None` if there is none.
+    /// Looks up a user by name or numeric UID. Returns `None` if there is no such user.
     ///
     /// # Errors
-    /// The host's list of users or groups can't be asked.
+    /// Fails if the host's user or group database cannot be queried.
     pub fn find(name: &str) -> io::Result<Option<Self>> {
         let mut found = nix::unistd::User::from_name(name)?;
         if let (None, Ok(number)) = (&found, name.parse()) {
@@ -37,11 +37,11 @@ impl Account {
         Ok(Some(Self { name: found.name, user }))
     }
 
-    /// Runs `work` on a thread of its own that is to file systems who this user is. So it reads what the user may read,
-    /// which on a file server may be more than root may.
+    /// Runs `work` on a separate thread that has this user's file system identity. It can read
+    /// whatever the user can, which on a file server may be more than root can.
     ///
     /// # Errors
-    /// This process can't become that user.
+    /// Fails if this process cannot assume the user's identity.
     pub fn reading<T: Send>(&self, work: impl FnOnce() -> T + Send) -> io::Result<T> {
         std::thread::scope(|scope| {
             let thread = std::thread::Builder::new().name("reading".into());
@@ -51,10 +51,11 @@ impl Account {
         })
     }
 
-    /// The same for all that this thread does from now on, and the threads that it starts.
+    /// Switches the current thread, and the threads that it later starts, to this user's file
+    /// system identity.
     ///
     /// # Errors
-    /// This process can't become that user.
+    /// Fails if this process cannot assume the user's identity.
     pub fn read_from_now_on(&self) -> io::Result<()> {
         sys::read_as(&self.user)
     }

@@ -1,7 +1,9 @@
-//! A command in the room of a worker that runs: its namespaces and cgroups, its folder, user and variables.
+//! Runs a command inside a running worker, with its namespaces, cgroups, working directory, user
+//! and environment.
 //!
-//! Of a process with several threads, as the agent is one, none can enter a namespace. So this very binary is started for
-//! each command: it enters, starts the command, passes signals on to it, and ends as it does.
+//! A multi-threaded process such as the agent cannot enter these namespaces. The agent therefore
+//! re-executes its own binary as a helper for each command. The helper enters the worker, starts
+//! the command, forwards signals to it and exits with its status.
 
 use std::collections::BTreeMap;
 use std::ffi::{CString, OsStr, OsString};
@@ -30,17 +32,19 @@ use crate::spec::WorkerSpec;
 use crate::sys::{self, SingleThreaded, exit_now};
 use crate::worker::WorkerDir;
 
-/// The hidden first argument that makes the binary enter a worker.
+/// The hidden first argument that selects exec helper mode.
 const ENTER: &str = "__enter";
-/// The word for a command that has a terminal, and for one that has none.
+/// The argument that says whether the command has a terminal or pipes.
 const TERMINAL: &str = "terminal";
 const PIPES: &str = "pipes";
-/// Stands before the names of the command's own variables until it is there: on the way no loader or library goes by them.
+/// Prefix for the command's own variables while they pass through the helper, so that the helper's
+/// loader and libraries do not act on them.
 const OWN: &str = "OWN_";
-/// The exit code where the worker can't be entered, and where the command can't be started; others have the same.
+/// Exit codes for failing to enter the worker and for failing to start the command. They match
+/// those of other tools.
 const NOT_ENTERED: i32 = 125;
 const NOT_STARTED: i32 = 127;
-/// What a command is passed. HUP says that whoever asked for it has left.
+/// Signals that are forwarded to the command. SIGHUP means that the client has disconnected.
 const PASSED: [Signal; 6] = [
     Signal::SIGHUP,
     Signal::SIGINT,
@@ -49,14 +53,14 @@ const PASSED: [Signal; 6] = [
     Signal::SIGUSR1,
     Signal::SIGUSR2,
 ];
-/// Between that HUP and KILL.
+/// Grace period between SIGHUP and SIGKILL.
 const GRACE: Duration = Duration::from_secs(2);
-/// Between two looks at a process that has no descriptor.
+/// How often to poll a process that has no pidfd.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Bytes of the stack on which a command begins.
+/// Size in bytes of the stack that the command's process uses until exec.
 const STACK: usize = 256 << 10;
 
-/// The arguments and variables by which the binary starts `argv` in the room of a worker.
+/// Sets the arguments and environment that make the helper run `argv` inside a worker.
 pub(crate) fn ask(
     command: &mut Command,
     worker: &WorkerDir,
@@ -69,7 +73,8 @@ pub(crate) fn ask(
     command.envs(env.iter().map(|(name, value)| (format!("{OWN}{name}"), value)));
 }
 
-/// Enters a worker when the command line says so, and ends with the command; returns otherwise.
+/// Runs the exec helper and exits with the command's status if the command line selects it.
+/// Otherwise returns.
 pub(crate) fn dispatch() {
     let mut args = std::env::args_os().skip(1);
     if args.next().as_deref() != Some(OsStr::new(ENTER)) {
@@ -82,7 +87,7 @@ pub(crate) fn dispatch() {
     exit_now(code)
 }
 
-/// Tells whoever asked for the command, by its standard error.
+/// Reports a message to the client on stderr.
 fn say(text: &str) {
     let _ = writeln!(io::stderr(), "runyard: {text}");
 }
@@ -92,11 +97,12 @@ fn enter(mut args: impl Iterator<Item = OsString>) -> Result<i32, String> {
     let (Some(dir), Some(terminal)) = (args.next(), args.next()) else {
         return Err("only an agent starts this".into());
     };
-    // Nobody of the same user may look into this process (A29): it has the stage's variables, secrets among them.
+    // Prevent other processes of the same user from inspecting this one (A29). It holds the stage's
+    // environment, including secrets.
     prctl::set_dumpable(false).map_err(|error| error.to_string())?;
     let (room, stage) = ExecTarget::of(Path::new(&dir), args.collect())?;
     let agent = agent();
-    // From before the command on, so that its end is not missed.
+    // Block the signals before starting the command, so that its exit is not missed.
     let mut mask = SigSet::empty();
     PASSED.into_iter().chain([Signal::SIGCHLD]).for_each(|signal| mask.add(signal));
     let signals = mask
@@ -111,22 +117,23 @@ fn enter(mut args: impl Iterator<Item = OsString>) -> Result<i32, String> {
             return Ok(NOT_STARTED);
         }
     };
-    // Whoever writes to it is to learn when the command has closed it.
+    // Drop our copy of stdin, so that the writer notices when the command closes it.
     let _ = nix::unistd::dup2_stdin(&nothing);
     Ok(ExecSupervisor { command, signals, stage: Some(stage), agent, kill_at: None }.run())
 }
 
-/// Where the command goes.
+/// The context in which the command runs.
 struct ExecTarget {
-    /// The worker's, but for what is run.
+    /// The worker's spec, with the command replaced.
     spec: WorkerSpec,
     env: Vec<CString>,
-    /// The namespaces that are not ours, in the order in which they are entered.
+    /// The worker's namespaces that differ from ours, in the order in which they are entered.
     namespaces: Vec<(&'static str, File)>,
 }
 
 impl ExecTarget {
-    /// The room of the worker whose folder this is, and a handle on the stage's main process: with that all in it ends.
+    /// Reads the context of the worker in `dir`. Also returns a handle on the stage's main process,
+    /// whose exit ends everything else in the worker.
     fn of(dir: &Path, argv: Vec<OsString>) -> Result<(Self, ProcessHandle), String> {
         let worker = WorkerDir::adopt(dir).map_err(|error| error.to_string())?;
         let ended = || format!("{} has ended", worker.uid());
@@ -140,14 +147,14 @@ impl ExecTarget {
                 .map_err(|error| format!("cannot find its room: {error}"))?,
             spec: WorkerSpec { argv, direct: Vec::new(), ..spec },
         };
-        // If the number is still its own, all that was read by it was.
+        // If the PID still belongs to the stage, then everything read through it did too.
         match worker.main() {
             Ok(Some(still)) if still == main => Ok((room, stage)),
             _ => Err(ended()),
         }
     }
 
-    /// Starts the command; the inner error is its own.
+    /// Starts the command. The inner error means that the command itself could not be started.
     fn begin(
         self,
         proof: SingleThreaded,
@@ -158,7 +165,8 @@ impl ExecTarget {
         let stdout = io::stdout().as_fd().try_clone_to_owned().map_err(lost)?;
         let stderr = io::stderr().as_fd().try_clone_to_owned().map_err(lost)?;
         let entrances = WorkerCgroups::planned(&spec.cgroups).entrances();
-        // That of the mounts is for the command alone: here the host's processes are to be seen.
+        // Only the command enters the mount namespace, because the helper must still see the host's
+        // processes.
         let mounts = namespaces.pop_if(|(name, _)| *name == "mnt");
         let join = |(name, namespace): &(&str, File)| {
             setns(namespace, CloneFlags::empty())
@@ -176,7 +184,8 @@ impl ExecTarget {
                 .and_then(|()| stage.prepare(&mut words));
             failed = Some(match ready {
                 Ok(()) if words.is_empty() => stage.exec(),
-                // Outside of them it would have what the stage may not.
+                // Refuse to run outside the cgroups, where the command would escape the stage's
+                // limits.
                 Ok(()) => format!("cannot enter its cgroups: {}", words.join(" ")),
                 Err(why) => why,
             });
@@ -187,7 +196,7 @@ impl ExecTarget {
     }
 }
 
-/// Makes standard input the terminal by which the command is controlled.
+/// Makes stdin the command's controlling terminal.
 fn take_terminal(spec: &WorkerSpec) -> Result<(), String> {
     let terminal = io::stdin();
     let owner = spec.user.as_ref().map(|user| Uid::from_raw(user.uid));
@@ -198,12 +207,13 @@ fn take_terminal(spec: &WorkerSpec) -> Result<(), String> {
         .map_err(|error| format!("cannot take the terminal: {error}"))
 }
 
-/// The stage's variables, and the command's own. Secrets are in no file: they come from the stage itself.
+/// Returns the stage's environment merged with the command's own. Secrets are not stored in any
+/// file, so they are read from the stage's process.
 fn variables(spec: &WorkerSpec, main: i32) -> Vec<CString> {
     let mut all = BTreeMap::new();
     let begun_with = std::fs::read(format!("/proc/{main}/environ")).unwrap_or_default();
     for pair in begun_with.split(|byte| *byte == 0) {
-        // A program may have written other things there.
+        // The process may have overwritten this memory with other data.
         if let Some((name, value)) = split(pair).filter(|(name, _)| is_name(name)) {
             all.insert(name.to_vec(), value.to_vec());
         }
@@ -230,12 +240,13 @@ fn is_name(name: &[u8]) -> bool {
     !name.is_empty() && name.iter().all(|byte| byte.is_ascii_alphanumeric() || *byte == b'_')
 }
 
-/// The namespaces of a process that are not ours. The user's comes first, since it gives the right to enter the others.
+/// Opens the namespaces of a process that differ from ours. The user namespace comes first, because
+/// it grants the right to enter the others.
 fn namespaces(main: i32) -> io::Result<Vec<(&'static str, File)>> {
     let mut found = Vec::new();
     for name in ["user", "ipc", "uts", "net", "pid", "mnt"] {
         let theirs = match File::open(format!("/proc/{main}/ns/{name}")) {
-            // The kernel knows none of this kind.
+            // The kernel does not support this kind of namespace.
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
             theirs => theirs?,
         };
@@ -247,24 +258,26 @@ fn namespaces(main: i32) -> io::Result<Vec<(&'static str, File)>> {
     Ok(found)
 }
 
-/// A handle on the agent that has started us. (PR_SET_PDEATHSIG would tell of the end of its thread.)
+/// Returns a handle on the agent that started this helper. `PR_SET_PDEATHSIG` is unsuitable because
+/// it fires when the parent thread exits.
 fn agent() -> Option<ProcessHandle> {
     let parent = getppid();
     ProcessHandle::open(parent).ok().filter(|_| getppid() == parent)
 }
 
-/// Waits for the command.
+/// Waits for the command and forwards signals to it.
 struct ExecSupervisor {
     command: Pid,
     signals: SignalFd,
-    /// `None` once it has ended, as for the agent.
+    /// The stage's main process. Like `agent`, it becomes `None` once the process has exited.
     stage: Option<ProcessHandle>,
     agent: Option<ProcessHandle>,
     kill_at: Option<Instant>,
 }
 
 impl ExecSupervisor {
-    /// To its end; the exit code is the command's, 128 + n for signal n.
+    /// Supervises the command until it exits. Returns its exit code, or 128 + n if it was killed by
+    /// signal n.
     fn run(mut self) -> i32 {
         loop {
             if let Ok(Some((_, status))) = sys::wait(self.command.as_raw(), libc::WNOHANG) {
@@ -297,7 +310,7 @@ impl ExecSupervisor {
         if let Err(error) = poll(&mut fds, timeout)
             && error != Errno::EINTR
         {
-            // Out of memory: nothing of ours can be wrong with the descriptors.
+            // This can only be out of memory, because our descriptors are valid.
             std::thread::sleep(Duration::from_millis(10));
         }
         while let Ok(Some(came)) = self.signals.read_signal() {
@@ -307,7 +320,8 @@ impl ExecSupervisor {
                 Ok(signal) => drop(killpg(self.command, signal)),
             }
         }
-        // Where the kernel does not do it, all in the room of a stage ends with it all the same.
+        // The command must end with the stage, even without a PID namespace in which the kernel
+        // would kill it.
         if self.stage.take_if(|stage| stage.has_ended()).is_some() {
             self.kill();
             self.kill_at = Some(Instant::now() + GRACE);
@@ -317,7 +331,7 @@ impl ExecSupervisor {
         }
     }
 
-    /// Nobody is there any more for whom it runs.
+    /// Sends SIGHUP because the client is gone, and schedules SIGKILL after the grace period.
     fn hang_up(&mut self) {
         let _ = killpg(self.command, Signal::SIGHUP);
         let _ = killpg(self.command, Signal::SIGCONT);

@@ -1,4 +1,4 @@
-//! What isolation this host gives, found out by running a worker.
+//! Probes which isolation features this host provides, by running a test worker.
 
 use std::path::Path;
 use std::time::Duration;
@@ -9,11 +9,12 @@ use crate::spec::{CgroupLimits, UnixUser, WorkerSpec};
 use crate::status::{ExitReason, ExitStatus};
 use crate::worker::{WorkerDir, WorkerError};
 
-/// The kernel refuses a PID namespace fewer numbers than 301, the init's among them.
+/// The lowest process limit that a PID namespace can enforce. The kernel requires at least 301
+/// PIDs, including that of init.
 pub const PIDS_BY_NAMESPACE_MIN: u64 = 300;
 
-/// What needs a mount namespace beside what has a field of its own: the shim's word for it, its name, and what follows
-/// where it can't be had.
+/// Features that need a mount namespace and have their own warning. Each entry is the shim's status
+/// word, the feature's name, and the consequence of lacking it.
 const MOUNTED: [(&str, &str, &str); 2] = [
     (
         "read-only-mounts",
@@ -23,52 +24,52 @@ const MOUNTED: [(&str, &str, &str); 2] = [
     ("device-limits", "device limits", "a stage could use GPUs that others have"),
 ];
 
-/// What a stage gets here, for `nodes get` and `doctor`.
+/// The isolation that stages get on this host, as shown by `nodes get` and `doctor`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Isolation {
-    /// The agent runs as root, so stages can have users of their own.
+    /// The agent runs as root, so stages can run as other users.
     pub root: bool,
-    /// A PID namespace: what a stage leaves dies with its shim, by the kernel.
+    /// Stages get a PID namespace, so the kernel kills leftover processes when the shim exits.
     pub pid_namespace: bool,
-    /// It is had through a user namespace.
+    /// The PID namespace is obtained through a user namespace.
     pub user_namespace: bool,
-    /// `/tmp` and `/dev/shm` of the stage's own.
+    /// Stages get a private `/tmp` and `/dev/shm`.
     pub private_tmp: bool,
-    /// What a stage is only to read ([`WorkerSpec::read_only`]) it can't write to.
+    /// Stages cannot write to the paths in [`WorkerSpec::read_only`].
     pub read_only_mounts: bool,
-    /// Devices that a stage is not to use ([`WorkerSpec::closed`]) it can't open.
+    /// Stages cannot open the devices in [`WorkerSpec::closed`].
     pub device_limits: bool,
-    /// A limit of processes, from [`PIDS_BY_NAMESPACE_MIN`] on, is held by the stage's PID namespace
-    /// (since Linux 6.14); no cgroup is needed for it.
+    /// The stage's PID namespace can enforce a process limit of at least [`PIDS_BY_NAMESPACE_MIN`],
+    /// without a cgroup. Requires Linux 6.14.
     pub pids_by_namespace: bool,
-    /// cgroups and what can be limited by them.
+    /// The available cgroup controllers.
     pub cgroups: CgroupLayout,
-    /// What could not be had, each with its reason.
+    /// The unavailable features, each with its reason.
     pub missing: Vec<String>,
 }
 
 /// Why the host could not be probed.
 #[derive(Debug, thiserror::Error)]
 pub enum ProbeError {
-    /// The worker's folder.
+    /// An operation on the test worker's directory failed.
     #[error("cannot probe this host's isolation")]
     Worker(#[from] WorkerError),
-    /// Its start.
+    /// The test worker could not be launched.
     #[error("cannot probe this host's isolation")]
     Launch(#[from] LaunchError),
-    /// It did not end.
+    /// The test worker timed out.
     #[error("cannot probe this host's isolation: the test process did not end within 10 s")]
     Stuck,
 }
 
 impl Isolation {
-    /// Runs a worker that does nothing below `scratch`, an existing folder, and reads off what it
+    /// Runs a no-op worker under the existing directory `scratch` and reports the isolation that it
     /// got. Takes a few milliseconds.
     pub fn probe(launcher: &Launcher, scratch: &Path) -> Result<Self, ProbeError> {
         Self::probe_with(launcher, scratch, CgroupLayout::detect())
     }
 
-    /// The same, with what is known already of the host's cgroups.
+    /// Like `probe`, with an already detected cgroup layout.
     pub fn probe_with(
         launcher: &Launcher,
         scratch: &Path,
@@ -85,7 +86,7 @@ impl Isolation {
             cwd: "/".into(),
             tmp: Some(tmp.clone()),
             private_shm: true,
-            // It may lie below the `/tmp` that the worker does not see.
+            // The directory may be under the host's `/tmp`, which is hidden from the worker.
             keep: vec![fixed.clone()],
             read_only: vec![(fixed.clone(), fixed.clone())],
             closed: vec!["/dev/full".into()],
@@ -98,7 +99,8 @@ impl Isolation {
         Ok(Self::read(&status.isolation, cgroups))
     }
 
-    /// Runs a worker that does nothing as this user in `folder`, to see whether stages can; why not, if they can't.
+    /// Checks whether stages can run as `user` in `folder`, by running a no-op worker. Returns the
+    /// reason if they cannot.
     pub fn probe_user(
         launcher: &Launcher,
         scratch: &Path,
@@ -121,7 +123,8 @@ impl Isolation {
 
     fn read(words: &str, cgroups: CgroupLayout) -> Self {
         let has = |w: &str| words.split(' ').any(|x| x == w);
-        // That a namespace can't hold it matters only where no cgroup can; that is said below.
+        // A namespace that cannot enforce the process limit matters only if no cgroup can either,
+        // which is reported below.
         let refused = |word: &str| {
             words
                 .split(' ')
@@ -166,7 +169,7 @@ impl Isolation {
         }
     }
 
-    /// How surely everything of a stage is gone at its end, in a sentence.
+    /// Returns a sentence that describes how reliably a stage's processes are killed when it ends.
     pub fn promise(&self) -> &'static str {
         match (self.pid_namespace, self.cgroups.can_kill()) {
             (true, _) => "the kernel kills whatever a stage leaves (PID namespace)",
@@ -184,7 +187,7 @@ fn name() -> String {
     format!("probe-{}-{}", std::process::id(), crate::clock::boottime_ms())
 }
 
-/// Runs a worker of the probe to its end.
+/// Runs a test worker to completion.
 fn run(launcher: &Launcher, scratch: &Path, spec: &WorkerSpec) -> Result<ExitStatus, ProbeError> {
     let worker = WorkerDir::create(scratch, spec)?;
     launcher.launch(worker.path(), &[])?;

@@ -1,4 +1,7 @@
-//! The agent's way to start shims.
+//! Launches shims on behalf of the agent, through a zygote process and a pool of keepers.
+//!
+//! The zygote is executed rather than forked so that it can be replaced after the agent has started
+//! threads, and so that it inherits no keys or locks.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -23,61 +26,64 @@ use crate::spec::IsolationMode;
 use crate::worker::WorkerDir;
 use crate::zygote::{PATH_MAX, ZYGOTE};
 
-/// How often a launch is asked for. A keeper that is leaving may cost one request, and a zygote's death two: a killed zygote
-/// still takes the request that it was waiting for, and may close what came with it before its socket, so that it is sent another.
+/// Maximum number of attempts per launch. An exiting keeper may cost one attempt, and a dying
+/// zygote two: a killed zygote still consumes the request that it was waiting for, and may close
+/// that request's descriptors before its socket, so that it is sent another.
 const TRIES_MAX: u32 = 4;
 
-/// A worker that was not started.
+/// Why a worker could not be launched.
 #[derive(Debug, thiserror::Error)]
 pub enum LaunchError {
     /// The binary could not be opened or started as a zygote.
     #[error("cannot start the zygote from {binary}")]
     Zygote {
-        /// The binary.
+        /// The path of the binary.
         binary: PathBuf,
-        /// Why.
+        /// The underlying error.
         source: io::Error,
     },
-    /// No request was answered: zygotes or shims die as they come, or none could be sent.
+    /// No attempt got a response, because zygotes or shims keep dying or the request could not be
+    /// sent.
     #[error("no shim for {dir}: the zygote does not answer")]
     Silent {
-        /// The worker's folder.
+        /// The worker's directory.
         dir: PathBuf,
-        /// Why.
+        /// The error of the last attempt.
         source: io::Error,
     },
-    /// The shim refused its folder; nothing was started.
+    /// The shim rejected the worker's directory. Nothing was started.
     #[error("the shim refused {dir}: {why}")]
     Refused {
-        /// The worker's folder.
+        /// The worker's directory.
         dir: PathBuf,
-        /// Its words.
+        /// The shim's error message.
         why: String,
     },
-    /// Too long a path, or too many secrets.
+    /// The request is invalid, for example because the path is too long or the secrets are too
+    /// large.
     #[error("cannot launch {dir}: {why}")]
     Request {
-        /// The worker's folder.
+        /// The worker's directory.
         dir: PathBuf,
-        /// What is wrong with it.
+        /// Why the request is invalid.
         why: String,
     },
 }
 
-/// Starts shims through a zygote, and a new zygote when the old one is gone.
+/// Starts shims through a zygote, and restarts the zygote if it dies.
 ///
-/// Calls from several threads may overlap; each blocks until its shim holds its lock (about half a
-/// millisecond). In async code, call it on a blocking thread.
+/// Several threads may launch concurrently. Each call blocks until its shim holds the worker's
+/// lock, which takes about half a millisecond. In async code, use a blocking thread.
 #[derive(Debug)]
 pub struct Launcher {
     binary: PathBuf,
-    /// Open from the start, so that shims keep coming from the binary that runs, whatever an
-    /// upgrade puts in its place.
+    /// Opened at startup, so that shims keep using the running binary even after an upgrade
+    /// replaces the file.
     executable: File,
     zygote: Mutex<Option<Zygote>>,
-    /// The lines to all keepers that we have started: some have a worker, some wait for one.
+    /// Sockets to all keepers that this launcher has started, whether busy or idle.
     keepers: Mutex<Vec<OwnedFd>>,
-    /// The `cgroup.procs` that each zygote enters, and all that it starts with it.
+    /// The `cgroup.procs` file that each zygote is moved into. Its descendants inherit that cgroup.
     home: OnceLock<PathBuf>,
 }
 
@@ -88,12 +94,13 @@ struct Zygote {
 }
 
 impl Launcher {
-    /// A launcher that starts this very program, whose `main` calls [`crate::dispatch`] first.
+    /// Creates a launcher that runs the current binary, whose `main` must call [`crate::dispatch`]
+    /// first.
     pub fn from_this_binary() -> Result<Self, LaunchError> {
         Self::new(Path::new("/proc/self/exe"))
     }
 
-    /// A launcher that starts another binary, whose `main` calls [`crate::dispatch`] first.
+    /// Creates a launcher that runs `binary`, whose `main` must call [`crate::dispatch`] first.
     pub fn new(binary: &Path) -> Result<Self, LaunchError> {
         let failed = |source| LaunchError::Zygote { binary: binary.to_path_buf(), source };
         let executable = File::open(binary).map_err(failed)?;
@@ -109,26 +116,27 @@ impl Launcher {
         Ok(launcher)
     }
 
-    /// Has shims live in this cgroup (v2), apart from the agent: what becomes of its own then can't touch them.
-    /// To be called once, before the first launch.
+    /// Runs shims in the given v2 cgroup, so that they are unaffected by whatever happens to the
+    /// agent's cgroup. Call this once, before the first launch.
     ///
     /// # Errors
-    /// The kernel does not let them in; they stay where the agent is.
+    /// Fails if the kernel rejects the move. Shims then stay in the agent's cgroup.
     pub fn live_in(&self, cgroup: &Path) -> io::Result<()> {
         let home = self.home.get_or_init(|| cgroup.join("cgroup.procs"));
         self.lock().as_ref().map_or(Ok(()), |zygote| zygote.enter(home))
     }
 
-    /// Starts the shim of a worker's folder. `Ok`: it holds the lock and has read its spec; all
-    /// that happens from now on is in its status.
+    /// Starts the shim for the worker in `dir`. On success the shim holds the lock and has read its
+    /// spec, and any later failure is reported in its status.
     ///
-    /// `secrets` go into the stage's environment and are masked in its output.
+    /// `secrets` are added to the stage's environment and masked in its output.
     pub fn launch(&self, dir: &Path, secrets: &[(String, String)]) -> Result<(), LaunchError> {
         let request = |why: String| LaunchError::Request { dir: dir.to_path_buf(), why };
         if dir.as_os_str().len() >= PATH_MAX || !dir.is_absolute() {
             return Err(request("its path is relative or longer than 4095 bytes".into()));
         }
-        // Its namespaces are a matter of its fork, which is before it reads its spec itself.
+        // Read the isolation mode here, because namespaces are created when the shim is forked,
+        // before it reads its spec.
         let isolate = IsolationMode::of(&std::fs::read(dir.join("spec")).unwrap_or_default());
         let mut tries = 0;
         loop {
@@ -142,7 +150,8 @@ impl Launcher {
                 }
                 Err(source) => source,
             };
-            // No answer: the zygote, or the shim, died. A folder can be started only once, so asking again is safe.
+            // No response means that the zygote or the shim died. Retrying is safe, because a
+            // worker directory can be started only once.
             tries += 1;
             tracing::debug!(%source, tries, dir = %dir.display(), "a launch was not answered");
             if tries == TRIES_MAX {
@@ -152,10 +161,14 @@ impl Launcher {
         }
     }
 
-    /// What starts `argv` in the room of a worker that runs, with the stage's variables and these. Its standard streams
-    /// are the command's, with `has_terminal` the terminal that controls it; so are the signals that it is sent, of which
-    /// HUP says that nobody wants the command any more, and its exit code: 128 + n for signal n, 127 where the command
-    /// can't be started, 125 where the worker can't be entered. Why is then said by its standard error.
+    /// Builds a command that runs `argv` inside a running worker, with the stage's environment plus
+    /// `env`.
+    ///
+    /// Its standard streams are passed to the inner command, and with `has_terminal` they become
+    /// its controlling terminal. Signals are forwarded; SIGHUP means that the client has
+    /// disconnected. The exit code is the inner command's, 128 + n for signal n, 127 if the command
+    /// cannot be started, or 125 if the worker cannot be entered. The reason for such a failure is
+    /// written to stderr.
     pub fn enter(
         &self,
         worker: &WorkerDir,
@@ -168,12 +181,13 @@ impl Launcher {
         command
     }
 
-    /// The zygote's process number, for tests and `doctor`.
+    /// Returns the zygote's PID, for tests and `doctor`.
     pub fn zygote_pid(&self) -> Option<u32> {
         self.lock().as_ref().map(|z| z.child.id())
     }
 
-    /// With `anew` no keeper that waits is asked: several may be leaving at once.
+    /// Sends one launch request and returns the response line. With `anew`, idle keepers are
+    /// skipped, because several may be exiting at once.
     fn ask(
         &self,
         isolate: IsolationMode,
@@ -190,7 +204,8 @@ impl Launcher {
             let rights = [ControlMessage::ScmRights(fds)];
             sendmsg::<()>(socket.as_raw_fd(), &slices, &rights, MsgFlags::MSG_NOSIGNAL, None)
         };
-        // One that has left since it said that it was free does not take it: then the next is asked.
+        // Sending fails if a keeper has exited since it reported itself idle. In that case try the
+        // next one.
         let mut waiting = std::iter::from_fn(|| if anew { None } else { self.idle_keeper() });
         let idle = waiting.find(|line| send(line, &fds).is_ok());
         let line = match idle {
@@ -200,7 +215,8 @@ impl Launcher {
                 fds.insert(0, theirs.as_raw_fd());
                 let mut zygote = self.lock();
                 let sent = send(&zygote.as_ref().ok_or(io::ErrorKind::NotConnected)?.socket, &fds);
-                // A socket that is being closed refuses requests for a moment in which it still seems to listen.
+                // A closing socket briefly rejects requests while it still appears open, so drop
+                // the zygote here.
                 if let Err(
                     Errno::EPIPE | Errno::ECONNRESET | Errno::ECONNREFUSED | Errno::ENOTCONN,
                 ) = sent
@@ -213,16 +229,17 @@ impl Launcher {
         };
         drop(write);
         let mut answer = String::new();
-        // Not to its end, which comes with the worker's.
+        // Read only one line, because EOF does not come until the worker ends.
         BufReader::new(File::from(read)).read_line(&mut answer)?;
         self.keepers.lock().unwrap_or_else(PoisonError::into_inner).push(line);
         Ok(answer)
     }
 
-    /// The line to a keeper that waits for a worker. Those that have left are forgotten.
+    /// Takes the socket of an idle keeper, and discards those of keepers that have exited.
     fn idle_keeper(&self) -> Option<OwnedFd> {
         let mut keepers = self.keepers.lock().unwrap_or_else(PoisonError::into_inner);
-        // The last started first: its worker may be as short as the next.
+        // Try the most recently used keeper first, because its worker may be as short as the next
+        // one.
         for at in (0..keepers.len()).rev() {
             match recv(keepers[at].as_raw_fd(), &mut [0], MsgFlags::MSG_DONTWAIT) {
                 Err(Errno::EAGAIN) => {}
@@ -234,11 +251,11 @@ impl Launcher {
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<Zygote>> {
-        // Nothing panics while it is held; a poisoned one is as good.
+        // Nothing panics while holding the lock, so poisoning can be ignored.
         self.zygote.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Starts a new zygote when the present one has closed its socket.
+    /// Starts a new zygote if the current one has closed its socket.
     fn replace_zygote(&self) -> Result<(), LaunchError> {
         let mut slot = self.lock();
         if slot.as_ref().is_some_and(Zygote::listens) {
@@ -250,7 +267,8 @@ impl Launcher {
         Ok(())
     }
 
-    /// The binary, whatever lies in its place by now.
+    /// Returns a command for the originally opened binary, even if the file has since been
+    /// replaced.
     fn program(&self) -> Command {
         Command::new(format!("/proc/self/fd/{}", self.executable.as_raw_fd()))
     }
@@ -279,12 +297,13 @@ impl Launcher {
 
 impl Zygote {
     fn enter(&self, procs: &Path) -> io::Result<()> {
-        // No create: a cgroup that is gone is an error.
+        // Do not create the file: a missing cgroup is an error.
         let mut procs = File::options().write(true).open(procs)?;
         procs.write_all(self.child.id().to_string().as_bytes())
     }
 
-    /// It has not closed its end. It may be dying all the same.
+    /// Returns whether the zygote's end of the socket is still open. The zygote may be dying
+    /// nevertheless.
     fn listens(&self) -> bool {
         let flags = MsgFlags::MSG_DONTWAIT | MsgFlags::MSG_PEEK;
         recv(self.socket.as_raw_fd(), &mut [0], flags) == Err(Errno::EAGAIN)
@@ -293,7 +312,7 @@ impl Zygote {
 
 impl Drop for Zygote {
     fn drop(&mut self) {
-        // It would leave by itself once the socket closes; killing it first spares the wait.
+        // The zygote would exit when the socket closes, but killing it avoids the wait.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
@@ -304,7 +323,7 @@ fn packets() -> io::Result<(OwnedFd, OwnedFd)> {
     Ok(socketpair(AddressFamily::Unix, kind, None, flags)?)
 }
 
-/// A file in memory that holds the secrets.
+/// Validates the secrets and writes them to an in-memory file. Returns `None` if there are none.
 fn secret_file(secrets: &[(String, String)]) -> Result<Option<OwnedFd>, String> {
     if secrets.is_empty() {
         return Ok(None);
@@ -337,7 +356,7 @@ mod tests {
     #[test]
     fn secrets_are_handed_over_by_a_user_who_has_many_pipes() {
         const TEST: &str = "launcher::tests::secrets_are_handed_over_by_a_user_who_has_many_pipes";
-        // This test again, as that user.
+        // This branch runs when the test re-executes itself as an unprivileged user.
         if std::env::var_os("HAS_MANY_PIPES").is_some() {
             let (_, most) = getrlimit(Resource::RLIMIT_NOFILE).expect("a limit");
             setrlimit(Resource::RLIMIT_NOFILE, most, most).expect("raised");

@@ -1,11 +1,11 @@
-//! Running workers: shim, isolation, environments, workspaces.
+//! The runtime for workers: shims, isolation, Python environments and workspaces.
 //!
-//! A worker is a folder ([`WorkerDir`]) with a [`WorkerSpec`], a [`spool`], a lock and, at the end,
-//! an [`ExitStatus`]. Its shim owns its processes, and outlives the agent; [`Launcher`] starts it.
-//! [`environment`] builds what a stage's code needs, [`workspace`] the folders it works in.
+//! A worker is a directory ([`WorkerDir`]) with a [`WorkerSpec`], a [`spool`], a lock and, once
+//! finished, an [`ExitStatus`]. Its shim, started by [`Launcher`], owns its processes and outlives
+//! the agent. [`environment`] builds the dependencies of a stage's code, and [`workspace`] prepares
+//! the directories that it works in.
 //!
-//! Invariant: nothing here uses an async runtime, and nothing on the shim's way does more than
-//! std and nix can.
+//! Invariant: nothing here uses an async runtime, and the shim's code path uses only std and nix.
 
 mod account;
 pub mod cgroup;
@@ -40,10 +40,10 @@ pub use worker::{
     PingResponse, WorkerDir, WorkerDirPool, WorkerDirState, WorkerError, sync_file_system,
 };
 
-/// Becomes a zygote, or enters a worker, when the command line says so; returns otherwise.
+/// Runs as a zygote or an exec helper if the command line selects one. Otherwise returns.
 ///
-/// Must be the first thing that `main` does: no thread may have been started, and a shim's memory
-/// is that of whatever ran before.
+/// Must be the first thing that `main` does: no thread may have been started, and shims inherit all
+/// memory used before this call.
 pub fn dispatch() {
     zygote::dispatch();
     exec_helper::dispatch();

@@ -1,4 +1,4 @@
-//! One inotify instance for all workers of an agent: who has new output, who has ended.
+//! Watches all of an agent's workers for new output and exits, using one inotify instance.
 
 use std::collections::HashMap;
 use std::io;
@@ -11,28 +11,29 @@ use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify, WatchDescriptor};
 
 use crate::worker::WorkerDir;
 
-/// Something happened to a worker. A hint: look at the folder to know.
+/// A hint that a worker has changed. Check its directory for the actual state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum WorkerNotification {
-    /// Its spool has grown.
+    /// The worker's spool has grown.
     Output(String),
-    /// Its status appeared, or its lock was let go.
+    /// The worker's status file appeared, or its lock was released.
     State(String),
-    /// The kernel dropped notices: look at every worker.
+    /// The kernel dropped events, so every worker must be checked.
     All,
 }
 
-/// Watches workers. Readable (as a descriptor, for epoll or tokio's `AsyncFd`) when there are
-/// notices.
+/// Watches worker directories. Its file descriptor is readable when notifications are pending, for
+/// use with epoll or tokio's `AsyncFd`.
 #[derive(Debug)]
 pub struct WorkerDirWatcher {
     inotify: Inotify,
-    /// What each watch is of: (uid, is it the spool).
+    /// For each watch, the worker's UID and whether the watch is on its spool.
     of: HashMap<WatchDescriptor, (String, bool)>,
 }
 
 impl WorkerDirWatcher {
-    /// An instance without workers. A user may have 128 by default: make one, not one per worker.
+    /// Creates an empty watcher. The default limit is 128 inotify instances per user, so share one
+    /// watcher among all workers.
     pub fn new() -> io::Result<Self> {
         let flags = InitFlags::IN_NONBLOCK | InitFlags::IN_CLOEXEC;
         let inotify = Inotify::init(flags).map_err(|e| {
@@ -44,7 +45,7 @@ impl WorkerDirWatcher {
         Ok(Self { inotify, of: HashMap::new() })
     }
 
-    /// Watches a worker until its folder is removed.
+    /// Watches a worker until its directory is removed.
     pub fn worker(&mut self, worker: &WorkerDir) -> io::Result<()> {
         let state = AddWatchFlags::IN_MOVED_TO | AddWatchFlags::IN_CLOSE_WRITE;
         let output = AddWatchFlags::IN_MODIFY | AddWatchFlags::IN_CREATE;
@@ -63,7 +64,7 @@ impl WorkerDirWatcher {
         add(&worker.path().join("spool"), output, true)
     }
 
-    /// What has happened since the last call, each once. Never blocks.
+    /// Returns the notifications since the last call, without consecutive duplicates. Never blocks.
     pub fn events(&mut self) -> io::Result<Vec<WorkerNotification>> {
         let mut notices = Vec::new();
         loop {
@@ -95,7 +96,7 @@ impl WorkerDirWatcher {
         Ok(notices)
     }
 
-    /// Blocks until there are notices or the time has passed.
+    /// Blocks until notifications are pending or the timeout `patience` expires.
     pub fn wait(&self, patience: Duration) -> io::Result<()> {
         let ms = i32::try_from(patience.as_millis()).unwrap_or(i32::MAX).max(1);
         let timeout = PollTimeout::try_from(ms).unwrap_or(PollTimeout::MAX);

@@ -1,4 +1,5 @@
-//! The processes of this host as `/proc` shows them: descendants, marks, and killing by them.
+//! Finds and signals processes through `/proc`, by ancestry or by a marker variable in their
+//! environment.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
@@ -14,41 +15,43 @@ use nix::unistd::Pid;
 
 use crate::sys::{pidfd_open, pidfd_signal};
 
-/// Whether others are ended before this process when memory runs out. Its children have that from it.
+/// Returns whether this process has a negative OOM score adjustment, which its children inherit.
 pub(crate) fn is_oom_protected() -> bool {
     static IS_SPARED: OnceLock<bool> = OnceLock::new();
     let read = || std::fs::read_to_string(oom_score("self")).is_ok_and(|s| s.starts_with('-'));
     *IS_SPARED.get_or_init(read)
 }
 
-/// Has a process, or `self`, be no longer spared because its parent is: what users bring may take all the memory there is,
-/// and others would be ended for it.
+/// Removes inherited OOM protection from a PID or `self`. User code may use all memory, and other
+/// processes would then be killed in its place.
 pub(crate) fn drop_oom_protection(process: impl Display) {
     if is_oom_protected() {
-        // It may have ended.
+        // The process may have exited.
         let _ = std::fs::write(oom_score(process), "0");
     }
 }
 
-/// How soon the kernel ends a process when memory runs out, from -1000 (never) to 1000.
+/// Returns the path of a process's OOM score adjustment, which ranges from -1000 (never killed) to
+/// 1000.
 fn oom_score(process: impl Display) -> String {
     format!("/proc/{process}/oom_score_adj")
 }
 
-/// The variable by which a stage's processes are known as ours, whatever their parent is.
+/// The marker variable that identifies a worker's processes, regardless of their parent.
 pub const MARK: &str = "RUNYARD_WORKER";
 
-/// In the place of [`MARK`], what users have started in a worker's container bears the name of their visit.
+/// The marker variable of processes that users start in a worker's container, set instead of
+/// [`MARK`]. Its value names the exec session.
 pub(crate) const VISIT: &str = "RUNYARD_VISIT";
 
-/// A process that is left of a worker.
+/// A process left behind by a worker.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LeftoverProcess {
-    /// Its number, now.
+    /// The current PID.
     pub pid: i32,
-    /// Its name, as `ps` shows it.
+    /// The process name, as `ps` shows it.
     pub name: String,
-    /// Its state letter; `D` can't be killed.
+    /// The state letter. A process in state `D` cannot be killed.
     pub state: char,
 }
 
@@ -60,18 +63,19 @@ struct ProcStat {
     began: u64,
 }
 
-/// A process that no later one of its number is taken for (F30).
+/// A handle on a process that is safe against PID reuse (F30).
 #[derive(Debug)]
 pub(crate) enum ProcessHandle {
     Pidfd(OwnedFd),
-    /// Before Linux 5.3, or where a container's engine refuses the call: its number, and when it began.
+    /// The PID and start time. A fallback before Linux 5.3, or where a container engine blocks
+    /// `pidfd_open`.
     Number(Pid, u64),
 }
 
 impl ProcessHandle {
     pub(crate) fn open(pid: Pid) -> io::Result<Self> {
         match pidfd_open(pid) {
-            // Older container engines refuse with EPERM what they do not know.
+            // Older container engines reject unknown system calls with EPERM.
             Err(error)
                 if [Errno::ENOSYS, Errno::EPERM]
                     .iter()
@@ -83,7 +87,8 @@ impl ProcessHandle {
         }
     }
 
-    /// What is readable from its end on. `None`: one has to look.
+    /// Returns a descriptor that becomes readable when the process exits. If it returns `None`, the
+    /// caller must poll.
     pub(crate) fn fd(&self) -> Option<BorrowedFd<'_>> {
         match self {
             Self::Pidfd(handle) => Some(handle.as_fd()),
@@ -105,7 +110,8 @@ impl ProcessHandle {
     pub(crate) fn signal(&self, signal: Signal) -> io::Result<()> {
         match self {
             Self::Pidfd(handle) => pidfd_signal(handle, signal),
-            // Numbers are given out in turn: none comes back between this look and the signal.
+            // PIDs are allocated sequentially, so this one cannot be reused between the check and
+            // the signal.
             Self::Number(pid, since) if began(pid.as_raw()) == Some(*since) => {
                 kill(*pid, signal).map_err(io::Error::from)
             }
@@ -114,12 +120,13 @@ impl ProcessHandle {
     }
 }
 
-/// When a process began, in ticks since boot: no two of one number share it. `None`: there is none.
+/// Returns a process's start time in clock ticks since boot, which distinguishes processes that
+/// reuse a PID. Returns `None` if there is no such process.
 pub(crate) fn began(pid: i32) -> Option<u64> {
     stat(pid).map(|stat| stat.began)
 }
 
-/// The child that a process had first, if it lives.
+/// Returns the oldest child of a process, if that child is still alive.
 pub(crate) fn first_child(of: i32) -> Option<i32> {
     let children = pids().into_iter().filter_map(|pid| Some((stat(pid)?, pid)));
     let (first, pid) = children
@@ -128,16 +135,17 @@ pub(crate) fn first_child(of: i32) -> Option<i32> {
     (first.state != 'Z' && first.state != 'X').then_some(pid)
 }
 
-/// Whether a process was killed. It may be stuck on its way out, or wait there for others.
+/// Returns whether a process has been killed. It may be stuck while exiting, or waiting for other
+/// processes.
 pub(crate) fn is_dying(pid: i32) -> bool {
     let status = status(pid);
     let waits = |set| has_signal(&status, set, Signal::SIGKILL);
-    // Its memory is the first thing to go.
+    // An exiting process releases its memory first.
     let has_none = !status.is_empty() && field(&status, "VmSize:").is_none();
     has_none || waits("SigPnd:") || waits("ShdPnd:")
 }
 
-/// The text of `/proc/PID/status`; empty if there is no such process.
+/// Returns the contents of `/proc/PID/status`, or an empty string if there is no such process.
 fn status(pid: i32) -> String {
     std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default()
 }
@@ -146,31 +154,35 @@ fn field<'a>(status: &'a str, name: &str) -> Option<&'a str> {
     status.lines().find_map(|line| line.strip_prefix(name)).map(str::trim)
 }
 
-/// Whether one of a process's sets of signals has this one.
+/// Returns whether the signal set named `set` in a process's status contains `signal`.
 fn has_signal(status: &str, set: &str, signal: Signal) -> bool {
     let set = field(status, set).and_then(|hex| u64::from_str_radix(hex, 16).ok()).unwrap_or(0);
     set & (1 << (signal as i32 - 1)) != 0
 }
 
-/// Sends a signal to those descendants of a process that handle it, or wait for it, and answers how many did.
+/// Sends a signal to the descendants of a process that handle or block it. Returns how many were
+/// signalled.
 pub(crate) fn notify_descendants(of: Pid, signal: Signal) -> usize {
     notify(descendants(of), signal)
 }
 
-/// The same to the processes of a worker that are in a container.
+/// Sends a signal to a worker's containerized processes that handle or block it. Returns how many
+/// were signalled.
 pub(crate) fn notify_contained(uid: &str, signal: Signal) -> usize {
     notify(contained(uid, 0), signal)
 }
 
-/// The processes of a worker that are in a container and began `since` then, the oldest first. What else bears its mark hands
-/// signals on, to whoever they might end.
+/// Returns a worker's containerized processes that started at or after `since`, oldest first. The
+/// other marked processes, the engine's client and init, are excluded because they would forward
+/// signals to processes that might die of them.
 pub(crate) fn contained(uid: &str, since: u64) -> Vec<Pid> {
     const INITS: [&str; 5] = ["catatonit", "podman-init", "docker-init", "tini", "dumb-init"];
     let namespace = |of: &str| std::fs::read_link(format!("/proc/{of}/ns/pid")).ok();
     let own = namespace("self");
     let is_apart = |pid: i32| namespace(&pid.to_string()).is_some_and(|theirs| Some(theirs) != own);
     let all = pids().into_iter().filter_map(|pid| Some((stat(pid)?, pid)));
-    // The mark last: to read it of a process that is stuck in the kernel may hold us up.
+    // Check the marker last, because reading the environment of a process that is stuck in the
+    // kernel may block.
     let marked = all.filter(|(stat, pid)| {
         let lives = stat.state != 'Z' && stat.state != 'X' && stat.began >= since;
         lives && !INITS.contains(&stat.name.as_str()) && is_apart(*pid) && is_marked(*pid, uid)
@@ -180,24 +192,25 @@ pub(crate) fn contained(uid: &str, since: u64) -> Vec<Pid> {
     found.into_iter().map(|(_, pid)| Pid::from_raw(pid)).collect()
 }
 
-/// All that do not handle it, it might end: the shell that waits for a training knows nothing of its signals.
+/// Signals only the processes that handle or block `signal`, because it could kill the others. For
+/// example, the shell that waits for a training script does not handle that script's signals.
 fn notify(processes: Vec<Pid>, signal: Signal) -> usize {
     let notified = processes.into_iter().filter(|pid| {
         let began = began(pid.as_raw());
         let Ok(handle) = ProcessHandle::open(*pid) else { return false };
-        // The number may be another's since (F30).
+        // Check the start time again, because the PID may have been reused (F30).
         handles(*pid, signal) && self::began(pid.as_raw()) == began && handle.signal(signal).is_ok()
     });
     notified.count()
 }
 
-/// Whether a process handles this signal, or waits for it.
+/// Returns whether a process has a handler for `signal`, or blocks it in order to wait for it.
 pub(crate) fn handles(pid: Pid, signal: Signal) -> bool {
     let status = status(pid.as_raw());
     has_signal(&status, "SigCgt:", signal) || has_signal(&status, "SigBlk:", signal)
 }
 
-/// Whether a process is the first of its PID namespace.
+/// Returns whether a process is PID 1 of its PID namespace.
 pub(crate) fn is_init(pid: Pid) -> bool {
     field(&status(pid.as_raw()), "NSpid:").is_some_and(|numbers| numbers.ends_with("\t1"))
 }
@@ -210,17 +223,18 @@ fn pids() -> Vec<i32> {
 fn stat(pid: i32) -> Option<ProcStat> {
     let bytes = std::fs::read(format!("/proc/{pid}/stat")).ok()?;
     let text = String::from_utf8_lossy(&bytes);
-    // The name may contain blanks and parentheses; the last `)` ends it.
+    // The name may contain spaces and parentheses, so the last `)` ends it.
     let (open, close) = (text.find('(')?, text.rfind(')')?);
     let mut rest = text.get(close + 2..)?.split(' ');
     let state = rest.next()?.chars().next()?;
     let parent = rest.next()?.parse().ok()?;
-    // The 22nd field of all.
+    // The start time is field 22 of the line.
     let began = rest.nth(17)?.parse().ok()?;
     Some(ProcStat { name: text[open + 1..close].to_string(), state, parent, began })
 }
 
-/// All living descendants of a process. With a subreaper at their head, none can leave its tree.
+/// Returns all living descendants of a process. If that process is a subreaper, none can escape its
+/// tree.
 pub(crate) fn descendants(of: Pid) -> Vec<Pid> {
     let mut children: BTreeMap<i32, Vec<i32>> = BTreeMap::new();
     for pid in pids() {
@@ -244,8 +258,8 @@ pub(crate) fn descendants(of: Pid) -> Vec<Pid> {
     found
 }
 
-/// Kills all descendants. They are stopped first, until no new ones appear, so that something
-/// that forks all the time can't outrun us.
+/// Kills all descendants of a process. They are first stopped until no new ones appear, so that a
+/// process that forks constantly cannot outrun the scan.
 pub(crate) fn kill_descendants(of: Pid) {
     let mut stopped = BTreeSet::new();
     for _ in 0..100 {
@@ -264,7 +278,8 @@ pub(crate) fn kill_descendants(of: Pid) {
     }
 }
 
-/// The processes whose environment carries this worker's mark, and those the cgroup names.
+/// Returns the living processes that carry this worker's marker or are among the cgroup's
+/// `members`.
 pub(crate) fn leftover_processes(uid: &str, members: &[i32]) -> Vec<LeftoverProcess> {
     let mut found = Vec::new();
     for pid in pids() {
@@ -278,9 +293,10 @@ pub(crate) fn leftover_processes(uid: &str, members: &[i32]) -> Vec<LeftoverProc
     found
 }
 
-/// Kills what carries the mark.
+/// Kills all processes that carry the marker of the worker `uid`.
 pub fn kill_marked(uid: &str) {
-    // Twice: a child forked while we walked is met by the second round, or by the caller's next.
+    // Scan twice. A child forked during a scan is caught by the second one, or by the caller's next
+    // call.
     for _ in 0..2 {
         for pid in pids() {
             if is_marked(pid, uid)
@@ -293,8 +309,8 @@ pub fn kill_marked(uid: &str) {
     }
 }
 
-/// A handle on a process that carries the mark. That is read *after* the handle was opened, so a number that was taken over
-/// by a foreign process meanwhile can't be hit (F30).
+/// Opens a handle on a process if it carries the worker's marker. The marker is read *after* the
+/// handle is opened, so an unrelated process that has reused the PID is never hit (F30).
 pub(crate) fn open_marked(pid: i32, uid: &str) -> Option<ProcessHandle> {
     let handle = ProcessHandle::open(Pid::from_raw(pid)).ok()?;
     is_marked(pid, uid).then_some(handle)
@@ -306,7 +322,8 @@ fn is_marked(pid: i32, uid: &str) -> bool {
     env.split(|b| *b == 0).any(|pair| pair == mark.as_bytes())
 }
 
-/// Sends a signal to the processes of all visits whose names begin so, and to what these have started, each once.
+/// Sends a signal, once each, to the processes of all exec sessions whose names start with
+/// `visits`, and to their descendants.
 pub(crate) fn signal_exec_processes(visits: &str, signal: Signal) {
     let mark = format!("{VISIT}={visits}");
     let is_visitor = |pid: i32| {
@@ -323,14 +340,14 @@ pub(crate) fn signal_exec_processes(visits: &str, signal: Signal) {
     for visitor in pids().into_iter().filter(|pid| is_visitor(*pid)) {
         let open = |pid: Pid| Some((pid, ProcessHandle::open(pid).ok()?));
         let handles: Vec<_> = family(visitor).into_iter().filter_map(open).collect();
-        // Whoever is still of it was so when its handle was opened (F30).
+        // A PID that is still in the tree was also in it when its handle was opened (F30).
         let still = family(visitor);
         if !is_visitor(visitor) {
             continue;
         }
         for (pid, handle) in handles {
             if still.contains(&pid) && told.insert(pid) {
-                // It may have ended.
+                // The process may have exited.
                 let _ = handle.signal(signal);
             }
         }

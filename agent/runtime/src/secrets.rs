@@ -1,8 +1,8 @@
-//! Secrets on their way to a stage, and the mask that keeps them out of its log.
+//! Passes secrets to a stage and masks them in its log.
 //!
-//! They come by a file in memory, as `NAME=VALUE` separated by NUL bytes: never on disk, never in argv.
-//! The mask replaces literal occurrences in the output before it reaches the spool, also those
-//! that are split over reads; encoded forms are not known to it.
+//! Secrets travel in an in-memory file as NUL-separated `NAME=VALUE` pairs, never on disk or in
+//! argv. The masker replaces literal occurrences before the output reaches the spool, even if they
+//! are split across reads. It does not detect encoded forms.
 
 use std::fs::File;
 use std::io::{self, Read, Seek as _, Write as _};
@@ -10,16 +10,17 @@ use std::os::fd::OwnedFd;
 
 use nix::sys::memfd::{MFdFlags, memfd_create};
 
-/// What stands in the log where a secret stood.
+/// The text that replaces a secret in the log.
 const MASK: &[u8] = b"***";
-/// Of memfd_create(2): nobody can run it.
+/// The memfd_create(2) flag that makes the file non-executable.
 const MFD_NOEXEC_SEAL: u32 = 8;
-/// Shorter lines of a multi-line secret are not masked by themselves: they would eat the log.
+/// Minimum length at which a line of a multi-line secret is masked by itself. Shorter lines would
+/// match too much of the log.
 const LINE_MIN: usize = 8;
-/// All secrets of a stage together, names included.
+/// Maximum total size of a stage's secrets in bytes, including their names.
 pub(crate) const SECRETS_MAX: usize = 1 << 20;
 
-/// Secrets of one stage; wiped when dropped.
+/// The secrets of one stage. Zeroed on drop.
 #[derive(Default)]
 pub(crate) struct StageSecrets {
     bytes: Vec<u8>,
@@ -32,21 +33,22 @@ impl std::fmt::Debug for StageSecrets {
 }
 
 impl StageSecrets {
-    /// Reads them to the end.
+    /// Reads encoded secrets until EOF.
     pub(crate) fn read(from: impl Read) -> io::Result<Self> {
         let mut bytes = Vec::new();
         from.take(SECRETS_MAX as u64 + 1).read_to_end(&mut bytes)?;
         Ok(Self { bytes })
     }
 
-    /// Takes them out of their file. Others may have it open for as long as the stage runs.
+    /// Reads the secrets from `file` and truncates it, because other processes may keep it open
+    /// while the stage runs.
     pub(crate) fn take(file: &File) -> io::Result<Self> {
         let this = Self::read(file)?;
         file.set_len(0)?;
         Ok(this)
     }
 
-    /// The encoded form of these pairs.
+    /// Encodes name and value pairs for transfer to the shim.
     pub(crate) fn encode(pairs: &[(String, String)]) -> Vec<u8> {
         let mut out = Vec::new();
         for (name, value) in pairs {
@@ -58,12 +60,12 @@ impl StageSecrets {
         out
     }
 
-    /// `NAME=VALUE`, one by one.
+    /// Iterates over the `NAME=VALUE` pairs.
     pub(crate) fn pairs(&self) -> impl Iterator<Item = &[u8]> {
         self.bytes.split(|b| *b == 0).filter(|p| p.contains(&b'='))
     }
 
-    /// A mask for one stream. `None` when there is nothing to mask.
+    /// Returns a masker for one output stream, or `None` if there is nothing to mask.
     pub(crate) fn mask(&self) -> Option<SecretMasker> {
         let mut patterns: Vec<Vec<u8>> = Vec::new();
         for pair in self.pairs() {
@@ -74,7 +76,7 @@ impl StageSecrets {
             patterns.push(value.to_vec());
         }
         patterns.retain(|p| !p.is_empty());
-        // The longest first, so that a secret which begins with another is masked whole.
+        // Longest first, so that a secret that starts with another secret is masked completely.
         patterns.sort_by(|a, b| b.len().cmp(&a.len()).then(a.cmp(b)));
         patterns.dedup();
         let mut first = [false; 256];
@@ -92,11 +94,15 @@ impl Drop for StageSecrets {
     }
 }
 
-/// A file in memory that is read from its beginning, with this text, which is wiped. Unlike a pipe it takes all of it before
-/// anybody reads: a user who has many pipes gets such as hold 8 KiB (pipe(7)).
+/// Returns an in-memory file that contains `text` and is positioned at its start, and zeroes
+/// `text`.
+///
+/// Unlike a pipe, the file accepts all data before anything reads it. A user who has many pipes
+/// gets new ones that hold only 8 KiB (pipe(7)).
 pub(crate) fn in_memory(mut text: Vec<u8>) -> io::Result<OwnedFd> {
     let make = |flags| memfd_create(c"runyard-variables", MFdFlags::MFD_CLOEXEC | flags);
-    // A host may allow no others (vm.memfd_noexec); kernels before 6.3 don't know it.
+    // A host may allow only non-executable memfds (`vm.memfd_noexec`), but kernels before 6.3
+    // reject the flag.
     let made =
         make(MFdFlags::from_bits_retain(MFD_NOEXEC_SEAL)).or_else(|_| make(MFdFlags::empty()));
     let filled = made.map_err(io::Error::from).map(File::from).and_then(|mut file| {
@@ -109,7 +115,8 @@ pub(crate) fn in_memory(mut text: Vec<u8>) -> io::Result<OwnedFd> {
     filled
 }
 
-/// A streaming matcher: what may be the beginning of a secret is held back until it is decided.
+/// A streaming masker. It holds back any bytes that could be the start of a secret until the match
+/// is decided.
 pub(crate) struct SecretMasker {
     patterns: Vec<Vec<u8>>,
     first: [bool; 256],
@@ -123,7 +130,7 @@ impl std::fmt::Debug for SecretMasker {
 }
 
 impl SecretMasker {
-    /// Masks `input`, to which earlier bytes may have been held back.
+    /// Masks `input`, preceded by any bytes held back from earlier calls.
     pub(crate) fn push(&mut self, input: &[u8]) -> Vec<u8> {
         let mut text = std::mem::take(&mut self.carry);
         text.extend_from_slice(input);
@@ -136,7 +143,7 @@ impl SecretMasker {
                 at += 1;
                 continue;
             }
-            // A longer secret that may yet become whole is waited for before a shorter one counts.
+            // Wait for a longer secret that may still match before accepting a shorter one.
             let open = |p: &&Vec<u8>| rest.len() < p.len() && p.starts_with(rest);
             let hit = self.patterns.iter().find(|p| rest.starts_with(p) || open(p));
             match hit {
@@ -157,7 +164,8 @@ impl SecretMasker {
         out
     }
 
-    /// What was held back, at the end of the stream. A shorter secret in it is still masked.
+    /// Returns the held-back bytes at the end of the stream. Any shorter secret in them is still
+    /// masked.
     pub(crate) fn finish(&mut self) -> Vec<u8> {
         let mut rest = std::mem::take(&mut self.carry);
         let mut out = Vec::new();

@@ -1,8 +1,9 @@
-//! `spec`: what a shim is told to run. Part of the frozen protocol v1.
+//! The `spec` file, which tells a shim what to run. Part of the frozen protocol v1.
 //!
-//! The first line is `runyard-shim 1`. Then fields: `name length\n`, that many bytes, `\n`; so any
-//! byte may stand in a value. A list is a repeated field. A reader skips fields it does not know,
-//! unless the name begins with `!`: those must be understood. The last field is `end 0`.
+//! The first line is `runyard-shim 1`. Each field is then `name length\n`, that many bytes, and
+//! `\n`, so a value may contain any byte. A list is a repeated field. A reader skips unknown
+//! fields, unless the name starts with `!`, which marks a field that must be understood. The last
+//! field is `end 0`.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
@@ -13,73 +14,79 @@ const HEADER: &[u8] = b"runyard-shim 1\n";
 /// Everything a shim needs to run one worker.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct WorkerSpec {
-    /// Names the worker; its processes carry it as `RUNYARD_WORKER`. At most 128 bytes of
+    /// The worker's unique ID, which its processes carry as `RUNYARD_WORKER`. At most 128 bytes of
     /// `[A-Za-z0-9._-]`.
     pub uid: String,
-    /// The command and its arguments. Without a `/` the command is looked up in the `PATH` of `env`.
+    /// The command and its arguments. A command without a `/` is looked up in the `PATH` of `env`.
     pub argv: Vec<OsString>,
-    /// The same command without the shell that `argv` begins with, if there is one it can do
-    /// without; tried first. Empty: none.
+    /// The command without the shell that `argv` starts with, if it does not need one. Tried before
+    /// `argv`. Empty if there is no such form.
     pub direct: Vec<OsString>,
-    /// The whole environment of the stage. The shim adds only `RUNYARD_WORKER`.
+    /// The stage's complete environment. The shim adds only the secrets and `RUNYARD_WORKER`.
     pub env: Vec<(OsString, OsString)>,
-    /// Variables of what the command starts elsewhere, as in a container, whose client it is. It finds them and the
-    /// secrets on its standard input, as lines of a shell, and its own environment is `env` alone. When it is to stop, it
-    /// alone is told, and tells the other. Empty: the command is the stage itself.
+    /// The environment of the container, if the command is a client that starts one. Empty if the
+    /// command is the stage itself.
+    ///
+    /// The client receives these variables and the secrets on stdin as shell lines, and its own
+    /// environment is only `env`. On a stop, the shim signals the client, which forwards the
+    /// signal, unless the container's processes have to be signalled directly.
     pub inner: Vec<(OsString, OsString)>,
     /// Working directory of the stage.
     pub cwd: PathBuf,
-    /// How much isolation to try.
+    /// The level of isolation to attempt.
     pub isolation: IsolationMode,
-    /// A folder to show as `/tmp` and `/var/tmp`, where a mount namespace can be had.
+    /// A directory to mount as `/tmp` and `/var/tmp`, if a mount namespace is available.
     pub tmp: Option<PathBuf>,
-    /// Give the stage a `/dev/shm` of its own, where a mount namespace can be had.
+    /// Whether to give the stage a private `/dev/shm`, if a mount namespace is available.
     pub private_shm: bool,
-    /// Paths that stay visible although they lie below `/tmp`. `cwd` always does.
+    /// Paths under `/tmp` that must stay visible. `cwd` always does.
     pub keep: Vec<PathBuf>,
-    /// Folders and files of the host, and the places where the stage finds them without being able
-    /// to write to them, where a mount namespace can be had. A place may be the host's own path. Else
-    /// it is made; a link that stands there gives way for the mount, and stays where none can be had
-    /// (and with a shim that does not know this field).
+    /// Pairs of host path and mount point to mount read-only, if a mount namespace is available.
+    ///
+    /// A mount point may be the host path itself, and is otherwise created. A symlink at the mount
+    /// point is replaced by the mount. It stays if mounting is impossible, or if the shim does not
+    /// know this field.
     pub read_only: Vec<(PathBuf, PathBuf)>,
-    /// Files of the host's devices that the stage can't open, where a mount namespace can be had. One that is not there is
-    /// no error.
+    /// Device files that the stage must not open, enforced if a mount namespace is available.
+    /// Missing files are ignored.
     pub closed: Vec<PathBuf>,
-    /// User and groups of the stage; needs root. `None`: those of the agent.
+    /// The stage's user and groups. Requires root. `None` uses those of the agent.
     pub user: Option<UnixUser>,
-    /// Resource limits by kernel number: (resource, soft, hard).
+    /// Resource limits as (kernel resource number, soft limit, hard limit).
     pub rlimits: Vec<(i32, u64, u64)>,
-    /// Bounds of the spool.
+    /// Size limits of the spool.
     pub spool: SpoolLimits,
-    /// cgroup directories to make for the worker: (controller, path); see [`crate::cgroup`].
+    /// The cgroups to create for the worker, as (controller, path). See [`crate::cgroup`].
     pub cgroups: Vec<(String, PathBuf)>,
-    /// Limits to set in them.
+    /// The limits to set in `cgroups`.
     pub limits: CgroupLimits,
-    /// Between TERM and KILL when the shim stops by itself, in ms.
+    /// Grace period in milliseconds between SIGTERM and SIGKILL when the shim itself stops the
+    /// stage.
     pub grace_ms: u64,
-    /// The stage's time limit in ms of boot time, counted from its start.
+    /// The stage's timeout in milliseconds, measured from its start on the boot-time clock.
     pub timeout_ms: Option<u64>,
-    /// When the shim stops the stage by itself unless it is told another time, see
-    /// [`crate::WorkerDir::deadline`]. What has not begun by then is not begun.
+    /// The boot-time deadline at which the shim stops the stage, unless it is renewed through
+    /// [`crate::WorkerDir::deadline`]. A stage that has not started by then is never started.
     pub deadline_ms: Option<u64>,
 }
 
-/// How much isolation a shim tries; it degrades by itself and says what it got.
+/// The level of isolation that a shim attempts. It falls back automatically and reports what it
+/// got.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum IsolationMode {
-    /// The best that works here: namespaces as root, else through a user namespace, else none.
+    /// The best available: namespaces as root, then namespaces through a user namespace, then none.
     #[default]
     Auto,
-    /// Namespaces through a user namespace, also as root.
+    /// Namespaces through a user namespace, even as root.
     User,
-    /// No namespaces: a subreaper, process groups and a walk through `/proc`.
+    /// No namespaces. The shim relies on being a subreaper, process groups and scanning `/proc`.
     None,
 }
 
-/// A unix user for the stage.
+/// The Unix user that a stage runs as.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct UnixUser {
-    /// User id.
+    /// The user ID.
     pub uid: u32,
     /// Primary group.
     pub gid: u32,
@@ -87,14 +94,14 @@ pub struct UnixUser {
     pub groups: Vec<u32>,
 }
 
-/// Bounds of a worker's spool, in bytes.
+/// Size limits of a worker's spool, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SpoolLimits {
-    /// A segment is closed when it has grown to this.
+    /// A segment is closed when it reaches this size.
     pub segment_bytes: u64,
-    /// Output up to this offset is never dropped by the shim.
+    /// The shim never drops output before this offset.
     pub head_bytes: u64,
-    /// Of what comes after, the newest this many bytes are kept (rounded up to segments).
+    /// How much of the newest output after the head is kept, rounded up to whole segments.
     pub tail_bytes: u64,
 }
 
@@ -104,52 +111,52 @@ impl Default for SpoolLimits {
     }
 }
 
-/// What a cgroup holds a worker to. `None`: nothing was asked for.
+/// The cgroup limits of a worker. `None` means that the limit was not requested.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct CgroupLimits {
-    /// Resident memory and page cache, in bytes.
+    /// Limit on resident memory and page cache, in bytes.
     pub memory_bytes: Option<u64>,
-    /// Processes and threads.
+    /// Limit on processes and threads.
     pub pids: Option<u64>,
-    /// Thousandths of a core: its share where processors are short, and no limit.
+    /// CPU request in millicores. It sets the weight under contention and is not a limit.
     pub cpu_milli: Option<u64>,
 }
 
-/// Why a spec was refused.
+/// Why a spec was rejected.
 #[derive(Debug, thiserror::Error)]
 pub enum SpecError {
-    /// Not a spec, or of a version this shim does not know.
+    /// The file is not a spec, or has a version that this shim does not know.
     #[error(
         "spec does not begin with `runyard-shim 1`: it was written by another program or version"
     )]
     Header,
-    /// The text ends inside a field, or a field's length is no number.
+    /// The file ends inside a field, or a field's length is not a number.
     #[error("spec is cut or damaged at byte {at}")]
     Damaged {
-        /// Where.
+        /// The byte offset of the field.
         at: usize,
     },
-    /// A field this version can't do without understanding.
+    /// The spec has a mandatory field that this version does not know.
     #[error(
         "spec needs `{name}`, which this version of the shim does not know; drain the node and upgrade"
     )]
     Unknown {
-        /// The field.
+        /// The field's name.
         name: String,
     },
-    /// A value out of its range.
+    /// A field has an invalid value.
     #[error("spec field `{name}`: {why}")]
     Value {
-        /// The field.
+        /// The field's name.
         name: String,
-        /// What is wrong with it.
+        /// Why the value is invalid.
         why: String,
     },
 }
 
 impl WorkerSpec {
-    /// Checks what the file format or the kernel could not carry: NUL bytes, `=` in names, an empty
-    /// command, a uid that is no file name.
+    /// Rejects values that the file format or the kernel cannot handle, such as NUL bytes, `=` in
+    /// variable names, an empty command, or a `uid` that is not a valid file name.
     pub fn check(&self) -> Result<(), SpecError> {
         let bad = |name: &str, why: String| Err(SpecError::Value { name: name.into(), why });
         check_uid(&self.uid)?;
@@ -175,8 +182,9 @@ impl WorkerSpec {
                 return bad("inner", format!("{k:?} is no variable that a shell can set"));
             }
         }
-        // The kernel's limits (execve(2)): a quarter of the stack in all, 128 KiB for one string.
-        // Better said here by name than as a bare E2BIG at the start (A9).
+        // The kernel's limits (execve(2)) are a quarter of the stack in total and 128 KiB per
+        // string. Check them here to name the offender, rather than fail at start with a bare E2BIG
+        // (A9).
         const ONE: usize = 128 << 10;
         const ALL: usize = 2 << 20;
         let over = self.env.iter().find(|(k, v)| k.len() + v.len() + 2 > ONE);
@@ -221,7 +229,7 @@ impl WorkerSpec {
         Ok(())
     }
 
-    /// The bytes of the file.
+    /// Encodes the spec in its file format.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = HEADER.to_vec();
         let mut put = |name: &str, value: &[u8]| {
@@ -243,7 +251,8 @@ impl WorkerSpec {
             put("env", &pair);
         }
         for (k, v) in &self.inner {
-            // A shim that does not know them would run a container without its variables.
+            // Mandatory: a shim that skipped this field would run a container without its
+            // variables.
             put("!inner", &[k.as_bytes(), v.as_bytes()].join(&b'='));
         }
         put("cwd", self.cwd.as_os_str().as_bytes());
@@ -266,7 +275,7 @@ impl WorkerSpec {
         }
         if let Some(u) = &self.user {
             let groups = u.groups.iter().map(|g| format!(" {g}")).collect::<String>();
-            // A shim that does not know users must not run the stage as the agent.
+            // Mandatory: a shim that skipped this field would run the stage as the agent's user.
             put("!user", format!("{} {}{groups}", u.uid, u.gid).as_bytes());
         }
         for (r, soft, hard) in &self.rlimits {
@@ -291,14 +300,15 @@ impl WorkerSpec {
             put("timeout", t.to_string().as_bytes());
         }
         if let Some(at) = self.deadline_ms {
-            // Without it the stage would go on while another has taken its place.
+            // Mandatory: without the deadline, the stage would keep running after another has
+            // replaced it.
             put("!deadline", at.to_string().as_bytes());
         }
         put("end", b"");
         out
     }
 
-    /// Reads the file's bytes.
+    /// Decodes a spec from its file format.
     pub fn decode(bytes: &[u8]) -> Result<Self, SpecError> {
         let mut fields = SpecFieldReader { bytes, at: HEADER.len() };
         if !bytes.starts_with(HEADER) {
@@ -379,8 +389,8 @@ impl WorkerSpec {
 }
 
 impl IsolationMode {
-    /// What an encoded spec asks for, without the rest of it. One that is damaged asks for nothing
-    /// special: its shim says what is wrong.
+    /// Reads only the isolation mode from an encoded spec. A damaged spec yields the default, and
+    /// its shim reports the error.
     pub(crate) fn of(spec: &[u8]) -> Self {
         let mut fields = SpecFieldReader { bytes: spec, at: HEADER.len() };
         let found =
@@ -401,7 +411,7 @@ impl IsolationMode {
     }
 }
 
-/// A uid is a file name and the value of a variable.
+/// Checks that `uid` is usable as a file name and as the value of an environment variable.
 pub(crate) fn check_uid(uid: &str) -> Result<(), SpecError> {
     let good = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'_' | b'-');
     let shape = (1..=128).contains(&uid.len()) && uid.bytes().all(good) && !uid.starts_with('.');

@@ -1,55 +1,59 @@
-//! `status`: how a worker ended. Part of the frozen protocol v1.
+//! The `status` file, which records how a worker ended. Part of the frozen protocol v1.
 //!
-//! `runyard-status 1`, then `key value` lines, then `end`. Newlines and backslashes in values are
-//! escaped. A reader skips keys it does not know. The file appears by rename, whole or not at all.
+//! The format is `runyard-status 1`, then `key value` lines, then `end`. Newlines and backslashes
+//! in values are escaped. A reader skips unknown keys. The file is renamed into place, so it is
+//! either complete or absent.
 
 use std::fmt::Write as _;
 
 /// How a worker ended, as its shim saw it.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ExitStatus {
-    /// The exit code, when the stage's main process exited by itself.
+    /// The exit code, if the stage's main process exited normally.
     pub code: Option<i32>,
-    /// The signal that ended it otherwise.
+    /// The signal that killed the main process, if any.
     pub signal: Option<i32>,
-    /// What made it end.
+    /// Why the worker ended.
     pub reason: ExitReason,
-    /// The stage could not be started, or the shim failed: what was tried, and why it failed.
+    /// The failed operation and its cause, if the stage could not be started or the shim failed.
     pub error: Option<String>,
-    /// Times the kernel's OOM killer struck inside the worker's memory cgroup.
+    /// Number of OOM kills in the worker's memory cgroup.
     pub oom_kills: u64,
-    /// Peak memory in bytes: of the cgroup where there is one, else of the largest process.
+    /// Peak memory usage in bytes, of the cgroup if there is one and otherwise of the largest
+    /// process.
     pub peak_memory_bytes: u64,
-    /// CPU time of the worker's processes, in ms.
+    /// CPU time of the worker's processes in milliseconds.
     pub cpu_ms: u64,
-    /// Bytes that the stage wrote; the offset behind its last one.
+    /// Total bytes of output, which is also the offset just past the last byte.
     pub log_end: u64,
-    /// Bytes of these that the shim had to drop (quota or full disk).
+    /// Bytes of output that the shim dropped because of the quota or a full disk.
     pub log_dropped: u64,
-    /// The boot it ran in.
+    /// The ID of the boot in which the worker ran.
     pub boot_id: String,
-    /// Start of the stage, UTC ms.
+    /// When the stage started, in Unix milliseconds.
     pub started_ms: u64,
-    /// End of the stage's main process, UTC ms.
+    /// When the stage's main process ended, in Unix milliseconds.
     pub ended_ms: u64,
-    /// What of the asked isolation was had: words, separated by blanks (`pid-namespace`,
-    /// `mount-namespace`, `private-tmp`, `memory`, …; a leading `no-` with `:why` for what failed).
+    /// The isolation that the stage got, as space-separated words such as `pid-namespace`,
+    /// `mount-namespace`, `private-tmp` and `memory`. A feature that failed appears as
+    /// `no-FEATURE:why`.
     pub isolation: String,
 }
 
-/// What made a worker end.
+/// Why a worker ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum ExitReason {
-    /// The stage ended by itself.
+    /// The stage exited on its own.
     #[default]
     Exit,
-    /// It was told to stop.
+    /// The stage was asked to stop.
     Stopped,
-    /// The deadline its agent had set passed (an exclusive stage without its agent).
+    /// The deadline set by the agent passed, as happens to an exclusive stage that has lost its
+    /// agent.
     Deadline,
-    /// Its time limit passed.
+    /// The stage exceeded its timeout.
     Timeout,
-    /// It never started; `error` says why.
+    /// The stage never started. `error` has the reason.
     NotStarted,
 }
 
@@ -62,13 +66,13 @@ impl ExitReason {
         (Self::NotStarted, "not-started"),
     ];
 
-    /// The word in the file.
+    /// Returns the value used in the status file.
     pub fn word(self) -> &'static str {
         Self::ALL.iter().find(|(r, _)| *r == self).map_or("exit", |(_, w)| w)
     }
 }
 
-/// Why a status file was refused.
+/// Why a status file could not be parsed.
 #[derive(Debug, thiserror::Error)]
 #[error("status is damaged or of an unknown version: {what}")]
 pub struct StatusError {
@@ -76,17 +80,17 @@ pub struct StatusError {
 }
 
 impl ExitStatus {
-    /// True when the stage's own code succeeded: exit 0, by itself.
+    /// Returns whether the stage exited on its own with code 0.
     pub fn success(&self) -> bool {
         self.code == Some(0) && self.error.is_none() && self.reason == ExitReason::Exit
     }
 
-    /// True when the worker failed because memory ran out in its cgroup.
+    /// Returns whether the worker failed because its cgroup ran out of memory.
     pub fn oom(&self) -> bool {
         self.oom_kills > 0 && !self.success()
     }
 
-    /// The text of the file.
+    /// Encodes the status in its file format.
     pub fn encode(&self) -> String {
         let mut out = String::from("runyard-status 1\n");
         let mut put = |key: &str, value: &dyn std::fmt::Display| {
@@ -116,7 +120,7 @@ impl ExitStatus {
         out
     }
 
-    /// Reads the file's text.
+    /// Decodes a status from its file format.
     pub fn decode(text: &str) -> Result<Self, StatusError> {
         let refuse = |what: &str| StatusError { what: what.into() };
         let body = text.strip_prefix("runyard-status 1\n").ok_or(refuse("its first line"))?;

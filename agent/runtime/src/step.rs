@@ -1,4 +1,4 @@
-//! One command of the host that may take long, with its output as it comes.
+//! Runs a cancellable, possibly long-running host command and streams its output.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -15,36 +15,38 @@ use nix::unistd::Pid;
 
 use crate::processes;
 
-/// Milliseconds between two looks whether a step was called off.
+/// Interval in milliseconds between checks for cancellation.
 pub(crate) const CANCEL_POLL_MS: u16 = 100;
-/// Lines of a failed step's output that its error carries.
+/// Number of final output lines included in a failed step's error.
 const TAIL_LINES: usize = 30;
-/// Bytes of a line; what is longer is given out in parts.
+/// Maximum line length in bytes. Longer lines are split.
 const LINE_MAX: usize = 8 << 10;
 
-/// A command that could not be run.
+/// A command could not be run.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot {what} {program}")]
 pub struct StepError {
-    /// What was tried.
+    /// The operation that failed.
     pub what: &'static str,
-    /// Its program.
+    /// The command's executable.
     pub program: PathBuf,
-    /// Why not.
+    /// The underlying error.
     pub source: io::Error,
 }
 
 /// How a step ended.
 pub(crate) enum StepOutcome {
-    /// With this status, and these last lines.
+    /// The command exited with this status and these final output lines.
     Status(ExitStatus, String),
-    /// Its log called it off.
+    /// The log callback cancelled the command.
     Cancelled,
 }
 
-/// Runs a command in a process group of its own, and gives its lines to `log`; while there are none, an empty
-/// one now and then. `lock` is its standard input: should this process be killed, the lock of what it makes
-/// stays taken until the command has ended, too.
+/// Runs a command in its own process group and passes each output line to `log`, or periodically an
+/// empty line while there is no output.
+///
+/// `lock` becomes the command's stdin. If this process is killed, the lock on whatever the command
+/// builds thus stays held until the command has exited too.
 pub(crate) fn run(
     command: &mut Command,
     lock: &File,
@@ -60,9 +62,10 @@ pub(crate) fn run(
     let lock = lock.try_clone().map_err(failed("share the lock with"))?;
     command.stdin(lock).stdout(writer).stderr(again).process_group(0);
     let mut child = command.spawn().map_err(failed("run"))?;
-    // A package that is compiled may need more memory than a training.
+    // Compiling a package may need more memory than training does.
     processes::drop_oom_protection(child.id());
-    // The command holds the writing ends; the reader's end comes with the child's.
+    // `Command` still holds the pipe's write ends. Drop them, so that the reader sees EOF when the
+    // child exits.
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
     let mut lines = LineSplitter { log, part: Vec::new(), tail: VecDeque::new() };
     let went = follow(reader, &mut lines);
@@ -106,11 +109,12 @@ where
     }
 }
 
-/// The command and what it started: pip's compilers are of its group.
+/// Kills the command's process group, which includes children such as the compilers that pip
+/// starts.
 fn end_all(child: &mut Child) {
     let group = i32::try_from(child.id()).map(Pid::from_raw);
     if !group.is_ok_and(|group| killpg(group, Signal::SIGKILL).is_ok()) {
-        // It may have ended; else it is waited for.
+        // The child may already have exited. The caller waits for it either way.
         let _ = child.kill();
     }
 }

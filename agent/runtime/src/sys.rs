@@ -1,4 +1,5 @@
-//! The system calls that nix has no safe form of. All `unsafe` of this crate is here.
+//! Wrappers for system calls that nix has no safe interface for. All `unsafe` code of this crate is
+//! here.
 #![expect(unsafe_code, reason = "raw system calls, each with its own SAFETY note")]
 
 use std::io;
@@ -10,15 +11,17 @@ use nix::unistd::Pid;
 
 use crate::spec::UnixUser;
 
-/// Proof that this process had one thread when it was made. A child forked from it may therefore
-/// allocate and lock as it likes: nobody else can have held a lock at the moment of the fork.
+/// Proof that this process was single-threaded when the value was created. A forked child may
+/// therefore allocate and lock freely, because no other thread can have held a lock during the
+/// fork.
 ///
-/// Invariant: whoever holds one starts no threads.
+/// Invariant: code that holds this value starts no threads.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct SingleThreaded(());
 
 impl SingleThreaded {
-    /// Counts the threads in `/proc/self/task`. Fails when there is more than one, or no `/proc`.
+    /// Counts the threads in `/proc/self/task`. Fails if there is more than one, or if `/proc` is
+    /// unavailable.
     pub(crate) fn check() -> io::Result<Self> {
         match std::fs::read_dir("/proc/self/task")?.count() {
             1 => Ok(Self(())),
@@ -27,16 +30,16 @@ impl SingleThreaded {
     }
 }
 
-/// `fork`; true in the child.
+/// Forks. Returns `true` in the child.
 pub(crate) fn fork(_proof: SingleThreaded) -> io::Result<bool> {
-    // SAFETY: this process has one thread (the proof), so no lock is held by another at this moment,
-    // and the child may do whatever we may.
+    // SAFETY: `_proof` shows that this process is single-threaded, so no other thread holds a lock
+    // and the child may do anything that the parent may.
     Ok(unsafe { nix::unistd::fork() }?.is_child())
 }
 
-/// A child that is about to exec, without the copy of our memory that a fork makes: it runs in our
-/// memory, on a stack of its own (a quarter of a megabyte is plenty), while we wait for its exec or
-/// its end. What `child` answers is its exit code.
+/// Spawns a child that is about to exec, like `vfork`, without copying our memory. `child` runs in
+/// our memory on `stack` (256 KiB is plenty), while this process waits for it to exec or exit. Its
+/// return value is its exit code.
 pub(crate) fn fork_to_exec(
     _proof: SingleThreaded,
     stack: &mut [u8],
@@ -45,16 +48,18 @@ pub(crate) fn fork_to_exec(
     use nix::sched::{CloneFlags, clone};
     let flags = CloneFlags::CLONE_VM | CloneFlags::CLONE_VFORK;
     let run = Box::new(|| child() as isize);
-    // SAFETY: CLONE_VFORK keeps this process, which has one thread (the proof), where it is until
-    // the child has another memory or is gone; so nobody else touches this memory meanwhile, and
-    // the stack lives until then. Descriptors, signal handlers, folder and credentials are the
-    // child's own: their flags are not set.
+    // SAFETY: this process is single-threaded (`_proof`), and `CLONE_VFORK` suspends it until the
+    // child execs or exits. Nothing else touches the shared memory in that time, and the stack
+    // stays valid. Descriptors, signal handlers, working directory and credentials are the child's
+    // own, because their sharing flags are not set.
     Ok(unsafe { clone(run, stack, flags, Some(libc::SIGCHLD)) }?)
 }
 
-/// Runs `child` as a process of its own, in our memory, with our descriptors and on this stack, and waits
-/// for its end; to reap it is left to the caller. No memory is copied, nor taken down again. Answers false when
-/// a signal has ended it: then it may have left our memory half changed, and what it had open is open until we end.
+/// Runs `child` on `stack` in a new process that shares our memory and descriptors, and waits for
+/// it to exit. No memory is copied or torn down. The caller must reap the process.
+///
+/// Returns `false` if a signal killed it. Our memory may then be inconsistent, and its descriptors
+/// stay open until we exit.
 pub(crate) fn run_beside(
     _proof: SingleThreaded,
     flags: libc::c_int,
@@ -62,18 +67,20 @@ pub(crate) fn run_beside(
     mut child: &mut dyn FnMut(),
 ) -> io::Result<bool> {
     extern "C" fn begin(child: *mut libc::c_void) -> libc::c_int {
-        // SAFETY: it is the argument of `run_beside`, which lives until this process has ended, and
-        // which nobody else uses meanwhile. A panic ends at this function's border, and so the process.
+        // SAFETY: the pointer is to the `child` argument of `run_beside`, which outlives this
+        // process and is not used by anything else in the meantime. A panic cannot unwind past this
+        // function and aborts the process.
         unsafe { (*child.cast::<&mut dyn FnMut()>())() };
         0
     }
     let child = (&raw mut child).cast::<libc::c_void>();
     let top = stack.as_mut_ptr_range().end.map_addr(|end| end & !15).cast::<libc::c_void>();
     let flags = flags | libc::CLONE_VM | libc::CLONE_FILES | libc::SIGCHLD;
-    // SAFETY: the stack is the child's alone. This process has one thread (the proof), which does
-    // nothing but wait in the kernel until the child has ended: so nobody else touches this memory
-    // meanwhile, allocator and thread-local variables included, nor the descriptors that it owns. Signal
-    // handlers, folder and credentials are the child's own: their flags are not set.
+    // SAFETY: only the child uses the stack. This process is single-threaded (`_proof`) and only
+    // waits in the kernel until the child has exited. Nothing else therefore touches the shared
+    // memory, including the allocator and thread-local variables, or the descriptors that it owns.
+    // Signal handlers, working directory and credentials are the child's own, because their sharing
+    // flags are not set.
     unsafe {
         let pid = libc::clone(begin, top, flags, child);
         if pid < 0 {
@@ -81,21 +88,21 @@ pub(crate) fn run_beside(
         }
         let mut end: libc::siginfo_t = std::mem::zeroed();
         let how = libc::WEXITED | libc::WNOWAIT;
-        // Nothing but a signal can interrupt it, and why it returned early is not for us to ask:
-        // the place of the error is one of those variables.
+        // Only a signal can interrupt the wait. Do not check `errno`: it is one of the thread-local
+        // variables shared with the child.
         while libc::waitid(libc::P_PID, pid.cast_unsigned(), &mut end, how) != 0 {}
         Ok(end.si_code == libc::CLD_EXITED)
     }
 }
 
-/// Ends this process at once: no destructors, no exit handlers of a parent's copy.
+/// Exits immediately, without running destructors or the exit handlers inherited from a parent.
 pub(crate) fn exit_now(code: i32) -> ! {
-    // SAFETY: _exit never returns and touches no memory of ours.
+    // SAFETY: `_exit` never returns and does not touch our memory.
     unsafe { libc::_exit(code) }
 }
 
-/// `waitpid`: who has ended, and its raw wait status. `Ok(None)`: nobody yet (only with `WNOHANG`).
-/// No child is `ECHILD`.
+/// Calls `waitpid` and returns the exited child's PID and raw wait status. Returns `Ok(None)` if
+/// `WNOHANG` is set and no child has exited. Fails with `ECHILD` if there are no children.
 pub(crate) fn wait(pid: i32, options: libc::c_int) -> io::Result<Option<(Pid, i32)>> {
     let mut status = 0;
     loop {
@@ -112,29 +119,31 @@ pub(crate) fn wait(pid: i32, options: libc::c_int) -> io::Result<Option<(Pid, i3
     }
 }
 
-/// Marks every descriptor from `first` on close-on-exec, whoever opened it (A29).
+/// Marks all descriptors from `first` upwards as close-on-exec, regardless of what opened them
+/// (A29).
 pub(crate) fn cloexec_from(first: RawFd) -> io::Result<()> {
-    // SAFETY: close_range takes three integers.
+    // SAFETY: `close_range` takes only integers.
     let r = unsafe {
         libc::syscall(libc::SYS_close_range, first, libc::c_uint::MAX, libc::CLOSE_RANGE_CLOEXEC)
     };
     if r == 0 {
         return Ok(());
     }
-    // Kernels before 5.11: one by one.
+    // Fall back to one call per descriptor on kernels before 5.11.
     for entry in std::fs::read_dir("/proc/self/fd")?.flatten() {
         if let Some(fd) = entry.file_name().to_str().and_then(|n| n.parse::<RawFd>().ok())
             && fd >= first
         {
-            // SAFETY: fcntl on a number; a closed one answers EBADF, which is fine.
+            // SAFETY: `fcntl` takes only integers here. A closed descriptor yields `EBADF`, which
+            // is harmless.
             unsafe { libc::fcntl(fd, libc::F_SETFD, libc::FD_CLOEXEC) };
         }
     }
     Ok(())
 }
 
-/// Receives one packet of at most `max` bytes, and the descriptors that came with it (at most four).
-/// An empty one: the other end is closed.
+/// Receives one packet of at most `max` bytes, with up to four descriptors. An empty packet means
+/// that the peer has closed the socket.
 pub(crate) fn recv_with_fds(
     socket: BorrowedFd<'_>,
     max: usize,
@@ -152,7 +161,7 @@ pub(crate) fn recv_with_fds(
     let mut fds = Vec::new();
     for c in message.cmsgs()? {
         if let ControlMessageOwned::ScmRights(raw) = c {
-            // SAFETY: the kernel has just installed these descriptors for us alone.
+            // SAFETY: the kernel has just installed these descriptors, and nothing else owns them.
             fds.extend(raw.into_iter().map(|fd| unsafe { OwnedFd::from_raw_fd(fd) }));
         }
     }
@@ -161,20 +170,21 @@ pub(crate) fn recv_with_fds(
     Ok((packet, fds))
 }
 
-/// A handle on a process that no later process of the same number can take over.
+/// Opens a pidfd, a process handle that is safe against PID reuse.
 pub(crate) fn pidfd_open(pid: Pid) -> io::Result<OwnedFd> {
-    // SAFETY: two integers in, a new descriptor out.
+    // SAFETY: the call takes two integers and returns a new descriptor.
     let fd = unsafe { libc::syscall(libc::SYS_pidfd_open, pid.as_raw(), 0) };
     if fd < 0 {
         return Err(io::Error::last_os_error());
     }
-    // SAFETY: the kernel has just made this descriptor for us.
+    // SAFETY: the kernel has just created this descriptor, and nothing else owns it.
     Ok(unsafe { OwnedFd::from_raw_fd(fd as RawFd) })
 }
 
-/// Signals the process behind a pidfd.
+/// Sends a signal to the process that a pidfd refers to.
 pub(crate) fn pidfd_signal(pidfd: &OwnedFd, signal: Signal) -> io::Result<()> {
-    // SAFETY: a live descriptor, a signal number, a null siginfo (the kernel fills it), no flags.
+    // SAFETY: the arguments are a valid descriptor, a signal number, a null siginfo (the kernel
+    // supplies one) and no flags.
     let r = unsafe {
         libc::syscall(
             libc::SYS_pidfd_send_signal,
@@ -187,12 +197,13 @@ pub(crate) fn pidfd_signal(pidfd: &OwnedFd, signal: Signal) -> io::Result<()> {
     if r == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
-/// Has these attributes (`MOUNT_ATTR_…`) hold for the mount at `point` and all below it, and leaves what else holds for
-/// them. `ENOSYS`: before Linux 5.12.
+/// Sets `MOUNT_ATTR_…` attributes on the mount at `point` and all its submounts, leaving their
+/// other attributes unchanged. Fails with `ENOSYS` before Linux 5.12.
 pub(crate) fn restrict_mount(point: &std::ffi::CStr, attributes: u64) -> io::Result<()> {
     let change =
         libc::mount_attr { attr_set: attributes, attr_clr: 0, propagation: 0, userns_fd: 0 };
-    // SAFETY: a path that ends in NUL and a live mount_attr, with its size; nothing is written.
+    // SAFETY: the path is NUL-terminated, and `change` is a valid `mount_attr` of the given size.
+    // The kernel writes to neither.
     let r = unsafe {
         libc::syscall(
             libc::SYS_mount_setattr,
@@ -206,59 +217,65 @@ pub(crate) fn restrict_mount(point: &std::ffi::CStr, attributes: u64) -> io::Res
     if r == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
-/// Makes a terminal the one that controls this process, which leads a session and has none.
+/// Makes `terminal` the controlling terminal of this process, which must be a session leader
+/// without one.
 pub(crate) fn set_controlling_terminal(terminal: BorrowedFd<'_>) -> io::Result<()> {
-    // SAFETY: a live descriptor and an integer.
+    // SAFETY: the arguments are a valid descriptor and an integer.
     match unsafe { libc::ioctl(terminal.as_raw_fd(), libc::TIOCSCTTY, 0) } {
         0 => Ok(()),
         _ => Err(io::Error::last_os_error()),
     }
 }
 
-/// Tells a terminal, and who uses it, its size in characters.
+/// Sets a terminal's size in characters, which also notifies the processes that use it.
 pub(crate) fn set_size(terminal: BorrowedFd<'_>, rows: u16, columns: u16) -> io::Result<()> {
     let size = libc::winsize { ws_row: rows, ws_col: columns, ws_xpixel: 0, ws_ypixel: 0 };
-    // SAFETY: a live descriptor and a live winsize; nothing is written to it.
+    // SAFETY: the descriptor and the `winsize` are valid, and the kernel only reads the latter.
     match unsafe { libc::ioctl(terminal.as_raw_fd(), libc::TIOCSWINSZ, &size) } {
         0 => Ok(()),
         _ => Err(io::Error::last_os_error()),
     }
 }
 
-/// What a zygote ignores, and so each of its shims.
+/// The signals that a zygote ignores. Its shims inherit this.
 const IGNORED: [Signal; 6] = [
     Signal::SIGHUP,
     Signal::SIGINT,
     Signal::SIGQUIT,
     Signal::SIGTERM,
     Signal::SIGPIPE,
-    // The kernel reaps: nobody asks how a shim ended, its folder says it.
+    // Let the kernel reap children. A shim's outcome is read from its directory, not from its exit
+    // status.
     Signal::SIGCHLD,
 ];
 
-/// Ignores [`IGNORED`], and nothing else that a parent may have left ignored: that survives exec.
+/// Ignores exactly the signals in [`IGNORED`]. All others are reset, because a signal that a parent
+/// ignored stays ignored across exec.
 pub(crate) fn ignore_signals() {
-    // Larger than the kernel's struct on every architecture; all zero is SIG_DFL without flags.
+    // Larger than the kernel's `sigaction` on every architecture. All zeros means `SIG_DFL` without
+    // flags.
     let default = [0u64; 8];
     for n in 1..=64 {
-        // The system call itself: libc's hides 32 and 33, which it uses. SIGKILL and SIGSTOP answer
-        // EINVAL.
-        // SAFETY: a live, zeroed buffer that is at least a kernel sigaction; nothing is written.
+        // SAFETY: the buffer is valid, zeroed and at least as large as a kernel `sigaction`, and
+        // the kernel only reads it.
+        //
+        // This uses the raw system call because libc's wrapper hides signals 32 and 33, which it
+        // uses itself. SIGKILL and SIGSTOP fail with `EINVAL`.
         unsafe {
             libc::syscall(libc::SYS_rt_sigaction, n, default.as_ptr(), std::ptr::null::<u64>(), 8);
         }
     }
     for signal in IGNORED {
-        // SAFETY: SIG_IGN installs no handler of ours.
+        // SAFETY: `SIG_IGN` installs no handler.
         unsafe { libc::signal(signal as libc::c_int, libc::SIG_IGN) };
     }
 }
 
-/// Puts what [`ignore_signals`] ignored back to its default action and unblocks all: what a fresh
-/// program expects.
+/// Restores the default action of the signals that [`ignore_signals`] ignored and unblocks all
+/// signals, as a newly executed binary expects.
 pub(crate) fn default_signals() {
     IGNORED.into_iter().for_each(default_signal);
-    // SAFETY: the set is a live local.
+    // SAFETY: the signal set is a valid local variable.
     unsafe {
         let mut none: libc::sigset_t = std::mem::zeroed();
         libc::sigemptyset(&mut none);
@@ -266,26 +283,29 @@ pub(crate) fn default_signals() {
     }
 }
 
-/// Puts one signal back to its default action.
+/// Restores a signal's default action.
 pub(crate) fn default_signal(signal: Signal) {
-    // SAFETY: SIG_DFL installs no handler of ours.
+    // SAFETY: `SIG_DFL` installs no handler.
     unsafe { libc::signal(signal as libc::c_int, libc::SIG_DFL) };
 }
 
-/// Sets one resource limit by its number, so that limits nix doesn't name can be set too. Who may not raise his own gets what he
-/// may have: an agent that lets somebody into a stage may be held to less than the one before it, which started the stage.
+/// Sets a resource limit by number, so that limits unknown to nix can be set too.
+///
+/// If this process may not raise its hard limit, the values are capped at that limit. An agent that
+/// runs a command inside a stage may have lower limits than the earlier agent that started the
+/// stage.
 pub(crate) fn set_rlimit(resource: i32, soft: u64, hard: u64) -> io::Result<()> {
     let resource = resource as libc::__rlimit_resource_t;
     let set = |soft, hard| {
         let limit = libc::rlimit { rlim_cur: soft, rlim_max: hard };
-        // SAFETY: a live rlimit; a resource the kernel doesn't know answers EINVAL.
+        // SAFETY: `limit` is a valid `rlimit`. An unknown resource fails with `EINVAL`.
         let r = unsafe { libc::setrlimit(resource, &limit) };
         if r == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
     };
     match set(soft, hard) {
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
             let mut own = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
-            // SAFETY: a live rlimit, which it writes to.
+            // SAFETY: `own` is a valid `rlimit` for the kernel to write to.
             match unsafe { libc::getrlimit(resource, &mut own) } {
                 0 => set(soft.min(own.rlim_max), hard.min(own.rlim_max)),
                 _ => Err(error),
@@ -295,28 +315,33 @@ pub(crate) fn set_rlimit(resource: i32, soft: u64, hard: u64) -> io::Result<()> 
     }
 }
 
-/// Makes this thread, and no other, one that file systems take for `user`, without root's rights on what is others'.
+/// Gives only the current thread the file system identity of `user`, without root's access to other
+/// users' files.
 pub(crate) fn read_as(user: &UnixUser) -> io::Result<()> {
-    // The system call itself: the C library's changes all threads.
-    // SAFETY: a live array and its length; nothing is written.
+    // SAFETY: the pointer and length describe a valid array, which the kernel only reads.
+    //
+    // This uses the raw system call because libc's wrapper changes all threads.
     let r = unsafe { libc::syscall(libc::SYS_setgroups, user.groups.len(), user.groups.as_ptr()) };
     if r != 0 {
         return Err(io::Error::last_os_error());
     }
     let set = |change: unsafe extern "C" fn(u32) -> i32, id: u32| {
-        // It answers with the one before, whether it worked or not; nobody has the number -1.
-        // SAFETY: both take an integer, and change this thread's credentials alone.
+        // SAFETY: both functions take an integer and change only this thread's credentials.
+        //
+        // They return the previous ID whether or not they succeed, so read the result back with a
+        // second call for the invalid ID -1.
         let now = unsafe {
             change(id);
             change(u32::MAX)
         };
         if now.cast_unsigned() == id { Ok(()) } else { Err(io::ErrorKind::PermissionDenied.into()) }
     };
-    // The group first: it takes root's rights.
+    // Set the group first, while the thread still has root's privileges.
     set(libc::setfsgid, user.gid).and_then(|()| set(libc::setfsuid, user.uid))
 }
 
-/// Does `work` as [`read_as`] has it, and is who it was again. For a process of one thread that is root.
+/// Runs `work` as `user`, as with [`read_as`], and then restores the original identity. Only for a
+/// single-threaded process that runs as root.
 pub(crate) fn reading_as<T>(
     user: &UnixUser,
     work: impl FnOnce() -> io::Result<T>,

@@ -1,4 +1,4 @@
-//! A terminal for a command, as seen from the other side.
+//! The master side of a pseudo-terminal for an interactive command.
 
 use std::fs::OpenOptions;
 use std::io;
@@ -10,15 +10,17 @@ use nix::pty::{grantpt, posix_openpt, ptsname_r, unlockpt};
 
 use crate::sys;
 
-/// The side of a terminal where what is typed goes in and what is shown comes out. Neither blocks.
+/// The master side of a pseudo-terminal, which takes the user's input and yields the command's
+/// output. Reads and writes are non-blocking.
 #[derive(Debug)]
 pub struct PtyMaster(OwnedFd);
 
 impl PtyMaster {
-    /// A new one, and the side that is a program's.
+    /// Opens a new pseudo-terminal. Returns the master and the slave side, which is for the
+    /// command.
     ///
     /// # Errors
-    /// The host has no more.
+    /// Fails if the host has no pseudo-terminals left.
     pub fn open(rows: u16, columns: u16) -> io::Result<(Self, OwnedFd)> {
         let flags = OFlag::O_RDWR | OFlag::O_NOCTTY | OFlag::O_CLOEXEC | OFlag::O_NONBLOCK;
         let ours = posix_openpt(flags)?;
@@ -32,24 +34,24 @@ impl PtyMaster {
         Ok((terminal, theirs.into()))
     }
 
-    /// Gives it another size, in characters; the program is told.
+    /// Sets the terminal's size in characters and notifies the command.
     ///
     /// # Errors
-    /// The kernel's.
+    /// Fails if the kernel rejects the request.
     pub fn resize(&self, rows: u16, columns: u16) -> io::Result<()> {
         sys::set_size(self.0.as_fd(), rows, columns)
     }
 
-    /// The same side once more.
+    /// Duplicates the master's descriptor.
     ///
     /// # Errors
-    /// No descriptor is left.
+    /// Fails if no file descriptor is available.
     pub fn try_clone(&self) -> io::Result<Self> {
         self.0.try_clone().map(Self)
     }
 }
 
-/// What it is read and written by.
+/// Returns the descriptor for reading and writing.
 impl From<PtyMaster> for OwnedFd {
     fn from(terminal: PtyMaster) -> Self {
         terminal.0

@@ -1,8 +1,9 @@
-//! The zygote: a small process with one thread that forks keepers on request, and these run shims.
+//! The zygote: a small single-threaded process that forks keepers on request, which in turn run
+//! shims.
 //!
-//! Forking it costs half of starting the binary anew, and spares the agent, which has many
-//! threads, from forking at all. It holds nothing but a socket; when its agent goes, it goes. Its
-//! keepers don't notice while they have a worker.
+//! Forking it costs half as much as executing the binary again, and the multi-threaded agent never
+//! has to fork. The zygote holds only a socket and exits with its agent. That does not affect
+//! keepers while they have a worker.
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -14,14 +15,14 @@ use nix::sys::signal::Signal;
 use crate::shim::{self, LaunchRequest};
 use crate::sys::{self, SingleThreaded, exit_now};
 
-/// The hidden first argument that makes the binary a zygote.
+/// The hidden first argument that selects zygote mode.
 pub(crate) const ZYGOTE: &str = "__zygote";
-/// The longest path of a worker's folder.
+/// Maximum length of the path of a worker's directory.
 pub(crate) const PATH_MAX: usize = 4096;
-/// And of a request.
+/// Maximum length of a launch request.
 pub(crate) const PACKET_MAX: usize = PATH_MAX + 16;
 
-/// Becomes a zygote when the command line says so; returns otherwise.
+/// Runs the zygote and exits if the command line selects it. Otherwise returns.
 pub(crate) fn dispatch() {
     if std::env::args_os().nth(1).as_deref() == Some(OsStr::new(ZYGOTE)) {
         match SingleThreaded::check() {
@@ -35,8 +36,9 @@ pub(crate) fn dispatch() {
 fn serve(proof: SingleThreaded) -> io::Result<()> {
     let _ = nix::unistd::setsid();
     let _ = nix::sys::prctl::set_name(c"runyard-zygote");
-    // Nobody of the same user may trace this process or read its memory (A29), nor its keepers' and shims', which
-    // have this from it: secrets come to them by descriptors that could be read as well.
+    // Prevent other processes of the same user from tracing this one or reading its memory (A29).
+    // Keepers and shims inherit this, which also protects the descriptors through which they
+    // receive secrets.
     nix::sys::prctl::set_dumpable(false)?;
     sys::ignore_signals();
     let socket = take_socket()?;
@@ -48,7 +50,7 @@ fn serve(proof: SingleThreaded) -> io::Result<()> {
             Err(e) if e.kind() == io::ErrorKind::Interrupted => continue,
             Err(e) => return Err(e),
         };
-        // The first is the keeper's own line to the agent.
+        // The first descriptor is the new keeper's socket to the agent.
         let mut fds = fds.into_iter();
         let Some(line) = fds.next() else { continue };
         match sys::fork(proof) {
@@ -69,15 +71,16 @@ fn serve(proof: SingleThreaded) -> io::Result<()> {
     }
 }
 
-/// The socket from descriptor 0, which becomes `/dev/null`: the standard input of all stages.
+/// Takes the socket from descriptor 0 and replaces it with `/dev/null`, which becomes the stdin of
+/// all stages.
 fn take_socket() -> io::Result<OwnedFd> {
     let socket = io::stdin().as_fd().try_clone_to_owned()?;
     nix::unistd::dup2_stdin(File::open("/dev/null")?)?;
     Ok(socket)
 }
 
-/// Has done once what each shim would else do again: asking the processor what it can is a trap
-/// into the hypervisor on a virtual machine, some twenty microseconds each.
+/// Initializes values that every shim would otherwise compute again. On a virtual machine, each CPU
+/// feature query traps into the hypervisor and takes about 20 microseconds.
 fn warm_up() {
     let _ = crc32c::crc32c(b"runyard");
     let _ = crate::clock::boot_id();

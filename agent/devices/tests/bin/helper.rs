@@ -1,4 +1,4 @@
-//! What the tests start: the process that calls the driver, and a program that works on a GPU.
+//! Test binary that acts as the driver helper process or as a GPU load generator.
 
 mod load;
 

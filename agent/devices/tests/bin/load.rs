@@ -1,4 +1,5 @@
-//! A program that keeps a GPU busy, always with the same: what is told of the GPU meanwhile can be compared.
+//! A load generator that keeps a GPU busy with constant work, so that telemetry readings can be
+//! compared.
 
 #[path = "../../src/cuda.rs"]
 mod cuda;
@@ -9,15 +10,15 @@ use std::path::Path;
 
 use cuda::Cuda;
 
-/// The first argument by which the process knows what it is.
+/// The first command-line argument, which selects load generator mode.
 pub(crate) const VERB: &str = "load";
-/// What it has of the GPU's memory, beside what CUDA takes.
+/// GPU memory to allocate, in addition to CUDA's own overhead.
 const MEMORY_BYTES: usize = 2 << 30;
-/// What goes there and back each time.
+/// Bytes copied to the device and back in each iteration.
 const COPIED_BYTES: usize = 1 << 20;
 const ROUNDS: u32 = 256;
 
-/// Works on the first GPU that the environment shows until stdin ends, and says so by a line once it does.
+/// Loads the first visible GPU until stdin is closed. Prints one line once the load is running.
 pub(crate) fn run(library: Option<&Path>) -> Result<(), Box<dyn Error>> {
     std::thread::spawn(|| {
         let _ = std::io::copy(&mut std::io::stdin().lock(), &mut std::io::sink());

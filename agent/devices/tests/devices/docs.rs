@@ -1,4 +1,4 @@
-//! The page on health has the rules as they are.
+//! Checks that the health reference page matches the rule table.
 
 use runyard_devices::health::{ClearCondition, HealthAction, RULES, RuleSource, WorkloadImpact};
 

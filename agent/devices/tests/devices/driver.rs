@@ -1,4 +1,4 @@
-//! Devices by way of the process that calls the driver, and of a driver that does what the tests script.
+//! Tests device monitoring through the helper process, against a scripted fake driver.
 
 use std::io::Write as _;
 use std::os::unix::fs::PermissionsExt as _;
@@ -16,7 +16,7 @@ use tempfile::TempDir;
 
 const SOON: Duration = Duration::from_secs(60);
 
-/// A host whose driver plays scenes.
+/// A test host whose fake driver follows a `DriverScenario`.
 struct Host {
     dir: TempDir,
 }
@@ -25,7 +25,7 @@ impl Host {
     fn new(scene: &DriverScenario) -> Self {
         let host = Self { dir: tempfile::tempdir().expect("a folder") };
         host.play(scene);
-        // Tests of one process have different scenes.
+        // Use a wrapper script, because tests in the same process need different scenarios.
         let helper = env!("CARGO_BIN_EXE_runyard-devices-test");
         let scene = host.scene();
         let text =
@@ -48,12 +48,13 @@ impl Host {
         scene.write(&self.scene());
     }
 
-    /// Where the kernel logs. Until the first line there is no log that could be read.
+    /// Returns the path of the fake kernel log. The file does not exist until the first line is
+    /// logged.
     fn kernel_log(&self) -> PathBuf {
         self.dir.path().join("kmsg")
     }
 
-    /// The kernel logs an error of a device, whether somebody listens or not.
+    /// Appends an XID error to the fake kernel log, whether or not an agent is running.
     fn log(&self, line: u64, gpu: &FakeGpu, xid: u64) {
         let path = self.kernel_log();
         let mut log =
@@ -81,7 +82,7 @@ impl Host {
     }
 }
 
-/// Waits until the devices are as they should be.
+/// Waits until the inventory satisfies `is_so`, and returns it.
 #[track_caller]
 fn until(
     devices: &DeviceManager,
@@ -265,7 +266,8 @@ fn f37_an_xid_is_told_at_once_outlasts_the_agent_and_is_over_with_a_reset() {
     assert_eq!(host.open().inventory()[0].health, HealthStatus::Ok);
 }
 
-/// A fault; how it is scripted; what becomes of the device and of the work that has it.
+/// A test case: the fault's name, how to script it, and the expected outcome for the device and its
+/// workload.
 type Fault = (&'static str, fn(&mut DriverScenario), (&'static str, WorkloadImpact));
 
 #[test]
@@ -277,7 +279,8 @@ fn f37_each_fault_that_can_be_scripted_has_its_outcome() {
     fn rows(scene: &mut DriverScenario, rows: RemappedRows) {
         scene.gpus[0].remapped = Some(rows);
     }
-    // As the faults have it that a host is to withstand, not as the rules have it.
+    // The expected outcomes come from the faults that a host must tolerate, not from the rule
+    // table.
     const FAULTS: &[Fault] = &[
         (
             "a program's error",
@@ -313,7 +316,7 @@ fn f37_each_fault_that_can_be_scripted_has_its_outcome() {
             ("its node is drained", WorkloadImpact::Stopped),
         ),
         ("its own processor", |scene| xid(scene, 119), ("withheld", WorkloadImpact::Stopped)),
-        // The driver says by XID 92 when they are too many.
+        // The driver raises XID 92 when there are too many corrected errors.
         (
             "corrected errors grow",
             |scene| scene.gpus[0].ecc_errors = Some([5_000, 0]),
@@ -339,7 +342,8 @@ fn f37_each_fault_that_can_be_scripted_has_its_outcome() {
             |scene| rows(scene, RemappedRows { failed: true, ..RemappedRows::default() }),
             ("its node is drained", WorkloadImpact::Excused),
         ),
-        // By NVML's bits: too hot; at its power limit, as each that works hard.
+        // NVML throttle bits: 0x40 is overheating, and 0x4 is the power cap, which any busy GPU
+        // reaches.
         (
             "throttled by heat",
             |scene| scene.gpus[0].slowed = Some(0x40),
@@ -417,7 +421,7 @@ fn f37_errors_that_came_while_no_agent_listened_are_found_in_the_kernels_log() {
     let mut scene = DriverScenario::of([FakeGpu::new(0), FakeGpu::new(1), FakeGpu::new(2)]);
     let host = Host::new(&scene);
     let [first, second, third] = [0, 1, 2].map(FakeGpu::new);
-    // Nobody knows what was done about what came before the first agent.
+    // Errors from before the first agent are ignored, because they may have been dealt with.
     host.log(40, &first, 79);
     let devices = host.open();
     let ill = |devices: &DeviceManager| -> Vec<u32> {
@@ -428,14 +432,14 @@ fn f37_errors_that_came_while_no_agent_listened_are_found_in_the_kernels_log() {
     drop(devices);
     host.log(41, &first, 48);
     host.log(42, &second, 119);
-    // It was reset meanwhile.
+    // The second device was reset in the meantime.
     scene.gpus[1].millijoules = Some(17);
     host.play(&scene);
     let devices = host.open();
     until(&devices, "the one that was not reset", |_| ill(&devices) == [0]);
     assert!(devices.drains().expect("it drains").contains("XID 48"));
 
-    // Of errors that come together the driver may tell one alone.
+    // The driver may report only one of several simultaneous errors.
     host.log(43, &third, 95);
     until(&devices, "what the driver did not tell", |_| ill(&devices) == [0, 2]);
     let past = devices.past_errors().expect("a log");
@@ -464,7 +468,7 @@ fn a_device_that_somebody_else_uses_is_busy_and_not_ill() {
     assert!(busy(&all[1]).contains("by nobody whom the driver names"), "{all:?}");
     let (left, _) = devices.left_on(&used.uuid).expect("somebody is on it");
     assert_eq!(left[0].memory_used, Some(ByteSize(9 << 30)));
-    // One of ours is no reason.
+    // A device held by one of our workers is not reported as busy.
     devices.set_holder(&used.uuid, Some(worker()));
     assert_eq!(devices.inventory()[0].health, HealthStatus::Ok);
     host.play(&DriverScenario::of([FakeGpu::new(0), FakeGpu::new(1)]));
@@ -493,7 +497,7 @@ fn of_a_device_in_mig_mode_its_instances_are_offered() {
     assert_eq!(all[1].memory, Some(ByteSize(40 << 30)));
     assert_eq!(all[1].slice_of.as_ref(), Some(&all[0].uuid));
     assert_eq!(devices.samples()[1].utilization_ratio, None);
-    // What its hardware shows is theirs.
+    // A fault of the physical device applies to all its MIG instances.
     scene.xids.push(XidEvent { uuid: all[0].uuid.clone(), number: 119 });
     host.play(&scene);
     until(&devices, "XID 119", |all| all[..3].iter().all(|info| faulty(info).is_some()));
@@ -528,11 +532,11 @@ fn a_device_that_computes_wrongly_hangs_or_fails_is_withheld_until_a_check_or_a_
     let mut scene = DriverScenario::of([
         gpu(0, ComputeBehavior::Rightly),
         gpu(1, ComputeBehavior::Wrongly),
-        // Memory that can't be corrected.
+        // Uncorrectable ECC error.
         gpu(2, ComputeBehavior::Fails(214)),
         gpu(3, ComputeBehavior::CopiesSlowly),
         gpu(4, ComputeBehavior::NoCuda),
-        // Somebody else has it.
+        // The device is in use by another process.
         gpu(5, ComputeBehavior::Fails(46)),
     ]);
     let host = Host::new(&scene);
@@ -557,7 +561,7 @@ fn a_device_that_computes_wrongly_hangs_or_fails_is_withheld_until_a_check_or_a_
     let awaits: Vec<_> = uuids.iter().map(|uuid| devices.awaits_check(uuid)).collect();
     assert_eq!(awaits, [false, false, true, false, false, false]);
 
-    // Who fails once may be well again. Who has computed wrongly is not believed before a reset.
+    // A passing test clears an earlier failure, but wrong results are cleared only by a reset.
     scene.gpus.iter_mut().for_each(|gpu| gpu.compute = ComputeBehavior::Rightly);
     host.play(&scene);
     uuids.iter().for_each(|uuid| devices.check(uuid));
@@ -589,7 +593,7 @@ fn a_check_gives_way_to_a_worker_and_one_that_hangs_is_a_sign() {
         (devices.inventory()[0].health.clone(), devices.checks().len()),
         (HealthStatus::Ok, 0)
     );
-    // The same while the worker has it, as at its end.
+    // Run the test while the worker holds the device, as happens when a worker finishes.
     devices.check(&uuid);
     let all = devices.inventory();
     assert!(faulty(&all[0]).is_some_and(|why| why.contains("did not end")), "{all:?}");

@@ -1,4 +1,5 @@
-//! The same on the GPUs of this host, where it has some: what the driver really answers, and what a program really computes.
+//! Tests against the host's real GPUs, if it has any, to verify actual driver responses and
+//! computation.
 
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;
@@ -10,12 +11,14 @@ use runyard_devices::{DeviceInfo, DeviceManager, DevicesConfig, HealthStatus};
 use runyard_testkit::{AllowedSkip, skip_allowed};
 
 const HELPER: &str = env!("CARGO_BIN_EXE_runyard-devices-test");
-/// Pairs of readings, of which the means are compared: each power is that of another second.
+/// Number of reading pairs whose means are compared. Single power readings differ because they are
+/// taken at different times.
 const READINGS: usize = 20;
-/// By so much two readings of the same may differ, as a part of it.
+/// Allowed relative difference between two readings of the same value.
 const APART: f64 = 0.02;
 
-/// The devices of this host, for one test at a time; `None`, and told, where it has none.
+/// Opens the host's devices for one test at a time. If there are none, reports the skip and returns
+/// `None`.
 fn devices() -> Option<(DeviceManager, MutexGuard<'static, ()>)> {
     static ONE: Mutex<()> = Mutex::new(());
     if !Path::new("/dev/nvidiactl").exists() {
@@ -33,7 +36,7 @@ fn is_free(info: &DeviceInfo) -> bool {
     matches!(info.health, HealthStatus::Ok | HealthStatus::Warned(_))
 }
 
-/// What NVIDIA's own tool tells, a row for each thing; of one GPU, or of all.
+/// Runs an `nvidia-smi` query for one GPU or all of them, and returns the CSV rows.
 fn tool(query: &str, uuid: Option<&str>) -> Vec<Vec<String>> {
     let mut tool = Command::new("nvidia-smi");
     tool.args([query, "--format=csv,noheader,nounits"]);
@@ -76,11 +79,11 @@ fn a_gpu_computes_and_copies_right() {
     }
 }
 
-/// A program that keeps a GPU busy; it ends with this.
+/// A process that keeps a GPU busy. It is killed on drop.
 struct Load(Child);
 
 impl Load {
-    /// Starts it, and waits until it computes.
+    /// Starts the load generator and waits until it is computing.
     fn on(uuid: &str) -> Self {
         let mut command = Command::new(HELPER);
         command.arg("load").args(std::env::var_os("RUNYARD_CUDA_LIB"));
@@ -107,7 +110,8 @@ impl Drop for Load {
     }
 }
 
-/// What is compared: used memory in MiB, power in watts, temperature in degrees. Devices need not tell all.
+/// The compared values: used memory in MiB, power in watts and temperature in degrees Celsius. A
+/// device may not report all of them.
 type Reading = [Option<f64>; 3];
 
 fn ours(devices: &DeviceManager, uuid: &str) -> Reading {
@@ -119,11 +123,11 @@ fn ours(devices: &DeviceManager, uuid: &str) -> Reading {
 
 fn theirs(uuid: &str) -> Reading {
     let told = tool("--query-gpu=memory.used,power.draw,temperature.gpu", Some(uuid));
-    // What it does not know it says in words.
+    // `nvidia-smi` prints text for unknown values, which parses to `None`.
     [0, 1, 2].map(|value| told[0][value].parse().ok())
 }
 
-/// The mean of one value; `None` where a reading lacks it.
+/// Returns the mean of one value, or `None` if any reading lacks it.
 fn mean(readings: &[Reading], value: usize) -> Option<f64> {
     let sum: Option<f64> = readings.iter().map(|reading| reading[value]).sum();
     sum.map(|sum| sum / readings.len() as f64)
@@ -133,7 +137,7 @@ fn is_near(one: f64, other: f64) -> bool {
     (one - other).abs() <= APART * one.max(other)
 }
 
-/// Waits until something is so, with a look each second.
+/// Polls once a second until `is_so` returns `true`.
 #[track_caller]
 fn until(what: &str, mut is_so: impl FnMut() -> bool) {
     let begun = Instant::now();
@@ -173,7 +177,7 @@ fn a_gpu_at_work_is_read_as_nvidias_own_tool_reads_it_and_is_empty_after_a_kill(
         assert!(is_same, "{name}: {ours_all:?}\n{theirs_all:?}");
     }
 
-    // In a container the driver may name none to either.
+    // Inside a container, both process lists may be empty.
     let sample = devices.samples().into_iter().find(|one| one.uuid == uuid).expect("it is read");
     let mut named: Vec<(u32, u64)> = sample
         .processes
@@ -194,7 +198,7 @@ fn a_gpu_at_work_is_read_as_nvidias_own_tool_reads_it_and_is_empty_after_a_kill(
         let [mib, ..] = ours(&devices, uuid);
         devices.left_on(uuid).is_none() && mib <= idle_mib.map(|idle| idle + 64.0)
     });
-    // It tells whole ones.
+    // `nvidia-smi` reports whole MiB.
     let [own, other] = [ours(&devices, uuid), theirs(uuid)].map(|[mib, ..]| mib.unwrap_or(0.0));
     assert!((own - other).abs() <= 1.0, "{own} MiB, by nvidia-smi {other} MiB");
 }

@@ -1,4 +1,4 @@
-//! Shares, watches and rollbacks, without the network.
+//! Tests traffic shares, error monitors and rollbacks without the network.
 
 use super::*;
 use crate::exchange::RequestAttempt;
@@ -37,10 +37,11 @@ fn route(canary: u32) -> Route {
     }
 }
 
-/// Sends requests through everything but the network; answers after how many the canary was
-/// rolled back.
+/// Runs up to `n` requests through everything but the network. Returns the index of the request
+/// that triggered a rollback, if any.
 fn serve(deployment: &Arc<Deployment>, n: u64, fails: impl Fn(u32, u64) -> bool) -> Option<u64> {
-    // Drawn apart from the revisions, and anew for each deployment.
+    // Independent of the generator that picks revisions, and seeded differently for each
+    // deployment.
     let chance = AtomicRng::new(deployment.shared.draws.next());
     (0..n).find(|_| {
         let choice = deployment.choice();
@@ -76,14 +77,14 @@ fn shares_over_twenty_thousand_requests_lie_in_the_band_of_chance() {
 #[test]
 fn equal_revisions_are_not_rolled_back() {
     let folder = tempfile::tempdir().expect("a folder");
-    // Both fail one request in twenty.
+    // Both revisions fail one request in twenty.
     let rolled_back = (0..40)
         .filter(|&seed| {
             let deployment = ready(seed, folder.path(), 200);
             serve(&deployment, 5_000, |_, chance| chance % 20 == 0).is_some()
         })
         .count();
-    // At alpha 0.01 more than three of forty come once in 1,200 choices of seeds.
+    // At alpha 0.01, more than three false alarms in forty occur for one in 1,200 choices of seeds.
     assert!(rolled_back <= 3, "{rolled_back} of 40");
 }
 
@@ -98,11 +99,12 @@ fn a_worse_canary_is_rolled_back_soon() {
         })
         .collect();
     needed.sort_unstable();
-    // 5 % against 0.5 % at 10 %: a median of five seconds at 200 requests a second.
+    // With 5% errors against 0.5% and 10% of the traffic, the median is at most five seconds at 200
+    // requests per second.
     assert!(needed[20] <= 1_000, "median {}", needed[20]);
 }
 
-/// Counts what is said as a warning.
+/// A subscriber that counts logged warnings.
 #[derive(Clone, Default)]
 struct WarningCounter(Arc<std::sync::atomic::AtomicU64>);
 
@@ -138,7 +140,7 @@ fn a_crossing_that_nothing_can_be_done_about_is_said_once() {
         assert_eq!(serve(&deployment, 500, |_, _| true), None);
     });
     assert_eq!(warnings.0.load(Ordering::Relaxed), 1);
-    // With a revision to go back to it goes back all the same.
+    // Once a rollback target exists, the rollback still happens.
     let mut warm = route(1_000);
     warm.serving = 1;
     for (_, replica) in deployment.update(Some(&warm)) {

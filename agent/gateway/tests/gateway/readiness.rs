@@ -1,4 +1,5 @@
-//! No user's request before a revision is ready; one that never is.
+//! Tests that no client request reaches a revision before it is ready, including a revision that
+//! never becomes ready.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -35,10 +36,10 @@ async fn a_revision_that_never_gets_ready_gets_no_request_and_is_reported_failed
     assert!(!report.ready && report.requests == 0, "{report:?}");
     let problem =
         report.detail.strip_prefix("not ready within 400ms: digits@2/replica[0]: GET /health");
-    // On a busy machine that time may end in the middle of the last look.
+    // On a busy machine the deadline may expire during the last probe.
     let is_told = |text: &str| text == " answered 503" || text.starts_with(": no answer in ");
     assert!(problem.is_some_and(is_told), "{}", report.detail);
-    // It stays failed, whatever it says later.
+    // The revision stays failed, whatever it responds later.
     assert_eq!(env.get("/digits/").await.body, "old");
 }
 
@@ -50,7 +51,7 @@ async fn a_revision_that_is_not_there_yet_leaves_the_old_one_serving() {
         .set_routes(vec![route(1, vec![revision(1, 0, &[old.address]), revision(2, 1_000, &[])])]);
     env.until_ready(1).await;
     assert_eq!(env.get("/digits/").await.body, "old");
-    // Placed, but nothing listens yet.
+    // The replica is placed but not listening yet.
     let (_kept, address) = dead_address();
     let revisions = vec![revision(1, 0, &[old.address]), revision(2, 1_000, &[address])];
     env.gateway.set_routes(vec![route(1, revisions)]);
@@ -93,7 +94,7 @@ async fn warm_up_requests_come_first_and_must_be_answered_as_expected() {
                     (kind.as_ref().map(|k| k.as_bytes()), &body[..]),
                     (Some(&b"application/json"[..]), &b"{\"x\":[1]}"[..])
                 );
-                // The first try of the warm-up fails, and is made again from the start.
+                // The first warm-up attempt fails, and the warm-up restarts from the beginning.
                 with_status(if number == 1 { 500 } else { 200 }, "")
             }
             (2 | 4, "/odd") => with_status(404, ""),

@@ -1,4 +1,4 @@
-//! The watch, the way back, and what the user sees of it.
+//! Tests error monitoring and automatic rollback, and what clients see of them.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use runyard_transport::task;
 use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpListener;
 
-/// 500 to every fifth request.
+/// Starts a backend that returns 500 for every fifth request.
 async fn faulty() -> Backend {
     Backend::start(|n, _| async move {
         if n % 5 == 0 { with_status(500, "broken") } else { with_status(200, "new") }
@@ -43,14 +43,15 @@ async fn a_faulty_canary_is_rolled_back_and_stays_so_after_a_restart() {
     assert!(report.e_value >= 100.0 || report.reason.contains("evidence"), "{report:?}");
     let told = "4 of 4 errors came from revision 2 at 20.0 %";
     assert!(report.reason.starts_with(told), "{}", report.reason);
-    // The pointer is swapped: not one more request gets there.
+    // After the rollback, not a single further request reaches the canary.
     let at_rollback = new.count();
     for _ in 0..50 {
         assert_eq!(env.get("/digits/").await.body, "old");
     }
     assert_eq!(new.count(), at_rollback);
 
-    // A new process on the same folder, and a leader that still says 20 %, or that it serves.
+    // Restart the gateway on the same directory, with a stale leader that still routes traffic to
+    // the canary or names it as serving.
     let Env { gateway, folder, .. } = env;
     gateway.shutdown(crate::common::SOON).await;
     let env = Env::start_in(folder).await;
@@ -68,7 +69,7 @@ async fn a_faulty_canary_is_rolled_back_and_stays_so_after_a_restart() {
     let report = env.report(2);
     assert!(report.rolled_back && report.affected == 4, "{report:?}");
 
-    // The next revision is judged for itself.
+    // The next revision is judged independently.
     let next = Backend::saying("next").await;
     let revisions = vec![
         revision(1, 0, &[old.address]),
@@ -105,7 +106,7 @@ async fn once_promoted_a_revision_is_watched_alone_for_as_long_as_the_old_one_is
     let (old, new) = (
         Backend::saying("old").await,
         Backend::start(|n, _| async move {
-            // Bad from its hundredth request on: long after it got everything.
+            // Fails from its hundredth request on, long after it has received all the traffic.
             if n >= 100 { with_status(500, "broken") } else { with_status(200, "new") }
         })
         .await,
@@ -117,7 +118,7 @@ async fn once_promoted_a_revision_is_watched_alone_for_as_long_as_the_old_one_is
     for _ in 0..50 {
         assert_eq!(env.get("/digits/").await.status, 200);
     }
-    // The leader promotes it; the old one stays warm, and is what to go back to.
+    // The leader promotes the canary. The old revision stays warm as the rollback target.
     env.gateway.set_routes(vec![canary(old.address, new.address, 1_000)]);
     let mut sent = 0;
     while !env.report(2).rolled_back {
@@ -129,7 +130,8 @@ async fn once_promoted_a_revision_is_watched_alone_for_as_long_as_the_old_one_is
     let report = env.report(2);
     assert!(report.reason.contains("while revision 2 served alone"), "{}", report.reason);
     assert!(report.affected <= 30, "{report:?}");
-    // The leader has not heard of it, or is away: what it says is behind the latch.
+    // The leader has not seen the rollback or is unreachable, so the latch overrides its stale
+    // route.
     let mut behind = canary(old.address, new.address, 1_000);
     behind.serving = 2;
     env.gateway.set_routes(vec![behind]);
@@ -138,8 +140,8 @@ async fn once_promoted_a_revision_is_watched_alone_for_as_long_as_the_old_one_is
     }
 }
 
-/// The leader had stopped the old one while this gateway was cut off: it starts it anew, and until then the new one
-/// is all that there is.
+/// The leader stopped the old revision while this gateway was partitioned. Until the leader
+/// restarts it, only the new revision is available.
 #[tokio::test]
 async fn a_bad_revision_is_better_than_none_once_the_one_before_is_gone() {
     let (old, new) = (Backend::saying("old").await, faulty().await);
@@ -177,7 +179,8 @@ async fn when_the_old_one_is_no_longer_warm_the_watch_still_counts_but_takes_not
 
 #[tokio::test]
 async fn a_rate_that_was_the_old_ones_as_well_is_no_reason_to_go_back() {
-    // One in ten of each; the coordinator has not counted the old one's yet, the gateway has.
+    // Both revisions fail one request in ten. The gateway has counted the old revision's errors,
+    // but the coordinator has not yet.
     let tenth = |says: &'static str| {
         Backend::start(move |n, _| async move {
             if n % 10 == 0 { with_status(500, "broken") } else { with_status(200, says) }
@@ -228,12 +231,12 @@ async fn a_revision_that_cannot_be_reached_is_replaced_by_the_warm_one_until_it_
         assert_eq!(env.get("/digits/").await.body, "old");
     }
     assert!(!env.report(2).rolled_back, "one restart is no error rate: {:?}", env.report(2));
-    // Placed again elsewhere.
+    // The replica is placed again elsewhere.
     let again = Backend::saying("again").await;
     env.gateway.set_routes(vec![canary(old.address, again.address, 1_000)]);
     env.until_ready(2).await;
     assert_eq!(env.get("/digits/").await.body, "again");
-    // Where the old one is gone meanwhile, one that is in doubt is better than none.
+    // With the old revision gone too, a replica whose connection failed is better than none.
     old.kill();
     again.kill();
     let answer = env.get("/digits/").await;
@@ -281,7 +284,7 @@ async fn errors_are_5xx_and_the_header_but_not_429() {
 
 #[tokio::test]
 async fn what_a_dying_canary_leaves_unanswered_the_old_revision_answers() {
-    // It takes a request and breaks the connection before a byte of an answer.
+    // This backend accepts a request and closes the connection without responding.
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("an address");
     let broken = Arc::new(AtomicU64::new(0));
@@ -338,8 +341,8 @@ async fn a_post_is_repeated_only_if_it_was_never_sent_or_has_a_key() {
     assert_eq!(env.send(request.body(Full::from("{}")).expect("a request")).await.body, "old");
     assert_eq!(env.get("/digits/").await.body, "old");
     new.kill();
-    // Refused connections carried nothing, so even a bare POST goes on; the idle connections that broke
-    // are found by then.
+    // A refused connection sent nothing, so even a POST without an idempotency key is retried. The
+    // sleep lets the pool notice its broken idle connections first.
     tokio::time::sleep(std::time::Duration::from_millis(50)).await;
     for _ in 0..5 {
         assert_eq!(env.post("/digits/", "{}").await.body, "old");

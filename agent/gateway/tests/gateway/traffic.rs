@@ -1,4 +1,5 @@
-//! Requests on their way: paths, headers, bodies, shares, and a swap under load.
+//! Tests request forwarding: paths, headers, bodies, traffic shares, and swapping revisions under
+//! load.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -91,7 +92,7 @@ async fn projects_may_share_a_deployments_name() {
 
 #[tokio::test]
 async fn a_stream_comes_through_as_it_is_written() {
-    // The second part is written only after the user has seen the first.
+    // The backend writes the second chunk only after the client has seen the first.
     let (seen, may_go_on) = tokio::sync::watch::channel(false);
     let backend = Backend::start(move |_, _| {
         let mut may_go_on = may_go_on.clone();
@@ -207,7 +208,7 @@ async fn the_share_that_arrives_is_the_weight() {
     let requests = futures::stream::iter(0..n).map(|_| env.get("/digits/"));
     let bad = requests.buffer_unordered(16).filter(|a| futures::future::ready(a.status != 200));
     assert_eq!(bad.count().await, 0);
-    // Four in a million runs lie outside 4.6 standard deviations.
+    // Only four runs in a million fall outside 4.6 standard deviations.
     let band = 4.6 * (f64::from(n) * 0.2 * 0.8).sqrt();
     assert!((new.count() as f64 - f64::from(n) * 0.2).abs() <= band, "{} of {n}", new.count());
     assert_eq!(old.count() + new.count(), n as u64);
@@ -215,7 +216,7 @@ async fn the_share_that_arrives_is_the_weight() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_request_fails_while_revisions_are_swapped() {
-    // The old replica takes its time, so that requests are in flight at each swap.
+    // The replicas respond slowly, so that requests are in flight at each swap.
     let slow = |says: &'static str| {
         Backend::start(move |n, _| async move {
             tokio::time::sleep(Duration::from_millis(n % 4)).await;
@@ -258,7 +259,7 @@ async fn no_request_fails_while_revisions_are_swapped() {
         env.gateway.set_routes(vec![route(number - 1, both(1_000))]);
         env.gateway.set_routes(vec![route(number, vec![revision(number, 1_000, &[new.address])])]);
         let wanted = sent.load(Ordering::Relaxed) + 20;
-        // The daemon stops a replica when it has drained, and not before.
+        // Like the daemon, stop a replica only after it has drained.
         let start = Instant::now();
         while env.gateway.reports().iter().any(|r| r.revision == number - 1 && !r.drained) {
             assert!(start.elapsed() < SOON, "revision {} does not drain", number - 1);
@@ -334,7 +335,8 @@ async fn shutdown_lets_running_requests_end() {
     env.until(1, "in flight", |report| report.in_flight == 1).await;
     let address = env.gateway.address();
     let stopping = async {
-        // It takes nobody any more: it has begun to stop, and the request is still running.
+        // Wait until connections are refused: shutdown has then begun while the request is still
+        // running.
         while TcpStream::connect(address).await.is_ok() {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
@@ -382,7 +384,7 @@ async fn a38_connections_beyond_the_limit_wait_and_are_served_later() {
     assert_eq!(answer.expect("an answer").status(), 200);
 }
 
-/// Answers what it got, when all of it is there.
+/// Starts a backend that reads the whole request body and echoes it.
 async fn echo() -> Backend {
     Backend::start(|_, request| async move {
         match request.into_body().collect().await {
@@ -401,7 +403,8 @@ async fn hurried(within: Duration) -> Env {
 #[tokio::test]
 async fn a_body_that_trickles_is_no_fault_of_the_replica() {
     let mut answer = String::new();
-    // A busy machine may hold one of the bytes up for as long as that; with more time it does not.
+    // On a busy machine a single byte may be delayed past the timeout, so retry with longer
+    // timeouts.
     for within in [400, 4_000, 12_000].map(Duration::from_millis) {
         answer = trickle(within).await;
         if !answer.starts_with("HTTP/1.1 408") {
@@ -411,7 +414,8 @@ async fn a_body_that_trickles_is_no_fault_of_the_replica() {
     assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
 }
 
-/// The answer to a body that takes longer than `within` in all, and never so long between two bytes.
+/// Sends a body that takes longer than `within` in total, but never that long between two bytes.
+/// Returns the response.
 async fn trickle(within: Duration) -> String {
     let (backend, env) = (echo().await, hurried(within).await);
     env.gateway.set_routes(vec![route(1, vec![revision(1, 1_000, &[backend.address])])]);
@@ -422,7 +426,7 @@ async fn trickle(within: Duration) -> String {
     stream.write_all(head.as_bytes()).await.expect("sent");
     for _ in 0..20 {
         tokio::time::sleep(within / 8).await;
-        // Where it was cut off, the answer says so.
+        // Ignore write errors: if the gateway closed the connection, the response says why.
         let _ = stream.write_all(b"x").await;
     }
     let mut answer = Vec::new();

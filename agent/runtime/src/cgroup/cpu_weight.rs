@@ -1,7 +1,8 @@
-//! A worker's share of the processors, where more is wanted than there is.
+//! Sets a worker's CPU weight, which determines its share under CPU contention.
 //!
-//! To enter a cgroup takes up to 17 ms after an idle moment, which is more than a short stage takes in all. So a stage begins
-//! without one that is for nothing else, and is taken into it once it has lived for a while.
+//! Entering a cgroup takes up to 17 ms after an idle period, longer than a short stage runs in
+//! total. If a cgroup is needed only for the CPU weight, the stage therefore starts outside it and
+//! is moved in after running for a while.
 
 use std::collections::BTreeSet;
 use std::fs::OpenOptions;
@@ -11,16 +12,17 @@ use std::path::Path;
 use nix::errno::Errno;
 use nix::unistd::Pid;
 
-/// What such a cgroup is called among those of a worker ([`crate::WorkerSpec::cgroups`]).
+/// The label of a cgroup used only for the CPU weight, in [`crate::WorkerSpec::cgroups`].
 pub(crate) const SHARE: &str = "share";
-/// Looks for processes that have not come yet. Only who forks all the time has some after the second.
+/// Maximum number of scans for processes that have not been moved yet. Only a stage that forks
+/// constantly needs more than two.
 const MOVE_PASSES_MAX: usize = 5;
 
-/// Has a cgroup weigh as much as its worker has asked for, in thousandths of a core. One that asked for a core weighs as much as
-/// a cgroup of which nothing was said.
+/// Sets a cgroup's CPU weight from the worker's request in millicores. One core corresponds to the
+/// default weight of a cgroup.
 pub(super) fn set_cpu_weight(cgroup: &Path, milli: u64) -> io::Result<()> {
     let write = |file: &str, weight: u64| {
-        // No create: a file that is missing is a controller that is missing.
+        // Do not create the file: if it is missing, so is the controller.
         let file = OpenOptions::new().write(true).open(cgroup.join(file));
         file?.write_all(weight.to_string().as_bytes())
     };
@@ -32,12 +34,13 @@ pub(super) fn set_cpu_weight(cgroup: &Path, milli: u64) -> io::Result<()> {
     }
 }
 
-/// Takes processes that run into a cgroup. The first error; the others come all the same.
+/// Moves running processes into a cgroup. Continues after an error, and returns the first one.
 pub(super) fn move_processes(cgroup: &Path, processes: impl Fn() -> Vec<Pid>) -> io::Result<()> {
     let mut entrance = OpenOptions::new().write(true).open(cgroup.join("cgroup.procs"))?;
     let (mut seen, mut result) = (BTreeSet::new(), Ok(()));
     for _ in 0..MOVE_PASSES_MAX {
-        // Whoever was born meanwhile is where its parent was then: a further look finds it.
+        // A process forked during a pass starts in its parent's cgroup at that time. The next pass
+        // finds it.
         let new: Vec<i32> =
             processes().iter().map(|pid| pid.as_raw()).filter(|pid| seen.insert(*pid)).collect();
         if new.is_empty() {
@@ -45,7 +48,7 @@ pub(super) fn move_processes(cgroup: &Path, processes: impl Fn() -> Vec<Pid>) ->
         }
         for pid in new {
             match entrance.write_all(pid.to_string().as_bytes()) {
-                // It has ended.
+                // The process has exited.
                 Err(error) if error.raw_os_error() == Some(Errno::ESRCH as i32) => {}
                 written => result = result.and(written),
             }

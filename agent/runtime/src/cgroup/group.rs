@@ -1,4 +1,4 @@
-//! The cgroups of one worker, as its shim (or the agent, after a lost shim) handles them.
+//! Manages the cgroups of one worker. Used by its shim, or by the agent if the shim is lost.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -11,20 +11,23 @@ use nix::unistd::Pid;
 use super::cpu_weight::{SHARE, move_processes, set_cpu_weight};
 use crate::spec::CgroupLimits;
 
-/// The directories that were made for a worker.
+/// The cgroup directories created for a worker.
 #[derive(Debug, Default)]
 pub(crate) struct WorkerCgroups {
     dirs: Vec<(String, PathBuf)>,
 }
 
 impl WorkerCgroups {
-    /// The directories as planned, whether they exist or not.
+    /// Wraps the planned directories, whether or not they exist.
     pub(crate) fn planned(dirs: &[(String, PathBuf)]) -> Self {
         Self { dirs: dirs.to_vec() }
     }
 
-    /// Makes the directories and sets the limits; [`Self::share`] makes one that is planned for nothing else. Never
-    /// fails: `words` says what was got (`memory`) and what was not (`no-memory:why`).
+    /// Creates the cgroups and sets their limits. A cgroup planned only for the CPU weight is left
+    /// to [`Self::share`].
+    ///
+    /// Never fails. Instead it appends to `words` what was applied (`memory`) and what was not
+    /// (`no-memory:why`).
     pub(crate) fn create(
         dirs: &[(String, PathBuf)],
         limits: &CgroupLimits,
@@ -42,10 +45,11 @@ impl WorkerCgroups {
             (Some(_), Err(e)) => words.push(format!("no-{name}:{}", short(&e))),
         };
         said("memory", limits.memory_bytes, group.limit_memory(limits.memory_bytes));
-        // Where no cgroup is planned for it, the stage's PID namespace is asked to hold it.
+        // If no cgroup is planned for the process limit, the stage's PID namespace is used to
+        // enforce it.
         let pids = limits.pids.filter(|_| holds_pids(dirs));
         said("pids", pids, group.limit_pids(pids));
-        // Beside controllers of v1, the tree of v2 is there to kill alone.
+        // On a hybrid host, the v2 tree is used only for killing.
         let has_share = dirs.iter().any(|(controller, _)| controller == SHARE);
         if let (Some(milli), Some((dir, true))) = (limits.cpu_milli, group.dir("cpu"))
             && !has_share
@@ -55,8 +59,8 @@ impl WorkerCgroups {
         group
     }
 
-    /// Gives the worker its share of the processors by the cgroup in `dirs` that is for nothing else, if there is one, and takes
-    /// its processes in. Never fails, as [`Self::create`].
+    /// Creates the CPU-weight-only cgroup in `dirs`, if there is one, and moves the worker's
+    /// processes into it. Like [`Self::create`], it never fails and reports through `words`.
     pub(crate) fn share(
         &mut self,
         dirs: &[(String, PathBuf)],
@@ -78,7 +82,8 @@ impl WorkerCgroups {
 
     fn make(&mut self, controller: &str, dir: &Path) -> io::Result<()> {
         match std::fs::create_dir(dir) {
-            // A name is used once; an empty leftover of a shim that was killed is as good.
+            // Each name is used only once, and an empty directory left by a killed shim is as good
+            // as a new one.
             Err(e) if e.kind() != io::ErrorKind::AlreadyExists => return Err(e),
             _ => {}
         }
@@ -94,7 +99,7 @@ impl WorkerCgroups {
     fn set(&self, controller: &str, v1: &str, v2: &str, value: &str) -> io::Result<()> {
         let (dir, is_v2) = self.dir(controller).ok_or(io::ErrorKind::Unsupported)?;
         let file = dir.join(if is_v2 { v2 } else { v1 });
-        // No create: a file that is missing is a controller that is missing.
+        // Do not create the file: if it is missing, so is the controller.
         use std::io::Write;
         OpenOptions::new().write(true).open(file)?.write_all(value.as_bytes())
     }
@@ -103,7 +108,8 @@ impl WorkerCgroups {
         let Some(bytes) = bytes else { return Ok(()) };
         let text = bytes.to_string();
         self.set("memory", "memory.limit_in_bytes", "memory.max", &text)?;
-        // Swap would only make the limit slow. Kernels without swap accounting lack the file.
+        // Disable swap, which would only turn the limit into a slowdown. Kernels without swap
+        // accounting lack this file.
         let _ = self.set("memory", "memory.memsw.limit_in_bytes", "memory.swap.max", {
             if self.dirs.iter().any(|(c, _)| c == "memory") { &text } else { "0" }
         });
@@ -115,28 +121,29 @@ impl WorkerCgroups {
         self.set("pids", "pids.max", "pids.max", &pids.to_string())
     }
 
-    /// The `cgroup.procs` files, open for writing, for the stage to enter by writing `0`.
+    /// Opens the `cgroup.procs` files for writing. The stage enters the cgroups by writing `0` to
+    /// them.
     pub(crate) fn entrances(&self) -> Vec<(String, File)> {
         let open = |p: &Path| OpenOptions::new().write(true).open(p.join("cgroup.procs"));
         let opened = self.dirs.iter().map(|(c, p)| (c.clone(), open(p)));
         opened.filter_map(|(c, f)| f.ok().map(|f| (c, f))).collect()
     }
 
-    /// How often the OOM killer struck in here.
+    /// Returns the number of OOM kills in the worker's cgroup.
     pub(crate) fn oom_kills(&self) -> u64 {
         let Some((dir, is_v2)) = self.dir("memory") else { return 0 };
         let file = if is_v2 { "memory.events" } else { "memory.oom_control" };
         keyed(&dir.join(file), "oom_kill").unwrap_or(0)
     }
 
-    /// Peak memory in bytes.
+    /// Returns peak memory usage in bytes.
     pub(crate) fn peak_memory_bytes(&self) -> Option<u64> {
         let (dir, is_v2) = self.dir("memory")?;
         let file = if is_v2 { "memory.peak" } else { "memory.max_usage_in_bytes" };
         std::fs::read_to_string(dir.join(file)).ok()?.trim().parse().ok()
     }
 
-    /// Processes that are in any of the cgroups.
+    /// Returns the PIDs in any of the cgroups.
     pub(crate) fn members(&self) -> Vec<i32> {
         let read = |p: &Path| std::fs::read_to_string(p.join("cgroup.procs")).unwrap_or_default();
         let all: Vec<String> = self.dirs.iter().map(|(_, p)| read(p)).collect();
@@ -148,7 +155,8 @@ impl WorkerCgroups {
         pids
     }
 
-    /// Kills all members: `cgroup.kill` on v2, freeze and kill on v1, else one by one.
+    /// Kills all members: with `cgroup.kill` on v2, by freezing and killing on v1, or otherwise one
+    /// by one.
     pub(crate) fn kill(&self) {
         if self.dirs.is_empty() {
             return;
@@ -169,8 +177,8 @@ impl WorkerCgroups {
                 std::thread::sleep(Duration::from_millis(1));
             }
         }
-        // The members are read from the group at this moment, and the group is ours alone: no
-        // number of a foreign process can be among them for longer than it takes to read it.
+        // The PIDs are read just now from a cgroup that only we use, so the window in which one
+        // could be reused by an unrelated process is only as long as the read.
         for pid in self.members() {
             let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
         }
@@ -179,7 +187,7 @@ impl WorkerCgroups {
         }
     }
 
-    /// Removes the directories; waits a moment for the last members to go.
+    /// Removes the cgroups, waiting briefly for the last members to exit.
     pub(crate) fn remove(&self) {
         for (_, dir) in &self.dirs {
             for _ in 0..50 {
@@ -194,7 +202,7 @@ impl WorkerCgroups {
     }
 }
 
-/// True when one of a worker's planned cgroups is to hold its limit of processes.
+/// Returns whether one of a worker's planned cgroups enforces its process limit.
 pub(crate) fn holds_pids(dirs: &[(String, PathBuf)]) -> bool {
     dirs.iter().any(|(controller, _)| controller == "pids" || controller == "v2")
 }
@@ -205,7 +213,7 @@ fn keyed(file: &Path, key: &str) -> Option<u64> {
     line.trim().parse().ok()
 }
 
-/// An error as one word.
+/// Formats an error as a single word, such as its errno name.
 pub(crate) fn short(e: &io::Error) -> String {
     match e.raw_os_error() {
         Some(n) => format!("{:?}", nix::errno::Errno::from_raw(n)),

@@ -1,4 +1,4 @@
-//! Which cgroup controllers this host offers to us, and where.
+//! Detects which cgroup controllers the agent can use on this host, and where they are mounted.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -6,49 +6,53 @@ use std::path::{Path, PathBuf};
 use super::cpu_weight::SHARE;
 use crate::spec::CgroupLimits;
 
-/// Which kind of hierarchy the host has.
+/// The kind of cgroup hierarchy on a host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum CgroupHierarchy {
-    /// None is mounted.
+    /// No cgroup file system is mounted.
     #[default]
     None,
     /// Only v1.
     V1,
-    /// v1 controllers beside a v2 tree without them.
+    /// v1 controllers alongside a v2 tree that lacks them.
     Hybrid,
     /// Only v2.
     V2,
 }
 
-/// The controllers below which we can make directories.
+/// The cgroup controllers under which the agent can create cgroups.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CgroupLayout {
     /// The kind of hierarchy.
     pub version: CgroupHierarchy,
-    /// Controller → our own directory in it. `v2` stands for the unified tree.
+    /// The agent's directory for each controller. The key `v2` stands for the unified tree.
     pub writable: BTreeMap<String, PathBuf>,
-    /// Controllers that are there but not ours to use, with the reason.
+    /// Controllers that exist but that the agent cannot use, with the reason.
     pub refused: BTreeMap<String, String>,
-    /// Where shims are to live, if not with the agent: see [`crate::Launcher::live_in`].
+    /// The cgroup for shims, if they do not share the agent's. See [`crate::Launcher::live_in`].
     pub shims: Option<PathBuf>,
 }
 
 const WANTED: [&str; 4] = ["memory", "pids", "cpu", "freezer"];
-/// Where this process goes when the cgroup that it is in becomes that of its workers.
+/// The leaf cgroup that this process moves into when its own cgroup becomes the parent of the
+/// workers' cgroups.
 const AGENT: &str = "runyard-agent";
-/// Where shims go in a cgroup that is not the agent's.
+/// The leaf cgroup for shims, when workers run outside the agent's cgroup.
 const SHIMS: &str = "runyard-shims";
 
 impl CgroupLayout {
-    /// Looks at this process's cgroups. On v2 it moves this process into a leaf of its own and
-    /// hands the controllers to its siblings, as v2 demands; before it has children, which would be left behind.
+    /// Detects this process's cgroups. On v2, it also moves this process into its own leaf and
+    /// enables the controllers for sibling cgroups, as v2 requires. Call it before spawning
+    /// children, which would be left behind.
     pub fn detect() -> Self {
         Self::look(None)
     }
 
-    /// The same, but on v2 the workers' cgroups are made in `beside`, a neighbour of this process's own.
+    /// Like `detect`, but on v2 the workers' cgroups are created under `beside`, a sibling of this
+    /// process's cgroup.
     ///
-    /// A service manager can't start an agent anew in a cgroup that hands controllers to workers that run on.
+    /// This is needed because a service manager cannot restart the agent in a cgroup that still
+    /// delegates controllers to running workers.
     pub fn detect_beside(beside: &str) -> Self {
         Self::look(Some(beside))
     }
@@ -66,7 +70,8 @@ impl CgroupLayout {
             && let Some(dir) = layout.writable.get("v2").cloned()
         {
             let handed = match &layout.shims {
-                // What keeps it for us is there.
+                // The process that keeps this cgroup alive for us is in it, and must move to the
+                // leaf first.
                 Some(leaf) => vacate(&dir, leaf).and_then(|()| hand_down(&dir)),
                 None => settle(&dir),
             };
@@ -84,7 +89,7 @@ impl CgroupLayout {
         layout
     }
 
-    /// Reads `/proc/self/cgroup` and `/proc/self/mountinfo`; makes nothing.
+    /// Parses the contents of `/proc/self/cgroup` and `/proc/self/mountinfo`. Creates nothing.
     pub fn parse(own: &str, mountinfo: &str) -> Self {
         let mounts: Vec<CgroupMount> = mountinfo.lines().filter_map(CgroupMount::parse).collect();
         let mut layout = Self::default();
@@ -96,7 +101,7 @@ impl CgroupLayout {
                 continue;
             };
             if names.is_empty() {
-                // A process that was started anew in its place is in its leaf already.
+                // A process that was re-executed in place is already in its leaf.
                 let path =
                     path.strip_suffix(AGENT).and_then(|p| p.strip_suffix('/')).unwrap_or(path);
                 v2 = mounts.iter().find(|m| m.v2).map(|m| m.below(path));
@@ -126,14 +131,15 @@ impl CgroupLayout {
             self.shims = Some(dir.join(SHIMS));
             self.writable.insert("v2".into(), dir);
         } else {
-            // Not in our own instead: then this agent could not be started again under its workers.
+            // Do not fall back to our own cgroup, or the agent could not be restarted while its
+            // workers run.
             let why =
                 format!("{} is not there; `{name}` has to run before the agent", dir.display());
             self.refused.extend(["memory", "pids", "cpu"].map(|c| (c.into(), why.clone())));
         }
     }
 
-    /// Keeps only what a directory can be made in.
+    /// Keeps only the controllers in which a directory can be created.
     fn try_writing(&mut self) {
         let name = format!("runyard-probe-{}", std::process::id());
         let refused = &mut self.refused;
@@ -148,7 +154,7 @@ impl CgroupLayout {
         });
     }
 
-    /// True when this controller's limits can be set.
+    /// Returns whether this controller's limits can be set.
     pub fn limits(&self, controller: &str) -> bool {
         match self.version {
             CgroupHierarchy::V2 => {
@@ -158,15 +164,17 @@ impl CgroupLayout {
         }
     }
 
-    /// True when a whole cgroup can be killed at once.
+    /// Returns whether a whole cgroup can be killed at once.
     pub fn can_kill(&self) -> bool {
         self.writable.contains_key("v2") || self.writable.contains_key("freezer")
     }
 
-    /// The directories a worker needs for these limits, for [`crate::WorkerSpec::cgroups`]. Only
-    /// those: making and removing them is the dearest part of a start, so one that is only for its share of
-    /// the processors is made later. `to_kill` asks for one by which stray processes can be found and killed
-    /// (where there is no PID namespace).
+    /// Plans the cgroup directories that a worker needs for `limits`, for
+    /// [`crate::WorkerSpec::cgroups`].
+    ///
+    /// The plan is minimal, because creating and removing cgroups is the most expensive part of a
+    /// start. A cgroup needed only for the CPU weight is created later. `to_kill` requests a cgroup
+    /// for finding and killing stray processes, for use when there is no PID namespace.
     pub fn plan(&self, uid: &str, limits: &CgroupLimits, to_kill: bool) -> Vec<(String, PathBuf)> {
         let leaf = super::directory_name(uid);
         let dir = |c: &str| self.writable.get(c).map(|p| (c.to_string(), p.join(&leaf)));
@@ -196,16 +204,18 @@ fn said(what: &Path) -> impl FnOnce(std::io::Error) -> String {
     move |e| format!("{}: {e}", what.display())
 }
 
-/// Takes this process into its leaf, and whoever else is there if the kernel asks for that: the shell that it was started
-/// from, or what runs beside it in a container. They stay below the same limits.
+/// Moves this process into its leaf cgroup and enables the controllers. If the kernel requires it,
+/// also moves the cgroup's other processes, such as the parent shell or other processes in the same
+/// container. They remain under the same limits.
 fn settle(dir: &Path) -> Result<(), String> {
     let leaf = dir.join(AGENT);
     enter(&leaf, &std::process::id().to_string())?;
-    // In the root of all cgroups there may be others, and have to be.
+    // Try without moving other processes first: the root cgroup may, and must, keep some.
     hand_down(dir).or_else(|_| vacate(dir, &leaf).and_then(|()| hand_down(dir)))
 }
 
-/// v2 forbids processes in a cgroup that hands controllers to children: one that is there goes into a leaf.
+/// Moves a process into `leaf`, creating it if needed. v2 forbids processes in a cgroup that
+/// enables controllers for its children.
 fn enter(leaf: &Path, pid: &str) -> Result<(), String> {
     match std::fs::create_dir(leaf) {
         Err(e) if e.kind() != std::io::ErrorKind::AlreadyExists => return Err(said(leaf)(e)),
@@ -218,7 +228,9 @@ fn enter(leaf: &Path, pid: &str) -> Result<(), String> {
 fn vacate(dir: &Path, leaf: &Path) -> Result<(), String> {
     let procs = dir.join("cgroup.procs");
     let there = std::fs::read_to_string(&procs).map_err(said(&procs))?;
-    // One that has ended since need not move.
+    // Ignore errors for processes that have exited in the meantime. `docker exec` and `podman exec`
+    // keep working after the move: runc and crun fall back to the cgroup of the container's first
+    // process.
     let moved = there.lines().map(|pid| enter(leaf, pid)).collect::<Vec<_>>();
     let left = std::fs::read_to_string(&procs).map_err(said(&procs))?;
     if left.is_empty() { Ok(()) } else { moved.into_iter().collect() }
@@ -226,7 +238,7 @@ fn vacate(dir: &Path, leaf: &Path) -> Result<(), String> {
 
 fn hand_down(dir: &Path) -> Result<(), String> {
     let control = dir.join("cgroup.subtree_control");
-    // One by one: one that is not ours does not keep the others from us.
+    // Enable the controllers one by one, so that an unavailable one does not block the others.
     let given = ["+memory", "+pids", "+cpu"].map(|c| std::fs::write(&control, c));
     given.into_iter().collect::<Result<(), _>>().map_err(said(&control))
 }
@@ -240,7 +252,7 @@ struct CgroupMount {
 }
 
 impl CgroupMount {
-    /// `36 35 98:0 /root /point opts shared:1 - type source superoptions`
+    /// Parses a mountinfo line: `36 35 98:0 /root /point opts shared:1 - type source superoptions`.
     fn parse(line: &str) -> Option<Self> {
         let (left, right) = line.split_once(" - ")?;
         let mut left = left.split(' ').skip(3);
@@ -261,8 +273,8 @@ impl CgroupMount {
         self.options.split(',').any(|o| o == controller)
     }
 
-    /// Our directory: the path in `/proc/self/cgroup` is seen from the hierarchy's root, of which
-    /// a container shows only the part below `root`.
+    /// Maps a path from `/proc/self/cgroup` to its directory. That path is relative to the
+    /// hierarchy's root, but a container mounts only the part below `root`.
     fn below(&self, path: &str) -> PathBuf {
         let inside = match self.root.as_str() {
             "/" => path,
@@ -324,7 +336,7 @@ mod tests {
         for own in ["0::/a.service\n", "0::/a.service/runyard-agent\n"] {
             assert_eq!(CgroupLayout::parse(own, mounts).writable["v2"], unit, "{own}");
         }
-        // Alone in a namespace of its own.
+        // The agent runs alone in its own cgroup namespace.
         let root = CgroupLayout::parse("0::/runyard-agent\n", mounts);
         assert_eq!(root.writable["v2"], PathBuf::from("/sys/fs/cgroup/"));
     }

@@ -1,7 +1,8 @@
-//! cgroups, v1, v2 and hybrid: limits, accounting, and a way to kill what hides.
+//! Support for cgroup v1, v2 and hybrid hosts: resource limits, accounting, and killing stray
+//! processes.
 //!
-//! The agent finds out once what can be written ([`CgroupLayout`]) and plans each worker's directories;
-//! the shim makes, fills, reads and removes them (`WorkerCgroups`).
+//! The agent detects once which controllers are writable ([`CgroupLayout`]) and plans each worker's
+//! directories. The shim creates, populates, reads and removes them (`WorkerCgroups`).
 
 mod cpu_weight;
 mod group;
@@ -10,7 +11,7 @@ mod layout;
 pub(crate) use group::{WorkerCgroups, holds_pids, short};
 pub use layout::{CgroupHierarchy, CgroupLayout};
 
-/// The directory of a worker below the agent's own cgroup.
+/// Returns the name of a worker's cgroup directory below the agent's own cgroup.
 pub(crate) fn directory_name(uid: &str) -> String {
     format!("runyard-{uid}")
 }

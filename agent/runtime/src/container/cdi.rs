@@ -1,14 +1,15 @@
-//! How engines learn what a GPU is: by a specification of the Container Device Interface that lies on the host.
+//! Detects Container Device Interface (CDI) specifications on the host, through which container
+//! engines expose GPUs.
 
 use std::path::Path;
 
-/// Under which name NVIDIA's toolkit describes GPUs, and containers ask for them.
+/// The CDI kind under which NVIDIA's toolkit describes GPUs and containers request them.
 pub const GPU_KIND: &str = "nvidia.com/gpu";
-/// Where podman and docker look for specifications unless they are told otherwise.
+/// The default directories in which podman and docker look for CDI specifications.
 pub const FOLDERS: [&str; 2] = ["/etc/cdi", "/var/run/cdi"];
 
-/// Whether a specification of GPUs lies in one of these folders. What can't be read is none: an engine could not use it either.
-/// Blocks.
+/// Returns whether any of `folders` contains a CDI specification for GPUs. Unreadable files are
+/// ignored, because an engine could not use them either. Blocks.
 pub fn describes_gpus(folders: &[impl AsRef<Path>]) -> bool {
     let files = folders.iter().flat_map(std::fs::read_dir).flatten().flatten();
     let is_read = |path: &Path| path.extension().is_some_and(|end| end == "json" || end == "yaml");
@@ -16,7 +17,8 @@ pub fn describes_gpus(folders: &[impl AsRef<Path>]) -> bool {
     specifications.flat_map(fs_err::read_to_string).any(|text| is_of_gpus(&text))
 }
 
-/// Goes by the word behind `kind`, which is the same in JSON and YAML. Whether the rest is right, only the engine knows.
+/// Checks the token after `kind`, which works for both JSON and YAML. Validating the rest is left
+/// to the engine.
 fn is_of_gpus(text: &str) -> bool {
     let lines = text.lines().filter(|line| !line.trim_start().starts_with('#'));
     let words = lines.flat_map(|line| line.split(|c: char| " \t\"':,{}".contains(c)));

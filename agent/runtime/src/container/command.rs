@@ -1,4 +1,5 @@
-//! The command line that starts a container, and the hook by which it enters its worker's cgroups.
+//! Builds the command line that starts a container, and the hook that moves the container into its
+//! worker's cgroups.
 
 use std::ffi::OsString;
 use std::io;
@@ -13,110 +14,117 @@ use super::engine::{ContainerEngine, EngineKind, LABEL};
 use crate::processes::MARK;
 use crate::spec::UnixUser;
 
-/// What root in a container may do beyond any user: what programs that install packages and give files away need, and an `sshd`,
-/// which locks itself into an empty folder. It can't mount, trace, load modules, change the network or open devices.
+/// The capabilities of root in a container. They suffice for installing packages, changing file
+/// ownership and running `sshd`, which chroots into an empty directory. They do not allow mounting,
+/// tracing, loading modules, changing the network or opening devices.
 const CAPABILITIES: [&str; 8] =
     ["CHOWN", "DAC_OVERRIDE", "FOWNER", "FSETID", "KILL", "SETGID", "SETUID", "SYS_CHROOT"];
-/// Reads the variables that its client was given ([`crate::WorkerSpec::inner`]), says that it has begun by a file, and
-/// becomes the command.
+/// The container's entry script. It reads the environment variables from the client's stdin
+/// ([`crate::WorkerSpec::inner`]), creates a file to signal that it has started, and executes the
+/// command.
 const BEGIN: &str = r#"eval "$(cat)"; : >"$0"; exec "$@" </dev/null"#;
-/// The option that names who a container's processes are.
+/// The option that sets the user of a container's processes.
 const USER: &str = "--user=";
-/// The option that names the port of a host which leads into a container.
+/// The option that publishes a container port on the host.
 const PUBLISH: &str = "--publish=";
-/// The option behind which the image comes, and what is the stage's own.
+/// The last engine option. The image and the stage's own arguments follow it.
 const ENTRYPOINT: &str = "--entrypoint=";
-/// The name under which a worker's hook is found in its folder.
+/// The file name of a worker's hook in its hook directory.
 const HOOK: &str = "cgroups.json";
 
-/// A folder or file of the host that is seen in a container, at the same path.
+/// A host directory or file that is mounted into a container at the same path.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BindMount {
-    /// Where it is, and is seen.
+    /// The path, both on the host and in the container.
     pub path: PathBuf,
-    /// It can't be written to.
+    /// Whether the mount is read-only.
     pub read_only: bool,
 }
 
-/// How a container reaches others, and is reached.
+/// The network configuration of a container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NetworkMode {
-    /// By its host's: gangs, trackers and servers find each other the same way as without containers.
+    /// Use the host's network, so that gangs, trackers and servers find each other as they do
+    /// without containers.
     Host,
-    /// By one of its own. Others reach one port.
+    /// Use a private network with one published port.
     Own {
-        /// Where its server listens.
+        /// The port on which the server listens inside the container.
         port: u16,
-        /// Where the host takes connections for it.
+        /// The host address that forwards to that port.
         at: SocketAddrV4,
     },
 }
 
-/// A port in a container, and the one of its host that leads there.
+/// A container port and the host port that forwards to it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PublishedPort {
-    /// In the container.
+    /// The port in the container.
     pub inside: u16,
-    /// On the host.
+    /// The port on the host.
     pub outside: u16,
 }
 
-/// A container for one worker.
+/// Describes the container of one worker.
 #[derive(Debug, Clone)]
 pub struct ContainerSpec<'a> {
-    /// The worker.
+    /// The worker's UID.
     pub uid: &'a str,
-    /// Its agent, which finds its containers by that.
+    /// The agent's name, used as a label by which the agent finds its containers.
     pub agent: &'a str,
-    /// The image, by its digest.
+    /// The image, pinned by digest.
     pub image: &'a ImageRef,
     /// The command and its arguments.
     pub argv: Vec<OsString>,
-    /// Its working directory.
+    /// The command's working directory.
     pub cwd: &'a Path,
-    /// The file that is made when the command begins: until then, what the client says of the end is its own.
+    /// A file that is created when the command starts. Until then, the exit status is the engine
+    /// client's and not the command's.
     pub begun: &'a Path,
-    /// What it sees of the host beside [`Self::tmp`].
+    /// Host paths to mount, in addition to [`Self::tmp`].
     pub binds: Vec<BindMount>,
-    /// The folder of the host that it sees as `/tmp` and `/var/tmp`.
+    /// The host directory to mount as `/tmp` and `/var/tmp`.
     pub tmp: &'a Path,
-    /// Its network.
+    /// The container's network mode.
     pub network: NetworkMode,
-    /// UUIDs of GPUs, as its CDI specification names them.
+    /// The UUIDs of the GPUs to expose, as named in the CDI specification.
     pub gpus: Vec<String>,
-    /// Who it is, if not root: a user of the host.
+    /// The host user to run as. Defaults to the agent's user.
     pub user: Option<&'a UnixUser>,
-    /// Bytes of memory, page cache included.
+    /// Memory limit in bytes, including page cache.
     pub memory_bytes: Option<u64>,
-    /// Thousandths of a core by which it counts where processors are short.
+    /// CPU request in millicores, which sets the container's weight under contention.
     pub cpu_milli: u64,
-    /// Processes and threads.
+    /// Limit on processes and threads.
     pub pids: u64,
-    /// Bytes of `/dev/shm`.
+    /// Size of `/dev/shm` in bytes.
     pub shm_bytes: u64,
-    /// The worker's cgroups, which it is to enter, and a folder of its own for the hook that does it.
+    /// The worker's cgroups, which the container must enter, and a dedicated directory for the hook
+    /// that moves it there.
     pub cgroups: (&'a [(String, PathBuf)], &'a Path),
 }
 
-/// Why a container can't be started as wanted.
+/// Why a container cannot be started as specified.
 #[derive(Debug, thiserror::Error)]
 pub enum ContainerError {
-    /// The engine's options can't carry it.
+    /// A path cannot be expressed in the engine's mount options.
     #[error(
         "{path:?} cannot be shown in a container: its name holds a comma, a quote or a control character"
     )]
     Path {
-        /// The path.
+        /// The rejected path.
         path: PathBuf,
     },
-    /// The file system refused.
+    /// A file system operation failed.
     #[error("cannot prepare its container")]
     Io(#[from] io::Error),
 }
 
 impl ContainerEngine {
-    /// The command that runs a worker's container and ends as it does. When it ends by itself podman's container is gone;
-    /// docker's waits until it was asked for [`Self::ran_out_of_memory`], and is to be [removed](Self::remove).
+    /// Returns the command that runs a worker's container and exits when the container does.
+    ///
+    /// After a normal exit, podman has already removed the container. Docker keeps it so that
+    /// [`Self::ran_out_of_memory`] can be queried, and it must then be [removed](Self::remove).
     pub fn command(&self, container: &ContainerSpec<'_>) -> Result<Vec<OsString>, ContainerError> {
         let mut line = ArgvBuilder(vec![self.program.clone().into()]);
         if self.kind == EngineKind::Podman {
@@ -131,13 +139,14 @@ impl ContainerEngine {
         }
         line.add(format!("--name={}", Self::container(container.uid)));
         line.add(format!("--label={LABEL}={}", container.agent));
-        // By these two the worker's processes are known, whatever became of the rest.
+        // The name and this variable identify the worker's processes, whatever happens to the rest.
         line.add(format!("--env={MARK}={}", container.uid));
         line.add("--cap-drop=all");
         for one in CAPABILITIES {
             line.add(format!("--cap-add={one}"));
         }
-        // A workspace can't be given another label for each stage; the rest of the isolation holds.
+        // Disable SELinux labels, because a workspace cannot be relabelled for each stage. The rest
+        // of the isolation still applies.
         line.add("--security-opt=no-new-privileges").add("--security-opt=label=disable");
         self.network(&mut line, container.network);
         line.add("--no-healthcheck").add(format!("{USER}{}", self.user(container.user)));
@@ -147,7 +156,8 @@ impl ContainerEngine {
         match (self.kind, &self.init) {
             (EngineKind::Podman, init) => {
                 line.add("--log-driver=passthrough").add("--http-proxy=false");
-                // Where its monitor runs matters to nobody, and a group for that takes a tenth of the start.
+                // The cgroup of conmon is irrelevant, and creating one takes a tenth of the start
+                // time.
                 line.add("--cgroups=no-conmon");
                 if let Some(init) = init {
                     line.add("--init").path("--init-path=", init);
@@ -160,7 +170,8 @@ impl ContainerEngine {
         if self.limits {
             line.add(format!("--pids-limit={}", container.pids));
             if !self.rootless {
-                // Many hosts give their users no say in it, and the engine would refuse to start.
+                // Many hosts do not delegate the CPU controller to users, so a rootless engine
+                // would refuse to start.
                 let shares = container.cpu_milli.saturating_mul(1_024) / 1_000;
                 line.add(format!("--cpu-shares={}", shares.clamp(2, 262_144)));
             }
@@ -175,7 +186,7 @@ impl ContainerEngine {
         let mounts = fs_err::read_to_string("/proc/self/mountinfo")?;
         for BindMount { path, read_only } in &container.binds {
             line.mount(path, path, *read_only)?;
-            // An engine protects the topmost file system only.
+            // The engine makes only the top-level mount read-only, so add each submount.
             for inside in mounted_below(path, &mounts).into_iter().filter(|_| *read_only) {
                 line.mount(&inside, &inside, true)?;
             }
@@ -195,17 +206,18 @@ impl ContainerEngine {
             line.add("--network=host");
             return;
         };
-        // Said, because a host's settings may have another default, with which nothing is published.
+        // Be explicit, because the host may be configured with a default mode that publishes no
+        // ports.
         line.add(match self.kind {
             EngineKind::Podman => "--network=private",
             EngineKind::Docker => "--network=bridge",
         });
-        // Ports below 1024 are nobody else's there.
+        // In a private network, binding ports below 1024 affects no other process.
         line.add(format!("{PUBLISH}{at}:{port}")).add("--cap-add=NET_BIND_SERVICE");
     }
 
-    /// Who the container's processes are: whoever is the agent's user outside, so that what they leave is the agent's, unless
-    /// another is named.
+    /// Returns the `uid:gid` of the container's processes. Unless `other` is given, it maps to the
+    /// agent's user on the host, so that the agent owns the files that they leave.
     fn user(&self, other: Option<&UnixUser>) -> String {
         let own = (nix::unistd::geteuid().as_raw(), nix::unistd::getegid().as_raw());
         let (uid, gid) = match other {
@@ -217,20 +229,23 @@ impl ContainerEngine {
     }
 }
 
-/// The user and the group of the container's processes that this command starts, as the container has them.
+/// Extracts the UID and GID of the container's processes, as seen inside the container, from an
+/// engine command line.
 pub fn user(argv: &[OsString]) -> Option<(u32, u32)> {
     let (uid, gid) = option(argv, USER)?.split_once(':')?;
     Some((uid.parse().ok()?, gid.parse().ok()?))
 }
 
-/// By which port the container is reached that this command runs; `None`: by all that it listens on, or it runs none.
+/// Extracts the published port from an engine command line. Returns `None` if the container uses
+/// the host's network, or if the command does not run a container.
 pub fn published(argv: &[OsString]) -> Option<PublishedPort> {
     let mut parts = option(argv, PUBLISH)?.rsplit(':');
     let mut port = || parts.next()?.parse().ok();
     Some(PublishedPort { inside: port()?, outside: port()? })
 }
 
-/// What a command of [`ContainerEngine::command`] says behind an option of its own, not of the stage.
+/// Returns the value of an engine option in a command built by [`ContainerEngine::command`],
+/// ignoring the stage's own arguments.
 fn option<'a>(argv: &'a [OsString], name: &str) -> Option<&'a str> {
     ContainerEngine::of_command(argv)?;
     let options = argv.iter().filter_map(|word| word.to_str());
@@ -238,7 +253,7 @@ fn option<'a>(argv: &'a [OsString], name: &str) -> Option<&'a str> {
     options.find_map(|word| word.strip_prefix(name))
 }
 
-/// A command line in the making.
+/// Builds a command line.
 struct ArgvBuilder(Vec<OsString>);
 
 impl ArgvBuilder {
@@ -272,13 +287,13 @@ impl ArgvBuilder {
     }
 }
 
-/// Where file systems are mounted below a path, by `/proc/self/mountinfo`.
+/// Returns the mount points strictly below `path`, given the contents of `/proc/self/mountinfo`.
 fn mounted_below(path: &Path, mounts: &str) -> Vec<PathBuf> {
     let points = mounts.lines().filter_map(|line| line.split(' ').nth(4)).map(unescaped);
     points.filter(|point| point != path && point.starts_with(path)).collect()
 }
 
-/// Blanks and their like are written as `\040` there.
+/// Decodes mountinfo's octal escapes, such as `\040` for a space.
 fn unescaped(text: &str) -> PathBuf {
     let mut bytes = Vec::new();
     let mut rest = text.as_bytes();
@@ -298,8 +313,12 @@ fn unescaped(text: &str) -> PathBuf {
     OsString::from_vec(bytes).into()
 }
 
-/// Writes a hook that brings the container into these cgroups before anything of the image runs, so that they hold it,
-/// count it and know why it ended. Answers the folder to name; `None`: there are no cgroups.
+/// Writes an OCI hook that moves the container into `cgroups` before any code of the image runs, so
+/// that they limit it, account for it and show why it ended. Returns the hook directory, or `None`
+/// if there are no cgroups.
+///
+/// `--cgroup-parent` would not work: cgroup v1 counts an OOM kill only in the container's own
+/// cgroup, which is removed before it can be read.
 fn write_hook((cgroups, folder): (&[(String, PathBuf)], &Path)) -> io::Result<Option<PathBuf>> {
     if cgroups.is_empty() {
         return Ok(None);
@@ -307,7 +326,8 @@ fn write_hook((cgroups, folder): (&[(String, PathBuf)], &Path)) -> io::Result<Op
     let quoted = |path: &Path| format!("'{}'", path.to_string_lossy().replace('\'', r"'\''"));
     let entrances = cgroups.iter().map(|(_, path)| quoted(&path.join("cgroup.procs")));
     let entrances = entrances.collect::<Vec<_>>().join(" ");
-    // The runtime tells the container's state as JSON. What can't be entered is told by what the cgroups count.
+    // The runtime passes the container's state as JSON on stdin. A failure to enter a cgroup is
+    // ignored here, and shows in that cgroup's counters.
     let script = format!(
         r#"s=$(cat); p=${{s#*\"pid\":}}; p=${{p# }}; p=${{p%%[!0-9]*}}; for f in {entrances}; do echo "$p" >"$f"; done 2>/dev/null; exit 0"#
     );

@@ -1,4 +1,4 @@
-//! The podman or docker of this host: what it is, and what it is asked.
+//! Detects the host's container engine, podman or docker, and runs its commands.
 
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
@@ -11,88 +11,87 @@ use std::time::{Duration, Instant};
 use super::vulnerabilities::{self, VulnerableRuntime};
 use crate::step::{self, StepError, StepOutcome};
 
-/// What only looks something up, or removes a container, answers within this; else it hangs.
+/// Timeout for engine commands that only query something or remove a container.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
-/// What removes a folder: there may be much in it, but other folders wait until it has ended.
+/// Timeout for removing a directory. It may be large, but other removals wait for this one.
 const REMOVE_TIMEOUT: Duration = Duration::from_secs(600);
-/// Stands before what is asked for by a template: warnings come on the same way.
+/// Prefix for templated output, to distinguish it from warnings on the same stream.
 pub(super) const MARK: &str = "runyard:";
-/// The name of a container begins with it.
+/// Prefix of container names.
 const NAME: &str = "runyard-";
-/// Containers of an agent bear it, with the agent's name.
+/// The label on an agent's containers. Its value is the agent's name.
 pub(super) const LABEL: &str = "runyard.agent";
-/// Where podman has the first process of containers, before it is looked for in the `PATH`.
+/// Standard locations of podman's init binary, tried before searching `PATH`.
 const INITS: [&str; 3] = [
     "/usr/libexec/podman/catatonit",
     "/usr/lib/podman/catatonit",
     "/usr/local/libexec/podman/catatonit",
 ];
 
-/// Which program it is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum EngineKind {
     Podman,
     Docker,
 }
 
-/// The programs, the preferred one first.
+/// The supported engines and their binary names, in order of preference.
 const NAMES: [(EngineKind, &str); 2] =
     [(EngineKind::Podman, "podman"), (EngineKind::Docker, "docker")];
 
-/// What runs containers on this host.
+/// A container engine installed on this host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ContainerEngine {
     pub(super) kind: EngineKind,
     pub(super) program: PathBuf,
     version: String,
-    /// Root in a container is the user who starts it, not the host's root.
+    /// Whether root in a container maps to the invoking user rather than the host's root.
     pub(super) rootless: bool,
-    /// Who makes the containers' cgroups: `cgroupfs` or `systemd`.
+    /// The engine's cgroup manager: `cgroupfs` or `systemd`.
     cgroups: String,
-    /// It can hold limits of memory and processes.
+    /// Whether the engine can enforce memory and process limits.
     pub(super) limits: bool,
-    /// What podman is to start first in a container, to hand signals on and to reap.
+    /// The init binary that podman runs as PID 1, to forward signals and reap zombies.
     pub(super) init: Option<PathBuf>,
-    /// Where it keeps images; `None` of one that was not asked what it is.
+    /// The engine's image store. `None` if the engine has not been queried.
     store: Option<PathBuf>,
-    /// The file that podman writes anew whenever an image of this host is made, named or removed.
+    /// The file that podman rewrites whenever a local image is created, tagged or removed.
     pub(super) images: Option<PathBuf>,
-    /// What starts the first process of its containers.
+    /// The OCI runtime that starts the engine's containers.
     runtime: Option<PathBuf>,
     vulnerable_runtimes: Vec<VulnerableRuntime>,
 }
 
-/// Why there is no engine.
+/// Why no container engine is available.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum EngineUnavailable {
-    /// Neither is installed.
+    /// Neither podman nor docker is installed.
     #[error("neither podman nor docker is on the agent's PATH")]
     Absent,
-    /// It is there and does not work.
+    /// An engine is installed but does not work.
     #[error("{program} does not work here: {why}")]
     Broken {
-        /// Which.
+        /// The engine's name.
         program: String,
-        /// What it said.
+        /// The engine's error message.
         why: String,
     },
 }
 
-/// Why the engine did not do what it was asked for.
+/// Why an engine command failed.
 #[derive(Debug, thiserror::Error)]
 pub enum EngineError {
-    /// It could not be run.
+    /// The command could not be run.
     #[error(transparent)]
     Step(#[from] StepError),
-    /// It refused.
+    /// The command exited with an error.
     #[error("`{command}` failed: {said}")]
     Refused {
         /// The command, shortened.
         command: String,
-        /// The end of what it printed.
+        /// The tail of its output.
         said: String,
     },
-    /// It was called off, or took too long.
+    /// The command was cancelled or timed out.
     #[error("`{command}` did not end in time")]
     Slow {
         /// The command, shortened.
@@ -101,14 +100,15 @@ pub enum EngineError {
 }
 
 impl ContainerEngine {
-    /// Looks for podman, then for docker; asks the first that is there what it is, which takes some tenths of a second.
+    /// Looks for podman, then docker, and returns the first that works. Querying an engine takes a
+    /// few tenths of a second.
     pub fn find() -> Result<Self, EngineUnavailable> {
         let mut missing = EngineUnavailable::Absent;
         for (kind, name) in NAMES {
             let Some(program) = on_path(name) else { continue };
             match Self::ask_what(kind, program) {
                 Ok(engine) => return Ok(engine.looked_through()),
-                // What is said of podman counts: where both are installed, it is the one that is meant.
+                // Keep podman's error: if both are installed, podman is the intended engine.
                 Err(why) if missing == EngineUnavailable::Absent => {
                     missing = EngineUnavailable::Broken { program: name.to_owned(), why };
                 }
@@ -118,7 +118,7 @@ impl ContainerEngine {
         Err(missing)
     }
 
-    /// The same with what is known now of the programs that start its containers. It asks them for their versions.
+    /// Refreshes the list of vulnerable runtimes by querying their current versions.
     #[must_use]
     pub fn looked_through(self) -> Self {
         Self {
@@ -127,13 +127,14 @@ impl ContainerEngine {
         }
     }
 
-    /// By what an image may get out of its container, as far as that is known.
+    /// Returns the installed runtimes with known container escape vulnerabilities.
     pub fn vulnerable_runtimes(&self) -> &[VulnerableRuntime] {
         &self.vulnerable_runtimes
     }
 
-    /// The one that a command of [`Self::command`] calls, whatever was installed since: no other knows its container. It can
-    /// enter and remove, and was not asked what it is.
+    /// Returns the engine that a command built by [`Self::command`] invokes. Only that engine knows
+    /// the container, even if another has been installed since. The engine is not queried, so it is
+    /// suitable only for exec and removal.
     pub fn of_command(argv: &[OsString]) -> Option<Self> {
         let program = PathBuf::from(argv.first()?);
         let name = program.file_name()?;
@@ -141,7 +142,7 @@ impl ContainerEngine {
         Some(Self::unasked(kind, program))
     }
 
-    /// All that are there, as [`Self::of_command`] has them.
+    /// Returns all installed engines without querying them, like [`Self::of_command`].
     pub fn all() -> Vec<Self> {
         let found = NAMES.into_iter().filter_map(|(kind, name)| Some((kind, on_path(name)?)));
         found.map(|(kind, program)| Self::unasked(kind, program)).collect()
@@ -185,12 +186,13 @@ impl ContainerEngine {
         let mut word = || words.next().unwrap_or_default().to_owned();
         let (version, cgroups, hierarchy, store, rootless) =
             (word(), word(), word(), word(), word());
-        // Of a docker whose server is away it says the rest, and no version.
+        // If the docker daemon is unreachable, the client prints the other fields but no version.
         if version.is_empty() {
             return Err(lines.last().cloned().unwrap_or_else(|| "it said nothing".to_owned()));
         }
         engine.rootless = rootless.contains("true") || rootless.contains("rootless");
-        // Only systemd's v2 tree can be shared with users; else their limits are refused, or ignored with a warning.
+        // Only systemd's v2 tree can be delegated to users. Otherwise rootless limits are rejected,
+        // or ignored with a warning.
         engine.limits = !engine.rootless || hierarchy == "v2" && cgroups == "systemd";
         (engine.version, engine.cgroups, engine.store) = (version, cgroups, Some(store.into()));
         if kind == EngineKind::Podman {
@@ -206,17 +208,18 @@ impl ContainerEngine {
         Ok(engine)
     }
 
-    /// Its name and version, as `podman 4.3.1`.
+    /// Returns the engine's name and version, such as `podman 4.3.1`.
     pub fn name(&self) -> String {
         format!("{} {}", self.word(), self.version)
     }
 
-    /// The folder in which it keeps images, as far as that is known.
+    /// Returns the directory in which the engine stores images, if known.
     pub fn store(&self) -> Option<&Path> {
         self.store.as_deref()
     }
 
-    /// Its containers may outlive a daemon that is started again. Their clients don't, and end with 125 then.
+    /// Returns whether the engine uses a daemon. Its containers may survive a daemon restart, but
+    /// their clients do not and exit with status 125.
     pub fn has_daemon(&self) -> bool {
         self.kind == EngineKind::Docker
     }
@@ -232,7 +235,8 @@ impl ContainerEngine {
         }
     }
 
-    /// What it is, for people: version, whose root it has, who makes its cgroups, and what it lacks.
+    /// Returns a human-readable description: version, rootless or not, cgroup manager, missing
+    /// features and known vulnerabilities.
     pub fn describe(&self) -> String {
         let root = if self.rootless { "rootless" } else { "as root" };
         let mut text = format!("{}, {root}, cgroups by {}", self.name(), self.cgroups);
@@ -246,7 +250,7 @@ impl ContainerEngine {
         text
     }
 
-    /// What stages in containers do without here.
+    /// Lists the features that containerized stages lack on this host.
     fn missing(&self) -> impl Iterator<Item = &'static str> {
         let init = "an init (install catatonit): a stage that does not handle TERM is killed after its grace";
         let limits = "limits of memory and processes";
@@ -254,13 +258,13 @@ impl ContainerEngine {
         [lacks_init.then_some(init), (!self.limits).then_some(limits)].into_iter().flatten()
     }
 
-    /// What the container of a worker is called.
+    /// Returns the name of a worker's container.
     pub(super) fn container(uid: &str) -> String {
         format!("{NAME}{uid}")
     }
 
-    /// Removes the container of a worker with all that runs in it, and with the volumes that its image made for it. None of that
-    /// name is no error. Blocks.
+    /// Removes a worker's container, including its processes and anonymous volumes. A missing
+    /// container is not an error. Blocks.
     pub fn remove(&self, uid: &str) -> Result<(), EngineError> {
         let name = Self::container(uid);
         let removed = match self.kind {
@@ -279,16 +283,17 @@ impl ContainerEngine {
         }
     }
 
-    /// Whether a process in the container of a worker, which has ended, was killed for want of memory. Only docker is asked: of
-    /// podman's containers the worker's own cgroup tells it. Blocks.
+    /// Returns whether a process in a worker's exited container was OOM-killed. This is needed only
+    /// for docker; with podman, the worker's own cgroup shows it. Blocks.
     pub fn ran_out_of_memory(&self, uid: &str) -> Result<bool, EngineError> {
         let format = format!("{MARK}{{{{.State.OOMKilled}}}}");
         let lines = self.ask(["inspect", "--format", &format, &Self::container(uid)])?;
         Ok(lines.iter().any(|line| line.strip_prefix(MARK) == Some("true")))
     }
 
-    /// Removes a folder that this user can't, since containers of his have given files in it to users of their own: to podman he
-    /// is the root of them all. `None`: it can do no more than he can. Blocks.
+    /// Removes a directory that the current user cannot remove because rootless containers gave
+    /// files in it to subordinate UIDs. Uses `podman unshare`, in which the user is root for all of
+    /// them. Returns `None` if that would not help: as root, or without podman. Blocks.
     pub(crate) fn remove_folder(folder: &Path) -> Option<Result<(), EngineError>> {
         if nix::unistd::geteuid().is_root() {
             return None;
@@ -299,7 +304,7 @@ impl ContainerEngine {
         Some(podman.ask_within(REMOVE_TIMEOUT, words).map(drop))
     }
 
-    /// The workers of an agent that have a container, whether it runs or not.
+    /// Returns the UIDs of an agent's workers that have a container, running or not.
     pub fn containers_of(&self, agent: &str) -> Result<Vec<String>, EngineError> {
         let filter = format!("label={LABEL}={agent}");
         let format = format!("{MARK}{{{{.Names}}}}");
@@ -308,7 +313,7 @@ impl ContainerEngine {
         Ok(names.map(str::to_owned).collect())
     }
 
-    /// Asks for something that is answered soon; its lines.
+    /// Runs a quick engine command and returns its output lines.
     pub(super) fn ask<A: AsRef<OsStr>>(
         &self,
         arguments: impl IntoIterator<Item = A>,
@@ -316,7 +321,7 @@ impl ContainerEngine {
         self.ask_within(COMMAND_TIMEOUT, arguments)
     }
 
-    /// The same, for whoever does not wait so long.
+    /// Runs an engine command with the timeout `limit` and returns its output lines.
     pub(super) fn ask_within<A: AsRef<OsStr>>(
         &self,
         limit: Duration,
@@ -336,8 +341,9 @@ impl ContainerEngine {
         ended.map(|()| lines)
     }
 
-    /// Runs it with every line of its output given to `log`, and an empty one now and then while there is none; a
-    /// `Break` from it ends the command. The inner result is the command's own.
+    /// Runs an engine command and passes each output line to `log`, or periodically an empty line
+    /// while there is no output. Returning `Break` from `log` cancels the command. The inner result
+    /// is the command's own outcome.
     pub(super) fn run<A: AsRef<OsStr>>(
         &self,
         arguments: impl IntoIterator<Item = A>,
@@ -366,7 +372,7 @@ impl ContainerEngine {
 
 #[cfg(test)]
 impl ContainerEngine {
-    /// One that was not looked for.
+    /// Returns a fake engine for tests.
     pub(super) fn of_test(kind: EngineKind) -> Self {
         Self {
             kind,
@@ -384,7 +390,7 @@ impl ContainerEngine {
     }
 }
 
-/// What a program says last says most, as a rule.
+/// Returns the last non-empty line of a command's output, which is usually the most informative.
 pub(super) fn last_line(said: &str) -> &str {
     let lines = said.lines().rev().map(str::trim);
     lines.into_iter().find(|line| !line.is_empty()).unwrap_or("it said nothing")

@@ -1,7 +1,8 @@
-//! A command beside those that run in a worker's container.
+//! Runs an additional command in a worker's container, for interactive access.
 //!
-//! An engine writes to disk what it is told of a command, and others read it from the list of processes. So the stage's
-//! variables, with its secrets, go another way: by a pipe with a name, in a folder that the container only reads.
+//! The engine writes a command's arguments and environment to disk, and other users can read them
+//! from the process list. The stage's variables, which include secrets, are therefore passed
+//! through a named pipe in a directory that is read-only in the container.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -22,47 +23,51 @@ use super::engine::ContainerEngine;
 use crate::processes::{self, MARK, VISIT};
 use crate::shim::export;
 
-/// A variable that every stage has, and nothing else in its container before it begins.
+/// A variable that identifies the stage's process: every stage has it, and no earlier process in
+/// the container does.
 const STAGE: &[u8] = b"RUNYARD_STAGE=";
-/// Takes the variables from the pipe that it is given, and becomes the command. Without them nothing is run.
+/// A script that reads the variables from the given pipe and executes the command. If they cannot
+/// be read, it runs nothing.
 const ENTER: &str = r#"eval "$(cat "$1" || echo exit 125)"; shift; exec "$@""#;
-/// An engine that has not started the command by then hangs.
+/// Timeout for the engine to start the command.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
-/// Between looks whether somebody reads.
+/// How often to check whether the pipe has a reader.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// Between asking what is left of a visit to end, and killing it.
+/// Grace period between SIGHUP and SIGKILL for the remaining processes of an exec session.
 const GRACE: Duration = Duration::from_secs(2);
 
-/// A command that enters the container of a worker.
+/// Describes a command to run in a worker's container.
 #[derive(Debug, Clone, Copy)]
 pub struct ContainerExec<'a> {
-    /// The worker.
+    /// The worker's UID.
     pub uid: &'a str,
-    /// Its agent.
+    /// The name of the worker's agent.
     pub agent: &'a str,
-    /// A folder that the container has at the same path, and can't write to: by a link in its place the stage would choose
-    /// where the agent writes.
+    /// The directory for the named pipes. It must be mounted read-only at the same path in the
+    /// container, or the stage could use a symlink to choose where the agent writes.
     pub doors: &'a Path,
-    /// Who the container's processes are, if this process is root and gives it to them.
+    /// The UID and GID of the container's processes. Set if this process is root, so that it makes
+    /// them the pipe's owner.
     pub user: Option<(u32, u32)>,
-    /// Where the command begins.
+    /// The command's working directory.
     pub cwd: &'a Path,
     /// The command and its arguments.
     pub argv: &'a [String],
-    /// What it has beyond the stage's variables, or in place of them.
+    /// Variables that extend or override the stage's environment.
     pub env: &'a BTreeMap<String, String>,
-    /// Its standard streams are a terminal.
+    /// Whether the command's standard streams are a terminal.
     pub has_terminal: bool,
 }
 
-/// Whatever was started in containers by one visit, or by all that an agent has let in. A signal to the engine's client
-/// would reach none of it.
+/// The processes started in containers by one exec session, or by all sessions of an agent. A
+/// signal to the engine's client would not reach them.
 #[derive(Debug, Clone)]
 pub struct ExecProcesses(String);
 
 impl ContainerEngine {
-    /// What starts a command in the container of a worker, with the stage's variables. Its standard streams and its exit code
-    /// are the command's. `client` is all that the engine's own program goes by.
+    /// Builds a command that runs `visit` in a worker's container, with the stage's environment. It
+    /// has the inner command's standard streams and exit code. `client` is the complete environment
+    /// of the engine's client.
     pub fn exec(
         &self,
         visit: &ContainerExec<'_>,
@@ -78,7 +83,8 @@ impl ContainerEngine {
         if visit.has_terminal {
             command.arg("--tty");
         }
-        // The container's own mark is the stage's: what is sent to the stage is not for visitors.
+        // Clear the stage's marker variable, so that signals for the stage do not reach the exec
+        // session.
         command.arg(format!("--env={MARK}=")).arg(format!("--env={VISIT}={}", visitors.0));
         command.arg("--workdir").arg(visit.cwd).arg(Self::container(visit.uid));
         command.args(["/bin/sh", "-c", ENTER, "sh"]).arg(door).args(visit.argv);
@@ -87,17 +93,19 @@ impl ContainerEngine {
 }
 
 impl ExecProcesses {
-    /// All that an agent has let in, also before it was started again.
+    /// Selects the processes of all of an agent's exec sessions, including those from before a
+    /// restart.
     pub fn of(agent: &str) -> Self {
         Self(format!("{agent}/"))
     }
 
-    /// Sends a signal to all of them. Blocks while it looks for them.
+    /// Sends a signal to all selected processes. Blocks while scanning for them.
     pub fn signal(&self, signal: Signal) {
         processes::signal_exec_processes(&self.0, signal);
     }
 
-    /// Ends them: nobody is there any more for whom they run. Blocks for their grace.
+    /// Terminates the processes after their client has disconnected: SIGHUP first, then SIGKILL.
+    /// Blocks for the grace period.
     pub fn hang_up(&self) {
         self.signal(Signal::SIGHUP);
         self.signal(Signal::SIGCONT);
@@ -106,9 +114,10 @@ impl ExecProcesses {
     }
 }
 
-/// Makes a pipe of this name, whose first reader gets the text: this user, or root.
+/// Creates a named pipe at `door` that delivers `text` to its first reader. Only its owner (`user`,
+/// if given) and root can read it.
 fn open_door(door: &Path, user: Option<(u32, u32)>, text: Vec<u8>) -> io::Result<()> {
-    // An agent of the same number may have left one.
+    // An earlier agent with the same PID may have left a pipe of this name.
     let _ = std::fs::remove_file(door);
     nix::unistd::mkfifo(door, Mode::S_IRUSR | Mode::S_IWUSR)?;
     if let Some((uid, gid)) = user {
@@ -117,7 +126,7 @@ fn open_door(door: &Path, user: Option<(u32, u32)>, text: Vec<u8>) -> io::Result
     let door = door.to_owned();
     let give = move || {
         if let Err(error) = hand_over(&door, text) {
-            // Whoever waits at the other end says it, too.
+            // The command at the other end reports the failure too.
             tracing::warn!(%error, "a command in a container did not get its variables");
         }
         let _ = std::fs::remove_file(&door);
@@ -134,7 +143,7 @@ fn hand_over(door: &Path, mut text: Vec<u8>) -> io::Result<()> {
 
 fn first_reader(door: &Path) -> io::Result<File> {
     let until = Instant::now() + START_TIMEOUT;
-    // To wait in the call itself could be for ever.
+    // A blocking open could wait forever.
     let flags = OFlag::O_NONBLOCK.bits();
     loop {
         match OpenOptions::new().write(true).custom_flags(flags).open(door) {
@@ -152,7 +161,7 @@ fn first_reader(door: &Path) -> io::Result<File> {
     }
 }
 
-/// The stage's variables and the command's own, as lines of a shell.
+/// Returns the stage's variables and the command's own as shell `export` lines.
 fn variables(visit: &ContainerExec<'_>) -> Vec<u8> {
     let mut text = Vec::new();
     let of_stage = of_stage(visit.uid);
@@ -162,7 +171,8 @@ fn variables(visit: &ContainerExec<'_>) -> Vec<u8> {
     });
     let own = visit.env.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes()));
     for (name, value) in pairs.chain(own) {
-        // A shell ends at a name that it does not take. And a visitor keeps his own mark.
+        // An invalid name would make the shell exit. The exec session also keeps its own marker
+        // variables.
         if is_name(name) && name != MARK.as_bytes() && name != VISIT.as_bytes() {
             export(&mut text, name, value);
         }
@@ -175,7 +185,8 @@ fn is_name(name: &[u8]) -> bool {
         && name.iter().all(|byte| byte.is_ascii_alphanumeric() || *byte == b'_')
 }
 
-/// The variables of the stage that runs in a worker's container: no engine knows them.
+/// Reads the environment of the stage in a worker's container from `/proc`, because the engine does
+/// not know it.
 fn of_stage(uid: &str) -> Vec<u8> {
     let pids = processes::leftover_processes(uid, &[]).into_iter().map(|one| one.pid);
     let mut read = pids.filter_map(|pid| std::fs::read(format!("/proc/{pid}/environ")).ok());
@@ -217,7 +228,7 @@ mod tests {
         let own: Vec<_> = command.get_envs().map(|(name, value)| (name.to_str(), value)).collect();
         assert_eq!(own, [(Some("PATH"), Some(std::ffi::OsStr::new("/usr/bin:/bin")))]);
 
-        // What the engine would start in the container.
+        // Run the part of the command that the engine would start in the container.
         let at = words.iter().position(|word| word == "runyard-nobody").expect("the container");
         let out = Command::new(&words[at + 1]).args(&words[at + 2..]).output().expect("it runs");
         assert_eq!(String::from_utf8_lossy(&out.stdout), "it's secret|evil|a b|", "{out:?}");
@@ -232,7 +243,7 @@ mod tests {
             command.arg("60").env(VISIT, format!("{agent}/{name}/")).spawn().expect("it runs")
         };
         let (mut one, mut other) = (visit("1-1"), visit("1-10"));
-        // Its variables are there once it has become another program.
+        // A process's environment appears in `/proc` only after it has called exec.
         let is_ready = |pid: u32| {
             let environ = std::fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
             environ.windows(agent.len()).any(|part| part == agent.as_bytes())

@@ -1,4 +1,4 @@
-//! Images: which one a name means, and getting it.
+//! Container images: resolves tags to digests, and pulls, inspects and removes images.
 
 use std::ffi::OsString;
 use std::ops::ControlFlow;
@@ -10,25 +10,27 @@ use runyard_types::{Digest, ImageRef};
 
 use super::engine::{ContainerEngine, EngineError, EngineKind, MARK, last_line};
 
-/// An image's working directory, a blank, and the words of its command: each in hexadecimal digits, for they may hold anything.
+/// An inspect template that prints an image's working directory, a space, and the words of its
+/// command. Each is hex-encoded because it may contain any byte.
 const PROGRAM: &str = r#"{{printf "%x" .Config.WorkingDir}} {{range .Config.Entrypoint}}{{printf "%x," .}}{{end}}{{range .Config.Cmd}}{{printf "%x," .}}{{end}}"#;
 
-/// An engine that says nothing of an image's size for so long hangs.
+/// Timeout for querying an image's size.
 pub const IMAGE_SIZE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What an image runs where nothing else is said.
+/// An image's default command and working directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ImageEntrypoint {
-    /// The command and its arguments; an image may have none.
+    /// The command and its arguments. Empty if the image has none.
     pub argv: Vec<OsString>,
-    /// Its working directory.
+    /// The working directory.
     pub cwd: PathBuf,
 }
 
-/// Why an image is not to be had.
+/// Why an image could not be pulled or resolved.
 #[derive(Debug, thiserror::Error)]
 pub enum ImagePullError {
-    /// The registry wants to know who asks, or says so of what it does not have.
+    /// The registry requires authentication. Some registries also respond this way for images that
+    /// do not exist.
     #[error(
         "{registry} does not give the image {image}: there is none of that name, or it is not public; for the latter \
          `{program} login {registry}` on this node, as the agent's user ({said})"
@@ -36,24 +38,24 @@ pub enum ImagePullError {
     Denied {
         /// The image.
         image: String,
-        /// Who refused.
+        /// The registry that denied access.
         registry: String,
-        /// podman or docker.
+        /// The engine: podman or docker.
         program: &'static str,
-        /// The engine's words.
+        /// The engine's error message.
         said: String,
     },
-    /// The registry has none of that name.
+    /// The registry has no such image.
     #[error("{registry} has no image {image} ({said})")]
     Unknown {
         /// The image.
         image: String,
-        /// Who was asked.
+        /// The registry that was queried.
         registry: String,
-        /// The engine's words.
+        /// The engine's error message.
         said: String,
     },
-    /// The node has no room.
+    /// The node has no free disk space for the image.
     #[error(
         "no room on this node for the image {image} ({said}); `{program} image prune --all` removes those that no \
          container uses"
@@ -61,22 +63,22 @@ pub enum ImagePullError {
     Full {
         /// The image.
         image: String,
-        /// podman or docker.
+        /// The engine: podman or docker.
         program: &'static str,
-        /// The engine's words.
+        /// The engine's error message.
         said: String,
     },
-    /// Anything else, such as a registry that can't be reached.
+    /// Any other failure, such as an unreachable registry.
     #[error("the image {image} cannot be had from {registry}: {said}")]
     Failed {
         /// The image.
         image: String,
-        /// Who was asked.
+        /// The registry that was queried.
         registry: String,
-        /// The engine's words.
+        /// The engine's error message.
         said: String,
     },
-    /// It was called off.
+    /// The pull was cancelled.
     #[error("getting the image {image} was called off")]
     Cancelled {
         /// The image.
@@ -85,19 +87,21 @@ pub enum ImagePullError {
 }
 
 impl ImagePullError {
-    /// The name is wrong, not the node or the registry.
+    /// Returns whether this is a user error (a wrong image name) rather than a problem with the
+    /// node or the registry.
     pub fn is_users(&self) -> bool {
         matches!(self, Self::Unknown { .. })
     }
 
-    /// A registry that answers has said so: it will say the same soon.
+    /// Returns whether the error is permanent rather than transient: the registry responded, and
+    /// would respond the same to a prompt retry.
     pub fn is_final(&self) -> bool {
         matches!(self, Self::Unknown { .. } | Self::Denied { .. })
     }
 }
 
 impl ContainerEngine {
-    /// Whether the image is on this node. Blocks.
+    /// Returns whether the image is present on this node. Blocks.
     pub fn has_image(&self, image: &ImageRef) -> bool {
         let image = image.to_string();
         let found = match self.kind {
@@ -107,7 +111,8 @@ impl ContainerEngine {
         found.is_ok()
     }
 
-    /// The bytes that an image takes; `None` if it is not on this node. Blocks, for [`IMAGE_SIZE_TIMEOUT`] at most.
+    /// Returns an image's size in bytes, or `None` if it is not on this node. Blocks for at most
+    /// [`IMAGE_SIZE_TIMEOUT`].
     pub fn image_bytes(&self, image: &ImageRef) -> Result<Option<u64>, ImagePullError> {
         let name = image.to_string();
         let asked = ["image", "inspect", "--format", "{{.Size}}", &name];
@@ -128,12 +133,12 @@ impl ContainerEngine {
         })
     }
 
-    /// Removes an image from this node. Who has a container of it is asked by the engine, which refuses then. Blocks.
+    /// Removes an image from this node. The engine refuses if a container still uses it. Blocks.
     pub fn remove_image(&self, image: &ImageRef) -> Result<(), EngineError> {
         self.ask(["image", "rm", &image.to_string()]).map(drop)
     }
 
-    /// What an image that is here runs by itself. Blocks.
+    /// Returns the default command of an image that is present on this node. Blocks.
     pub fn program_of(&self, image: &ImageRef) -> Result<ImageEntrypoint, ImagePullError> {
         let format = format!("{MARK}{PROGRAM}");
         let told = self.ask(["image", "inspect", "--format", &format, &image.to_string()]);
@@ -146,8 +151,10 @@ impl ContainerEngine {
         })
     }
 
-    /// Gets an image from its registry, with the credentials that the host has for it. Each line of the engine's output
-    /// is given to `log`, and an empty one now and then while there is none; a `Break` from it calls it off. Blocks.
+    /// Pulls an image from its registry, using the host's credentials. Blocks.
+    ///
+    /// Each line of the engine's output is passed to `log`, or periodically an empty line while
+    /// there is no output. Returning `Break` from `log` cancels the pull.
     pub fn pull(
         &self,
         image: &ImageRef,
@@ -163,8 +170,8 @@ impl ContainerEngine {
         }
     }
 
-    /// The digest of the image that a name means now: as its registry has it or, where that is this host itself, as it
-    /// lies here. A `Break` from `log`, which is as for [`Self::pull`], calls it off where that takes long. Blocks.
+    /// Resolves an image name to its current digest, using its registry or, for `localhost` images,
+    /// the local store. If this requires a pull, `log` can cancel it as in [`Self::pull`]. Blocks.
     pub fn digest(
         &self,
         image: &ImageRef,
@@ -176,7 +183,7 @@ impl ContainerEngine {
         let asked = match (self.kind, image.registry()) {
             (EngineKind::Podman, "localhost") => self.local_digest(image),
             (EngineKind::Podman, _) => self.remote_digest(image),
-            // It has no quick way to ask a registry.
+            // Docker has no quick way to query a registry, so pull the image.
             (EngineKind::Docker, _) => {
                 self.pull(image, log)?;
                 self.local_digest(image)
@@ -205,10 +212,11 @@ impl ContainerEngine {
         self.ask(["image", "inspect", "--format", format, &image.to_string()])
     }
 
-    /// By a list that is made for this question: to put an image on it, podman reads its manifest and nothing else.
+    /// Queries the registry through a temporary manifest list. To add an image to a list, podman
+    /// fetches only its manifest.
     fn remote_digest(&self, image: &ImageRef) -> Result<Vec<String>, EngineError> {
         let list = format!("localhost/runyard-question:{}", nix::unistd::gettid());
-        // One may be left of a question that was cut off.
+        // An interrupted query may have left a list with this name.
         let _ = self.ask(["manifest", "rm", &list]);
         let told = self
             .ask(["manifest", "create", &list, &format!("docker://{image}")])
@@ -217,7 +225,7 @@ impl ContainerEngine {
         told
     }
 
-    /// In the terms of who wants the image.
+    /// Classifies an engine error as an `ImagePullError`.
     fn why(&self, image: &ImageRef, error: &EngineError) -> ImagePullError {
         let said = match error {
             EngineError::Refused { said, .. } => last_line(said).to_owned(),
@@ -245,7 +253,7 @@ impl ContainerEngine {
     }
 }
 
-/// Reads what [`PROGRAM`] has made of an image.
+/// Parses the output of the [`PROGRAM`] template.
 fn program(line: &str) -> Option<ImageEntrypoint> {
     let word = |digits: &str| Some(OsString::from_vec(hex::decode(digits).ok()?));
     let (cwd, words) = line.split_once(' ')?;
@@ -255,8 +263,9 @@ fn program(line: &str) -> Option<ImageEntrypoint> {
     Some(ImageEntrypoint { argv, cwd: cwd.into() })
 }
 
-/// The digest that docker knows an image by, if it is of the same repository: it may have come from several, and be found by
-/// that of one in no other.
+/// Returns the digest from one of docker's `RepoDigests` entries if it belongs to the same
+/// repository as `image`. An image may have been pulled from several repositories, and one
+/// repository's digest may not resolve in another.
 fn in_repository(image: &ImageRef, known: &str) -> Option<Digest> {
     let known = ImageRef::parse(known.trim()).ok()?;
     known.digest().filter(|digest| image.at(*digest) == known)

@@ -1,4 +1,4 @@
-//! What the names of images mean that were built on this host.
+//! Caches the digests of images that were built on this host.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -10,22 +10,25 @@ use runyard_types::{Digest, ImageRef};
 use super::engine::ContainerEngine;
 use super::image::ImagePullError;
 
-/// By which a file is known that was written anew: its inode, when it was written, and its bytes.
+/// Detects that a file was rewritten: its inode, modification time (seconds and nanoseconds) and
+/// size.
 type FileStamp = (u64, i64, i64, u64);
 
-/// Remembers them as long as no image of this host changes: to ask podman takes a fifth of what a container's start does.
+/// Caches the digests of local images until any image on this host changes. Querying podman costs a
+/// fifth of a container's start time.
 #[derive(Debug, Default)]
 pub struct LocalImageCache(Mutex<(Option<FileStamp>, BTreeMap<ImageRef, Digest>)>);
 
 impl LocalImageCache {
-    /// What [`ContainerEngine::digest`] answers. Blocks.
+    /// Returns the result of [`ContainerEngine::digest`], from the cache if possible. Blocks.
     pub fn digest(
         &self,
         engine: &ContainerEngine,
         image: &ImageRef,
         log: impl FnMut(&str) -> ControlFlow<()>,
     ) -> Result<Digest, ImagePullError> {
-        // A registry may have given the name to another image since. Looked at before the question: an answer is as old as that.
+        // Cache only local images, because a registry may have moved the tag. Take the stamp before
+        // the query, so that a concurrent change invalidates the result.
         let written = if image.registry() == "localhost" { engine.images_written() } else { None };
         if written.is_none() {
             return engine.digest(image, log);
@@ -47,7 +50,8 @@ impl LocalImageCache {
 }
 
 impl ContainerEngine {
-    /// Differs whenever an image of this host was made, named or removed; `None`: nobody can tell.
+    /// Returns a stamp that changes whenever a local image is created, tagged or removed. Returns
+    /// `None` if that cannot be detected.
     fn images_written(&self) -> Option<FileStamp> {
         let file = self.images.as_ref()?.metadata().ok()?;
         Some((file.ino(), file.mtime(), file.mtime_nsec(), file.size()))

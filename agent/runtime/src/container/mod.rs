@@ -1,7 +1,8 @@
-//! Stages in containers, by the podman or docker of the host.
+//! Runs stages in containers, using the host's podman or docker.
 //!
-//! A shim runs the engine's client as its stage. The client attaches to the container, hands on the signals that it gets,
-//! and ends with the container's exit status. What it leaves when it is killed is found by the worker's name.
+//! The shim runs the engine's client as its stage process. The client attaches to the container,
+//! forwards signals and exits with the container's exit status. If the client is killed, its
+//! leftovers are found by the worker's name.
 
 pub mod cdi;
 mod command;

@@ -1,7 +1,8 @@
-//! Known ways out of a container, by the versions of the programs that start it (A30).
+//! Detects known container escape vulnerabilities from the versions of the installed runtimes
+//! (A30).
 //!
-//! A version is all that there is to go by, and distributions mend old ones without another number. So this warns, and forbids
-//! nothing.
+//! Only the version number is available, and distributions backport fixes without changing it. This
+//! module therefore only warns and never blocks a container.
 
 use std::fmt;
 use std::fs::File;
@@ -13,31 +14,32 @@ use std::time::{Duration, Instant};
 use super::engine::on_path;
 use crate::step;
 
-/// A program that says its version does so at once.
+/// Timeout for `--version`, which normally returns immediately.
 const VERSION_TIMEOUT: Duration = Duration::from_secs(5);
 
 type RuntimeVersion = [u32; 3];
 
-/// A program that takes part in the start of containers.
+/// The known vulnerabilities of one binary that takes part in starting containers.
 #[derive(Debug, PartialEq, Eq)]
 struct RuntimeAdvisories {
     name: &'static str,
     package: &'static str,
-    /// The one that was mended last comes first.
+    /// Ordered with the most recently fixed first.
     holes: &'static [Vulnerability],
 }
 
-/// What an image could get out by.
+/// A container escape vulnerability.
 #[derive(Debug, PartialEq, Eq)]
 struct Vulnerability {
     names: &'static str,
-    /// The first version without it of each line that its makers look after, the newest last.
+    /// The first fixed version of each maintained release series, newest last.
     mended: &'static [RuntimeVersion],
-    /// Who says so.
+    /// The URL of the advisory.
     source: &'static str,
 }
 
-/// All that are known. crun has none of runc's, as its makers found: <https://github.com/containers/crun/issues/1906>.
+/// All known advisories. crun is not affected by those of runc, according to its maintainers:
+/// <https://github.com/containers/crun/issues/1906>.
 static PROGRAMS: [RuntimeAdvisories; 2] = [
     RuntimeAdvisories {
         name: "runc",
@@ -71,7 +73,7 @@ static PROGRAMS: [RuntimeAdvisories; 2] = [
     },
 ];
 
-/// A program of this host with holes.
+/// An installed runtime with known vulnerabilities.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VulnerableRuntime {
     program: &'static RuntimeAdvisories,
@@ -80,7 +82,7 @@ pub struct VulnerableRuntime {
 }
 
 impl VulnerableRuntime {
-    /// What closes it.
+    /// Returns instructions for upgrading to a fixed version.
     pub fn remedy(&self) -> String {
         let (package, newest) = (self.program.package, self.holes[0]);
         let mended: Vec<String> = newest.mended.iter().map(|version| dotted(*version)).collect();
@@ -101,7 +103,8 @@ impl fmt::Display for VulnerableRuntime {
     }
 }
 
-/// What is known of the programs that start containers here, `runtime` among them. Asks for their versions, so it blocks.
+/// Returns the vulnerable binaries among `runtime` and the NVIDIA container toolkit. Blocks while
+/// querying their versions.
 pub(super) fn vulnerable_runtimes(runtime: Option<&Path>) -> Vec<VulnerableRuntime> {
     let [runc, toolkit] = &PROGRAMS;
     let runtime = runtime.filter(|path| path.ends_with(runc.name)).map(Path::to_path_buf);
@@ -110,14 +113,15 @@ pub(super) fn vulnerable_runtimes(runtime: Option<&Path>) -> Vec<VulnerableRunti
     found.into_iter().filter_map(look).collect()
 }
 
-/// By what a program says of its version, as `runc version 1.1.12-0ubuntu3`.
+/// Checks a version line, such as `runc version 1.1.12-0ubuntu3`, against the advisories of
+/// `program`.
 fn leak(program: &'static RuntimeAdvisories, said: &str) -> Option<VulnerableRuntime> {
     let word = said.split(' ').next_back()?;
     let end = word.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(word.len());
     let (number, rest) = word.split_at(end);
     let mut parts = number.split('.').map(|part| part.parse().ok());
     let version: RuntimeVersion = [parts.next()??, parts.next()??, parts.next()??];
-    // A candidate comes before its release.
+    // A release candidate precedes its release.
     let is_release = !rest.trim_start_matches(['-', '~', '.']).starts_with("rc");
     let has = |hole: &&Vulnerability| {
         let is_mended = |first: &RuntimeVersion| {
@@ -134,7 +138,8 @@ fn dotted(version: RuntimeVersion) -> String {
     version.map(|number| number.to_string()).join(".")
 }
 
-/// The first line that a program says of its version; `None` if it fails or hangs.
+/// Returns the first line that `program --version` prints, or `None` if it cannot be run or prints
+/// nothing before the timeout.
 fn first_line(program: &Path) -> Option<String> {
     let nothing = File::open("/dev/null").ok()?;
     let (begun, mut first) = (Instant::now(), None);

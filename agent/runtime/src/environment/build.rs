@@ -1,4 +1,4 @@
-//! Building an environment, once, whoever asks at the same time.
+//! Builds Python environments. Concurrent requests for the same environment share one build.
 
 use std::fs::File;
 use std::io::{self, Write as _};
@@ -20,47 +20,49 @@ use crate::workspace::{give, remove_all};
 
 const COMPLETE: &str = ".complete";
 
-/// The environments of a node's cache.
+/// A node's cache of Python environments.
 #[derive(Debug, Clone)]
 pub struct EnvironmentCache {
     pub(super) dir: PathBuf,
     pub(super) builder: Option<(Account, PathBuf)>,
 }
 
-/// An environment that is there and in use.
+/// A built environment that is pinned for use.
 #[derive(Debug)]
 pub struct BuiltEnvironment {
-    /// Its content key.
+    /// The environment's content key.
     pub key: String,
-    /// Its folder; programs are in `bin` below it.
+    /// The environment's directory. Executables are in its `bin` subdirectory.
     pub path: PathBuf,
-    /// The interpreter it was made of.
+    /// The interpreter that the environment was built with.
     pub python: PythonInterpreter,
-    /// It was there already.
+    /// Whether the environment was already in the cache.
     pub cached: bool,
-    /// Keeps it from eviction.
+    /// Protects the environment from eviction.
     pub pin: EnvironmentPin,
 }
 
-/// While it lives, an environment is not evicted, neither by this process nor by another.
+/// A guard that prevents any process from evicting an environment.
 #[derive(Debug)]
 pub struct EnvironmentPin(#[expect(dead_code, reason = "held for its lock")] Flock<File>);
 
 impl EnvironmentCache {
-    /// The environments in this folder; it is made when needed.
+    /// Returns the cache in `dir`, which is created when needed.
     pub fn new(dir: PathBuf) -> Self {
         Self { dir, builder: None }
     }
 
-    /// Has them built by a user with this home, and finds only his: packages may bring code that runs then. Whoever uses them
-    /// can't write to them, though it be the same user. Needs root.
+    /// Builds environments as the given user, with the given home directory, because installing
+    /// packages can run their code. Only that user's environments are then looked up. Finished
+    /// environments are read-only for stages, even those that run as the same user. Requires root.
     #[must_use]
     pub fn built_by(self, builder: Option<(Account, PathBuf)>) -> Self {
         Self { builder, ..self }
     }
 
-    /// Keeps the environment at this path from eviction, as for who uses it since before this process began. `None`: it is none
-    /// of these, or is being removed.
+    /// Protects the environment at `path` from eviction, for example for a worker that predates
+    /// this process. Returns `None` if the path is not in this cache or the environment is being
+    /// removed.
     pub fn pin(&self, path: &Path) -> Option<(String, EnvironmentPin)> {
         let key = path.strip_prefix(&self.dir).ok()?.to_str()?;
         let is_one = !key.is_empty() && !key.contains('/');
@@ -68,9 +70,11 @@ impl EnvironmentCache {
         Some((key.to_owned(), EnvironmentPin(lock.ok()??)))
     }
 
-    /// The environment for this spec: found, or built, with every line of the build's output given
-    /// to `log`, and an empty one now and then while there is none; a `Break` from it cancels the build. Blocks,
-    /// also on another process that builds the same.
+    /// Returns the environment for `spec`, building it if it is not cached. Blocks, also while
+    /// another process builds the same environment.
+    ///
+    /// Each line of build output is passed to `log`, or periodically an empty line while there is
+    /// no output. Returning `Break` from `log` cancels the build.
     pub fn get(
         &self,
         spec: &EnvironmentSpec,
@@ -113,8 +117,9 @@ impl EnvironmentCache {
                 let _ = remove_all(path);
                 return Err(e);
             }
-            // From builder to user without a moment in which it could be evicted: flock converts
-            // in place at the price of a gap, in which only another asker can slip in.
+            // Downgrade to a shared lock rather than unlocking, so that the environment is not
+            // exposed to eviction. The conversion is not atomic, but only another requester can get
+            // the lock in the gap.
             lock.relock(FlockArg::LockShared)
                 .map_err(|e| failed("lock", path)(io::Error::from(e)))?;
             if is_complete(path, python) {
@@ -123,7 +128,7 @@ impl EnvironmentCache {
         }
     }
 
-    /// The lock, once it is free, unless `log` calls that off.
+    /// Waits for an environment's lock, unless `log` cancels the wait.
     fn wait(
         &self,
         key: &str,
@@ -141,14 +146,15 @@ impl EnvironmentCache {
         }
     }
 
-    /// The lock, if it is free.
+    /// Tries to take an environment's lock. Returns `None` if it is held.
     pub(super) fn lock(
         &self,
         key: &str,
         how: FlockArg,
     ) -> Result<Option<Flock<File>>, EnvironmentError> {
         let path = self.dir.join(format!("{key}.lock"));
-        // It is read by a step, whose standard input it is: it is empty.
+        // The lock file is also the stdin of each build step, so it must be readable and stays
+        // empty.
         let file = File::options().create(true).read(true).append(true).open(&path);
         match Flock::lock(file.map_err(failed("open", &path))?, how) {
             Ok(lock) => Ok(Some(lock)),
@@ -158,7 +164,7 @@ impl EnvironmentCache {
     }
 }
 
-/// One build under its lock.
+/// One build of an environment, run under its exclusive lock.
 struct EnvironmentBuild<'a, L> {
     key: &'a str,
     path: &'a Path,
@@ -196,10 +202,12 @@ impl<L: FnMut(&str) -> ControlFlow<()>> EnvironmentBuild<'_, L> {
             let mut install = match &uv {
                 Some(uv) => {
                     let mut c = Command::new(uv);
-                    // Copies, not links: a stage could write through a link into uv's own cache.
+                    // Copy instead of linking, or a stage could write through a link into uv's own
+                    // cache.
                     c.args(["pip", "install", "--link-mode", "copy", "--compile-bytecode"]);
                     c.arg("--python").arg(&bin);
-                    // uv reads its own variables; those of pip are what people have set.
+                    // uv reads only its own variables, but users usually set those of pip, so
+                    // translate them.
                     for (pip, own) in [
                         ("PIP_INDEX_URL", "UV_DEFAULT_INDEX"),
                         ("PIP_EXTRA_INDEX_URL", "UV_INDEX"),
@@ -232,18 +240,21 @@ impl<L: FnMut(&str) -> ControlFlow<()>> EnvironmentBuild<'_, L> {
             }
             self.step(install.arg("-r").arg(&list), "install")?;
         }
-        // Stages can't write here, so what is not compiled now would be compiled at every import.
+        // Precompile bytecode. Stages cannot write here, so anything left would be recompiled on
+        // every import.
         let mut compile = Command::new(&bin);
         let lib = self.path.join("lib");
         self.step(compile.args(["-m", "compileall", "-q", "-j", "0"]).arg(lib), "compile")
             .or_else(
-                // Some packages ship files that no Python compiles (templates, other versions).
+                // Ignore failures: some packages ship files that do not compile, such as templates
+                // or code for other versions.
                 |e| if matches!(e, EnvironmentError::Cancelled { .. }) { Err(e) } else { Ok(()) },
             )?;
         if self.builder.is_some() {
             self.give_to(&UnixUser::default())?;
         }
-        // Nothing looks into it again: the mark must not outlive what it stands for.
+        // Sync before writing the marker. The contents are never verified again, so a crash must
+        // not leave the marker without them.
         sync_file_system(self.path).map_err(failed("write out", self.path))?;
         let mark = self.path.join(COMPLETE);
         let text = format!("{}\n{}\n", self.python.version, self.python.path.display());
@@ -255,7 +266,7 @@ impl<L: FnMut(&str) -> ControlFlow<()>> EnvironmentBuild<'_, L> {
             .map_err(|error| failed("give away", self.path)(io::Error::other(error)))
     }
 
-    /// Runs a command, giving its lines to the log as they come.
+    /// Runs one build command and streams its output to the log.
     fn step(&mut self, command: &mut Command, name: &str) -> Result<(), EnvironmentError> {
         let program = PathBuf::from(command.get_program());
         command
@@ -284,18 +295,19 @@ impl<L: FnMut(&str) -> ControlFlow<()>> EnvironmentBuild<'_, L> {
     }
 }
 
-/// Anything but blank lines and comments.
+/// Returns whether a requirements file contains anything but blank lines and comments.
 fn has_requirements(bytes: &[u8]) -> bool {
     let text = String::from_utf8_lossy(bytes);
     text.lines().any(|l| !l.trim().is_empty() && !l.trim().starts_with('#'))
 }
 
-/// Whole, and its interpreter is still where it was.
+/// Returns whether an environment is fully built and its interpreter still exists.
 fn is_complete(path: &Path, python: &PythonInterpreter) -> bool {
     path.join(COMPLETE).exists() && python.path.exists() && path.join("bin/python").exists()
 }
 
-/// Writes a file anew. The folder was its builder's, who may have left a link there.
+/// Replaces a file without following symlinks, which the build user could have left in the
+/// directory.
 fn place(path: &Path, bytes: &[u8]) -> io::Result<()> {
     match std::fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),

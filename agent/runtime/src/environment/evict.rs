@@ -1,4 +1,4 @@
-//! Keeping the environments within a number of bytes.
+//! Lists cached Python environments and evicts them to stay within a size limit.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -11,43 +11,44 @@ use super::key::is_key;
 use super::{EnvironmentCache, EnvironmentError};
 use crate::workspace::remove_all;
 
-/// What an eviction did.
+/// The result of an eviction pass.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct EvictionSummary {
-    /// Keys removed, least recently used first.
+    /// Keys of the evicted environments, least recently used first.
     pub keys: Vec<String>,
     /// Bytes freed on disk.
     pub freed_bytes: u64,
-    /// Bytes that remain, those in use included.
+    /// Bytes that remain, including environments in use.
     pub left_bytes: u64,
 }
 
-/// An environment of the cache.
+/// An entry in the environment cache.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CachedEnvironment {
-    /// Its content key.
+    /// The environment's content key.
     pub key: String,
     /// Bytes on disk.
     pub bytes: u64,
-    /// When somebody asked for it last; the epoch for one that is not whole.
+    /// When the environment was last requested, or the Unix epoch if it is incomplete.
     pub used: SystemTime,
-    /// A worker has it, or somebody builds it.
+    /// Whether a worker uses the environment or it is being built.
     pub in_use: bool,
 }
 
 impl EnvironmentCache {
-    /// Where they lie.
+    /// Returns the cache directory.
     pub fn folder(&self) -> &Path {
         &self.dir
     }
 
-    /// What is there, the least recently used first. Reads all of its folders.
+    /// Lists all environments, least recently used first. Walks every environment to compute its
+    /// size.
     pub fn list(&self) -> Vec<CachedEnvironment> {
         self.found(bytes_on_disk)
     }
 
-    /// The keys of those that nobody uses now, with the time of their last use, the least recent first. Reads no folder but that
-    /// of all.
+    /// Returns the last use and key of each unused environment, least recently used first. Reads
+    /// only the top-level directory.
     pub fn idle(&self) -> Vec<(SystemTime, String)> {
         let idle = self.found(|_| 0).into_iter().filter(|one| !one.in_use);
         idle.map(|one| (one.used, one.key)).collect()
@@ -73,8 +74,9 @@ impl EnvironmentCache {
         all
     }
 
-    /// Removes the least recently used environments until all take at most `limit_bytes` on disk.
-    /// What is in use (pinned, or being built) stays, also when that is too much, and so does what can't be removed.
+    /// Evicts the least recently used environments until the cache takes at most `limit_bytes` on
+    /// disk. Environments that are pinned, being built or impossible to remove stay, even if the
+    /// cache then exceeds the limit.
     pub fn evict(&self, limit_bytes: u64) -> EvictionSummary {
         let all = self.list();
         let mut done = EvictionSummary {
@@ -101,14 +103,14 @@ impl EnvironmentCache {
         done
     }
 
-    /// Removes an environment, unless it is in use; false then.
+    /// Removes an environment. Returns `false` without removing it if it is in use.
     pub fn remove(&self, key: &str) -> Result<bool, EnvironmentError> {
-        // In use somewhere: its lock is taken.
+        // If the lock is held, the environment is in use.
         let Ok(Some(lock)) = self.lock(key, FlockArg::LockExclusiveNonblock) else {
             return Ok(false);
         };
         let path = self.dir.join(key);
-        // First the mark: half an environment must not look whole.
+        // Remove the marker first, so that a partly removed environment does not look complete.
         let _ = std::fs::remove_file(path.join(".complete"));
         remove_all(&path).map_err(failed("remove", &path))?;
         drop(lock);
@@ -116,7 +118,7 @@ impl EnvironmentCache {
     }
 }
 
-/// What a folder and all that is in it take.
+/// Returns the disk usage of a directory's contents, recursively.
 pub fn bytes_on_disk(path: &Path) -> u64 {
     let Ok(entries) = std::fs::read_dir(path) else { return 0 };
     let size = |e: std::fs::DirEntry| match e.metadata() {

@@ -1,23 +1,25 @@
-//! What an environment's content depends on.
+//! Computes the content key that identifies an environment in the cache.
 
-/// What to build.
+/// Describes a Python environment to build.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct EnvironmentSpec {
-    /// The bytes of the requirements (or lock) file.
+    /// The contents of the requirements or lock file.
     pub requirements: Vec<u8>,
-    /// The bytes of a file of constraints; empty: none.
+    /// The contents of the constraints file. Empty if there is none.
     pub constraints: Vec<u8>,
-    /// The version wanted, as `3.11`; `None`: the `python3` of the host.
+    /// The required Python version, such as `3.11`. `None` uses the host's `python3`.
     pub python: Option<String>,
-    /// The package index; `None`: that of the host's configuration (`PIP_INDEX_URL`, pip.conf).
+    /// The package index. `None` uses the host's configuration (`PIP_INDEX_URL`, pip.conf).
     pub index: Option<String>,
 }
 
 impl EnvironmentSpec {
-    /// The content key: 32 hex digits over requirements, constraints, exact interpreter, index, platform and builder.
-    /// `interpreter` is its full version with its path; two interpreters never share one. `builder`: the number of the user who
-    /// builds it, if not this process's. His stages write to the caches that he builds from: nobody else is to run what comes
-    /// of them.
+    /// Returns the content key: 32 hex digits hashed from the requirements, constraints,
+    /// interpreter, index, platform and builder.
+    ///
+    /// `interpreter` is the full version and path, so two interpreters never share a key. `builder`
+    /// is the UID of the build user, if it is not this process's. That user's stages can write to
+    /// the caches that the build reads, so no other user may run the result.
     pub(super) fn key(&self, interpreter: &str, host_index: &str, builder: Option<u32>) -> String {
         let mut hash = blake3::Hasher::new_derive_key("runyard environment key 1");
         let index = self.index.as_deref().unwrap_or(host_index);
@@ -40,7 +42,8 @@ impl EnvironmentSpec {
     }
 }
 
-/// Whether a folder of this name is an environment: an operator may have named one for them in which other things lie.
+/// Returns whether a directory name is an environment key. An operator may have configured a cache
+/// directory that also holds other things.
 pub(super) fn is_key(name: &str) -> bool {
     name.len() == 32 && name.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
 }

@@ -1,8 +1,9 @@
-//! Python environments, built once per content and shared read-only by all stages of a node.
+//! Python environments, built once per content key and shared read-only by all stages on a node.
 //!
-//! `DIR/KEY/` is a virtual environment built in place (its scripts name their own path, so
-//! it can't be moved); the file `.complete` in it says that it is whole, and its modification time
-//! is the time of last use. `DIR/KEY.lock` serialises builders, and is held shared by users.
+//! `DIR/KEY/` is a virtual environment. It is built in place because its scripts contain their own
+//! path, so it cannot be moved. Its `.complete` file marks it as fully built, and that file's
+//! modification time is the time of last use. Builders hold `DIR/KEY.lock` exclusively, and users
+//! hold it shared.
 
 mod build;
 mod evict;
@@ -19,52 +20,52 @@ use std::path::PathBuf;
 
 use crate::step::StepError;
 
-/// Why an environment could not be had.
+/// Why an environment could not be provided.
 #[derive(Debug, thiserror::Error)]
 pub enum EnvironmentError {
-    /// No interpreter of that version.
+    /// No interpreter of the requested version was found.
     #[error("no Python {wanted} on PATH ({tried}); install it, or `uv`, which fetches it")]
     NoPython {
-        /// The version asked for, or `3`.
+        /// The requested version, or `3`.
         wanted: String,
-        /// What was looked at.
+        /// The interpreters that were tried.
         tried: String,
     },
-    /// A lock file that only uv reads, and no uv.
+    /// The lock file requires uv, which is not installed.
     #[error(
         "uv.lock is read by `uv`, which is not on this node's PATH for the user of its stages: install it \
          (`pip install uv`), or name a requirements file (`uv export -o requirements.txt`)"
     )]
     NoUv,
-    /// uv refused a lock file.
+    /// uv could not read the lock file.
     #[error("`uv export` cannot read uv.lock: {0}")]
     Lock(String),
-    /// A step of the build failed; the last lines of its output are here.
+    /// A build step failed.
     #[error("cannot build the Python environment {key}: `{step}` failed ({how}):\n{tail}")]
     Step {
         /// The content key.
         key: String,
         /// The command, shortened.
         step: String,
-        /// Its exit status.
+        /// The command's exit status.
         how: String,
-        /// The end of what it printed.
+        /// The tail of the command's output.
         tail: String,
     },
-    /// The build was called off by its log callback.
+    /// The log callback cancelled the build.
     #[error("the build of the Python environment {key} was cancelled")]
     Cancelled {
         /// The content key.
         key: String,
     },
-    /// The file system refused.
+    /// A file system operation failed.
     #[error("cannot {what} {path}")]
     Io {
-        /// What was tried.
+        /// The operation that failed.
         what: &'static str,
-        /// On what.
+        /// The path that it failed on.
         path: PathBuf,
-        /// Why not.
+        /// The underlying error.
         source: io::Error,
     },
 }

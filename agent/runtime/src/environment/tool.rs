@@ -1,4 +1,4 @@
-//! Interpreters and builders on this host.
+//! Finds Python interpreters and uv on this host.
 
 use std::fs::File;
 use std::os::unix::process::CommandExt as _;
@@ -12,18 +12,20 @@ use crate::spec::UnixUser;
 /// A Python interpreter.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PythonInterpreter {
-    /// Where it really lies (a shim of a version manager is followed).
+    /// The interpreter's real path, after resolving any version manager shim.
     pub path: PathBuf,
-    /// Its full version, as `3.11.7`.
+    /// The full version, such as `3.11.7`.
     pub version: String,
 }
 
-/// The interpreter for a version (`3.11`, `3.11.7`), or the host's `python3`.
+/// Finds an interpreter for a version such as `3.11` or `3.11.7`, or the host's `python3` if
+/// `wanted` is `None`.
 pub fn find_python(wanted: Option<&str>) -> Result<PythonInterpreter, EnvironmentError> {
     find_python_of(wanted, None)
 }
 
-/// The same among those that a user can run: root's own lie in a home that is closed to others.
+/// Like `find_python`, but only among the interpreters that `user` can run. Root's own may be in a
+/// home directory that others cannot access.
 pub(super) fn find_python_of(
     wanted: Option<&str>,
     user: Option<&UnixUser>,
@@ -60,7 +62,7 @@ fn ask(name: &str, user: Option<&UnixUser>) -> Option<PythonInterpreter> {
     let mut command = Command::new(name);
     command.args(["-I", "-c", SCRIPT]).stdin(Stdio::null()).stderr(Stdio::null());
     if let Some(user) = user {
-        // The PATH is looked through as that user.
+        // Search `PATH` with that user's permissions.
         command.uid(user.uid).gid(user.gid).current_dir("/");
     }
     let out = command.output().ok()?;
@@ -71,7 +73,8 @@ fn ask(name: &str, user: Option<&UnixUser>) -> Option<PythonInterpreter> {
     version.starts_with('3').then_some(PythonInterpreter { path, version })
 }
 
-/// `uv` on the PATH, if its user gets at it: root's own is in a home that is closed to others.
+/// Finds a `uv` on `PATH` that `user` can read. Root's own may be in a home directory that others
+/// cannot access.
 pub(super) fn find_uv(user: Option<&Account>) -> Option<PathBuf> {
     let path = std::env::var_os("PATH")?;
     let reads = |uv: &Path| {
@@ -81,14 +84,15 @@ pub(super) fn find_uv(user: Option<&Account>) -> Option<PathBuf> {
 }
 
 impl EnvironmentCache {
-    /// What the `uv.lock` in this folder locks, as a list of requirements with versions and hashes.
-    /// Projects of the folder are in it as `-e ./PLACE`. Nothing of the folder is run or changed.
+    /// Exports the `uv.lock` in `folder` as a requirements list with versions and hashes. Local
+    /// projects appear as `-e ./PATH`. Nothing in the directory is executed or modified.
     pub fn export_uv_lock(&self, folder: &Path) -> Result<String, EnvironmentError> {
         let builder = self.builder.as_ref();
         let uv = find_uv(builder.map(|(builder, _)| builder)).ok_or(EnvironmentError::NoUv)?;
         let mut export = Command::new(uv);
         export.args(["export", "--frozen", "--offline", "--quiet"]);
-        // The project beside the lock could name a folder of this host for uv to write to.
+        // Ignore the project's configuration, which could make uv write to any directory on this
+        // host.
         export.args(["--no-config", "--no-cache"]);
         if let Some((builder, home)) = builder {
             export.uid(builder.user.uid).gid(builder.user.gid).env("HOME", home);

@@ -1,7 +1,8 @@
-//! Variables of what runs elsewhere, on their way through its client.
+//! Passes a container's environment variables through the stdin of the engine's client.
 //!
-//! Its own environment would be the wrong place: `LD_PRELOAD` of a container's is not its client's, which is a program of
-//! the host. And what a client is told by its command line it may write to disk.
+//! The client's own environment is unsuitable: the client is a host process, and must not act on a
+//! container's `LD_PRELOAD`. Its command line is unsuitable too, because the client may write that
+//! to disk.
 
 use std::ffi::OsString;
 use std::io;
@@ -10,8 +11,8 @@ use std::os::unix::ffi::OsStrExt;
 
 use crate::secrets::{StageSecrets, in_memory};
 
-/// The variables and the secrets as lines of a shell, in a file that is in memory only. `None`: there are no such
-/// variables, and secrets go another way.
+/// Returns an in-memory file with the variables and secrets as shell `export` lines. Returns `None`
+/// if `inner` is empty, in which case secrets are passed in the environment.
 pub(super) fn input(
     inner: &[(OsString, OsString)],
     secrets: &StageSecrets,
@@ -30,7 +31,7 @@ pub(super) fn input(
     in_memory(text).map(Some)
 }
 
-/// Adds a variable as a line of a shell.
+/// Appends a shell line that exports one variable, with the value quoted.
 pub(crate) fn export(text: &mut Vec<u8>, name: &[u8], value: &[u8]) {
     text.extend_from_slice(b"export ");
     text.extend_from_slice(name);

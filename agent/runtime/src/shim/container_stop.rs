@@ -1,28 +1,34 @@
-//! How the processes of a container are told to stop.
+//! Stops the processes of a container gracefully.
 //!
-//! A container ends with its first process, and what else is in it is killed then. Mostly that first one is the shell around
-//! the stage's command, and TERM would end it at once. So it hears TERM when the others have ended, and stands still until
-//! then: it would go on with its next command.
+//! When a container's first process exits, all its other processes are killed. That process is
+//! usually the shell around the stage's command, which SIGTERM would end immediately. It therefore
+//! gets SIGTERM only after the others have exited. Until then it is suspended, so that it does not
+//! start its next command.
 
 use nix::sys::signal::Signal;
 
 use crate::processes::{self, ProcessHandle};
 
-/// What was told to stop in a worker's container.
+/// The processes that are being stopped in a worker's container.
 #[derive(Debug)]
 pub(super) struct ContainerProcesses {
     uid: String,
-    /// When the shim began: nothing of its container is older.
+    /// The shim's start time. No process of its container is older.
     since: u64,
     first: ProcessHandle,
-    /// It is the first of its PID namespace, as where the engine has no init: the kernel drops a TERM that it does not handle.
+    /// Whether `first` is PID 1 of its namespace, as when the engine has no init. The kernel then
+    /// drops an unhandled SIGTERM.
     is_init: bool,
     others: Vec<ProcessHandle>,
 }
 
 impl ContainerProcesses {
-    /// Tells all but the first. `None`, and nobody was told: there is no other, or the first handles TERM and knows what is to
-    /// become of them. Its client tells it.
+    /// Suspends the first process and sends SIGTERM to all others. Signalling only the processes
+    /// that handle SIGTERM would let the shell start its next command on a partial result.
+    ///
+    /// Returns `None` without signalling anything if there are no other processes, or if the first
+    /// one handles SIGTERM and so manages them itself. The engine's client then delivers the
+    /// signal.
     pub(super) fn stop(uid: &str) -> Option<Self> {
         let since = processes::began(std::process::id().cast_signed()).unwrap_or(0);
         let all = processes::contained(uid, since);
@@ -38,9 +44,9 @@ impl ContainerProcesses {
         Some(this)
     }
 
-    /// Whether the others have ended; then the first was told as well.
+    /// Returns whether the other processes have exited. If so, also terminates the first process.
     pub(super) fn is_over(&mut self) -> bool {
-        // They may have started more since they were told.
+        // They may have started new processes since they were signalled.
         if !self.others.iter().all(ProcessHandle::has_ended) || self.tell_others() {
             return false;
         }
@@ -51,7 +57,7 @@ impl ContainerProcesses {
         true
     }
 
-    /// False when there are none.
+    /// Sends SIGTERM to all processes but the first. Returns `false` if there are none.
     fn tell_others(&mut self) -> bool {
         let others = processes::contained(&self.uid, self.since).into_iter().skip(1);
         self.others =
@@ -62,7 +68,8 @@ impl ContainerProcesses {
 }
 
 fn tell(process: &ProcessHandle) {
-    // It may have ended. And what is stopped can't hear TERM.
+    // Ignore errors, because the process may have exited. A stopped process needs SIGCONT to act on
+    // SIGTERM.
     let _ = process.signal(Signal::SIGTERM);
     let _ = process.signal(Signal::SIGCONT);
 }

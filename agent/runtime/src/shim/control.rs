@@ -1,4 +1,5 @@
-//! The shim's socket: line commands from its own user, who may read the worker's folder, and root.
+//! The shim's control socket. It accepts line commands from root and from the shim's own user, who
+//! can read the worker's directory.
 
 use std::fs::Permissions;
 use std::io::{self, Read, Write};
@@ -11,21 +12,21 @@ use nix::unistd::getuid;
 
 use crate::clock::boottime_ms;
 
-/// More callers than this at a time are turned away; the agent is one.
+/// Maximum number of concurrent connections; further ones are rejected. The agent uses one.
 const CALLERS_MAX: usize = 8;
 const LINE_MAX: usize = 128;
-/// In the worker's folder, which is the shim's working directory.
+/// The socket's name in the worker's directory, which is the shim's working directory.
 const SOCKET: &str = "sock";
-/// The socket is bound so long after the start, in ms. A worker that ends before never makes one:
-/// an inode made and removed for each is what costs most of a short one on a busy disk.
+/// Delay in milliseconds before the socket is bound. A worker that ends sooner never creates one,
+/// because creating and removing an inode dominates the cost of a short worker on a busy disk.
 const BIND_AFTER_MS: u64 = 40;
-/// Until the next try at binding it.
+/// Delay before retrying a failed bind.
 const BIND_RETRY_MS: u64 = 100;
-/// With less room on the disk than this (bytes, inodes) it is bound at once: later it may not be
-/// possible any more, and a worker without a socket can't be stopped.
+/// Free space (bytes, inodes) below which the socket is bound immediately. Binding may fail later,
+/// and a worker without a socket cannot be stopped.
 const ROOM: (u64, u64) = (64 << 20, 1_000);
 
-/// What a caller asked for.
+/// A command received on the control socket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ShimCommand {
     Ping,
@@ -55,11 +56,11 @@ impl ShimCommand {
     }
 }
 
-/// The listener and those who are connected.
+/// The control socket's listener and open connections.
 #[derive(Debug)]
 pub(super) struct ControlSocket {
     listener: Option<UnixListener>,
-    /// When to bind it, on the boot-time clock.
+    /// When to bind the socket, on the boot-time clock.
     bind_at_ms: u64,
     callers: Vec<ControlConnection>,
 }
@@ -71,8 +72,8 @@ struct ControlConnection {
 }
 
 impl ControlSocket {
-    /// Prepares to listen. Fails when the disk is so full that the socket is bound at once, and
-    /// can't be.
+    /// Prepares to listen. Fails only if free space is low enough to bind immediately and that bind
+    /// fails.
     pub(super) fn begin() -> io::Result<Self> {
         let bind_at_ms = boottime_ms() + BIND_AFTER_MS;
         let mut this = Self { listener: None, bind_at_ms, callers: Vec::new() };
@@ -82,12 +83,13 @@ impl ControlSocket {
         Ok(this)
     }
 
-    /// Milliseconds until [`Self::bind_if_due`] has something to do; `None` once it listens.
+    /// Returns the milliseconds until [`Self::bind_if_due`] must be called, or `None` once the
+    /// socket is listening.
     pub(super) fn due_in(&self, now_ms: u64) -> Option<u64> {
         self.listener.is_none().then(|| self.bind_at_ms.saturating_sub(now_ms))
     }
 
-    /// Binds the socket when it is time.
+    /// Binds the socket if the delay has passed.
     pub(super) fn bind_if_due(&mut self, now_ms: u64) {
         if self.due_in(now_ms) == Some(0) {
             self.listener = bind().ok();
@@ -95,13 +97,14 @@ impl ControlSocket {
         }
     }
 
-    /// What to poll for reading.
+    /// Returns the descriptors to poll for reading.
     pub(super) fn fds(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
         let callers = self.callers.iter().map(|c| c.stream.as_fd());
         self.listener.iter().map(AsFd::as_fd).chain(callers)
     }
 
-    /// Accepts and reads what is there; each whole line is handed to `act`, whose answer is sent.
+    /// Accepts pending connections and reads available input. Passes each complete command to `act`
+    /// and sends back its response.
     pub(super) fn serve(&mut self, mut act: impl FnMut(ShimCommand) -> String) {
         while let Some(Ok((stream, _))) = self.listener.as_ref().map(UnixListener::accept) {
             let is_taken = self.callers.len() < CALLERS_MAX && is_own(&stream);
@@ -121,13 +124,15 @@ impl Drop for ControlSocket {
     }
 }
 
-/// Whether the caller belongs to this shim's user, or is root: others have no say, whatever the folder's rights have become.
+/// Returns whether the peer is the shim's own user or root. Others are rejected regardless of the
+/// directory's permissions.
 fn is_own(stream: &UnixStream) -> bool {
     let caller = getsockopt(stream, PeerCredentials).map(|caller| caller.uid());
     caller.is_ok_and(|uid| uid == 0 || uid == getuid().as_raw())
 }
 
-/// The name appears only when the socket listens: whoever finds it need not try twice.
+/// Binds under a temporary name and renames, so that the socket is already listening when a client
+/// finds it.
 fn bind() -> io::Result<UnixListener> {
     let aside = "sock.new";
     let _ = std::fs::remove_file(aside);
@@ -142,14 +147,15 @@ fn has_room() -> bool {
     let (bytes, inodes) = ROOM;
     nix::sys::statvfs::statvfs(".").is_ok_and(|disk| {
         let free = disk.blocks_available().saturating_mul(disk.fragment_size());
-        // File systems that make inodes as they need them say 0 of 0.
+        // File systems that allocate inodes dynamically report 0 free of 0.
         let counts = disk.files() > 0;
         free >= bytes && (!counts || disk.files_available() >= inodes)
     })
 }
 
 impl ControlConnection {
-    /// False when the caller is gone or misbehaves.
+    /// Handles the available input. Returns `false` if the client has disconnected or violates the
+    /// protocol.
     fn serve(&mut self, act: &mut impl FnMut(ShimCommand) -> String) -> bool {
         let mut bytes = [0; LINE_MAX];
         loop {

@@ -1,4 +1,5 @@
-//! The shim's one loop: output into the spool, commands, timers, and the end.
+//! The shim's event loop: copies output to the spool, and handles control commands, timeouts and
+//! the stage's exit.
 
 use std::ffi::CString;
 use std::fs::File;
@@ -34,32 +35,34 @@ use crate::spool::{OutputStream, SpoolWriter};
 use crate::status::{ExitReason, ExitStatus};
 use crate::sys::{self, SingleThreaded};
 
-/// One read of a pipe, so one record of the spool, at most.
+/// Maximum size of one pipe read, and therefore of one spool record.
 pub(super) const BUFFER: usize = 256 << 10;
-/// A stage that writes again within this is busy: then its output is left to gather for a millisecond, so that
-/// one that writes line by line wakes us a thousand times a second, not for every line.
+/// A stage that writes again within this interval is busy. Its output is then batched for a
+/// millisecond, so that line-by-line writes wake the shim at most a thousand times a second.
 const BUSY: Duration = Duration::from_millis(2);
 const GATHER_MS: u16 = 1;
-/// What the kernel may hold between stage and shim; fewer, larger reads.
+/// Pipe capacity between the stage and the shim. A large pipe allows fewer, larger reads.
 const PIPE: libc::c_int = 1 << 20;
-/// After the end, how long output is awaited from pipes that somebody still holds open.
+/// How long to wait after the stage's exit for output from pipes that another process still holds
+/// open.
 const DRAIN_MS: u64 = 2_000;
-/// So often they are read after the end, however long that takes: a slow disk may hold us up for all of that time, and what
-/// the stage has written is in them.
+/// Minimum number of reads after the stage's exit, however long they take. A slow disk could use up
+/// the whole drain timeout while the stage's output is still in the pipes.
 const DRAIN_READS_MIN: usize = PIPE as usize / BUFFER + 1;
-/// Between one KILL and the next, for what does not go at the first.
+/// Interval between SIGKILL attempts for processes that survive the first.
 const KILL_RETRY_MS: u64 = 200;
-/// While a container stops, what is left in it is looked at this often.
+/// How often to check the remaining processes of a container that is stopping.
 const CONTAINER_POLL_MS: u64 = 50;
-/// A stage that has lived for so long gets its share of the processors, if it has a cgroup for nothing else.
+/// Delay before a stage is moved into its CPU-weight-only cgroup, if it has one.
 const SHARE_AFTER_MS: u64 = 1_000;
-/// A poll counts no time asleep, our limits do. So while there is one, it is looked at this often.
+/// Maximum poll timeout while a deadline is pending. Deadlines count time spent suspended, but
+/// `poll` does not.
 const DEADLINE_POLL_MS: u64 = 1_000;
 
-/// Owns one worker while it runs.
+/// Supervises one worker while it runs.
 #[derive(Debug)]
 pub(super) struct ShimLoop<'a> {
-    /// Our process number, as the host counts.
+    /// The shim's PID in the host's namespace.
     pid: u32,
     level: NamespaceLevel,
     spec: &'a WorkerSpec,
@@ -73,21 +76,21 @@ pub(super) struct ShimLoop<'a> {
     failed: Option<String>,
     /// The stage's main process.
     main: Pid,
-    /// Its wait status, and when it ended, UTC ms.
+    /// The main process's wait status and exit time in Unix milliseconds.
     ended: Option<(i32, u64)>,
-    /// No process of the stage is left.
+    /// Whether all of the stage's processes are gone.
     alone: bool,
     reason: ExitReason,
     deadline: Option<u64>,
-    /// When it gets its share of the processors; `None`: it has it, or is the client of what has.
+    /// When to apply the CPU weight. `None` if that is done, or if the stage is a container client.
     share_at: Option<u64>,
-    /// It was told to stop; its grace ends then.
+    /// When the grace period ends, once the stage has been asked to stop.
     kill_at: Option<u64>,
-    /// What was told to stop in a container.
+    /// The container processes that are being stopped.
     contained: Option<ContainerProcesses>,
-    /// When output was read last.
+    /// When output was last read.
     read_at: Option<Instant>,
-    /// The last read found much.
+    /// Whether the last read filled more than half the buffer.
     full: bool,
 }
 
@@ -95,7 +98,7 @@ pub(super) struct ShimLoop<'a> {
 struct OutputPipe {
     stream: OutputStream,
     pipe: File,
-    /// The pipe has got its size, as it does with the first output.
+    /// Whether the pipe has been enlarged, which happens on its first output.
     is_wide: bool,
     mask: Option<SecretMasker>,
 }
@@ -134,15 +137,16 @@ impl<'a> ShimLoop<'a> {
         }
     }
 
-    /// Runs the stage to its end. The status is written as soon as the worker has finished; this
-    /// returns when it is released: no process of it is left.
+    /// Runs the stage to completion. Writes the status as soon as the worker has finished, and
+    /// returns once it is released, with no process left.
     ///
-    /// `buffer` is for reading; and before that, the stage's first moments need a stack.
+    /// `buffer` is the read buffer. It first serves as the stack of the stage's process until exec.
     pub(super) fn run(mut self, proof: SingleThreaded, buffer: &mut [u8]) -> ExitStatus {
         let (cgroups, limits) = (&self.spec.cgroups, &self.spec.limits);
         let mut group = WorkerCgroups::create(cgroups, limits, &mut self.words);
         if self.is_client() {
-            // Its container enters by itself, before it begins.
+            // Create the cgroup now, because the container enters it through a hook before it
+            // starts.
             group.share(cgroups, limits, Vec::new, &mut self.words);
         }
         let signals = match self.begin(proof, &group, buffer) {
@@ -168,19 +172,21 @@ impl<'a> ShimLoop<'a> {
                     break;
                 }
                 reads += 1;
-                // What is left was killed; whatever escaped that is killed again.
+                // The remaining processes were killed. Poll quickly, so that any that escaped are
+                // killed again.
                 tick = [Some(if self.alone { until.saturating_sub(now) } else { 1 }), None, None];
             }
             self.turn(&signals, buffer, tick.into_iter().flatten().min());
         }
         let status = self.finish(&group);
-        // After the status: a process that is stuck in the kernel may hold up whoever looks at it.
+        // Do this after writing the status, because inspecting a process that is stuck in the
+        // kernel may block.
         self.kill_elsewhere();
         self.release(&group, &signals, buffer);
         status
     }
 
-    /// Arranges what the stage is to see, and starts it. The answer tells when a child has ended.
+    /// Sets up the stage's mounts and starts it. Returns a descriptor that reports child exits.
     fn begin(
         &mut self,
         proof: SingleThreaded,
@@ -212,7 +218,7 @@ impl<'a> ShimLoop<'a> {
         let (out, stdout) = pipe()?;
         let (err, stderr) = pipe()?;
         let env = self.environment();
-        // A client needs no part of what its container is given, which enters by itself.
+        // The engine's client stays outside the cgroups. Its container enters them through a hook.
         let entrances = if self.is_client() { Vec::new() } else { group.entrances() };
         let stdin = container_env::input(&self.spec.inner, &self.secrets)
             .map_err(|e| format!("cannot hand its variables over: {e}"))?;
@@ -248,7 +254,7 @@ impl<'a> ShimLoop<'a> {
         env
     }
 
-    /// Waits for something to happen, at most `tick` ms, and handles it.
+    /// Waits at most `tick` milliseconds for events, and handles them.
     fn turn(&mut self, signals: &SignalFd, buffer: &mut [u8], tick: Option<u64>) {
         let (outputs, child_ended, control_ready) = {
             let mut fds: Vec<PollFd<'_>> = Vec::with_capacity(8);
@@ -263,7 +269,7 @@ impl<'a> ShimLoop<'a> {
             match poll(&mut fds, timeout) {
                 Ok(_) => {}
                 Err(Errno::EINTR) => return,
-                // Out of memory: nothing of ours can be wrong with the descriptors.
+                // This can only be out of memory, because our descriptors are valid.
                 Err(_) => return std::thread::sleep(Duration::from_millis(10)),
             }
             let ready = |f: &PollFd<'_>| f.any().unwrap_or(false);
@@ -277,18 +283,20 @@ impl<'a> ShimLoop<'a> {
         if child_ended {
             let _ = signals.read_signal();
         }
-        // A main process closes its pipes on its way out: mostly it can be reaped a moment later.
+        // An exiting main process closes its pipes, and can usually be reaped a moment later.
         if child_ended || self.outputs.is_empty() || self.ended.is_some() {
             self.reap();
         }
         if control_ready {
-            // A later deadline does not undo one that has passed while the machine stood still.
+            // Check deadlines first. A renewal must not undo a deadline that passed while the
+            // machine was suspended.
             self.keep_time(boottime_ms());
             self.obey();
         }
     }
 
-    /// Takes the status of whoever has ended; with the main process the rest of the stage ends, unless it has its grace.
+    /// Reaps exited children. Once the main process has exited, kills the rest of the stage unless
+    /// a grace period is running.
     fn reap(&mut self) {
         loop {
             match sys::wait(-1, libc::WNOHANG) {
@@ -328,7 +336,7 @@ impl<'a> ShimLoop<'a> {
                 }
                 Ok(n) => {
                     if !std::mem::replace(&mut o.is_wide, true) {
-                        // A user who is over the limit of pipe pages keeps the 64 KiB.
+                        // If the user is over the pipe page limit, the pipe stays at 64 KiB.
                         let _ = fcntl(&o.pipe, FcntlArg::F_SETPIPE_SZ(PIPE));
                     }
                     match &mut o.mask {
@@ -343,12 +351,12 @@ impl<'a> ShimLoop<'a> {
         self.full = full;
     }
 
-    /// Lets output gather in the pipe while the stage is busy; not when there is much already, since a full
-    /// pipe would hold the stage up.
+    /// Pauses briefly so that a busy stage's output accumulates in the pipe. Does not pause if much
+    /// is already pending, because a full pipe would apply backpressure to the stage.
     fn gather(&mut self, signals: &SignalFd) {
         let busy = self.read_at.is_some_and(|before| before.elapsed() < BUSY);
         if busy && !self.full {
-            // The end is heard at once all the same.
+            // A child's exit still interrupts the pause.
             let _ = poll(&mut [PollFd::new(signals.as_fd(), PollFlags::POLLIN)], GATHER_MS);
         }
         self.read_at = Some(Instant::now());
@@ -376,32 +384,37 @@ impl<'a> ShimLoop<'a> {
     }
 
     fn signal_group(&self, number: i32) {
-        // A main process that was reaped has no group any more, and its number may be another's.
+        // Once the main process has been reaped, it has no process group and its PID may have been
+        // reused.
         if let (None, Ok(signal)) = (self.ended, Signal::try_from(number)) {
             let _ = killpg(self.main, signal);
         }
     }
 
-    /// The main process is only the client of what runs elsewhere.
+    /// Returns whether the main process is only a client for something that runs elsewhere, such as
+    /// a container.
     fn is_client(&self) -> bool {
         !self.spec.inner.is_empty()
     }
 
-    /// Kills what the main process is the client of. Where a daemon has started that, it is no child of ours, and it may go on
-    /// after its client: nobody else would end it while the agent is away.
+    /// Kills the container's processes. If a daemon started them, they are not the shim's
+    /// descendants and can outlive the client, and nothing else would kill them while the agent is
+    /// down.
     fn kill_elsewhere(&self) {
         if self.is_client() {
             processes::kill_marked(&self.spec.uid);
         }
     }
 
-    /// Whoever was told to stop has his grace, also when the main process was only the shell around him, which TERM has
-    /// ended at once. What a client has started elsewhere ends with it.
+    /// Returns whether a stop's grace period is running. It continues after the main process exits,
+    /// since that may be just a shell that SIGTERM ended immediately. For a container, it ends with
+    /// the client.
     fn has_grace(&self) -> bool {
         !self.is_client() && self.kill_at.is_some_and(|at| boottime_ms() < at)
     }
 
-    /// TERM now, KILL after the grace. A second stop may only shorten it.
+    /// Sends SIGTERM now and schedules SIGKILL after the grace period. A second call can only
+    /// shorten that period.
     fn stop(&mut self, reason: ExitReason, grace_ms: u64) {
         if self.ended.is_some() && !self.has_grace() {
             return;
@@ -415,7 +428,7 @@ impl<'a> ShimLoop<'a> {
                     let _ = kill(self.main, Signal::SIGTERM);
                 }
             } else {
-                // What is stopped can't hear TERM.
+                // A stopped process needs SIGCONT to act on SIGTERM.
                 self.level.signal_all(Signal::SIGTERM);
                 self.level.signal_all(Signal::SIGCONT);
             }
@@ -423,7 +436,8 @@ impl<'a> ShimLoop<'a> {
         self.kill_at = Some(self.kill_at.map_or(kill_at, |at| at.min(kill_at)));
     }
 
-    /// Does what is due. All times are of the boot-time clock, which also counts the time asleep.
+    /// Enforces the timeout, the lease deadline and the end of the grace period. All times use the
+    /// boot-time clock, which includes time spent suspended.
     fn keep_time(&mut self, now: u64) {
         if self.ended.is_some() {
             return;
@@ -435,7 +449,7 @@ impl<'a> ShimLoop<'a> {
         if self.kill_at.is_none()
             && let Some(at) = self.deadline.filter(|at| *at <= now)
         {
-            // Where the machine stood still, the grace may be over as well.
+            // If the machine was suspended, the grace period may have expired too.
             let killed = at.saturating_add(self.spec.grace_ms);
             self.stop(ExitReason::Deadline, killed.saturating_sub(now));
         }
@@ -455,7 +469,8 @@ impl<'a> ShimLoop<'a> {
         }
     }
 
-    /// Until [`Self::keep_time`] has something to do, or is to look again. `None`: nothing is set.
+    /// Returns the milliseconds until [`Self::keep_time`] must run again, or `None` if no timer is
+    /// set.
     fn time_left(&self, now: u64) -> Option<u64> {
         let next = match self.kill_at {
             Some(at) if at <= now => return Some(KILL_RETRY_MS),
@@ -470,7 +485,7 @@ impl<'a> ShimLoop<'a> {
         Some(self.started_boottime_ms.saturating_add(self.spec.timeout_ms?))
     }
 
-    /// The last record, then the status.
+    /// Writes the final spool record and then the exit status.
     fn finish(&mut self, group: &WorkerCgroups) -> ExitStatus {
         for o in &mut self.outputs {
             if let Some(mask) = &mut o.mask {
@@ -481,7 +496,7 @@ impl<'a> ShimLoop<'a> {
         self.spool.finish(utc_ms());
         let (raw, ended_ms) = self.ended.unwrap_or((libc::SIGKILL, utc_ms()));
         let exited = libc::WIFEXITED(raw);
-        // Of all that we have reaped, and of all that they had.
+        // Covers all reaped children and their descendants.
         let used = getrusage(UsageWho::RUSAGE_CHILDREN).ok();
         let cpu = used.map_or(0, |u| (u.user_time() + u.system_time()).num_milliseconds());
         let largest = used.map_or(0, |u| u.max_rss());
@@ -500,20 +515,21 @@ impl<'a> ShimLoop<'a> {
             ended_ms,
             isolation: self.words.join(" "),
         };
-        // The reserve makes this succeed on a full disk; should it fail all the same, the agent
-        // sees a free lock without a status and says that the shim was lost, which is true.
+        // The reserved space makes this succeed on a full disk. If it fails anyway, the agent sees
+        // a free lock without a status and correctly reports the shim as lost.
         let _ = write_status(&status);
         status
     }
 
-    /// Waits until the last process is gone. What is in uninterruptible sleep keeps us here, and
-    /// the lock taken: finished, not released.
+    /// Waits until the last process is gone. A process in uninterruptible sleep keeps the shim here
+    /// with the lock held: the worker is finished but not released.
     fn release(&mut self, group: &WorkerCgroups, signals: &SignalFd, buffer: &mut [u8]) {
         let mut pause = 1;
         while !self.alone {
             group.kill();
             self.control.bind_if_due(boottime_ms());
-            // It may stay for hours, and each look at it can take a walk through all processes of the host.
+            // Back off, because a stuck process may stay for hours and each check can scan all
+            // processes on the host.
             pause = (pause * 2).min(DEADLINE_POLL_MS);
             self.turn(signals, buffer, Some(pause));
         }

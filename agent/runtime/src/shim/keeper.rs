@@ -1,13 +1,13 @@
-//! A keeper: the parent of a shim, and of the next one.
+//! The keeper: a process that runs shims one after another, as their parent.
 //!
-//! Most of what a short worker costs is memory: a fork copies its tables, the first touch of each page
-//! is a fault, and an end takes it all down. So a shim lives in the memory of its keeper, which does
-//! nothing meanwhile but wait; when the shim has ended, the keeper starts another, which waits for the next worker of
-//! its agent. Processes and namespaces are each worker's own.
+//! Most of a short worker's cost is memory management: fork copies the page tables, the first touch
+//! of each page faults, and exit tears it all down. A shim therefore shares its keeper's memory,
+//! while the keeper only waits. When the shim exits, the keeper starts another, which waits for the
+//! agent's next worker. Processes and namespaces are never shared between workers.
 //!
-//! The two have the same descriptors as well, so that a killed shim's lock stays taken: the kernel would
-//! close it before it ends the rest of the namespace. The keeper lets go of it by its own end, when nothing
-//! of the stage is left.
+//! The two also share file descriptors, so that a killed shim's lock stays held. Otherwise the
+//! kernel would release the lock before killing the rest of the namespace. The keeper releases it
+//! by exiting, once no process of the stage is left.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -30,17 +30,17 @@ use crate::spec::IsolationMode;
 use crate::sys::{self, SingleThreaded};
 use crate::zygote::PACKET_MAX;
 
-/// What a keeper says when it can take another worker.
+/// The message that a keeper sends when it can take another worker.
 pub(crate) const FREE: &[u8] = b"f";
-/// Without work for so long it leaves.
+/// A keeper exits after being idle for this long.
 const IDLE_SECONDS: i64 = 10;
-/// Each start of a program leaves a few hundred bytes in the memory that it was started from. After so
-/// many workers there is another keeper.
+/// A keeper exits after this many workers, because each exec leaks a few hundred bytes in the
+/// shared memory.
 const WORKERS_MAX: u32 = 250;
-/// Bytes of a shim's stack: as much as any program has. Only what is touched is taken.
+/// Size of a shim's stack in bytes, the usual process default. Only touched pages use memory.
 const STACK: usize = 8 << 20;
 
-/// A worker to run.
+/// A request to run a worker.
 #[derive(Debug)]
 pub(crate) struct LaunchRequest {
     isolate: IsolationMode,
@@ -50,8 +50,8 @@ pub(crate) struct LaunchRequest {
 }
 
 impl LaunchRequest {
-    /// From a packet (how much isolation to try, a blank, the worker's folder) and its descriptors
-    /// (for the answer, and for secrets if there are any).
+    /// Parses a request. `packet` holds the isolation mode, a space and the worker's directory.
+    /// `fds` holds the reply pipe, followed by the secrets file if there is one.
     pub(crate) fn new(packet: &[u8], fds: impl IntoIterator<Item = OwnedFd>) -> Option<Self> {
         let blank = packet.iter().position(|b| *b == b' ')?;
         let mut fds = fds.into_iter().map(File::from);
@@ -63,17 +63,22 @@ impl LaunchRequest {
         })
     }
 
-    /// Answers that nothing was started.
+    /// Replies that no shim could be started.
     pub(crate) fn refuse(&self, why: &io::Error) {
         let _ = writeln!(&self.reply, "error cannot fork a shim: {why}");
     }
 }
 
-/// Runs this worker, and then those that come by `line`.
+/// The keeper's main loop: runs the worker `first`, and then the workers that arrive on the socket
+/// `line`.
+///
+/// Each worker gets a new shim: a stage may have altered the old shim's namespaces, and creating
+/// new ones is cheaper than proving them clean.
 pub(crate) fn keep(proof: SingleThreaded, line: &OwnedFd, first: Option<LaunchRequest>) {
     let _ = prctl::set_name(c"runyard-keeper");
     let _ = prctl::set_child_subreaper(true);
-    // Not a session: the scheduler makes a group of its own for each.
+    // A new process group rather than a session, because the kernel's scheduler creates an
+    // autogroup for each session.
     let _ = setpgid(Pid::from_raw(0), Pid::from_raw(0));
     umask(Mode::from_bits_truncate(0o077));
     let _ = setsockopt(line, ReceiveTimeout, &TimeVal::seconds(IDLE_SECONDS));
@@ -83,15 +88,15 @@ pub(crate) fn keep(proof: SingleThreaded, line: &OwnedFd, first: Option<LaunchRe
     for _ in 0..WORKERS_MAX {
         let mut is_served = false;
         let host = File::open("/proc/self/mountinfo").ok();
-        // Without a worker yet, the shim waits for one: its namespaces are a good part of what a short one costs, and
-        // are made while another has the cores.
+        // If there is no request yet, start the shim anyway and let it wait. Creating namespaces is
+        // a large part of a short worker's cost, and can overlap with other work this way.
         let shim = |footing| {
             let mut is_stale = false;
             if request.is_none() {
                 request = receive(line);
                 is_stale = host.as_ref().is_none_or(has_changed);
             }
-            // It only borrows what came with the request: that is ours to close.
+            // The shim only borrows the request's descriptors. The keeper closes them.
             if let Some(LaunchRequest { dir, reply, secrets, .. }) =
                 request.as_ref().filter(|request| request.isolate == isolate && !is_stale)
             {
@@ -100,35 +105,38 @@ pub(crate) fn keep(proof: SingleThreaded, line: &OwnedFd, first: Option<LaunchRe
             }
         };
         let ended = namespaces::run(proof, isolate, &mut stack, shim);
-        // False when our memory can't be trusted any more.
+        // False if the shim was killed, after which the shared memory cannot be trusted.
         let is_whole = !matches!(ended, Ok(false));
         namespaces::sweep(!is_whole);
         let Some(came) = request.take() else { return };
         if let Err(e) = &ended {
             came.refuse(e);
         }
-        // Secrets are wiped, but copies may be left, and the next worker may be somebody else's.
+        // Exit after a worker with secrets. They are zeroed, but copies may remain and the next
+        // worker may belong to another user.
         if !is_whole || (is_served && came.secrets.is_some()) {
             return;
         }
         if !is_served && ended.is_ok() {
-            // It wants other namespaces than were ready, or the host's mounts are others by now.
+            // The request needs different namespaces than were prepared, or the host's mounts have
+            // changed.
             isolate = came.isolate;
             request = Some(came);
         }
     }
 }
 
-/// Whether the host has mounted or unmounted anything since this was opened (proc_pid_mountinfo(5)). Not everywhere does a
-/// namespace that was made before hear of it.
+/// Returns whether the host has mounted or unmounted anything since `mounts` was opened
+/// (proc_pid_mountinfo(5)). Such changes do not always propagate to an existing namespace.
 fn has_changed(mounts: &File) -> bool {
     let mut mounts = [PollFd::new(mounts.as_fd(), PollFlags::POLLPRI)];
     !matches!(poll(&mut mounts, PollTimeout::ZERO), Ok(0))
 }
 
-/// Waits, as a shim, for its worker. `None`: there is none for long, or the agent is gone.
+/// Waits in the shim for the next request. Returns `None` on idle timeout or if the agent is gone.
 fn receive(line: &OwnedFd) -> Option<LaunchRequest> {
-    // Without its keeper a shim takes up nothing: nobody would hold its worker's lock after it.
+    // An idle shim must die with its keeper, because nothing would hold the worker's lock if the
+    // shim were later killed.
     prctl::set_pdeathsig(Signal::SIGKILL).ok()?;
     send(line.as_raw_fd(), FREE, MsgFlags::MSG_NOSIGNAL).ok()?;
     let (packet, fds) = sys::recv_with_fds(line.as_fd(), PACKET_MAX).ok()?;

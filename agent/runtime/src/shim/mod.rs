@@ -1,20 +1,28 @@
-//! The shim: the small parent of one worker, and the first process of its PID namespace.
+//! The shim: a small process that supervises one worker and is PID 1 of its PID namespace.
 //!
-//! It owns the stage's processes, its output and its exit status, so that an agent can crash,
-//! restart or be upgraded meanwhile. std and nix only, one thread. Its protocol v1 is frozen,
-//! because a shim may be weeks older than the agent that adopts it:
+//! The shim owns the stage's processes, output and exit status, so the agent can crash, restart or
+//! be upgraded while the stage runs. It is single-threaded and uses only std and nix. Protocol v1
+//! is frozen, because a shim may be weeks older than the agent that adopts it.
 //!
-//! * a folder with `spec` ([`crate::WorkerSpec`]), `lock` (the shim holds an flock on it as long as
-//!   it or a process of the stage lives, and its keeper does if it is killed; its text is `pid boot-id
-//!   started-ms began-ticks`, the last word being the shim's own beginning, as `/proc/PID/stat` has
-//!   it), `spool/` ([`crate::spool`]), and, at the end, `status` ([`crate::ExitStatus`]);
-//! * a unix socket `sock` in it, bound within the worker's first 50 ms, which takes lines: `ping` →
-//!   `ok PID LOG_OFFSET running|ended`; `stop GRACE_MS` → `ok`: TERM to all, KILL after the grace;
-//!   `deadline BOOTTIME_MS` → `ok`: stop by itself at that time, replacing an earlier deadline;
-//!   `signal N` → `ok`: to the stage's process group. Anything else → `error WHY`.
+//! The worker's directory contains:
 //!
-//! `status` there: the worker has *finished*. `lock` free as well: it is *released*, no process of
-//! it is left.
+//! * `spec`: a [`crate::WorkerSpec`].
+//! * `lock`: the shim holds an flock on it while the shim or any process of the stage is alive, and
+//!   the keeper holds it if the shim is killed. It contains `pid boot-id started-ms began-ticks`,
+//!   where the last field is the shim's start time from `/proc/PID/stat`.
+//! * `spool/`: the output, see [`crate::spool`].
+//! * `status`: the [`crate::ExitStatus`], written at the end.
+//! * `sock`: a Unix socket, bound within the worker's first 50 ms.
+//!
+//! The socket accepts these lines, and responds to anything else with `error WHY`:
+//!
+//! * `ping` → `ok PID LOG_OFFSET running|ended`.
+//! * `stop GRACE_MS` → `ok`: sends SIGTERM to all processes, and SIGKILL after the grace period.
+//! * `deadline BOOTTIME_MS` → `ok`: stops the stage at that time. Replaces any earlier deadline.
+//! * `signal N` → `ok`: sends a signal to the stage's process group.
+//!
+//! A worker is *finished* once `status` exists. It is *released* once `lock` is also free, which
+//! means that none of its processes is left.
 
 mod container_env;
 mod container_stop;

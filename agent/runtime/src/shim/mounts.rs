@@ -1,4 +1,4 @@
-//! What the stage sees of the file system: its own `/proc`, `/tmp` and `/dev/shm`.
+//! Sets up the stage's view of the file system, with a private `/proc`, `/tmp` and `/dev/shm`.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -16,10 +16,12 @@ use crate::spec::WorkerSpec;
 
 const NOTHING: Option<&str> = None;
 
-/// Makes a fresh PID and mount namespace one that a stage can run in. `Err` says what is missing, as
-/// a word of the status: without this its `/proc` would show other processes, or none.
+/// Prepares new PID and mount namespaces for a stage. This mounts a new `/proc`, which would
+/// otherwise show the wrong processes or none. On failure, returns a status word for the missing
+/// feature.
 pub(super) fn separate() -> Result<(), String> {
-    // Slave: what the host mounts later (an automount, a new disk) still shows; ours stays here.
+    // Slave propagation: later host mounts, such as automounts and new disks, still appear here,
+    // while ours stay private.
     let flags = MsFlags::MS_REC | MsFlags::MS_SLAVE;
     mount(NOTHING, "/", NOTHING, flags, NOTHING)
         .map_err(|e| format!("no-mount-namespace:{e:?}"))?;
@@ -28,7 +30,8 @@ pub(super) fn separate() -> Result<(), String> {
         .map_err(|e| format!("no-pid-namespace:mounting-proc-{e:?}"))
 }
 
-/// Arranges the mounts of a separate namespace as the spec has them; `words` says what was got.
+/// Sets up the mounts that `spec` requests in the new namespace, and appends the outcomes to
+/// `words`.
 pub(super) fn arrange(spec: &WorkerSpec, words: &mut Vec<String>) {
     words.push("pid-namespace".into());
     words.push("mount-namespace".into());
@@ -38,7 +41,8 @@ pub(super) fn arrange(spec: &WorkerSpec, words: &mut Vec<String>) {
             Err(e) => format!("no-pids:{}", short(&e)),
         });
     }
-    // Before `/tmp` and `/dev/shm` are covered: they may lie below.
+    // Open these before `/tmp` and `/dev/shm` are covered, because they may be under those
+    // directories.
     let read_only = read_only::open(&spec.read_only, spec.user.as_ref());
     if let Some(tmp) = &spec.tmp {
         words.push(match private_tmp(spec, tmp) {
@@ -68,8 +72,8 @@ pub(super) fn arrange(spec: &WorkerSpec, words: &mut Vec<String>) {
     }
 }
 
-/// Sees to it that nobody who sees these devices here can open them, whoever he is. The first error; the others are closed
-/// all the same.
+/// Prevents every user in this namespace from opening `devices`. Continues after an error, and
+/// returns the first one.
 fn close(devices: &[PathBuf]) -> io::Result<()> {
     let mut result = Ok(());
     for device in devices {
@@ -84,15 +88,15 @@ fn close(devices: &[PathBuf]) -> io::Result<()> {
     result
 }
 
-/// Limits the process numbers of this PID namespace, and so its processes and threads. That costs a
-/// write where a cgroup costs its making, its removal and, after an idle moment, a grace period of
-/// the kernel to enter it.
+/// Limits the PIDs of this namespace, and thereby its processes and threads. This costs one write.
+/// A cgroup must be created and removed, and entering it after an idle period waits for a kernel
+/// grace period.
 fn limit_pids(limit: u64) -> io::Result<()> {
-    // Earlier kernels have one such number for the whole host.
+    // In earlier kernels, `pid_max` applies to the whole host.
     if !kernel_is_since(6, 14) {
         return Err(io::ErrorKind::Unsupported.into());
     }
-    // Numbers begin at 1, which is the init's; the number written is the first that none has.
+    // PID 1 is init, and `pid_max` is exclusive, hence the addition of 2.
     let text = limit.saturating_add(2).to_string();
     let mut file = std::fs::OpenOptions::new().write(true).open("/proc/sys/kernel/pid_max")?;
     file.write_all(text.as_bytes())
@@ -108,9 +112,11 @@ fn kernel_is_since(major: u32, minor: u32) -> bool {
     }
 }
 
-/// Puts the worker's own folder over `/tmp` and `/var/tmp`; what must stay visible there (the
-/// working directory first of all, when everything was started below `/tmp`) is bound back. All of
-/// it, or nothing: a stage that saw the host's `/tmp` in one of the two places would trust it.
+/// Mounts the worker's own directory over `/tmp` and `/var/tmp`. Paths there that must stay visible
+/// are bind-mounted back, notably the working directory if everything runs under `/tmp`.
+///
+/// This is all or nothing, because a stage that saw the host's directory in one of the two places
+/// would trust it as private.
 fn private_tmp(spec: &WorkerSpec, tmp: &Path) -> io::Result<()> {
     let tmp_fd = handle(tmp)?;
     let mut kept = Vec::new();
@@ -121,16 +127,17 @@ fn private_tmp(spec: &WorkerSpec, tmp: &Path) -> io::Result<()> {
             kept.push((path, fd));
         }
     }
-    // A parent before what lies in it.
+    // Mount parents before their children.
     kept.sort_by(|a, b| a.0.cmp(&b.0));
     let mut covered = Vec::new();
-    // Folders on the way to what is kept: the stage passes through, whoever it is.
+    // The stage must be able to traverse the directories that lead to kept paths, whatever its
+    // user.
     let own = umask(Mode::from_bits_truncate(0o022));
     let result = cover(&tmp_fd, &mut covered).and_then(|()| bind_back(&kept));
     umask(own);
     if result.is_err() {
         for place in covered {
-            // With what was bound back below it.
+            // Detaching also removes the bind mounts below it.
             umount2(place, MntFlags::MNT_DETACH)?;
         }
     }
@@ -153,7 +160,7 @@ fn bind_back(kept: &[(PathBuf, File)]) -> io::Result<()> {
             std::fs::create_dir_all(path)?;
         } else {
             path.parent().map_or(Ok(()), std::fs::create_dir_all)?;
-            // Never cut off: where its folder is kept as well, this is the file itself.
+            // Never truncate: if the parent directory is kept too, this is the real file.
             std::fs::OpenOptions::new().append(true).create(true).open(path)?;
         }
         bind(fd, path)?;

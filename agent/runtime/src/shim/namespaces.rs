@@ -1,8 +1,8 @@
-//! What a shim stands on: the namespaces it begins in, and its power over the processes in them.
+//! Creates a shim's namespaces, and controls the processes in them.
 //!
-//! A shim is the first process of its stage's PID namespace. So it reaps what the stage leaves
-//! behind, one `kill` reaches all of it, and whatever ends the shim ends the stage: by the kernel. What lives on without
-//! a process, as System V's shared memory does, ends with an IPC namespace.
+//! A shim is PID 1 of its stage's PID namespace. It therefore reaps the stage's orphans, one `kill`
+//! reaches all of the stage's processes, and the kernel kills the stage whenever the shim dies. An
+//! IPC namespace removes objects that outlive processes, such as System V shared memory.
 
 use std::io;
 use std::time::Duration;
@@ -19,31 +19,32 @@ use crate::processes;
 use crate::spec::IsolationMode;
 use crate::sys::{self, SingleThreaded};
 
-/// Between two looks at what does not die.
+/// Maximum interval between checks on processes that will not die.
 const SWEEP_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
-/// Which namespaces a shim begins in.
+/// The namespaces in which a shim starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum NamespaceLevel {
-    /// PID, mount and IPC namespace, as root.
+    /// PID, mount and IPC namespaces, created as root.
     Root,
-    /// The same inside a user namespace.
+    /// PID, mount and IPC namespaces inside a user namespace.
     User,
-    /// None: a subreaper that walks `/proc`.
+    /// No namespaces. The shim is a subreaper and finds processes through `/proc`.
     Bare,
 }
 
-/// What a shim begins with.
+/// The isolation that a new shim was started with.
 #[derive(Debug)]
 pub(super) struct ShimSetup {
     pub(super) level: NamespaceLevel,
-    /// Why no more was to be had, in words of the status.
+    /// Status words that explain why better isolation was unavailable.
     pub(super) missing: Vec<String>,
-    /// Its process number, as the host counts.
+    /// The shim's PID in the host's namespace.
     pub(super) pid: u32,
 }
 
-/// Runs `shim` to its end, in a process at the best level that works here. False: it was killed.
+/// Runs `shim` to completion in a new process, at the best isolation level that works. Returns
+/// `false` if that process was killed.
 pub(super) fn run(
     proof: SingleThreaded,
     isolate: IsolationMode,
@@ -55,7 +56,7 @@ pub(super) fn run(
     for &level in NamespaceLevel::ladder(isolate) {
         let mut refused = None;
         let ended = sys::run_beside(proof, level.flags(), stack, &mut || {
-            // The host's `/proc` is still there.
+            // The host's `/proc` is still mounted at this point.
             let pid = host_pid();
             match level.settle(ids) {
                 Ok(()) => {
@@ -80,19 +81,23 @@ fn host_pid() -> u32 {
     number.unwrap_or_else(std::process::id)
 }
 
-/// Reaps the shim, and kills before whatever one without a PID namespace has left to its parent, which it does when it
-/// was `killed` itself: as long as something of it lives, it is seen to have been killed (`WorkerDir::is_dying`).
+/// Reaps the shim and kills any processes that it left to the keeper, as a `killed` shim without a
+/// PID namespace does.
+///
+/// A killed shim is reaped last, so that it is seen as killed for as long as any of its processes
+/// is alive (`WorkerDir::is_dying`).
 pub(super) fn sweep(killed: bool) {
     let mut pause = Duration::from_micros(200);
     while (killed && !processes::descendants(Pid::this()).is_empty()) || !reap_all() {
         processes::kill_descendants(Pid::this());
         std::thread::sleep(pause);
-        // What is stuck in the kernel may stay for hours, and each round walks through all processes of the host.
+        // Back off, because a process stuck in the kernel may stay for hours and each round scans
+        // all processes on the host.
         pause = (pause * 2).min(SWEEP_INTERVAL_MAX);
     }
 }
 
-/// True when no child is left.
+/// Reaps exited children. Returns `true` if no child is left.
 fn reap_all() -> bool {
     loop {
         match sys::wait(-1, libc::WNOHANG) {
@@ -104,7 +109,7 @@ fn reap_all() -> bool {
 }
 
 impl NamespaceLevel {
-    /// What to try, best first.
+    /// Returns the levels to try, best first.
     fn ladder(isolate: IsolationMode) -> &'static [Self] {
         match isolate {
             IsolationMode::Auto if Uid::effective().is_root() => {
@@ -129,11 +134,12 @@ impl NamespaceLevel {
         format!("no-{of}-namespaces:{}", short(e))
     }
 
-    /// Makes a fresh process one that can be a shim. `Err` says what is missing: a namespace can be
-    /// had and be of no use, where `/proc` can't be mounted, for one.
+    /// Prepares a new process to be a shim at this level. On failure, returns a status word for the
+    /// missing feature. A namespace can be created and still be unusable, for example if `/proc`
+    /// cannot be mounted.
     fn settle(self, ids: (Uid, Gid)) -> Result<(), String> {
         if self == Self::Bare {
-            // What the stage leaves comes to us.
+            // Adopt the stage's orphans.
             return prctl::set_child_subreaper(true).map_err(|e| format!("no-subreaper:{e:?}"));
         }
         if self == Self::User {
@@ -142,8 +148,12 @@ impl NamespaceLevel {
         mounts::separate()
     }
 
-    /// Gives the stage shared memory, semaphores and message queues of its own. A kernel may have no such namespace,
-    /// and the others are worth having without it.
+    /// Gives the stage its own shared memory, semaphores and message queues. System V IPC objects
+    /// and POSIX message queues belong to no process, so without this namespace every killed stage
+    /// would leak them until reboot.
+    ///
+    /// This is a separate step because a kernel may lack IPC namespaces, and the other namespaces
+    /// are still useful.
     fn separate_ipc(self) -> Result<(), String> {
         if self == Self::Bare {
             return Ok(());
@@ -160,23 +170,25 @@ impl NamespaceLevel {
                     let _ = kill(p, signal);
                 }
             }
-            // The first of a PID namespace reaches all in it but itself, and nothing outside.
+            // From PID 1 of a namespace, `kill(-1)` reaches every other process inside it and
+            // nothing outside.
             Self::Root | Self::User => drop(kill(Pid::from_raw(-1), signal)),
         }
     }
 }
 
-/// The shim and its stage keep their user and group: each is mapped onto itself.
+/// Maps the UID and GID to themselves, so that the shim and its stage keep their identity.
 fn map_ids((uid, gid): (Uid, Gid)) -> io::Result<()> {
-    // Only a process that may be traced can write them, and the zygote has seen to it that we are none. For the
-    // time of these three writes we are one, and our keeper with us, since the memory is one: then any process of
-    // this user can open our memory and the file in which the worker's secrets wait, and keeps what it has opened.
-    // So against somebody who waits for this moment, A29 is promised only where no user namespace is needed.
+    // Only a dumpable process can write these files, and the zygote made us non-dumpable. During
+    // these three writes we are dumpable, and so is the keeper, which shares our memory. Any
+    // process of this user can then open our memory and the worker's secrets file, and keep them
+    // open. Against an attacker who waits for this moment, A29 therefore holds only where no user
+    // namespace is needed.
     prctl::set_dumpable(true)?;
     let mapped = std::fs::write("/proc/self/setgroups", "deny")
         .and_then(|()| std::fs::write("/proc/self/uid_map", format!("{uid} {uid} 1\n")))
         .and_then(|()| std::fs::write("/proc/self/gid_map", format!("{gid} {gid} 1\n")));
-    // Whether it worked or not: the next level has the same memory.
+    // Reset this even on failure, because the next level uses the same memory.
     prctl::set_dumpable(false)?;
     mapped
 }

@@ -1,4 +1,4 @@
-//! Folders and files of the host that the stage finds at a place and can't write to.
+//! Mounts host directories and files read-only for a stage.
 
 use std::ffi::{CString, OsString};
 use std::fs::File;
@@ -14,14 +14,16 @@ use crate::sys;
 
 const NOTHING: Option<&str> = None;
 
-/// One of them, held open: its own path may be covered before it is shown.
+/// A host path to mount read-only. It is held open because its path may be covered before it is
+/// mounted.
 #[derive(Debug)]
 pub(super) struct ReadOnlyMount {
     host: io::Result<File>,
     place: PathBuf,
 }
 
-/// Opens them all, each (host path, place). On a file server `user` may reach what root may not.
+/// Opens the host side of each (host path, mount point) pair. If access is denied, retries as
+/// `user`, who may have more access than root on a file server.
 pub(super) fn open(all: &[(PathBuf, PathBuf)], user: Option<&UnixUser>) -> Vec<ReadOnlyMount> {
     let open = |host: &Path| match (handle(host), user) {
         (Err(e), Some(user)) if e.kind() == io::ErrorKind::PermissionDenied => {
@@ -34,14 +36,13 @@ pub(super) fn open(all: &[(PathBuf, PathBuf)], user: Option<&UnixUser>) -> Vec<R
         place: place.clone(),
     };
     let mut held: Vec<ReadOnlyMount> = all.iter().map(one).collect();
-    // A parent before what lies in it.
+    // Mount parents before their children.
     held.sort_by(|a, b| a.place.cmp(&b.place));
     held
 }
 
-/// Shows each at its place, read-only with all that is mounted below it. One that can't be shown so
-/// leaves its place as it was, a link to the host's path; the others are shown all the same. The
-/// first error.
+/// Mounts each path read-only, including its submounts. If one fails, its mount point stays a
+/// symlink to the host path and the others are still mounted. Returns the first error.
 pub(super) fn show(all: Vec<ReadOnlyMount>) -> io::Result<()> {
     let mut result = Ok(());
     for one in all {
@@ -61,7 +62,7 @@ impl ReadOnlyMount {
         let shown = bind(&host, &self.place).and_then(|()| {
             let fixed = restrict(&self.place, MsFlags::MS_RDONLY);
             if fixed.is_err() {
-                // Better the link that promises nothing than a mount that looks as if it did.
+                // Fall back to the symlink rather than leave a writable mount that looks read-only.
                 let _ = umount2(&self.place, MntFlags::MNT_DETACH);
             }
             fixed
@@ -77,8 +78,8 @@ impl ReadOnlyMount {
     }
 }
 
-/// Makes an empty folder or file to mount over, unless there is one. A link is removed, since a
-/// mount would go to where it leads; its target is the answer.
+/// Creates an empty directory or file as a mount point, unless one exists. A symlink there is
+/// removed, because a mount would follow it, and its target is returned.
 fn make_room(place: &Path, folder: bool) -> io::Result<Option<PathBuf>> {
     let link = match place.symlink_metadata() {
         Ok(found) if !found.is_symlink() => return Ok(None),
@@ -103,16 +104,18 @@ fn make_room(place: &Path, folder: bool) -> io::Result<Option<PathBuf>> {
     made.map(|()| link)
 }
 
-/// Has one of the flags that forbid something (`MS_RDONLY`, `MS_NODEV`) hold for the mount at a place and all below it.
+/// Applies a restricting flag (`MS_RDONLY`, `MS_NODEV`) to the mount at `place` and all its
+/// submounts.
 pub(super) fn restrict(place: &Path, flag: MsFlags) -> io::Result<()> {
     let path = CString::new(place.as_os_str().as_bytes())?;
-    // These flags have the same numbers as the attributes of the newer call. Before Linux 5.12 there is none, and a
-    // filter may answer for it whatever it likes.
+    // These flags have the same values as the attributes of `mount_setattr`. Fall back on any
+    // error: the call does not exist before Linux 5.12, and a seccomp filter may return an
+    // arbitrary errno.
     sys::restrict_mount(&path, flag.bits()).or_else(|_| one_by_one(place, flag))
 }
 
-/// The same, mount by mount. What else holds for each is said again: left out it would be taken
-/// away, and in a user namespace the kernel refuses that (`EPERM`).
+/// Applies `flag` by remounting each mount at or below `place`. Existing flags are repeated,
+/// because omitting them would clear them, which the kernel rejects in a user namespace (`EPERM`).
 fn one_by_one(place: &Path, flag: MsFlags) -> io::Result<()> {
     let place = place.canonicalize()?;
     let table = std::fs::read("/proc/thread-self/mountinfo")?;
@@ -125,8 +128,8 @@ fn one_by_one(place: &Path, flag: MsFlags) -> io::Result<()> {
     Ok(())
 }
 
-/// Where a mount of `/proc/PID/mountinfo` (proc(5)) is, and its own flags. Not by `statvfs`, which
-/// asks the file system, and so waits for a server that is gone.
+/// Parses the mount point and per-mount flags from a line of `/proc/PID/mountinfo` (proc(5)).
+/// `statvfs` is avoided because it queries the file system and would hang on a dead server.
 fn line(text: &[u8]) -> Option<(PathBuf, MsFlags)> {
     let mut fields = text.split(|b| *b == b' ');
     let (point, options) = (fields.nth(4)?, fields.next()?);
@@ -146,7 +149,7 @@ fn line(text: &[u8]) -> Option<(PathBuf, MsFlags)> {
     Some((PathBuf::from(OsString::from_vec(unescaped(point))), flags))
 }
 
-/// Blanks, tabs, newlines and backslashes are written there as `\ooo`, in octal.
+/// Decodes mountinfo's `\ooo` octal escapes for spaces, tabs, newlines and backslashes.
 fn unescaped(text: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(text.len());
     let mut rest = text;
@@ -180,7 +183,8 @@ mod tests {
         assert_eq!(unescaped(br"\777"), br"\777");
     }
 
-    /// In a mount namespace of a thread of its own; nothing of it is seen outside.
+    /// Runs `test` on a thread with a private mount namespace, so that its mounts are not visible
+    /// outside.
     fn apart(test: impl FnOnce() + Send + 'static) {
         let thread = std::thread::spawn(|| {
             if let Err(e) = unshare(CloneFlags::CLONE_NEWNS) {
@@ -228,7 +232,7 @@ mod tests {
         for (host, place) in [("host", "a"), ("gone", "b"), ("file", "c")] {
             std::os::unix::fs::symlink(path(host), path(place)).expect("linked");
         }
-        // Opened in another mount namespace, from which the kernel lets nobody bind.
+        // Opened in another mount namespace, from which the kernel does not allow bind mounts.
         let mut foreign = open(&[(path("host"), path("a"))], None);
         let (root, all) =
             (dir.path().to_path_buf(), [(path("gone"), path("b")), (path("file"), path("c"))]);

@@ -1,7 +1,7 @@
-//! The stage's main process, from its birth to its exec.
+//! Spawns the stage's main process and prepares it for exec.
 //!
-//! Until then it runs in the shim's memory while the shim waits ([`sys::fork_to_exec`]), so what it
-//! has to say it leaves there.
+//! Until exec, the process shares the shim's memory while the shim waits ([`sys::fork_to_exec`]),
+//! so it reports errors through that memory.
 
 use std::ffi::{CString, OsString};
 use std::fs::File;
@@ -17,31 +17,31 @@ use crate::processes;
 use crate::spec::WorkerSpec;
 use crate::sys::{self, SingleThreaded};
 
-/// What a stage needs, made ready before the fork.
+/// Everything needed to start a stage, prepared before the fork.
 #[derive(Debug)]
 pub(crate) struct StageCommand<'a> {
     pub(crate) spec: &'a WorkerSpec,
-    /// `NAME=VALUE`, secrets and marker included.
+    /// The environment as `NAME=VALUE` strings, including secrets and the marker variable.
     pub(crate) env: Vec<CString>,
-    /// `cgroup.procs` files to enter.
+    /// The `cgroup.procs` files of the cgroups to enter.
     pub(crate) entrances: Vec<(String, File)>,
-    /// What it reads; `None`: nothing.
+    /// The stage's stdin. `None` gives it no input.
     pub(crate) stdin: Option<OwnedFd>,
     pub(crate) stdout: OwnedFd,
     pub(crate) stderr: OwnedFd,
 }
 
-/// What went wrong on the way.
+/// Problems encountered while spawning the stage.
 #[derive(Debug, Default)]
 pub(super) struct SpawnDiagnostics {
-    /// Limits that could not be entered, in words of the status.
+    /// Status words for the cgroups that could not be entered.
     pub(super) words: Vec<String>,
-    /// Why the stage could not be started; its process ends with 127 then.
+    /// Why the stage could not be started. Its process then exits with 127.
     pub(super) failed: Option<String>,
 }
 
 impl StageCommand<'_> {
-    /// Starts it, with `scratch` for its stack; returns when its program runs, or can't.
+    /// Spawns the stage, using `scratch` as its stack. Returns once exec has succeeded or failed.
     pub(super) fn start(
         mut self,
         proof: SingleThreaded,
@@ -59,7 +59,8 @@ impl StageCommand<'_> {
         Ok((pid, said))
     }
 
-    /// Makes this process one that is the stage's but for its program; `words` says what of its cgroups it could not enter.
+    /// Sets up the current process as the stage, short of exec. Cgroups that could not be entered
+    /// are appended to `words`.
     pub(crate) fn prepare(&self, words: &mut Vec<String>) -> Result<(), String> {
         let spec = self.spec;
         let _ = nix::unistd::setsid();
@@ -68,7 +69,7 @@ impl StageCommand<'_> {
                 words.push(format!("no-{controller}:entering-{}", crate::cgroup::short(&e)));
             }
         }
-        // The agent may be spared when memory runs out, and its shims with it; what users run is not.
+        // The agent and its shims may be protected from the OOM killer, but user code must not be.
         processes::drop_oom_protection("self");
         for (resource, soft, hard) in &spec.rlimits {
             sys::set_rlimit(*resource, *soft, *hard)
@@ -88,8 +89,9 @@ impl StageCommand<'_> {
             nix::unistd::setresgid(gid, gid, gid).map_err(failed)?;
             nix::unistd::setresuid(uid, uid, uid).map_err(failed)?;
         }
-        // Else `sudo` could leave a process of root's, which a plain user's agent can't end. An engine's client may need such a
-        // program itself (newuidmap), and has its container renounce the same.
+        // Otherwise `sudo` could leave a root process that an unprivileged agent cannot kill. An
+        // engine's client is exempt because it may need a setuid binary (newuidmap); it sets the
+        // same flag on its container.
         if spec.inner.is_empty() {
             prctl::set_no_new_privs().map_err(|e| format!("cannot renounce privileges: {e}"))?;
         }
@@ -99,10 +101,11 @@ impl StageCommand<'_> {
         sys::cloexec_from(3).map_err(|e| format!("cannot close descriptors: {e}"))
     }
 
-    /// Replaces this process, or says why not.
+    /// Executes the stage's command. Returns only on failure, with the reason.
     pub(crate) fn exec(&mut self) -> String {
         if !self.spec.direct.is_empty() {
-            // What the shell would export. When it fails, the shell has the word, in its own way.
+            // Set `PWD` as the shell would. If the direct exec fails, fall back to the shell, which
+            // reports the error in its own way.
             let own = self.env.len();
             if let Ok(cwd) = std::env::current_dir()
                 && !self.env.iter().any(|e| e.as_bytes().starts_with(b"PWD="))
@@ -136,7 +139,7 @@ fn exec_one(argv: &[OsString], env: &[CString]) -> String {
         let Ok(file) = CString::new(file) else { continue };
         match nix::unistd::execve(&file, &words, env).unwrap_err_code() {
             Errno::ENOENT | Errno::ENOTDIR => {}
-            // Something of that name is there: its error says more than "not found" further on.
+            // A file of that name exists, and its error is more useful than a later "not found".
             e => worst = e,
         }
     }
@@ -147,7 +150,7 @@ fn exec_one(argv: &[OsString], env: &[CString]) -> String {
     }
 }
 
-/// `execve` returns only to fail.
+/// Extracts the error from `execve`, which returns only on failure.
 trait ExecError {
     fn unwrap_err_code(self) -> Errno;
 }

@@ -1,4 +1,4 @@
-//! From a forked process to a running stage.
+//! The shim's entry point: claims the worker's directory, runs the stage and writes its status.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
@@ -18,14 +18,14 @@ use crate::spec::WorkerSpec;
 use crate::status::{ExitReason, ExitStatus};
 use crate::sys::SingleThreaded;
 
-/// Space for a status, taken when the worker starts, so that a full disk can't lose it.
+/// Bytes reserved for the status when the worker starts, so that it can be written on a full disk.
 pub(crate) const STATUS_RESERVE: usize = 4096;
 
-/// Runs the worker of this folder to its end; returns when no process of it is left.
+/// Runs the worker in `dir` to completion, and returns when none of its processes is left.
 ///
-/// `reply` gets one line, `ok` or `error WHY`, as soon as the lock is held, the spec is read and
-/// the status has its space.
-/// An `error` means that nothing was started, and nothing but the lock file was touched.
+/// Writes one line to `reply`, `ok` or `error WHY`, as soon as the lock is held, the spec is read
+/// and space for the status is reserved. An `error` means that nothing was started and only the
+/// lock file was touched.
 pub(super) fn run(
     proof: SingleThreaded,
     footing: ShimSetup,
@@ -37,7 +37,7 @@ pub(super) fn run(
     let mut answer = |text: String| drop(reply.write_all(text.as_bytes()));
     let _ = nix::sys::prctl::set_name(c"runyard-shim");
     let claimed = claim(dir, footing.pid).and_then(|lock| {
-        // Its files are found from here, whatever is mounted over the way to them.
+        // Use relative paths from here on, because later mounts may hide the directory's path.
         std::env::set_current_dir(dir)?;
         let spec = read_spec(dir)?;
         let secrets = secrets.map(StageSecrets::take).transpose()?;
@@ -56,16 +56,17 @@ pub(super) fn run(
         }
         Err(e) => not_started(format!("{}: {e}", dir.display()), started_ms),
     };
-    // Everything of the pump is gone, the stage's processes with it. The status was written while
-    // they still might have lived; the lock falls only now.
+    // The event loop has ended and the stage's processes are gone. The status may have been written
+    // while they were still alive, but the lock is released only now.
     if !Path::new("status").exists() {
         let _ = write_status(&status);
     }
-    // Our end may wait for the kernel to take the mount namespace down. Nobody waits for that.
+    // Release the lock explicitly, because exiting may have to wait for the kernel to tear down the
+    // mount namespace.
     drop(lock);
 }
 
-/// A status for a stage that never ran.
+/// Returns the status of a stage that never ran.
 pub(super) fn not_started(error: String, started_ms: u64) -> ExitStatus {
     ExitStatus {
         reason: ExitReason::NotStarted,
@@ -77,15 +78,15 @@ pub(super) fn not_started(error: String, started_ms: u64) -> ExitStatus {
     }
 }
 
-/// Takes the lock, once per folder: a second shim, or one started twice by an agent that had
-/// crashed between request and answer, goes away.
+/// Takes the worker's lock. This succeeds only once per worker, so a duplicate shim exits, such as
+/// one started by an agent that crashed between request and response.
 fn claim(dir: &Path, pid: u32) -> io::Result<Flock<File>> {
     let path = dir.join("lock");
     let mut options = OpenOptions::new();
     options.read(true).write(true).create(true).truncate(false).mode(0o600);
     let mut file = options.open(&path)?;
     let mut tries = 0;
-    // Whoever asks "is it alive?" holds the lock for a moment.
+    // Retry, because liveness checks hold the lock briefly.
     let lock = loop {
         match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
             Ok(lock) => break lock,
@@ -101,15 +102,16 @@ fn claim(dir: &Path, pid: u32) -> io::Result<Flock<File>> {
     };
     let mut text = [b' '; 16];
     lock.read_at(&mut text, 0)?;
-    // A folder that is used again (`worker::Spares`) has a lock of blanks.
+    // A reused directory (`WorkerDirPool`) has a lock file filled with spaces.
     if !text.trim_ascii().is_empty() {
         return Err(io::Error::other(format!("{}: was started before", dir.display())));
     }
-    // While we waited, the folder may have become another worker's: by its path it is found no more.
+    // While we waited, the directory may have been reused for another worker, in which case the
+    // path no longer leads to our lock file.
     if !is_at(&lock, &path) {
         return Err(io::Error::other(format!("{}: was removed", dir.display())));
     }
-    // By its number here: `/proc` is that of its own namespace.
+    // Use the namespace-local PID, because `/proc` belongs to the shim's own namespace.
     let began = processes::began(std::process::id().cast_signed()).unwrap_or_default();
     let line = format!("{pid} {} {} {began}\n", clock::boot_id(), clock::utc_ms());
     lock.write_all_at(line.as_bytes(), 0)?;
@@ -136,14 +138,14 @@ fn reserve_status() -> io::Result<()> {
     let mut options = OpenOptions::new();
     options.write(true).create(true).truncate(false).mode(0o600);
     let mut file = options.open("status.new")?;
-    // A folder that is used again has it.
+    // A reused directory already has the reservation.
     if file.metadata()?.len() == STATUS_RESERVE as u64 {
         return Ok(());
     }
     file.write_all(&[b' '; STATUS_RESERVE])
 }
 
-/// Writes into the reserved blocks, then renames.
+/// Writes the status into the reserved blocks and renames the file into place.
 pub(super) fn write_status(status: &ExitStatus) -> io::Result<()> {
     let mut text = status.encode();
     if text.len() > STATUS_RESERVE

@@ -1,9 +1,9 @@
-//! The spool: a worker's output on disk, framed by its shim, read by its agent.
+//! The spool: a worker's output on disk, written as records by its shim and read by its agent.
 //!
-//! `spool/` holds segments `<offset of its first byte, 20 digits>.seg` of records. All records of
-//! a worker share one offset space, in order of arrival: the bytes of stdout and stderr together,
-//! counted from 0, dropped ones included. So a gap in the offsets is a cut, and its size is known.
-//! The format is part of the frozen protocol v1.
+//! `spool/` holds segment files named `<offset of its first byte, 20 digits>.seg`. All records of a
+//! worker share one offset space. It counts the bytes of stdout and stderr together, in order of
+//! arrival and starting at 0, including dropped bytes. A gap in the offsets therefore marks dropped
+//! output (a cut) of known size. The format is part of the frozen protocol v1.
 
 mod reader;
 mod record;
@@ -15,7 +15,7 @@ pub use writer::SpoolWriter;
 
 use std::path::{Path, PathBuf};
 
-/// The file in which the shim keeps the range that the quota has cut so far.
+/// The file in which the shim records the range that it has dropped to stay within the quota.
 const CUT_FILE: &str = "cut";
 
 fn segment_path(dir: &Path, start: u64) -> PathBuf {

@@ -1,4 +1,5 @@
-//! The agent's side: read records in order, follow a living shim, name every gap.
+//! The agent's spool reader: returns records in order, follows a running shim, and reports every
+//! gap.
 
 use std::fs::File;
 use std::io;
@@ -10,12 +11,12 @@ use super::record::{
 };
 use super::{CUT_FILE, segment_path, segment_start};
 
-/// How much is read from a segment at a time.
+/// Bytes read from a segment at a time.
 const CHUNK: usize = 1 << 20;
-/// With less room than this behind it, what is unread moves to the front.
+/// When the buffer has less free space than this, the unread data moves to its front.
 const ROOM: usize = 64 << 10;
 
-/// A spool that can't be read.
+/// An error while reading a spool.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot read the spool at {path}")]
 pub struct SpoolError {
@@ -23,10 +24,11 @@ pub struct SpoolError {
     source: io::Error,
 }
 
-/// Reads a worker's spool from an offset on, also while it is written.
+/// Reads a worker's spool from an offset, even while it is being written.
 ///
-/// It never returns a byte twice and never skips one silently: what is missing is a record with
-/// [`RecordBody::Cut`]. A torn end is waited for while nothing stands behind it.
+/// The reader never returns a byte twice and never skips one silently: missing output is reported
+/// as a record with [`RecordBody::Cut`]. It waits for a torn record at the end to be completed, as
+/// long as no later segment exists.
 #[derive(Debug)]
 pub struct SpoolReader {
     dir: PathBuf,
@@ -34,7 +36,7 @@ pub struct SpoolReader {
     next: u64,
     current: Option<OpenSegment>,
     ended: bool,
-    /// Time of the last record, for the cuts that we find ourselves.
+    /// Timestamp of the last record, used for the cuts that the reader detects itself.
     last_ms: u64,
 }
 
@@ -42,21 +44,22 @@ pub struct SpoolReader {
 struct OpenSegment {
     file: File,
     start: u64,
-    /// Bytes of the file before `buffer`.
+    /// The file offset at which `buffer` starts.
     at: u64,
-    /// Read from the file: `used..filled` is not yet returned as records, the rest is room.
+    /// Data read from the file. `used..filled` has not been returned as records yet, and the rest
+    /// is free space.
     buffer: Vec<u8>,
     used: usize,
     filled: usize,
 }
 
 impl SpoolReader {
-    /// A reader at offset 0 of the spool in this folder (`WORKER/spool`).
+    /// Creates a reader at offset 0 of the spool in `dir` (`WORKER/spool`).
     pub fn open(dir: impl Into<PathBuf>) -> Self {
         Self { dir: dir.into(), next: 0, current: None, ended: false, last_ms: 0 }
     }
 
-    /// Goes to an offset: the next record returned begins there (its start is cut off if need be).
+    /// Seeks to `offset`. The next record starts exactly there, and is trimmed if necessary.
     pub fn read_from(mut self, offset: u64) -> Self {
         self.next = offset;
         self.current = None;
@@ -64,18 +67,18 @@ impl SpoolReader {
         self
     }
 
-    /// The offset of the next byte to be returned.
+    /// Returns the offset of the next byte to read.
     pub fn offset(&self) -> u64 {
         self.next
     }
 
-    /// True once the end record was returned.
+    /// Returns whether the end record has been returned.
     pub fn ended(&self) -> bool {
         self.ended
     }
 
-    /// The records that are there now, up to about `limit` bytes of output (at least one record
-    /// when there is any). Empty: nothing new yet.
+    /// Returns the available records, up to about `limit` bytes of output but at least one record
+    /// if there is any. An empty result means that there is nothing new yet.
     pub fn poll_new(&mut self, limit: usize) -> Result<Vec<SpoolRecord>, SpoolError> {
         let mut records = Vec::new();
         let mut bytes = 0;
@@ -88,9 +91,9 @@ impl SpoolReader {
         Ok(records)
     }
 
-    /// As [`Self::poll_new`], for a worker whose shim is gone: nothing more will be written, so a
-    /// torn or missing end becomes a cut up to `log_end` (from the status; `None` when there is no
-    /// status, so the true end is not known).
+    /// Like [`Self::poll_new`], for a worker whose shim has exited. Nothing more will be written,
+    /// so a torn or missing end becomes a cut up to `log_end`. That value comes from the status,
+    /// and is `None` if there is no status and the true end is unknown.
     pub fn poll_final(
         &mut self,
         limit: usize,
@@ -119,8 +122,9 @@ impl SpoolReader {
         Ok(records)
     }
 
-    /// Removes the segments whose bytes all lie before `upto` (sealed elsewhere). The newest
-    /// segment stays: its shim may be writing to it. Returns the bytes freed on disk.
+    /// Removes the segments that lie entirely before `upto`, once that output is sealed elsewhere.
+    /// Always keeps the newest segment, which the shim may be writing. Returns the bytes freed on
+    /// disk.
     pub fn prune(&self, upto: u64) -> Result<u64, SpoolError> {
         let starts = self.segments()?;
         let mut freed = 0;
@@ -140,7 +144,8 @@ impl SpoolReader {
         Ok(freed)
     }
 
-    /// Cuts off what was returned before and moves on.
+    /// Appends `record` to `into`, trimming any part that was already returned, and advances the
+    /// offset.
     fn take(&mut self, mut record: SpoolRecord, into: &mut Vec<SpoolRecord>) -> usize {
         self.last_ms = record.at_ms.max(self.last_ms);
         let (end, next) = (record.end(), self.next);
@@ -153,7 +158,7 @@ impl SpoolReader {
             return 0;
         }
         if record.offset > next {
-            // Records inside a segment are contiguous unless something was lost there.
+            // Records within a segment are contiguous, so a gap means that output is missing.
             into.push(self.cut_to(record.offset));
         } else if record.offset < next {
             let skip = next - record.offset;
@@ -190,7 +195,7 @@ impl SpoolReader {
         }
     }
 
-    /// The next record of the current segment, or of the one behind it.
+    /// Returns the next record, moving on to the following segment if necessary.
     fn next_record(&mut self, last: bool) -> Result<Option<SpoolRecord>, SpoolError> {
         loop {
             if self.current.is_none() && !self.open_at()? {
@@ -205,8 +210,8 @@ impl SpoolReader {
             if newer.is_none() && !last {
                 return Ok(None);
             }
-            // Closed for good: what was written between our read and the listing is read now, and
-            // what still doesn't parse never will.
+            // The segment is now final. Read whatever was written between our last read and the
+            // listing; anything that still does not parse never will.
             let Some(open) = &mut self.current else { return Ok(None) };
             if let Some(record) = open.next_closed().map_err(|e| failed(&self.dir, e))? {
                 return Ok(Some(record));
@@ -218,7 +223,7 @@ impl SpoolReader {
         }
     }
 
-    /// Opens the segment that holds `next`, else the first one behind it.
+    /// Opens the segment that contains `next`, or otherwise the first one after it.
     fn open_at(&mut self) -> Result<bool, SpoolError> {
         let starts = self.segments()?;
         let holds = starts.iter().rev().find(|s| **s <= self.next).or(starts.first());
@@ -237,7 +242,7 @@ impl SpoolReader {
         }
     }
 
-    /// Starts of all segments, in order.
+    /// Returns the start offsets of all segments, in order.
     fn segments(&self) -> Result<Vec<u64>, SpoolError> {
         let entries = match std::fs::read_dir(&self.dir) {
             Ok(e) => e,
@@ -255,7 +260,8 @@ impl SpoolReader {
 }
 
 impl OpenSegment {
-    /// The next whole record, or `None` at the end or before something that does not parse.
+    /// Returns the next complete record, or `None` at the end of the file or at data that does not
+    /// parse.
     fn next(&mut self) -> io::Result<Option<SpoolRecord>> {
         loop {
             match parse(self.unread()) {
@@ -265,8 +271,8 @@ impl OpenSegment {
                 }
                 ParsedRecord::Short if self.fill()? => {}
                 ParsedRecord::Short => return Ok(None),
-                // A reader may see bytes that are still arriving, or being cut off again on a full
-                // disk: forget them and look again at the next call.
+                // The bytes may be part of a write in progress, or about to be truncated on a full
+                // disk. Discard and reread them, and otherwise retry on the next call.
                 ParsedRecord::Damaged => {
                     self.filled = self.used;
                     self.fill()?;
@@ -278,7 +284,8 @@ impl OpenSegment {
         }
     }
 
-    /// The next whole record of a segment that nobody writes any more, skipping damage.
+    /// Returns the next complete record of a segment that is no longer being written, skipping
+    /// corrupt data.
     fn next_closed(&mut self) -> io::Result<Option<SpoolRecord>> {
         if let Some(record) = self.next()? {
             return Ok(Some(record));
@@ -297,14 +304,14 @@ impl OpenSegment {
         &self.buffer[self.used..self.filled]
     }
 
-    /// Reads on behind what is unread. False at the end of the file.
+    /// Reads more data into the buffer. Returns `false` at the end of the file.
     fn fill(&mut self) -> io::Result<bool> {
         if self.used == self.filled {
             self.at += self.used as u64;
             (self.used, self.filled) = (0, 0);
         }
-        // The room is made once and written over: to clear it for each of the small reads of a log
-        // that is followed would cost more than they do.
+        // Allocate the buffer once and reuse it. Zeroing it for each small read of a followed log
+        // would cost more than the read.
         if self.buffer.len() - self.filled < ROOM {
             self.buffer.copy_within(self.used..self.filled, 0);
             self.at += self.used as u64;
@@ -339,7 +346,8 @@ mod tests {
         let (mut written, mut seen) = (Vec::new(), Vec::new());
         let mut largest = 0;
         for n in 0..600_usize {
-            // From one byte to a quarter of a mebibyte; looked at now and then, in the middle of it.
+            // Record sizes range from one byte to 256 KiB, and the reader polls now and then during
+            // writing.
             let size = [1, 100, 4_096, 60_000, 262_144][n % 5] - n % 2;
             let data: Vec<u8> = (0..size).map(|i| (i * 31 + n) as u8).collect();
             writer.write(OutputStream::Stdout, n as u64, &data);

@@ -1,27 +1,27 @@
-//! One record: a header of 32 bytes and a payload, checksummed together.
+//! The spool's record format: a 32-byte header and a payload, with one checksum over both.
 //!
-//! | bytes | meaning (little endian) |
+//! | Bytes | Meaning (little endian) |
 //! |---|---|
 //! | 0..4 | `RYL1` |
 //! | 4..8 | payload length |
 //! | 8..16 | offset of the payload's first byte in the worker's output |
-//! | 16..24 | UTC ms when the shim read it |
+//! | 16..24 | Unix time in milliseconds at which the shim read it |
 //! | 24 | stream: 1 stdout, 2 stderr, 0 the shim itself |
 //! | 25 | kind: 0 data, 1 cut (payload: length dropped, u64), 2 end |
-//! | 26 | of a cut: 1 quota, 2 disk |
+//! | 26 | reason for a cut: 1 quota, 2 disk |
 //! | 27 | 0 |
 //! | 28..32 | CRC32C of bytes 0..28 and the payload |
 
-/// Bytes of a header.
+/// Size of a record header in bytes.
 pub(super) const HEADER: usize = 32;
-/// No payload is longer; a larger length is damage.
+/// Maximum payload size. A larger length field indicates corruption.
 pub(super) const PAYLOAD_MAX: usize = 1 << 20;
 const MAGIC: &[u8; 4] = b"RYL1";
 
-/// Where bytes came from.
+/// The stream that a record belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OutputStream {
-    /// Written by the shim itself (a cut, the end).
+    /// Written by the shim itself: a cut or the end record.
     Shim,
     /// Standard output.
     Stdout,
@@ -29,48 +29,48 @@ pub enum OutputStream {
     Stderr,
 }
 
-/// Why a part of the output is missing.
+/// Why part of the output is missing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CutReason {
-    /// The spool's quota: head and tail were kept.
+    /// The output exceeded the spool's quota, so only its head and tail were kept.
     Quota,
-    /// The disk was full or failed when the shim wrote.
+    /// The shim could not write because the disk was full or failed.
     Disk,
-    /// Segments or records are gone or damaged, and nothing says why.
+    /// Segments or records are missing or corrupt for an unknown reason.
     Lost,
 }
 
-/// What a record holds.
+/// The contents of a record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RecordBody {
-    /// Output, byte for byte.
+    /// Output, exactly as the stage wrote it.
     Data(Vec<u8>),
-    /// This many bytes are missing from the record's offset on.
+    /// A gap in the output, starting at the record's offset.
     Cut {
-        /// Bytes missing.
+        /// The number of missing bytes.
         len: u64,
-        /// Why.
+        /// Why the bytes are missing.
         reason: CutReason,
     },
     /// The output ended at this offset.
     End,
 }
 
-/// One piece of a worker's output.
+/// One record of a worker's output.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SpoolRecord {
-    /// Of the first byte, in the worker's output.
+    /// The offset of the record's first byte in the worker's output.
     pub offset: u64,
-    /// When the shim read it, UTC ms.
+    /// When the shim read the data, in Unix milliseconds.
     pub at_ms: u64,
-    /// Where it came from.
+    /// The stream that the record belongs to.
     pub stream: OutputStream,
-    /// What it holds.
+    /// The record's contents.
     pub body: RecordBody,
 }
 
 impl SpoolRecord {
-    /// The offset behind this record.
+    /// Returns the offset just past this record.
     pub fn end(&self) -> u64 {
         self.offset.saturating_add(match &self.body {
             RecordBody::Data(bytes) => bytes.len() as u64,
@@ -80,7 +80,7 @@ impl SpoolRecord {
     }
 }
 
-/// Kinds as they stand in a header.
+/// The record kind, as encoded in a header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum RecordKind {
     Data,
@@ -88,7 +88,7 @@ pub(super) enum RecordKind {
     End,
 }
 
-/// The header for a payload.
+/// Builds the header for a payload.
 pub(super) fn header(
     offset: u64,
     at_ms: u64,
@@ -118,18 +118,18 @@ pub(super) fn header(
     h
 }
 
-/// What stands at the start of some bytes.
+/// The result of parsing the start of a buffer.
 #[derive(Debug)]
 pub(super) enum ParsedRecord {
-    /// A record, and the bytes it takes.
+    /// A record and its encoded size.
     Record(SpoolRecord, usize),
-    /// The bytes end inside what may become a record.
+    /// The buffer ends inside what may still become a valid record.
     Short,
-    /// No record stands here.
+    /// The buffer does not start with a valid record.
     Damaged,
 }
 
-/// Reads the record at the start of `bytes`.
+/// Parses the record at the start of `bytes`.
 pub(super) fn parse(bytes: &[u8]) -> ParsedRecord {
     let seen = bytes.len().min(4);
     if bytes[..seen] != MAGIC[..seen] {
@@ -166,7 +166,7 @@ pub(super) fn parse(bytes: &[u8]) -> ParsedRecord {
     ParsedRecord::Record(record, HEADER + len)
 }
 
-/// Where, from `from` on, the next intact record stands.
+/// Returns the position of the next intact record at or after `from`.
 pub(super) fn resync(bytes: &[u8], from: usize) -> Option<usize> {
     let mut at = from;
     while let Some(next) = bytes.get(at..)?.windows(4).position(|w| w == MAGIC) {

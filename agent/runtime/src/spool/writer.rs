@@ -1,7 +1,8 @@
-//! The shim's side: append records, rotate segments, hold the quota, survive a full disk.
+//! The shim's spool writer: appends records, rotates segments, enforces the quota and tolerates a
+//! full disk.
 //!
-//! Nothing here returns an error: the stage must never stop because its log can't be written.
-//! What can't be written is counted, and said as a cut as soon as a write succeeds again.
+//! Nothing here returns an error, because a stage must never stop when its log cannot be written.
+//! Output that cannot be written is counted, and recorded as a cut as soon as writes succeed again.
 
 use std::collections::VecDeque;
 use std::fs::{File, OpenOptions};
@@ -21,11 +22,11 @@ pub struct SpoolWriter {
     /// The offset of the next byte of output.
     offset: u64,
     segment: Option<ActiveSegment>,
-    /// Closed segments behind the head, oldest first: (start, end).
+    /// Closed segments after the head as (start, end), oldest first.
     tail: VecDeque<(u64, u64)>,
-    /// Output that could not be written and is not yet recorded as cut: (offset, length).
+    /// Output that could not be written and has no cut record yet, as (offset, length).
     unsaid: Option<(u64, u64)>,
-    /// The range that the quota has cut: (offset, length).
+    /// The range dropped because of the quota, as (offset, length).
     quota_cut: Option<(u64, u64)>,
     dropped: u64,
 }
@@ -34,12 +35,12 @@ pub struct SpoolWriter {
 struct ActiveSegment {
     file: File,
     start: u64,
-    /// Bytes of whole records in the file.
+    /// Bytes of complete records in the file.
     len: u64,
 }
 
 impl SpoolWriter {
-    /// A writer into an existing, empty folder.
+    /// Creates a writer for an existing, empty directory.
     pub fn new(dir: &Path, limits: SpoolLimits) -> Self {
         Self {
             dir: dir.to_path_buf(),
@@ -53,17 +54,17 @@ impl SpoolWriter {
         }
     }
 
-    /// The offset of the next byte: how much the stage has written so far.
+    /// Returns the offset of the next byte, which equals the stage's total output so far.
     pub fn offset(&self) -> u64 {
         self.offset
     }
 
-    /// Bytes dropped so far, for whatever reason.
+    /// Returns the number of bytes dropped so far, for any reason.
     pub fn dropped(&self) -> u64 {
         self.dropped
     }
 
-    /// Appends output. One `writev` in the ordinary case.
+    /// Appends output, normally with a single `writev`.
     pub fn write(&mut self, stream: OutputStream, at_ms: u64, payload: &[u8]) {
         if payload.is_empty() {
             return;
@@ -80,7 +81,8 @@ impl SpoolWriter {
         self.offset += len;
     }
 
-    /// Writes the last record. True when everything, cuts included, is in the spool.
+    /// Writes the end record. Returns `true` if everything, including pending cuts, is in the
+    /// spool.
     pub fn finish(&mut self, at_ms: u64) -> bool {
         let said = self.say_unsaid(at_ms);
         let h = header(self.offset, at_ms, OutputStream::Shim, RecordKind::End, &[]);
@@ -113,8 +115,9 @@ impl SpoolWriter {
                 Ok(())
             }
             Err(error) => {
-                // Half a record must not stand before the next whole one. When even that fails
-                // (I/O error), this segment is given up; the next begins at a later offset.
+                // Truncate the partial record so that it does not precede the next complete one. If
+                // even that fails (I/O error), abandon this segment; the next one starts at a later
+                // offset.
                 if segment.file.set_len(segment.len).is_err() {
                     self.segment = None;
                 }
@@ -123,10 +126,10 @@ impl SpoolWriter {
         }
     }
 
-    /// Closes the segment when it is full, or when the head ends and the tail begins.
+    /// Closes the segment when it is full, or at the boundary between head and tail.
     fn rotate_if_due(&mut self) {
         let in_tail = self.offset >= self.limits.head_bytes;
-        // Small segments in a small tail, so that what is dropped at a time is a part of it.
+        // A small tail uses small segments, so that each drop removes only part of it.
         let tail_segment = self.limits.segment_bytes.min((self.limits.tail_bytes / 4).max(4096));
         let size = if in_tail { tail_segment } else { self.limits.segment_bytes };
         let Some(s) = &self.segment else { return };
@@ -142,7 +145,7 @@ impl SpoolWriter {
         }
     }
 
-    /// Drops the oldest tail segments while what is left still holds the quota.
+    /// Drops the oldest tail segments as long as at least `tail_bytes` remain.
     fn drop_old_tail(&mut self) {
         while let Some(&(start, end)) = self.tail.front() {
             if self.offset - end < self.limits.tail_bytes {
@@ -150,7 +153,7 @@ impl SpoolWriter {
             }
             self.tail.pop_front();
             let path = segment_path(&self.dir, start);
-            // What the agent has already taken (and pruned) is not cut.
+            // A segment that the agent has already shipped and pruned does not count as dropped.
             if path.exists() {
                 self.say_quota_cut(start, end);
                 let _ = std::fs::remove_file(path);
@@ -159,8 +162,8 @@ impl SpoolWriter {
         }
     }
 
-    /// Said before the segment goes, in place: one record that grows. A reader asks it only about
-    /// offsets that it can't find.
+    /// Records a quota cut before its segment is removed. The cut file holds one record, which is
+    /// extended in place. Readers consult it only for offsets that they cannot find.
     fn say_quota_cut(&mut self, start: u64, end: u64) {
         let from = self.quota_cut.map_or(start, |(from, _)| from);
         self.quota_cut = Some((from, end - from));

@@ -1,7 +1,7 @@
-//! The last resort against a shim that does not answer.
+//! Kills an unresponsive shim, as a last resort.
 //!
-//! A shim waits until its stage's program has begun. Where that lies on a file server that is gone, this may
-//! take for ever, and nobody listens meanwhile.
+//! A shim waits until its stage has called exec. If the executable is on a dead file server, that
+//! can take forever, and the shim serves no commands in the meantime.
 
 use std::io;
 
@@ -14,20 +14,23 @@ use super::{WorkerDir, WorkerDirState, WorkerError};
 use crate::clock::boot_id;
 use crate::processes::{self, ProcessHandle};
 
-/// In the worker's folder: why its shim was killed, or is about to be.
+/// The file in the worker's directory that records why its shim was, or is about to be, killed.
 const NOTE: &str = "killed";
 
 impl WorkerDir {
-    /// Kills the shim of a worker that runs; the kernel, or its keeper, then kills what there is of the stage, and
-    /// once that is gone the worker is lost. `why` is kept for whoever finds it so ([`Self::killed`]). False: it
-    /// does not run, or no process is known for certain to be its shim; none was signalled.
+    /// Kills a running worker's shim. The kernel or the keeper then kills the stage's processes,
+    /// and once they are gone the worker counts as lost. `why` is recorded for [`Self::killed`].
+    ///
+    /// Returns `false` without signalling anything if the worker is not running, or if its shim
+    /// cannot be identified with certainty.
     pub fn kill(&self, why: &str) -> Result<bool, WorkerError> {
-        // What has finished has its result, and its shim has nothing to do but to clear the rest away.
+        // A finished worker already has its result, and its shim is only cleaning up.
         if self.state()? != WorkerDirState::Running {
             return Ok(false);
         }
         let Some(shim) = self.shim()? else { return Ok(false) };
-        // First, since who sees it dead asks at once. A full disk must not keep it alive.
+        // Record the reason first, because an observer reads it as soon as the shim is dead. A full
+        // disk must not prevent the kill.
         let note = self.path().join(NOTE);
         if let Err(error) = fs::write(&note, why) {
             tracing::warn!(%error, "why a shim is killed is not kept");
@@ -46,32 +49,35 @@ impl WorkerDir {
         }
     }
 
-    /// Why [`Self::kill`] was called, for one whose shim is dead, or [dying](Self::is_dying). Whoever noted it may have
-    /// died before he killed: it says nothing of a shim that lives.
+    /// Returns why [`Self::kill`] was called. Meaningful only if the shim is dead or
+    /// [dying](Self::is_dying), because the caller may have crashed after recording the reason but
+    /// before the kill.
     pub fn killed(&self) -> Option<String> {
         std::fs::read_to_string(self.path().join(NOTE)).ok()
     }
 
-    /// Whether the shim was killed, by whomever, and the worker is not lost yet, since something of it does not die.
+    /// Returns whether the shim has been killed, by anything, but the worker is not yet lost
+    /// because one of its processes has not exited.
     pub fn is_dying(&self) -> Result<bool, WorkerError> {
         Ok(self.shim_by_number()?.is_some_and(processes::is_dying))
     }
 
-    /// The number of the stage's main process, while it and its shim live.
+    /// Returns the PID of the stage's main process, while it and its shim are alive.
     pub(crate) fn main(&self) -> Result<Option<i32>, WorkerError> {
         Ok(self.shim_by_number()?.and_then(processes::first_child))
     }
 
-    /// A handle on the shim, if it lives.
+    /// Returns a handle on the shim, if it is alive.
     fn shim(&self) -> Result<Option<ProcessHandle>, WorkerError> {
         let Some(pid) = self.shim_by_number()? else { return Ok(None) };
-        // If the number is the shim's after the handle was taken, it was the shim's then.
+        // If the PID still belongs to the shim after the handle was opened, the handle refers to
+        // the shim.
         let Ok(handle) = ProcessHandle::open(Pid::from_raw(pid)) else { return Ok(None) };
         Ok(self.shim_by_number()?.map(|_| handle))
     }
 
-    /// The shim's process number, if that is still its own. It may be another's by now (F30), so its beginning is
-    /// compared.
+    /// Returns the shim's PID if it still belongs to the shim. The start time is compared to detect
+    /// PID reuse (F30).
     pub(super) fn shim_by_number(&self) -> Result<Option<i32>, WorkerError> {
         let claim = self.claim()?.filter(|claim| claim.boot_id == boot_id());
         Ok(claim.and_then(|claim| {

@@ -1,4 +1,4 @@
-//! The agent's handle on one worker: its folder, and the shim that may live in it.
+//! The agent's handle on one worker: its directory and the shim that may be running in it.
 
 mod kill;
 mod pool;
@@ -24,80 +24,80 @@ use crate::spec::{SpecError, WorkerSpec};
 use crate::spool::SpoolReader;
 use crate::status::{ExitStatus, StatusError};
 
-/// A wait looks at the state this often whatever the shim says.
+/// How often `wait` checks the state, regardless of the shim's socket.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What went wrong with a worker's folder.
+/// An error from an operation on a worker.
 #[derive(Debug, thiserror::Error)]
 pub enum WorkerError {
-    /// The file system refused; the message names the path.
+    /// A file system operation failed. The message includes the path.
     #[error(transparent)]
     Io(#[from] io::Error),
-    /// The spec is not one, or can't be carried out.
+    /// The spec is malformed or invalid.
     #[error("worker {uid}")]
     Spec {
-        /// The worker.
+        /// The worker's UID.
         uid: String,
-        /// What is wrong.
+        /// The parse or validation error.
         source: SpecError,
     },
-    /// The status file is damaged.
+    /// The status file is corrupt.
     #[error("worker {uid}")]
     Status {
-        /// The worker.
+        /// The worker's UID.
         uid: String,
-        /// What is wrong.
+        /// The parse error.
         source: StatusError,
     },
-    /// The shim did not answer, though the way to it is open: no error of the caller's.
+    /// The shim did not respond, and the cause is not on the caller's side.
     #[error("the shim of worker {uid} does not answer `{command}`")]
     Silent {
-        /// The worker.
+        /// The worker's UID.
         uid: String,
         /// The command.
         command: String,
-        /// How the silence showed.
+        /// The underlying socket error.
         source: io::Error,
     },
-    /// The shim refused a command.
+    /// The shim rejected a command.
     #[error("the shim of worker {uid} refused `{command}`: {why}")]
     Refused {
-        /// The worker.
+        /// The worker's UID.
         uid: String,
         /// The command.
         command: String,
-        /// Its words.
+        /// The shim's error message.
         why: String,
     },
-    /// It still has processes.
+    /// The worker still has processes.
     #[error("worker {uid} is {state:?}: stop it first")]
     Alive {
-        /// The worker.
+        /// The worker's UID.
         uid: String,
-        /// Its state.
+        /// The worker's state.
         state: WorkerDirState,
     },
 }
 
-/// Where a worker stands, as its folder tells; true whoever was restarted meanwhile.
+/// A worker's state, derived from its directory alone, so it stays correct across restarts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WorkerDirState {
-    /// The folder is made; no shim has begun.
+    /// The directory exists, but no shim has started.
     Prepared,
-    /// Its shim lives and the stage has no result yet.
+    /// The shim is alive and the stage has no result yet.
     Running,
-    /// It has a result; some process of it still lives.
+    /// The stage has a result, but some of the worker's processes are still alive.
     Finished,
-    /// It has a result, and no process of it is left.
+    /// The stage has a result and no process is left.
     Released,
-    /// Its shim died without a result: killed, or (`rebooted`) the machine went down.
+    /// The shim died without a result, because it was killed or the machine went down.
     Lost {
-        /// The shim ran in an earlier boot, so nothing of it can be left.
+        /// The shim ran in an earlier boot, so none of its processes can be left.
         rebooted: bool,
     },
 }
 
-/// A worker's folder.
+/// A handle on a worker's directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WorkerDir {
     path: PathBuf,
@@ -105,7 +105,8 @@ pub struct WorkerDir {
 }
 
 impl WorkerDir {
-    /// Makes `ROOT/UID` with its spec. The folder appears whole, by rename.
+    /// Creates `ROOT/UID` with its spec. The directory is renamed into place, so it appears
+    /// atomically.
     pub fn create(root: &Path, spec: &WorkerSpec) -> Result<Self, WorkerError> {
         let refused = |source| WorkerError::Spec { uid: spec.uid.clone(), source };
         spec.check().map_err(refused)?;
@@ -119,7 +120,7 @@ impl WorkerDir {
         Ok(Self { path, uid: spec.uid.clone() })
     }
 
-    /// Takes over a folder that exists, whoever made it.
+    /// Adopts an existing worker directory, for example one created by an earlier agent.
     pub fn adopt(path: &Path) -> Result<Self, WorkerError> {
         let uid = path.file_name().map(|n| n.to_string_lossy().into_owned()).unwrap_or_default();
         crate::spec::check_uid(&uid)
@@ -128,7 +129,7 @@ impl WorkerDir {
         Ok(Self { path: path.to_path_buf(), uid })
     }
 
-    /// All workers below `root`, by name. What is no worker's folder is passed over.
+    /// Returns all workers under `root`, sorted by UID. Other entries are skipped.
     pub fn scan(root: &Path) -> Result<Vec<Self>, WorkerError> {
         let mut found = Vec::new();
         for entry in fs::read_dir(root)? {
@@ -138,29 +139,29 @@ impl WorkerDir {
         Ok(found)
     }
 
-    /// The worker's uid.
+    /// Returns the worker's UID.
     pub fn uid(&self) -> &str {
         &self.uid
     }
 
-    /// Its folder.
+    /// Returns the path of the worker's directory.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// What it was told to run.
+    /// Reads the worker's spec.
     pub fn spec(&self) -> Result<WorkerSpec, WorkerError> {
         let bytes = fs::read(self.path.join("spec"))?;
         WorkerSpec::decode(&bytes)
             .map_err(|source| WorkerError::Spec { uid: self.uid.clone(), source })
     }
 
-    /// A reader at the start of its output.
+    /// Returns a reader positioned at the start of the worker's output.
     pub fn output(&self) -> SpoolReader {
         SpoolReader::open(self.path.join("spool"))
     }
 
-    /// True while its shim lives: it holds the lock. No process number is asked (F30).
+    /// Returns whether the shim is alive, by testing its lock rather than its PID (F30).
     pub fn is_alive(&self) -> Result<bool, WorkerError> {
         let Some(file) = self.lock_file()? else { return Ok(false) };
         match Flock::lock(file, FlockArg::LockSharedNonblock) {
@@ -170,10 +171,10 @@ impl WorkerDir {
         }
     }
 
-    /// Where it stands.
+    /// Returns the worker's current state.
     pub fn state(&self) -> Result<WorkerDirState, WorkerError> {
-        // The lock first: a shim writes its status before it lets go, so a free lock without a
-        // status afterwards can't be a race.
+        // Check the lock first. A shim writes its status before unlocking, so a missing status
+        // after a free lock cannot be a race.
         let alive = self.is_alive()?;
         let has_status = self.path.join("status").exists();
         Ok(match (alive, has_status) {
@@ -187,8 +188,8 @@ impl WorkerDir {
         })
     }
 
-    /// How it ended; `None` when it hasn't. After a reboot or a lost shim there may be none ever:
-    /// see [`Self::state`].
+    /// Returns how the worker ended, or `None` if it has not. After a reboot or a lost shim there
+    /// may never be a status; see [`Self::state`].
     pub fn status(&self) -> Result<Option<ExitStatus>, WorkerError> {
         let text = match fs::read_to_string(self.path.join("status")) {
             Ok(text) => text,
@@ -199,8 +200,8 @@ impl WorkerDir {
         ExitStatus::decode(&text).map(Some).map_err(refused)
     }
 
-    /// Blocks until no process of it is left, or it is lost, or the time has passed; returns its
-    /// state then.
+    /// Blocks until the worker is released or lost, or the timeout `patience` expires. Returns the
+    /// state at that point.
     pub fn wait(&self, patience: Duration) -> Result<WorkerDirState, WorkerError> {
         let until = Instant::now() + patience;
         loop {
@@ -210,22 +211,23 @@ impl WorkerDir {
             if over || left.is_zero() {
                 return Ok(state);
             }
-            // Not by an inotify instance of our own: closing one waits for all processors of the
-            // machine, some ten milliseconds.
+            // Wait on the socket rather than on a new inotify instance. Closing one waits for all
+            // CPUs, which takes about ten milliseconds.
             if !self.until_hung_up(left.min(POLL_INTERVAL)) {
                 std::thread::sleep(left.min(Duration::from_micros(200)));
             }
         }
     }
 
-    /// Kills what a lost shim has left behind, waits for it, and returns what is still there.
-    /// Empty: released. For workers whose shim lives it does nothing but look.
+    /// Kills the processes that a lost shim left behind, and waits up to `patience` for them to
+    /// exit. Returns those that remain; an empty result means that the worker is released. If the
+    /// shim is alive, nothing is killed.
     pub fn clean_up(&self, patience: Duration) -> Result<Vec<LeftoverProcess>, WorkerError> {
         let group = WorkerCgroups::planned(&self.spec()?.cgroups);
         let until = Instant::now() + patience;
         let mut is_last = false;
         loop {
-            // A shim that lives owns its processes; and an earlier boot's left none.
+            // A live shim manages its own processes, and a shim from an earlier boot has none left.
             let lost = match self.state()? {
                 WorkerDirState::Lost { rebooted: true } => return Ok(Vec::new()),
                 WorkerDirState::Lost { rebooted: false } => true,
@@ -236,12 +238,13 @@ impl WorkerDir {
             }
             let mut known = group.members();
             if lost {
-                // Its keeper was killed, too, or it had none: then the lock fell before the rest of its namespace
-                // was dead, of which some may be known by nothing. Its first process goes last.
+                // If the keeper was killed too, or there was none, the lock was released before the
+                // rest of the namespace died. Some of those processes may be unidentifiable, so
+                // wait for the shim, which as PID 1 exits last.
                 known.extend(self.shim_by_number()?);
             }
-            // As a rule the kernel has killed all by now. To look at the whole host is dear where many run, so it is done
-            // once then.
+            // Normally the kernel has killed everything by now. Scanning all processes is expensive
+            // on a busy host, so that case needs only one scan.
             let left = processes::leftover_processes(&self.uid, &known);
             if left.is_empty() && lost {
                 group.remove();
@@ -257,7 +260,7 @@ impl WorkerDir {
         }
     }
 
-    /// The processes that are alive of it now, by their mark and cgroup.
+    /// Returns the worker's live processes, found by their marker variable and cgroup.
     pub fn remains(&self) -> Result<Vec<LeftoverProcess>, WorkerError> {
         let group = WorkerCgroups::planned(&self.spec()?.cgroups);
         Ok(processes::leftover_processes(&self.uid, &group.members()))
@@ -271,12 +274,12 @@ impl WorkerDir {
         }
     }
 
-    /// When its shim began, UTC ms; `None` when none has.
+    /// Returns when the shim started, in Unix milliseconds, or `None` if it has not.
     pub fn started_ms(&self) -> Result<Option<u64>, WorkerError> {
         Ok(self.claim()?.and_then(|claim| claim.started_ms))
     }
 
-    /// What the shim that began here wrote into the lock.
+    /// Reads the record that the shim wrote to the lock file.
     fn claim(&self) -> Result<Option<LockRecord>, WorkerError> {
         let Some(mut file) = self.lock_file()? else { return Ok(None) };
         let mut text = String::new();
@@ -291,21 +294,22 @@ impl WorkerDir {
         }))
     }
 
-    /// The shim's process number when it began. For people: nothing is ever signalled by it alone.
+    /// Returns the PID that the shim had when it started. For display only: a PID alone is never
+    /// enough to send a signal.
     pub fn shim_pid(&self) -> Result<Option<u32>, WorkerError> {
         Ok(self.claim()?.map(|claim| claim.pid))
     }
 }
 
-/// The text of a lock.
+/// The contents of a worker's lock file.
 #[derive(Debug)]
 struct LockRecord {
-    /// The shim's process number, as the host counts.
+    /// The shim's PID in the host's namespace.
     pid: u32,
     boot_id: String,
-    /// UTC ms.
+    /// When the shim started, in Unix milliseconds.
     started_ms: Option<u64>,
-    /// When that process began; older shims did not say it.
+    /// The shim's process start time in clock ticks. Older shims do not record it.
     began_ticks: Option<u64>,
 }
 

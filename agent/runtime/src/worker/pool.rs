@@ -1,9 +1,9 @@
-//! Folders of workers that have ended, kept for the next ones.
+//! A pool that reuses the directories of finished workers.
 //!
-//! A file that is made and removed for each worker is dear on ext4: its allocator passes over the
-//! inodes that were freed in the last minutes, and looks at each of them for every new one. So the
-//! folder of a worker that ended in the ordinary way is emptied and gets a new name, and none of
-//! its seven files is made or removed. What is not exactly as a shim leaves it is removed.
+//! Creating and removing files for each worker is expensive on ext4. Its allocator skips inodes
+//! freed in the last few minutes, and examines each of them for every new file. The directory of a
+//! worker that ended normally is therefore emptied and renamed, without creating or removing any of
+//! its seven files. A directory that is not exactly as a shim leaves it is removed instead.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
@@ -19,15 +19,15 @@ use super::{WorkerDir, WorkerError};
 use crate::shim::STATUS_RESERVE;
 use crate::spec::WorkerSpec;
 
-/// Spares that are kept; more workers than this at a time make their own.
+/// Maximum number of pooled directories. Any further concurrent workers get new ones.
 const SPARES_MAX: usize = 256;
-/// A file that has grown beyond this is not worth keeping the blocks of.
+/// A directory with a larger file than this is not worth reusing.
 const FILE_BYTES_MAX: u64 = 64 << 10;
 
-/// The name of the segment that begins a worker's output ([`crate::spool`]).
+/// The name of the first segment of a worker's output ([`crate::spool`]).
 const FIRST_SEGMENT: &str = "00000000000000000000.seg";
 
-/// Makes and removes the workers' folders of one agent, using them again where that is safe.
+/// Creates and removes an agent's worker directories, reusing them where that is safe.
 #[derive(Debug)]
 pub struct WorkerDirPool {
     root: PathBuf,
@@ -41,8 +41,9 @@ struct DirPoolState {
 }
 
 impl WorkerDirPool {
-    /// Spares below `root`, a folder of workers that is this process's alone. What an earlier one
-    /// kept or left half done there (all names that begin with a dot) is removed.
+    /// Opens a pool in `root`, a directory of workers that only this process uses. Removes the
+    /// pooled and half-finished directories of an earlier process, which are all those whose names
+    /// start with a dot.
     pub fn open(root: &Path) -> io::Result<Self> {
         for entry in fs::read_dir(root)? {
             let entry = entry?;
@@ -53,7 +54,7 @@ impl WorkerDirPool {
         Ok(Self { root: root.to_path_buf(), inner: Mutex::default() })
     }
 
-    /// As [`WorkerDir::create`], in a spare folder if there is one.
+    /// Like [`WorkerDir::create`], but reuses a pooled directory if there is one.
     pub fn create(&self, spec: &WorkerSpec) -> Result<WorkerDir, WorkerError> {
         let refused = |source| WorkerError::Spec { uid: spec.uid.clone(), source };
         spec.check().map_err(refused)?;
@@ -71,22 +72,22 @@ impl WorkerDirPool {
         }
     }
 
-    /// As [`WorkerDir::remove`]; the folder becomes a spare when its one shim ended in the ordinary
-    /// way and left nothing but what every shim leaves.
+    /// Like [`WorkerDir::remove`], but returns the directory to the pool if its shim ended normally
+    /// and left only the standard files.
     pub fn take_back(&self, worker: &WorkerDir) -> Result<(), WorkerError> {
         if self.lock().free.len() >= SPARES_MAX {
             return worker.remove();
         }
-        // Who holds the lock knows that no shim lives; whether one has ended in order is seen by what it left. A second shim
-        // that was started by mistake may stand before the lock: as long as we hold it, it can't take the folder for a
-        // new one; and then it finds the name gone.
+        // Holding the lock proves that no shim is alive, and the files show whether it ended
+        // normally. A duplicate shim may be waiting for the lock. It cannot mistake the directory
+        // for a new one while we hold the lock, and afterwards it finds the path gone.
         let Some(lock) = hold(&worker.path().join("lock")) else { return worker.remove() };
         let spare = {
             let mut inner = self.lock();
             inner.named += 1;
             self.root.join(format!(".spare-{}", inner.named))
         };
-        // Out of the way first, so that a crash half-way leaves nothing that looks like a worker.
+        // Rename first, so that a crash midway leaves nothing that looks like a worker.
         fs::rename(worker.path(), &spare)?;
         if empty(&spare, &lock).unwrap_or(false) {
             drop(lock);
@@ -99,7 +100,7 @@ impl WorkerDirPool {
     }
 
     fn lock(&self) -> MutexGuard<'_, DirPoolState> {
-        // Nothing panics while it is held.
+        // Nothing panics while holding the lock.
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -109,7 +110,8 @@ fn hold(lock: &Path) -> Option<Flock<File>> {
     Flock::lock(file, FlockArg::LockExclusiveNonblock).ok()
 }
 
-/// Makes a worker's folder as one that has not begun. False: it holds something else.
+/// Resets a worker's directory to its unstarted state. Returns `false` if it contains anything
+/// unexpected.
 fn empty(path: &Path, lock: &File) -> io::Result<bool> {
     if names(path)? != ["lock", "spec", "spool", "status"] {
         return Ok(false);
@@ -126,12 +128,13 @@ fn empty(path: &Path, lock: &File) -> io::Result<bool> {
             return Ok(false);
         }
     }
-    // What it said and what it was told (its environment!) goes now, not when the next one comes.
+    // Erase the output and the spec, which includes the environment, now rather than on reuse.
     if let Some(segment) = segment {
         segment.set_len(0)?;
     }
     spec.set_len(0)?;
-    // Blanks, not cut off: freeing a block and taking it again costs more than the block.
+    // Overwrite with spaces instead of truncating, because freeing and reallocating a block costs
+    // more than keeping it.
     status.write_all_at(&[b' '; STATUS_RESERVE], 0)?;
     status.set_len(STATUS_RESERVE as u64)?;
     std::fs::rename(path.join("status"), path.join("status.new"))?;
@@ -148,13 +151,14 @@ fn names(folder: &Path) -> io::Result<Vec<String>> {
     Ok(names)
 }
 
-/// Opened through no link.
+/// Opens a file without following symlinks.
 fn open_own(path: &Path) -> io::Result<File> {
     let mut options = OpenOptions::new();
     options.read(true).write(true).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(path)
 }
 
-/// A file as a shim makes it, that nobody else has a name for.
+/// Returns whether a file is as a shim creates it: a small regular file that we own, that others
+/// cannot write, and that has no other hard links.
 fn is_plain(file: &File) -> io::Result<bool> {
     let meta = file.metadata()?;
     let ours = meta.uid() == nix::unistd::Uid::effective().as_raw();

@@ -1,4 +1,4 @@
-//! The end of a worker's folder, and durability for many at once.
+//! Removes worker directories, and makes many workers' files durable with one `syncfs`.
 
 use std::io;
 use std::path::Path;
@@ -8,13 +8,13 @@ use fs_err as fs;
 use super::{WorkerDir, WorkerDirState, WorkerError};
 
 impl WorkerDir {
-    /// Removes the folder, once no process of the worker is left.
+    /// Removes the worker's directory. Fails if the worker still has processes.
     pub fn remove(&self) -> Result<(), WorkerError> {
         let state = self.state()?;
         if matches!(state, WorkerDirState::Running | WorkerDirState::Finished) {
             return Err(WorkerError::Alive { uid: self.uid().to_string(), state });
         }
-        // Out of the way first, so that a crash half-way leaves nothing that looks like a worker.
+        // Rename first, so that a crash midway leaves nothing that looks like a worker.
         let going = self.path().with_file_name(format!(".{}.old", self.uid()));
         fs::rename(self.path(), &going)?;
         fs::remove_dir_all(&going)?;
@@ -22,8 +22,8 @@ impl WorkerDir {
     }
 }
 
-/// Makes everything written so far to the file system of `path` durable: one call for any number
-/// of statuses and spools.
+/// Makes all writes to the file system that contains `path` durable. One `syncfs` replaces an fsync
+/// for any number of statuses and spools.
 pub fn sync_file_system(path: &Path) -> io::Result<()> {
     let file = fs::File::open(path)?;
     nix::unistd::syncfs(file.file()).map_err(|e| {

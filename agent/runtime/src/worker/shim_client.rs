@@ -1,4 +1,4 @@
-//! Commands to a living shim.
+//! The client for a running shim's control socket.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Write};
@@ -12,48 +12,50 @@ use nix::unistd::Pid;
 use super::{WorkerDir, WorkerError};
 use crate::processes;
 
-/// A shim answers from its one loop, in microseconds; a stopped one not at all.
+/// A shim's event loop responds within microseconds, while a suspended shim never responds.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
-/// A shim binds its socket some 40 ms after its start.
+/// How long to wait for the socket, which a shim binds about 40 ms after it starts.
 const BIND_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What a shim says to `ping`.
+/// A shim's response to `ping`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PingResponse {
-    /// Its process number.
+    /// The shim's PID.
     pub pid: u32,
     /// Bytes of output so far.
     pub log_offset: u64,
-    /// The stage's main process has ended.
+    /// Whether the stage's main process has exited.
     pub ended: bool,
 }
 
 impl WorkerDir {
-    /// Asks the shim to stop the stage: TERM to all its processes, KILL after `grace`. Returns when
-    /// the shim has heard it. A worker that has ended already is no error.
+    /// Asks the shim to stop the stage, with SIGTERM to all its processes and SIGKILL after
+    /// `grace`. Returns once the shim has acknowledged the request. Succeeds if the worker has
+    /// already ended.
     pub fn stop(&self, grace: Duration) -> Result<(), WorkerError> {
         match self.call(&format!("stop {}", grace.as_millis())) {
-            // It ended between our look and our call.
+            // The worker ended before the request reached it.
             Err(WorkerError::Io(_) | WorkerError::Silent { .. }) if !self.is_alive()? => Ok(()),
             other => other.map(drop),
         }
     }
 
-    /// Sets the time (boot-time clock, [`crate::clock::boottime_ms`]) at which the shim stops the
-    /// stage by itself, in place of an earlier one.
+    /// Sets the time at which the shim stops the stage on its own, replacing any earlier deadline.
+    /// It uses the boot-time clock ([`crate::clock::boottime_ms`]).
     pub fn deadline(&self, boottime_ms: u64) -> Result<(), WorkerError> {
         self.call(&format!("deadline {boottime_ms}")).map(drop)
     }
 
-    /// Sends a signal to the stage's process group, also to those whom it ends.
+    /// Sends a signal to the stage's whole process group, including processes that it would kill.
     pub fn signal(&self, number: i32) -> Result<(), WorkerError> {
         self.call(&format!("signal {number}")).map(drop)
     }
 
-    /// Sends a signal, such as `USR1`, to those of the stage's processes that handle it, and answers how many did.
+    /// Sends a signal such as `USR1` to the stage's processes that handle it. Returns how many were
+    /// signalled.
     ///
-    /// The shim has no part in it: it may be older, and knows only of the group. What it runs is in a container if it gives
-    /// that its variables.
+    /// This bypasses the shim, which may be an older version and can only signal the process group.
+    /// A stage counts as containerized if its spec has `inner` variables.
     pub fn notify(&self, signal: &str) -> Result<usize, WorkerError> {
         let signal: Signal = format!("SIG{signal}").parse().map_err(io::Error::from)?;
         if !self.spec()?.inner.is_empty() {
@@ -63,7 +65,7 @@ impl WorkerDir {
         Ok(shim.map_or(0, |pid| processes::notify_descendants(Pid::from_raw(pid), signal)))
     }
 
-    /// Asks how it goes.
+    /// Queries the shim's state.
     pub fn ping(&self) -> Result<PingResponse, WorkerError> {
         let text = self.call("ping")?;
         let words: Vec<&str> = text.split_ascii_whitespace().collect();
@@ -72,16 +74,16 @@ impl WorkerDir {
         Ok(PingResponse { pid, log_offset: number(1), ended: words.get(2) == Some(&"ended") })
     }
 
-    /// Blocks until the shim goes away, at most so long. False at once when it does not listen
-    /// (not yet, or no more).
+    /// Blocks until the shim closes its socket, for at most `patience`. Returns `false` immediately
+    /// if the shim is not listening yet or any more.
     pub(super) fn until_hung_up(&self, patience: Duration) -> bool {
         let Ok(mut stream) = self.connect() else { return false };
         let waited = stream.set_read_timeout(Some(patience.max(Duration::from_millis(1))));
-        // It says nothing unasked: what ends the read is its end, or the time.
+        // The shim never writes unprompted, so the read ends only on its exit or on timeout.
         waited.is_ok() && !matches!(std::io::Read::read(&mut stream, &mut [0]), Ok(0))
     }
 
-    /// One line to the shim, one line back, without its `ok`.
+    /// Sends one command line to the shim, and returns its response without the leading `ok`.
     fn call(&self, command: &str) -> Result<String, WorkerError> {
         let line = self.exchange(command).map_err(|error| self.unheard(command, error))?;
         match line.strip_prefix("ok") {
@@ -94,10 +96,10 @@ impl WorkerDir {
         }
     }
 
-    /// Whose fault it is that there was no answer.
+    /// Classifies a failed request as either an unresponsive shim or a local I/O error.
     fn unheard(&self, command: &str, error: io::Error) -> WorkerError {
         use io::ErrorKind::{ConnectionRefused, NotFound, TimedOut, WouldBlock};
-        // Its socket is missing, nobody is behind it, or the time was over.
+        // The socket is missing, nothing is listening on it, or the request timed out.
         if matches!(error.kind(), ConnectionRefused | NotFound | TimedOut | WouldBlock) {
             let (uid, command) = (self.uid().to_owned(), command.to_owned());
             return WorkerError::Silent { uid, command, source: error };
@@ -119,7 +121,7 @@ impl WorkerDir {
         Ok(line)
     }
 
-    /// Waits for the socket of a shim that has only just begun.
+    /// Connects to the shim, waiting for the socket if the shim has only just started.
     fn connect_to_living(&self) -> io::Result<UnixStream> {
         let give_up = Instant::now() + BIND_TIMEOUT;
         loop {
@@ -135,7 +137,8 @@ impl WorkerDir {
         }
     }
 
-    /// By descriptor: the path may be longer than a socket address can hold.
+    /// Connects through a directory descriptor, because the full path may be too long for a socket
+    /// address.
     fn connect(&self) -> io::Result<UnixStream> {
         let folder = File::open(self.path())?;
         UnixStream::connect(format!("/proc/self/fd/{}/sock", folder.as_raw_fd()))
@@ -158,7 +161,7 @@ mod tests {
         for theirs in [Errno::EAGAIN, Errno::ECONNREFUSED, Errno::ENOENT, Errno::ETIMEDOUT] {
             assert!(is_silent(theirs), "{theirs}");
         }
-        // Too many open files; no memory; hung up in the middle, as by one that ends.
+        // Too many open files, out of memory, or a connection closed midway by an exiting shim.
         for other in [Errno::EMFILE, Errno::ENFILE, Errno::ENOMEM, Errno::ENOBUFS, Errno::EPIPE] {
             assert!(!is_silent(other), "{other}");
         }

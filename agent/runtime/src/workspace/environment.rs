@@ -1,4 +1,4 @@
-//! The environment variables of a stage (the contract of `PIPELINE.md` §2 and §3).
+//! Builds a stage's environment variables, as documented in docs/guide/pipeline.md.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -7,87 +7,88 @@ use std::sync::LazyLock;
 
 use super::Workspace;
 
-/// Two things that would have one variable, or a name that is ours.
+/// Two names map to the same variable, or a stage sets a reserved variable.
 #[derive(Debug, thiserror::Error)]
 pub enum EnvError {
-    /// Names that become equal in upper case with `_`.
+    /// Two names are equal after conversion to upper case with underscores.
     #[error("the {what} `{first}` and `{second}` would both be ${variable}: rename one")]
     Collision {
-        /// Parameters, inputs or axes.
+        /// The kind of name: parameters, inputs or matrix axes.
         what: &'static str,
-        /// One name.
+        /// The first name.
         first: String,
-        /// The other.
+        /// The second name.
         second: String,
-        /// The variable.
+        /// The variable that both names map to.
         variable: String,
     },
-    /// The stage's own `env` sets one of ours.
+    /// The stage's `env` sets a variable that is reserved for Runyard.
     #[error("`env` sets {variable}, which Runyard sets itself: use another name")]
     Reserved {
-        /// The variable.
+        /// The variable's name.
         variable: String,
     },
 }
 
-/// A worker's place in a gang.
+/// A worker's position in a gang, for distributed training.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct GangEnv {
-    /// This node's number, from 0.
+    /// This node's rank, starting at 0.
     pub node_rank: u32,
-    /// Nodes.
+    /// The number of nodes.
     pub nodes: u32,
-    /// Address of worker 0.
+    /// The address of worker 0.
     pub master_addr: String,
-    /// Port that worker 0's agent picked.
+    /// The port chosen by worker 0's agent.
     pub master_port: u16,
-    /// Processes (devices) on each node.
+    /// The number of processes (devices) on each node.
     pub processes_per_node: u32,
     /// The network interface of the gang's network, for NCCL and gloo.
     pub interface: Option<String>,
-    /// With one process a device: this process's number on its node.
+    /// This process's rank on its node, if there is one process per device.
     pub local_rank: Option<u32>,
 }
 
-/// What the environment of a stage is made from.
+/// The inputs from which a stage's environment is built.
 #[derive(Debug, Clone, Default)]
 pub struct StageEnv<'a> {
-    /// `digits-42`.
+    /// The run's name, such as `digits-42`.
     pub run: &'a str,
-    /// `train`.
+    /// The stage's name, such as `train`.
     pub stage: &'a str,
-    /// `digits-42/train[3]`.
+    /// The task's name, such as `digits-42/train[3]`.
     pub task: &'a str,
-    /// `digits-42/train[3].2`.
+    /// The attempt's name, such as `digits-42/train[3].2`.
     pub attempt: &'a str,
-    /// Parameters: name, value as text.
+    /// Parameters as (name, value).
     pub params: Vec<(String, String)>,
-    /// Matrix axes: name, value as text.
+    /// Matrix axes as (name, value).
     pub matrix: Vec<(String, String)>,
-    /// Inputs: name, absolute path.
+    /// Inputs as (name, absolute path).
     pub inputs: Vec<(String, PathBuf)>,
-    /// Devices by UUID; empty hides all.
+    /// The UUIDs of the visible devices. An empty list hides all devices.
     pub devices: Vec<String>,
-    /// MLflow: tracking address and run id. A stage that sets either itself gets neither.
+    /// The MLflow tracking URI and run ID. Neither is set if the stage sets one of them itself.
     pub mlflow: Option<(String, String)>,
-    /// The Python environment, first in the PATH.
+    /// The Python environment, which is put first on `PATH`.
     pub venv: Option<&'a Path>,
-    /// Its place in a gang.
+    /// The worker's position in its gang, if any.
     pub gang: Option<GangEnv>,
-    /// For `exclusive` stages: what outside systems can check.
+    /// The fencing token of an `exclusive` stage, which external systems can check.
     pub fencing_token: Option<u64>,
-    /// The checkpoint folder, where the pipeline names one.
+    /// The checkpoint directory, if the pipeline specifies one.
     pub checkpoint: Option<PathBuf>,
     /// The stage's own `env`.
     pub own: Vec<(String, String)>,
-    /// What is passed on from the host: see [`host_environment`].
+    /// Variables passed on from the host. See [`host_environment`].
     pub host: &'a [(OsString, OsString)],
-    /// The stage sees a `/tmp` of its own; else `TMPDIR` leads it to one.
+    /// Whether the stage has a private `/tmp`. Otherwise `TMPDIR` points to its temporary
+    /// directory.
     pub private_tmp: bool,
 }
 
 impl Workspace {
-    /// The variables of a stage that works here, in order of their names.
+    /// Returns the environment of a stage that runs in this workspace, sorted by name.
     pub fn stage_env(&self, from: &StageEnv<'_>) -> Result<Vec<(OsString, OsString)>, EnvError> {
         let mut env: BTreeMap<OsString, OsString> = from.host.iter().cloned().collect();
         let mut set = |k: &str, v: OsString| env.insert(k.into(), v);
@@ -172,7 +173,8 @@ impl GangEnv {
     }
 }
 
-/// A name as part of a variable: upper case, other characters `_`.
+/// Converts a name for use in a variable name: upper case, with `_` for anything but ASCII letters
+/// and digits.
 pub fn variable_name(name: &str) -> String {
     let part = |c: char| if c.is_ascii_alphanumeric() { c.to_ascii_uppercase() } else { '_' };
     name.chars().map(part).collect()
@@ -196,8 +198,8 @@ fn named<V: Clone>(
     Ok(out)
 }
 
-/// What of the agent's own environment a stage gets: where things are and how to reach them,
-/// nothing that may be a credential. Read once, for it never changes.
+/// Returns the agent's variables that stages inherit: paths and network settings, but nothing that
+/// may be a credential. Read once, because they never change.
 pub fn host_environment() -> &'static [(OsString, OsString)] {
     static READ: LazyLock<Vec<(OsString, OsString)>> = LazyLock::new(read_host_environment);
     &READ
@@ -227,7 +229,8 @@ fn read_host_environment() -> Vec<(OsString, OsString)> {
         "HF_HOME",
     ];
     let named = PASSED.iter().filter_map(|k| Some((OsString::from(*k), std::env::var_os(k)?)));
-    // How packages are found is the host's to say, for a stage's own `pip` as for its environment.
+    // The host decides where packages come from, for a stage's own `pip` as well as for its
+    // environment build.
     let pip = std::env::vars_os().filter(|(k, _)| k.to_string_lossy().starts_with("PIP_"));
     named.chain(pip).collect()
 }

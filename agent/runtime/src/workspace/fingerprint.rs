@@ -1,4 +1,5 @@
-//! Whether anything was done to a workspace since it was made, so that it can be another stage's.
+//! Detects whether a workspace has been modified since its creation, so that an untouched one can
+//! be reused for another stage.
 
 use std::io;
 use std::os::unix::fs::MetadataExt;
@@ -6,16 +7,16 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::Workspace;
 
-/// Two changes of a file so close together may bear the same time: the kernel's clock for them
-/// ticks 100 times a second at the least.
+/// Two changes within this interval may get the same timestamp, because the kernel's file clock may
+/// tick only 100 times a second.
 const TICK: Duration = Duration::from_millis(20);
 
-/// How the folders and files of a workspace were found.
+/// A snapshot of the metadata of a workspace's directories and files.
 ///
-/// What is compared is above all the time of the last change of each inode. The kernel sets it
-/// whenever a file is written, renamed, linked, given another mode, owner, attribute, flag or time,
-/// and whenever an entry of a folder is made or removed; and nobody can set it back. So equal marks
-/// mean that nothing was done here but looking (the time of the last access is not compared).
+/// The main signal is each inode's ctime. The kernel updates it whenever a file is written, renamed
+/// or linked, whenever its mode, owner, attributes, flags or times change, and whenever a directory
+/// entry is created or removed. It cannot be set back. Equal fingerprints therefore mean that the
+/// workspace was at most read; access times are not compared.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WorkspaceFingerprint(Vec<InodeFingerprint>);
 
@@ -31,7 +32,7 @@ struct InodeFingerprint {
 }
 
 impl Workspace {
-    /// How its folders and files are now. A link in the place of one is looked at itself.
+    /// Takes a fingerprint of the workspace. Symlinks are not followed.
     pub fn marks(&self) -> io::Result<WorkspaceFingerprint> {
         let run = self.root.join("run");
         let all = [
@@ -66,8 +67,8 @@ impl InodeFingerprint {
 }
 
 impl WorkspaceFingerprint {
-    /// True when a change made at `now` or later is certain to show: the last one was so long ago
-    /// that it can't have the same time.
+    /// Returns whether any change at or after `now` is certain to be detected, because the last
+    /// change is too old to share its timestamp.
     pub fn are_settled(&self, now: SystemTime) -> bool {
         let now = now.duration_since(UNIX_EPOCH).unwrap_or_default();
         self.0.iter().all(|mark| {
@@ -76,7 +77,7 @@ impl WorkspaceFingerprint {
                 u64::try_from(seconds).unwrap_or(0),
                 u32::try_from(nanos).unwrap_or(0),
             );
-            // A clock that was set back proves nothing.
+            // If the clock was set back, this is false, because nothing can be concluded.
             changed + TICK <= now
         })
     }
@@ -99,7 +100,7 @@ mod tests {
         (space, marks)
     }
 
-    /// Something that a stage can do to its workspace, and undo as well as it can.
+    /// A change that a stage can make to its workspace, and then undo as far as possible.
     type Touch = fn(&Workspace) -> io::Result<()>;
 
     #[test]

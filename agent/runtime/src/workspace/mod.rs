@@ -1,8 +1,8 @@
-//! The folders a stage works in, and its environment variables.
+//! A stage's workspace directories and environment variables.
 //!
-//! `ROOT/work` is the working directory (the code snapshot, inputs placed in it), `ROOT/tmp` its
-//! `/tmp`, `ROOT/run` what Runyard reads back: `results/`, `checkpoint/`, `metrics.jsonl`,
-//! `output`, `summary.md`.
+//! `ROOT/work` is the working directory, with the code snapshot and the inputs. `ROOT/tmp` is the
+//! stage's `/tmp`. `ROOT/run` holds what Runyard reads back: `results/`, `checkpoint/`,
+//! `metrics.jsonl`, `output` and `summary.md`.
 
 mod environment;
 mod fingerprint;
@@ -19,29 +19,29 @@ use std::path::{Path, PathBuf};
 
 use crate::spec::UnixUser;
 
-/// A workspace that could not be made, given away or removed.
+/// An error while creating a workspace, changing its owner or removing it.
 #[derive(Debug, thiserror::Error)]
 pub enum WorkspaceError {
-    /// The file system refused.
+    /// A file system operation failed.
     #[error("cannot {what} {path}")]
     Io {
-        /// What was tried.
+        /// The operation that failed.
         what: &'static str,
-        /// On what.
+        /// The path that it failed on.
         path: PathBuf,
-        /// Why not.
+        /// The underlying error.
         source: io::Error,
     },
 }
 
-/// A stage's folders.
+/// The directories in which a stage works.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Workspace {
     root: PathBuf,
 }
 
 impl Workspace {
-    /// Makes the folders below `root`, which must not exist yet.
+    /// Creates a workspace at `root`, which must not exist yet.
     pub fn create(root: &Path) -> Result<Self, WorkspaceError> {
         let this = Self::open(root);
         for dir in [
@@ -62,59 +62,61 @@ impl Workspace {
         Ok(this)
     }
 
-    /// A workspace that exists.
+    /// Returns a handle on an existing workspace.
     pub fn open(root: &Path) -> Self {
         Self { root: root.to_path_buf() }
     }
 
-    /// The working directory: the code snapshot goes here.
+    /// Returns the working directory, which receives the code snapshot.
     pub fn work(&self) -> PathBuf {
         self.root.join("work")
     }
 
-    /// What the stage sees as `/tmp`.
+    /// Returns the directory that the stage sees as `/tmp`.
     pub fn tmp(&self) -> PathBuf {
         self.root.join("tmp")
     }
 
-    /// `$RUNYARD_RESULTS`: results files of an evaluation.
+    /// Returns `$RUNYARD_RESULTS`, the directory for an evaluation's result files.
     pub fn results(&self) -> PathBuf {
         self.root.join("run/results")
     }
 
-    /// `$RUNYARD_CHECKPOINT_DIR` where the pipeline names no path of its own.
+    /// Returns the default `$RUNYARD_CHECKPOINT_DIR`, used unless the pipeline specifies a path.
     pub fn checkpoint(&self) -> PathBuf {
         self.root.join("run/checkpoint")
     }
 
-    /// `$RUNYARD_METRICS`: JSON lines of metrics.
+    /// Returns `$RUNYARD_METRICS`, a file of metrics as JSON lines.
     pub fn metrics(&self) -> PathBuf {
         self.root.join("run/metrics.jsonl")
     }
 
-    /// `$RUNYARD_OUTPUT`: `key=value` lines for later stages.
+    /// Returns `$RUNYARD_OUTPUT`, a file of `key=value` lines for later stages.
     pub fn output(&self) -> PathBuf {
         self.root.join("run/output")
     }
 
-    /// `$RUNYARD_SUMMARY`: markdown for the run's page.
+    /// Returns `$RUNYARD_SUMMARY`, a Markdown file for the run's page.
     pub fn summary(&self) -> PathBuf {
         self.root.join("run/summary.md")
     }
 
-    /// Made by a container once its command is about to run ([`crate::container`]).
+    /// Returns the file that a container creates just before its command runs
+    /// ([`crate::container`]).
     pub fn begun(&self) -> PathBuf {
         self.root.join("run/begun")
     }
 
-    /// Gives all of it to a user, links themselves and not what they point at, and closes it to others. Needs root.
+    /// Recursively changes the workspace's owner to `user`, without following symlinks, and denies
+    /// access to other users. Requires root.
     pub fn give_to(&self, user: &UnixUser) -> Result<(), WorkspaceError> {
         let closed = std::fs::Permissions::from_mode(0o700);
         std::fs::set_permissions(&self.root, closed).map_err(failed("close", &self.root))?;
         give(&self.root, user)
     }
 
-    /// Removes all of it.
+    /// Removes the workspace and all its contents.
     pub fn remove(&self) -> Result<(), WorkspaceError> {
         remove_all(&self.root).map_err(failed("remove", &self.root))
     }
@@ -127,7 +129,8 @@ pub(crate) fn give(path: &Path, user: &UnixUser) -> Result<(), WorkspaceError> {
             .map_err(failed("give away", path))?;
     }
     if found.is_dir() {
-        // Held open: whoever has it now may put a link in its place.
+        // Traverse through an open descriptor, because the new owner could replace the directory
+        // with a symlink.
         let flags = nix::libc::O_DIRECTORY | nix::libc::O_NOFOLLOW;
         let held = std::fs::File::options().read(true).custom_flags(flags).open(path);
         let held = held.map_err(failed("open", path))?;

@@ -1,4 +1,4 @@
-//! Removing what stages have left.
+//! Removes directories with whatever stages have left in them.
 
 use std::io;
 use std::os::fd::AsRawFd as _;
@@ -9,13 +9,14 @@ use nix::libc;
 
 use crate::container::ContainerEngine;
 
-/// Removes a folder with all that stages have left in it; none there is no error. Blocks.
+/// Removes a directory and everything that stages have left in it. A missing directory is not an
+/// error. Blocks.
 ///
-/// Root may remove anything. A plain user is kept out by folders that his own stage has closed, and by files that a
-/// container has given to a user of its own.
+/// Root can remove anything. For an unprivileged user, this also handles directories whose
+/// permissions a stage has removed, and files that a container has given to one of its own users.
 ///
 /// # Errors
-/// Something in it can't be removed; the rest may be gone.
+/// Fails if something cannot be removed. Other contents may already be gone.
 pub fn remove_all(folder: &Path) -> io::Result<()> {
     let remove = || match fs_err::remove_dir_all(folder) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -37,16 +38,16 @@ pub fn remove_all(folder: &Path) -> io::Result<()> {
     done
 }
 
-/// Gives this user back his rights in all folders below that are his.
+/// Restores the owner's permissions on all directories under `folder` that the current user owns.
 fn open_up(folder: &Path) {
-    // Held, so that what else may stand there by now is not touched.
+    // Work through an open descriptor, so that anything swapped in at this path is not modified.
     let flags = libc::O_PATH | libc::O_DIRECTORY | libc::O_NOFOLLOW;
     let held = std::fs::File::options().read(true).custom_flags(flags).open(folder);
     let Ok(held) = held else { return };
     let inside = format!("/proc/self/fd/{}", held.as_raw_fd());
     if let Ok(meta) = held.metadata() {
         let mode = meta.permissions().mode() | 0o700;
-        // Another's stays as it is.
+        // This fails harmlessly for a directory of another user.
         let _ = std::fs::set_permissions(&inside, std::fs::Permissions::from_mode(mode));
     }
     let Ok(entries) = std::fs::read_dir(&inside) else { return };
@@ -89,8 +90,8 @@ mod tests {
         nobody.reading(|| remove_all(&space)).expect("it can be nobody").expect("it is gone");
     }
 
-    /// Begins as a host on which nobody has users for his containers, and ends as nobody. With it ends what podman leaves
-    /// running for him.
+    /// A script that gives the user `nobody` subordinate IDs and then runs its arguments as that
+    /// user. Whatever podman leaves running for that user ends with it.
     const NOBODYS_HOST: &str = r#"
         mount --bind "$0/users" /etc/subuid && mount --bind "$0/users" /etc/subgid || exit 126
         exec setpriv --reuid=65534 --regid=65534 --clear-groups \
@@ -99,7 +100,7 @@ mod tests {
     #[test]
     fn a_plain_user_removes_what_his_containers_have_given_to_users_of_theirs() {
         const TEST: &str = "workspace::remove::tests::a_plain_user_removes_what_his_containers_have_given_to_users_of_theirs";
-        // This test again, as that user.
+        // This branch runs when the test re-executes itself as `nobody`.
         if let Some(space) = std::env::var_os("SPACE") {
             let give = "mkdir -p $SPACE/deep && touch $SPACE/deep/file && chown -R 7:7 $SPACE/deep && chmod 700 $SPACE/deep";
             let given =

@@ -1,5 +1,6 @@
-//! What the tests start: a zygote or a shim, as the product's binary would be, or an agent that
-//! launches the worker folders named on its standard input and answers a line for each.
+//! Test binary that acts as a zygote or shim, like the product's binary, or as a minimal agent. As
+//! an agent, it launches the worker directories named on stdin and prints one response line for
+//! each.
 
 use std::io::BufRead;
 use std::path::Path;
@@ -20,7 +21,8 @@ fn main() {
     }
 }
 
-/// Where a file `PROGRAM.dies` says so, is once a zygote that stays at a point of its death which else takes microseconds.
+/// If a file named like this binary with the extension `.dies` exists, acts once as a dying zygote.
+/// It pauses at a point of its exit that normally lasts only microseconds.
 fn die_slowly() {
     let Ok(order) = std::env::current_exe().map(|program| program.with_extension("dies")) else {
         return;
@@ -31,10 +33,10 @@ fn die_slowly() {
     }
     std::fs::remove_file(order).expect("removed");
     if point == "closing" {
-        // Its launcher kills it long before.
+        // The launcher kills this process long before the sleep ends.
         std::thread::sleep(std::time::Duration::from_secs(120));
     } else {
-        // Descriptors for which there is no room are closed.
+        // Receiving without a control buffer closes the request's descriptors.
         recv(0, &mut [0], MsgFlags::empty()).expect("a request");
         recv(0, &mut [], MsgFlags::MSG_PEEK).expect("the next");
     }

@@ -1,4 +1,4 @@
-//! Devices that a stage is not to use, by files that stand in for those of GPUs.
+//! Tests that a stage cannot open other stages' devices, using stand-ins for GPU device files.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt;
@@ -9,15 +9,15 @@ use nix::sys::stat::{Mode, SFlag, makedev, mknod};
 use runyard_runtime::{Isolation, IsolationMode, UnixUser, WorkerSpec};
 use runyard_testkit::skip;
 
-/// Says of each file whether it can be opened, and how it is refused.
+/// A script that prints `open` or `closed` for each file, depending on whether it can be opened.
 const OPEN: &str =
     "for one in $FILES; do if (: <$one) 2>/dev/null; then echo open; else echo closed; fi; done";
 
-/// Two devices that can be opened by anybody. `None`: this user can make none, or not here.
+/// Creates two device files that any user can open. Returns `None` if that is not permitted here.
 fn devices(yard: &Yard) -> Option<[PathBuf; 2]> {
     let made = ["nvidia0", "nvidia1"].map(|name| {
         let path = yard.path().join(name);
-        // What `/dev/null` is.
+        // The device numbers of `/dev/null`.
         let made = mknod(&path, SFlag::S_IFCHR, Mode::from_bits_truncate(0o666), makedev(1, 3));
         made.ok()?;
         // The umask has removed some permissions.
@@ -37,7 +37,7 @@ fn spec(yard: &Yard, files: &[PathBuf; 2], script: &str) -> WorkerSpec {
     let mut spec = yard.script(script);
     let names = files.iter().map(|file| file.display().to_string()).collect::<Vec<_>>();
     spec.env.push(("FILES".into(), names.join(" ").into()));
-    // One that has gone since is no error.
+    // A device file that no longer exists is not an error.
     spec.closed = vec![files[1].clone(), yard.path().join("nvidia9")];
     spec
 }
@@ -59,7 +59,7 @@ fn a_stage_opens_its_own_devices_and_no_others() {
         let script = format!("{OPEN}; echo looked; {}", gate.wait());
         let worker = yard.start(&WorkerSpec { isolation, user, ..spec(&yard, &files, &script) });
         await_output(&worker, "looked\n");
-        // Who enters is in the same place.
+        // A command that enters the worker has the same restrictions.
         let argv = ["sh", "-c", OPEN].map(str::to_owned);
         let visit = yard.launcher.enter(&worker, &argv, &BTreeMap::new(), false).output();
         gate.open();

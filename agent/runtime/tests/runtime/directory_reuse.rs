@@ -1,7 +1,7 @@
-//! Folders that are used again: nothing of one worker is there for the next.
+//! Tests that a reused worker directory carries nothing over to the next worker.
 //!
-//! Each test runs in its own process. A child that another test starts shares this process's directory locks until it
-//! calls exec, and a directory whose lock is held is not reused.
+//! Each test runs in its own process. A child that another test starts shares this process's
+//! directory locks until it calls exec, and a directory whose lock is held is not reused.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -65,7 +65,7 @@ fn the_next_worker_in_a_folder_sees_nothing_of_the_one_before() {
     assert_eq!((status.code, status.log_end), (Some(0), 0));
     assert_eq!(records(&worker).len(), 1, "only the end");
     assert!(worker.started_ms().expect("read").is_some());
-    // And so on.
+    // The directory can be reused repeatedly.
     spares.take_back(&worker).expect("taken back");
     let worker = run(&yard, &spares, &yard.script("echo third"));
     assert_eq!(inode(&worker), folder);
@@ -114,7 +114,7 @@ fn a_folder_that_holds_anything_else_is_not_used_again() {
         assert!(!worker.path().exists(), "{what}");
         let spare = hidden(yard.path()).into_iter().find(|p| p.to_string_lossy().contains("spare"));
         assert_eq!(spare, None, "{what}: kept");
-        // Inode numbers come back; what counts is that it is made anew and works.
+        // Inode numbers are recycled, so check only that a new directory is created and works.
         let next = run(&yard, &spares, &yard.script("exit 5"));
         assert_eq!(ended(&next).code, Some(5), "{what} {folder}");
     }
@@ -149,7 +149,8 @@ fn f24_what_a_crash_left_of_spares_is_cleared_at_the_start() {
     ended(&worker);
     spares.take_back(&worker).expect("taken back");
     assert_eq!(hidden(yard.path()).len(), 1);
-    // Half emptied, half made, half removed; and a worker that runs on.
+    // Directories that were half emptied, half created and half removed, plus a worker that keeps
+    // running.
     for name in [".spare-7", ".w.new", ".w.old"] {
         std::fs::create_dir_all(yard.path().join(name).join("spool")).expect("made");
     }
@@ -168,7 +169,7 @@ fn a_second_shim_that_waits_for_the_lock_does_not_take_the_next_worker() {
     let yard = Yard::new();
     let spares = WorkerDirPool::open(yard.path()).expect("opened");
     let worker = run(&yard, &spares, &yard.script("sleep 0.2"));
-    // Started by mistake: it waits up to half a second for the lock.
+    // A duplicate shim, which waits up to half a second for the lock.
     let late = std::thread::spawn({
         let (path, binary) = (worker.path().to_path_buf(), env!("CARGO_BIN_EXE_runyard-shim-test"));
         move || {
@@ -181,7 +182,7 @@ fn a_second_shim_that_waits_for_the_lock_does_not_take_the_next_worker() {
         std::thread::sleep(std::time::Duration::from_micros(100));
     }
     until("it to be taken back", || match spares.take_back(&worker) {
-        // The second shim has the lock for a moment before it goes away.
+        // The duplicate shim holds the lock briefly before it exits.
         Err(WorkerError::Alive { .. }) => false,
         done => {
             done.expect("taken back");

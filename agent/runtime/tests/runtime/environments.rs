@@ -1,4 +1,4 @@
-//! Environments, built offline from wheels made here.
+//! Tests Python environments, built offline from locally generated wheels.
 
 use std::ops::ControlFlow;
 use std::path::Path;
@@ -9,7 +9,7 @@ use runyard_runtime::Account;
 use runyard_runtime::environment::{EnvironmentCache, EnvironmentError, EnvironmentSpec};
 use runyard_testkit::{AllowedSkip, skip, skip_allowed};
 
-/// A wheel without dependencies; its one module says `WORD`.
+/// Writes a wheel without dependencies, whose only module defines `WORD`.
 fn wheel(dir: &Path) {
     const SCRIPT: &str = r#"
 import sys, zipfile
@@ -69,7 +69,7 @@ fn one_is_built_once_shared_pinned_and_evicted() {
     assert!(kept.keys.is_empty() && kept.left_bytes > 10_000, "a pinned one went: {kept:?}");
     let key = env.key.clone();
     drop(built);
-    // A program that another test starts just now shares our locks until it is on its own.
+    // A child that another test is just starting shares our locks until it calls exec.
     let mut gone = Vec::new();
     until("the last pin to go", || {
         let evicted = cache.evict(0);
@@ -95,8 +95,8 @@ fn a_failure_carries_the_end_of_the_output_and_leaves_nothing() {
     assert_eq!(left.filter(|e| e.path().is_dir()).count(), 0, "half an environment was left");
 }
 
-/// A source package whose build says how far it is spared when memory runs out, and then does nothing more until it is told
-/// that all is over, or `dir` is gone.
+/// Creates a source package whose build records its OOM score adjustment, and then waits until the
+/// file `over` appears or `dir` is removed.
 fn slow(dir: &Path) -> EnvironmentSpec {
     let package = dir.join("slow");
     std::fs::create_dir(&package).expect("made");
@@ -114,7 +114,7 @@ fn slow(dir: &Path) -> EnvironmentSpec {
     requirements(dir, &package.display().to_string())
 }
 
-/// Waits until no process has this folder in its command line.
+/// Waits until no process has `dir` in its command line.
 fn await_end_of_builds(dir: &Path) {
     let folder = dir.display().to_string();
     let ours = |entry: &std::fs::DirEntry| {
@@ -137,7 +137,7 @@ fn a_silent_build_is_called_off_with_all_that_it_started() {
         if begun.exists() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     });
     assert!(matches!(error, Err(EnvironmentError::Cancelled { .. })), "{error:?}\n{said}");
-    // Left alone they would wait for ever.
+    // Unless they were killed, the build's processes would wait forever.
     await_end_of_builds(root.path());
 }
 
@@ -146,7 +146,7 @@ fn f24_nobody_rebuilds_beside_the_build_of_a_killed_agent() {
     let root = tempfile::tempdir().expect("a folder");
     let (cache, spec) = (root.path().join("cache"), slow(root.path()));
     let begun = root.path().join("begun");
-    // This test again, as the agent that is killed.
+    // This branch runs when the test re-executes itself as the agent to be killed.
     if let Some(dir) = std::env::var_os("KILLED_BUILDER") {
         let dir = Path::new(&dir);
         let text = std::fs::read(dir.join("requirements")).expect("the spec");
@@ -174,7 +174,8 @@ fn f24_nobody_rebuilds_beside_the_build_of_a_killed_agent() {
         if waited >= 5 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     });
     assert!(matches!(error, Err(EnvironmentError::Cancelled { .. })), "{error:?}");
-    // The orphan's lock is held: one that builds now would have begun by removing what is there.
+    // The orphaned build still holds the lock. A second build would have started by removing the
+    // directory.
     assert_eq!(made(), before, "two builds wrote into one folder");
     std::fs::write(root.path().join("over"), "").expect("written");
     await_end_of_builds(root.path());
@@ -182,7 +183,7 @@ fn f24_nobody_rebuilds_beside_the_build_of_a_killed_agent() {
 
 #[test]
 fn a_build_is_not_spared_when_memory_runs_out_though_its_agent_is() {
-    // This test again, as an agent that is spared.
+    // This branch runs when the test re-executes itself as an OOM-protected agent.
     if let Some(dir) = std::env::var_os("SPARED_BUILDER") {
         let dir = Path::new(&dir);
         let said = || std::fs::read(dir.join("begun")).is_ok_and(|score| !score.is_empty());

@@ -1,4 +1,4 @@
-//! F32: processes that leave everything by which they could be found.
+//! F32: tests with processes that evade every means of finding them.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -9,7 +9,8 @@ use runyard_runtime::cgroup::CgroupLayout;
 use runyard_runtime::{ExitReason, IsolationMode, WorkerDir, WorkerDirState, WorkerSpec};
 use runyard_testkit::skip;
 
-/// The command lines with this word. A process of a stage that hides its environment is known by nothing else.
+/// Returns the PIDs that have `word` as an argument. This is the only way to find a stage's process
+/// that has cleared its environment.
 fn with_word(word: &str) -> Vec<u32> {
     let pids = std::fs::read_dir("/proc").expect("listed").flatten();
     let pids = pids.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
@@ -24,8 +25,8 @@ fn groups(pid: u32) -> String {
     std::fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap_or_default()
 }
 
-/// A stage that is deaf to TERM, with a daemon of two forks and a session of its own, that has no mark in its
-/// environment, and goes into these cgroups. The daemon is known by the word.
+/// Returns a stage that ignores SIGTERM and starts a double-forked daemon in its own session. The
+/// daemon has no marker variable, moves into the cgroups `into`, and is identified by `word`.
 fn stage(yard: &Yard, into: &[PathBuf], word: &str) -> WorkerSpec {
     let enter: String = into
         .iter()
@@ -37,7 +38,8 @@ fn stage(yard: &Yard, into: &[PathBuf], word: &str) -> WorkerSpec {
     ))
 }
 
-/// Waits until nothing else has the daemon's command line, as what it starts does until its exec.
+/// Waits until only the daemon has its command line, and returns its PID. Its children share that
+/// command line until they exec.
 fn daemon(word: &str) -> u32 {
     let mut found = Vec::new();
     until("the daemon alone", || {
@@ -47,7 +49,8 @@ fn daemon(word: &str) -> u32 {
     found[0]
 }
 
-/// Looks at the worker until it is over, and at the daemon right then.
+/// Waits until the worker reaches the state `over`, and asserts that the daemon is dead at that
+/// moment.
 fn watch_end(worker: &WorkerDir, over: WorkerDirState, word: &str) {
     let end = Instant::now() + LONG;
     loop {
@@ -67,7 +70,7 @@ fn watch_end(worker: &WorkerDir, over: WorkerDirState, word: &str) {
     assert_eq!(with_word(word), Vec::<u32>::new(), "{over:?}, and it lives");
 }
 
-/// Looks again and again whether the worker is as it was, since the daemon lives.
+/// Repeatedly asserts that the worker stays in `state` while the daemon is alive.
 fn watch_life(worker: &WorkerDir, state: WorkerDirState, word: &str) {
     for _ in 0..20 {
         assert_eq!(worker.state().expect("a state"), state);
@@ -88,7 +91,7 @@ fn f32_a_daemon_that_leaves_its_cgroup_and_hides_is_dead_before_its_worker_is_re
         let word = format!("daemon-{}-{isolate:?}", std::process::id());
         let mut spec = stage(&yard, &roots, &word);
         spec.isolation = isolate;
-        // One by which it could be killed, and which it leaves.
+        // Plan a cgroup through which the daemon could be killed. The daemon leaves it.
         spec.cgroups = layout.plan(&spec.uid, &spec.limits, true);
         let worker = yard.start(&spec);
         await_output(&worker, "away");
@@ -121,7 +124,7 @@ fn f32_what_does_not_die_keeps_its_worker_from_being_released() {
         freezer.set("FROZEN");
         heard(|| worker.stop(Duration::ZERO));
         until("the result", || worker.state().expect("a state") != WorkerDirState::Running);
-        // It was killed more than once by now, and can't go.
+        // The daemon has been sent SIGKILL several times by now, but cannot exit.
         watch_life(&worker, WorkerDirState::Finished, &word);
         assert!(!worker.kill("wedged").expect("looked"), "its shim still has work");
         freezer.set("THAWED");

@@ -1,4 +1,4 @@
-//! Commands beside the stage of a worker that runs.
+//! Tests running additional commands inside a running worker.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader};
@@ -11,7 +11,7 @@ use runyard_runtime::cgroup::CgroupLayout;
 use runyard_runtime::{CgroupLimits, IsolationMode, WorkerDir};
 use runyard_testkit::skip;
 
-/// What a process tells of where it is.
+/// A script that prints a process's namespaces, cgroups, directory, user, limits and variables.
 const WHERE: &str = "for name in user pid mnt; do readlink /proc/self/ns/$name; done; cat /proc/self/cgroup; pwd; \
                      id; stat -c %i /tmp; ulimit -n; echo \"$SEEN $TOKEN\"";
 
@@ -50,7 +50,7 @@ fn a_command_is_where_the_stage_is() {
         assert_eq!((code, stderr.as_str()), (Some(7), "a = b\n"), "{isolation:?}: {stdout}");
         gate.open();
         ended(&worker);
-        // The log has no secret.
+        // The secret is masked in the log.
         let stage = text(&worker).replace("***", "kestrel").replace("done\n", "");
         assert_eq!(stdout, stage, "{isolation:?}");
         assert!(!records(&worker).is_empty());
@@ -77,7 +77,7 @@ fn come_and_go() {
         let worker = yard.start(&spec);
         await_output(&worker, "up\n");
         let begin = || {
-            // It minds neither a hang-up nor a word.
+            // The command ignores both SIGHUP and SIGTERM.
             let script = "trap '' HUP TERM; echo in; while :; do sleep 0.1; done";
             let mut child = enter(&yard, &worker, script).spawn().expect("it starts");
             let mut line = String::new();
@@ -90,7 +90,7 @@ fn come_and_go() {
         let pid = Pid::from_raw(unwanted.id().cast_signed());
         kill(pid, Signal::SIGHUP).expect("told");
         let (code, _, stderr) = said(&unwanted.wait_with_output().expect("it ends"));
-        // The shell may see the end of its `sleep` before its own.
+        // The shell may see its `sleep` killed before it is killed itself.
         let is_quiet = ["", "Killed\n"].contains(&stderr.as_str());
         assert!(code == Some(137) && is_quiet, "{isolation:?}: {code:?} {stderr}");
 
@@ -113,7 +113,7 @@ fn what_a_user_sets_is_the_commands_and_not_that_of_who_enters() {
     let worker = yard.start(&yard.script(&format!("echo up; {}", gate.wait())));
     await_output(&worker, "up\n");
     let argv = ["sh", "-c", "echo \"$LD_PRELOAD\""].map(str::to_owned);
-    // A loader that minded it would say so.
+    // Every loader that acts on this variable prints a warning.
     let env = BTreeMap::from([("LD_PRELOAD".to_owned(), "/no/such/library".to_owned())]);
     let mut command = yard.launcher.enter(&worker, &argv, &env, false);
     let (code, stdout, stderr) = said(&command.output().expect("it starts"));
@@ -123,6 +123,6 @@ fn what_a_user_sets_is_the_commands_and_not_that_of_who_enters() {
         return skip("this host's loader says nothing of a library that is missing");
     }
     assert_eq!((code, stdout.as_str()), (Some(0), "/no/such/library\n"));
-    // The shell's own, and none before it.
+    // Only the shell's loader warned, and not the helper's.
     assert_eq!(stderr.matches("/no/such/library").count(), 1, "{stderr}");
 }

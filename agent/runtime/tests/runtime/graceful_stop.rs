@@ -1,11 +1,11 @@
-//! Who is told to stop, and the time that he has for it.
+//! Tests which processes are asked to stop, and how much grace time they get.
 
 use std::time::Duration;
 
 use crate::common::{LONG, Yard, await_output, ended, heard, text, until};
 use runyard_runtime::{ExitReason, IsolationMode, WorkerSpec};
 
-/// A training that saves what it has when it is told to stop.
+/// A training script that saves its state on SIGTERM.
 const TRAINING: &str = "
 import signal, sys, time
 
@@ -25,7 +25,7 @@ fn who_works_below_a_shell_has_the_grace_and_no_more_of_it_than_he_needs() {
     let yard = Yard::new();
     std::fs::write(yard.path().join("train.py"), TRAINING).expect("written");
     for isolation in [IsolationMode::Auto, IsolationMode::User, IsolationMode::None] {
-        // TERM ends the shell at once.
+        // SIGTERM ends the shell immediately.
         let spec = yard.script("python3 train.py; echo went on");
         let worker = yard.start(&WorkerSpec { isolation, ..spec });
         await_output(&worker, "ready\n");

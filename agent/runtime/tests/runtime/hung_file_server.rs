@@ -1,4 +1,4 @@
-//! F33: a stage whose program lies on a file server that does not answer.
+//! F33: tests with a stage whose executable is on an unresponsive file server.
 
 use std::fs::File;
 use std::os::unix::net::UnixListener;
@@ -45,7 +45,8 @@ fn f30_a_number_that_another_process_has_by_now_is_not_killed() {
     let stat = std::fs::read_to_string(format!("/proc/{}/stat", foreign.id())).expect("it lives");
     let began = stat.rsplit(") ").next().and_then(|rest| rest.split(' ').nth(19)).expect("a field");
     let lock = hold(&worker);
-    // A shim of that number that began earlier, or in an earlier boot; and one that is too old to say when.
+    // The lock names this PID, but for a shim that started earlier, ran in an earlier boot, or is
+    // too old to record its start time.
     for claim in [format!("{boot} 1 1"), format!("11111111-2222 1 {began}"), format!("{boot} 1")] {
         let text = format!("{} {claim}\n", foreign.id());
         std::fs::write(worker.path().join("lock"), text).expect("written");
@@ -53,7 +54,7 @@ fn f30_a_number_that_another_process_has_by_now_is_not_killed() {
         assert_eq!(worker.killed(), None);
         assert!(foreign.try_wait().expect("looked").is_none(), "a foreign process was killed");
     }
-    // The very one, but dead by its lock.
+    // The lock names exactly this process, but it is not held, so the shim counts as dead.
     let text = format!("{} {boot} 1 {began}\n", foreign.id());
     std::fs::write(worker.path().join("lock"), text).expect("written");
     drop(lock);
@@ -65,7 +66,7 @@ fn f30_a_number_that_another_process_has_by_now_is_not_killed() {
     assert_eq!(worker.killed().as_deref(), Some("deaf"));
 }
 
-/// Plays a shim that lives.
+/// Holds the worker's lock to simulate a live shim.
 fn hold(worker: &WorkerDir) -> Flock<File> {
     let mut options = File::options();
     let file = options.write(true).create(true).truncate(false).open(worker.path().join("lock"));

@@ -1,4 +1,4 @@
-//! What namespaces and cgroups give, where they can be had.
+//! Tests isolation by namespaces and cgroups, where they are available.
 
 mod cgroup_v2;
 
@@ -28,7 +28,7 @@ fn the_probe_says_what_workers_get() {
 #[test]
 fn a_stage_sees_only_its_own_processes_and_tmp() {
     let yard = Yard::new();
-    // A name that nobody else gives in the host's `/tmp`.
+    // A name that nothing else uses in the host's `/tmp`.
     let mine = format!("mine-{}", std::process::id());
     for isolate in [IsolationMode::Auto, IsolationMode::User] {
         let tmp = yard.path().join("private");
@@ -89,7 +89,8 @@ fn a_private_tmp_that_can_not_be_made_whole_is_not_made_at_all() {
     let host = tempfile::tempdir_in("/tmp").expect("a folder");
     let name = host.path().file_name().expect("a name");
     for isolate in [IsolationMode::Auto, IsolationMode::User] {
-        // What is to stay visible can't be shown: a file stands where its folder should.
+        // Make the bind mount of the kept path fail, by putting a file where its directory should
+        // be.
         let tmp = yard.path().join("private");
         std::fs::create_dir(&tmp).expect("made");
         std::fs::write(tmp.join(name), "").expect("written");
@@ -140,7 +141,8 @@ fn stages_that_want_all_processors_share_them_as_they_asked() {
         return skip(format!("a share of processors: no cgroup for it: {:?}", layout.refused));
     }
     let yard = Yard::new();
-    // The second has twice as many processes, which would get it twice as much.
+    // The second stage has twice as many processes, so without weights it would get twice the CPU
+    // time.
     let spin = |times: u32, milli: u64, memory_bytes: Option<u64>| {
         let mut spec = yard.script(&format!(
             "n=$(($(nproc) * {times})); while [ $n -gt 0 ]; do while :; do :; done & n=$((n-1)); done; sleep 6"
@@ -150,7 +152,8 @@ fn stages_that_want_all_processors_share_them_as_they_asked() {
         spec.cgroups = layout.plan(&spec.uid, &spec.limits, false);
         (yard.start(&spec), spec.cgroups)
     };
-    // On cgroup v2 the first is in its cgroup from the beginning on, for its memory; the other comes into one later.
+    // On cgroup v2, the first stage starts in its cgroup because of its memory limit. The second is
+    // moved into one later.
     let memory = layout.limits("memory").then_some(1 << 30);
     let (most, least) = (spin(1, 4_000, memory), spin(2, 1_000, None));
     let used = [&most, &least].map(|(worker, _)| {
@@ -172,7 +175,7 @@ fn no_program_of_the_host_gives_a_stage_more_rights_than_it_has() {
         spec.isolation = isolate;
         assert_eq!(text(&yard.run(&spec).0), "NoNewPrivs:\t1\n", "{isolate:?}");
     }
-    // A plain user's podman can do nothing without one that does.
+    // A container client is exempt, because rootless podman needs a setuid helper.
     let mut client = yard.script("grep NoNewPrivs /proc/self/status");
     (client.isolation, client.inner) = (IsolationMode::None, vec![("A".into(), "1".into())]);
     assert_eq!(text(&yard.run(&client).0), "NoNewPrivs:\t0\n");
@@ -205,7 +208,7 @@ fn f31_a_fork_bomb_stays_within_its_pid_namespace_and_no_cgroup_is_made() {
     let got = Isolation::probe(&yard.launcher, yard.path()).expect("probed");
     let host = std::fs::read_to_string("/proc/sys/kernel/pid_max").expect("read");
     for isolate in [IsolationMode::Auto, IsolationMode::User] {
-        // The inner shell gives up; what it started stays.
+        // The inner shell gives up when fork fails, and its children keep running.
         let mut spec = yard.script(
             "sh -c 'i=0; while [ $i -lt 600 ]; do sleep 1000 & i=$((i+1)); done'; echo full; while :; do :; done",
         );
@@ -219,7 +222,7 @@ fn f31_a_fork_bomb_stays_within_its_pid_namespace_and_no_cgroup_is_made() {
         let worker = yard.start(&spec);
         await_output(&worker, "full");
         let alive = worker.remains().expect("looked").len() as u64;
-        // The init is not one of the stage's.
+        // Init does not count towards the stage's limit.
         assert!((limit - 10..=limit + 1).contains(&alive), "{alive} processes, {limit} allowed");
         heard(|| worker.stop(std::time::Duration::ZERO));
         let status = ended(&worker);
@@ -231,7 +234,7 @@ fn f31_a_fork_bomb_stays_within_its_pid_namespace_and_no_cgroup_is_made() {
 
 #[test]
 fn f25_what_lives_without_a_process_ends_with_a_killed_stage_too() {
-    // Shared memory, semaphores and a message queue of System V.
+    // Creates System V shared memory, semaphores and a message queue.
     const LEAVE: &str = "perl -e 'shmget($ARGV[0], 4096, 01600); semget($ARGV[0], 1, 01600); msgget($ARGV[0], 01600)'";
     let key = std::process::id().to_string();
     let left = || {

@@ -1,4 +1,4 @@
-//! Shims that live in the memory of those before them: when, and when not.
+//! Tests when a keeper and its memory are reused for the next shim, and when they are not.
 
 use std::path::Path;
 
@@ -12,7 +12,7 @@ fn is_there(pid: u32) -> bool {
     Path::new(&format!("/proc/{pid}")).exists()
 }
 
-/// Whether a keeper has a shim that waits for the next worker. Only root sees it.
+/// Returns whether a keeper has a shim waiting for the next worker. Only root can see this.
 fn waits(pid: u32) -> bool {
     let receives = format!("{} ", nix::libc::SYS_recvmsg);
     let shims = std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"));
@@ -22,8 +22,8 @@ fn waits(pid: u32) -> bool {
     })
 }
 
-/// Starts workers until one has this keeper. The others run on meanwhile: a keeper that came back later than theirs would
-/// never be asked.
+/// Starts workers until one gets the keeper `wanted`. The other workers keep running; otherwise
+/// their keepers would be reused, and a keeper that became idle later would never be chosen.
 fn start_with(yard: &Yard, spec: &WorkerSpec, wanted: u32) -> WorkerDir {
     let (mut found, mut tries) = (None, 0);
     until("the keeper to be used again", || {
@@ -78,7 +78,8 @@ fn what_is_mounted_while_a_shim_waits_is_there_for_its_worker() {
     if !nix::unistd::Uid::effective().is_root() {
         return skip("mounts made while a shim waits: only root makes any");
     }
-    // A thread and what it starts have mounts of their own, of which no other namespace hears, as in most containers.
+    // Give this thread and its children private mounts that do not propagate to other namespaces,
+    // as in most containers.
     let tried = std::thread::spawn(|| {
         unshare(CloneFlags::CLONE_NEWNS).expect("a namespace");
         let none = None::<&str>;
@@ -164,7 +165,7 @@ fn keepers_that_have_left_are_not_waited_for() {
     for pid in &keepers {
         until("it to wait for work", || waits(*pid));
     }
-    // All have said that they are free.
+    // All keepers have reported themselves idle.
     keepers.iter().for_each(|pid| kill9(*pid));
     until("all to leave", || !keepers.iter().any(|pid| is_there(*pid)));
     assert_eq!(yard.run(&yard.script("exit 6")).1.code, Some(6));

@@ -1,4 +1,4 @@
-//! How output is taken from a stage.
+//! Tests how a stage's output is captured.
 
 use std::io::Read as _;
 use std::time::{Duration, Instant};
@@ -12,7 +12,7 @@ use runyard_runtime::spool::{OutputStream, RecordBody};
 fn a_stage_that_writes_line_by_line_makes_few_records_and_no_byte_less() {
     const LINES: usize = 20_000;
     let yard = Yard::new();
-    // `echo` is the shell's own: one write for each line.
+    // `echo` is a shell builtin, so each line is one write.
     let script = format!("i=0; while [ $i -lt {LINES} ]; do echo \"line $i\"; i=$((i+1)); done");
     let begin = Instant::now();
     let (worker, _) = yard.run(&yard.script(&script));
@@ -21,7 +21,7 @@ fn a_stage_that_writes_line_by_line_makes_few_records_and_no_byte_less() {
     let full: String = (0..LINES).map(|i| format!("line {i}\n")).collect();
     assert!(bytes(&all, Some(OutputStream::Stdout)) == full.as_bytes(), "other bytes");
     let data = all.iter().filter(|r| matches!(r.body, RecordBody::Data(_))).count();
-    // A millisecond is left between two of them.
+    // The shim waits a millisecond between reads.
     let most = took.as_millis() as usize + 10;
     assert!(data <= most, "{data} records for {LINES} lines in {took:?}");
 }
@@ -30,7 +30,7 @@ fn a_stage_that_writes_line_by_line_makes_few_records_and_no_byte_less() {
 fn a_line_after_silence_and_the_end_of_a_busy_stage_are_not_held_back() {
     let yard = Yard::new();
     let worker = yard.start(&yard.script("echo one; echo two; echo three; exec sleep 1000"));
-    // Written in a row, then silence: all of it comes, without another write to push it out.
+    // After a burst of writes, all output arrives without a further write to flush it.
     until("three lines", || {
         let mut reader = worker.output();
         let all = reader.poll_new(1 << 20).expect("readable");
@@ -47,7 +47,7 @@ fn what_is_left_to_read_when_a_stage_ends_is_kept_however_slow_the_disk_is() {
     let (gate, over) = (Gate::new(&yard), yard.path().join("over"));
     let script = format!("echo; {}; head -c {BYTES} /dev/zero; : >{}", gate.wait(), over.display());
     let worker = WorkerDir::create(yard.path(), &yard.script(&script)).expect("a worker");
-    // In the place of its log there is a pipe: it is written as fast as this test reads.
+    // Replace the log segment with a FIFO, so that the shim writes only as fast as this test reads.
     let log = worker.path().join("spool/00000000000000000000.seg");
     nix::unistd::mkfifo(&log, Mode::S_IRUSR | Mode::S_IWUSR).expect("a pipe");
     yard.launcher.launch(worker.path(), &[]).expect("launched");
@@ -57,7 +57,7 @@ fn what_is_left_to_read_when_a_stage_ends_is_kept_however_slow_the_disk_is() {
     gate.open();
     until("the stage to end", || over.exists());
     disk.read_exact(&mut bytes).expect("half of it");
-    // Longer than a shim waits for who holds the pipes open.
+    // Longer than the shim's drain timeout.
     std::thread::sleep(Duration::from_secs(3));
     disk.read_to_end(&mut bytes).expect("the rest");
     assert_eq!(ended(&worker).log_end, BYTES + 1);

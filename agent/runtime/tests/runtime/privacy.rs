@@ -1,4 +1,4 @@
-//! A29: who may look into the processes through which secrets go.
+//! A29: tests that other processes cannot inspect those that handle secrets.
 
 use std::fs::{File, Permissions};
 use std::io::{BufRead, BufReader, Write};
@@ -12,10 +12,11 @@ use crate::common::{Yard, ended, until};
 use nix::fcntl::{Flock, FlockArg};
 use runyard_runtime::WorkerDir;
 
-/// Root's powers open everything, so a test that has them plays somebody without.
+/// Root can inspect everything, so a test that runs as root switches to this unprivileged user.
 const NOBODY: u32 = 65_534;
 
-/// Whether others of its user may trace a process and read its memory and descriptors: then these are the user's.
+/// Returns whether other processes of the same user can trace a process and read its memory and
+/// descriptors. If so, its `/proc` files belong to that user rather than root.
 fn is_open(pid: u32) -> Option<bool> {
     std::fs::metadata(format!("/proc/{pid}/environ")).ok().map(|file| file.uid() != 0)
 }
@@ -25,7 +26,7 @@ fn field(pid: u32, name: &str) -> Option<String> {
     status.lines().find_map(|line| line.strip_prefix(name)).map(|value| value.trim().to_owned())
 }
 
-/// The shim below this zygote, with its keeper.
+/// Returns the PIDs of a keeper and its shim under the given zygote.
 fn shim(zygote: u32) -> Option<(u32, u32)> {
     let parent = |pid| field(pid, "PPid:")?.parse::<u32>().ok();
     let pids = std::fs::read_dir("/proc").ok()?.flatten();
@@ -67,7 +68,7 @@ fn a29_no_other_process_of_its_user_reads_a_shim_not_even_before_it_has_secrets(
         (spec.tmp, spec.private_shm) = (Some(tmp), true);
         let worker = WorkerDir::create(yard.path(), &spec).expect("a worker");
         let path = worker.path();
-        // Before it has this, a shim reads nothing. It waits for half a second.
+        // A shim reads nothing until it has this lock, for which it waits up to half a second.
         let lock = File::create(path.join("lock")).expect("made");
         for own in ["", "lock", "spec", "spool"].map(|name| path.join(name)) {
             give(&own, is_root);
@@ -85,7 +86,7 @@ fn a29_no_other_process_of_its_user_reads_a_shim_not_even_before_it_has_secrets(
         drop(held);
         if from.next().expect("a line").expect("read") == "ok" {
             let words = ended(&worker).isolation;
-            // What it is closed for costs it nothing that it could have.
+            // Being non-dumpable must not cost the shim any isolation feature.
             let has = |word| words.split(' ').any(|one| one == word);
             assert_eq!(has("user-namespace"), has("private-tmp") && has("private-shm"), "{words}");
         }

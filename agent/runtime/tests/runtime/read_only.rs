@@ -1,4 +1,4 @@
-//! Mounts of the host that a stage can read and not write, where namespaces can be had.
+//! Tests read-only mounts of host paths, where namespaces are available.
 
 use std::path::{Path, PathBuf};
 
@@ -8,7 +8,7 @@ use runyard_runtime::workspace::Workspace;
 use runyard_runtime::{Isolation, IsolationMode, WorkerDirState, WorkerSpec};
 use runyard_testkit::skip;
 
-/// A folder of the host and a workspace with a link to it, as an agent prepares them.
+/// A host directory and a workspace with a symlink to it, as an agent prepares them.
 struct Host {
     space: Workspace,
     data: PathBuf,
@@ -32,7 +32,7 @@ impl Host {
         WorkerSpec {
             cwd: self.space.work(),
             isolation: isolate,
-            // As an agent does: the link's target stays visible.
+            // Keep the symlink's target visible, as an agent does.
             keep: vec![self.data.clone()],
             read_only: vec![(self.data.clone(), place)],
             ..yard.script(script)
@@ -55,7 +55,7 @@ fn has(words: &str) -> bool {
     words.split(' ').any(|word| word == "read-only-mounts")
 }
 
-/// Every way to change what is there, each of which must answer EROFS.
+/// A script that tries every way to modify the mount. Each must fail with EROFS.
 const CHANGES: &str = r#"
 import errno, os, sys
 d = sys.argv[1]
@@ -96,9 +96,10 @@ fn a_stage_reads_a_mount_and_changes_nothing_in_it() {
             c = changes.display()
         );
         let mut spec = host.spec(&yard, isolate, &script);
-        // What is mounted elsewhere need not stay visible where it lies: it is opened before.
+        // A path that is mounted elsewhere need not stay visible at its own location, because it is
+        // opened beforehand.
         spec.keep = vec![changes, host.file.clone()];
-        // A file, at a place where nothing is yet, and where it lies on the host.
+        // Mount a file both at a new mount point and over its own host path.
         let own = host.space.work().join("one.csv");
         spec.read_only.extend([(host.file.clone(), own), (host.file.clone(), host.file.clone())]);
         spec.tmp = private.then(|| host.space.tmp());
@@ -114,7 +115,8 @@ fn a_stage_reads_a_mount_and_changes_nothing_in_it() {
         let expected = ["host", "1,2", "1,2", "tried 11", "no", "out"];
         assert_eq!(lines, expected, "{isolate:?} {private} {seen}");
         host.is_intact();
-        // Seen from outside there is an empty folder: nothing of the mount is taken or removed.
+        // From outside, the mount point is an empty directory, so nothing in the mount is collected
+        // or removed.
         assert_eq!(names(&host.space.work()), ["data", "one.csv", "own"]);
         assert_eq!(names(&host.space.work().join("data")), [""; 0]);
         host.space.remove().expect("removed");
@@ -132,7 +134,7 @@ fn names(folder: &Path) -> Vec<String> {
     names
 }
 
-/// A file system mounted on the host as long as this lives.
+/// A file system that stays mounted on the host until this value is dropped.
 struct Disk(PathBuf);
 
 impl Drop for Disk {
@@ -185,7 +187,8 @@ fn f25_a_shim_killed_with_a_mount_leaves_the_hosts_files_when_its_space_is_remov
         let host = Host::new(&yard, name);
         let worker = yard.start(&host.spec(&yard, isolate, "cat data/x; sleep 300"));
         await_output(&worker, "host\n");
-        // Also while the stage runs and its mount is there, removal goes around it.
+        // Removing the workspace leaves the host's files alone even while the stage is running with
+        // the mount.
         if isolate == IsolationMode::Auto {
             host.space.remove().expect("removed");
             host.is_intact();

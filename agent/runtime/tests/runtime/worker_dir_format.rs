@@ -1,5 +1,6 @@
-//! F24: the protocol of a worker's folder, letter by letter. A shim may be weeks older than the agent that adopts it, or newer
-//! after a way back: whoever changes a word here loses what runs on somebody's node.
+//! F24: byte-exact tests of the worker directory protocol. A shim may be weeks older than the agent
+//! that adopts it, or newer after a downgrade. Any change here would lose workers that are running
+//! on users' nodes.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::os::unix::net::{UnixListener, UnixStream};
@@ -16,7 +17,7 @@ const SPEC: &str = "runyard-shim 1\nuid 3\nold\narg 5\ntrain\ncwd 2\n/w\nisolati
 const STATUS: &str = "runyard-status 1\nsignal 9\nreason timeout\nerror one\\ntwo\noom-kills 1\npeak-memory-bytes 2048\n\
                       cpu-ms 30\nlog-end 311\nlog-dropped 300\nboot e1f0\nstarted-ms 1766500000100\n\
                       ended-ms 1766500000200\nisolation pid-namespace no-read-only-mounts:EPERM\nend\n";
-/// Output, an error, what the disk had no room for, the end.
+/// Four records: stdout, stderr, a cut caused by a full disk, and the end.
 const SEGMENT: [&str; 4] = [
     "52594c310600000000000000000000007be19a4b9b01000001000000a675a62e68656c6c6f0a",
     "52594c310500000006000000000000007ce19a4b9b0100000200000026c878bf6f6f70730a",
@@ -24,7 +25,7 @@ const SEGMENT: [&str; 4] = [
     "52594c310000000037010000000000007ee19a4b9b01000000020000dbde0c8e",
 ];
 
-/// A folder as a shim of old has left it, but for what `lock` says.
+/// Creates a worker directory as an old shim left it, with the given contents of `lock`.
 fn left(yard: &Yard, lock: &str) -> WorkerDir {
     let path = yard.path().join("old");
     std::fs::create_dir_all(path.join("spool")).expect("made");
@@ -83,7 +84,8 @@ fn f24_what_a_shim_of_old_has_left_is_read() {
     ];
     assert_eq!(records(&worker), expected);
 
-    // Without a result: of an earlier boot, and of this one by a shim that did not say when it began.
+    // Without a status, the worker is lost: first from an earlier boot, then from this boot with a
+    // shim that did not record its process start time.
     std::fs::remove_file(worker.path().join("status")).expect("removed");
     assert_eq!(worker.state().expect("looked"), WorkerDirState::Lost { rebooted: true });
     let worker = left(&yard, &format!("4711 {} 1766500000100\n", clock::boot_id()));
@@ -151,7 +153,7 @@ fn f24_an_agent_of_old_finds_what_it_knows() {
     ended(&worker);
     let segment =
         std::fs::read(worker.path().join("spool/00000000000000000000.seg")).expect("read");
-    // All but its times, and the sums that are over them.
+    // Compare everything except the timestamps and the checksums that cover them.
     let (output, end) = segment.split_at(38);
     assert_eq!(output[..16], hex::decode(&SEGMENT[0][..32]).expect("digits"));
     assert_eq!((&output[24..28], &output[32..]), (&[1, 0, 0, 0][..], &b"hello\n"[..]));
@@ -159,9 +161,10 @@ fn f24_an_agent_of_old_finds_what_it_knows() {
     assert_eq!((&end[24..28], end.len()), (&[0, 2, 0, 0][..], 32));
 }
 
-/// What a shim answers to a line.
+/// Sends a line to a shim and returns its response.
 fn said_by(worker: &Path, line: &str) -> String {
-    // By its folder: the whole path may be too long for an address.
+    // Connect through a directory descriptor, because the full path may be too long for a socket
+    // address.
     use std::os::fd::AsRawFd as _;
     let folder = std::fs::File::open(worker).expect("there");
     let socket = format!("/proc/self/fd/{}/sock", folder.as_raw_fd());

@@ -1,4 +1,4 @@
-//! What a shim promises about one worker, tried with real processes.
+//! Tests a shim's guarantees for one worker, using real processes.
 
 use std::time::{Duration, Instant};
 
@@ -56,7 +56,8 @@ fn a_simple_command_goes_without_its_shell_and_one_that_fails_has_it() {
     let said = text(&worker);
     let cwd = format!("PWD={}", yard.path().canonicalize().expect("there").display());
     assert!(said.lines().any(|l| l == cwd), "{said}");
-    // Not there; and no program, but words for a shell.
+    // Two commands that cannot be executed directly: a missing file, and a script without a
+    // shebang.
     let (worker, status) = yard.run(&shell("/no/such/program x"));
     assert_eq!((status.code, status.reason), (Some(127), ExitReason::Exit), "{}", text(&worker));
     assert!(text(&worker).contains("/no/such/program"), "{}", text(&worker));
@@ -78,7 +79,8 @@ fn a_worker_can_be_asked_and_stopped_from_its_first_moment() {
         assert_eq!(ended(&worker).reason, ExitReason::Stopped);
         assert!(!worker.path().join("sock").exists());
     }
-    // One that has ended before it listened is no error. On a busy machine it may listen first.
+    // Stopping a worker that ends before it listens is not an error. On a busy machine it may
+    // listen first.
     let worker = yard.start(&yard.script("exit 0"));
     heard(|| worker.stop(Duration::ZERO));
     let status = ended(&worker);
@@ -165,7 +167,8 @@ fn a_later_deadline_replaces_an_earlier_one(yard: &Yard, script: &str) {
         await_output(&worker, "up");
         let (first, later) = (now() + first_ms, now() + 4 * first_ms);
         let told = [worker.deadline(first), worker.deadline(later)];
-        // It must be told of the second in time; where that took too long, both come later.
+        // The shim must receive the second deadline before the first passes. If that took too long,
+        // retry with later deadlines.
         if now() >= first {
             heard(|| worker.stop(Duration::ZERO));
             ended(&worker);
@@ -194,11 +197,11 @@ fn f22_a_deadline_that_passed_while_the_shim_stood_still_is_not_undone_by_a_late
     assert_eq!((status.reason, text(&worker).as_str()), (ExitReason::NotStarted, ""), "{status:?}");
     assert!(status.error.expect("why").contains("lease was over"));
 
-    // By its spec alone: nobody may live to tell it.
+    // The deadline in the spec must work by itself, because the agent may not survive to send one.
     let deadline = now() + 3_000;
     let worker = yard.start(&until(deadline));
     await_output(&worker, "up");
-    // Later than that on a busy machine it may have ended already, which is as good.
+    // On a busy machine the shim may already have exited by now, which is fine too.
     let shim = worker.shim_pid().expect("readable").filter(|_| now() + 500 < deadline);
     let signal = |signal| {
         if let Some(shim) = shim {
@@ -208,7 +211,7 @@ fn f22_a_deadline_that_passed_while_the_shim_stood_still_is_not_undone_by_a_late
     };
     signal(nix::sys::signal::Signal::SIGSTOP);
     crate::common::until("the deadline to pass", || now() > deadline);
-    // It hears that as soon as it goes on.
+    // The shim reads this request as soon as it resumes.
     let _ = worker.deadline(now() + 3_600_000);
     signal(nix::sys::signal::Signal::SIGCONT);
     assert_eq!(ended(&worker).reason, ExitReason::Deadline);
@@ -223,7 +226,7 @@ fn f22_what_an_engines_daemon_has_started_ends_with_its_client() {
         let mut spec = yard.script(script);
         spec.isolation = IsolationMode::None;
         spec.inner = vec![("A".into(), "1".into())];
-        // No child of the shim.
+        // This process is not a child of the shim.
         let mut contained = std::process::Command::new("sleep")
             .arg("60")
             .env(runyard_runtime::MARK, &spec.uid)
@@ -239,9 +242,9 @@ fn f22_what_an_engines_daemon_has_started_ends_with_its_client() {
     }
 }
 
-/// The end of a stage that is deaf to TERM and over its time limit.
+/// Returns the status of a stage that ignores SIGTERM and exceeds its timeout.
 fn overdue(yard: &Yard) -> ExitStatus {
-    // A busy machine needs a while until the stage is deaf.
+    // On a busy machine, the stage may need longer to start ignoring SIGTERM.
     for timeout_ms in [200, 2_000, 20_000] {
         let mut spec = yard.script("trap '' TERM; echo up; while :; do sleep 0.05; done");
         (spec.timeout_ms, spec.grace_ms) = (Some(timeout_ms), 100);
@@ -282,7 +285,7 @@ fn f24_workers_outlive_their_launcher_and_are_adopted_without_losing_a_byte() {
     let mut from = BufReader::new(agent.stdout.take().expect("piped")).lines();
     let zygote = from.next().expect("a line").expect("read");
     let zygote: u32 = zygote.strip_prefix("zygote ").expect("its pid").parse().expect("a number");
-    // Half of its lines are written when nobody is there any more.
+    // Each stage writes half of its lines after the agent is gone.
     let gate = Gate::new(&yard);
     let lines = |until| format!("while [ $i -lt {until} ]; do echo line $i; i=$((i+1)); done");
     let script = format!("i=0; {}; {}; {}; exit 4", lines(150), gate.wait(), lines(300));
@@ -314,7 +317,7 @@ const HYDRA: &str = "sh -c 'trap \"\" TERM HUP; echo one; while :; do sleep 1000
     (setsid setsid nohup sleep 1000 >/dev/null 2>&1 &) ; trap '' TERM; \
     sleep 0.1; echo up; while :; do sleep 1000; done";
 
-/// Waits until all heads of the [`HYDRA`] are there.
+/// Waits until all processes of the [`HYDRA`] script are running.
 fn await_hydra(worker: &WorkerDir) {
     await_output(worker, "up");
     for head in ["one", "two"] {
@@ -382,7 +385,7 @@ fn f30_life_is_the_lock_not_a_number() {
     let yard = Yard::new();
     let worker = WorkerDir::create(yard.path(), &yard.script("true")).expect("a worker");
     assert_eq!(worker.state().expect("a state"), WorkerDirState::Prepared);
-    // A foreign process now has the number that the lock names, and carries no mark.
+    // An unrelated process without the marker variable now has the PID recorded in the lock.
     let mut foreign = std::process::Command::new("sleep").arg("100").spawn().expect("a sleeper");
     let lock = worker.path().join("lock");
     let boot = runyard_runtime::clock::boot_id();
@@ -406,12 +409,12 @@ fn f32_daemons_die_within_the_grace_and_two_seconds() {
         await_hydra(&worker);
         let begin = Instant::now();
         heard(|| worker.stop(Duration::from_millis(300)));
-        // By themselves its processes would sleep for longer than this waits.
+        // Unless killed, the processes would sleep for longer than this wait.
         let status = ended(&worker);
         assert!(begin.elapsed() >= Duration::from_millis(300), "the grace was cut short");
         assert_eq!((status.signal, status.reason), (Some(9), ExitReason::Stopped), "{status:?}");
         assert!(worker.remains().expect("looked").is_empty(), "{isolate:?}");
-        // And one that ends by itself while its daemons, which hold the pipes, do not.
+        // A stage that exits on its own while its daemons keep running and hold the pipes open.
         let mut spec = yard.script(
             &HYDRA
                 .replace("while :; do sleep 1000; done", "exit 9")
@@ -449,7 +452,8 @@ fn f34_over_its_quota_a_log_keeps_head_and_end_and_names_the_cut() {
         }
     }
     assert_eq!(kept + status.log_dropped, status.log_end);
-    // A shim that had to wait reads as much as the pipe holds at once, and a record is kept whole.
+    // The bound is loose because a delayed shim reads everything in the pipe at once, and records
+    // are never split.
     assert!(status.log_dropped > 100_000, "{status:?}");
 }
 
@@ -471,7 +475,7 @@ fn f34_a_full_disk_stops_no_stage_and_the_status_still_comes() {
     yard.launcher.launch(worker.path(), &[]).expect("launched");
     let status = ended(&worker);
     assert_eq!((status.code, status.log_end), (Some(8), 5_000_004));
-    // All of the disk, less what else lies on it, may hold output.
+    // At most the disk's capacity, minus other files, can hold output.
     assert!(status.log_dropped > 5_000_004 - (1 << 20), "{status:?}");
     let all = records(&worker);
     let cut: u64 =
@@ -543,12 +547,13 @@ fn a43_a_shims_socket_is_its_users_alone_and_answers_no_other() {
     };
     let is = std::fs::metadata(&socket).expect("it listens").permissions().mode();
     assert_eq!(is & 0o777, 0o600);
-    // Whatever becomes of the rights: the caller's user is looked at.
+    // The shim checks the peer's user, regardless of file permissions.
     mode(worker.path(), 0o711);
     mode(&socket, 0o666);
     let ask = "import socket; s = socket.socket(socket.AF_UNIX); s.connect('/proc/self/fd/3/sock'); s.sendall(b'ping\\n'); print(s.recv(9))";
     let asked = |user: &str| {
-        // The first one on the path may lie in a folder that only this user can enter.
+        // The first `python3` on `PATH` may be in a directory that only the current user can
+        // access.
         let script =
             format!("exec 3< \"$0\"; exec {user} env PATH=/usr/bin:/bin python3 -c \"{ask}\"");
         let mut sh = std::process::Command::new("sh");
@@ -557,7 +562,7 @@ fn a43_a_shims_socket_is_its_users_alone_and_answers_no_other() {
     };
     assert!(asked("").contains("b'ok"), "{}", asked(""));
     let stranger = asked("setpriv --reuid=65534 --regid=65534 --clear-groups");
-    // It is hung up on, before or after it has asked.
+    // The shim closes the connection, either before or after the request is sent.
     let hung_up = ["b''", "ConnectionResetError", "BrokenPipeError"];
     assert!(hung_up.iter().any(|end| stranger.contains(end)), "{stranger}");
     heard(|| worker.stop(Duration::ZERO));

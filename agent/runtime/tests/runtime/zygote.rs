@@ -1,11 +1,12 @@
-//! A zygote's death costs no worker, whenever it comes.
+//! Tests that no worker is lost when a zygote dies, at any point.
 
 use std::path::Path;
 
 use crate::common::{Gate, Yard, ended, kill9, until};
 use runyard_runtime::{LaunchError, Launcher, WorkerDir};
 
-/// Runs a worker by a launcher whose first zygote is at this point of its death (`../bin/shim.rs`).
+/// Runs a worker through a launcher whose first zygote is paused at the given point of its exit
+/// (`../bin/shim.rs`).
 fn outlasts(point: &str) {
     let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder");
     let program = folder.path().join("zygote");

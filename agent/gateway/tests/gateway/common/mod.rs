@@ -1,4 +1,4 @@
-//! Tiny servers, a client, and routes for the tests of the gateway.
+//! Shared helpers for the gateway tests: small backends, a client and routes.
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -26,7 +26,7 @@ use tokio::net::{TcpListener, TcpSocket};
 use tokio_util::sync::CancellationToken;
 
 pub(crate) type Body = UnsyncBoxBody<Bytes, Infallible>;
-/// What is waited for in a test comes well within this, or the test has failed.
+/// Timeout for anything that a test waits for. A passing test needs far less.
 pub(crate) const SOON: Duration = Duration::from_secs(60);
 
 pub(crate) fn text(text: impl Into<Bytes>) -> Body {
@@ -39,16 +39,17 @@ pub(crate) fn with_status(status: u16, body: &str) -> Response<Body> {
     answer
 }
 
-/// A replica; its listener and connections end with it.
+/// A fake replica that listens on a local port.
 pub(crate) struct Backend {
     pub(crate) address: SocketAddr,
-    /// Requests to any path but `/ready`.
+    /// Number of requests to any path other than `/ready`.
     pub(crate) requests: Arc<AtomicU64>,
     stop: CancellationToken,
 }
 
 impl Backend {
-    /// `answer` gets the number of the request, from 1, and the request; `/ready` is answered 200.
+    /// Starts a backend that calls `answer` with each request and its number, starting at 1.
+    /// `/ready` always returns 200.
     pub(crate) async fn start<F, A>(answer: F) -> Self
     where
         F: Fn(u64, Request<Incoming>) -> A + Send + Sync + 'static,
@@ -92,12 +93,12 @@ impl Backend {
         Self { address, requests, stop }
     }
 
-    /// Always 200 with this text.
+    /// Starts a backend that always returns 200 with the body `says`.
     pub(crate) async fn saying(says: &'static str) -> Self {
         Self::start(move |_, _| async move { with_status(200, says) }).await
     }
 
-    /// As after kill -9: connections break off, new ones are refused.
+    /// Simulates `kill -9`: open connections break and new ones are refused.
     pub(crate) fn kill(&self) {
         self.stop.cancel();
     }
@@ -107,7 +108,7 @@ impl Backend {
     }
 }
 
-/// An address at which nobody listens, and which nobody else gets while this is kept.
+/// Returns an address with no listener. The port stays reserved as long as the socket is kept.
 pub(crate) fn dead_address() -> (TcpSocket, SocketAddr) {
     let socket = TcpSocket::new_v4().expect("a socket");
     socket.bind("127.0.0.1:0".parse().expect("an address")).expect("a port");
@@ -211,7 +212,7 @@ impl Env {
         all.into_iter().find(|report| report.revision == revision).expect("a known revision")
     }
 
-    /// Waits until the report of the revision is as wanted.
+    /// Waits until the revision's report satisfies `wanted`.
     pub(crate) async fn until(
         &self,
         revision: u32,

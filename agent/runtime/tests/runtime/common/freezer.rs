@@ -1,20 +1,20 @@
-//! A cgroup (v1) whose processes hold the signals that they get, KILL among them.
+//! A v1 freezer cgroup, in which all signals stay pending, including SIGKILL.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// It is gone when this is dropped, with what was held by it.
+/// A freezer cgroup. On drop it is thawed, which delivers the pending signals, and removed.
 pub(crate) struct Freezer(pub(crate) PathBuf);
 
 impl Freezer {
-    /// One below another of the freezer's; `None` where none can be made.
+    /// Creates a cgroup under the freezer cgroup `below`. Returns `None` if that is not possible.
     pub(crate) fn make(below: &Path, name: &str) -> Option<Self> {
         let dir = below.join(format!("{name}-{}", std::process::id()));
         std::fs::create_dir(&dir).ok()?;
         Some(Self(dir))
     }
 
-    /// `FROZEN` or `THAWED`.
+    /// Sets the state to `FROZEN` or `THAWED`, and waits until it takes effect.
     pub(crate) fn set(&self, state: &str) {
         let file = self.0.join("freezer.state");
         std::fs::write(&file, state).expect("written");

@@ -1,4 +1,4 @@
-//! A file server that is gone.
+//! Simulates a dead file server.
 
 use std::fs::File;
 use std::io;
@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 
-/// A file system whose server never says a word. Whoever looks into it waits, until he is killed.
+/// A FUSE mount whose server never responds. Any process that accesses it blocks until it is
+/// killed.
 pub(crate) struct Silent {
     pub(crate) path: PathBuf,
     _server: File,

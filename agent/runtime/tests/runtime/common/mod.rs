@@ -1,4 +1,4 @@
-//! A folder of workers, real shims, and what to ask of them.
+//! Shared helpers for the runtime tests: a directory of workers, real shims and common checks.
 
 pub(crate) mod freezer;
 pub(crate) mod hung_mount;
@@ -13,7 +13,7 @@ use runyard_runtime::{
     ExitStatus, Launcher, SpoolLimits, WorkerDir, WorkerDirState, WorkerError, WorkerSpec,
 };
 
-/// What is waited for comes within this on any machine, or never.
+/// Timeout for anything that a test waits for, long enough for any machine.
 pub(crate) const LONG: Duration = Duration::from_secs(120);
 
 pub(crate) struct Yard {
@@ -32,7 +32,7 @@ impl Yard {
         self.root.path()
     }
 
-    /// A spec for `sh -c SCRIPT` in the yard's folder.
+    /// Returns a spec that runs `sh -c SCRIPT` in the test directory.
     pub(crate) fn script(&self, script: &str) -> WorkerSpec {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         let n = NEXT.fetch_add(1, Ordering::Relaxed);
@@ -66,7 +66,8 @@ pub(crate) fn ended(worker: &WorkerDir) -> ExitStatus {
     worker.status().expect("readable").expect("a status")
 }
 
-/// All records, checked to be without gap or overlap up to the status's end.
+/// Returns all of a worker's records, asserting that there is no gap or overlap up to the end given
+/// in its status.
 pub(crate) fn records(worker: &WorkerDir) -> Vec<SpoolRecord> {
     let end = worker.status().expect("readable").map(|s| s.log_end);
     let mut reader = worker.output();
@@ -99,8 +100,9 @@ pub(crate) fn text(worker: &WorkerDir) -> String {
     String::from_utf8_lossy(&bytes(&records(worker), None)).into_owned()
 }
 
-/// What a living shim answers. It may be called from its first moment; a call that was given up only after a second,
-/// because a busy machine or disk held the shim up, is made again.
+/// Calls a live shim and returns its response. A call must work from the shim's first moment, so it
+/// is retried only if it failed after a second or more, when a busy machine or disk delayed the
+/// shim.
 pub(crate) fn heard<T>(call: impl Fn() -> Result<T, WorkerError>) -> T {
     let end = Instant::now() + LONG;
     loop {
@@ -115,7 +117,7 @@ pub(crate) fn heard<T>(call: impl Fn() -> Result<T, WorkerError>) -> T {
     }
 }
 
-/// Waits until the worker's output contains this.
+/// Waits until the worker's output contains `wanted`.
 pub(crate) fn await_output(worker: &WorkerDir, wanted: &str) {
     let mut seen = String::new();
     let mut reader = worker.output();
@@ -134,17 +136,17 @@ pub(crate) fn until(what: &str, mut holds: impl FnMut() -> bool) {
     }
 }
 
-/// Keeps a stage running until the test has seen what it wants to see of it.
+/// Keeps a stage running until the test lets it continue.
 pub(crate) struct Gate(PathBuf);
 
 impl Gate {
-    /// A closed one in the yard's folder.
+    /// Creates a closed gate in the test directory.
     pub(crate) fn new(yard: &Yard) -> Self {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         Self(yard.path().join(format!("gate-{}", NEXT.fetch_add(1, Ordering::Relaxed))))
     }
 
-    /// The shell's command that waits for it.
+    /// Returns a shell command that waits until the gate opens.
     pub(crate) fn wait(&self) -> String {
         format!("until [ -e {} ]; do sleep 0.02; done", self.0.display())
     }
@@ -159,7 +161,7 @@ pub(crate) fn kill9(pid: u32) {
     nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGKILL).expect("killed");
 }
 
-/// The process number of a running worker's keeper.
+/// Returns the PID of a running worker's keeper.
 pub(crate) fn keeper(worker: &WorkerDir) -> u32 {
     let shim = worker.shim_pid().expect("readable").expect("a shim");
     let status = std::fs::read_to_string(format!("/proc/{shim}/status")).expect("it lives");
@@ -167,7 +169,8 @@ pub(crate) fn keeper(worker: &WorkerDir) -> u32 {
     line.trim().parse().expect("a number")
 }
 
-/// Has the kernel answer a system call of this thread, and of all that it starts from now on, with this error.
+/// Makes a system call fail with `error`, for this thread and everything that it starts from now
+/// on.
 #[expect(unsafe_code, reason = "nothing safe installs a seccomp filter")]
 pub(crate) fn refuse(call: libc::c_long, error: i32) {
     let line = |code: u32, jt, k: u32| libc::sock_filter { code: code as u16, jt, jf: 0, k };
@@ -180,7 +183,8 @@ pub(crate) fn refuse(call: libc::c_long, error: i32) {
     ];
     let program = libc::sock_fprog { len: 4, filter: filter.as_mut_ptr() };
     nix::sys::prctl::set_no_new_privs().expect("since Linux 3.5");
-    // SAFETY: a live program of the length it says; it concerns this thread and what it starts.
+    // SAFETY: `program` points to a valid filter of the stated length. It affects only this thread
+    // and what it starts.
     let set = unsafe { libc::prctl(libc::PR_SET_SECCOMP, libc::SECCOMP_MODE_FILTER, &program) };
     assert_eq!(set, 0, "{}", std::io::Error::last_os_error());
 }

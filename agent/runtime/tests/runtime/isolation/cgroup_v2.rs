@@ -1,17 +1,17 @@
-//! The tests beside this one, on a host with cgroup v2 alone.
+//! Runs the isolation tests in a virtual machine that has only cgroup v2.
 
 use runyard_testkit::skip;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// What finds the kernel of a Debian package, and leaves it as `vmlinuz` in the folder.
+/// A script that downloads a Debian kernel package and extracts `vmlinuz` into the given directory.
 const FETCH: &str = r#"
     cd "$1"
     name=$(apt-cache depends linux-image-cloud-amd64 | sed -n 's/.*Depends: \(linux-image-[0-9][^ ]*\)$/\1/p')
     apt-get -qq download "${name:?}" && dpkg-deb -x "$name"_*.deb unpacked && rm "$name"_*.deb
     mv unpacked/boot/vmlinuz-* vmlinuz && rm -r unpacked"#;
 
-/// The kernel that runs the host: fetched once.
+/// Returns the virtual machine's kernel, downloading it on first use.
 fn kernel() -> Result<PathBuf, String> {
     let folder = Path::new(env!("CARGO_TARGET_TMPDIR"));
     let kernel = folder.join("vmlinuz");
@@ -21,7 +21,7 @@ fn kernel() -> Result<PathBuf, String> {
     Ok(kernel)
 }
 
-/// What a script says, if it ends well.
+/// Runs a shell script. Returns its stdout on success and its stderr on failure.
 fn sh(words: &[&str]) -> Result<String, String> {
     let said = Command::new("sh").arg("-ec").args(words).output().map_err(|e| e.to_string())?;
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
