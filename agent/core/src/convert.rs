@@ -7,16 +7,16 @@ use runyard_types::{Cause, DurationMs, Outcome, ProjectName, WorkerKey, lease_ho
 
 use crate::{DesiredSet, DesiredSetVersion, DesiredWorker, ReportedPhase, Tombstone, WorkerStatus};
 
-/// A set, and what of it is not the core's.
+/// A decoded desired set, plus the wire data that the core itself does not use.
 #[derive(Debug)]
 pub struct DecodedDesiredSet {
     pub set: DesiredSet,
     pub specs: Vec<(WorkerKey, Arc<wire::DesiredWorker>)>,
-    /// How long those that must stop may take to save a checkpoint, in ms.
+    /// Time that each worker with a tombstone may take to save a checkpoint, in ms.
     pub saves: Vec<(WorkerKey, u64)>,
 }
 
-/// Takes a set apart.
+/// Decodes a desired set received from the leader, skipping entries with malformed keys.
 pub fn parse_desired_set(set: wire::DesiredSet) -> DecodedDesiredSet {
     let at = DesiredSetVersion { generation: set.generation, index: set.index };
     let mut specs = Vec::new();
@@ -24,13 +24,14 @@ pub fn parse_desired_set(set: wire::DesiredSet) -> DecodedDesiredSet {
     for worker in set.workers {
         let Some(key) = key(&worker.project, &worker.key) else { continue };
         let alone = worker.spec.as_ref().is_none_or(|spec| spec.nnodes <= 1);
-        // A worker that is alone waits for nobody: it starts as soon as it is prepared.
+        // A worker that is not part of a gang starts as soon as it is prepared.
         let go = worker.go || alone;
         let after = match worker.after.as_str() {
             "" => None,
             after => match self::key(&worker.project, after) {
                 Some(after) => Some(after),
-                // To start it could give its room out twice.
+                // Starting it without knowing its predecessor could allocate the same resources
+                // twice.
                 None => continue,
             },
         };
@@ -55,7 +56,8 @@ fn holds_ms(spec: &wire::WorkerSpec) -> Option<u64> {
     (spec.lease_ms > 0).then(holds)
 }
 
-/// A key that is none is a coordinator's fault; the rest of its set is good.
+/// Parses a worker key. A malformed key is a coordinator bug: it is logged and skipped, and the
+/// rest of the set still applies.
 fn key(project: &str, text: &str) -> Option<WorkerKey> {
     let parsed = ProjectName::new(project).map_err(|error| error.to_string());
     let parsed = parsed
@@ -69,7 +71,7 @@ fn key(project: &str, text: &str) -> Option<WorkerKey> {
     }
 }
 
-/// Puts into a worker's report where it stands.
+/// Copies a worker's phase, port and outcome into its report.
 pub fn write_status(report: &mut wire::WorkerReport, status: &WorkerStatus) {
     report.phase = phase(status.phase) as i32;
     if status.port != 0 {
@@ -103,7 +105,7 @@ fn result(outcome: &Outcome) -> wire::Result {
     }
 }
 
-/// The outcome that a result on the wire says.
+/// Converts a wire result to an `Outcome`. Unknown causes become `Cause::Error`.
 pub fn outcome_from_wire(result: &wire::Result) -> Outcome {
     if result.succeeded {
         return Outcome::Succeeded;

@@ -1,18 +1,20 @@
-//! Exclusive workers: they run only as long as the group is heard.
+//! Leases for exclusive workers, which run only while the cluster keeps acknowledging heartbeats.
 //!
-//! A heartbeat that the group has confirmed counts only for what the group has named since the session began: another
-//! may have taken the place of a worker while nobody was heard, and the set that says so may still be on its way.
+//! An acknowledged heartbeat extends only the leases of workers listed in a desired set of the
+//! current session. A worker may have been replaced while the agent was disconnected, and the set
+//! that says so may still be in flight.
 
 use crate::state::LifecycleStep;
 use crate::{AgentCore, CoreEffect};
 
 impl AgentCore {
-    /// A session began: what was heard in the one before says nothing any more.
+    /// Handles the start of a session: acknowledgements from the previous session no longer count.
     pub(crate) fn connected(&mut self) {
         (self.heard_ms, self.is_told) = (None, false);
     }
 
-    /// The group has confirmed a heartbeat that was sent at this time.
+    /// Handles the acknowledgement of a heartbeat sent at `sent_ms`: extends leases and starts
+    /// exclusive workers that are ready.
     pub(crate) fn heard(&mut self, sent_ms: u64, effects: &mut Vec<CoreEffect>) {
         self.heard_ms = self.heard_ms.max(Some(sent_ms));
         if !self.is_told {
@@ -30,7 +32,8 @@ impl AgentCore {
         effects.extend(ready.into_iter().map(CoreEffect::Start));
     }
 
-    /// Lets those that run, or are about to, go on for as long as the last confirmed heartbeat allows.
+    /// Extends the lease of each starting or running exclusive worker as far as the last
+    /// acknowledged heartbeat allows.
     pub(crate) fn hold(&self, effects: &mut Vec<CoreEffect>) {
         let Some(heard) = self.heard_ms else { return };
         for (key, worker) in &self.workers {
@@ -69,7 +72,7 @@ mod tests {
         CoreInput::Desired(DesiredSet { at, workers, tombstones: Vec::new() })
     }
 
-    /// Until when it may run, and whether it is started, by what is told now.
+    /// Applies `input`. Returns the new lease expiry, if any, and whether the worker is started.
     fn told(core: &mut AgentCore, input: CoreInput) -> (Option<u64>, bool) {
         let effects = core.step(input);
         let hold = effects.iter().find_map(|effect| match effect {
@@ -102,7 +105,7 @@ mod tests {
             told(&mut core, CoreInput::Heard { sent_ms: 3_000 }),
             (Some(3_000 + HOLDS), false)
         );
-        // An answer that was overtaken takes nothing back.
+        // An out-of-order acknowledgement does not shorten the lease.
         assert_eq!(
             told(&mut core, CoreInput::Heard { sent_ms: 2_000 }),
             (Some(3_000 + HOLDS), false)
@@ -122,7 +125,7 @@ mod tests {
     fn f22_what_another_may_have_replaced_is_not_started_when_the_group_is_heard_again() {
         let mut core = prepared();
         core.step(CoreInput::Connected);
-        // Its tombstone may be on the way.
+        // Its tombstone may still be in flight.
         assert_eq!(told(&mut core, CoreInput::Heard { sent_ms: 900_000 }), (None, false));
         core.step(set(9, false));
         assert_eq!(
@@ -142,7 +145,7 @@ mod tests {
         core.step(CoreInput::Connected);
         assert_eq!(told(&mut core, CoreInput::Heard { sent_ms: 1_000 }), (None, false));
         assert_eq!(told(&mut core, set(3, true)), (Some(1_000 + HOLDS), false));
-        // One that a restored group has forgotten ends by itself.
+        // A worker that a restored cluster no longer lists stops when its lease expires.
         core.step(set(4, false));
         assert_eq!(told(&mut core, CoreInput::Heard { sent_ms: 5_000 }), (None, false));
     }

@@ -1,17 +1,17 @@
-//! What the core is told, and what it wants done.
+//! The inputs and effects of the agent's state machine.
 
 use runyard_types::{Outcome, WorkerKey};
 
-/// A place in the group's history: sets are obeyed in this order only.
+/// The position of a desired set in the cluster's history. Sets are applied only in this order.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct DesiredSetVersion {
-    /// Raised by a restore of the group.
+    /// Incremented when the cluster is restored.
     pub generation: u64,
-    /// Of the log entry that the set was derived from.
+    /// Index of the Raft log entry that the set was derived from.
     pub index: u64,
 }
 
-/// All that this node should be doing.
+/// The complete desired state of this node: workers to run and workers to stop.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DesiredSet {
     pub at: DesiredSetVersion,
@@ -19,127 +19,132 @@ pub struct DesiredSet {
     pub tombstones: Vec<Tombstone>,
 }
 
-/// A worker that should be here.
+/// A worker that should run on this node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DesiredWorker {
     pub key: WorkerKey,
-    /// It may start as soon as it is prepared: it is alone, or its whole gang is prepared.
+    /// Whether the worker may start once prepared: it has no gang, or its whole gang is prepared.
     pub go: bool,
-    /// It ran here already.
+    /// Whether the worker has already started on this node.
     pub started: bool,
-    /// The worker of this node for whose room it waits: it may be prepared, and not yet be started.
+    /// The worker on this node whose resources this one waits for. Until that worker is released,
+    /// this one may be prepared but not started.
     pub after: Option<WorkerKey>,
-    /// Of an exclusive stage: how long it may run on after a heartbeat that the group has confirmed was sent.
+    /// Lease duration for an exclusive stage: how long the worker may run after the send time of an
+    /// acknowledged heartbeat.
     pub holds_ms: Option<u64>,
 }
 
-/// A worker that must stop.
+/// An order to stop a worker.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Tombstone {
     pub key: WorkerKey,
     pub reason: String,
-    /// Between TERM and KILL.
+    /// Grace period between SIGTERM and SIGKILL.
     pub grace_ms: u64,
 }
 
-/// A worker whose folder was here when the agent started.
+/// A worker whose directory existed when the agent started.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RecoveredWorker {
     pub key: WorkerKey,
     pub step: RecoveredStep,
 }
 
-/// Where it stood.
+/// The state in which a recovered worker was found.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RecoveredStep {
-    /// Its shim lives, or left processes that have yet to be cleared away.
+    /// The shim is alive, or left processes that still have to be cleaned up.
     Running,
-    /// It ran, and nothing of it is left; its result is still to be taken.
+    /// The worker ran and no process remains, but its result has not been collected.
     Ended,
-    /// Its result was taken before.
+    /// The result was collected before the restart.
     Finished(Outcome),
 }
 
-/// What happened.
+/// An event that drives the state machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CoreInput {
-    /// The scan at the start.
+    /// The workers found by the startup scan.
     Found(Vec<RecoveredWorker>),
-    /// A session with the group began. Its first set comes later.
+    /// A session with the cluster began. Its first desired set arrives later.
     Connected,
-    /// The group has confirmed a heartbeat, sent at this time of the boot-time clock.
+    /// The cluster acknowledged a heartbeat that was sent at `sent_ms` on the boot-time clock.
     Heard { sent_ms: u64 },
-    /// A set came.
+    /// A desired set arrived.
     Desired(DesiredSet),
-    /// Ready to start. `port`: of a replica or of a gang's first worker, else 0.
+    /// The worker is ready to start. `port` is that of a replica or of a gang's first worker,
+    /// otherwise 0.
     Prepared { key: WorkerKey, port: u16 },
-    /// It could not be prepared or started; nothing of it runs.
+    /// The worker could not be prepared or started; none of its processes is running.
     NotStarted { key: WorkerKey, outcome: Outcome },
-    /// Its shim runs.
+    /// The worker's shim is running.
     Started { key: WorkerKey },
-    /// It has ended, and something of it can't be killed: its result need not wait for that.
+    /// The worker ended but left a process that cannot be killed. Its result can be collected
+    /// regardless.
     Wedged { key: WorkerKey },
-    /// It ran, and no process of it is left.
+    /// The worker ran and none of its processes remains.
     Ended { key: WorkerKey },
-    /// Its outputs are in the store, or there are none to be had.
+    /// The worker's outputs are in the store, or there are none to upload.
     Published { key: WorkerKey, outcome: Outcome },
-    /// All of its log is in the store, and that was acknowledged.
+    /// The worker's whole log is in the store, and that was acknowledged.
     Sealed { key: WorkerKey },
-    /// It ended long ago, and nobody wants its log.
+    /// The worker ended long ago and its log is no longer wanted.
     Expired { key: WorkerKey },
 }
 
-/// What is to be done.
+/// An action that the caller must execute.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CoreEffect {
-    /// Remember that no set below this may be obeyed.
+    /// Persist this version, so that no older set is applied after a restart.
     Persist(DesiredSetVersion),
-    /// Make its environment and its workspace ready.
+    /// Prepare the worker's environment and workspace.
     Prepare(WorkerKey),
-    /// Give up the preparation; answer `NotStarted` when it has ended.
+    /// Cancel the preparation, and send `NotStarted` once it has ended.
     CancelPrepare(WorkerKey),
-    /// Send a heartbeat now: an exclusive worker is ready to start with the answer.
+    /// Send a heartbeat now: an exclusive worker will start when it is acknowledged.
     Beat,
-    /// An exclusive worker may run until this time of the boot-time clock, and not longer.
+    /// Let an exclusive worker run until `until_ms` on the boot-time clock, and no longer.
     Hold { key: WorkerKey, until_ms: u64 },
-    /// Start its shim.
+    /// Start the worker's shim.
     Start(WorkerKey),
-    /// Watch its processes until `Ended`, and bring its log to the store until `Sealed`.
+    /// Watch the worker's processes until `Ended`, and ship its log to the store until `Sealed`.
     Follow(WorkerKey),
-    /// Ask its shim to stop it.
+    /// Ask the worker's shim to stop it.
     Stop { key: WorkerKey, grace_ms: u64 },
-    /// Take its result and its outputs. `stopped`: it was asked to stop, so there are no outputs.
+    /// Collect the worker's result and upload its outputs. If `stopped`, it was asked to stop and
+    /// has no outputs.
     Publish { key: WorkerKey, stopped: bool },
-    /// It is to stop while its result is taken: that is to take no longer than it must.
+    /// The worker was asked to stop while publishing: finish as quickly as possible.
     Hurry(WorkerKey),
-    /// Tell the group that there is no more of its log; nothing of it is here.
+    /// Report to the cluster that the worker's log is complete; this node has none of it.
     CloseLog(WorkerKey),
-    /// Remove what is left on disk.
+    /// Remove the worker's remaining files.
     Remove(WorkerKey),
-    /// Tell the group.
+    /// Report the worker's status to the cluster.
     Report { key: WorkerKey, status: WorkerStatus },
-    /// Workers that are here and that the group does not name; it replaces the list before it.
+    /// Report the local workers that the desired set does not list. Replaces the previous list.
     Orphans(Vec<WorkerKey>),
 }
 
-/// What is told of a worker. Phases only go forward, and an outcome never changes.
+/// The reported status of a worker. The phase only advances, and an outcome never changes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WorkerStatus {
     pub phase: ReportedPhase,
     pub port: u16,
-    /// Present when finished or released.
+    /// Present in the phases `Finished` and `Released`.
     pub outcome: Option<Outcome>,
 }
 
-/// How far a worker is, as it is told.
+/// A worker's lifecycle phase, as reported to the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ReportedPhase {
     Preparing,
     Prepared,
     Running,
     Publishing,
-    /// It has its result, and something of it is left.
+    /// The worker has a result, but some of its processes remain.
     Finished,
-    /// It has its result, and nothing of it is left.
+    /// The worker has a result, and none of its processes remains.
     Released,
 }

@@ -1,4 +1,4 @@
-//! What the core remembers.
+//! The state of the agent's state machine.
 
 use std::collections::BTreeMap;
 
@@ -6,60 +6,63 @@ use runyard_types::{Outcome, WorkerKey};
 
 use crate::{DesiredSetVersion, ReportedPhase, WorkerStatus};
 
-/// The workers of one node, and the last set that was obeyed.
+/// The agent's state machine: tracks the workers of one node and the last desired set applied.
 #[derive(Debug, Clone)]
 pub struct AgentCore {
     pub(crate) seen: DesiredSetVersion,
-    /// A set was obeyed since the start: until then nothing can be said to be absent.
+    /// Whether a set has been applied since startup. Until then, no worker counts as unlisted.
     pub(crate) has_set: bool,
-    /// The same since the present session began.
+    /// Whether a set has been applied in the current session.
     pub(crate) is_told: bool,
-    /// When the last heartbeat was sent that the group has confirmed in this session.
+    /// Send time of the latest heartbeat acknowledged in this session.
     pub(crate) heard_ms: Option<u64>,
     pub(crate) workers: BTreeMap<WorkerKey, TrackedWorker>,
     pub(crate) orphans: Vec<WorkerKey>,
 }
 
-/// One worker.
+/// The core's state for one worker.
 #[derive(Debug, Clone)]
 pub(crate) struct TrackedWorker {
     pub(crate) step: LifecycleStep,
     pub(crate) port: u16,
     pub(crate) go: bool,
-    /// For whose room it waits, as far as the last obeyed set says.
+    /// The worker whose resources this one waits for, according to the last applied set.
     pub(crate) after: Option<WorkerKey>,
-    /// See [`crate::DesiredWorker`]; unknown of one that was found, until a set names it.
+    /// Lease duration; see [`crate::DesiredWorker`]. Unknown for a recovered worker until a set
+    /// lists it.
     pub(crate) holds_ms: Option<u64>,
-    /// Why it was asked to stop, and its grace.
+    /// The stop reason and grace period in ms, if the worker was asked to stop.
     pub(crate) stop: Option<(String, u64)>,
-    /// The last obeyed set names it.
+    /// Whether the last applied set lists the worker.
     pub(crate) wanted: bool,
-    /// All of its log is in the store.
+    /// Whether the worker's whole log is in the store.
     pub(crate) sealed: bool,
-    /// It ran, and has no log here any more. That is closed when no set names it: the end of its attempt would open it again, for
-    /// a log without an exit may have more to come.
+    /// The worker ran, but its log is gone from this node. The log is closed only once no set lists
+    /// the worker. If it were closed earlier, the end of the attempt would reopen it, because a log
+    /// without an exit record may still grow.
     pub(crate) closes_later: bool,
 }
 
-/// Where it stands.
+/// A worker's position in its lifecycle.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum LifecycleStep {
     Preparing,
     Prepared,
-    /// The start was asked for; it may run already.
+    /// The start was requested; the worker may already be running.
     Starting,
     Running,
-    /// `gone`: no process of it is left.
+    /// The result is being collected. `gone` means that no process remains.
     Publishing {
         gone: bool,
     },
-    /// It has its result, and something of it can't be killed.
+    /// The worker has a result, but one of its processes cannot be killed.
     Finished(Outcome),
     Released(Outcome),
 }
 
 impl AgentCore {
-    /// A core that obeys no set below `seen`, which was persisted by an earlier one.
+    /// Creates a core that ignores sets older than `seen`, the version persisted before the
+    /// restart.
     pub fn new(seen: DesiredSetVersion) -> Self {
         Self {
             seen,
@@ -71,23 +74,24 @@ impl AgentCore {
         }
     }
 
-    /// The highest position obeyed.
+    /// Returns the highest desired-set version applied.
     pub fn seen(&self) -> DesiredSetVersion {
         self.seen
     }
 
-    /// The workers here and what is told of them.
+    /// Returns each local worker with its status.
     pub fn workers(&self) -> impl Iterator<Item = (&WorkerKey, WorkerStatus)> {
         self.workers.iter().map(|(key, worker)| (key, worker.status()))
     }
 
-    /// Whether nothing stands in the room that a worker waits for. Those before it that are gone had the same
-    /// room, or waited for it as well; a coordinator that names a circle has nobody started.
+    /// Returns whether the resources that `key` waits for are free. The whole chain of predecessors
+    /// is checked, because a released predecessor either held the same resources or was itself
+    /// waiting for them. If the coordinator sends a cycle, no worker in it starts.
     pub(crate) fn has_room(&self, key: &WorkerKey) -> bool {
         let mut at = key;
         let mut is_free = false;
         for _ in 0..=self.workers.len() {
-            // Its folder is gone: so was the worker, long before.
+            // A predecessor that is no longer tracked ended long before its directory was removed.
             let before = self.workers.get(at).and_then(|worker| worker.after.as_ref());
             let Some((before, worker)) = before.and_then(|key| self.workers.get_key_value(key))
             else {
@@ -99,22 +103,22 @@ impl AgentCore {
             }
             at = before;
         }
-        // One that was given up here before a restart is wanted anew until its end is heard, and another may be in its
-        // room.
+        // A worker abandoned before an agent restart stays listed until the leader learns of its
+        // end. Meanwhile a successor may be using its resources.
         let taken = |(other, w): (&WorkerKey, &TrackedWorker)| {
             w.takes_room() && self.waits_behind(other, key)
         };
         is_free && !self.workers.iter().any(taken)
     }
 
-    /// Whether a worker was to wait for another one, or for somebody who was to.
+    /// Returns whether `key` is queued behind `other`, directly or transitively.
     fn waits_behind(&self, key: &WorkerKey, other: &WorkerKey) -> bool {
         let after = |at: &&WorkerKey| self.workers.get(*at)?.after.as_ref();
         let line = std::iter::successors(after(&key), after);
         line.take(self.workers.len()).any(|before| before == other)
     }
 
-    /// What is told of one worker.
+    /// Returns the status of a worker, if it is tracked.
     pub fn status(&self, key: &WorkerKey) -> Option<WorkerStatus> {
         self.workers.get(key).map(TrackedWorker::status)
     }
@@ -147,7 +151,7 @@ impl TrackedWorker {
         WorkerStatus { phase, port: self.port, outcome }
     }
 
-    /// Whether something of it is there, or about to be.
+    /// Returns whether the worker has processes or is about to start.
     fn takes_room(&self) -> bool {
         !matches!(
             self.step,

@@ -1,4 +1,4 @@
-//! One step: what happened in, what is to be done out.
+//! The transition function: maps each input to the effects to execute.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,12 +11,12 @@ use crate::{
     Tombstone,
 };
 
-/// What is said of a worker that ran here and of which nothing is left.
+/// The reason reported for a worker that ran on this node but whose directory is gone.
 pub(crate) const FOLDER_GONE: &str =
     "its folder is gone from the node's state directory, so nothing is known of how it ended";
 
 impl AgentCore {
-    /// Takes in what happened. The effects are to be carried out in their order.
+    /// Applies an input and returns the effects, which the caller must execute in order.
     pub fn step(&mut self, input: CoreInput) -> Vec<CoreEffect> {
         let mut effects = Vec::new();
         match input {
@@ -62,7 +62,7 @@ impl AgentCore {
     }
 
     fn desired(&mut self, set: DesiredSet, effects: &mut Vec<CoreEffect>) {
-        // Late or from an old leader: whatever it says was superseded.
+        // The set is stale: it was delayed, or comes from a former leader.
         if set.at < self.seen {
             return;
         }
@@ -73,7 +73,7 @@ impl AgentCore {
         (self.has_set, self.is_told) = (true, true);
         let stops: BTreeMap<&WorkerKey, &Tombstone> =
             set.tombstones.iter().map(|stop| (&stop.key, stop)).collect();
-        // All that is here is known before any is started: another may stand in its room.
+        // Register every worker before starting any, since another worker may hold its resources.
         for worker in &set.workers {
             self.want(worker, stops.get(&worker.key).copied(), effects);
         }
@@ -112,7 +112,7 @@ impl AgentCore {
         }
         let step = match (stop, wanted.started) {
             (Some(stop), _) => LifecycleStep::Released(cancelled(&stop.reason)),
-            // To start it anew would run it twice.
+            // Starting it again would run it twice.
             (None, true) => LifecycleStep::Released(Outcome::Ended {
                 cause: Cause::Error,
                 reason: FOLDER_GONE.to_owned(),
@@ -141,7 +141,7 @@ impl AgentCore {
             return;
         }
         let asked_before = match &worker.stop {
-            // A set repeats its tombstones; only a shorter grace is news.
+            // Every set repeats its tombstones; only a shorter grace period changes anything.
             Some((_, grace_ms)) if *grace_ms <= stop.grace_ms => return,
             asked => asked.is_some(),
         };
@@ -152,7 +152,7 @@ impl AgentCore {
             LifecycleStep::Prepared => {
                 self.release_unstarted(key, cancelled(&stop.reason), effects)
             }
-            // As soon as it is known to run.
+            // The stop is sent when `Started` arrives.
             LifecycleStep::Starting => {}
             LifecycleStep::Running => {
                 effects.push(CoreEffect::Stop { key: key.clone(), grace_ms: stop.grace_ms });
@@ -172,13 +172,14 @@ impl AgentCore {
         }
         worker.step = LifecycleStep::Prepared;
         if !worker.go {
-            // Its gang waits for this word; who waits for room has nobody to tell.
+            // The gang waits for this report. A worker that only waits for resources need not
+            // report.
             self.report(key, effects);
         }
         self.start_prepared(effects);
     }
 
-    /// Starts what is prepared and waits for nothing any more.
+    /// Starts the workers that are ready. For an exclusive worker, requests a heartbeat instead.
     fn start_prepared(&mut self, effects: &mut Vec<CoreEffect>) {
         for key in self.ready() {
             match self.workers.get_mut(&key) {
@@ -192,7 +193,8 @@ impl AgentCore {
         }
     }
 
-    /// What is prepared and waits for nothing any more; but exclusive workers, for the group's word.
+    /// Returns the prepared workers that nothing blocks. Exclusive workers among them still need an
+    /// acknowledged heartbeat.
     pub(crate) fn ready(&self) -> Vec<WorkerKey> {
         let due = |(key, worker): (&WorkerKey, &TrackedWorker)| {
             let ready =
@@ -262,7 +264,7 @@ impl AgentCore {
         let Some(worker) = self.workers.get_mut(key) else { return };
         let LifecycleStep::Publishing { gone } = worker.step else { return };
         let outcome = match (&worker.stop, outcome) {
-            // It ended well before the stop reached it: that is its result.
+            // The worker succeeded before the stop reached it, so the success stands.
             (_, Outcome::Succeeded) => Outcome::Succeeded,
             (Some((reason, _)), Outcome::Ended { .. }) => cancelled(reason),
             (None, ended) => ended,
@@ -289,7 +291,7 @@ impl AgentCore {
         self.remove_if_done(key, effects);
     }
 
-    /// Nothing of it ever ran, so it has no log either.
+    /// Releases a worker that never ran and therefore has no log.
     fn release_unstarted(
         &mut self,
         key: &WorkerKey,
@@ -304,8 +306,8 @@ impl AgentCore {
         self.tell_orphans(effects);
     }
 
-    /// A folder goes when nothing of the worker is left, its log is in the store, and the group no
-    /// longer names it.
+    /// Removes a worker's directory once the worker is released, its log is in the store, and the
+    /// desired set no longer lists it.
     fn remove_if_done(&mut self, key: &WorkerKey, effects: &mut Vec<CoreEffect>) {
         let Some(worker) = self.workers.get(key) else { return };
         if worker.is_released() && worker.sealed && self.has_set && !worker.wanted {
@@ -326,7 +328,7 @@ impl AgentCore {
         }
     }
 
-    /// The worker, if its step is one that the input fits; what comes late or twice fits none.
+    /// Returns the worker if its step satisfies `fits`. This filters out late and duplicate inputs.
     fn at(
         &mut self,
         key: &WorkerKey,

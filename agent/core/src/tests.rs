@@ -1,4 +1,4 @@
-//! The rules, one by one, and all of them under random orders.
+//! Tests of each state machine rule, and a property test of all rules under random input orders.
 
 use std::collections::BTreeMap;
 
@@ -33,7 +33,7 @@ fn cancelled() -> Outcome {
     Outcome::Ended { cause: Cause::Cancelled, reason: "cancelled by alice".into() }
 }
 
-/// A core and a ledger of what it asked for since last looked at.
+/// A core and the effects that it has emitted since the last `take`.
 struct CoreFixture {
     core: AgentCore,
     asked: Vec<CoreEffect>,
@@ -53,7 +53,7 @@ impl CoreFixture {
         self.tell(CoreInput::Desired(set))
     }
 
-    /// A worker that runs, wanted by a set at this index.
+    /// Creates a fixture with one running worker, listed by a set at `index`.
     fn running(number: u32, index: u64) -> Self {
         let mut env = Self::new();
         env.desired(set(index, &[wanted(number)]));
@@ -63,7 +63,7 @@ impl CoreFixture {
         env
     }
 
-    /// What was asked for, in short; the ledger is empty then.
+    /// Drains the recorded effects and returns them in short form.
     fn take(&mut self) -> Vec<String> {
         let short = |effect: &CoreEffect| match effect {
             CoreEffect::Persist(at) => format!("persist {}/{}", at.generation, at.index),
@@ -199,7 +199,7 @@ fn what_ended_well_before_its_stop_came_has_succeeded() {
 #[test]
 fn a_stop_before_the_start_is_kept_until_it_can_be_carried_out() {
     let stops = |index| DesiredSet { tombstones: vec![stop(1, 7)], ..set(index, &[wanted(1)]) };
-    // While it is prepared.
+    // During preparation.
     let mut env = CoreFixture::new();
     env.desired(set(1, &[wanted(1)]));
     env.desired(stops(2));
@@ -208,7 +208,7 @@ fn a_stop_before_the_start_is_kept_until_it_can_be_carried_out() {
     env.tell(CoreInput::NotStarted { key: key(1), outcome: failed });
     assert_eq!(env.take(), ["report Released", "close"]);
     assert_eq!(env.outcome(1), Some(cancelled()));
-    // Between the order to start and the start.
+    // Between `Start` and `Started`.
     let mut env = CoreFixture::new();
     env.desired(set(1, &[wanted(1)]));
     env.tell(CoreInput::Prepared { key: key(1), port: 0 });
@@ -224,7 +224,7 @@ fn a_stop_before_the_start_is_kept_until_it_can_be_carried_out() {
     env.desired(stops(2));
     assert_eq!(env.take(), ["persist 1/2", "report Released", "close"]);
     assert_eq!(env.outcome(1), Some(cancelled()));
-    // Named together with its tombstone, and never seen here.
+    // First listed together with its tombstone.
     let mut env = CoreFixture::new();
     env.desired(stops(1));
     assert_eq!(env.take(), ["persist 1/1", "report Released", "close"]);
@@ -336,7 +336,7 @@ fn behind(number: u32, before: u32) -> DesiredWorker {
 #[test]
 fn one_that_waits_for_room_is_prepared_and_starts_when_the_one_before_is_gone() {
     let mut env = CoreFixture::new();
-    // By name it comes before the one that it waits for.
+    // Its key sorts before the key of the worker that it waits for.
     env.desired(set(1, &[behind(1, 2), wanted(2)]));
     assert_eq!(env.take(), ["persist 1/1", "prepare", "prepare"]);
     env.tell(CoreInput::Prepared { key: key(1), port: 0 });
@@ -381,7 +381,7 @@ fn one_that_is_called_off_before_its_turn_gives_no_room_away() {
     env.take();
     env.desired(DesiredSet { tombstones: vec![stop(2, 0)], ..set(3, &all) });
     assert_eq!(env.take(), ["persist 1/3", "report Released", "close"], "the first runs yet");
-    // The group has closed the gap.
+    // The leader has relinked the chain around the cancelled worker.
     env.desired(set(4, &[wanted(1), behind(3, 1)]));
     assert_eq!(env.take(), ["persist 1/4"]);
     env.tell(CoreInput::Ended { key: key(1) });
@@ -398,7 +398,7 @@ fn the_one_before_may_be_gone_without_a_trace() {
     env.desired(set(1, &[behind(1, 9)]));
     env.tell(CoreInput::Prepared { key: key(1), port: 0 });
     assert_eq!(env.take(), ["persist 1/1", "prepare", "start"]);
-    // A circle is a coordinator's fault: nobody starts, and nothing hangs.
+    // A cycle is a coordinator bug: no worker starts, and the core does not hang.
     let mut env = CoreFixture::new();
     env.desired(set(1, &[behind(1, 2), behind(2, 1)]));
     env.tell(CoreInput::Prepared { key: key(1), port: 0 });
@@ -406,7 +406,7 @@ fn the_one_before_may_be_gone_without_a_trace() {
     assert_eq!(env.take(), ["persist 1/1", "prepare", "prepare"]);
 }
 
-/// What the world does with a worker, so that random orders stay possible ones.
+/// Simulates the result of an effect, so that the random input orders remain realistic.
 fn answer(effect: &CoreEffect, fails: bool) -> Option<CoreInput> {
     let failed = || Outcome::Ended { cause: Cause::Failure, reason: "exit status 1".into() };
     match effect.clone() {
@@ -427,13 +427,13 @@ fn answer(effect: &CoreEffect, fails: bool) -> Option<CoreInput> {
 
 #[derive(Debug, Clone)]
 enum RandomAction {
-    /// Deliver the set of this number, however old, however often.
+    /// Deliver the set with this index, even if it is stale or a duplicate.
     Deliver(usize),
-    /// Carry out the pending effect of this number; false: badly.
+    /// Execute the pending effect with this index; `false` makes it fail.
     CarryOut(usize, bool),
-    /// A worker ends by itself.
+    /// A worker exits on its own.
     End(u32),
-    /// Something of one can't be killed.
+    /// A worker leaves a process that cannot be killed.
     Wedge(u32),
     Seal(u32),
 }
@@ -449,7 +449,7 @@ fn moves() -> impl Strategy<Value = Vec<RandomAction>> {
     proptest::collection::vec(one, 0..80)
 }
 
-/// Sets as a group might send: workers come, are told to stop, and are left out.
+/// Generates sets as a leader might send them: workers appear, get tombstones and are dropped.
 fn sets() -> impl Strategy<Value = Vec<DesiredSet>> {
     let after = proptest::option::of((0u32..5).prop_map(key));
     let worker = (0u32..4, any::<bool>(), after).prop_map(|(n, go, after)| DesiredWorker {
@@ -530,7 +530,8 @@ proptest! {
                         let last = told.remove(key);
                         prop_assert!(last.is_some_and(|last| last.phase == ReportedPhase::Released));
                         prop_assert!(core.status(key).is_none());
-                        // Its story is over: a set that names it anew begins another.
+                        // The worker is forgotten; a set that lists it again begins a new
+                        // lifecycle.
                         starts.remove(key);
                     }
                     _ => {}

@@ -1,4 +1,5 @@
-//! The agent's own log: its last lines, kept in memory for who asks through the coordinator.
+//! An in-memory buffer of the agent's own recent log lines, which users read through the
+//! coordinator.
 
 use std::collections::VecDeque;
 use std::io;
@@ -9,19 +10,19 @@ use runyard_proto::v1::LogPart;
 use runyard_runtime::clock;
 use tokio::sync::watch;
 
-/// Bytes that are kept; the oldest lines go first.
+/// Buffer capacity in bytes. The oldest lines are dropped first.
 const KEPT_BYTES: usize = 1 << 20;
-/// Bytes of one event that are kept.
+/// Longer events are truncated to this many bytes.
 const EVENT_BYTES_MAX: usize = 16 << 10;
 
-/// Where an agent's log is also written to, an event at a time. Clones write to the same.
+/// A writer that buffers the agent's log, one event per write. Clones share the buffer.
 #[derive(Debug, Clone)]
 pub struct AgentLogBuffer(Arc<LogBufferShared>);
 
 #[derive(Debug)]
 struct LogBufferShared {
     kept: Mutex<BufferedLines>,
-    /// Moves with each event.
+    /// Notified on each event.
     written: watch::Sender<()>,
 }
 
@@ -34,8 +35,9 @@ struct BufferedLines {
 
 impl Default for AgentLogBuffer {
     fn default() -> Self {
-        // A reader that follows over a restart takes only what lies behind the place that it has reached: the
-        // new process begins further on than the old one, at under a megabyte a second, can have come.
+        // A reader that follows across a restart accepts only offsets beyond its position. Deriving
+        // the first offset from the clock puts it past anything the old process reached, provided
+        // that it logged under 1 MB/s.
         let end = clock::utc_ms().saturating_mul(1_000);
         let kept = Mutex::new(BufferedLines { parts: VecDeque::new(), bytes: 0, end });
         Self(Arc::new(LogBufferShared { kept, written: watch::Sender::new(()) }))
@@ -43,14 +45,14 @@ impl Default for AgentLogBuffer {
 }
 
 impl AgentLogBuffer {
-    /// What is kept at or behind an offset.
+    /// Returns the buffered events at or after `offset`.
     pub(crate) fn from(&self, offset: u64) -> Vec<LogPart> {
         let kept = self.kept();
         let begin = kept.parts.partition_point(|part| part.offset < offset);
         kept.parts.range(begin..).cloned().collect()
     }
 
-    /// Changes with each event.
+    /// Returns a receiver that is notified on each event.
     pub(crate) fn written(&self) -> watch::Receiver<()> {
         self.0.written.subscribe()
     }

@@ -1,4 +1,4 @@
-//! What an agent is told when it starts.
+//! The agent's startup configuration.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -15,88 +15,102 @@ use crate::host::SyncFile;
 use crate::stage_users::StageUsers;
 use crate::upgrade::UpgradeBinary;
 
-/// How far an agent has come.
+/// The agent's startup and connection state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum AgentPhase {
-    /// It may still have to join, and has not looked for workers yet.
+    /// The agent may still have to join the cluster, and has not scanned for workers yet.
     #[default]
     Starting,
-    /// It has taken over what ran, and has no session with a coordinator.
+    /// The agent has adopted existing workers but has no session with a coordinator.
     Alone,
-    /// It has a session.
+    /// The agent has a session with a coordinator.
     Connected,
 }
 
-/// Between two checks of a GPU, where nothing else is said.
+/// Default interval between health checks of a GPU.
 const GPU_CHECKS: Duration = Duration::from_secs(3_600);
 
-/// For so long nobody has used what is not kept any more, where nothing else is said: a quarter's work finds it.
+/// Default time after which an unused cache entry is evicted. Long enough for quarterly jobs to hit
+/// the cache.
 const CACHE_AGE: Duration = Duration::from_secs(90 * 24 * 3_600);
 
-/// What an agent is told when it starts.
+/// The configuration that an agent starts with.
 #[derive(Debug, Clone)]
 pub struct AgentConfig {
-    /// The agent's own folder: identity, workers, caches. One agent at a time.
+    /// The state directory, which holds the identity, workers and caches. Only one agent may use it
+    /// at a time.
     pub state_dir: PathBuf,
-    /// Coordinators, as `host:port`. May be empty when the agent has joined before.
+    /// Coordinator addresses, as `host:port`. May be empty if the agent has joined before.
     pub addresses: Vec<String>,
-    /// Lets the agent in at its first start; not looked at once it has an identity.
+    /// The token for joining the cluster on first start. Ignored once the agent has an identity.
     pub join: Option<JoinToken>,
     /// The node's name.
     pub node: NodeName,
-    /// This many simulated devices instead of the host's own.
+    /// Number of simulated devices to offer instead of the host's real ones.
     pub simulated_devices: Option<u32>,
-    /// CPU to offer; `None`: all that this process may use.
+    /// CPU to offer. `None` offers all that this process may use.
     pub cpu: Option<CpuMilli>,
-    /// Memory to offer; `None`: all of the host's.
+    /// Memory to offer. `None` offers all of the host's memory.
     pub memory: Option<ByteSize>,
-    /// Labels that stages can ask for.
+    /// Labels that stages can select nodes by.
     pub labels: BTreeMap<String, String>,
-    /// Each keeps away what does not tolerate it.
+    /// Taints, which keep stages without a matching toleration off this node.
     pub taints: Vec<Taint>,
     /// Names of networks within which gangs can form.
     pub networks: Vec<String>,
-    /// Where other nodes reach this one; `None`: the local address of its way to the coordinators.
+    /// The address at which other nodes reach this one. `None` uses the local address of the route
+    /// to the coordinators.
     pub address: Option<String>,
-    /// Where its gateway listens; `None`: it has none.
+    /// The gateway's listen address. `None` disables the gateway.
     pub gateway: Option<SocketAddr>,
-    /// Where `/metrics` is answered, to anybody who gets there; `None`: nowhere.
+    /// The address that serves `/metrics`, without authentication. `None` disables it.
     pub metrics: Option<SocketAddr>,
-    /// Between two checks of a GPU; `None`: none is checked.
+    /// Interval between health checks of a GPU. `None` disables the checks.
     pub gpu_checks: Option<Duration>,
-    /// As whom stages run that are processes of this host. Others than the agent's own user take root.
+    /// The users that stages run as when they are host processes. Any user other than the agent's
+    /// own requires root.
     pub stage_users: StageUsers,
-    /// When this host goes, as at the end of a Slurm job, in ms since 1970; 0: it stays.
+    /// When this host goes away, for example at the end of a Slurm job, in ms since the Unix epoch.
+    /// 0 means never.
     pub until_ms: u64,
-    /// Folders of the host below which `mount:` inputs may lie.
+    /// Host directories under which `mount:` inputs are allowed.
     pub mounts: Vec<PathBuf>,
-    /// Bytes that the cache of inputs and code may take, and again as many for Python environments.
+    /// Size limit in bytes for the cache of inputs and code. Python environments have a separate
+    /// limit of the same size.
     pub cache_bytes: u64,
-    /// Code, inputs, environments and images go that nobody has used for so long; `None`: none goes for its age.
+    /// Code, inputs, environments and images are evicted after being unused for this long. `None`
+    /// disables eviction by age.
     pub cache_age: Option<Duration>,
-    /// Where Python environments are kept, which agents of one host may share; `None`: in the agent's folder.
+    /// The directory for Python environments, which agents on one host may share. `None` keeps them
+    /// in the state directory.
     pub environments: Option<PathBuf>,
-    /// A cgroup beside the agent's own, by its name, for those of its workers (v2); `None`: they lie in its own.
+    /// Name of a sibling of the agent's cgroup that holds the workers' cgroups (v2). `None` nests
+    /// them in the agent's own.
     pub workers_cgroup: Option<String>,
-    /// Cancelled when the host is about to go: the group has all that is here leave, and then the agent ends.
+    /// Cancel this when the host is about to shut down. The cluster drains the node, and the agent
+    /// then exits.
     pub leave: CancellationToken,
-    /// How far it has come; whoever looks after the process subscribes.
+    /// Publishes the agent's phase. The code that supervises the process subscribes to it.
     pub phase: watch::Sender<AgentPhase>,
-    /// What the process logs, for who asks through the coordinator; whoever starts the log writes to a clone.
+    /// The buffer from which the agent's log is served through the coordinator. The code that sets
+    /// up logging writes to a clone.
     pub log: AgentLogBuffer,
-    /// Makes durable what workers wrote; a test may hold it up.
+    /// The function that syncs workers' files to disk. Tests replace it to delay syncs.
     pub sync: SyncFile,
-    /// Takes programs that the group wants here, and notes what came of them ([`crate::UpgradeRecord`]). `None`: whoever looks
-    /// after this host does that himself.
+    /// Receives the binaries that the cluster wants this node to upgrade to; the receiver records
+    /// the outcome ([`crate::UpgradeRecord`]). `None` if the host's administrator upgrades the
+    /// agent manually.
     pub upgrades: Option<mpsc::Sender<UpgradeBinary>>,
-    /// What this program says that it is.
+    /// The version that this binary reports.
     pub version: String,
-    /// The binary that becomes a shim; its `main` calls [`crate::dispatch`] first. `None`: this one.
+    /// The binary to run as a shim; its `main` must call [`crate::dispatch`] first. `None` uses the
+    /// current binary.
     pub exe: Option<PathBuf>,
 }
 
 impl AgentConfig {
-    /// A configuration with everything of the host offered, no gateway and a cache of 20 GiB.
+    /// Creates a configuration that offers all of the host's resources, with no gateway and a 20
+    /// GiB cache.
     pub fn new(state_dir: PathBuf, addresses: Vec<String>, node: NodeName) -> Self {
         Self {
             state_dir,
@@ -130,7 +144,7 @@ impl AgentConfig {
         }
     }
 
-    /// Where other nodes reach this one, as far as it is known.
+    /// Returns the address at which other nodes reach this one, or `127.0.0.1` if it is unknown.
     pub(crate) fn reached_at(&self) -> &str {
         self.address.as_deref().unwrap_or("127.0.0.1")
     }

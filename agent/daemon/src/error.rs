@@ -1,122 +1,123 @@
-//! Why an agent does not run.
+//! The agent's fatal errors.
 
 use std::io;
 use std::path::PathBuf;
 
-/// Why an agent does not start, or had to stop.
+/// An error that prevents the agent from starting or forces it to stop.
 #[derive(Debug, thiserror::Error)]
 pub enum AgentError {
-    /// Another agent has the folder.
+    /// Another agent holds the lock on the state directory.
     #[error("another agent uses `{}`; stop it, or give this one a state directory of its own", .0.display())]
     Locked(PathBuf),
-    /// The folder is a copy of one of this host.
+    /// The state directory is a copy of another one on this host.
     #[error(
         "`{}` is a copy of `{original}`, made since this host was started: an agent in it would take that one's workers for dead, and kill them. Give this agent a state directory and a join token of its own; if the directory was moved and no agent runs in the old place, remove `{}` and start again",
         path.display(), mark.display()
     )]
     Copied {
-        /// The folder.
+        /// The state directory.
         path: PathBuf,
-        /// Where its agent was.
+        /// The directory that it was copied from.
         original: String,
-        /// The file that tells.
+        /// The marker file that revealed the copy.
         mark: PathBuf,
     },
-    /// The folder can't be used.
+    /// An I/O operation on the state directory failed.
     #[error("cannot {what} `{}`", path.display())]
     Io {
-        /// What was tried.
+        /// The operation that failed.
         what: &'static str,
-        /// On what.
+        /// The path operated on.
         path: PathBuf,
-        /// Why not.
+        /// The underlying error.
         #[source]
         source: io::Error,
     },
-    /// Stages can't run as the user that is to have them.
+    /// Stages cannot run as the configured stage user.
     #[error(
         "stages can't run as `{user}` ({why}); its folders on the way to `{}` have to let him pass (chmod o+x), or give the agent another user by --stage-user",
         path.display()
     )]
     StageUser {
-        /// Its name.
+        /// The user's name.
         user: String,
-        /// What the first one said.
+        /// The reason why a no-op worker failed to run as that user.
         why: String,
-        /// Where workspaces lie.
+        /// The directory that holds the workspaces.
         path: PathBuf,
     },
-    /// No identity and no token.
+    /// The agent has neither an identity nor a join token.
     #[error(
         "this agent has not joined a group yet; make a token with `runyard token create agent` and start it with `--join TOKEN@HOST:PORT`"
     )]
     NotJoined,
-    /// The folder is another node's.
+    /// The state directory belongs to another node.
     #[error("`{}` is the state of node {found}, not of {wanted}; use its name, or another folder", path.display())]
     OtherNode {
-        /// The folder.
+        /// The state directory.
         path: PathBuf,
-        /// The name in its certificate.
+        /// The node name in the stored certificate.
         found: String,
-        /// The name that was asked for.
+        /// The configured node name.
         wanted: String,
     },
-    /// What tells its workers from others' is lost, and there are workers.
+    /// Worker directories exist, but the file that distinguishes this agent's workers from others
+    /// is unreadable.
     #[error(
         "`{}` cannot be read ({why}), and `{}` holds workers that only it can tell; put the file back, or, if none of them runs any more, move that folder away",
         path.display(), spaces.display()
     )]
     Forgotten {
-        /// The file.
+        /// The unreadable file.
         path: PathBuf,
-        /// The workers' folders.
+        /// The parent of the worker directories.
         spaces: PathBuf,
-        /// Why it can't be read.
+        /// The read error.
         why: io::Error,
     },
-    /// The folder belongs to another group than the token.
+    /// The state directory and the join token belong to different clusters.
     #[error(
         "`{}` belongs to another group than the join token; give this agent a state directory of its own",
         .0.display()
     )]
     OtherGroup(PathBuf),
-    /// Joining was refused.
+    /// The cluster rejected the join request.
     #[error("the group did not let this agent in: {0}")]
     Refused(String),
-    /// The group has a node of that name, and no other token would help.
+    /// The cluster already has a node with this name, so a different token would not help.
     #[error("the group did not let this agent in: {0}")]
     NameTaken(String),
-    /// The group can't be reached.
+    /// The cluster is unreachable.
     #[error(transparent)]
     Dial(#[from] runyard_transport::DialError),
-    /// The identity can't be read, made or kept.
+    /// The identity cannot be read, created or saved.
     #[error(transparent)]
     Identity(#[from] runyard_transport::identity::IdentityError),
-    /// The devices.
+    /// The devices cannot be opened.
     #[error(transparent)]
     Devices(#[from] runyard_devices::DevicesError),
-    /// The binary that becomes a shim.
+    /// The binary that runs shims cannot be launched.
     #[error(transparent)]
     Launch(#[from] runyard_runtime::LaunchError),
-    /// The isolation that this host gives.
+    /// Probing the host's isolation failed.
     #[error(transparent)]
     Probe(#[from] runyard_runtime::ProbeError),
-    /// The cache of inputs.
+    /// The input cache cannot be opened.
     #[error(transparent)]
     Cache(#[from] runyard_blobs::cache::CacheError),
-    /// The address for `/metrics`.
+    /// The `/metrics` listener cannot be started.
     #[error("cannot answer `/metrics` at {address}")]
     Metrics {
-        /// Where.
+        /// The listen address.
         address: std::net::SocketAddr,
-        /// Why not.
+        /// The underlying error.
         #[source]
         source: io::Error,
     },
-    /// The gateway.
+    /// The gateway failed.
     #[error(transparent)]
     Gateway(#[from] runyard_gateway::GatewayError),
-    /// The workers that are here.
+    /// An operation on this node's worker directories failed.
     #[error(transparent)]
     Workers(#[from] runyard_runtime::WorkerError),
 }

@@ -2,7 +2,7 @@
 
 use runyard_types::{Cause, Outcome};
 
-/// A worker that did not get on: who is answerable, and why.
+/// The failure of an operation for a worker: its cause category and a message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct WorkerFailure {
     pub(crate) cause: Cause,
@@ -10,15 +10,15 @@ pub(crate) struct WorkerFailure {
 }
 
 impl WorkerFailure {
-    /// The user's code or file is the cause.
+    /// Creates a failure caused by the user's code or files.
     pub(crate) fn failure(reason: impl Into<String>) -> Self {
         Self { cause: Cause::Failure, reason: reason.into() }
     }
-    /// The machine or Runyard is the cause.
+    /// Creates a failure caused by the machine or by Runyard.
     pub(crate) fn error(reason: impl Into<String>) -> Self {
         Self { cause: Cause::Error, reason: reason.into() }
     }
-    /// As [`Self::error`], with the whole chain of causes.
+    /// Like [`Self::error`], with the error's whole chain of causes as the message.
     pub(crate) fn caused(error: &dyn std::error::Error) -> Self {
         Self::error(chain(error))
     }
@@ -27,7 +27,7 @@ impl WorkerFailure {
     }
 }
 
-/// An error with its causes, in one line.
+/// Formats an error and its causes on one line.
 pub(crate) fn chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
@@ -41,7 +41,7 @@ pub(crate) fn chain(error: &dyn std::error::Error) -> String {
     text
 }
 
-/// Runs something that blocks.
+/// Runs `work` on the blocking pool. A panic becomes a `WorkerFailure`.
 pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, WorkerFailure> + Send + 'static,
 ) -> Result<T, WorkerFailure> {

@@ -3,7 +3,7 @@
 use runyard_agent_core::CoreInput;
 use tokio::sync::mpsc;
 
-/// Capacity of the queue. Senders wait while it is full.
+/// Capacity of the queue. A full queue applies backpressure: senders wait.
 const INPUTS_MAX: usize = 1024;
 
 /// The sending end of the reconciler's input queue.

@@ -53,16 +53,17 @@ pub use runyard_runtime::Account;
 pub use stage_users::StageUsers;
 pub use upgrade::{UpgradeBinary, UpgradeRecord};
 
-/// Goes into the part of its control group in which an agent works, and so do all that this process starts: for who looks
-/// after an agent. Where there is no such part, nothing happens.
+/// Moves this process, and thus its future children, into the agent's part of its cgroup. For use
+/// by a process that supervises an agent. Does nothing if there is no such part.
 pub fn join_agent_cgroup() {
     let _ = runyard_runtime::cgroup::CgroupLayout::detect();
 }
 
-/// Becomes a zygote, a shim, what enters a worker or what calls the GPU driver when the command line says so; returns otherwise.
+/// Runs as a zygote, shim, exec helper or GPU driver helper if the command line selects one;
+/// otherwise returns.
 ///
-/// The binary's `main` calls it before anything else: before arguments are parsed, a runtime or a
-/// log is made, or any thread is started.
+/// The binary's `main` must call this first: before it parses arguments, creates a runtime or
+/// logger, or starts any thread.
 pub fn dispatch() {
     runyard_runtime::dispatch();
     runyard_devices::dispatch();

@@ -1,4 +1,4 @@
-//! What is to be told: the newest report of each worker, and which of them were not sent yet.
+//! The outbox of worker reports: holds each worker's latest report and tracks which are unsent.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, PoisonError};
@@ -10,15 +10,16 @@ use runyard_types::WorkerKey;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-/// Bytes of reports in one message; the limit of a message is 4 MiB.
+/// Target size of the reports in one message. The hard limit for a message is 4 MiB.
 const MESSAGE_BYTES: usize = 1 << 20;
-/// What is to be told soon waits so long: whatever happens meanwhile is told with it, and a worker
-/// that begins and ends within it costs the group one entry of its log, not two.
+/// How long `update_soon` delays a report. Changes in the meantime are sent with it, so a worker
+/// that starts and ends within the delay costs one Raft log entry instead of two.
 const COALESCE_DELAY: Duration = Duration::from_millis(8);
-/// Between two messages: after a rest the first goes at once, and what happens in quick succession is told together.
+/// Minimum interval between messages. The first message after a quiet period goes at once, and
+/// changes in quick succession are batched.
 const SEND_INTERVAL_MIN: Duration = Duration::from_millis(4);
 
-/// The reports of all workers here.
+/// The reports of all workers on this node, batched for sending to the leader.
 #[derive(Debug, Default)]
 pub(crate) struct ReportOutbox {
     inner: Mutex<OutboxState>,
@@ -30,17 +31,17 @@ struct OutboxState {
     reports: BTreeMap<WorkerKey, WorkerReport>,
     urgent: BTreeSet<WorkerKey>,
     later: BTreeSet<WorkerKey>,
-    /// Of workers that were removed before it was told that nothing is left of them. Whoever has them in a list of
-    /// orphans would keep them there.
+    /// Reports of workers that were removed before their release was sent. Without these, the
+    /// leader would keep such a worker in its list of orphans.
     final_reports: Vec<WorkerReport>,
     orphans: Vec<String>,
-    /// The list of orphans was not sent as it is.
+    /// Whether the orphan list has changed since it was last sent.
     orphans_changed: bool,
-    /// When what is to be told soon is to be told.
+    /// The deadline for sending the changes made by `update_soon`.
     soon: Option<Instant>,
-    /// Something is to be told at once.
+    /// Whether something must be sent immediately.
     at_once: bool,
-    /// When the last message was taken.
+    /// When `take` was last called.
     taken: Option<Instant>,
 }
 
@@ -49,7 +50,7 @@ impl ReportOutbox {
         f(&mut self.inner.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Changes a worker's report, to be sent at once.
+    /// Updates a worker's report and sends it immediately.
     pub(crate) fn update_now(&self, key: &WorkerKey, change: impl FnOnce(&mut WorkerReport)) {
         self.with(|inner| {
             change(inner.report(key));
@@ -59,7 +60,8 @@ impl ReportOutbox {
         self.urgent.notify_one();
     }
 
-    /// Changes a worker's report, to be sent in a few milliseconds, or with what is sent before.
+    /// Updates a worker's report and sends it within a few milliseconds, or with an earlier
+    /// message.
     pub(crate) fn update_soon(&self, key: &WorkerKey, change: impl FnOnce(&mut WorkerReport)) {
         self.with(|inner| {
             change(inner.report(key));
@@ -69,7 +71,7 @@ impl ReportOutbox {
         self.urgent.notify_one();
     }
 
-    /// Changes a worker's report, to be sent with the next.
+    /// Updates a worker's report without triggering a send. It goes out with the next full flush.
     pub(crate) fn update_later(&self, key: &WorkerKey, change: impl FnOnce(&mut WorkerReport)) {
         self.with(|inner| {
             change(inner.report(key));
@@ -91,7 +93,7 @@ impl ReportOutbox {
         self.with(|inner| inner.reports.get(key).cloned())
     }
 
-    /// How many workers there are in each phase.
+    /// Returns the number of workers in each phase.
     pub(crate) fn phases(&self) -> BTreeMap<Phase, u64> {
         self.with(|inner| {
             let mut phases = BTreeMap::new();
@@ -102,7 +104,7 @@ impl ReportOutbox {
         })
     }
 
-    /// Forgets a worker, once its release was told.
+    /// Removes a worker's report. If its release is still unsent, that is sent first.
     pub(crate) fn remove(&self, key: &WorkerKey) {
         self.with(|inner| {
             let report = inner.reports.remove(key);
@@ -112,14 +114,14 @@ impl ReportOutbox {
         });
     }
 
-    /// What a hello says of all workers. Everything is due again after it: the hello is short, and
-    /// gives no result away that would be taken for the whole of it.
+    /// Returns brief reports of all workers for a hello, and marks every full report as unsent. The
+    /// brief reports omit results, since a partial result would be mistaken for a complete one.
     pub(crate) fn hello(&self) -> Vec<WorkerReport> {
         self.with(|inner| {
             inner.urgent = inner.reports.keys().cloned().collect();
             inner.at_once = true;
             inner.orphans_changed |= !inner.orphans.is_empty();
-            // Whom it does not name is gone.
+            // The leader treats workers missing from the hello as gone.
             inner.final_reports.clear();
             let brief = |report: &WorkerReport| WorkerReport {
                 project: report.project.clone(),
@@ -133,7 +135,8 @@ impl ReportOutbox {
         })
     }
 
-    /// The next message, if there is anything to tell; with `all`, also what could wait.
+    /// Takes the next message to send, if any. With `all`, includes the updates made by
+    /// `update_later`.
     pub(crate) fn take(&self, all: bool) -> Option<Report> {
         self.with(|inner| {
             if all {
@@ -170,10 +173,10 @@ impl ReportOutbox {
         })
     }
 
-    /// Until something should be sent.
+    /// Waits until a message should be sent.
     ///
     /// # Cancel safety
-    /// It only observes; what is due stays so until it is taken.
+    /// Cancel-safe: a report that is due stays due until it is taken.
     pub(crate) async fn urgent(&self) {
         loop {
             let soon = match self.with(|inner| (inner.at_once, inner.soon, inner.taken)) {
@@ -188,7 +191,7 @@ impl ReportOutbox {
             let more = self.urgent.notified();
             match soon {
                 None => more.await,
-                // Cancel-safe: a clock, and a notice that only makes us look again.
+                // Cancel-safe: a timer, and a notification that only triggers another check.
                 Some(at) => tokio::select! {
                     () = tokio::time::sleep_until(at) => return,
                     () = more => {}
@@ -255,7 +258,7 @@ mod tests {
         assert_eq!(board.take(true), None, "the hello has left it out");
     }
 
-    /// True when it is over at its first look.
+    /// Returns whether the future is ready on its first poll.
     fn is_over_at_once(future: std::pin::Pin<&mut impl Future<Output = ()>>) -> bool {
         let mut context = std::task::Context::from_waker(std::task::Waker::noop());
         future.poll(&mut context).is_ready()
@@ -268,7 +271,7 @@ mod tests {
         board.update_soon(&key(1), |report| report.phase = Phase::Running as i32);
         board.urgent().await;
         assert!(begun.elapsed() >= COALESCE_DELAY, "{:?}", begun.elapsed());
-        // Still due: nobody has taken it.
+        // Still due, because `take` has not been called.
         board.urgent().await;
         assert_eq!(board.take(false).expect("one").workers[0].phase, Phase::Running as i32);
 
@@ -276,13 +279,13 @@ mod tests {
         board.update_soon(&key(2), |report| report.phase = Phase::Running as i32);
         board.update_soon(&key(3), |report| report.phase = Phase::Running as i32);
         board.update_now(&key(2), |report| report.phase = Phase::Released as i32);
-        // At once: it does not even give way to the clock.
+        // Ready immediately, without yielding to a timer.
         let first = std::pin::pin!(board.urgent());
         assert!(is_over_at_once(first), "it waits");
         let told = board.take(false).expect("both");
         assert_eq!(told.workers.len(), 2);
         assert_eq!(told.workers[0].phase, Phase::Released as i32);
-        // Nothing is left of it to wake up for.
+        // No stale wakeup remains.
         let idle = tokio::time::timeout(COALESCE_DELAY * 5, board.urgent()).await;
         assert!(idle.is_err(), "it was told already");
     }

@@ -15,7 +15,7 @@ use crate::worker::{
     self, CompletionAction, SyncBatcher, WorkerContext, WorkerHandle, WorkerRegistry,
 };
 
-/// What is needed to execute the state machine's effects.
+/// The parts of the agent needed to execute the state machine's effects.
 #[derive(Debug)]
 pub(crate) struct Reconciler {
     pub(crate) workers: Arc<WorkerContext>,
@@ -27,14 +27,15 @@ pub(crate) struct Reconciler {
     pub(crate) heartbeat_now: Arc<Notify>,
 }
 
-/// Runs until the agent stops. `found` is what the scan of the state directory showed.
+/// Runs the state machine until the agent stops. `found` holds the workers recovered from the state
+/// directory.
 pub(crate) async fn run(
     reconciler: Reconciler,
     mut core: AgentCore,
     found: Vec<RecoveredWorker>,
     mut inbox: mpsc::Receiver<CoreInput>,
 ) {
-    // What was done at once, and so has happened before anything that waits in the inbox is heard.
+    // Results of effects that completed inline. They are processed before anything in the inbox.
     let mut done = VecDeque::from([CoreInput::Found(found)]);
     loop {
         let next = match done.pop_front() {
@@ -50,7 +51,8 @@ pub(crate) async fn run(
     }
 }
 
-/// Does it, or sees to it that it is done; answers what has happened if that was at once.
+/// Executes an effect inline, or spawns a task for it. Returns the resulting input if it completed
+/// inline.
 fn execute(reconciler: &Reconciler, effect: CoreEffect) -> Option<CoreInput> {
     let ctx = &reconciler.workers;
     tracing::debug!(?effect, "effect");
@@ -121,7 +123,7 @@ fn execute(reconciler: &Reconciler, effect: CoreEffect) -> Option<CoreInput> {
         CoreEffect::Remove(key) => {
             if let Some(job) = ctx.registry.get(&key) {
                 ctx.registry.remove(&key);
-                // Who takes them lives as long as this task.
+                // The receiver lives as long as this task.
                 let _ = reconciler.cleanup_tx.send(job);
             }
             ctx.outbox.remove(&key);
@@ -138,7 +140,7 @@ fn execute(reconciler: &Reconciler, effect: CoreEffect) -> Option<CoreInput> {
     }
 }
 
-/// An effect on a worker that was removed meanwhile has nothing left to do.
+/// Applies `act` to a worker. Does nothing but warn if the worker has been removed.
 fn with_job(
     registry: &WorkerRegistry,
     key: &WorkerKey,
@@ -171,7 +173,7 @@ fn follow(ctx: &Arc<WorkerContext>, log_ctx: &Arc<LogContext>, job: &Arc<WorkerH
     }
     let (log_ctx, inbox, one) = (log_ctx.clone(), ctx.inbox.clone(), job.clone());
     ctx.tasks.spawn("seal", async move {
-        // Both to their end: whoever is told so may remove the folder that they read.
+        // Wait for both: `Sealed` allows the removal of the directory that they read.
         let (sealed, ()) =
             tokio::join!(logs::follow(&log_ctx, &one), logs::follow_metrics(&log_ctx, &one));
         if sealed {
@@ -185,7 +187,7 @@ fn hold_devices(ctx: &WorkerContext, job: &WorkerHandle) {
     if spec.devices.is_empty() {
         return;
     }
-    // One that ran before this agent has had them since it began.
+    // An adopted worker has held its devices since it started.
     let began_ms = ctx.outbox.get(&job.key).map_or(0, |report| report.started_ms);
     let since_ms = if began_ms > 0 { began_ms } else { runyard_runtime::clock::utc_ms() };
     let before = job.adopted().map(|adopted| adopted.uses).unwrap_or_default();
@@ -195,8 +197,8 @@ fn hold_devices(ctx: &WorkerContext, job: &WorkerHandle) {
     }
 }
 
-/// Only what it still has: a worker that ended before the agent's restart has nothing, though its
-/// spec names devices.
+/// Releases the devices that the worker actually holds. A worker that ended before the agent
+/// restarted holds none, although its spec lists some.
 fn release_devices(ctx: &WorkerContext, key: &WorkerKey) {
     for uuid in ctx.registry.release_devices(key) {
         ctx.devices.set_holder(&uuid, None);
@@ -221,7 +223,7 @@ fn report(
                     if let Some(status) = job.set_synced() {
                         publish_status(&task_ctx, &job.key, Some(&job), status);
                     }
-                    // It was removed meanwhile: that was the last word on it.
+                    // The worker was removed during the sync, so this was its final report.
                     if task_ctx.registry.get(&job.key).is_none() {
                         task_ctx.outbox.remove(&job.key);
                     }
@@ -250,7 +252,7 @@ fn publish_status(
         ReportedPhase::Preparing | ReportedPhase::Publishing => {
             ctx.outbox.update_later(key, change)
         }
-        // Nobody waits for it: what waits for a worker waits for its result.
+        // Not urgent: dependents wait for a worker's result, not for its start.
         ReportedPhase::Running if !is_replica => ctx.outbox.update_soon(key, change),
         ReportedPhase::Running
         | ReportedPhase::Prepared

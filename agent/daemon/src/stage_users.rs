@@ -1,4 +1,4 @@
-//! As whom stages run.
+//! Maps projects to the Unix users that their stages run as.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -6,37 +6,38 @@ use std::fmt;
 use runyard_runtime::Account;
 use runyard_types::ProjectName;
 
-/// As whom stages run that are processes of this host. `None`: as the agent's own user, as all do where that is not root.
+/// The users that stages run as when they are host processes. `None` means the agent's own user,
+/// which is the only choice if the agent is not root.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct StageUsers {
-    /// Those of projects that have no user of their own.
+    /// The user for projects without one of their own.
     pub others: Option<Account>,
-    /// Those of these projects.
+    /// The users for specific projects.
     pub projects: BTreeMap<ProjectName, Option<Account>>,
 }
 
 impl StageUsers {
-    /// As whom those of a project run.
+    /// Returns the user that the stages of `project` run as.
     pub(crate) fn of(&self, project: &str) -> Option<&Account> {
         self.projects.get(project).unwrap_or(&self.others).as_ref()
     }
 
-    /// All, each once; `None` among them if some run as the agent's own user.
+    /// Returns the distinct users, including `None` if some stages run as the agent's own.
     pub(crate) fn all(&self) -> BTreeSet<Option<&Account>> {
         std::iter::once(&self.others).chain(self.projects.values()).map(Option::as_ref).collect()
     }
 
-    /// Those who are not the agent's own user, each once.
+    /// Returns the distinct users other than the agent's own.
     pub(crate) fn accounts(&self) -> impl Iterator<Item = &Account> {
         self.all().into_iter().flatten()
     }
 
-    /// Their names.
+    /// Returns the names of the users other than the agent's own.
     pub(crate) fn names(&self) -> Vec<String> {
         self.accounts().map(|account| account.name.clone()).collect()
     }
 
-    /// Whether some run as another one than the agent's own user.
+    /// Returns whether any stages run as a user other than the agent's own.
     pub(crate) fn has_accounts(&self) -> bool {
         self.accounts().next().is_some()
     }
@@ -48,7 +49,7 @@ impl fmt::Display for StageUsers {
             Some(account) => account.name.as_str(),
             None => "the agent's own user",
         };
-        // No project has an empty name.
+        // No project has an empty name, so this gives the default user.
         write!(f, "stages run as {}", name(""))?;
         if self.projects.is_empty() {
             return f.write_str(", whatever their project");

@@ -1,8 +1,9 @@
-//! Another program for this agent, as the group wants it.
+//! Upgrades the agent's binary when the cluster orders it.
 //!
-//! The agent fetches the program, and hands it to whoever has started it ([`Config::upgrades`](crate::AgentConfig::upgrades)):
-//! that one puts it in place, has the agent go on as it, and notes in the agent's folder what came of it. Whoever tells the
-//! group that may be another program by then.
+//! The agent downloads the binary and passes it to the code that started the agent
+//! ([`Config::upgrades`](crate::AgentConfig::upgrades)). That code installs it, restarts the agent
+//! with it, and records the outcome in the state directory. The outcome may therefore be reported
+//! by a different binary.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -21,30 +22,31 @@ use crate::fault::chain;
 use crate::state_dir::{AgentPaths, replace};
 use crate::tasks::TaskSpawner;
 
-/// How often it is looked whether there is word of an order.
+/// Interval between checks for the outcome of an upgrade order.
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
-/// A program that the group wants here, fetched and verified.
+/// A downloaded and verified binary that the cluster wants this agent to run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UpgradeBinary {
-    /// Tells the order from any other.
+    /// The unique number of the upgrade order.
     pub order: u64,
-    /// Where it lies; whoever takes it copies it.
+    /// The path of the binary. The installer copies it from there.
     pub file: PathBuf,
-    /// What it has to say that it is.
+    /// The version that the binary must report.
     pub version: String,
-    /// How long it may take to be where the old one was; then that returns.
+    /// Time allowed for the new binary to reach the state that the old one was in. After that, the
+    /// upgrade is rolled back.
     pub within: Duration,
 }
 
-/// What has become of an order so far, as it is noted in the agent's folder.
+/// The outcome of an upgrade order so far, as recorded in the state directory.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UpgradeRecord {
-    /// Which one.
+    /// The number of the upgrade order.
     pub order: u64,
-    /// The agent works as the new program, and has a session if it had one before.
+    /// Whether the agent runs the new binary, and has a session if it had one before.
     pub done: bool,
-    /// Why the old program stays; empty while nobody knows.
+    /// Why the upgrade failed and the old binary remains. Empty unless it is known to have failed.
     pub failed: String,
 }
 
@@ -53,10 +55,11 @@ impl UpgradeRecord {
         dir.join("upgrade.json")
     }
 
-    /// Notes it in the folder of an agent.
+    /// Writes the record to the state directory `dir`.
     ///
     /// # Errors
-    /// The folder can't be written to. The group then waits until it gives the node up.
+    /// Fails if the directory is not writable. The cluster then waits until it gives up on the
+    /// node.
     pub fn note(&self, dir: &Path) -> std::io::Result<()> {
         replace(&Self::file(dir), &serde_json::to_vec(self).expect("plain data is JSON"))
     }
@@ -70,7 +73,7 @@ impl UpgradeRecord {
     }
 }
 
-/// What is needed to download a new binary and to report the result of the upgrade.
+/// The parts of the agent needed to download a new binary and report the result of the upgrade.
 #[derive(Debug)]
 pub(crate) struct UpgradeContext {
     pub(crate) paths: AgentPaths,
@@ -82,12 +85,12 @@ pub(crate) struct UpgradeContext {
     pub(crate) tasks: TaskSpawner,
 }
 
-/// What is known of the last order, as an agent begins.
+/// Loads the status of the latest upgrade order at startup.
 pub(crate) fn load_status(paths: &AgentPaths) -> Option<UpgradeReport> {
     UpgradeRecord::read(&paths.root).map(UpgradeRecord::report)
 }
 
-/// Goes on waiting for word of an order that this agent began under.
+/// Resumes waiting for the outcome of an order that was in progress when the agent started.
 pub(crate) fn resume(ctx: &Arc<UpgradeContext>) {
     let known = ctx.status.borrow().clone();
     if let Some(known) = known.filter(|known| !known.done && known.failed.is_empty()) {
@@ -96,7 +99,7 @@ pub(crate) fn resume(ctx: &Arc<UpgradeContext>) {
     }
 }
 
-/// Does what the group wants, unless it was heard before.
+/// Starts an upgrade, unless this order was received before.
 pub(crate) fn handle_order(ctx: &Arc<UpgradeContext>, order: UpgradeOrder) {
     let Some(install) = ctx.installer.clone() else { return };
     let number = order.order;
@@ -124,7 +127,7 @@ pub(crate) fn handle_order(ctx: &Arc<UpgradeContext>, order: UpgradeOrder) {
                 tracing::warn!(order = number, why, "the new program cannot be had");
                 let failed = format!("the new program cannot be had: {why}");
                 let word = UpgradeRecord { order: number, done: false, failed };
-                // A later start of the agent is not to begin anew with it.
+                // Record the failure so that a restarted agent does not retry this order.
                 let _ = word.note(&one.paths.root);
                 publish_status(&one, word);
             }
@@ -132,7 +135,7 @@ pub(crate) fn handle_order(ctx: &Arc<UpgradeContext>, order: UpgradeOrder) {
     });
 }
 
-/// Brings the program here: its bytes are verified on their way.
+/// Downloads the binary, verifying its contents during the transfer.
 async fn fetch(ctx: &UpgradeContext, order: &UpgradeOrder) -> Result<PathBuf, String> {
     let root = Digest::parse(&order.root).map_err(|error| error.to_string())?;
     let project = ProjectName::new(&order.project).map_err(|error| error.to_string())?;
@@ -150,7 +153,7 @@ async fn fetch(ctx: &UpgradeContext, order: &UpgradeOrder) -> Result<PathBuf, St
     file.ok_or_else(|| "there is no file in it".to_owned())
 }
 
-/// Waits until it is known what came of an order, and tells that.
+/// Waits for the outcome of an order and publishes it.
 async fn wait_for_result(ctx: &UpgradeContext, order: u64) {
     let word = loop {
         let word = UpgradeRecord::read(&ctx.paths.root).filter(|word| word.order == order);

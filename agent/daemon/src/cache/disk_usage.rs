@@ -1,4 +1,4 @@
-//! Who has the most of a full disk.
+//! Disk usage report: names the largest consumers of a full disk.
 
 use std::path::PathBuf;
 
@@ -8,10 +8,11 @@ use runyard_types::ByteSize;
 use super::CacheContext;
 use crate::host::{disk_of, used_bytes};
 
-/// So many are named.
+/// Maximum number of consumers listed.
 const LISTED_MAX: usize = 5;
 
-/// The largest owners of what lies on the disk of the agent's folder, in words. Reads all folders of the workers.
+/// Describes the largest consumers of the disk that holds the state directory. Walks every worker
+/// directory.
 pub(crate) fn largest_disk_users(ctx: &CacheContext) -> String {
     let size = |folders: [PathBuf; 2]| folders.iter().map(|folder| bytes_on_disk(folder)).sum();
     let workers = ctx.registry.directories(&ctx.paths).into_iter();
@@ -26,7 +27,7 @@ pub(crate) fn largest_disk_users(ctx: &CacheContext) -> String {
     if let Ok(engine) = ctx.stores.containers.engine()
         && engine.store().and_then(disk_of) == own
     {
-        // What several have in common counts for each: it is a hint to who prunes them.
+        // Layers shared by several images count for each. The figure is only a hint for pruning.
         let (images, _) = ctx.stores.images.all(&engine);
         let bytes = images.iter().map(|image| image.bytes).sum();
         sizes.push(("container images of stages".into(), bytes));
@@ -57,7 +58,7 @@ mod tests {
         let order = ["not Runyard's", "by b", "by g", "by e", "by d"].map(|name| named.find(name));
         assert!(order.iter().all(Option::is_some) && order.is_sorted(), "{named}");
         assert!(!named.contains("by a") && !named.contains("by c"), "{named}");
-        // What was written meanwhile.
+        // Files written during the scan can make the sum exceed the measured usage.
         assert_eq!(in_words(vec![("x".into(), gib(2))], gib(1)).matches(" by ").count(), 1);
     }
 }

@@ -1,5 +1,5 @@
-//! What goes by itself of all that is kept for the next stages: what is too old or too much, and on a full disk whatever nobody
-//! needs, the least recently used first.
+//! Automatic cache eviction. Entries are evicted when they exceed the age or size limit. Under disk
+//! pressure, any unused entry is evicted, least recently used first.
 
 use std::path::Path;
 
@@ -12,7 +12,8 @@ use crate::fault::chain;
 use crate::host::disk_of;
 use crate::stores::LocalStores;
 
-/// Something that nobody needs now, and of which there are few. Files of code and inputs are many, and go by their bytes.
+/// An unused environment or image. These are few and are evicted one by one; code and input files
+/// are many and are pruned by size.
 #[derive(Debug)]
 enum EvictionCandidate {
     Environment(String),
@@ -20,7 +21,7 @@ enum EvictionCandidate {
 }
 
 impl EvictionCandidate {
-    /// Somebody may need it by now: then it stays.
+    /// Evicts the entry, unless it has come into use since it was listed.
     fn remove(&self, stores: &LocalStores) {
         let removed = match self {
             Self::Environment(key) => {
@@ -39,7 +40,7 @@ impl EvictionCandidate {
     }
 }
 
-/// Removes what nobody has used for too long, and Python environments beyond their bytes. Blocks.
+/// Evicts entries older than the age limit, and Python environments over the size limit. Blocks.
 pub(crate) fn enforce_limits(ctx: &CacheContext) {
     if let Some(age) = ctx.age_max {
         let age = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
@@ -65,12 +66,12 @@ pub(crate) fn enforce_limits(ctx: &CacheContext) {
     }
 }
 
-/// Has all kinds give way to what else fills the disk of the agent's folder. `missing`: the bytes that have still to go, if any.
-/// Blocks, and for long where an engine hangs.
+/// Evicts entries of all kinds to free space on the state directory's disk. `missing` returns the
+/// bytes still to be freed, if any. Blocks, possibly for a long time if the container engine hangs.
 pub(crate) fn free_disk_space(ctx: &CacheContext, missing: impl Fn() -> Option<u64>) {
     let own = disk_of(&ctx.paths.root);
     let files = |before: u64| {
-        // What workspaces share with them frees nothing, so it is looked again.
+        // Removing a file that a workspace shares frees no space, so measure again after each pass.
         while let Some(bytes) = missing() {
             let keep = ctx.stores.files.bytes().saturating_sub(bytes);
             if ctx.stores.files.prune(before, keep, false).1 == 0 {
@@ -88,8 +89,8 @@ pub(crate) fn free_disk_space(ctx: &CacheContext, missing: impl Fn() -> Option<u
     files(u64::MAX);
 }
 
-/// Environments and images that nobody needs now, of folders that are meant, the least recently used first, with the time of that
-/// in UTC ms.
+/// Returns the unused environments and images whose store directory satisfies `is_meant`, least
+/// recently used first, each with its last use in UTC ms.
 fn idle(ctx: &CacheContext, is_meant: impl Fn(&Path) -> bool) -> Vec<(u64, EvictionCandidate)> {
     let mut all = Vec::new();
     if is_meant(ctx.stores.environments.folder()) {

@@ -1,4 +1,4 @@
-//! What this node keeps so that the next stages begin sooner, for who asks the coordinator, and less of it if he wants.
+//! Cache inventory: lists and prunes this node's cache when a user asks through the coordinator.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -14,7 +14,7 @@ use crate::client::AgentChannels;
 use crate::containers::ImageUsage;
 use crate::fault::chain;
 
-/// Answers the coordinator.
+/// Lists the cache, prunes it if requested, and sends the report to the coordinator.
 pub(crate) async fn handle_cache_request(
     ctx: &Arc<CacheContext>,
     channels: &AgentChannels,
@@ -33,18 +33,18 @@ pub(crate) async fn handle_cache_request(
     }
 }
 
-/// What is to go.
+/// Selects the entries to prune.
 #[derive(Debug, Clone, Copy)]
 struct PruneRule {
-    /// Only what was used before.
+    /// Only entries last used before this time are pruned.
     before: SystemTime,
-    /// So many bytes of a kind stay.
+    /// Bytes to keep of each kind.
     keep: u64,
     dry_run: bool,
 }
 
 impl PruneRule {
-    /// Without one nothing is that old.
+    /// Builds the rule for a request. `None` gives a rule that prunes nothing.
     fn of(prune: Option<CachePrune>) -> Self {
         let Some(prune) = prune else {
             return Self { before: UNIX_EPOCH, keep: u64::MAX, dry_run: true };
@@ -100,7 +100,8 @@ fn environments(ctx: &CacheContext, rule: PruneRule) -> Vec<CacheItem> {
     pruned(all, rule, |key| ctx.stores.environments.remove(key).map_err(|error| chain(&error)))
 }
 
-/// Those that stages have used here. The engine keeps them, and whatever else it has.
+/// Lists and prunes the images that stages have used on this node. The engine stores them, along
+/// with unrelated images that are left alone.
 fn images(ctx: &CacheContext, rule: PruneRule) -> Vec<CacheItem> {
     let Ok(engine) = ctx.stores.containers.engine() else { return Vec::new() };
     let users = ctx.registry.image_users();
@@ -121,8 +122,9 @@ fn images(ctx: &CacheContext, rule: PruneRule) -> Vec<CacheItem> {
     })
 }
 
-/// The items of a kind, the least recently used first, with what went by the rule. `remove` answers whether one is gone; what
-/// can't be removed says why, and others go for it.
+/// Applies `rule` to the items of one kind, ordered least recently used first, and records what was
+/// pruned. `remove` returns whether the item was removed. If it fails, the item records the error
+/// and later items are pruned instead.
 fn pruned(
     mut items: Vec<CacheItem>,
     rule: PruneRule,

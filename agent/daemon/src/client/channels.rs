@@ -1,5 +1,5 @@
-//! The channels that all parts of the agent call by. A renewed certificate needs new connections, and so does a new
-//! session: calls that are under way end on the old ones.
+//! The gRPC channels that all parts of the agent share. They are reopened for a renewed certificate
+//! and for each new session; requests in flight finish on the old connections.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -8,13 +8,13 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tonic::transport::Channel;
 
-/// The channels of the agent's certificate.
+/// Channels to the coordinators, authenticated with the agent's certificate.
 #[derive(Debug)]
 pub(crate) struct AgentChannels {
     open: Mutex<OpenChannels>,
-    /// Moves at each renewal.
+    /// Incremented on each certificate renewal.
     renewed: watch::Sender<u64>,
-    /// What serves them.
+    /// The runtime that drives the channels.
     runtime: Handle,
 }
 
@@ -34,45 +34,49 @@ impl OpenChannels {
 }
 
 impl AgentChannels {
-    /// Channels that connect at their first call, served by the runtime of the caller.
+    /// Creates channels that connect on first use and run on the caller's runtime.
     pub(crate) fn new(target: &ClusterTarget) -> Self {
         let (open, renewed) = (Mutex::new(OpenChannels::new(target)), watch::Sender::new(0));
         Self { open, renewed, runtime: Handle::current() }
     }
 
-    /// Seals, secrets and the like: what is answered at once.
+    /// Returns the channel for short requests, such as sealing log segments and fetching secrets.
     pub(crate) fn unary(&self) -> Channel {
         self.lock().unary.clone()
     }
 
-    /// Chunks, on a connection of their own.
+    /// Returns the channel for blob chunks, which has its own connection.
     pub(crate) fn bulk(&self) -> Channel {
         self.lock().bulk.clone()
     }
 
-    /// What users do inside of workers: as slow as they like, it holds up nothing else.
+    /// Returns the channel for exec sessions, kept separate so that a slow user blocks nothing
+    /// else.
     pub(crate) fn exec(&self) -> Channel {
         self.lock().exec.clone()
     }
 
-    /// Live logs. Whoever reads one may pause, and what is on its way to him then fills his connection.
+    /// Returns the channel for live logs, kept separate because backpressure from a paused reader
+    /// fills the connection.
     pub(crate) fn tails(&self) -> Channel {
         self.lock().tails.clone()
     }
 
-    /// Has the next calls connect anew, with what `target` shows now and to whoever has answered it last.
+    /// Makes later requests open new connections, with the current certificate of `target` and to
+    /// the coordinator that last responded.
     pub(crate) fn reopen(&self, target: &ClusterTarget) {
         let _runtime = self.runtime.enter();
         *self.lock() = OpenChannels::new(target);
     }
 
-    /// The same for a renewed certificate, of which whoever has a connection of its own is told.
+    /// Reopens the channels after a certificate renewal, and notifies the tasks that have their own
+    /// connections.
     pub(crate) fn renew(&self, target: &ClusterTarget) {
         self.reopen(target);
         self.renewed.send_modify(|count| *count += 1);
     }
 
-    /// Changes at each renewal.
+    /// Returns a receiver that is notified on each certificate renewal.
     pub(crate) fn renewals(&self) -> watch::Receiver<u64> {
         self.renewed.subscribe()
     }

@@ -1,11 +1,11 @@
-//! Where blobs are moved.
+//! Runs blob transfers with bounded concurrency.
 //!
-//! The futures of a transfer can't be moved between threads (they hold async closures, for which
-//! the compiler can't show it), so each runs on one thread of the blocking pool to its end. What it spawns runs
-//! beside the agent's connections, on a runtime of several threads.
+//! Transfer futures are not `Send` (they hold async closures, for which the compiler cannot prove
+//! it), so each runs to completion on one thread of the blocking pool. The tasks that it spawns run
+//! on the multi-threaded runtime, alongside the agent's connections.
 //!
-//! Each also needs threads of that pool for the files that it reads and writes. So there are places for far fewer transfers than
-//! threads: if transfers had them all, each would wait for another's for ever.
+//! Each transfer also needs blocking threads for file I/O. There are therefore far fewer permits
+//! than threads: if transfers occupied every thread, they would deadlock.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -14,12 +14,14 @@ use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
-/// Of data at a time. The pool has 512 threads, and each transfer takes a few.
+/// Maximum concurrent data transfers. The blocking pool has 512 threads, and each transfer uses a
+/// few.
 const DATA_MAX: usize = 64;
-/// Of logs at a time: they don't wait until large datasets have moved.
+/// Maximum concurrent log transfers. Logs have their own limit so that they do not wait behind
+/// large datasets.
 const LOGS_MAX: usize = 32;
 
-/// The places for transfers.
+/// Limits the number of concurrent data and log transfers.
 #[derive(Debug)]
 pub(crate) struct TransferPool {
     runtime: Handle,
@@ -28,17 +30,18 @@ pub(crate) struct TransferPool {
 }
 
 impl TransferPool {
-    /// Transfers on the threads of `runtime`.
+    /// Creates a pool that runs transfers on the blocking threads of `runtime`.
     pub(crate) fn new(runtime: Handle) -> Self {
         let places = |max| Arc::new(Semaphore::new(max));
         Self { runtime, data: places(DATA_MAX), logs: places(LOGS_MAX) }
     }
 
-    /// Moves code, inputs, outputs and the like, once there is a place; `None` when `cancel` came first, or when the transfer
-    /// panicked, which is in the log.
+    /// Runs a transfer of code, inputs, outputs or similar data once a permit is free. Returns
+    /// `None` if `cancel` fires first or the transfer panics; a panic is logged.
     ///
     /// # Cancel safety
-    /// A dropped transfer goes on until `cancel`; what it has stored is whole or invisible.
+    /// If this future is dropped, the transfer continues until `cancel` fires. Whatever it has
+    /// stored is either complete or invisible.
     pub(crate) async fn data<T, F, W>(&self, cancel: &CancellationToken, work: W) -> Option<T>
     where
         T: Send + 'static,
@@ -48,7 +51,7 @@ impl TransferPool {
         self.run(&self.data, cancel, work).await
     }
 
-    /// The same for a part of a log.
+    /// Like `data`, but for a log segment, using the log permits.
     pub(crate) async fn log<T, F, W>(&self, cancel: &CancellationToken, work: W) -> Option<T>
     where
         T: Send + 'static,
@@ -69,14 +72,14 @@ impl TransferPool {
         F: Future<Output = T>,
         W: FnOnce() -> F + Send + 'static,
     {
-        // Cancel-safe: a place that was not given yet is given to the next.
+        // Cancel-safe: a permit that has not been acquired goes to the next waiter.
         let place = tokio::select! {
             place = Arc::clone(places).acquire_owned() => place.ok()?,
             () = cancel.cancelled() => return None,
         };
         let (handle, cancel) = (self.runtime.clone(), cancel.clone());
         let moved = self.runtime.spawn_blocking(move || {
-            // As long as the thread is taken, whoever still waits for it.
+            // Hold the permit while the thread is occupied, even if the caller has stopped waiting.
             let _place = place;
             handle.block_on(async move {
                 tokio::select! {
@@ -104,10 +107,10 @@ mod tests {
 
     use super::*;
 
-    /// What is waited for comes well within this, or never.
+    /// A timeout that only a deadlock reaches.
     const SOON: Duration = Duration::from_secs(60);
 
-    /// One with as many threads that may block as there are places, and one more.
+    /// Builds a runtime with one blocking thread per permit, plus one.
     fn runtime() -> Runtime {
         let threads = DATA_MAX + LOGS_MAX + 1;
         let mut builder = Builder::new_multi_thread();
@@ -125,7 +128,7 @@ mod tests {
                 let transfers = Arc::clone(&transfers);
                 all.spawn(async move {
                     let work = || async {
-                        // By then, whoever can have a thread has one.
+                        // Give every transfer that can get a thread time to take it.
                         tokio::time::sleep(Duration::from_millis(50)).await;
                         tokio::task::spawn_blocking(|| "read").await.expect("no panic")
                     };
@@ -135,7 +138,7 @@ mod tests {
             all.join_all().await
         };
         let done = runtime.block_on(async { tokio::time::timeout(SOON, all).await });
-        // Those that wait for ever would hold up its end.
+        // Deadlocked transfers would block a normal shutdown.
         runtime.shutdown_background();
         let done = done.expect("they all wait for a thread");
         assert!(done.iter().all(|said| *said == Some("read")));

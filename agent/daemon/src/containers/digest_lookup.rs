@@ -1,4 +1,4 @@
-//! Resolving an image name to its digest on request of the coordinator.
+//! Resolves an image name to its digest at the coordinator's request.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -13,17 +13,17 @@ use super::{ContainerManager, fault};
 use crate::client::AgentChannels;
 use crate::fault::{WorkerFailure, blocking};
 
-/// How often the coordinator is told that a registry has not answered yet.
+/// Interval between progress reports to the coordinator while the registry has not responded.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Tells the coordinator which image a name means now.
+/// Resolves an image name to its current digest and reports it to the coordinator.
 pub(crate) async fn handle_digest_request(
     containers: &Arc<ContainerManager>,
     channels: &AgentChannels,
     request: SurveyRequest,
 ) {
     let (containers, name) = (containers.clone(), request.image.clone());
-    // Cancelled when this ends, whatever way: docker may be getting the whole image for it.
+    // Cancel the lookup however this function exits: docker may be pulling the whole image for it.
     let over = CancellationToken::new();
     let _ends = over.clone().drop_guard();
     let looked = blocking(move || {
@@ -36,7 +36,8 @@ pub(crate) async fn handle_digest_request(
 
         Ok(containers.names.digest(&containers.engine()?, &image, log))
     });
-    // Every node finds the same in a registry; what was built on a node is its own.
+    // A registry gives every node the same digest, but a locally built image is specific to its
+    // node.
     let is_shared =
         ImageRef::parse(&request.image).is_ok_and(|image| image.registry() != "localhost");
     let mut looked = std::pin::pin!(looked);
@@ -61,7 +62,7 @@ pub(crate) async fn handle_digest_request(
             Ok(done) if !is_over && !done.get_ref().unwanted => {}
             Ok(_) => return,
             Err(status) => {
-                // Whoever leads next asks anew.
+                // The next leader repeats the request.
                 tracing::debug!(%status, "nobody took which image a name means");
                 return;
             }

@@ -1,4 +1,5 @@
-//! Images that stages of this node have asked for, and when they did last. Others are none of ours to remove.
+//! Tracks the images that stages on this node have used, and when. The agent never removes any
+//! other image.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -12,17 +13,17 @@ use runyard_types::ImageRef;
 use crate::fault::chain;
 use crate::state_dir::replace;
 
-/// Known across starts of the agent.
+/// Records which images stages have used. The record survives agent restarts.
 #[derive(Debug)]
 pub(crate) struct ImageTracker {
     file: PathBuf,
-    /// With the time of their last use, UTC ms.
+    /// Each image with the time of its last use, in UTC ms.
     used: Mutex<BTreeMap<ImageRef, u64>>,
-    /// The bytes that each took when the engine last said so.
+    /// The size in bytes that the engine last reported for each image.
     bytes: Mutex<BTreeMap<ImageRef, u64>>,
 }
 
-/// An image that stages have used.
+/// The size and last use of an image that stages have used.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ImageUsage {
     pub(crate) image: ImageRef,
@@ -31,31 +32,34 @@ pub(crate) struct ImageUsage {
 }
 
 impl ImageTracker {
-    /// Those that were noted in a file. What can't be read is no loss: they are noted again when they are used.
+    /// Loads the records from `file`. An unreadable file is treated as empty; images are recorded
+    /// again on their next use.
     pub(crate) fn open(file: PathBuf) -> Self {
         let kept = std::fs::read(&file).ok();
         let used = kept.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default();
         Self { file, used: Mutex::new(used), bytes: Mutex::default() }
     }
 
-    /// A stage has this image now.
+    /// Records that a stage is using `image` now.
     pub(crate) fn note(&self, image: &ImageRef) {
         let mut used = lock(&self.used);
         used.insert(image.clone(), clock::utc_ms());
         self.keep(&used);
     }
 
-    /// Those that were here when somebody last looked, with the time of their last use, UTC ms.
+    /// Returns the images that were present at the last check, each with its last use in UTC ms.
     pub(crate) fn used(&self) -> BTreeMap<ImageRef, u64> {
         lock(&self.used).clone()
     }
 
-    /// Those of them that can be fetched again. What was built on this host is nowhere else, and not ours to remove.
+    /// Returns the used images that can be pulled again. An image built on this host exists nowhere
+    /// else and must not be evicted.
     pub(crate) fn fetched(&self) -> BTreeMap<ImageRef, u64> {
         self.used().into_iter().filter(|(image, _)| image.registry() != "localhost").collect()
     }
 
-    /// Removes one, unless it is gone already; false then. Whoever has a container of it is told by the engine's refusal. Blocks.
+    /// Removes an image. Returns `false` if it was already gone. The engine refuses to remove an
+    /// image that a container uses. Blocks.
     pub(crate) fn remove(
         &self,
         engine: &ContainerEngine,
@@ -69,7 +73,7 @@ impl ImageTracker {
         Ok(is_here)
     }
 
-    /// It is not here any more.
+    /// Drops the record of an image that is no longer present.
     fn forget(&self, image: &ImageRef) {
         let mut used = lock(&self.used);
         if used.remove(image).is_some() {
@@ -77,13 +81,13 @@ impl ImageTracker {
         }
     }
 
-    /// All that are here, the least recently used first; false with an engine that hangs. Of what it can't tell now, what it
-    /// said last counts. Blocks.
+    /// Returns the tracked images that are present, least recently used first, and `false` if the
+    /// engine hangs. If the engine cannot report a size, the last known size is used. Blocks.
     pub(crate) fn all(&self, engine: &ContainerEngine) -> (Vec<ImageUsage>, bool) {
         let (mut all, mut answers) = (Vec::new(), true);
         for (image, used_ms) in self.used() {
             let begun = Instant::now();
-            // Who hangs is waited for once.
+            // After one timeout, stop querying the engine.
             match answers.then(|| engine.image_bytes(&image)) {
                 Some(Ok(Some(bytes))) => drop(lock(&self.bytes).insert(image.clone(), bytes)),
                 Some(Ok(None)) => {
@@ -92,7 +96,8 @@ impl ImageTracker {
                 }
                 Some(Err(error)) => {
                     tracing::warn!(error = chain(&error), "an image can't be looked at");
-                    // What is wrong with one says nothing of the others.
+                    // A quick error concerns only this image; a timeout means that the engine
+                    // hangs.
                     answers = begun.elapsed() < IMAGE_SIZE_TIMEOUT;
                 }
                 None => {}
@@ -123,7 +128,8 @@ mod tests {
 
     use super::*;
 
-    /// A podman that answers with the file beside it, and does not work while there is none.
+    /// A fake podman that responds with the contents of a file next to it, and fails if there is no
+    /// such file.
     const PODMAN: &str = r#"#!/bin/sh
 said=$(cat "${0%/*}/${5##*/}" 2>&1)
 case $said in

@@ -22,32 +22,33 @@ pub(crate) use pull::PullRequester;
 
 use crate::fault::{WorkerFailure, blocking, chain};
 
-/// What the doctor calls its check.
+/// The name of this check in `runyard doctor`.
 const NAME: &str = "containers";
 
-/// An engine may hang. The agent's start waits no longer for what it says.
+/// How long agent startup waits for the engine probe, since an engine may hang.
 pub(crate) const FIRST_PROBE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Between looks whether there is an engine by now.
+/// Interval between probes while no engine is available.
 const PROBE_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Says what a look has found.
+/// Receives the result of an engine probe.
 type EngineProbe = mpsc::Receiver<Result<ContainerEngine, EngineUnavailable>>;
 
-/// The podman or docker of this node.
+/// Manages this node's container engine (podman or docker).
 #[derive(Debug)]
 pub(crate) struct ContainerManager {
-    /// What was found last. Whoever watches it is told when there is an engine at last.
+    /// The result of the latest probe. Watchers are notified when an engine becomes available.
     engine: watch::Sender<Result<ContainerEngine, EngineUnavailable>>,
-    /// The look that began with the agent, until it is done.
+    /// The startup probe, until its result has been received.
     first: Mutex<Option<EngineProbe>>,
-    /// Images that stages have asked for; true: it was here then. Who gets one holds its lock.
+    /// The images that stages have requested, each with whether it was present then. A task holds
+    /// an image's lock while pulling it.
     images: Mutex<BTreeMap<ImageRef, Arc<tokio::sync::Mutex<bool>>>>,
-    /// What names mean here.
+    /// Resolves image names to digests on this node.
     names: LocalImageCache,
 }
 
 impl ContainerManager {
-    /// Looks what there is. Blocks.
+    /// Probes for an engine. Blocks.
     pub(crate) fn find() -> Self {
         Self::of(ContainerEngine::find(), None)
     }
@@ -61,10 +62,10 @@ impl ContainerManager {
         }
     }
 
-    /// Has a thread look; [`Self::wait_for_first_probe`] takes what it finds.
+    /// Starts probing on a background thread. [`Self::wait_for_first_probe`] collects the result.
     pub(crate) fn begin() -> Self {
         let (tell, found) = mpsc::channel();
-        // Nobody may wait for it any more.
+        // The receiver may have been dropped.
         std::thread::spawn(move || drop(tell.send(ContainerEngine::find())));
         let why = "it has not answered yet".to_owned();
         Self::of(
@@ -73,7 +74,7 @@ impl ContainerManager {
         )
     }
 
-    /// Waits for the look that began with the agent, if it is not done. Blocks.
+    /// Waits up to `within` for the startup probe, if it is still pending. Blocks.
     pub(crate) fn wait_for_first_probe(&self, within: Duration) {
         let mut first = self.first.lock().unwrap_or_else(PoisonError::into_inner);
         let found = first.as_ref().and_then(|found| found.recv_timeout(within).ok());
@@ -96,17 +97,17 @@ impl ContainerManager {
         });
     }
 
-    /// Changes when an engine was found that was not there before, or is known for something else.
+    /// Returns a receiver that is notified when an engine becomes available or its details change.
     pub(crate) fn changes(&self) -> watch::Receiver<Result<ContainerEngine, EngineUnavailable>> {
         self.engine.subscribe()
     }
 
-    /// What the scheduler is told; empty where there are no containers.
+    /// Returns the engine name reported to the scheduler, or an empty string if there is no engine.
     pub(crate) fn name(&self) -> String {
         self.engine.borrow().as_ref().map(ContainerEngine::name).unwrap_or_default()
     }
 
-    /// What people are told.
+    /// Returns a description of the engine for users.
     pub(crate) fn describe(&self) -> String {
         match &*self.engine.borrow() {
             Ok(engine) => engine.describe(),
@@ -119,13 +120,15 @@ impl ContainerManager {
         engine.map_err(|error| WorkerFailure::error(format!("no containers here: {error}")))
     }
 
-    /// The same for who can't do without: an agent that found workers has hardly waited for it. Blocks.
+    /// Like `engine`, but first waits for the startup probe, which an agent that adopted workers
+    /// has barely waited for. Blocks.
     fn awaited(&self) -> Result<ContainerEngine, WorkerFailure> {
         self.wait_for_first_probe(PROBE_INTERVAL);
         self.engine()
     }
 
-    /// For the doctor, of a host with these devices, if they are known. What was upgraded since the last look counts. Blocks.
+    /// Runs the `containers` check of `runyard doctor`, for a host with `devices` if they are
+    /// known. Picks up upgrades made since the last probe. Blocks.
     pub(crate) fn check(&self, devices: Option<&DeviceManager>) -> HostCheck {
         let known = self.engine.borrow().clone();
         let now = known.map(ContainerEngine::looked_through);
@@ -153,7 +156,8 @@ impl ContainerManager {
     }
 }
 
-/// What an engine that works still needs. Real GPUs it can give to containers only by a specification in one of `cdi_folders`.
+/// Checks what a working engine still lacks. It can pass real GPUs to containers only with a CDI
+/// specification in one of `cdi_folders`.
 fn check_engine(engine: &ContainerEngine, has_gpus: bool, cdi_folders: &[&str]) -> HostCheck {
     let mut found = engine.describe();
     let mut remedies: Vec<String> =
@@ -177,10 +181,11 @@ fn fault(error: &ImagePullError) -> WorkerFailure {
     }
 }
 
-/// Looks again while nothing runs containers here: an engine may be installed, repaired, or slow.
+/// Probes repeatedly until an engine is available: it may be installed or repaired later, or be
+/// slow to respond.
 pub(crate) async fn poll_for_engine(containers: Arc<ContainerManager>) {
     let probing = containers.clone();
-    // One that was too slow for the start may be here in a moment.
+    // A probe that was too slow for startup may finish shortly.
     let first = blocking(move || {
         probing.wait_for_first_probe(PROBE_INTERVAL);
         Ok(())

@@ -1,4 +1,4 @@
-//! Pulling the image that a worker needs, with progress reports.
+//! Pulls the image that a worker needs, and reports progress.
 
 use std::ops::ControlFlow;
 use std::sync::{Arc, PoisonError};
@@ -13,7 +13,7 @@ use super::{ContainerManager, ImageTracker, fault};
 use crate::fault::{WorkerFailure, blocking};
 use crate::outbox::ReportOutbox;
 
-/// A pull says so many times a second, at most, how far it is.
+/// Minimum interval between progress reports of a pull.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(300);
 
 /// The worker that waits for an image: it gets progress reports and can cancel the pull.
@@ -34,7 +34,7 @@ impl PullRequester {
 }
 
 impl ContainerManager {
-    /// Sees to it that an image is here. Stages that want the same one wait for one pull.
+    /// Pulls `image` unless it is present. Stages that need the same image share one pull.
     pub(crate) async fn ensure_image(
         self: &Arc<Self>,
         usage: &Arc<ImageTracker>,
@@ -62,25 +62,26 @@ impl ContainerManager {
             }
         };
         usage.note(image);
-        // One that was removed since is fetched by the start of the container.
+        // If the image has been removed since, starting the container pulls it again.
         if *is_here {
             return Ok(());
         }
         let (usage, requester, image) = (usage.clone(), requester.clone(), image.clone());
-        // The lock goes with the pull: it may outlast who waits for it.
+        // Move the lock into the pull, which may outlive its caller.
         blocking(move || {
             if !engine.has_image(&image) {
                 pull(&engine, &requester, &image)?;
             }
             *is_here = true;
-            // Again: who looked meanwhile has heard that it is not here.
+            // Record it again: a listing during the pull would have found the image absent and
+            // dropped its record.
             usage.note(&image);
             Ok(())
         })
         .await
     }
 
-    /// What an image runs by itself, which [`Self::ensure_image`] has seen to.
+    /// Returns the default command of an image. Call [`Self::ensure_image`] first.
     pub(crate) async fn image_program(
         &self,
         requester: &PullRequester,
@@ -89,7 +90,7 @@ impl ContainerManager {
         let engine = self.engine()?;
         let (requester, image) = (requester.clone(), image.clone());
         blocking(move || {
-            // It may have been removed since it was got.
+            // The image may have been removed since it was pulled.
             if !engine.has_image(&image) {
                 pull(&engine, &requester, &image)?;
             }

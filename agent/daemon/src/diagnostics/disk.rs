@@ -1,4 +1,4 @@
-//! Whether the disk that work is done on keeps what is written to it, and how fast.
+//! Checks that the working disk stores data correctly, and measures its throughput.
 
 use std::io::{Read as _, Write as _};
 use std::path::Path;
@@ -10,21 +10,22 @@ use runyard_types::ByteSize;
 
 const NAME: &str = "disk speed";
 const BYTES: usize = 8 << 20;
-/// A worn-out or overloaded disk is slower; a single hard disk is ten times as fast.
+/// Minimum throughput in bytes per second. A worn-out or overloaded disk is slower; a single hard
+/// disk is ten times as fast.
 const PER_SECOND_MIN: u64 = 10_000_000;
 
-/// What was measured, in bytes a second.
+/// Measured disk throughput, in bytes per second.
 #[derive(Debug)]
 pub(crate) struct DiskThroughput {
     written: u64,
-    /// From the disk itself, where the system gives its copy up.
+    /// Measured from the disk itself if the kernel drops the file from the page cache.
     read: u64,
 }
 
-/// Writes a file, has it on the disk, reads it back and removes it.
+/// Writes a file, fsyncs it, reads it back and removes it. Returns `None` if the disk is full.
 ///
 /// # Errors
-/// What went wrong, in words; a disk that is merely full is no error, and has no speed.
+/// Returns a message for the user on any other I/O error, or if the data read back differs.
 pub(crate) fn measure(dir: &Path) -> Result<Option<DiskThroughput>, String> {
     let path = dir.join(format!("probe-{:x}.disk", rand::random::<u64>()));
     let done = on_disk(&path);
@@ -44,7 +45,7 @@ fn on_disk(path: &Path) -> std::io::Result<DiskThroughput> {
     file.write_all(&written)?;
     file.sync_all()?;
     let wrote = begun.elapsed();
-    // It is advice: a memory file system has no other copy.
+    // Best effort: on an in-memory file system, the page cache is the only copy.
     let _ = posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED);
     let begun = Instant::now();
     let mut read = Vec::with_capacity(BYTES);
@@ -57,7 +58,7 @@ fn on_disk(path: &Path) -> std::io::Result<DiskThroughput> {
     Ok(DiskThroughput { written: per_second(wrote), read: per_second(took) })
 }
 
-/// The same for people.
+/// Measures the disk that holds `dir` and formats the result as a host check.
 pub(super) fn check(dir: &Path) -> HostCheck {
     match measure(dir) {
         Ok(None) => HostCheck::warn(NAME, "there is no room to measure it", "make room there"),

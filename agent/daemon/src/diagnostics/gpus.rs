@@ -1,4 +1,4 @@
-//! The devices, as the driver's library and `nvidia-smi` tell of them.
+//! GPU diagnostics, based on the driver's library and `nvidia-smi`.
 
 use std::io::ErrorKind;
 use std::process::{Command, Stdio};
@@ -16,11 +16,12 @@ use runyard_runtime::MARK;
 use crate::fault::chain;
 
 const NAME: &str = "GPUs";
-/// Who looks at a host waits no longer for a check of its devices.
+/// How long a host check waits for the GPU self-tests.
 const SELF_TEST_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// What this agent offers, against what the driver's own tool sees. `beside_agent`: another process does, and knows whom it
-/// has given them to.
+/// Checks GPU health, and compares the GPUs that the agent offers with those that `nvidia-smi`
+/// lists. `beside_agent` means that the agent is another process, so this one does not know which
+/// GPUs are allocated.
 pub(super) fn check(devices: &DeviceManager, beside_agent: bool) -> HostCheck {
     let all = devices.inventory();
     let faulty: Vec<String> = all
@@ -48,7 +49,8 @@ pub(super) fn check(devices: &DeviceManager, beside_agent: bool) -> HostCheck {
     compare(whole, simulated, listed())
 }
 
-/// Has all devices that nobody uses compute for a moment. Those that take long go on without us.
+/// Runs a short self-test on every idle GPU. Tests that exceed the timeout continue in the
+/// background.
 pub(super) async fn compute(devices: &Arc<DeviceManager>) {
     let is_free = |device: &DeviceInfo| {
         let is_well = matches!(device.health, HealthStatus::Ok | HealthStatus::Warned(_));
@@ -64,14 +66,14 @@ pub(super) async fn compute(devices: &Arc<DeviceManager>) {
         .collect();
     let all = async {
         for check in checks {
-            // It can't fail but by a panic, which is logged.
+            // The task fails only by panicking, which is logged.
             let _ = check.await;
         }
     };
     let _ = tokio::time::timeout(SELF_TEST_TIMEOUT, all).await;
 }
 
-/// What the last checks of devices have shown; nothing where there are none.
+/// Summarizes the latest GPU self-tests. Returns `None` if there are none.
 pub(super) fn computed(devices: &DeviceManager) -> Option<HostCheck> {
     const NAME: &str = "GPU checks";
     let (all, checks) = (devices.inventory(), devices.checks());
@@ -92,7 +94,8 @@ pub(super) fn computed(devices: &DeviceManager) -> Option<HostCheck> {
     Some(HostCheck::ok(NAME, format!("{} compute right{copied}", known.len())))
 }
 
-/// What the kernel has logged of errors since the host was started; nothing where it can't be read, or there are no devices.
+/// Summarizes the GPU errors in the kernel log since boot. Returns `None` if the log is unreadable,
+/// or there are neither errors nor real GPUs.
 pub(super) fn past(devices: &DeviceManager) -> Option<HostCheck> {
     let past = devices.past_errors()?;
     (!past.is_empty() || devices.inventory().iter().any(|one| !one.simulated)).then(|| told(&past))
@@ -111,7 +114,7 @@ fn told(past: &[DeviceErrorCount]) -> HostCheck {
     let found = format!("{SINCE}: {}", past.iter().map(one).collect::<Vec<_>>().join("; "));
     let gravest = past.iter().map(|past| past.sign.rule()).max_by_key(|rule| rule.action);
     match gravest.filter(|rule| rule.action > HealthAction::Warn) {
-        // Nobody but its agent knows what was done since.
+        // Only the agent knows whether the GPU has been reset since.
         Some(rule) => {
             HostCheck::warn(NAME, found, format!("if it was not reset since: {}", rule.remedy))
         }
@@ -119,13 +122,14 @@ fn told(past: &[DeviceErrorCount]) -> HostCheck {
     }
 }
 
-/// Whether all who use a device are workers.
+/// Returns whether the device is in use, and only by worker processes.
 fn is_of_workers(sample: &DeviceSample) -> bool {
     let mark = format!("{MARK}=").into_bytes();
     let is_worker = |process: &DeviceProcess| {
         match std::fs::read(format!("/proc/{}/environ", process.pid)) {
             Ok(all) => all.split(|byte| *byte == 0).any(|one| one.starts_with(&mark)),
-            // It has ended meanwhile. What may not be looked at is another user's.
+            // The process has exited, unless permission is denied, in which case it belongs to
+            // another user.
             Err(error) => error.kind() != ErrorKind::PermissionDenied,
         }
     };
@@ -133,7 +137,7 @@ fn is_of_workers(sample: &DeviceSample) -> bool {
     !processes.is_empty() && processes.iter().all(is_worker)
 }
 
-/// What is to be known of a device that is not ill.
+/// Describes a device that has a warning or is busy, but is not faulty.
 fn odd(device: &DeviceInfo) -> Option<String> {
     match &device.health {
         HealthStatus::Warned(why) => Some(format!("{}: {why}", device.index)),
@@ -144,7 +148,7 @@ fn odd(device: &DeviceInfo) -> Option<String> {
     }
 }
 
-/// The library is there and can't be used.
+/// Returns the failed check for a driver library that is installed but unusable.
 pub(super) fn unusable(error: &DevicesError) -> HostCheck {
     let remedy = "`nvidia-smi` should work first; install or restart the driver";
     HostCheck::fail(NAME, chain(error), remedy)
@@ -163,7 +167,8 @@ fn compare(offered: usize, simulated: usize, listed: Option<usize>) -> HostCheck
     }
 }
 
-/// How many `nvidia-smi -L` lists; `None` where it is missing or fails.
+/// Returns the number of GPUs that `nvidia-smi -L` lists, or `None` if the command is missing or
+/// fails.
 fn listed() -> Option<usize> {
     let output =
         Command::new("nvidia-smi").arg("-L").stdin(Stdio::null()).stderr(Stdio::null()).output();

@@ -1,4 +1,4 @@
-//! Limits, disks and programs of the host.
+//! Checks of the host's resource limits, disks and installed tools.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -12,15 +12,17 @@ use runyard_runtime::Isolation;
 use runyard_types::ByteSize;
 use tokio::process::Command;
 
-/// Fewer descriptors than this are soon used up by logs and connections.
+/// Minimum file descriptor limit. Logs and connections quickly exhaust a lower one.
 const FILES_MIN: u64 = 1_024;
-/// PyTorch's data loaders hand batches over through `/dev/shm`; a container's default of 64 MiB is the classic trap.
+/// Minimum size of `/dev/shm`. PyTorch's data loaders pass batches through it, and a container's
+/// default of 64 MiB is a common cause of failures.
 const SHARED_MEMORY_MIN: u64 = 1 << 30;
-/// Less room than this is used up by one environment.
+/// The check fails below this much free space, which one Python environment can use up.
 const DISK_MIN: u64 = 1 << 30;
-/// Less than this by a few.
+/// The check warns below this much free space, which a few environments can use up.
 const DISK_LOW: u64 = 20 << 30;
-/// Settings of the kernel that may keep namespaces from all but root: each with the value that does so, and one that does not.
+/// Sysctls that can restrict user namespaces to root, as (name, restricting value, permitting
+/// value).
 const USER_NAMESPACES: [(&str, &str, &str); 3] = [
     // Ubuntu, since 24.04.
     ("kernel.apparmor_restrict_unprivileged_userns", "1", "0"),
@@ -28,10 +30,10 @@ const USER_NAMESPACES: [(&str, &str, &str); 3] = [
     ("kernel.unprivileged_userns_clone", "0", "1"),
     ("user.max_user_namespaces", "0", "15000"),
 ];
-/// A program that says its version does so at once.
+/// Timeout for a command that only prints its version.
 const VERSION_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The first line that a program prints; `None` if it is missing, fails or hangs.
+/// Returns the first line that a command prints, or `None` if it is missing, fails or times out.
 pub async fn first_line(program: &str, arguments: &[&str]) -> Option<String> {
     let child = Command::new(program)
         .args(arguments)
@@ -44,7 +46,7 @@ pub async fn first_line(program: &str, arguments: &[&str]) -> Option<String> {
     output.status.success().then(|| text.lines().next().unwrap_or_default().to_owned())
 }
 
-/// What stages with `python:` need.
+/// Checks for the tools that stages with `python:` need.
 pub async fn python() -> HostCheck {
     if let Some(uv) = first_line("uv", &["--version"]).await {
         return HostCheck::ok("python", format!("environments by {uv}"));
@@ -60,7 +62,7 @@ pub async fn python() -> HostCheck {
     }
 }
 
-/// How many files this process may open.
+/// Checks this process's limit on open files.
 pub fn open_files() -> HostCheck {
     const NAME: &str = "open files";
     match getrlimit(Resource::RLIMIT_NOFILE) {
@@ -72,7 +74,8 @@ pub fn open_files() -> HostCheck {
     }
 }
 
-/// What gives stages the isolation that they lack here. `setting`: the value of one of the kernel's, by its name.
+/// Returns advice on how to enable the isolation that this host lacks. `setting` reads a sysctl by
+/// name.
 pub(super) fn more_isolation(
     found: &Isolation,
     setting: impl Fn(&str) -> Option<String>,
@@ -103,20 +106,21 @@ pub(super) fn more_isolation(
     )
 }
 
-/// The value of a setting of the kernel; `None`: it knows no such thing.
+/// Reads a sysctl. Returns `None` if the kernel does not have it.
 pub(super) fn setting(name: &str) -> Option<String> {
     let file = Path::new("/proc/sys").join(name.replace('.', "/"));
     Some(fs_err::read_to_string(file).ok()?.trim().to_owned())
 }
 
-/// Who may not write in the agent's folder would take a well host for a sick one.
+/// Returns a warning if this user cannot read and write the state directory. The other checks would
+/// then report a healthy host as broken.
 pub(super) fn closed(dir: &Path) -> Option<HostCheck> {
     access(dir, AccessFlags::R_OK | AccessFlags::W_OK).err()?;
     let found = format!("an agent works in {}, which is closed to you", dir.display());
     Some(HostCheck::warn("host", found, "`sudo runyard doctor` looks at what its stages need"))
 }
 
-/// Room where workspaces, caches and environments lie.
+/// Checks the free space in `dir`, which holds workspaces, caches and environments.
 pub(super) fn folder(dir: &Path) -> Option<HostCheck> {
     let free = free_bytes(dir)?;
     let found = format!("{} free in {}", ByteSize(free), dir.display());
@@ -128,7 +132,7 @@ pub(super) fn folder(dir: &Path) -> Option<HostCheck> {
     })
 }
 
-/// Room for what processes of a stage share.
+/// Checks the size of `/dev/shm`, the shared memory for a stage's processes.
 pub(super) fn shared_memory() -> HostCheck {
     const NAME: &str = "shared memory";
     let size = statvfs("/dev/shm").map(|fs| fs.blocks().saturating_mul(fs.fragment_size()));

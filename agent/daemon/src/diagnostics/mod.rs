@@ -1,5 +1,5 @@
-//! Host diagnostics: checks for what stages need and hosts often lack. The agent runs them on
-//! request of the coordinator, and `runyard doctor` runs them on the host itself.
+//! Host diagnostics: checks for what stages need and hosts often lack. The agent runs them at the
+//! coordinator's request, and `runyard doctor` runs them on the host itself.
 
 pub(crate) mod disk;
 mod gpus;
@@ -38,8 +38,8 @@ pub(crate) struct DiagnosticsContext {
     pub(crate) client: Arc<CoordinatorClient>,
 }
 
-/// Whether an agent has been at work in a folder: then its host is worth a look. One that is closed to this user counts, if he
-/// can see that it is there.
+/// Returns whether an agent has used `dir`, in which case the host should be checked. A directory
+/// that exists but that this user cannot access also counts.
 pub fn is_agent(dir: &Path) -> bool {
     match dir.join(AGENT_FILE).metadata() {
         Ok(_) => true,
@@ -47,7 +47,7 @@ pub fn is_agent(dir: &Path) -> bool {
     }
 }
 
-/// Looks at the host of an agent that works in `dir`, without asking it.
+/// Checks the host of the agent whose state directory is `dir`, without contacting the agent.
 pub async fn look(dir: &Path) -> Vec<HostCheck> {
     if let Some(refused) = host::closed(dir) {
         return vec![refused];
@@ -80,7 +80,8 @@ pub async fn look(dir: &Path) -> Vec<HostCheck> {
     checks
 }
 
-/// Answers the coordinator.
+/// Runs the host checks or the node-to-node probe that the coordinator requested, and reports the
+/// results.
 pub(crate) async fn handle_check_request(ctx: &Arc<DiagnosticsContext>, request: CheckRequest) {
     if let Some(check) = request.way {
         return node_probe::handle_probe_request(&ctx.client.channels, &request.ticket, &check)
@@ -115,7 +116,8 @@ pub(crate) async fn handle_check_request(ctx: &Arc<DiagnosticsContext>, request:
     }
 }
 
-/// The devices as they are told, and what programs on the free ones show.
+/// Self-tests the idle GPUs and returns the checks of GPU health, self-test results and past
+/// errors.
 async fn on_gpus(devices: Arc<DeviceManager>, beside_agent: bool) -> Vec<HostCheck> {
     gpus::compute(&devices).await;
     let one = devices.clone();
@@ -125,10 +127,10 @@ async fn on_gpus(devices: Arc<DeviceManager>, beside_agent: bool) -> Vec<HostChe
     std::iter::once(checked).chain(gpus::computed(&devices)).chain(past).collect()
 }
 
-/// A driver or a file server that takes longer is taken for one that hangs.
+/// Timeout for one check. A driver or file server that takes longer is considered hung.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Drivers and disks may hang: the check is taken on a thread of its own.
+/// Runs a check on a blocking thread with a timeout, since drivers and disks can hang.
 async fn blocking(
     name: &'static str,
     check: impl FnOnce() -> HostCheck + Send + 'static,
@@ -147,14 +149,14 @@ fn failed(name: &str, error: &tokio::task::JoinError) -> HostCheck {
     HostCheck::fail(name, format!("the check itself failed: {error}"), "this is a bug of ours")
 }
 
-/// What a stage would get here, by starting one that does nothing.
+/// Checks the isolation that stages get on this host by starting a no-op worker.
 fn probe() -> HostCheck {
     let scratch = std::env::temp_dir().join(format!("runyard-doctor-{}", std::process::id()));
     let probed = fs_err::create_dir(&scratch).map_err(|error| error.to_string()).and_then(|()| {
         let launcher = Launcher::from_this_binary().map_err(|error| chain(&error))?;
         Isolation::probe(&launcher, &scratch).map_err(|error| chain(&error))
     });
-    // It lies among temporary files, if it stays.
+    // If removal fails, the directory is only a leftover temporary file.
     let _ = fs_err::remove_dir_all(&scratch);
     match probed {
         Ok(found) => isolation(&found),
@@ -174,7 +176,7 @@ fn isolation(found: &Isolation) -> HostCheck {
     }
 }
 
-/// Whether this host has the users of these names, as whom stages run; `None`: there are none.
+/// Checks that the users that stages run as exist on this host. Returns `None` if `names` is empty.
 async fn stage_users(names: Vec<String>) -> Option<HostCheck> {
     const NAME: &str = "stage users";
     if names.is_empty() {
@@ -192,11 +194,12 @@ async fn stage_users(names: Vec<String>) -> Option<HostCheck> {
             ),
         }
     };
-    // The host may have to ask a directory service.
+    // The lookup may query a directory service.
     Some(blocking(NAME, look).await)
 }
 
-/// The folders that `mount:` inputs may lie in. Some may be open to the user of one project alone.
+/// Checks that the directories allowed for `mount:` inputs are readable. One stage user is enough,
+/// since a directory may be restricted to one project's user.
 fn mounts(folders: &[PathBuf], users: &StageUsers) -> HostCheck {
     let opens = |folder: &Path| fs_err::read_dir(folder).is_ok();
     let is_read = |folder: &Path| {

@@ -1,6 +1,6 @@
-//! The way to the coordinators: how long an answer takes, and how much comes through.
+//! Measures latency and throughput to the coordinators.
 //!
-//! The way to other nodes is the coordinator's to ask for: see [`node_probe`](super::node_probe).
+//! The coordinator initiates probes between nodes; see [`node_probe`](super::node_probe).
 
 use std::time::{Duration, Instant};
 
@@ -12,16 +12,17 @@ use tonic::Status;
 use tonic::transport::Channel;
 
 const NAME: &str = "network";
-/// Calls without bytes, of which the fastest counts: others may be held up on either side.
+/// Number of empty requests used to measure latency. The fastest counts, since either side may
+/// delay the others.
 const CALLS: u32 = 5;
-/// Bytes of a call, and how many go each way.
+/// Payload size of a throughput request. `TIMES` such requests are made in each direction.
 const BYTES: u32 = 1 << 20;
 const TIMES: u32 = 4;
-/// Slower answers, and less in a second, are felt in all that is done.
+/// Warning thresholds. Higher latency or lower throughput noticeably slows every operation.
 const ANSWER_MAX: Duration = Duration::from_millis(300);
 const PER_SECOND_MIN: u64 = 2 << 20;
 
-/// Measures it, in a second or so.
+/// Measures the connection to the coordinator. Takes about a second.
 pub(super) async fn check(channel: Channel) -> HostCheck {
     match measure(AgentClient::new(channel)).await {
         Ok(way) => judge(&way),
@@ -36,7 +37,7 @@ pub(super) async fn check(channel: Channel) -> HostCheck {
 #[derive(Debug)]
 struct LinkMeasurement {
     answer: Duration,
-    /// Bytes a second.
+    /// Upload throughput in bytes per second; `back` is the download throughput.
     there: u64,
     back: u64,
 }

@@ -1,7 +1,9 @@
-//! The way between this host and another one, as the workers of a gang would take it.
+//! Probes connectivity between this node and another, over the route that a gang's workers would
+//! use.
 //!
-//! Of two agents that the coordinator chooses, one waits at a port for the other. That is open for seconds, and whoever comes
-//! without their token gets no answer, and nobody more than [`BYTES_MAX`].
+//! The coordinator picks two agents; one listens on a port and the other connects. The port is open
+//! for seconds. A client without the probe's token gets no response, and no client gets more than
+//! [`BYTES_MAX`].
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -15,19 +17,21 @@ use tokio::time::timeout;
 
 use crate::client::AgentChannels;
 
-/// How long the other one may take to answer: its host is asked twice to connect.
+/// Timeout for connecting and receiving the first byte. Allows two TCP connection attempts.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long the port is open at most: as long as the coordinator waits for both.
+/// Maximum time that the port stays open, equal to how long the coordinator waits for both agents.
 const LISTEN_TIMEOUT: Duration = Duration::from_secs(10);
-/// Whoever comes has so long to show the token. The next one waits for him.
+/// Time that a client has to send the token. Clients are served one at a time.
 const TOKEN_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long is measured: what comes meanwhile on a slow way is enough.
+/// Maximum duration of the throughput measurement. The data received by then suffices even on a
+/// slow link.
 const MEASURE_DURATION: Duration = Duration::from_millis(300);
 const BYTES_MAX: u64 = 16 << 20;
-/// Bytes that are read and written in one go.
+/// Size of the read and write buffers.
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// Answers the coordinator: as the one that waits, at first where.
+/// Runs one side of a probe and reports to the coordinator. The listener reports its port; the
+/// connecting side reports the result.
 pub(super) async fn handle_probe_request(channels: &AgentChannels, ticket: &str, check: &WayCheck) {
     if check.port != 0 {
         return send_report(channels, ticket, probe(check).await).await;
@@ -36,7 +40,7 @@ pub(super) async fn handle_probe_request(channels: &AgentChannels, ticket: &str,
         Ok((listener, port)) => {
             send_report(channels, ticket, WayReport { port: port.into(), ..WayReport::default() })
                 .await;
-            // Who did not come says so himself.
+            // The connecting side reports its own failure.
             let _ = timeout(LISTEN_TIMEOUT, serve_probe(&listener, check)).await;
         }
         Err(error) => send_report(channels, ticket, failed(error.to_string())).await,
@@ -56,7 +60,7 @@ fn failed(why: String) -> WayReport {
     WayReport { failed: why, ..WayReport::default() }
 }
 
-/// Any free port, as a gang's first worker is given one.
+/// Listens on any free port, as a gang's first worker does.
 async fn listen(check: &WayCheck) -> io::Result<(TcpListener, u16)> {
     let any: IpAddr = match check.address.parse() {
         Ok(IpAddr::V6(_)) => Ipv6Addr::UNSPECIFIED.into(),
@@ -67,23 +71,24 @@ async fn listen(check: &WayCheck) -> io::Result<(TcpListener, u16)> {
     Ok((listener, port))
 }
 
-/// Answers whoever shows the token, once.
+/// Serves the first client that sends the right token, then returns.
 async fn serve_probe(listener: &TcpListener, check: &WayCheck) {
     let mut shown = vec![0; check.token.len()];
     while let Ok((mut stream, _)) = listener.accept().await {
         let read = timeout(TOKEN_TIMEOUT, stream.read_exact(&mut shown)).await;
         if matches!(read, Ok(Ok(_))) && shown == check.token.as_bytes() {
-            // A byte for the answer. The others go with it: on some ways only small packets arrive.
+            // The first byte is the response. The payload is sent with it, because some routes
+            // deliver only small packets.
             let all = tokio::io::repeat(0).take(1 + check.bytes.min(BYTES_MAX));
             let mut all = BufReader::with_capacity(BUFFER_BYTES, all);
-            // The other one closes it when it knows enough.
+            // The client closes the connection once it has measured enough.
             let _ = tokio::io::copy_buf(&mut all, &mut stream).await;
             return;
         }
     }
 }
 
-/// Goes to the one that waits.
+/// Connects to the listening node and measures the throughput.
 async fn probe(check: &WayCheck) -> WayReport {
     match timeout(CONNECT_TIMEOUT, connect(check)).await {
         Ok(Ok(mut stream)) => {
@@ -105,7 +110,7 @@ async fn connect(check: &WayCheck) -> io::Result<TcpStream> {
     Ok(stream)
 }
 
-/// Bytes a second; 0 if none come.
+/// Returns the receive throughput in bytes per second, or 0 if nothing arrives.
 async fn measure(stream: &mut TcpStream) -> u64 {
     let (mut part, mut bytes, begun) = (vec![0; BUFFER_BYTES], 0_u64, Instant::now());
     let all = async {

@@ -34,12 +34,12 @@ use crate::fault::{WorkerFailure, blocking, chain};
 use crate::state_dir::AgentPaths;
 use crate::worker::{ProcessHost, WorkerHandle, WorkerRegistry};
 
-/// Messages on their way to the coordinator.
+/// Capacity of the queue of messages to the coordinator.
 const OUTGOING_MAX: usize = 16;
-/// How long a port of this host may take to accept.
+/// Timeout for connecting to a forwarded port on this host.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What is needed to run a command in a worker or to forward one of its ports.
+/// The parts of the agent needed to run a command in a worker or to forward one of its ports.
 #[derive(Debug)]
 pub(crate) struct ExecContext {
     pub(crate) node: NodeName,
@@ -50,7 +50,7 @@ pub(crate) struct ExecContext {
     pub(crate) client: Arc<CoordinatorClient>,
 }
 
-/// Serves one request to its end.
+/// Serves one exec or port-forward request until it ends.
 pub(crate) async fn handle_exec_request(ctx: &Arc<ExecContext>, request: EnterRequest) {
     let (send, receive) = mpsc::channel(OUTGOING_MAX);
     let begun = begin(ctx, &request).await;
@@ -60,19 +60,19 @@ pub(crate) async fn handle_exec_request(ctx: &Arc<ExecContext>, request: EnterRe
         let part = worker_output::Part::Entered(v1::Entered { worker: request.worker, node });
         WorkerOutput { part: Some(part) }
     });
-    // There is room: nothing else was sent yet.
+    // Does not block: the queue is still empty.
     let _ = send.send(EnterOutput { ticket: request.ticket, refused, output }).await;
     let mut client =
         AgentClient::new(ctx.client.channels.exec()).max_decoding_message_size(MESSAGE_BYTES_MAX);
     match (begun, client.enter(ReceiverStream::new(receive)).await) {
         (Ok(inside), Ok(input)) => inside.serve(input.into_inner(), send).await,
-        // Whoever asked has left; what was begun ends as it is dropped.
+        // The client has gone. Dropping the streams ends the command or connection.
         (Ok(_), Err(status)) => tracing::info!(%status, "nobody waits inside of a worker"),
         (Err(_), _) => {}
     }
 }
 
-/// Begins what is asked for, or says in words for the user why it can't be done.
+/// Starts the requested command or connection. On failure, returns a message for the user.
 async fn begin(ctx: &Arc<ExecContext>, request: &EnterRequest) -> Result<ExecStreams, String> {
     let what = request.errand.as_ref().and_then(|errand| errand.what.clone());
     let Some(what) = what else {
@@ -87,8 +87,9 @@ async fn begin(ctx: &Arc<ExecContext>, request: &EnterRequest) -> Result<ExecStr
             shim.filter(|worker| worker.state().is_ok_and(|now| now == WorkerDirState::Running));
         let worker = running
             .ok_or_else(|| WorkerFailure::failure(format!("{} does not run now", one.key)))?;
-        // What has no room of its own by intent is the client of something that has one: beside it one would be on the bare
-        // host. Into a container one gets by its engine.
+        // A worker that deliberately has no isolation is only the client of something isolated, so
+        // entering it would give access to the bare host. Containers are the exception: they are
+        // entered through the engine.
         let spec = worker.spec().map_err(|error| WorkerFailure::caused(&error))?;
         match spec.isolation {
             IsolationMode::None if one.spec().image.is_empty() => {
@@ -104,7 +105,8 @@ async fn begin(ctx: &Arc<ExecContext>, request: &EnterRequest) -> Result<ExecStr
         errand::What::Port(port) => connect(port, published).await,
         errand::What::Exec(exec) => {
             let (ctx, job) = (ctx.clone(), job.clone());
-            // Of a container, the stage's variables are looked for among all processes.
+            // May block: for a container, the stage's environment is found by scanning all
+            // processes.
             let command = blocking(move || {
                 let command = process::command(&ctx, &job, &worker, &exec);
                 command.map(|command| (command, exec.terminal)).map_err(WorkerFailure::failure)
@@ -120,7 +122,8 @@ fn find(registry: &WorkerRegistry, request: &EnterRequest) -> Option<Arc<WorkerH
     registry.get(&WorkerKey::parse(&project, &request.worker).ok()?)
 }
 
-/// A stage has the network of its host, and so its loopback address; but for a container of which one port is `published`.
+/// Connects to a worker's port on loopback, since stages share the host's network. The exception is
+/// a container with a `published` port, where only that port is reachable.
 async fn connect(port: u32, published: Option<PublishedPort>) -> Result<ExecStreams, String> {
     let number = u16::try_from(port).ok().filter(|port| *port > 0);
     let number = match (number.ok_or_else(|| format!("{port} is no port"))?, published) {
@@ -133,7 +136,7 @@ async fn connect(port: u32, published: Option<PublishedPort>) -> Result<ExecStre
             ));
         }
     };
-    // The last one's error is told: most listen there.
+    // IPv4 comes last because only the last error is reported, and most servers listen on IPv4.
     let addresses = [
         SocketAddr::from((Ipv6Addr::LOCALHOST, number)),
         SocketAddr::from((Ipv4Addr::LOCALHOST, number)),
@@ -144,21 +147,21 @@ async fn connect(port: u32, published: Option<PublishedPort>) -> Result<ExecStre
         Ok(Err(error)) => return Err(format!("port {port} does not answer: {}", chain(&error))),
         Err(_) => return Err(format!("port {port} did not answer within {CONNECT_TIMEOUT:?}")),
     };
-    // What is typed goes at once.
+    // Send keystrokes without delay.
     let _ = stream.set_nodelay(true);
     let (output, input) = stream.into_split();
     let outputs: Vec<OutputSource> = vec![(worker_output::Part::Stdout, Box::new(output))];
     Ok(ExecStreams { input: Box::new(input), outputs, process: None })
 }
 
-/// Where bytes come from, and what they are told as.
+/// An output stream, with the constructor of the message that carries its bytes.
 type OutputSource = (fn(Bytes) -> worker_output::Part, Box<dyn AsyncRead + Send + Unpin>);
 
-/// A command, or a connection, and the ways to it.
+/// The input and output streams of a command or a forwarded connection.
 struct ExecStreams {
     input: Box<dyn AsyncWrite + Send + Unpin>,
     outputs: Vec<OutputSource>,
-    /// `None`: a connection.
+    /// `None` for a forwarded connection.
     process: Option<ExecProcess>,
 }
 
@@ -167,7 +170,8 @@ fn say(part: worker_output::Part) -> EnterOutput {
 }
 
 impl ExecStreams {
-    /// Moves bytes both ways until it is over, or whoever asked for it has left.
+    /// Relays bytes in both directions until the command or connection ends, or the client
+    /// disconnects.
     async fn serve(self, mut heard: Streaming<WorkerInput>, send: mpsc::Sender<EnterOutput>) {
         let Self { input, outputs, mut process } = self;
         let control = process.as_ref().map(ExecProcess::control);
@@ -176,7 +180,7 @@ impl ExecStreams {
         let taken = |bytes| say(worker_output::Part::Taken(bytes));
         let fed = async {
             tokio::select! {
-                // A command may close its input, and go on.
+                // A command may close its stdin and keep running.
                 _ = flow_control::write(arrived, input, &send, taken) => {}
                 () = over.cancelled() => {}
             }
@@ -205,18 +209,19 @@ impl ExecStreams {
         };
         let code = tokio::select! {
             (code, (), ()) = async { tokio::join!(ended, fed, told) } => code,
-            // Dropped, the process hangs up, and the connection closes.
+            // The client has gone. Returning sends SIGHUP to the process, or closes the connection.
             () = listen(&mut heard, arriving, &window, control.as_ref(), &over) => return,
         };
         let _ = send.send(say(worker_output::Part::Exited(v1::Exited { code }))).await;
         drop(send);
-        // Left before the other end has it all, the call would be cut.
+        // Wait for the client to close; returning earlier would cancel the RPC before it has
+        // received everything.
         while let Ok(Some(_)) = heard.message().await {}
     }
 }
 
-/// Hears whoever is at the other end until he has left. It waits for nothing else: a word about what was taken may be what
-/// all others wait for.
+/// Handles the client's messages until it disconnects. Must not wait on anything else, because the
+/// other tasks may be blocked on a flow-control acknowledgement.
 async fn listen(
     heard: &mut Streaming<WorkerInput>,
     arriving: DuplexStream,
@@ -229,7 +234,7 @@ async fn listen(
         match message.part {
             Some(worker_input::Part::Data(bytes)) => {
                 if let Some(to) = &mut arriving {
-                    // Nobody may take it any more.
+                    // The reader may have gone.
                     let _ = to.write_all(&bytes).await;
                 }
             }
@@ -245,7 +250,7 @@ async fn listen(
                     control.signal(number);
                 }
             }
-            // Of a newer one.
+            // An unknown message from a newer version.
             None => {}
         }
     }

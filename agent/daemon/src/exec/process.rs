@@ -1,4 +1,4 @@
-//! A command in the room of a worker.
+//! Runs a user's command inside a worker's namespaces or container.
 
 use std::process::Stdio;
 
@@ -14,20 +14,22 @@ use super::{ExecContext, ExecStreams, OutputSource};
 use crate::fault::chain;
 use crate::worker::{WorkerHandle, client_environment, engine_of, exec_env_dir};
 
-/// What users may send. Others would end what passes signals on, and not the command.
+/// The signals that users may send. Any other would kill the process that forwards signals rather
+/// than the command.
 const SIGNALS: [Signal; 5] =
     [Signal::SIGINT, Signal::SIGQUIT, Signal::SIGTERM, Signal::SIGUSR1, Signal::SIGUSR2];
 
-/// A command that was started.
+/// A running exec command.
 #[derive(Debug)]
 pub(super) struct ExecProcess {
     child: Child,
-    /// In a container: the child is only the engine's client, which hands nothing on.
+    /// The command's processes, if it runs in a container. `child` is then only the engine's
+    /// client, which forwards no signals.
     visitors: Option<ExecProcesses>,
     terminal: Option<PtyMaster>,
 }
 
-/// What can be done with it while it runs.
+/// A handle for signalling a running command and resizing its terminal.
 #[derive(Debug)]
 pub(super) struct ExecControl {
     pid: Option<Pid>,
@@ -35,7 +37,8 @@ pub(super) struct ExecControl {
     terminal: Option<PtyMaster>,
 }
 
-/// What starts a command beside the processes of a worker, and who is then in its container, if it has one.
+/// Builds the command that runs `exec` alongside a worker's processes. For a container, also
+/// returns a handle to the processes that it starts there.
 pub(super) fn command(
     ctx: &ExecContext,
     job: &WorkerHandle,
@@ -50,7 +53,8 @@ pub(super) fn command(
         let command = ctx.host.launcher.enter(worker, &exec.argv, &exec.env, has_terminal);
         return Ok((command.into(), None));
     }
-    // Its shim runs the engine's client, which is a process of the host.
+    // The shim of a container worker only runs the engine's client, a host process, so enter
+    // through the engine.
     let engine = engine_of(&ctx.paths, &ctx.containers, job).map_err(|fault| fault.reason)?;
     let shim = worker.spec().map_err(|error| chain(&error))?;
     let visit = ContainerExec {
@@ -69,7 +73,7 @@ pub(super) fn command(
     Ok((command.into(), Some(visitors)))
 }
 
-/// Starts it, with a terminal of this size or with pipes.
+/// Spawns the command, with a terminal of the given size or else with pipes.
 pub(super) fn start(
     (mut command, visitors): (Command, Option<ExecProcesses>),
     size: Option<&TerminalSize>,
@@ -108,13 +112,13 @@ fn dimensions(size: &TerminalSize) -> (u16, u16) {
 }
 
 impl ExecProcess {
-    /// Its exit code, once it has ended.
+    /// Waits for the command to exit and returns its exit code.
     ///
     /// # Cancel safety
-    /// Asked again, it says the same.
+    /// Cancel-safe. Repeated calls return the same code.
     pub(super) async fn wait(&mut self) -> u32 {
         let ended = self.child.wait().await;
-        // A signal ends what has entered only where the host is short of memory.
+        // The child is killed by a signal only when the host is out of memory, so report SIGKILL.
         let code = ended.ok().and_then(|status| status.code()).unwrap_or(128 + 9);
         code.cast_unsigned()
     }
@@ -128,7 +132,7 @@ impl ExecProcess {
 
 impl Drop for ExecProcess {
     fn drop(&mut self) {
-        // None that was waited for has a number any more.
+        // A child that has been reaped has no PID.
         if let Some(pid) = self.child.id() {
             let _ = kill(Pid::from_raw(pid.cast_signed()), Signal::SIGHUP);
             if let Some(visitors) = self.visitors.take() {
@@ -138,7 +142,7 @@ impl Drop for ExecProcess {
     }
 }
 
-/// Looks for processes in a thread of its own: the others would wait for it.
+/// Runs a process scan on its own thread so that it does not block other tasks.
 fn aside(look: impl FnOnce() + Send + 'static) {
     let begun = std::thread::Builder::new().name("visitors".to_owned()).spawn(look);
     if let Err(error) = begun {
@@ -147,7 +151,8 @@ fn aside(look: impl FnOnce() + Send + 'static) {
 }
 
 impl ExecControl {
-    /// Sends a signal, if it is one for users. The command must not have been waited for.
+    /// Sends a signal to the command if users are allowed to send it. The command must not have
+    /// been reaped.
     pub(super) fn signal(&self, number: u32) {
         let wanted = SIGNALS.into_iter().find(|signal| *signal as i32 == number.cast_signed());
         match (&self.visitors, self.pid, wanted) {
@@ -160,13 +165,14 @@ impl ExecControl {
         }
     }
 
-    /// Gives its terminal another size. The command must not have been waited for.
+    /// Resizes the command's terminal. The command must not have been reaped.
     pub(super) fn resize(&self, size: &TerminalSize) {
         let (rows, columns) = dimensions(size);
         if let Some(terminal) = &self.terminal {
-            // One that can't be told keeps the old one.
+            // On failure the terminal keeps its old size.
             let _ = terminal.resize(rows, columns);
-            // An engine's client is not controlled by it, so the kernel says nothing to it. Others don't mind.
+            // This is not the controlling terminal of the engine's client, so the kernel does not
+            // send it SIGWINCH. An extra signal is harmless.
             if let (Some(pid), Some(_)) = (self.pid, &self.visitors) {
                 let _ = kill(pid, Signal::SIGWINCH);
             }

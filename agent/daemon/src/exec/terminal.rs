@@ -1,4 +1,4 @@
-//! A terminal that is read and written without blocking a thread.
+//! Asynchronous I/O on a pseudo-terminal.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -11,7 +11,7 @@ use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 
 use crate::host::async_fd;
 
-/// One direction of it, or both.
+/// The master side of a pseudo-terminal, for async reading, writing or both.
 #[derive(Debug)]
 pub(super) struct AsyncTerminal(AsyncFd<OwnedFd>);
 
@@ -32,7 +32,7 @@ impl AsyncRead for AsyncTerminal {
             let read = |fd: &AsyncFd<OwnedFd>| {
                 nix::unistd::read(fd, buffer.initialize_unfilled()).map_err(io::Error::from)
             };
-            // `Err`: it was not ready after all.
+            // `Err` means that the readiness was spurious.
             if let Ok(read) = ready.try_io(read) {
                 return Poll::Ready(read.map(|bytes| buffer.advance(bytes)));
             }

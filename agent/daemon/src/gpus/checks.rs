@@ -1,4 +1,5 @@
-//! GPU self-tests between jobs: of idle devices, and of devices that a long job has just released.
+//! GPU self-tests between jobs, run on idle devices and on devices that a long job has just
+//! released.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -9,23 +10,26 @@ use runyard_runtime::clock;
 
 use tokio::task::JoinSet;
 
-/// Work that had a device for this part of the time between two checks can wait for one at its end. So soon is one checked
-/// again that is withheld until that goes well.
+/// A job that held a device for at least the check interval divided by this can afford a self-test
+/// when it ends. A device that is withheld until it passes a self-test is retested at the same
+/// shorter interval.
 const RECHECK_DIVISOR: u32 = 6;
-/// One that was free for this part of it is not about to be used.
+/// A device that has been free for the check interval divided by this is unlikely to be needed
+/// soon.
 const IDLE_DIVISOR: u32 = 60;
-/// Between two looks at what is free.
+/// Interval between polls for free devices.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
-/// What is known of the devices between two looks.
+/// Device state carried from one poll to the next.
 #[derive(Debug, Default)]
 struct DeviceCheckState {
     free: BTreeMap<String, Instant>,
-    /// Those that were withheld at the last look.
+    /// Devices that were withheld as faulty and have not been retested since they recovered.
     unhealthy: BTreeSet<String>,
 }
 
-/// Checks devices that nobody uses, one after the other, each after `every` at most. A worker that comes does not wait.
+/// Self-tests idle devices one at a time, each normally once per `every`. A new worker does not
+/// wait for a running test.
 pub(crate) async fn check_idle_devices(devices: Arc<DeviceManager>, every: Duration) {
     let mut tick = tokio::time::interval(POLL_INTERVAL.min(every / IDLE_DIVISOR));
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -34,7 +38,7 @@ pub(crate) async fn check_idle_devices(devices: Arc<DeviceManager>, every: Durat
         tick.tick().await;
         let checks = devices.checks();
         for listed in devices.inventory() {
-            // The check before took seconds: a worker may have come since.
+            // The previous test took seconds, so a worker may have claimed this device since.
             let now = devices.inventory();
             let Some(info) = now.into_iter().find(|one| one.uuid == listed.uuid) else { continue };
             let since = checks.get(&info.uuid).map(|last| since(last.at.get()));
@@ -47,7 +51,8 @@ pub(crate) async fn check_idle_devices(devices: Arc<DeviceManager>, every: Durat
 }
 
 impl DeviceCheckState {
-    /// Whether a device is to be checked now; `since`: its last check, if there was one.
+    /// Returns whether a device is due for a self-test. `since` is the time since its last test, if
+    /// any.
     fn is_due(
         &mut self,
         info: &DeviceInfo,
@@ -67,13 +72,14 @@ impl DeviceCheckState {
         if awaits {
             return since.is_none_or(|since| since >= every / RECHECK_DIVISOR);
         }
-        // What it was withheld for is over.
+        // A device that has just recovered from a fault is tested at once.
         let is_back = self.unhealthy.remove(&info.uuid);
         is_back || (free >= every / IDLE_DIVISOR && since.is_none_or(|since| since >= every))
     }
 }
 
-/// Checks the devices that a worker leaves, if it had them for long: others may wait for them already.
+/// Self-tests the devices that a worker releases, but only if it held them for long, since other
+/// tasks may already be waiting for them.
 pub(crate) async fn check_after_work(
     devices: &Arc<DeviceManager>,
     uuids: &[String],
@@ -97,7 +103,7 @@ pub(crate) async fn check_after_work(
 
 async fn check(devices: &Arc<DeviceManager>, uuid: &str) {
     let (devices, uuid) = (devices.clone(), uuid.to_owned());
-    // It can't fail but by a panic, which is logged.
+    // The task fails only by panicking, which is logged.
     let _ = tokio::task::spawn_blocking(move || devices.check(&uuid)).await;
 }
 

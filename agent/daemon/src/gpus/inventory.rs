@@ -4,7 +4,7 @@ use runyard_devices::{DeviceCheck, DeviceInfo, DeviceManager, DeviceSample, Heal
 use runyard_proto::v1;
 use runyard_types::ByteSize;
 
-/// All devices as they are now.
+/// Returns the current state of all devices, with their latest readings and self-tests.
 pub(crate) fn inventory(devices: &DeviceManager) -> Vec<v1::Device> {
     let (samples, checks) = (devices.samples(), devices.checks());
     let of = |info: &DeviceInfo| samples.iter().find(|sample| sample.uuid == info.uuid);

@@ -7,17 +7,18 @@ use tokio::sync::watch;
 
 use crate::diagnostics::disk;
 
-/// Between two checks of the disk, and while it fails.
+/// Interval between disk checks. `RETRY_INTERVAL` applies while the disk is failing.
 const CHECK_INTERVAL: Duration = Duration::from_secs(3_600);
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Writes to the disk now and then, and keeps in `latest` why nothing new should run here; empty while it works.
+/// Tests the disk periodically. Publishes in `latest` why no new work should run here, or an empty
+/// string while the disk works.
 pub(crate) async fn watch_disk(root: PathBuf, latest: watch::Sender<String>) {
     loop {
         let is_well = latest.borrow().is_empty();
         tokio::time::sleep(if is_well { CHECK_INTERVAL } else { RETRY_INTERVAL }).await;
         let root = root.clone();
-        // One that hangs says nothing, and holds up nobody but us.
+        // A hung disk is not reported, and blocks only this task.
         let Ok(measured) = tokio::task::spawn_blocking(move || disk::measure(&root)).await else {
             return;
         };

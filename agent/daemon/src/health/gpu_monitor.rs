@@ -13,7 +13,8 @@ use crate::gpus;
 use crate::outbox::ReportOutbox;
 use crate::worker::WorkerRegistry;
 
-/// Keeps the devices in `latest` as they are, and tells of workers whose device fails them.
+/// Publishes the device inventory in `latest`, and reports workers whose device has failed or is
+/// idle.
 pub(crate) async fn watch_gpus(
     devices: Arc<DeviceManager>,
     registry: Arc<WorkerRegistry>,
@@ -24,7 +25,7 @@ pub(crate) async fn watch_gpus(
     let mut idleness = IdleDetector::default();
     loop {
         let waiting = devices.clone();
-        // It waits for news on a thread that may block.
+        // Waiting for new readings blocks, so use a blocking thread.
         let waited = tokio::task::spawn_blocking(move || waiting.wait(seen)).await;
         let Ok(news) = waited else { return };
         if news == seen {
@@ -42,7 +43,8 @@ pub(crate) async fn watch_gpus(
     }
 }
 
-/// Tells of workers that can't go on: the group stops them, and tries their tasks again elsewhere.
+/// Reports workers that cannot continue because of a device fault. The leader stops them and
+/// retries their tasks elsewhere.
 fn report_device_faults(devices: &DeviceManager, registry: &WorkerRegistry, outbox: &ReportOutbox) {
     for key in registry.device_holders() {
         let Some((WorkloadImpact::Stopped, words)) = devices.work(&key) else { continue };

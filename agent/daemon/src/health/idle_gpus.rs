@@ -1,5 +1,5 @@
-//! Workers that leave their devices idle for longer than their stage allows: the group is told which. It decides what
-//! follows.
+//! Detects and reports workers that leave their GPUs idle for longer than their stage allows. The
+//! leader decides what to do about them.
 
 use std::collections::BTreeMap;
 
@@ -10,14 +10,14 @@ use runyard_types::{DurationMs, WorkerKey};
 use crate::outbox::ReportOutbox;
 use crate::worker::{WorkerRegistry, duration};
 
-/// How busy the devices of workers were lately, by uuid.
+/// Tracks the recent utilization of each worker's devices, by UUID.
 #[derive(Debug, Default)]
 pub(crate) struct IdleDetector {
     of: BTreeMap<WorkerKey, BTreeMap<String, UtilizationWindow>>,
 }
 
 impl IdleDetector {
-    /// Takes in the newest readings, and tells of who has idle devices now, or no longer.
+    /// Adds the latest readings, and reports workers whose devices have become idle or busy again.
     pub(crate) fn update(
         &mut self,
         devices: &DeviceManager,
@@ -33,7 +33,7 @@ impl IdleDetector {
         for key in holding {
             let Some(rule) = registry.get(&key).and_then(|job| job.spec().idle) else { continue };
             let Some(report) = outbox.get(&key) else { continue };
-            // Its devices have nothing to do before it runs.
+            // Idle time counts only while the worker runs.
             if report.phase != Phase::Running as i32 {
                 self.of.remove(&key);
                 continue;
@@ -58,7 +58,7 @@ impl IdleDetector {
     }
 }
 
-/// Whether a device is idle by the rule, with its newest reading.
+/// Adds `sample` to the device's window and returns whether the device is idle under `rule`.
 fn is_idle(
     seen: &mut BTreeMap<String, UtilizationWindow>,
     sample: &DeviceSample,
@@ -70,12 +70,12 @@ fn is_idle(
         .or_insert_with(|| UtilizationWindow::new(DurationMs(rule.after_ms)));
     recent.add(sample);
     let below = f64::from(rule.below_permille) / 1_000.0;
-    // One at the limit would be news each second.
+    // Hysteresis: a device at the threshold would otherwise change state every second.
     let steady = if was_idle { below.min(1.0 - below) / 2.0 } else { 0.0 };
     recent.busy().is_some_and(|busy| busy < below + steady)
 }
 
-/// Which devices are idle, by the driver's order; empty if none is.
+/// Describes the idle devices by driver index. Returns an empty string if there are none.
 fn words(idle: &[u32], rule: &IdleRule) -> String {
     let after = duration(rule.after_ms);
     let percent = f64::from(rule.below_permille) / 10.0;

@@ -1,7 +1,7 @@
-//! `/metrics` of one node, for a Prometheus that scrapes hosts.
+//! The node's `/metrics` endpoint, for Prometheus setups that scrape each host.
 //!
-//! It answers anybody who gets there, as exporters do, and so says nothing of whose work runs. Coordinators tell the same of
-//! all devices, and more, to whom they know.
+//! Like other exporters it is unauthenticated, so it does not reveal whose work is running.
+//! Coordinators serve the same metrics for all devices, and more, to authenticated clients.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -29,15 +29,15 @@ use crate::outbox::ReportOutbox;
 use crate::tasks::TaskSpawner;
 use crate::{gpus, host};
 
-/// Phases of which there is always a number, so that an alert can tell 0 from absent.
+/// Phases that are always exported, so that an alert can distinguish 0 from absent.
 const PHASES: [Phase; 5] =
     [Phase::Preparing, Phase::Prepared, Phase::Running, Phase::Publishing, Phase::Finished];
 
-/// Connections at a time; others wait in the kernel's queue.
+/// Maximum concurrent connections. Others wait in the kernel's accept queue.
 const CONNECTIONS_MAX: usize = 16;
-/// A connection is not kept for longer, whatever it has asked.
+/// Maximum lifetime of a connection, whatever it has requested.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
-/// After a failed accept, for example for want of file descriptors.
+/// Delay after a failed accept, for example when file descriptors run out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// The sources of the exported metrics.
@@ -51,17 +51,17 @@ pub(crate) struct MetricsContext {
     pub(crate) connected: watch::Receiver<bool>,
 }
 
-/// Takes the address.
+/// Binds the `/metrics` listener.
 pub(crate) async fn listen(address: SocketAddr) -> Result<TcpListener, AgentError> {
     let listener = TcpListener::bind(address).await;
     listener.map_err(|source| AgentError::Metrics { address, source })
 }
 
-/// Answers until the agent stops. Whoever gets there has one of few places, and that not for long.
+/// Serves `/metrics` until the agent stops, limiting the number and lifetime of connections.
 pub(crate) async fn serve(ctx: Arc<MetricsContext>, tasks: TaskSpawner, listener: TcpListener) {
     let router = Router::new().route("/metrics", get(metrics)).with_state(ctx);
     let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-    // It is never closed.
+    // The semaphore is never closed.
     while let Ok(place) = places.clone().acquire_owned().await {
         match listener.accept().await {
             Ok((stream, _)) => {
@@ -79,12 +79,12 @@ pub(crate) async fn serve(ctx: Arc<MetricsContext>, tasks: TaskSpawner, listener
     }
 }
 
-/// Answers one request of a connection.
+/// Serves a single request on a connection.
 async fn answer(router: Router, stream: TcpStream) {
     let service = TowerToHyperService::new(router);
     let mut server = http1::Builder::new();
     let connection = server.keep_alive(false).serve_connection(TokioIo::new(stream), service);
-    // Who left, or took too long, asks again.
+    // A client that disconnected or timed out will scrape again.
     let _ = tokio::time::timeout(CONNECTION_TIMEOUT, connection).await;
 }
 

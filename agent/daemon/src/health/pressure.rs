@@ -1,5 +1,6 @@
-//! What keeps new work away from this node while it lasts: a disk without room to run it, for which all that is kept gives way
-//! first, or a device whose fault is the whole host's.
+//! Detects node pressure: conditions that keep new work off this node while they last. These are a
+//! disk that is too full, for which the caches are evicted first, a failing disk, and a device
+//! fault that affects the whole host.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -13,22 +14,23 @@ use crate::cache::{self, CacheContext};
 use crate::host::DiskUsage;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// What is kept may make room within this, and nobody need know.
+/// Time that cache eviction gets to free space before disk pressure is reported.
 const EVICTION_GRACE_PERIOD: Duration = Duration::from_secs(3);
-/// Between two times that it gives way to a disk that stays full: what was in use may not be any more.
+/// Interval between eviction passes while the disk stays full. Entries that were in use may have
+/// become evictable.
 const EVICTION_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
-/// What keeps new work away.
+/// The conditions that currently keep new work off this node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct NodePressure {
-    /// Why nothing new should run here; empty while there is room.
+    /// Why no new work should run here. Empty if there is no pressure.
     pub(crate) trouble: String,
-    /// Who has the most of a full disk; empty if that is not known yet.
+    /// The largest consumers of a full disk. Empty until they are known.
     pub(crate) owners: String,
 }
 
-/// Looks every second and keeps in `latest` what keeps new work away. `disk`: why the disk itself is of no use, empty if it
-/// works.
+/// Polls every second and publishes the node's pressure in `latest`. `disk` holds the reason why
+/// the disk is failing, or an empty string if it works.
 pub(crate) async fn watch_pressure(
     cache: Arc<CacheContext>,
     devices: Arc<DeviceManager>,
@@ -49,16 +51,17 @@ pub(crate) async fn watch_pressure(
             largest = found;
         }
         let (one, was_short) = (cache.clone(), !short.is_empty());
-        // Disks may hang.
+        // The disk may hang.
         let looked =
             tokio::task::spawn_blocking(move || disk_full_reason(&one.paths.root, was_short)).await;
-        // Its figures are those of the moment in which it changed.
+        // Update only on a transition, so the message keeps the figures from that moment.
         if let Ok(Some(now)) = looked
             && !eviction.may_help(&cache, now.is_empty(), was_short)
             && now.is_empty() != short.is_empty()
         {
             (short, largest) = (now, String::new());
-            // To read all folders takes a while. That nothing new should come here is told before.
+            // Walking all directories is slow, so report the pressure first and the largest
+            // consumers later.
             let one = cache.clone();
             owners = (!short.is_empty())
                 .then(|| tokio::task::spawn_blocking(move || cache::largest_disk_users(&one)));
@@ -74,12 +77,14 @@ pub(crate) async fn watch_pressure(
     }
 }
 
-/// What is kept, while it gives way to a full disk. That may take long, as with an engine that hangs.
+/// The background cache eviction for a full disk. It may take long, for example if the container
+/// engine hangs.
 #[derive(Debug, Default)]
 struct EvictionTask(Option<(Instant, JoinHandle<()>)>);
 
 impl EvictionTask {
-    /// Has it give way unless there is room; whether that may still help before anybody is told.
+    /// Starts an eviction pass if the disk is full and one is due. Returns whether to delay
+    /// reporting the pressure because the pass may still relieve it.
     fn may_help(&mut self, cache: &Arc<CacheContext>, has_room: bool, is_told: bool) -> bool {
         if has_room {
             self.0.take_if(|(_, work)| work.is_finished());
@@ -102,7 +107,8 @@ impl EvictionTask {
     }
 }
 
-/// Why nothing new should run here, empty if there is room; `None` if the disk does not say.
+/// Returns a message if the disk is too full for new work, an empty string if it is not, or `None`
+/// if its usage cannot be read.
 fn disk_full_reason(root: &Path, was_short: bool) -> Option<String> {
     let Some(short) = DiskUsage::of(root)?.shortage(was_short) else { return Some(String::new()) };
     Some(format!("its disk is full: {short} in {}", root.display()))

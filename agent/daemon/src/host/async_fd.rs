@@ -1,4 +1,4 @@
-//! A descriptor on which tokio can wait.
+//! Registers file descriptors with tokio's reactor.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -6,16 +6,16 @@ use std::os::fd::OwnedFd;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
-/// Waits on `fd` for something to read.
+/// Registers `fd` for read readiness.
 pub(crate) fn readable(fd: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
     ready(fd, Interest::READABLE)
 }
 
-/// Waits on `fd` for what is of interest.
+/// Registers `fd` for the given readiness events.
 #[expect(unsafe_code, reason = "tokio asks for a promise that the type already keeps")]
 pub(crate) fn ready(fd: OwnedFd, interest: Interest) -> io::Result<AsyncFd<OwnedFd>> {
-    // SAFETY: an `OwnedFd` is open and stays the same until it is dropped, and `AsyncFd` owns it;
-    // nobody replaces or closes it before.
+    // SAFETY: an `OwnedFd` stays open and unchanged until it is dropped. The `AsyncFd` owns it, and
+    // nothing replaces or closes it before then.
     let registered = unsafe { AsyncFd::register_with_interest(fd, interest) };
     registered.map_err(io::Error::from)
 }

@@ -6,27 +6,28 @@ use std::path::Path;
 use nix::sys::statvfs::statvfs;
 use runyard_types::ByteSize;
 
-/// Free bytes and inodes that work needs: a workspace, a spool, a result. Of a small disk, a part.
+/// The free bytes and inodes needed for a workspace, a log spool and a result. A small disk needs
+/// only `1 / SMALL_DISK_DIVISOR` of its capacity.
 const FREE_BYTES_MIN: u64 = 256 << 20;
 const FREE_INODES_MIN: u64 = 10_000;
 const SMALL_DISK_DIVISOR: u64 = 20;
 
-/// By which number the system knows the file system of a folder.
+/// Returns the device number of the file system that holds `dir`.
 pub(crate) fn disk_of(dir: &Path) -> Option<u64> {
     dir.metadata().map(|meta| meta.dev()).ok()
 }
 
-/// Bytes that are taken on the disk of a folder.
+/// Returns the bytes in use on the file system that holds `dir`.
 pub(crate) fn used_bytes(dir: &Path) -> Option<u64> {
     DiskUsage::of(dir).map(|disk| disk.bytes.0.saturating_sub(disk.bytes.1))
 }
 
-/// Bytes that are free on the disk of a folder.
+/// Returns the free bytes on the file system that holds `dir`.
 pub(crate) fn free_bytes(dir: &Path) -> Option<u64> {
     DiskUsage::of(dir).map(|disk| disk.bytes.1)
 }
 
-/// What a file system has of something, and has left.
+/// A file system's bytes and inodes, each as (total, available).
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct DiskUsage {
     bytes: (u64, u64),
@@ -43,8 +44,8 @@ impl DiskUsage {
         })
     }
 
-    /// Bytes and inodes that must be free. One that was short must have twice as much, so that it does not open and
-    /// close with every file.
+    /// Returns the bytes and inodes that must be free. A disk that was short needs twice as much,
+    /// so that the state does not flap with every file.
     fn needs(&self, was_short: bool) -> (u64, u64) {
         let times = if was_short { 2 } else { 1 };
         (
@@ -53,7 +54,8 @@ impl DiskUsage {
         )
     }
 
-    /// Bytes that have to be won before one that was short is not any more; 1 where only inodes are missing.
+    /// Returns the bytes to free before a shortage ends: 1 if only inodes are lacking, `None` if
+    /// nothing is.
     pub(crate) fn missing(&self) -> Option<u64> {
         self.shortage(true)?;
         Some(self.needs(true).0.saturating_sub(self.bytes.1).max(1))
@@ -64,7 +66,7 @@ impl DiskUsage {
         let (needed, needed_inodes) = self.needs(was_short);
         if bytes < needed {
             Some(format!("{} free, {} needed", ByteSize(bytes), ByteSize(needed)))
-        // File systems that make inodes as they need them say 0 of 0.
+        // File systems that allocate inodes dynamically report 0 of 0.
         } else if all > 0 && inodes < needed_inodes {
             Some(format!("{inodes} inodes free, {needed_inodes} needed"))
         } else {

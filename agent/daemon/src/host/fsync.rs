@@ -1,21 +1,21 @@
-//! Flushing a file or a whole file system to disk.
+//! Flushes a file (fsync) or a whole file system (syncfs) to disk.
 
 use std::fs::File;
 use std::io;
 
-/// What a sync is to write out.
+/// The extent of a sync.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SyncScope {
-    /// The file or folder that is given.
+    /// Only the given file or directory (fsync).
     One,
-    /// All of its file system.
+    /// The whole file system that contains it (syncfs).
     All,
 }
 
-/// Makes what was written durable. Blocks.
+/// A function that makes written data durable. Blocks.
 pub type SyncFile = fn(&File, SyncScope) -> io::Result<()>;
 
-/// As the kernel does it.
+/// The default `SyncFile`, which calls fsync or syncfs.
 pub(crate) fn sync(file: &File, extent: SyncScope) -> io::Result<()> {
     match extent {
         SyncScope::One => file.sync_all(),

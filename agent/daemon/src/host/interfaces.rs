@@ -4,7 +4,7 @@ use std::net::{IpAddr, ToSocketAddrs as _};
 
 use nix::ifaddrs::{InterfaceAddress, getifaddrs};
 
-/// Names and addresses, those of IPv4 first. What holds on one link only is left out.
+/// Returns the interface names and addresses, IPv4 first. IPv6 link-local addresses are omitted.
 pub(crate) fn interfaces() -> Vec<(String, IpAddr)> {
     let Ok(all) = getifaddrs() else { return Vec::new() };
     let of = |one: InterfaceAddress| {
@@ -21,7 +21,8 @@ pub(crate) fn interfaces() -> Vec<(String, IpAddr)> {
     found
 }
 
-/// The interface that has an address, or one of those that a name stands for. It may ask for that name, so it blocks.
+/// Returns the name of the interface that has `address`, an IP address or host name. May block on
+/// name resolution.
 pub(crate) fn with_address(address: &str) -> Option<String> {
     let wanted: Vec<IpAddr> = (address, 0).to_socket_addrs().ok()?.map(|one| one.ip()).collect();
     let mut all = interfaces().into_iter();

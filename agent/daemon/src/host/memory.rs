@@ -1,6 +1,6 @@
 //! The size of the host's memory.
 
-/// All memory of the host, in bytes; 0 if it can't be told.
+/// Returns the host's total memory in bytes, or 0 if it cannot be read.
 pub fn host_memory_bytes() -> u64 {
     let text = fs_err::read_to_string("/proc/meminfo").unwrap_or_default();
     let line = text.lines().find_map(|line| line.strip_prefix("MemTotal:"));

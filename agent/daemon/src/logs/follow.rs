@@ -1,4 +1,5 @@
-//! A worker's log, from its spool to the store: sealed at 8 MiB, after 30 s with data, or at its end.
+//! Ships a worker's log from its spool to the store. A segment is sealed at 8 MiB, after holding
+//! data for 30 s, or when the log ends.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -18,17 +19,17 @@ use super::upload::{self, LogSegment, SEGMENT_BYTES, SegmentBuilder, SegmentSeal
 use crate::fault::{WorkerFailure, blocking};
 use crate::worker::WorkerHandle;
 
-/// Bytes that are read from a spool at a time.
+/// Bytes read from a spool at a time.
 pub(super) const READ_BYTES: usize = 256 << 10;
-/// Output is in the store at the latest so long after it was written.
+/// Maximum time that output waits before it is sealed into the store.
 const SEAL_AFTER: Duration = Duration::from_secs(30);
-/// How often the size of a growing spool is looked at.
+/// Interval between size checks of a growing spool.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// A look whatever was heard: notices may be dropped.
+/// Interval between polls without a notification, since notifications can be lost.
 const FALLBACK_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Seals a worker's log until all of it is in the store. False: it was never acknowledged as
-/// complete, because nobody knows the worker any more.
+/// Ships a worker's log until all of it is in the store. Returns `false` if it was never
+/// acknowledged as complete because the cluster no longer knows the worker.
 pub(crate) async fn follow(ctx: &Arc<LogContext>, job: &Arc<WorkerHandle>) -> bool {
     let mut log = LogShipper {
         ctx: ctx.clone(),
@@ -39,7 +40,7 @@ pub(crate) async fn follow(ctx: &Arc<LogContext>, job: &Arc<WorkerHandle>) -> bo
         prune_to: 0,
         head: job.spec().log_quota_bytes / 2,
     };
-    // A worker that was adopted may have been sealed in part.
+    // Part of an adopted worker's log may already be sealed; resume from there.
     if job.is_adopted() {
         match upload::sealed_to(ctx, &job.key, Channel::Log).await {
             Ok(at) => log.move_to(at),
@@ -59,7 +60,7 @@ pub(crate) async fn follow(ctx: &Arc<LogContext>, job: &Arc<WorkerHandle>) -> bo
     }
 }
 
-/// Closes the log of a worker that has none here.
+/// Marks as complete the log of a worker that has no spool on this node.
 pub(crate) async fn close(ctx: &Arc<LogContext>, key: &WorkerKey) {
     loop {
         let at = match upload::sealed_to(ctx, key, Channel::Log).await {
@@ -78,14 +79,16 @@ struct LogShipper {
     ctx: Arc<LogContext>,
     job: Arc<WorkerHandle>,
     spool: PathBuf,
-    /// Sealed up to here.
+    /// The log is sealed up to this offset.
     at: u64,
-    /// Between rounds without a pause: it goes on where it was, instead of through its segment again.
+    /// Kept between consecutive rounds, so that reading resumes without rescanning the spool
+    /// segment.
     reader: Option<SpoolReader>,
-    /// Sealed by an earlier round than the last: a reader that asked before it may still need the
-    /// last one's bytes from the spool.
+    /// The sealed offset before the latest round. Pruning lags by one round, because a reader that
+    /// started earlier may still need the latest round's bytes from the spool.
     prune_to: u64,
-    /// What lies beyond waits for the end: then the quota has decided what is kept. 0: no quota.
+    /// Half the log quota, or 0 without a quota. Output beyond this offset is shipped only after
+    /// the worker ends, when it is known what the quota retains.
     head: u64,
 }
 
@@ -95,18 +98,19 @@ impl LogShipper {
         self.job.set_sealed_to(at);
     }
 
-    /// Until there is something to seal.
+    /// Waits until there is something to seal.
     async fn wait(&self) {
         let mut output = self.job.events.output.subscribe();
         let mut deadline: Option<Instant> = None;
-        // One that this agent started was listened to before it began.
+        // A worker started by this agent has been watched from the start, so no event means no
+        // output.
         let mut silent = self.at == 0 && !self.job.is_adopted() && *output.borrow_and_update() == 0;
         loop {
             output.mark_unchanged();
             if self.job.is_finished() {
                 return;
             }
-            // Beyond the head of a log with a quota, the end decides.
+            // Output beyond the head of a log with a quota waits for the worker to end.
             let may_seal = self.head == 0 || self.at < self.head;
             let size = if std::mem::take(&mut silent) { 0 } else { self.spool_bytes() };
             if may_seal && size > 0 {
@@ -117,7 +121,7 @@ impl LogShipper {
             }
             let until = deadline.unwrap_or_else(|| Instant::now() + FALLBACK_POLL_INTERVAL);
             let until = until.min(Instant::now() + FALLBACK_POLL_INTERVAL);
-            // Cancel-safe: they observe counters and a clock.
+            // Cancel-safe: the branches only observe counters and a timer.
             tokio::select! {
                 () = self.job.ended() => return,
                 () = grown(&mut output) => {}
@@ -126,7 +130,7 @@ impl LogShipper {
         }
     }
 
-    /// About how much lies in the spool beyond what is sealed, its frames included.
+    /// Estimates the unsealed bytes in the spool, including framing.
     fn spool_bytes(&self) -> u64 {
         let Ok(list) = std::fs::read_dir(&self.spool) else { return 0 };
         let mut segments: Vec<(u64, u64)> = list
@@ -138,15 +142,17 @@ impl LogShipper {
             })
             .collect();
         segments.sort_unstable();
-        // All that begins behind what is sealed, and the rest of the one that holds it.
+        // Count the spool segments after the sealed offset, plus an estimate of the rest of the
+        // segment that contains it.
         let beyond: u64 = segments.iter().filter(|(start, _)| *start >= self.at).map(|s| s.1).sum();
         let holding = segments.iter().rev().find(|(start, _)| *start < self.at);
         beyond + holding.map_or(0, |(start, len)| (start + len).saturating_sub(self.at) / 2)
     }
 
-    /// Seals what is there; with `over`, all of it. True: complete and acknowledged.
+    /// Seals the available output; with `over`, the whole log. Returns `true` once the log is
+    /// complete and acknowledged.
     async fn seal(&mut self, over: bool) -> Result<bool, SegmentSealError> {
-        // Its shim has counted: there is no record to look for.
+        // The shim recorded an empty log, so there is nothing to read.
         if over && self.at == 0 && self.status_in_order().is_some_and(|status| status.log_end == 0)
         {
             return Ok(true);
@@ -186,8 +192,8 @@ impl LogShipper {
         }
     }
 
-    /// The end, with nothing behind what is sealed. A worker that ended in order with an empty log
-    /// says so in its report; that spares a call.
+    /// Marks the log complete at the sealed offset. A worker that exited normally with an empty log
+    /// says so in its report, which saves an RPC.
     async fn close(&mut self) -> Result<bool, SegmentSealError> {
         if self.at == 0 && self.status_in_order().is_some() {
             return Ok(true);
@@ -195,7 +201,7 @@ impl LogShipper {
         upload::close(&self.ctx, &self.job.key, Channel::Log, self.at).await.map(|_| true)
     }
 
-    /// How it ended, if that was by itself.
+    /// Returns the exit status if the worker exited on its own.
     fn status_in_order(&self) -> Option<runyard_runtime::ExitStatus> {
         let status = self.job.status(&self.ctx.paths).ok().flatten()?;
         (status.reason == runyard_runtime::ExitReason::Exit).then_some(status)
@@ -207,14 +213,14 @@ impl LogShipper {
         let reader = kept.unwrap_or_else(|| SpoolReader::open(&self.spool).read_from(at));
         let status = match self.job.status(&self.ctx.paths) {
             Ok(status) => status,
-            // How long the log is stands there: to end it without would cut it.
+            // The status holds the log's length; ending the log without it could truncate it.
             Err(error @ WorkerError::Io(_)) => return Err(WorkerFailure::caused(&error)),
-            // A damaged one stays so: the spool itself says how long it is.
+            // A corrupt status will not recover, so take the length from the spool itself.
             Err(_) => None,
         };
         let log_end = status.map(|status| status.log_end);
         let (round, reader) = blocking(move || read(reader, at, over, log_end)).await?;
-        // One that waits for more keeps no buffer.
+        // Drop an idle reader to free its buffer.
         self.reader = round.part.is_some().then_some(reader);
         Ok(round)
     }
@@ -247,7 +253,8 @@ fn read(
     log_end: Option<u64>,
 ) -> Result<(ShipBatch, SpoolReader), WorkerFailure> {
     let (mut draft, mut bytes) = (SegmentBuilder::new(at), 0);
-    // A little at a time, which is compressed before more is read: a worker that writes much takes no more than its segment.
+    // Read in small pieces and compress each before the next, so that a verbose worker costs no
+    // more memory than its segment.
     while bytes < SEGMENT_BYTES && !reader.ended() {
         let room = READ_BYTES.min(SEGMENT_BYTES - bytes);
         let records = match over {
@@ -264,11 +271,11 @@ fn read(
         }
     }
     let part = draft.finish().map_err(|error| WorkerFailure::caused(&error))?;
-    // Only a log whose writer is gone has an end that nothing can follow.
+    // The end is final only once the writer has gone.
     Ok((ShipBatch { part, ended: over && reader.ended() }, reader))
 }
 
-/// A record of the spool as one of a segment.
+/// Converts a spool record to a segment record.
 pub(super) fn record(record: runyard_runtime::spool::SpoolRecord) -> SegmentRecord {
     let (data, cut_bytes) = match record.body {
         RecordBody::Data(data) => (Bytes::from(data), 0),
@@ -284,16 +291,16 @@ pub(super) fn record(record: runyard_runtime::spool::SpoolRecord) -> SegmentReco
     }
 }
 
-/// Until the counter moves.
+/// Waits until the counter changes.
 pub(super) async fn changed(counter: &mut watch::Receiver<u64>) {
     if counter.changed().await.is_err() {
-        // Its sender lives as long as the job that we hold.
+        // The sender lives as long as the worker handle that the caller holds.
         std::future::pending::<()>().await;
     }
 }
 
-/// Until it has grown, and a while longer: most workers that write little end meanwhile, and a spool that grows all
-/// the time is not looked at all the time.
+/// Waits until the spool has grown, then a little longer. Most workers with little output end
+/// during the delay, and a constantly growing spool is not polled constantly.
 async fn grown(counter: &mut watch::Receiver<u64>) {
     changed(counter).await;
     tokio::time::sleep(POLL_INTERVAL).await;

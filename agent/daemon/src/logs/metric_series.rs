@@ -1,4 +1,5 @@
-//! A worker's metrics while it runs: the last values into its report, all lines into the store.
+//! Ships a running worker's metrics: the latest values go into its report, and all lines into the
+//! store.
 
 use std::io::{Read as _, Seek as _, SeekFrom};
 use std::path::Path;
@@ -16,12 +17,12 @@ use super::upload::{self, SEGMENT_BYTES, SegmentBuilder, SegmentSealError};
 use crate::fault::{WorkerFailure, blocking};
 use crate::worker::{MetricsTracker, SERIES_BYTES_MAX, WorkerHandle, open_stage_file};
 
-/// How often the file's size is looked at.
+/// Interval between size checks of the metrics file.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Lines are in the store at the latest so long after they were written.
+/// Maximum time that lines wait before they are sealed into the store.
 const SEAL_AFTER: Duration = Duration::from_secs(30);
 
-/// Follows a worker's metrics to their end.
+/// Ships a worker's metrics until the worker ends.
 pub(crate) async fn follow(ctx: &Arc<LogContext>, job: &Arc<WorkerHandle>) {
     let file = job.workspace(&ctx.paths).metrics();
     let mut series = MetricsShipper::new(ctx, job);
@@ -42,9 +43,9 @@ struct MetricsShipper {
     job: Arc<WorkerHandle>,
     metrics: MetricsTracker,
     read_to: u64,
-    /// Sealed up to here; `None`: not asked yet.
+    /// The series is sealed up to this offset. `None` until the coordinator has been asked.
     sealed_to: Option<u64>,
-    /// Read and not sealed.
+    /// Records read but not yet sealed.
     waiting: Vec<SegmentRecord>,
     waiting_bytes: usize,
     waiting_since: Option<Instant>,
@@ -64,7 +65,8 @@ impl MetricsShipper {
         }
     }
 
-    /// Takes in what was written. False: the file is no longer one.
+    /// Reads newly written metrics. Returns `false` if the file is no longer readable or sealing
+    /// fails.
     async fn read(&mut self) -> bool {
         if self.sealed_to.is_none() {
             match upload::sealed_to(&self.ctx, &self.job.key, Channel::Metrics).await {
@@ -97,7 +99,8 @@ impl MetricsShipper {
         let last = self.metrics.last().clone();
         let end = self.read_to;
         self.ctx.outbox.update_later(&self.job.key, |report| {
-            // At the end, all of it is read once more and stands.
+            // When the worker ends, the whole file is read again; do not overwrite those final
+            // values.
             if report.exit.is_none() {
                 report.metrics = last;
                 report.metrics_end = end.min(SERIES_BYTES_MAX);
@@ -106,10 +109,10 @@ impl MetricsShipper {
         true
     }
 
-    /// Keeps what lies behind `sealed`, to be sealed.
+    /// Queues the bytes after offset `sealed` for sealing.
     fn keep(&mut self, bytes: &Bytes, sealed: u64) {
         let skip = usize::try_from(sealed.saturating_sub(self.read_to)).unwrap_or(usize::MAX);
-        // One worker must not fill the store, nor those who read it.
+        // Cap the series so that one worker cannot exhaust the store or its readers.
         let room = SERIES_BYTES_MAX.saturating_sub(self.read_to);
         let end = usize::try_from(room).unwrap_or(usize::MAX).min(bytes.len());
         if skip >= end {
@@ -160,7 +163,8 @@ impl MetricsShipper {
     }
 }
 
-/// What stands at `from`, up to 1 MiB. The stage owns the file: it may be gone, or something else.
+/// Reads up to 1 MiB of the metrics file at `from`. The stage controls the file, so it may be
+/// missing or not a regular file.
 fn chunk(root: &Path, from: u64) -> Result<Bytes, WorkerFailure> {
     let mut file = open_stage_file(root, "run/metrics.jsonl").map_err(WorkerFailure::failure)?;
     let read = |file: &mut std::fs::File| {

@@ -1,4 +1,4 @@
-//! Shipping of workers' logs and metrics: as sealed segments to the blob store, and live to readers.
+//! Ships workers' logs and metrics: as sealed segments to the blob store, and live to readers.
 
 mod follow;
 mod metric_series;
@@ -17,7 +17,7 @@ use crate::client::CoordinatorClient;
 use crate::outbox::ReportOutbox;
 use crate::state_dir::AgentPaths;
 
-/// What is needed to upload and seal segments.
+/// The parts of the agent needed to upload and seal segments.
 #[derive(Debug)]
 pub(crate) struct LogContext {
     pub(crate) paths: AgentPaths,

@@ -1,4 +1,4 @@
-//! The live end of a log, sent while somebody reads it.
+//! Streams the live tail of a log while a client reads it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,11 +22,13 @@ use crate::fault::{WorkerFailure, blocking};
 use crate::state_dir::AgentPaths;
 use crate::worker::{WorkerHandle, WorkerRegistry};
 
-/// A look at a spool whatever was heard: there may be no watch for it.
+/// Interval between polls without a notification, since the spool may have no inotify watch.
 const FALLBACK_POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Parts on their way; a slow reader holds us up, not the stage.
+/// Capacity of the outgoing queue. A slow reader applies backpressure to this task, not to the
+/// stage.
 const PARTS_WAITING_MAX: usize = 16;
-/// A coordinator takes long to ask again for a tail whose call was lost.
+/// Retry policy for the tail RPC. The coordinator would be slow to request a tail again if the RPC
+/// were lost.
 const RETRY_BACKOFF: Backoff = Backoff {
     base: Duration::from_millis(50),
     max: Duration::from_secs(1),
@@ -42,16 +44,16 @@ pub(crate) struct TailContext {
     pub(crate) client: Arc<CoordinatorClient>,
 }
 
-/// Serves one request to its end.
+/// Serves one tail request until it ends.
 pub(crate) async fn tail(ctx: &Arc<TailContext>, request: TailRequest) {
     let call = || async {
         let (send, receive) = mpsc::channel(PARTS_WAITING_MAX);
         let mut client = AgentClient::new(ctx.client.channels.tails());
-        // Both to their end: the call ends when the feed has and all parts have arrived, and a call that the
-        // reader ended takes no more parts, which ends the feed.
+        // Run both to completion. The RPC ends once the feed has ended and all parts have arrived.
+        // If the reader ends the RPC, it accepts no more parts, which ends the feed.
         tokio::join!(client.tail(ReceiverStream::new(receive)), feed(ctx, &request, send)).0
     };
-    // Twice does no harm: a ticket is good for one call.
+    // Retrying is safe: a ticket is valid for only one RPC.
     if let Err(status) = retry(RETRY_BACKOFF, call).await {
         tracing::debug!(ticket = request.ticket, %status, "a tail ended");
     }
@@ -59,7 +61,7 @@ pub(crate) async fn tail(ctx: &Arc<TailContext>, request: TailRequest) {
 
 async fn feed(ctx: &Arc<TailContext>, request: &TailRequest, send: mpsc::Sender<TailChunk>) {
     let chunk = |part| TailChunk { ticket: request.ticket.clone(), part };
-    // Names the ticket, also when there is nothing to send.
+    // The first chunk identifies the ticket, even if there is nothing to send.
     if send.send(chunk(None)).await.is_err() {
         return;
     }
@@ -83,7 +85,7 @@ async fn feed(ctx: &Arc<TailContext>, request: &TailRequest, send: mpsc::Sender<
             TailAction::More => {}
             TailAction::End => return,
             TailAction::Wait if !request.follow => return,
-            // Cancel-safe: they observe counters and a clock.
+            // Cancel-safe: the branches only observe counters and a timer.
             TailAction::Wait => tokio::select! {
                 () = changed(&mut output) => {}
                 () = changed(&mut state) => {}
@@ -94,7 +96,7 @@ async fn feed(ctx: &Arc<TailContext>, request: &TailRequest, send: mpsc::Sender<
     }
 }
 
-/// Sends the agent's own log.
+/// Streams the agent's own log.
 async fn feed_agent_log(
     log: &AgentLogBuffer,
     request: &TailRequest,
@@ -115,7 +117,7 @@ async fn feed_agent_log(
             return;
         }
         tokio::select! {
-            // Cancel-safe: it observes a counter and a closed channel.
+            // Cancel-safe: the branches only observe a counter and channel closure.
             changed = written.changed() => if changed.is_err() { return },
             () = send.closed() => return,
         }
@@ -140,7 +142,7 @@ fn part(record: SegmentRecord) -> LogPart {
 struct LogTailer {
     job: Arc<WorkerHandle>,
     at: u64,
-    /// Stands at `at`: it goes on where it was, instead of through its segment again.
+    /// Positioned at `at`, so that reading resumes without rescanning the spool segment.
     reader: Option<SpoolReader>,
 }
 
@@ -150,11 +152,11 @@ struct TailBatch {
 }
 
 enum TailAction {
-    /// There may be more at once.
+    /// More data may be available immediately.
     More,
-    /// Nothing now.
+    /// No data is available yet.
     Wait,
-    /// Nothing ever, or only the store has it.
+    /// The log has ended, or the requested data is only in the store.
     End,
 }
 
@@ -167,8 +169,8 @@ impl LogTailer {
         let spool = || SpoolReader::open(worker.path().join("spool")).read_from(self.at);
         let reader = self.reader.take().unwrap_or_else(spool);
         let round = blocking(move || read(&worker, reader)).await?;
-        // What is sealed may have gone from the spool: the reader takes it from the store, and
-        // asks again for what follows.
+        // Sealed data may have been pruned from the spool. The client then reads it from the store
+        // and requests a new tail for the rest.
         let sealed_to = self.job.sealed_to();
         if round.lost_at.is_some_and(|lost| lost < sealed_to) {
             return Ok(TailBatch { records: Vec::new(), next: TailAction::End });
@@ -189,7 +191,8 @@ struct TailRead {
 fn read(worker: &WorkerDir, mut reader: SpoolReader) -> Result<TailRead, WorkerFailure> {
     let mut records = reader.poll_new(READ_BYTES).map_err(|error| WorkerFailure::caused(&error))?;
     if records.is_empty() && !reader.ended() {
-        // Whether anything can follow is asked only now: it costs more than a look at the spool.
+        // Check whether the worker has ended only now, since that costs more than reading the
+        // spool.
         let state = worker.state().map_err(|error| WorkerFailure::caused(&error))?;
         if matches!(state, WorkerDirState::Released | WorkerDirState::Lost { .. }) {
             let end = worker.status().ok().flatten().map(|status| status.log_end);
@@ -208,8 +211,8 @@ fn read(worker: &WorkerDir, mut reader: SpoolReader) -> Result<TailRead, WorkerF
     Ok(TailRead { records, reader, lost_at, next })
 }
 
-/// Joins what follows each other and was read in the same millisecond from the same stream: a reader sees no
-/// difference, and a stage that writes line by line costs no message for each.
+/// Merges adjacent records of the same stream and millisecond. Readers see no difference, and a
+/// stage that writes line by line does not cost one message per line.
 fn joined(records: impl Iterator<Item = SegmentRecord>) -> Vec<SegmentRecord> {
     let mut joined: Vec<SegmentRecord> = Vec::new();
     let mut run: Vec<Bytes> = Vec::new();

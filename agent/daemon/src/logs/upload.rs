@@ -1,4 +1,4 @@
-//! One segment into the store, and its acknowledgement.
+//! Uploads a log segment to the store and has the coordinator seal it.
 
 use std::time::Duration;
 
@@ -13,48 +13,48 @@ use tonic::{Code, Status};
 
 use super::LogContext;
 
-/// A segment is built of about this much output.
+/// Approximate amount of output per segment.
 pub(super) const SEGMENT_BYTES: usize = 8 << 20;
-/// One call.
+/// Timeout for one seal RPC.
 const RPC_TIMEOUT: Duration = Duration::from_secs(30);
-/// A log waits for its group as long as it takes.
+/// Retry policy with effectively no time limit: a log waits for the cluster indefinitely.
 const RETRY_BACKOFF: Backoff = Backoff {
     base: Duration::from_millis(50),
     max: Duration::from_secs(10),
     budget: Duration::from_secs(u32::MAX as u64),
 };
 
-/// Why a part was not sealed.
+/// The reason why a segment was not sealed.
 #[derive(Debug)]
 pub(super) enum SegmentSealError {
-    /// It does not follow what is sealed: ask how far that is.
+    /// The segment does not start at the sealed offset. The caller should query that offset.
     OffsetMismatch,
-    /// Nobody knows the worker any more.
+    /// The cluster no longer knows the worker.
     Unknown,
 }
 
-/// A part of a log, ready to be sealed.
+/// A log segment that is ready to be sealed.
 #[derive(Debug)]
 pub(super) struct LogSegment {
     pub(super) from: u64,
     pub(super) to: u64,
     pub(super) lines: u64,
-    /// So much of it was dropped before it came here.
+    /// Bytes in this range that were dropped before shipping.
     pub(super) cut_bytes: u64,
     pub(super) bytes: Bytes,
 }
 
-/// A part that is being built, record by record: so who reads them need not hold all.
+/// Builds a segment record by record, so that the caller need not hold all records in memory.
 #[derive(Debug)]
 pub(super) struct SegmentBuilder {
     from: u64,
-    /// A compressor is dear to make, and most short workers say nothing.
+    /// Created lazily: a compressor is expensive to create, and most short workers print nothing.
     writer: Option<SegmentWriter>,
     cut_bytes: u64,
 }
 
 impl SegmentBuilder {
-    /// One that begins at `from` of the worker's log.
+    /// Creates a builder for a segment that starts at log offset `from`.
     pub(super) fn new(from: u64) -> Self {
         Self { from, writer: None, cut_bytes: 0 }
     }
@@ -69,7 +69,7 @@ impl SegmentBuilder {
         Ok(())
     }
 
-    /// `None` if there is nothing in it.
+    /// Finishes the segment. Returns `None` if it is empty.
     pub(super) fn finish(self) -> Result<Option<LogSegment>, SegmentError> {
         let Self { from, writer, cut_bytes } = self;
         let Some(writer) = writer.filter(|writer| writer.end() > from) else {
@@ -80,7 +80,8 @@ impl SegmentBuilder {
     }
 }
 
-/// Stores a part and has it sealed; waits for the group as long as it takes.
+/// Uploads a segment and has it sealed, retrying for as long as the cluster is unavailable. Returns
+/// the sealed offset.
 pub(super) async fn ship(
     ctx: &LogContext,
     key: &WorkerKey,
@@ -113,7 +114,7 @@ pub(super) async fn ship(
     seal(ctx, key, request).await
 }
 
-/// Says that there is nothing behind `at`.
+/// Marks the log as ending at offset `at`.
 pub(super) async fn close(
     ctx: &LogContext,
     key: &WorkerKey,
@@ -124,13 +125,13 @@ pub(super) async fn close(
     seal(ctx, key, request).await
 }
 
-/// How far the worker is sealed.
+/// Returns the offset up to which the worker's log or metrics are sealed.
 pub(super) async fn sealed_to(
     ctx: &LogContext,
     key: &WorkerKey,
     channel: Channel,
 ) -> Result<u64, SegmentSealError> {
-    // A seal of nothing at 0 is behind whatever is sealed, and is answered with how far that is.
+    // An empty seal at offset 0 changes nothing, and its response carries the sealed offset.
     seal(ctx, key, empty(key, channel)).await
 }
 
@@ -170,7 +171,7 @@ async fn seal(
     }
 }
 
-/// A log is never given up for an error: whatever is wrong may be put right.
+/// Backs off before a retry. No error abandons a log, since any cause may be fixed later.
 async fn pause(key: &WorkerKey, failed: &mut u32, status: &Status) {
     let delay = RETRY_BACKOFF.delay(*failed, rand::random());
     if matches!(classify(status), RetryDecision::Final) || *failed > 5 {

@@ -2,7 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-/// The real path of a mount, if it is below a folder that this node gives; else why it is not given.
+/// Returns the canonical path of a mount if it is under an allowed directory, or else the reason
+/// for rejecting it.
 pub(crate) fn real_path(wanted: &Path, allowed: &[PathBuf]) -> Result<PathBuf, String> {
     let shown = wanted.display();
     let refused = |why: String| format!("this node does not give `mount:{shown}`: {why}");
@@ -13,7 +14,7 @@ pub(crate) fn real_path(wanted: &Path, allowed: &[PathBuf]) -> Result<PathBuf, S
     if !wanted.is_absolute() {
         return Err(refused("the path is not absolute".into()));
     }
-    // By what it really is: a link may lead anywhere.
+    // Compare canonical paths, since a symlink may point anywhere.
     let below = |path: &Path| {
         allowed.iter().any(|one| one.canonicalize().is_ok_and(|one| path.starts_with(one)))
     };

@@ -1,5 +1,6 @@
-//! A walk over a file that is changed behind the kernel's back, as another host does on a file server. The test is the
-//! server, by FUSE, whose attributes the kernel may remember just as NFS's.
+//! Tests that a scan sees a file change that the kernel does not know about, as when another host
+//! writes to a file server. The test acts as the server through FUSE, whose attributes the kernel
+//! caches as it does for NFS.
 
 use std::fs::File;
 use std::io::{Read as _, Write as _};
@@ -15,27 +16,28 @@ use nix::sys::stat::lstat;
 
 use super::walk::{WalkProgress, find};
 
-/// The operations of `linux/fuse.h` that are answered, and the one that wants no answer.
+/// Opcodes from `linux/fuse.h`: the two that are handled, and `FORGET`, which takes no reply.
 const GETATTR: u32 = 3;
 const INIT: u32 = 26;
 const FORGET: u32 = 2;
-/// For how long the kernel may answer by itself what it was told, in seconds.
+/// How long the kernel may cache attributes, in seconds.
 const REMEMBERED: u64 = 3_600;
 
-/// Answers for a file system that is a single file of this size, until it is unmounted.
+/// Serves a file system that consists of one file of `size` bytes, until it is unmounted.
 fn serve(mut fuse: File, size: &AtomicU64) {
     let mut request = vec![0; 128 << 10];
     while fuse.read(&mut request).is_ok() {
         let operation = u32::from_ne_bytes(request[4..8].try_into().expect("four bytes"));
         let (error, answer) = match operation {
             FORGET => continue,
-            // The version; no read-ahead, no flags, no limit; the least that a write may be.
+            // Protocol version; no read-ahead, flags or limit; the smallest allowed `max_write`.
             INIT => (0, [7_u32, 31, 0, 0, 0, 4096].map(u32::to_ne_bytes).concat()),
             GETATTR => {
                 let size = size.load(Ordering::SeqCst);
-                // Its number, size and blocks; three times.
+                // Cache timeout; inode, size and blocks; three timestamps.
                 let long = [REMEMBERED, 0, 1, size, 0, 0, 0, 0].map(u64::to_ne_bytes).concat();
-                // Their nanoseconds; mode, links, owner, group, device, block size, flags.
+                // The timestamps' nanoseconds; mode, links, owner, group, device, block size,
+                // flags.
                 let short = [0, 0, 0, 0o100_644, 1, 0, 0, 0, 4096, 0_u32].map(u32::to_ne_bytes);
                 (0, [long, short.concat()].concat())
             }
@@ -43,12 +45,12 @@ fn serve(mut fuse: File, size: &AtomicU64) {
         };
         let length = 16 + answer.len() as u32;
         let head = [length.to_ne_bytes(), error.to_ne_bytes()].concat();
-        // Whom it no longer reaches has been interrupted.
+        // The write fails only if the request was interrupted.
         let _ = fuse.write_all(&[&head[..], &request[8..16], &answer].concat());
     }
 }
 
-/// Mounts it over a file, for this thread alone: it is gone with the thread.
+/// Mounts the file system over a file, in a mount namespace that ends with this thread.
 fn mount_for_this_thread(at: &Path, size: Arc<AtomicU64>) -> Result<(), std::io::Error> {
     let fuse = File::options().read(true).write(true).open("/dev/fuse")?;
     unshare(CloneFlags::CLONE_NEWNS)?;

@@ -1,5 +1,6 @@
-//! What the entries of a folder are now. A file server is asked each time, whatever its client remembers: that may be a
-//! minute old. So it is for folders too, or their names would be those of a minute ago.
+//! Reads up-to-date metadata of directory entries. It bypasses the attribute cache of a network
+//! file system's client, which can be a minute old. Directories are refreshed too, or their
+//! listings would be equally stale.
 
 use std::ffi::CString;
 use std::io;
@@ -8,22 +9,22 @@ use std::os::fd::{AsFd, BorrowedFd};
 use nix::libc::S_IFMT;
 use rustix::fs::{AtFlags, StatxFlags, statx};
 
-/// Names that one thread asks for.
+/// Number of names that one thread queries.
 const PART: usize = 32;
 
-/// What an entry is, as far as it counts.
+/// The metadata of an entry that matters for a fingerprint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct EntryMetadata {
-    /// `S_IFDIR` and its like.
+    /// The file type bits, such as `S_IFDIR`.
     pub(super) kind: u32,
     pub(super) device: (u32, u32),
     pub(super) size: u64,
-    /// When it was written to last: seconds, and their nanoseconds.
+    /// Modification time, as seconds and nanoseconds.
     pub(super) written: (i64, u32),
 }
 
 impl EntryMetadata {
-    /// What a path is, below an open folder if it does not begin at the root.
+    /// Returns the metadata of `path`, resolved against `folder` if it is relative.
     pub(super) fn at(folder: impl AsFd, path: impl rustix::path::Arg) -> io::Result<Self> {
         let flags = AtFlags::SYMLINK_NOFOLLOW | AtFlags::EMPTY_PATH | AtFlags::STATX_FORCE_SYNC;
         let now = statx(folder, path, flags, StatxFlags::BASIC_STATS)?;
@@ -35,13 +36,13 @@ impl EntryMetadata {
         })
     }
 
-    /// What an open file is.
+    /// Returns the metadata of an open file.
     pub(super) fn of(file: impl AsFd) -> io::Result<Self> {
         Self::at(file, c"")
     }
 
-    /// What these names are in a folder, in their order. Many are asked for by several threads: the answers of a file
-    /// server come one after the other, each after a while.
+    /// Returns the metadata of `names` in `folder`, in order. Long lists are split among threads,
+    /// because each query to a file server takes a round trip.
     pub(super) fn all(folder: BorrowedFd<'_>, names: &[CString]) -> Vec<io::Result<Self>> {
         let ask = |part: &[CString]| -> Vec<_> {
             part.iter().map(|name| Self::at(folder, CString::as_c_str(name))).collect()
@@ -56,7 +57,7 @@ impl EntryMetadata {
             };
             let asked: Vec<_> = names.chunks(PART).map(ask_apart).collect();
             let answers = asked.into_iter().flat_map(|(part, thread)| {
-                // Where there is no thread to be had, it is asked for here.
+                // If no thread could be started, query on this one.
                 thread.ok().and_then(|thread| thread.join().ok()).unwrap_or_else(|| ask(part))
             });
             answers.collect()

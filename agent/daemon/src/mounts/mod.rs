@@ -1,5 +1,6 @@
 //! Fingerprints of `mount:` inputs. The coordinator requests one before it places a stage, to look
-//! for a cached result. The agent computes it again after the stage, to detect a change meanwhile.
+//! for a cached result. The agent computes it again after the stage, to detect changes during the
+//! run.
 
 mod allowlist;
 #[cfg(test)]
@@ -29,29 +30,30 @@ use crate::client::AgentChannels;
 use crate::fault::chain;
 use crate::stage_users::StageUsers;
 
-/// A listing that takes longer is not worth its wait. Reading may take as long as there is something to read.
+/// Timeout for a scan that only lists files. A scan that reads contents may run as long as it makes
+/// progress.
 const LISTING_TIMEOUT: Duration = Duration::from_secs(60);
-/// A file server that has not answered for so long is taken for dead.
+/// A file server that makes no progress for this long is considered dead.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
-/// How often it is told that the look goes on.
+/// Interval between progress reports during a scan.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Looks into mounts, each by a thread of its own: a file server that is dead holds up nothing else.
+/// Scans mounts, each on its own thread so that a dead file server blocks nothing else.
 #[derive(Debug)]
 pub(crate) struct MountScanner {
     lines: ScanQueues,
-    /// The folders that mounts may lie in.
+    /// The directories under which mounts are allowed.
     allowed: Vec<PathBuf>,
 }
 
-/// A look at a mount that somebody waits for; it is given up once they are all gone.
+/// A caller's handle to a mount scan. The scan is abandoned once all handles are dropped.
 #[derive(Debug)]
 pub(crate) struct PendingScan {
     place: ScanTicket,
     content: bool,
-    /// When the look began.
+    /// When the scan was first seen to be running.
     begun: Option<Instant>,
-    /// What had been seen when something was seen last.
+    /// The latest progress count, and when it last changed.
     moved: (u64, Instant),
 }
 
@@ -60,7 +62,7 @@ impl MountScanner {
         Self { lines: ScanQueues::default(), allowed }
     }
 
-    /// Has a mount looked into, from now on.
+    /// Requests a scan of `mount` that starts no earlier than now.
     pub(crate) fn begin(self: &Arc<Self>, mount: &ScanTarget) -> Result<PendingScan, String> {
         let (place, asked) = self
             .lines
@@ -70,7 +72,7 @@ impl MountScanner {
             let (scanner, one) = (Arc::clone(self), mount.clone());
             let progress = Arc::clone(&place.progress);
             let looking = move || scanner.scan(&one, &progress.seen, asked);
-            // None of the runtime's: it may never end.
+            // Use a dedicated thread rather than the runtime's pool: the scan may never return.
             let thread = std::thread::Builder::new().name("survey".into()).spawn(looking);
             if let Err(error) = thread {
                 while self.lines.next(mount).is_some() {}
@@ -81,7 +83,7 @@ impl MountScanner {
         Ok(PendingScan { place, content: mount.content, begun: None, moved })
     }
 
-    /// Looks for whoever has asked, and for those who do meanwhile.
+    /// Runs the requested scan, then any scans requested in the meantime.
     fn scan(&self, mount: &ScanTarget, seen: &WalkProgress, asked: ScanResultSender) {
         if let Some(Err(error)) = mount.user.as_ref().map(Account::read_from_now_on) {
             tracing::warn!(%error, "a mount is looked into as the agent's own user");
@@ -101,10 +103,10 @@ impl MountScanner {
 }
 
 impl PendingScan {
-    /// The answer; `None` when it still goes on after a while.
+    /// Waits for the result. Returns `None` if the scan is still running after `PROGRESS_INTERVAL`.
     ///
     /// # Cancel safety
-    /// It observes a value and a clock.
+    /// Cancel-safe: it only observes a value and a timer.
     pub(crate) async fn next(&mut self) -> Option<ScanResult> {
         let answer = self.place.answer.wait_for(Option::is_some);
         match tokio::time::timeout(PROGRESS_INTERVAL, answer).await {
@@ -137,7 +139,7 @@ impl PendingScan {
     }
 }
 
-/// Answers the coordinator, and tells it meanwhile that the look goes on.
+/// Scans a mount for the coordinator, sending progress reports and then the result.
 pub(crate) async fn handle_scan_request(
     scanner: &Arc<MountScanner>,
     users: &StageUsers,
@@ -165,7 +167,7 @@ pub(crate) async fn handle_scan_request(
             Ok(done) if !is_over && !done.get_ref().unwanted => {}
             Ok(_) => return,
             Err(status) => {
-                // Whoever leads next asks anew.
+                // The next leader repeats the request.
                 tracing::debug!(%status, "nobody took what a mount holds");
                 return;
             }
@@ -173,18 +175,20 @@ pub(crate) async fn handle_scan_request(
     }
 }
 
-/// What became of the mounts of a stage until its end.
+/// The result of rescanning a stage's mounts after the stage has ended.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct MountVerification {
-    /// All hold what the group knew of them when it looked for equal work.
+    /// Whether every mount still has the fingerprint that was used for the cache lookup.
     pub(crate) all: bool,
-    /// Inputs of which it is not known what was read: their mount held something else, or was not looked at again.
+    /// Inputs for which it is unknown what the stage read: the mount changed, or was not rescanned.
     pub(crate) unsure: Vec<String>,
-    /// Why the result is not for others, in words for its user. Mounts that the group knew nothing of are no matter.
+    /// A message for the user on why the result is not cached. Mounts without an earlier
+    /// fingerprint do not set it.
     pub(crate) why: String,
 }
 
-/// Looks into the mounts of a stage that has ended, as its user, until `skip_optional`: then somebody waits for its room.
+/// Rescans the mounts of a finished stage, as the stage's user. Gives up when `skip_optional` is
+/// cancelled, which means that other work is waiting for the worker's resources.
 pub(crate) async fn verify_unchanged(
     scanner: &Arc<MountScanner>,
     user: Option<&Account>,
@@ -197,7 +201,7 @@ pub(crate) async fn verify_unchanged(
             held.all = false;
             continue;
         }
-        // One is enough: to look at the others would only keep the room.
+        // One mismatch is enough; scanning the rest would only hold the resources longer.
         if held.why.is_empty() {
             let mount = ScanTarget {
                 path: input.mount.clone().into(),
@@ -205,7 +209,7 @@ pub(crate) async fn verify_unchanged(
                 user: user.cloned(),
             };
             let looked = tokio::select! {
-                // Cancel-safe: a token, and a look that is given up when nobody waits for it.
+                // Cancel-safe: a token, and a scan that is abandoned when it has no waiters.
                 () = skip_optional.cancelled() => Err("it was asked to stop meanwhile".to_owned()),
                 looked = scan(scanner, &mount) => looked,
             };

@@ -1,11 +1,12 @@
-//! Which file systems lie on a server: what one host finds there, all others do that mount it.
+//! Detects network file systems, on which every host that mounts them sees the same contents.
 
 use std::os::fd::AsFd;
 use std::path::Path;
 
 use rustix::fs::{StatFs, fstatfs, statfs};
 
-/// By the types that statfs(2) tells. FUSE is not among them, for there may be anything behind it.
+/// The statfs(2) magic numbers of network file systems. FUSE is excluded because it could be backed
+/// by anything.
 const SERVERS: [u32; 14] = [
     0x6969,      // NFS
     0x517b,      // SMB
@@ -18,22 +19,22 @@ const SERVERS: [u32; 14] = [
     0xaad7_aaea, // PanFS
     0x2003_0528, // OrangeFS
     0x5346_414f, // AFS
-    0x6b41_4653, // AFS, by the kernel's own client
+    0x6b41_4653, // AFS (in-kernel client)
     0x0116_1970, // GFS2
     0x7461_636f, // OCFS2
 ];
 
-/// Whether a path lies on a file server. One that does not tell is taken for the host's own.
+/// Returns whether `path` is on a network file system. If statfs fails, the path counts as local.
 pub(super) fn has(path: &Path) -> bool {
     statfs(path).is_ok_and(|found| is_server(&found))
 }
 
-/// The same of an open folder.
+/// Returns whether an open directory is on a network file system.
 pub(super) fn has_open(folder: impl AsFd) -> bool {
     fstatfs(folder).is_ok_and(|found| is_server(&found))
 }
 
 fn is_server(found: &StatFs) -> bool {
-    // Some machines have them in a wider number, with its sign.
+    // On some architectures `f_type` is wider and sign-extended.
     SERVERS.contains(&(found.f_type as u32))
 }

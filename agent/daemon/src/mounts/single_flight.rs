@@ -1,5 +1,5 @@
-//! Who asks for the same mount at the same time shares one look at it, which has to begin after each had asked: what
-//! had been read before may have changed since.
+//! Single-flight mount scans: concurrent requests for the same mount share one scan. That scan must
+//! start after each of them arrived, because data read earlier may have changed since.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -11,43 +11,45 @@ use tokio::sync::watch;
 
 use super::walk::{MountFingerprint, WalkProgress};
 
-/// Mounts that are looked into at the same time. One whose file server is dead keeps its place, and its thread.
+/// Maximum number of mounts scanned concurrently. A scan of a dead file server keeps its slot and
+/// its thread.
 const CONCURRENT_SCANS_MAX: usize = 16;
 
-/// What was found, or why that can't be told.
+/// A mount's fingerprint, or the reason why it could not be computed.
 pub(crate) type ScanResult = Result<MountFingerprint, String>;
-/// Who looks says the answer by this; it is over when nobody waits for it.
+/// Delivers a scan's result. The scan is abandoned once there are no receivers.
 pub(super) type ScanResultSender = watch::Sender<Option<ScanResult>>;
 
-/// A path of the host, and whether its bytes count or its listing.
+/// A host path to scan, and whether to hash its contents or only its listing.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ScanTarget {
     pub(crate) path: PathBuf,
     pub(crate) content: bool,
-    /// Who reads it, if not the agent's own user: a file server may refuse root, and others than its owner.
+    /// The user to read as, if not the agent's own. A file server may deny root, or everyone but
+    /// the owner.
     pub(crate) user: Option<Account>,
 }
 
-/// The mounts that are looked into.
+/// The scans in progress, with one queue per mount.
 #[derive(Debug, Default)]
 pub(super) struct ScanQueues(Mutex<BTreeMap<ScanTarget, ScanQueue>>);
 
 #[derive(Debug)]
 struct ScanQueue {
     progress: Arc<ScanProgress>,
-    /// Of those who came after the look had begun that is under way.
+    /// The result channel for requests that arrived after the current scan started.
     next: Option<ScanResultSender>,
 }
 
-/// How it goes with the looks at a mount.
+/// The progress of the current scan of a mount.
 #[derive(Debug, Default)]
 pub(super) struct ScanProgress {
     pub(super) seen: WalkProgress,
-    /// The number of the look that is under way.
+    /// The sequence number of the current scan.
     turn: AtomicU64,
 }
 
-/// A place in a line.
+/// A requester's position in a scan queue.
 #[derive(Debug)]
 pub(super) struct ScanTicket {
     pub(super) answer: watch::Receiver<Option<ScanResult>>,
@@ -64,15 +66,16 @@ impl ScanProgress {
 }
 
 impl ScanTicket {
-    /// Whether the look has begun whose answer this one gets.
+    /// Returns whether the scan that serves this ticket has started.
     pub(super) fn has_begun(&self) -> bool {
         self.progress.turn.load(Ordering::Relaxed) >= self.turn
     }
 }
 
 impl ScanQueues {
-    /// Takes a place. Whoever gets an [`ScanResultSender`] besides has to look, and then to ask who is [`next`](Self::next).
-    /// `None`: there are too many lines.
+    /// Joins the queue for `mount`. A caller that also gets a [`ScanResultSender`] must run the
+    /// scan and then call [`next`](Self::next). Returns `None` if too many mounts are being
+    /// scanned.
     pub(super) fn enter(
         &self,
         mount: &ScanTarget,
@@ -99,7 +102,8 @@ impl ScanQueues {
         })
     }
 
-    /// Who is to be answered by the next look; without one, the line is gone.
+    /// Returns the result channel for the next scan of `mount`. If none was requested, removes the
+    /// queue and returns `None`.
     pub(super) fn next(&self, mount: &ScanTarget) -> Option<ScanResultSender> {
         self.with(|lines| {
             let line = lines.get_mut(mount)?;
@@ -136,7 +140,7 @@ mod tests {
         let (third, _) = lines.enter(&data).expect("a place");
         assert!(second.answer.same_channel(&third.answer));
         assert!(!second.answer.same_channel(&first.answer));
-        // Another mount, and the same one by its content, are no concern of theirs.
+        // A content scan of the same mount has its own queue, as another mount would.
         let read = ScanTarget { content: true, ..data.clone() };
         assert!(lines.enter(&read).expect("a place").1.is_some());
 

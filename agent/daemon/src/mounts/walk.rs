@@ -1,7 +1,8 @@
-//! A digest over all that lies at a path of the host.
+//! Computes a digest of the file tree at a host path.
 //!
-//! Each folder is read by its open descriptor and in the order of its names, so that the walk holds no more than the
-//! names on the way to where it is, and a folder that is replaced meanwhile leads it nowhere else.
+//! Each directory is read through its open descriptor, in name order. The walk therefore holds only
+//! the listings along its current path, and replacing a directory during the walk cannot redirect
+//! it.
 
 use std::ffi::{CString, OsStr};
 use std::fs::File;
@@ -22,44 +23,45 @@ use rustix::fs::CWD;
 use super::entries::EntryMetadata;
 use super::network_fs;
 
-/// Folders within each other; each is held open while the walk is below it.
+/// Maximum directory depth. Each ancestor directory is held open during the walk.
 const DEPTH_MAX: usize = 128;
-/// Names that the walk holds at one time.
+/// Maximum number of names held in memory at once.
 const NAMES_MAX: usize = 1_000_000;
-/// Names of a folder that are looked at together, by eight threads at most.
+/// Number of entries whose metadata is fetched in one batch, by at most eight threads.
 const TOGETHER: usize = 256;
-/// Bytes of a file that are read at once.
+/// Bytes read from a file at a time.
 const READ_BYTES: usize = 1 << 20;
-/// Raised when equal files would get another digest.
+/// The hash context. Increment its number whenever identical files would get a different digest.
 const CONTEXT: &str = "runyard mount survey 1";
 
 const FOLDER: OFlag =
     OFlag::O_RDONLY.union(OFlag::O_CLOEXEC).union(OFlag::O_NOFOLLOW).union(OFlag::O_DIRECTORY);
-/// Opening waits for nothing, whatever has taken the file's place.
+/// Open flags that never block, even if the file has been replaced by something else.
 const REGULAR: OFlag = OFlag::O_RDONLY
     .union(OFlag::O_CLOEXEC)
     .union(OFlag::O_NOFOLLOW)
     .union(OFlag::O_NONBLOCK)
     .union(OFlag::O_NOCTTY);
 
-/// What lies at a path.
+/// The fingerprint of a file tree.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct MountFingerprint {
     pub(crate) digest: Digest,
-    /// All of it lies on file servers, where other hosts see the same.
+    /// Whether the whole tree is on network file systems, so that other hosts see the same
+    /// contents.
     pub(crate) shared: bool,
 }
 
-/// How far a walk is.
+/// Progress counters of a walk.
 #[derive(Debug, Default)]
 pub(crate) struct WalkProgress {
-    /// Files, folders and links.
+    /// Files, directories and symlinks visited.
     pub(crate) files: AtomicU64,
-    /// Read of files.
+    /// Bytes read from files.
     pub(crate) bytes: AtomicU64,
 }
 
-/// Why there is no digest.
+/// The reason why a digest could not be computed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum WalkError {
     #[error("`{}` cannot be read", path.display())]
@@ -68,7 +70,7 @@ pub(super) enum WalkError {
         #[source]
         source: io::Error,
     },
-    /// What it leads to may change without a trace in the mount.
+    /// A symlink points outside the mount, so its target could change undetected.
     #[error(
         "`{}` is a link out of it, to `{}`, where no change would be seen: mount a folder that holds both",
         link.display(), to.display()
@@ -82,8 +84,11 @@ pub(super) enum WalkError {
     Unwanted,
 }
 
-/// What lies at `root`, a real path. The digest is over each entry's path below it, its kind, and of a file size and
-/// time of change, or with `content` its bytes. A link counts by what it says. `wanted` is asked all the time.
+/// Computes the fingerprint of `root`, which must be a canonical path.
+///
+/// The digest covers each entry's relative path and type. For a file it covers the size and
+/// modification time, or with `content` the bytes. For a symlink it covers the target text.
+/// `wanted` is polled frequently, and the walk aborts when it returns `false`.
 pub(super) fn find(
     root: &Path,
     content: bool,
@@ -103,7 +108,7 @@ pub(super) fn find(
         let top = top.map_err(|errno| walk.unreadable(Path::new(""), errno))?;
         walk.all(top)?;
     } else {
-        // By the folder that it lies in, as any other file.
+        // Open a single file through its parent directory, like any other entry.
         let parent = root.parent().unwrap_or(Path::new("/"));
         let folder = Dir::open(parent, FOLDER, Mode::empty());
         let folder = folder.map_err(|errno| walk.unreadable(Path::new(""), errno))?;
@@ -121,21 +126,21 @@ struct MountWalker<'a> {
     wanted: &'a dyn Fn() -> bool,
     hash: blake3::Hasher,
     buffer: Vec<u8>,
-    /// Held now.
+    /// Number of names currently held.
     names: usize,
-    /// All that was seen lies on file servers.
+    /// Whether everything seen so far is on a network file system.
     shared: bool,
-    /// Of the folder that was looked at last.
+    /// The device of the directory checked last.
     device: (u32, u32),
 }
 
-/// A folder that the walk is in, with what it has yet to look at.
+/// An open directory on the walk's stack, with its remaining entries.
 struct WalkFrame {
     dir: Dir,
     path: PathBuf,
     count: usize,
     names: std::vec::IntoIter<CString>,
-    /// The next of them, with what they are.
+    /// The current batch of entries, with their metadata.
     next: std::vec::IntoIter<(CString, io::Result<EntryMetadata>)>,
 }
 
@@ -151,7 +156,7 @@ impl WalkFrame {
 }
 
 impl MountWalker<'_> {
-    /// All below a folder; the stack is ours, not the thread's.
+    /// Walks everything under `top`, using an explicit stack rather than recursion.
     fn all(&mut self, top: Dir) -> Result<(), WalkError> {
         let mut open = vec![self.list(top, PathBuf::new())?];
         while let Some(folder) = open.last_mut() {
@@ -172,7 +177,7 @@ impl MountWalker<'_> {
         Ok(())
     }
 
-    /// The names in a folder, in their order.
+    /// Reads and sorts the names in a directory.
     fn list(&mut self, mut dir: Dir, path: PathBuf) -> Result<WalkFrame, WalkError> {
         let mut names = Vec::new();
         for entry in dir.iter() {
@@ -195,7 +200,7 @@ impl MountWalker<'_> {
         Ok(WalkFrame { dir, path, count, names: names.into_iter(), next })
     }
 
-    /// Takes one entry in; a folder is returned open.
+    /// Hashes one entry. If it is a directory, returns it opened.
     fn entry(
         &mut self,
         dir: &Dir,
@@ -212,7 +217,7 @@ impl MountWalker<'_> {
             S_IFDIR => {
                 let below = Dir::openat(dir, name.as_c_str(), FOLDER, Mode::empty());
                 let below = below.map_err(|errno| self.unreadable(path, errno))?;
-                // Another file system may be mounted there.
+                // The directory may be the mount point of another file system.
                 if self.shared && now.device != self.device {
                     (self.shared, self.device) = (network_fs::has_open(&below), now.device);
                 }
@@ -231,13 +236,13 @@ impl MountWalker<'_> {
                 self.hash.update(&seconds.to_le_bytes());
                 self.hash.update(&u64::from(nanoseconds).to_le_bytes());
             }
-            // Pipes, sockets and devices hold nothing by themselves.
+            // Pipes, sockets and devices have no contents of their own.
             _ => {}
         }
         Ok(None)
     }
 
-    /// The bytes of a file, which must not change meanwhile.
+    /// Hashes a file's contents. Fails if the file changes while it is read.
     fn bytes(&mut self, dir: &Dir, name: &CString, path: &Path) -> Result<(), WalkError> {
         let opened = openat(dir, name.as_c_str(), REGULAR, Mode::empty());
         let mut file = File::from(opened.map_err(|errno| self.unreadable(path, errno))?);
@@ -266,7 +271,8 @@ impl MountWalker<'_> {
         Ok(())
     }
 
-    /// Refuses a link to something that this walk does not see. One that leads nowhere is only what it says.
+    /// Rejects a symlink whose target is outside the tree. A dangling symlink is allowed, and only
+    /// its text counts.
     fn stays_inside(&self, path: &Path) -> Result<(), WalkError> {
         let link = self.root.join(path);
         match link.canonicalize() {
@@ -282,7 +288,8 @@ impl MountWalker<'_> {
         if (self.wanted)() { Ok(()) } else { Err(WalkError::Unwanted) }
     }
 
-    /// Bytes of any length, so that where they end is part of the digest.
+    /// Hashes a variable-length field with a length prefix, so that field boundaries affect the
+    /// digest.
     fn field(&mut self, bytes: &[u8]) {
         self.hash.update(&(bytes.len() as u64).to_le_bytes());
         self.hash.update(bytes);
@@ -306,7 +313,8 @@ mod tests {
 
     use super::*;
 
-    /// A folder with two files and one in a folder of its own, written in this order or the other, all of one time.
+    /// Creates two files and a nested third, in forward or reverse order, all with the same
+    /// modification time.
     fn folder(backwards: bool) -> tempfile::TempDir {
         let dir = tempfile::tempdir().expect("a folder");
         let mut files = [("a.csv", "1,2\n"), ("b.csv", "3\n"), ("deep/er/c.csv", "")];
@@ -333,7 +341,7 @@ mod tests {
         find(&root, content, &WalkProgress::default(), &|| true).map(|found| found.digest)
     }
 
-    /// By the listing, and by the content.
+    /// Returns the listing digest and the content digest.
     fn both(root: &Path) -> [Digest; 2] {
         [false, true].map(|content| looked(root, content).expect("a digest"))
     }
@@ -344,7 +352,7 @@ mod tests {
         assert_eq!(both(one.path()), both(other.path()));
         let [listed, read] = both(one.path());
         assert_ne!(listed, read);
-        // A single file, too.
+        // A mount may also be a single file.
         assert_eq!(both(&one.path().join("a.csv")), both(&other.path().join("a.csv")));
         assert_ne!(both(&one.path().join("a.csv")), both(&one.path().join("b.csv")));
     }
@@ -418,7 +426,7 @@ mod tests {
         symlink(outside.path(), &link).expect("linked");
         let refused = looked(dir.path(), false).expect_err("it leads out");
         assert!(matches!(refused, WalkError::LeadsOut { .. }), "{refused}");
-        // Of a mount that holds both it is a part like any other.
+        // A symlink is allowed if the mount contains both it and its target.
         let above = tempfile::tempdir().expect("a folder");
         fs_err::create_dir(above.path().join("x")).expect("made");
         fs_err::create_dir(above.path().join("y")).expect("made");
@@ -436,7 +444,7 @@ mod tests {
         mode(dir.path(), 0o755);
         mode(&dir.path().join("deep"), 0o000);
         let root = dir.path().to_owned();
-        // Root reads everything; a thread that opens files as somebody else does not.
+        // Root can read everything, so read on a thread with another fsuid.
         let looked = std::thread::spawn(move || {
             if Uid::effective().is_root() {
                 setfsuid(Uid::from_raw(65_534));

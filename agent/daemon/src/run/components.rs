@@ -92,7 +92,7 @@ impl Components {
         Arc::new(RenewalContext { paths: self.paths.clone(), client: self.client.clone() })
     }
 
-    /// Creates the upgrade status too, so call it only once.
+    /// Builds the upgrade context. This also creates the upgrade status, so call it only once.
     pub(super) fn upgrade_context(&self) -> Arc<UpgradeContext> {
         Arc::new(UpgradeContext {
             paths: self.paths.clone(),

@@ -1,4 +1,4 @@
-//! The blocking part of the agent's start: cgroups, isolation, devices and stores.
+//! The blocking part of agent startup: cgroups, isolation, devices and stores.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::session::StaticInventory;
 use crate::state_dir::{AgentPaths, open_to};
 use crate::worker::{ProcessHost, WorkspacePool};
 
-/// What of the host is opened by calls that block.
+/// The host resources that take blocking calls to open.
 pub(super) struct HostServices {
     pub(super) processes: ProcessHost,
     pub(super) file_cache: Arc<BlobCache>,
@@ -28,12 +28,14 @@ pub(super) struct HostServices {
 
 impl HostServices {
     pub(super) fn open(config: &AgentConfig, paths: &AgentPaths) -> Result<Self, AgentError> {
-        // Before anything is started that would have to move as well.
+        // Set up cgroups before starting any child process, which would otherwise have to be moved
+        // too.
         let cgroups = match &config.workers_cgroup {
             Some(beside) => CgroupLayout::detect_beside(beside),
             None => CgroupLayout::detect(),
         };
-        // Both are slow to answer; the rest is looked at meanwhile.
+        // The container engine and the GPU driver are slow to respond, so probe them in the
+        // background.
         let containers = ContainerManager::begin();
         let mut devices = runyard_devices::DevicesConfig::from_environment(config.node.as_str());
         devices.simulated = config.simulated_devices;
@@ -92,7 +94,8 @@ impl HostServices {
     }
 }
 
-/// The folder by its real path: a stage with a `/tmp` of its own sees no link that lies in the host's.
+/// Opens the environment cache by its canonical path, because a stage with a private `/tmp` cannot
+/// see symlinks in the host's `/tmp`.
 fn environments(config: &AgentConfig, paths: &AgentPaths) -> Result<EnvironmentCache, AgentError> {
     let dir = config.environments.clone().unwrap_or_else(|| paths.environments());
     fs_err::create_dir_all(&dir).map_err(AgentError::io("make the folder", &dir))?;

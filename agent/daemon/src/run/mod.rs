@@ -36,30 +36,35 @@ use crate::tasks::TaskSpawner;
 use crate::upgrade::{self, UpgradeContext};
 use crate::worker::{self, SyncBatcher, WorkerContext, WorkerRegistry};
 
-/// Time for what is under way to notice the stop.
+/// Time allowed for running tasks to react to the stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
-/// Time for answers that the gateway passes on to come to their end. Nobody new is answered meanwhile.
+/// Time allowed for the gateway's in-flight responses to finish. No new requests are served
+/// meanwhile.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long the start waits for the last processes of who was in a container.
+/// How long startup waits while leftover exec processes in containers are killed.
 const EXEC_KILL_TIMEOUT: Duration = Duration::from_secs(1);
-/// Where workers ran on, the group waits to hear of them: what the GPU driver and the engine of containers say within this is
-/// told with them, and the rest later.
+/// Timeout for the GPU driver and container engine probes when workers were adopted. It is short
+/// because the cluster is waiting for those workers' reports; slower probe results are reported
+/// later.
 const PROBE_TIMEOUT_WHEN_ADOPTING: Duration = Duration::from_secs(1);
-/// Between looks for what nobody has asked for in a day.
+/// Interval between passes that expire old workers and enforce the cache limits.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(600);
 
-/// Runs an agent until `stop`. Its workers run on then, and are adopted by the next start.
+/// Runs an agent until `stop` is cancelled. Its workers keep running, and the next agent process
+/// adopts them.
 ///
 /// # Errors
-/// Only what keeps it from starting: a folder that another agent uses, a refused token, a binary
-/// that can't be a shim. Once it runs, an unreachable group is waited for.
+/// Fails only during startup, for example if another agent uses the state directory, the join token
+/// is rejected, or the binary cannot run as a shim. Once running, the agent waits for an
+/// unreachable cluster.
 pub async fn run(mut config: AgentConfig, stop: CancellationToken) -> Result<(), AgentError> {
     let dir = StateDir::open(&config.state_dir)?;
     let paths = dir.paths.clone();
     let mut memory = PersistedAgentState::load(&paths)?;
     memory.stage_users = config.stage_users.names();
     let JoinedIdentity { identity, addresses } = tokio::select! {
-        // Cancel-safe: a token that was sent may be used up; the stop was asked for.
+        // Cancel-safe: a join token that was already sent may be consumed, which is acceptable
+        // after a requested stop.
         joined = session::identity(&config, &paths, &mut memory) => joined?,
         () = stop.cancelled() => return Ok(()),
         () = config.leave.cancelled() => return Ok(()),
@@ -119,7 +124,7 @@ pub async fn run(mut config: AgentConfig, stop: CancellationToken) -> Result<(),
     })
     .await?;
     tracing::info!(workers = found.len(), node = %agent.config.node, "agent started");
-    // The first hello names them all: what it leaves out the group takes for gone.
+    // The first hello must list every worker: the leader treats unlisted ones as gone.
     for one in &found {
         agent.outbox.update_later(&one.key, |_| {});
     }
@@ -157,8 +162,9 @@ pub async fn run(mut config: AgentConfig, stop: CancellationToken) -> Result<(),
 
 /// Finds the workers that an earlier agent process left. Blocks.
 fn adopt_workers(ctx: &WorkerContext) -> Result<Vec<RecoveredWorker>, AgentError> {
-    // Whoever was in a container has lost his connection with the agent before.
-    // A process that is stuck in the kernel may hold up whoever looks at it: the workers don't wait for that.
+    // Kill exec processes left in containers; their clients were disconnected when the previous
+    // agent exited. Use a separate thread, because inspecting a process stuck in the kernel can
+    // block, and adoption must not wait for that.
     let (done, looked) = std::sync::mpsc::channel::<()>();
     let agent = ctx.registry.agent_id.clone();
     std::thread::spawn(move || {
@@ -170,7 +176,7 @@ fn adopt_workers(ctx: &WorkerContext) -> Result<Vec<RecoveredWorker>, AgentError
     worker::scan(ctx).map_err(AgentError::io("look for workers in", &path))
 }
 
-/// Waits for what was begun to be looked at with the agent. It is slow to answer, or hangs.
+/// Waits a limited time for the engine and GPU probes begun at startup, which may be slow or hang.
 fn wait_for_probes(
     containers: &ContainerManager,
     devices: &DeviceManager,
@@ -236,13 +242,14 @@ fn start_session(
 /// Drains the gateway, saves device usage, and then stops all tasks. Workers keep running.
 async fn shut_down(agent: &Components) {
     tracing::info!("agent stops; its workers run on");
-    // While the session lasts: a node that is silent for two seconds is unreachable.
+    // Drain while the session is still open: a node that is silent for two seconds becomes
+    // unreachable.
     if let Some(gateway) = &agent.gateway {
-        // Its folder may lie on a disk that hangs.
+        // The gateway's directory may be on a hung disk.
         let drained = gateway.shutdown(DRAIN_TIMEOUT);
         let _ = tokio::time::timeout(DRAIN_TIMEOUT + STOP_TIMEOUT, drained).await;
     }
-    // From here on it is the next agent that reads the devices.
+    // Save the usage so far; the next agent process takes over reading the devices.
     let _ = tokio::time::timeout(STOP_TIMEOUT, agent.device_usage_recorder().save()).await;
     let TaskSpawner { stop, tracker, .. } = &agent.tasks;
     stop.cancel();
@@ -254,7 +261,7 @@ async fn shut_down(agent: &Components) {
 
 async fn watch_workers(registry: Arc<WorkerRegistry>) {
     if let Err(error) = registry.watcher.run().await {
-        // Workers are looked at every few seconds all the same.
+        // Workers are still polled every few seconds.
         tracing::error!(%error, "workers are no longer watched");
     }
 }
@@ -270,8 +277,8 @@ async fn publish_phase(mut connected: watch::Receiver<bool>, phase: watch::Sende
     }
 }
 
-/// Lets go of workers that ended more than a day ago and whose logs nobody takes, and of what is kept for longer, or takes more
-/// room, than it may.
+/// Periodically expires workers that ended more than a day ago and whose logs the cluster does not
+/// accept, and enforces the cache's age and size limits.
 async fn expire(cache: Arc<CacheContext>, outbox: Arc<ReportOutbox>, inbox: ReconcilerInbox) {
     let mut tick = tokio::time::interval(EXPIRY_INTERVAL);
     loop {

@@ -1,7 +1,9 @@
-//! Leaving a host that is about to go, as at the end of a pod or of a Slurm job.
+//! Drain on shutdown, for a host that is about to go away, such as at the end of a pod or a Slurm
+//! job.
 //!
-//! The session tells the group, which sends nothing new and asks all that is here to leave, as for a drain. The agent stays
-//! until they have ended, and the group has what they left.
+//! The session notifies the leader, which places no new work on the node and evicts its workers, as
+//! in a manual drain. The agent keeps running until they have ended and the cluster has their
+//! results.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,14 +13,16 @@ use tokio_util::sync::CancellationToken;
 
 use crate::worker::WorkerRegistry;
 
-/// What the group is told meanwhile. It is shown after the end as well, until the node is back.
+/// The drain reason reported to the cluster. It remains visible after the agent exits, until the
+/// node returns.
 pub(crate) const REASON: &str = "its pod or job was told to end";
-/// When nobody was here for so long, nobody comes any more: the group has heard by then.
+/// The agent exits after having no workers for this long. By then the leader knows of the drain and
+/// sends no more.
 const QUIET_PERIOD: Duration = Duration::from_secs(3);
-/// How often a look is taken.
+/// Interval between checks for remaining workers.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Once this host is to be left, stops the agent when nothing is here any more.
+/// Waits for `leave`, then stops the agent once no workers remain.
 pub(crate) async fn stop_when_drained(
     leave: CancellationToken,
     registry: Arc<WorkerRegistry>,

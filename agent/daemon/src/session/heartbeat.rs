@@ -1,10 +1,12 @@
-//! Heartbeats, from a thread with a runtime of its own, which also serves the connection that they share with the session: so
-//! nothing that keeps the agent busy makes its node look lost.
+//! Sends heartbeats from a dedicated thread and runtime, which also drives the connection that they
+//! share with the session. A busy agent therefore never makes its node look lost.
 //!
-//! An agent that is stuck is another matter: a disk that hangs holds up all the rest of it, and what is placed there never begins.
-//! It sends none, and the group treats its node as any that is silent. What runs there goes on.
+//! A stuck agent is different: a hung disk blocks the rest of the agent, so work placed on the node
+//! would never start. A stuck agent sends no heartbeats, and the cluster treats its node like any
+//! other silent node. Running workers continue.
 //!
-//! Their answers have the coordinator's time, so that a clock that is wrong is known before it misleads anybody.
+//! Responses carry the coordinator's time, so that clock skew is detected before it causes
+//! confusion.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -26,10 +28,11 @@ use crate::inbox::ReconcilerInbox;
 use crate::tasks::LoopWatchdog;
 
 const RPC_TIMEOUT_MIN: Duration = Duration::from_secs(2);
-/// An agent that has done nothing for the time of so many heartbeats, two minutes as a rule, is stuck.
+/// The agent counts as stuck after this many heartbeat intervals without a control loop tick,
+/// normally two minutes.
 const STUCK_AFTER: u32 = 60;
 
-/// What a heartbeat says, how often, and where.
+/// The session ID, interval and channel for heartbeats.
 #[derive(Debug, Clone)]
 pub(crate) struct HeartbeatConfig {
     pub(crate) session: String,
@@ -37,7 +40,7 @@ pub(crate) struct HeartbeatConfig {
     pub(crate) channel: Channel,
 }
 
-/// What the heartbeat thread needs.
+/// The parts of the agent that the heartbeat thread uses.
 #[derive(Debug)]
 pub(crate) struct HeartbeatContext {
     pub(crate) node: NodeName,
@@ -53,7 +56,8 @@ pub(crate) struct HeartbeatContext {
     pub(crate) stop: CancellationToken,
 }
 
-/// Starts the thread; it ends with the agent. Its runtime serves what is connected there.
+/// Starts the heartbeat thread, which ends with the agent. Returns its runtime, which drives any
+/// connection opened on it.
 pub(crate) fn start(
     ctx: &Arc<HeartbeatContext>,
     beats: watch::Receiver<Option<HeartbeatConfig>>,
@@ -65,7 +69,7 @@ pub(crate) fn start(
     let thread = std::thread::Builder::new().name("heartbeat".into());
     let beating = move || {
         runtime.block_on(async {
-            // Cancel-safe: a heartbeat is one of many.
+            // Cancel-safe: losing one heartbeat is harmless.
             tokio::select! {
                 () = beat(&agent, beats) => {}
                 () = agent.stop.cancelled() => {}
@@ -99,7 +103,8 @@ async fn beat(ctx: &HeartbeatContext, mut beats: watch::Receiver<Option<Heartbea
         if !is_stuck {
             send(ctx, &node, beat, &beats, &mut ahead_ms).await;
         }
-        // Cancel-safe: a clock, a value that is observed, and a notice that is kept until it is taken.
+        // Cancel-safe: a timer, a watched value, and a notification that persists until it is
+        // consumed.
         tokio::select! {
             () = tokio::time::sleep(every) => {}
             _ = beats.changed() => {}
@@ -129,13 +134,13 @@ async fn send(
     }
     match answer {
         Ok(answer) if !answer.get_ref().known => {
-            // A new leader, or a session that was taken over: a hello settles which.
+            // Either the leader changed or the session was taken over. A new hello resolves both.
             let still = beats.borrow().as_ref().is_some_and(|now| now.session == beat.session);
             if still {
                 ctx.session_rejected.notify_one();
             }
         }
-        // A control thread that is so far behind gets the next.
+        // If the inbox is full, drop the acknowledgement; the next one supersedes it.
         Ok(answer) => {
             let sent_ms = answer.get_ref().sent_boottime_ms;
             ctx.inbox.try_send_input(CoreInput::Heard { sent_ms });
@@ -144,10 +149,13 @@ async fn send(
     }
 }
 
-/// How far our clock is ahead of the coordinator's, which was at `theirs_ms` while ours went from `sent_ms` to `back_ms`: what was
-/// known, as far as that can still be. So a slow answer puts right what is wrong for certain, and no more.
+/// Updates the estimate of how far the local clock is ahead of the coordinator's, in ms. The
+/// coordinator read `theirs_ms` between the local times `sent_ms` and `back_ms`. The previous
+/// estimate is clamped to the range consistent with that, so a slow response changes it only as far
+/// as it is certainly wrong.
 fn ahead(known_ms: i64, sent_ms: u64, theirs_ms: u64, back_ms: u64) -> i64 {
-    // A coordinator of an older program does not tell it, and ours may have been put back meanwhile.
+    // An older coordinator sends no time, and the local clock may have stepped backwards during the
+    // request.
     if theirs_ms == 0 || back_ms < sent_ms {
         return known_ms;
     }

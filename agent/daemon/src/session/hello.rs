@@ -1,4 +1,4 @@
-//! What this host offers.
+//! Builds the inventory of resources that this node offers in its hello.
 
 use std::net::{IpAddr, ToSocketAddrs, UdpSocket};
 
@@ -10,7 +10,7 @@ use crate::config::AgentConfig;
 use crate::gpus;
 use crate::host::{host_memory_bytes, interfaces};
 
-/// What of the inventory never changes while the agent runs.
+/// The part of the inventory that is constant while the agent runs.
 #[derive(Debug, Clone)]
 pub(crate) struct StaticInventory {
     cpu_milli: u64,
@@ -19,7 +19,7 @@ pub(crate) struct StaticInventory {
 }
 
 impl StaticInventory {
-    /// Looks at the host; starts an interpreter to ask for its version, so it blocks for a while.
+    /// Inspects the host. Blocks briefly, because it runs Python to get its version.
     pub(crate) fn detect(config: &AgentConfig) -> Self {
         let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get() as u64);
         let system = format!("{}-{}", std::env::consts::OS, std::env::consts::ARCH);
@@ -37,7 +37,7 @@ impl StaticInventory {
         }
     }
 
-    /// As it is told to the group.
+    /// Builds the full inventory message for the leader.
     pub(crate) fn wire(&self, ctx: &SessionContext) -> wire::Inventory {
         let config = &ctx.config;
         let address = config.reached_at().to_owned();
@@ -91,7 +91,7 @@ fn isolation(ctx: &SessionContext) -> String {
     format!("{text}; {users}; containers: {containers}")
 }
 
-/// The local address of the way to the coordinators. Nothing is sent to find it out.
+/// Returns the local address of the route to the coordinators, without sending any packet to them.
 pub(crate) fn own_address(addresses: &[String]) -> String {
     let found = addresses.iter().find_map(|text| {
         let text = text.trim().trim_start_matches("https://").trim_end_matches('/');

@@ -1,4 +1,4 @@
-//! The agent's identity: kept from before, or given by the group for a token.
+//! Obtains the agent's identity: loads the saved one, or joins the cluster with a token.
 
 use std::time::Duration;
 
@@ -13,17 +13,17 @@ use crate::config::AgentConfig;
 use crate::error::AgentError;
 use crate::state_dir::{AgentPaths, PersistedAgentState};
 
-/// The call may wait for a commit.
+/// Timeout for the join RPC, which may wait for a Raft commit.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Who we are and whom to call.
+/// The agent's identity and the coordinator addresses to connect to.
 #[derive(Debug)]
 pub(crate) struct JoinedIdentity {
     pub(crate) identity: AgentIdentity,
     pub(crate) addresses: Vec<String>,
 }
 
-/// The identity that is kept, or a new one for the token.
+/// Loads the saved identity, or joins the cluster with the token to get a new one.
 pub(crate) async fn identity(
     config: &AgentConfig,
     paths: &AgentPaths,
@@ -46,13 +46,13 @@ pub(crate) async fn identity(
     Ok(JoinedIdentity { addresses: addresses(config, memory), identity })
 }
 
-/// The key that the agent joined with is in its identity now. An agent that ended right before this has left it for
-/// the next start.
+/// Removes the temporary join key, which is now part of the identity. If the agent exits just
+/// before this, its next start removes the key.
 fn forget_key(paths: &AgentPaths) {
     let _ = fs_err::remove_file(paths.joining());
 }
 
-/// It is kept with the next session.
+/// Adds the identity's CA pins to `memory`. They are persisted with the next session.
 fn note_pins(memory: &mut PersistedAgentState, identity: &AgentIdentity) {
     memory.pins.extend(identity.pins().iter().map(ToString::to_string));
 }
@@ -76,7 +76,8 @@ fn check(
     Ok(())
 }
 
-/// Those that the agent was given first: whoever starts it knows best.
+/// Merges the configured and remembered coordinator addresses. The configured ones come first,
+/// since the operator knows best.
 fn addresses(config: &AgentConfig, memory: &PersistedAgentState) -> Vec<String> {
     let mut all = config.addresses.clone();
     all.extend(memory.addresses.iter().filter(|one| !config.addresses.contains(one)).cloned());
@@ -89,11 +90,13 @@ async fn join(
     memory: &mut PersistedAgentState,
 ) -> Result<AgentIdentity, AgentError> {
     let token = config.join.as_ref().ok_or(AgentError::NotJoined)?;
-    // The pin is checked in this handshake, and the CA in the next: the token goes to no other.
+    // This handshake verifies the pin and the next one verifies the CA, so the token is sent only
+    // to the right cluster.
     let ca = fetch_ca(&config.addresses, token.pin).await?;
     let channel =
         ClusterTarget::user(&config.addresses, TrustAnchor::Ca(ca.clone()))?.connect().await?;
-    // Kept, so that the token serves again if the answer is lost, and this agent with it.
+    // Persist the key, so that the token can be reused even if the response is lost and the agent
+    // crashes.
     let key = AgentKey::kept(&paths.joining())?;
     let request = JoinRequest {
         token_id: token.id.as_str().to_owned(),
@@ -102,7 +105,8 @@ async fn join(
         csr_der: key.signing_request()?.into(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
     };
-    // With the same key it may be asked again: by a coordinator that has too much to do, or an answer that was lost.
+    // Joining with the same key is idempotent, so retry if the coordinator is overloaded or the
+    // response is lost.
     let answer = retry::retry(Backoff::default(), || {
         let (mut enrol, request) = (EnrolClient::new(channel.clone()), request.clone());
         async move { enrol.join(retry::request(request, JOIN_TIMEOUT)).await }

@@ -1,4 +1,4 @@
-//! The certificate, renewed at two thirds of its life for the same key.
+//! Renews the agent's certificate, with the same key, at two thirds of its lifetime.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,37 +16,40 @@ use crate::fault::chain;
 use crate::state_dir::AgentPaths;
 use crate::tasks::TaskSpawner;
 
-/// One call.
+/// Timeout for one renewal RPC.
 const RPC_TIMEOUT: Duration = Duration::from_secs(30);
-/// The clock is looked at this often: it may be set, as soon after a start, and the host may sleep.
+/// Interval between wall clock checks. The clock may be stepped, for example soon after boot, and
+/// the host may suspend.
 const POLL_INTERVAL: Duration = Duration::from_secs(60);
-/// Between tries to reach the group.
+/// Retry policy while the cluster is unreachable.
 const RETRY_BACKOFF: Backoff =
     Backoff { base: Duration::from_secs(1), max: Duration::from_secs(600), budget: Duration::MAX };
-/// After a refusal: somebody may put it right.
+/// Delay before retrying a rejected renewal, whose cause an operator may fix.
 const DELAY_AFTER_REFUSAL: Duration = Duration::from_secs(600);
-/// However short the certificates are that the group gives.
+/// Minimum delay between renewals, however short-lived the certificates are.
 const DELAY_AFTER_SUCCESS: Duration = Duration::from_secs(60);
-/// How often a renewal is tried that somebody waits for; else it comes in time.
+/// Number of attempts for a renewal that the cluster requested. If all fail, the periodic renewal
+/// still happens.
 const ON_DEMAND_ATTEMPTS: u32 = 3;
-/// Nodes that joined together renew within this part of their certificate's life, not at once.
+/// Renewals are jittered over `1 / SPREAD` of the certificate's lifetime, so that nodes that joined
+/// together do not renew at once.
 const SPREAD: u64 = 60;
 
-/// Why there is no new certificate.
+/// The reason why a renewal failed.
 #[derive(Debug)]
 enum RenewalError {
-    /// The group said no, or gave something unusable: it won't be better soon.
+    /// The cluster rejected the request or returned an unusable certificate. Not transient.
     Refused(String),
-    /// The group was not reached.
+    /// The cluster was unreachable.
     Unreached(Status),
-    /// It could not be kept; what is not kept is not used.
+    /// The new certificate could not be saved, so it is not used.
     NotKept(IdentityError),
 }
 
-/// What an operator reads once.
+/// The message logged for the operator, once per rejection reason.
 const REFUSED: &str = "the group refuses to renew this agent's certificate; when it ends the node is cut off, and its workers run on. If the node was removed, stop this agent; else give it a new state directory and a fresh token of `runyard token create agent`";
 
-/// The refusal that was said last: the same one again is no news.
+/// The last rejection reason logged, used to suppress repeats.
 #[derive(Debug, Default)]
 struct LastRenewalError(Option<String>);
 
@@ -58,14 +61,14 @@ impl LastRenewalError {
     }
 }
 
-/// What is needed to renew the certificate and to put the new one to use.
+/// The parts of the agent needed to renew the certificate and switch to the new one.
 #[derive(Debug)]
 pub(crate) struct RenewalContext {
     pub(crate) paths: AgentPaths,
     pub(crate) client: Arc<CoordinatorClient>,
 }
 
-/// Renews the certificate in time until the agent stops.
+/// Renews the certificate on schedule until the agent stops.
 pub(crate) async fn renew_periodically(
     ctx: Arc<RenewalContext>,
     target: ClusterTarget,
@@ -73,7 +76,8 @@ pub(crate) async fn renew_periodically(
 ) {
     let (mut failed, mut last_error) = (0, LastRenewalError::default());
     loop {
-        // From before it is read on: one that the group asks for meanwhile is not missed.
+        // Subscribe before loading the identity, so that a concurrent on-demand renewal is not
+        // missed.
         let mut renewals = ctx.client.channels.renewals();
         if let Some(kept) = load_identity(&ctx).await {
             identity = kept;
@@ -86,7 +90,7 @@ pub(crate) async fn renew_periodically(
             }
         };
         tokio::select! {
-            // Both cancel-safe: a clock, and a value that is observed.
+            // Cancel-safe: a timer and a watched value.
             () = wait_due(&ctx, validity, rand::random()) => {}
             _ = renewals.changed() => continue,
         }
@@ -123,7 +127,8 @@ pub(crate) async fn renew_periodically(
     }
 }
 
-/// Renews it at once, because the group asks for that. Who renews it in time finds it where it is kept.
+/// Renews the certificate immediately, at the cluster's request. The periodic task picks up the new
+/// one from disk.
 pub(super) fn renew_now(ctx: &Arc<RenewalContext>, tasks: &TaskSpawner, target: &ClusterTarget) {
     let (agent, target) = (ctx.clone(), target.clone());
     tasks.spawn("renewal-now", async move {
@@ -131,13 +136,14 @@ pub(super) fn renew_now(ctx: &Arc<RenewalContext>, tasks: &TaskSpawner, target: 
             let Some(identity) = load_identity(&agent).await else { return };
             let Err(failed) = renew_once(&agent, &target, &identity).await else { return };
             tracing::warn!(?failed, "the certificate is not renewed as asked");
-            // Dates are whole seconds: of two within one, the later certificate ends no later.
+            // Certificate times are whole seconds, so a second certificate issued in the same
+            // second would expire no later.
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
     });
 }
 
-/// The identity that a restart would find.
+/// Loads the identity from disk, as a restart would.
 async fn load_identity(ctx: &RenewalContext) -> Option<AgentIdentity> {
     let path = ctx.paths.identity();
     let loaded = tokio::task::spawn_blocking(move || AgentIdentity::load(&path)).await.ok()?;
@@ -148,7 +154,7 @@ async fn load_identity(ctx: &RenewalContext) -> Option<AgentIdentity> {
         .ok()
 }
 
-/// Asks for a certificate, keeps it, and only then shows it.
+/// Requests a new certificate, saves it, and only then starts using it.
 async fn renew_once(
     ctx: &Arc<RenewalContext>,
     target: &ClusterTarget,
@@ -165,7 +171,8 @@ async fn renew_once(
     let renewed = renewed.map_err(unusable)?;
     let (old, new) =
         (identity.validity().map_err(unusable)?, renewed.validity().map_err(unusable)?);
-    // One that was made while a clock was ahead ends later than it should.
+    // A certificate issued while a clock was ahead expires too late, so its replacement may expire
+    // earlier.
     let is_news = is_early(old) || renewed.authorities() != identity.authorities();
     if new.not_after_ms <= old.not_after_ms && !is_news {
         return Err(RenewalError::Refused(
@@ -196,7 +203,7 @@ fn classified(status: Status) -> RenewalError {
     }
 }
 
-/// When to renew; `jitter` is anything from 0 to the largest number.
+/// Returns the renewal time in UTC ms. `jitter` may be any `u32`.
 fn due_ms(validity: CertValidity, jitter: u32) -> u64 {
     let spread = u128::from(validity.lifetime_ms() / SPREAD);
     let late = (spread * u128::from(jitter)) >> u32::BITS;
@@ -207,12 +214,14 @@ fn hours_left(validity: CertValidity) -> u64 {
     validity.not_after_ms.saturating_sub(clock::utc_ms()) / 3_600_000
 }
 
-/// Whether a certificate is not good yet: a clock was wrong when it was made, or is now.
+/// Returns whether the certificate is not yet valid, which means that a clock is wrong or was wrong
+/// when it was issued.
 fn is_early(validity: CertValidity) -> bool {
     clock::utc_ms() < validity.not_before_ms
 }
 
-/// Waits until a certificate is to be renewed: in its time, or because it is not good yet and opens no session.
+/// Waits until renewal is due: on schedule, or because the certificate is not yet valid and there
+/// is no session.
 async fn wait_due(ctx: &RenewalContext, validity: CertValidity, jitter: u32) {
     let at_ms = due_ms(validity, jitter);
     loop {

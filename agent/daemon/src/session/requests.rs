@@ -1,5 +1,5 @@
-//! Dispatch of the coordinator's requests. Each one is handled by its own task, so that none
-//! delays the session.
+//! Dispatches the coordinator's requests. Each is handled by its own task, so that none delays the
+//! session.
 
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ use crate::stage_users::StageUsers;
 use crate::tasks::TaskSpawner;
 use crate::upgrade::{self, UpgradeContext};
 
-/// The context of each kind of request.
+/// The contexts needed to handle each kind of request.
 #[derive(Debug)]
 pub(crate) struct RequestHandlers {
     pub(crate) tasks: TaskSpawner,
@@ -49,7 +49,7 @@ impl RequestHandlers {
         let (ctx, is_probe) = (self.diagnostics.clone(), request.way.is_some());
         let work = async move { diagnostics::handle_check_request(&ctx, request).await };
         if is_probe {
-            // It measures throughput, so it moves much data.
+            // A probe measures throughput, so it transfers a lot of data.
             self.tasks.spawn_io("way", work);
         } else {
             self.tasks.spawn("checkup", work);

@@ -1,11 +1,11 @@
-//! Routes for the gateway, and what it reports, between the wire and its own types.
+//! Converts the gateway's routes and reports between the wire types and its own.
 
 use runyard_gateway::{ReadinessProbe, Replica, Route, RouteRevision};
 use runyard_proto::agent as wire;
 use runyard_types::{DeploymentName, ProjectName, TaskKey};
 
-/// The routes of a desired set. What is malformed is left out and said: it must not take the rest
-/// down with it.
+/// Converts the routes of a desired set. A malformed route is logged and skipped so that it does
+/// not break the others.
 pub(crate) fn routes(routes: &[wire::Route]) -> Vec<Route> {
     let converted = routes.iter().filter_map(|one| match route(one) {
         Ok(route) => Some(route),
@@ -50,7 +50,7 @@ fn revision(project: &ProjectName, one: &wire::RouteRevision) -> Result<RouteRev
     })
 }
 
-/// What the gateway knows of its revisions.
+/// Returns the gateway's report on each revision.
 pub(crate) fn reports(gateway: &runyard_gateway::Gateway) -> Vec<wire::RevisionReport> {
     let all = gateway.reports().into_iter().map(|report| wire::RevisionReport {
         project: report.project.to_string(),

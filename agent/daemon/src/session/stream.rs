@@ -1,4 +1,5 @@
-//! The session: hello, desired sets in, reports out; again and again.
+//! The session stream: sends a hello, receives desired sets, sends reports, and reconnects when the
+//! stream ends.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,20 +26,21 @@ use crate::gpus;
 use crate::health::NodePressure;
 use crate::state_dir::PersistedAgentState;
 
-/// Messages on their way to the coordinator.
+/// Capacity of the queue of messages to the coordinator.
 const OUTGOING_MAX: usize = 16;
-/// What may wait is told this often.
+/// Interval between flushes of non-urgent reports.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
-/// A coordinator answers a hello after one commit.
+/// Timeout for the response to a hello, which takes one Raft commit.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(20);
-/// Between tries: soon at first, as after a restart of the coordinator.
+/// Backoff between connection attempts. It starts short to recover quickly, for example from a
+/// coordinator restart.
 const RECONNECT_BACKOFF: Backoff =
     Backoff { base: Duration::from_millis(50), max: Duration::from_secs(3), budget: Duration::MAX };
-/// A session that was open for so long was a good one: the next try comes soon. Leaders follow each other within seconds, as in
-/// an upgrade, and those who follow a log wait for each.
+/// A session that lasted this long resets the backoff. Leaders can change within seconds, as during
+/// an upgrade, and clients that follow a log wait for each reconnect.
 const BACKOFF_RESET_AFTER: Duration = Duration::from_secs(1);
 
-/// What a session needs.
+/// The state needed to open and run sessions with the coordinator.
 #[derive(Debug)]
 pub(crate) struct CoordinatorSession {
     pub(crate) ctx: SessionContext,
@@ -49,11 +51,11 @@ pub(crate) struct CoordinatorSession {
     pub(crate) memory: PersistedAgentState,
     pub(crate) inventory: StaticInventory,
     pub(crate) beats: watch::Sender<Option<HeartbeatConfig>>,
-    /// Of the heartbeats' thread.
+    /// The runtime of the heartbeat thread.
     pub(crate) heartbeat_runtime: Handle,
     pub(crate) devices: watch::Receiver<Vec<v1::Device>>,
     pub(crate) pressure: watch::Receiver<NodePressure>,
-    /// What has become of the last order to go on as another program.
+    /// The status of the latest upgrade order.
     pub(crate) upgrade: watch::Receiver<Option<wire::UpgradeReport>>,
     pub(crate) nonce: u64,
 }
@@ -76,15 +78,17 @@ pub(crate) async fn run(mut session: CoordinatorSession) {
     }
 }
 
-/// Of the tries that `failed` before, those that still count after one whose session was open for so long, if it was.
+/// Returns the count of consecutive failures after an attempt. `open` is how long its session
+/// lasted, if one was opened.
 fn in_a_row(failed: u32, open: Option<Duration>) -> u32 {
     if open.is_some_and(|open| open >= BACKOFF_RESET_AFTER) { 0 } else { failed }
 }
 
 impl CoordinatorSession {
-    /// Notes when its hello was answered, which a coordinator with too much to do takes long for.
+    /// Runs one session. Sets `opened` when the hello is acknowledged, which may take long on an
+    /// overloaded coordinator.
     async fn once(&mut self, opened: &mut Option<Instant>) -> Result<&'static str, Status> {
-        // From before the connection on: a renewal meanwhile is not missed.
+        // Subscribe before connecting, so that a concurrent renewal is not missed.
         let mut renewals = self.ctx.client.channels.renewals();
         let mut engines = self.ctx.containers.changes();
         let channel = self.connect().await?;
@@ -92,7 +96,7 @@ impl CoordinatorSession {
         let hello = self.hello();
         let has_devices = hello.inventory.as_ref().is_some_and(|all| !all.devices.is_empty());
         let hello = FromAgent { message: Some(from_agent::Message::Hello(hello)) };
-        // There is room: nothing else was sent yet.
+        // Does not block: the queue is still empty.
         let _ = send.send(hello).await;
         let mut client =
             AgentClient::new(channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX);
@@ -101,18 +105,20 @@ impl CoordinatorSession {
         let mut incoming =
             tokio::time::timeout(HELLO_TIMEOUT, opening).await.map_err(late)??.into_inner();
         *opened = Some(Instant::now());
-        // The other connections may lead to a leader that was lost, and what this one asks for would be answered there.
+        // The other connections may still lead to a former leader, which would then receive the
+        // responses to this leader's requests.
         self.ctx.client.channels.reopen(&self.target);
-        // Before the heartbeats of this session, and before its sets.
+        // Must precede this session's heartbeats and desired sets.
         self.ctx.inbox.send_input(CoreInput::Connected).await;
-        // Cancel-safe: the session ends with whichever ends first, and begins anew with a hello
-        // that makes everything due again.
+        // Cancel-safe: the first branch to finish ends the session, and the next hello marks every
+        // report as unsent again.
         tokio::select! {
             ended = self.listen(&mut incoming, &channel) => ended.map(|()| "the coordinator closed it"),
             ended = self.send_reports(send) => ended.map(|()| "nothing is left to tell"),
             _ = renewals.changed() => Ok("it goes on with the renewed certificate"),
             _ = engines.changed() => Ok("it goes on with a hello that names what runs containers here"),
-            // The driver may answer after the hello, and a group takes in devices by nothing else until its upgrade is finalized.
+            // The driver may respond only after the hello. Until a cluster's upgrade is finalized,
+            // it accepts new devices only in a hello.
             () = wait_for_devices(self.devices.clone()), if !has_devices => {
                 Ok("it goes on with a hello that names the devices")
             }
@@ -122,7 +128,7 @@ impl CoordinatorSession {
         }
     }
 
-    /// A connection that the heartbeats' thread serves.
+    /// Opens a connection that is driven by the heartbeat thread.
     async fn connect(&self) -> Result<Channel, Status> {
         let target = self.target.clone();
         let connecting = {
@@ -135,7 +141,7 @@ impl CoordinatorSession {
 
     fn hello(&mut self) -> Hello {
         let ctx = &self.ctx;
-        // A power cut may lose the counter that was kept; the clock then carries it on.
+        // A power failure may lose the saved counter; the clock then keeps it increasing.
         self.memory.session_counter = (self.memory.session_counter + 1).max(clock::utc_ms());
         self.memory.addresses = self.target.addresses();
         if let Err(error) = self.memory.save(&ctx.paths) {
@@ -179,7 +185,7 @@ impl CoordinatorSession {
                 Some(to_agent::Message::Enter(request)) => self.handlers.exec(request),
                 Some(to_agent::Message::Upgrade(order)) => self.handlers.upgrade(order),
                 Some(to_agent::Message::Renew(_)) => self.handlers.renew(&self.target),
-                // Of a newer coordinator.
+                // An unknown message from a newer coordinator.
                 None => {}
             }
         }
@@ -196,7 +202,8 @@ impl CoordinatorSession {
         self.beats.send_replace(Some(HeartbeatConfig { session, every, channel }));
     }
 
-    /// Notes where the group is now: after a restart, all that was known before may be gone.
+    /// Saves the current coordinator addresses. By the next restart, all earlier addresses may be
+    /// gone.
     fn save_addresses(&self) {
         let memory =
             PersistedAgentState { addresses: self.target.addresses(), ..self.memory.clone() };
@@ -211,8 +218,8 @@ impl CoordinatorSession {
         let ctx = &self.ctx;
         let routes = std::mem::take(&mut set.routes);
         let DecodedDesiredSet { set, specs, saves } = parse_desired_set(set);
-        // The core decides the same by what it has in memory; specs and routes of a set that it
-        // will not obey are not taken up either.
+        // The core makes the same check in memory. Repeat it here so that the specs and routes of a
+        // stale set are ignored too.
         if set.at < ctx.paths.load_position() {
             tracing::warn!(at = ?set.at, "a set that is older than one obeyed; passed over");
             return;
@@ -231,7 +238,7 @@ impl CoordinatorSession {
         ctx.inbox.send_input(CoreInput::Desired(set)).await;
     }
 
-    /// Sends reports: what changed at once, what may wait and telemetry every second.
+    /// Sends urgent reports immediately, and other reports and telemetry every second.
     async fn send_reports(&self, send: mpsc::Sender<FromAgent>) -> Result<(), Status> {
         let ctx = &self.ctx;
         let mut tick = tokio::time::interval(REPORT_INTERVAL);
@@ -241,7 +248,7 @@ impl CoordinatorSession {
         let mut revisions = ctx.gateway.as_deref().map(runyard_gateway::Gateway::changes);
         let mut told = Vec::new();
         loop {
-            // Cancel-safe: each only observes.
+            // Cancel-safe: each branch only observes.
             let (all, gateway) = tokio::select! {
                 () = ctx.outbox.urgent() => (false, false),
                 () = gateway_changed(&mut revisions) => (false, true),
@@ -252,7 +259,8 @@ impl CoordinatorSession {
                 devices.mark_unchanged();
                 extra.devices = gpus::inventory(&ctx.devices);
             }
-            // That the host goes is said again and again: a coordinator may fail to take it in, and nobody has time.
+            // Repeat the shutdown notice on every tick: the coordinator may fail to apply it, and
+            // time is short.
             let is_leaving = ctx.config.leave.is_cancelled();
             let is_news =
                 pressure.has_changed().unwrap_or(false) || upgrade.has_changed().unwrap_or(false);
@@ -286,7 +294,8 @@ impl CoordinatorSession {
     }
 }
 
-/// Whether a worker is about to be gone whose device may be ill. That has to be known by then: others wait for the device.
+/// Returns whether `report` is about to free a device that may be faulty. The leader must learn of
+/// the fault by then, since other tasks are waiting for the device.
 fn frees_unhealthy_device(report: &wire::Report, devices: &[DeviceInfo]) -> bool {
     let is_ill = devices.iter().any(|device| matches!(device.health, HealthStatus::Faulty(_)));
     report.workers.iter().any(|worker| {
@@ -294,7 +303,7 @@ fn frees_unhealthy_device(report: &wire::Report, devices: &[DeviceInfo]) -> bool
     })
 }
 
-/// How the host is.
+/// Builds the node's health report.
 fn health(
     ctx: &SessionContext,
     pressure: &mut watch::Receiver<NodePressure>,
@@ -307,11 +316,11 @@ fn health(
     wire::NodeHealth { trouble, leaving, upgrade, owners: pressure.owners }
 }
 
-/// Until there are devices.
+/// Waits until the inventory has at least one device.
 async fn wait_for_devices(mut devices: watch::Receiver<Vec<v1::Device>>) {
     let are_named = devices.wait_for(|all| !all.is_empty()).await.is_ok();
     if !are_named {
-        // Nobody looks any more: the agent stops.
+        // The GPU monitor has exited, so the agent is stopping.
         std::future::pending().await
     }
 }

@@ -21,12 +21,12 @@ use position::PositionFile;
 use crate::error::AgentError;
 use crate::stage_users::StageUsers;
 
-/// What of an agent outlives its process; where it is, an agent has been at work.
+/// The file that holds `PersistedAgentState`. Its presence marks a directory as an agent's.
 pub(crate) const AGENT_FILE: &str = "agent.json";
-/// What GPUs have shown that outlasts an agent.
+/// The file that keeps GPU health records across agent restarts.
 pub(crate) const DEVICES_FILE: &str = "devices.json";
 
-/// Where things lie.
+/// The paths within the state directory.
 #[derive(Debug, Clone)]
 pub(crate) struct AgentPaths {
     pub(crate) root: PathBuf,
@@ -37,34 +37,35 @@ impl AgentPaths {
     pub(crate) fn identity(&self) -> PathBuf {
         self.root.join("identity.pem")
     }
-    /// The key with which the agent joins, until it has its identity.
+    /// Returns the path of the key used for joining, which exists until the agent has its identity.
     pub(crate) fn joining(&self) -> PathBuf {
         self.root.join("joining.pem")
     }
-    /// Folders of shims, as they know them.
+    /// Returns the parent of the shims' directories.
     pub(crate) fn workers(&self) -> PathBuf {
         self.root.join("workers")
     }
-    /// What the agent keeps of each worker: its spec, its workspace, its result.
+    /// Returns the parent of the agent's per-worker directories, each with a spec, workspace and
+    /// result.
     pub(crate) fn spaces(&self) -> PathBuf {
         self.root.join("spaces")
     }
     pub(crate) fn cache(&self) -> PathBuf {
         self.root.join("cache")
     }
-    /// Code, inputs and models, by their content.
+    /// Returns the content-addressed cache directory for code, inputs and models.
     pub(crate) fn cached_files(&self) -> PathBuf {
         self.cache().join("files")
     }
-    /// A program that this agent is to go on as, on its way.
+    /// Returns the download directory for an upgrade's binary.
     pub(crate) fn upgrade(&self) -> PathBuf {
         self.root.join("upgrade")
     }
-    /// Python environments, where no other folder was named for them.
+    /// Returns the default directory for Python environments.
     pub(crate) fn environments(&self) -> PathBuf {
         self.cache().join("envs")
     }
-    /// The home of a user as whom stages run, who is not the agent's own.
+    /// Returns the home directory of a stage user other than the agent's own.
     pub(crate) fn home(&self, user: &Account, users: &StageUsers) -> PathBuf {
         match users.others.as_ref() == Some(user) {
             true => self.root.join("home"),
@@ -74,7 +75,7 @@ impl AgentPaths {
     pub(crate) fn gateway(&self) -> PathBuf {
         self.root.join("gateway")
     }
-    /// Which images stages have used.
+    /// Returns the path of the file that records which images stages have used.
     pub(crate) fn images(&self) -> PathBuf {
         self.root.join("images.json")
     }
@@ -84,41 +85,43 @@ impl AgentPaths {
     fn memory(&self) -> PathBuf {
         self.root.join(AGENT_FILE)
     }
-    /// The highest position obeyed; the beginning if none is known.
+    /// Returns the highest desired-set version applied, or the initial version if none is known.
     pub(crate) fn load_position(&self) -> DesiredSetVersion {
         self.position.get()
     }
-    /// Notes the highest position obeyed.
+    /// Records the highest desired-set version applied.
     pub(crate) fn save_position(&self, at: DesiredSetVersion) -> std::io::Result<()> {
         self.position.set(at)
     }
 }
 
-/// The folder, taken for as long as this lives.
+/// The state directory, locked for as long as this value lives.
 #[derive(Debug)]
 pub(crate) struct StateDir {
     pub(crate) paths: AgentPaths,
     _lock: Flock<std::fs::File>,
 }
 
-/// What outlives the process, besides workers and identity.
+/// The agent state that survives a restart, apart from workers and the identity.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct PersistedAgentState {
-    /// Makes the names of this agent's workers differ from those of any other on the host.
+    /// A unique ID that keeps this agent's worker names distinct from those of other agents on the
+    /// host.
     pub(crate) agent: String,
-    /// The group's addresses, as it last gave them.
+    /// The coordinator addresses that the cluster last announced.
     pub(crate) addresses: Vec<String>,
     pub(crate) session_counter: u64,
-    /// Fingerprints of all authorities that its group has had: the token with which it joined names one of them, and may
-    /// stand for ever where the agent is started.
+    /// Fingerprints of every CA that the cluster has had. The join token names one of them, and may
+    /// stay in the agent's startup configuration indefinitely.
     #[serde(default)]
     pub(crate) pins: BTreeSet<String>,
-    /// The names of the users that stages run as, for who looks whether this host still has them.
+    /// The names of the stage users, so that diagnostics can check that they still exist on this
+    /// host.
     #[serde(default)]
     pub(crate) stage_users: Vec<String>,
 }
 
-/// By what a folder is told from a copy of it.
+/// The properties that distinguish a state directory from a copy of it.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct DirIdentity {
     boot_id: String,
@@ -127,7 +130,7 @@ struct DirIdentity {
 }
 
 impl StateDir {
-    /// Takes the folder; it is made if it is missing.
+    /// Locks the state directory, creating it if necessary.
     pub(crate) fn open(root: &Path) -> Result<Self, AgentError> {
         use std::os::unix::fs::DirBuilderExt;
         let make = |path: &Path| {
@@ -161,8 +164,8 @@ impl StateDir {
     }
 }
 
-/// Lets stages of other users get at what is theirs, below a folder that stays closed to them otherwise: they find there
-/// only what they know the name of.
+/// Sets permissions so that stages of other users can reach their own files. They can traverse the
+/// parent directories but not list them, so they find only paths whose names they know.
 pub(crate) fn open_to(paths: &AgentPaths, users: &StageUsers) -> std::io::Result<()> {
     let mode = |path: &Path, mode| fs::set_permissions(path, Permissions::from_mode(mode));
     for account in users.accounts() {
@@ -174,7 +177,7 @@ pub(crate) fn open_to(paths: &AgentPaths, users: &StageUsers) -> std::io::Result
     let (files, environments) = (paths.cached_files(), paths.environments());
     fs::create_dir_all(&files)?;
     fs::create_dir_all(&environments)?;
-    // Of all projects.
+    // These hold data of all projects.
     mode(&files, 0o700)?;
     mode(&paths.workers(), 0o700)?;
     for passed in [&environments, &paths.spaces(), &paths.cache(), &paths.root] {
@@ -183,9 +186,9 @@ pub(crate) fn open_to(paths: &AgentPaths, users: &StageUsers) -> std::io::Result
     Ok(())
 }
 
-/// Refuses a copy of a folder of this very host: what is dead in the copy may live in the original, under
-/// the same names. A copy on another host, or after a restart of this one, can't harm what runs; that two
-/// agents answer as one node is then the group's to notice.
+/// Rejects a copy of another state directory on this host, because a worker that looks dead in the
+/// copy may be alive in the original under the same name. A copy on another host, or from before a
+/// reboot, cannot harm running workers; the cluster must then detect two agents acting as one node.
 fn check_place(root: &Path) -> Result<(), AgentError> {
     use std::os::unix::fs::MetadataExt as _;
     let metadata = fs::metadata(root).map_err(AgentError::io("look at", root))?;
@@ -202,7 +205,7 @@ fn check_place(root: &Path) -> Result<(), AgentError> {
         Some(kept) if kept.boot_id == now.boot_id && kept.inode != now.inode => {
             return Err(AgentError::Copied { path: root.to_path_buf(), original: kept.path, mark });
         }
-        // Another start of the host, or the folder has another name: it is written anew.
+        // The host rebooted or the directory was renamed: rewrite the marker.
         Some(_) | None => {}
     }
     let text = serde_json::to_vec_pretty(&now).expect("names and numbers are JSON");
@@ -210,11 +213,11 @@ fn check_place(root: &Path) -> Result<(), AgentError> {
 }
 
 impl PersistedAgentState {
-    /// What was kept, or a beginning.
+    /// Loads the saved state, or creates a new one.
     ///
     /// # Errors
-    /// It can't be read, and there are workers: by its agent's name they are known, and an agent of
-    /// another name would take those that run for none.
+    /// Fails if the state is unreadable while worker directories exist. Workers are identified by
+    /// the agent's ID, so an agent with a new ID would not recognize the running ones.
     pub(crate) fn load(paths: &AgentPaths) -> Result<Self, AgentError> {
         let fresh = || Self {
             agent: ulid::Ulid::generate().to_string(),
@@ -231,7 +234,7 @@ impl PersistedAgentState {
         };
         let spaces = paths.spaces();
         let mut workers = fs::read_dir(&spaces).map_err(AgentError::io("look into", &spaces))?;
-        // A spare folder is nobody's.
+        // A pooled directory belongs to no worker.
         let is_one = |entry: std::io::Result<fs::DirEntry>| {
             entry.map_or(true, |entry| !is_spare(&entry.file_name()))
         };
@@ -251,12 +254,14 @@ impl PersistedAgentState {
     }
 }
 
-/// A folder without a worker: kept to be used again, or half made or removed.
+/// Returns whether a directory name belongs to no worker: the directory is pooled for reuse, or
+/// partly created or removed.
 pub(crate) fn is_spare(name: &std::ffi::OsStr) -> bool {
     name.as_encoded_bytes().starts_with(b".")
 }
 
-/// Replaces a file whole; after a power cut, too, the old or the new one is there.
+/// Replaces a file atomically and durably: after a power failure, either the old or the new
+/// contents are present.
 fn replace_durably(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
     let aside = path.with_extension("new");
     write_own(&aside, bytes)?.sync_all()?;
@@ -267,7 +272,8 @@ fn replace_durably(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
     }
 }
 
-/// Replaces a file whole. Stages can't read it: it may tell of others.
+/// Replaces a file atomically, without fsync. Stages cannot read it, since it may describe other
+/// workers.
 pub(crate) fn replace(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
     let aside = path.with_extension("new");
     write_own(&aside, bytes)?;
@@ -307,14 +313,14 @@ mod tests {
         for part in ["/b` is a copy of", "/a`", "join token of its own", "/b/place`"] {
             assert!(refused.contains(part), "`{part}` is missing in {refused}");
         }
-        // The remedy.
+        // Apply the remedy from the error message.
         fs::remove_file(copy.join("place")).expect("removed");
         drop(StateDir::open(&copy).expect("taken as it is"));
-        // Renamed, it is the same folder.
+        // A renamed directory is not a copy.
         let moved = folder.path().join("c");
         fs::rename(&first, &moved).expect("moved");
         drop(StateDir::open(&moved).expect("the same folder"));
-        // From another host, or from before a restart.
+        // A copy from another host, or from before a reboot.
         let text = fs::read_to_string(moved.join("place")).expect("read");
         let boot = runyard_runtime::clock::boot_id();
         assert!(text.contains(&boot), "{text}");

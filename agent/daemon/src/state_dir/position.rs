@@ -1,8 +1,8 @@
-//! The highest place in the group's history that was obeyed, on disk.
+//! Persists the highest desired-set version that the agent has applied.
 //!
-//! It changes with every desired set, some hundred times a second: it is written in place, without
-//! a file made for it. Two records take turns, each checksummed and in a sector of its own, so that
-//! a write that is torn by a power cut costs the newer one at most.
+//! The version changes with every desired set, up to hundreds of times per second, so it is written
+//! in place rather than through a temporary file. Writes alternate between two checksummed records
+//! in separate sectors, so a write torn by a power failure loses at most the newer one.
 
 use std::fs::File;
 use std::io;
@@ -12,12 +12,12 @@ use std::sync::{Mutex, PoisonError};
 
 use runyard_agent_core::DesiredSetVersion;
 
-/// Where the two records begin.
+/// File offsets of the two records.
 const AT: [u64; 2] = [0, 512];
-/// `GENERATION INDEX CHECKSUM\n`, the numbers with leading zeros.
+/// Size of a record, `GENERATION INDEX CHECKSUM\n`, with zero-padded numbers.
 const RECORD_BYTES: usize = 20 + 1 + 20 + 1 + 8 + 1;
 
-/// The file, and what stands in it.
+/// The position file and a cached copy of its value.
 #[derive(Debug)]
 pub(crate) struct PositionFile {
     file: File,
@@ -27,12 +27,12 @@ pub(crate) struct PositionFile {
 #[derive(Debug)]
 struct StoredPosition {
     at: DesiredSetVersion,
-    /// Which record is written next: never the one that holds `at`.
+    /// The record to write next, which is never the record holding `at`.
     next: usize,
 }
 
 impl PositionFile {
-    /// Opens the file, or makes it. What can't be read in it is no position: a beginning.
+    /// Opens or creates the file. Invalid contents are treated as the initial version.
     pub(crate) fn open(path: &Path) -> io::Result<Self> {
         let mut options = File::options();
         let file = options.read(true).write(true).create(true).truncate(false).open(path)?;
@@ -49,8 +49,9 @@ impl PositionFile {
         let newest = usize::from(records[1] > records[0]);
         let now = match records[newest] {
             Some(at) => StoredPosition { at, next: 1 - newest },
-            // As earlier versions wrote it, `GENERATION INDEX\n` and no more. Of anything longer
-            // nothing is believed: a number too high would make the agent deaf.
+            // Accept the format of earlier versions, `GENERATION INDEX\n`, only in a file shorter
+            // than a record. A corrupt number that is too high would make the agent ignore all
+            // desired sets.
             None => {
                 let plain = decode_plain(&bytes).filter(|_| len < RECORD_BYTES);
                 StoredPosition { at: plain.unwrap_or_default(), next: 1 }
@@ -59,19 +60,19 @@ impl PositionFile {
         Ok(Self { file, now: Mutex::new(now) })
     }
 
-    /// The highest position that was set.
+    /// Returns the highest version recorded.
     pub(crate) fn get(&self) -> DesiredSetVersion {
         self.now.lock().unwrap_or_else(PoisonError::into_inner).at
     }
 
-    /// Notes a position. Not synced: what a power cut may lose here only lets an older set through,
-    /// and that can neither stop nor repeat anything.
+    /// Records a version, unless a higher one is recorded. There is no fsync: losing the write in a
+    /// power failure only lets an older set through, which can neither stop nor repeat a worker.
     pub(crate) fn set(&self, at: DesiredSetVersion) -> io::Result<()> {
         let mut now = self.now.lock().unwrap_or_else(PoisonError::into_inner);
         if at <= now.at {
             return Ok(());
         }
-        // In memory it holds whatever the disk says: no older set is obeyed by this process.
+        // Update memory first, so that this process rejects older sets even if the write fails.
         now.at = at;
         self.file.write_all_at(&encode(at), AT[now.next])?;
         now.next = 1 - now.next;
@@ -149,7 +150,7 @@ mod tests {
                 std::fs::write(&path, &torn).expect("written");
                 let again = PositionFile::open(&path).expect("opened");
                 assert!([at(7, 3), at(7, 4)].contains(&again.get()), "{:?}", again.get());
-                // And what is written next stands beside the one that was found.
+                // The next write goes to the other record, leaving the valid one intact.
                 again.set(at(7, 5)).expect("written");
                 assert_eq!(PositionFile::open(&path).expect("opened").get(), at(7, 5));
             }

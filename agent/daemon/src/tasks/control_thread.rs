@@ -1,10 +1,11 @@
-//! The thread of the agent's own work: reconciler, session, the supervision of workers.
+//! The control thread, which runs the reconciler, the session and worker supervision.
 //!
-//! A step of a worker's life takes microseconds, and each is followed by another task's. Handed on between the
-//! threads of a pool, every one of them would wake a thread, which costs more than the step. What computes or
-//! moves many bytes is done elsewhere: by the threads that may block, by transfers, by the gateway.
+//! A step in a worker's lifecycle takes microseconds and is followed by a step in another task. On
+//! a thread pool, each handoff would wake a thread, which costs more than the step. Heavy
+//! computation and bulk I/O run elsewhere: on the blocking pool, in transfers and in the gateway.
 //!
-//! It does open small files of workers, so a disk that hangs holds it up. Its [`LoopWatchdog`] show that.
+//! The thread does open small worker files, so a hung disk stalls it. Its [`LoopWatchdog`] detects
+//! that.
 
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -14,10 +15,10 @@ use tokio::runtime::{Builder, Handle};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-/// How often the thread shows that it gets on.
+/// Interval between watchdog ticks.
 const TICK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// When the thread last had time.
+/// The time of the control loop's last tick; used to detect a stalled agent.
 #[derive(Debug, Clone)]
 pub(crate) struct LoopWatchdog(Arc<Mutex<Instant>>);
 
@@ -30,13 +31,14 @@ impl LoopWatchdog {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
     }
 
-    /// For how long the thread has done nothing but one thing.
+    /// Returns the time since the control loop last ticked.
     pub(crate) fn since_last_tick(&self) -> Duration {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).elapsed()
     }
 }
 
-/// Starts the thread. It ends when, after `stop`, all that `tracker` knows has ended.
+/// Starts the control thread. It exits once `stop` is cancelled and all tasks in `tracker` have
+/// ended.
 pub(crate) fn start(
     stop: &CancellationToken,
     tracker: &TaskTracker,
@@ -48,13 +50,13 @@ pub(crate) fn start(
     let own = watchdog.clone();
     std::thread::Builder::new().name("control".into()).spawn(move || {
         runtime.block_on(async {
-            // Cancel-safe: a clock.
+            // Cancel-safe: only a timer and a token.
             while tokio::time::timeout(TICK_INTERVAL, stop.cancelled()).await.is_err() {
                 own.tick();
             }
             tracker.wait().await;
         });
-        // What still blocks then, as a disk that hangs does, is not waited for.
+        // Do not wait for blocking tasks, which may be stuck on a hung disk.
         runtime.shutdown_background();
     })?;
     Ok((handle, watchdog))

@@ -1,4 +1,4 @@
-//! Spawning of the agent's background tasks, and the thread that most of them run on.
+//! Spawns the agent's background tasks, and provides the thread that most of them run on.
 
 mod control_thread;
 
@@ -41,7 +41,7 @@ impl TaskSpawner {
         self.spawn_on(&self.control, name, work);
     }
 
-    /// Runs a task that may move much data, on the multi-threaded runtime.
+    /// Runs a task that may transfer a lot of data, on the multi-threaded runtime.
     pub(crate) fn spawn_io<F>(&self, name: &'static str, work: F)
     where
         F: Future<Output = ()> + Send + 'static,
@@ -55,7 +55,7 @@ impl TaskSpawner {
     {
         let stop = self.stop.clone();
         let work = self.tracker.track_future(async move {
-            // Cancel-safe: at the agent's stop, whatever was being done is done anew by the next.
+            // Cancel-safe: the next agent process redoes any work interrupted by the stop.
             tokio::select! {
                 () = work => {}
                 () = stop.cancelled() => {}

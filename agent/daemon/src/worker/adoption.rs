@@ -1,4 +1,4 @@
-//! Adoption: what the folders of an earlier agent say.
+//! Adoption: recovers the workers of an earlier agent process from their directories.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -15,8 +15,8 @@ use super::{WorkerContext, directory, publish};
 use crate::fault::chain;
 use crate::state_dir::{AgentPaths, is_spare};
 
-/// Looks at all workers' folders, takes them up, and says where each stands. What was never
-/// started is removed: it is prepared anew when it is still wanted.
+/// Scans all worker directories, registers their workers and returns the state of each. A worker
+/// that never started is removed; it is prepared again if it is still wanted.
 pub(crate) fn scan(ctx: &WorkerContext) -> std::io::Result<Vec<RecoveredWorker>> {
     let mut found = Vec::new();
     for entry in fs_err::read_dir(ctx.paths.spaces())? {
@@ -24,8 +24,8 @@ pub(crate) fn scan(ctx: &WorkerContext) -> std::io::Result<Vec<RecoveredWorker>>
         if path.file_name().is_some_and(is_spare) {
             continue;
         }
-        // Without it nobody can say whose folder this is: better no agent than one that takes a
-        // worker that runs for none.
+        // A read error is fatal: without the spec, the directory's worker is unknown, and failing
+        // to start is better than overlooking a running worker.
         let known = directory::wanted(&path)?.and_then(|wanted| Some((key(&wanted)?, wanted)));
         let Some((key, wanted)) = known.filter(|(key, _)| is_own(ctx, key, &path)) else {
             if may_live(&ctx.paths.workers().join(path.file_name().unwrap_or_default())) {
@@ -51,11 +51,12 @@ fn remove(folder: &Path) {
     }
 }
 
-/// Shims' folders without a worker of ours: made, and then the agent died.
+/// Removes shim directories that have no worker directory, which are left if the agent dies just
+/// after creating one.
 fn remove_strays(paths: &AgentPaths) -> std::io::Result<()> {
     let Ok(all) = WorkerDir::scan(&paths.workers()) else { return Ok(()) };
     for worker in all {
-        // What can't be looked at may be there.
+        // If the check fails, assume that the directory exists.
         if paths.spaces().join(worker.uid()).try_exists().unwrap_or(true) {
             continue;
         }
@@ -71,7 +72,7 @@ fn remove_strays(paths: &AgentPaths) -> std::io::Result<()> {
     Ok(())
 }
 
-/// A shim may live there: whoever is not known to be dead.
+/// Returns `true` unless the shim in this directory is known to be dead or absent.
 fn may_live(shim: &Path) -> bool {
     match shim_at(shim).and_then(|shim| shim.map(|one| one.state()).transpose()) {
         Ok(
@@ -102,7 +103,7 @@ fn step(
         match shim.and_then(|shim| shim.map(|one| Ok((one.state()?, one))).transpose()) {
             Ok(None) => return None,
             Ok(Some((WorkerDirState::Prepared, worker))) => match worker.remove() {
-                // A launch that was under way finds the folder gone, and starts nothing.
+                // A launch in progress finds the directory gone and starts nothing.
                 Ok(()) => return None,
                 Err(WorkerError::Alive { .. }) => (Some(worker), WorkerDirState::Running),
                 Err(error) => {
@@ -111,7 +112,7 @@ fn step(
                 }
             },
             Ok(Some((state, worker))) => (Some(worker), state),
-            // Its shim may live. Who watches it looks again.
+            // The shim may be alive. The supervising task checks again.
             Err(error) => {
                 let error = chain(&error);
                 tracing::warn!(%key, error, "cannot be looked at; taken for one that runs");
@@ -126,12 +127,13 @@ fn step(
         ctx.registry.watcher.watch(worker);
     }
     let spec = worker.as_ref().and_then(|worker| worker.spec().ok());
-    // The lock of the agent that began it has fallen.
+    // Pin the environment again: the previous agent's lock ended with its process.
     let mut shown = spec.iter().flat_map(|spec| &spec.read_only);
     job.keep_environment(shown.find_map(|(path, _)| ctx.stores.environments.pin(path)));
     let spec_port = spec.and_then(|spec| port_of(&spec));
     let kept = directory::load_report(path);
-    // By its shim's own word: the folder's files may be older than the worker.
+    // Use the start time that the shim recorded, since the directory's files may predate the
+    // worker.
     let started_ms = worker.as_ref().and_then(|worker| worker.started_ms().ok().flatten());
     let started_ms = started_ms.unwrap_or(0);
     ctx.outbox.update_later(key, |report| {
@@ -149,7 +151,7 @@ fn step(
         publish::note_left(&job, kept);
     }
     Some(match (state, kept) {
-        // Outputs are kept only when all went well.
+        // A report with outputs is saved only on success.
         (WorkerDirState::Released, Some(_)) => {
             RecoveredStep::Finished(outcome_from_wire(&wire::Result {
                 succeeded: true,
@@ -157,7 +159,8 @@ fn step(
             }))
         }
         (WorkerDirState::Released, None) if job.spec().image.is_empty() => RecoveredStep::Ended,
-        // Its container may be left, and has something to tell: whoever watches the worker asks.
+        // The container may still exist and hold information about the exit. The supervising task
+        // queries it.
         (WorkerDirState::Released, None) => RecoveredStep::Running,
         (
             WorkerDirState::Running
@@ -169,7 +172,7 @@ fn step(
     })
 }
 
-/// The port of this host that a replica was given.
+/// Returns the host port that a replica was assigned.
 fn port_of(spec: &runyard_runtime::WorkerSpec) -> Option<u32> {
     if let Some(port) = published(&spec.argv) {
         return Some(port.outside.into());
@@ -179,7 +182,7 @@ fn port_of(spec: &runyard_runtime::WorkerSpec) -> Option<u32> {
     port.to_str()?.parse().ok()
 }
 
-/// Workers that ended longer ago than this: nobody has asked for their logs.
+/// Returns whether a worker ended more than a day ago, in which case its log is no longer wanted.
 pub(crate) fn is_expired(paths: &AgentPaths, uid: &str) -> bool {
     const RETENTION: std::time::Duration = std::time::Duration::from_secs(24 * 3600);
     let (folder, shim) = (paths.spaces().join(uid), paths.workers().join(uid));

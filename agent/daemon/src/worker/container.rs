@@ -1,4 +1,5 @@
-//! A worker in a container: what its shim runs, and what is left when that was killed.
+//! Workers that run in containers: builds the command for the shim, and cleans up what remains if
+//! that command is killed.
 
 use std::ffi::OsString;
 use std::net::SocketAddrV4;
@@ -23,16 +24,16 @@ use crate::fault::{WorkerFailure, blocking};
 use crate::host::host_memory_bytes;
 use crate::state_dir::AgentPaths;
 
-/// Exit statuses of the engine's client itself: it failed, or the image has no shell.
+/// Exit statuses that the engine's client itself uses: it failed, or the image has no shell.
 const CLIENTS_OWN: std::ops::RangeInclusive<i32> = 125..=127;
-/// That of a client whose daemon went away.
+/// The exit status of a client that lost its daemon.
 const LOST: i32 = 125;
-/// Between tries at removing a container.
+/// Interval between attempts to remove a container.
 const REMOVE_RETRY_INTERVAL: Duration = Duration::from_secs(2);
-/// The result of a worker does not wait longer than this for its container to be gone.
+/// Maximum time that a worker's result waits for its container to be removed.
 const RESULT_DELAY_MAX: Duration = Duration::from_secs(10);
 
-/// The image that a worker runs in; `None`: it is a process of this host.
+/// Returns the image that a worker runs in, or `None` for a host process.
 pub(super) fn image(spec: &Wanted) -> Result<Option<ImageRef>, WorkerFailure> {
     match spec.image.as_str() {
         "" => Ok(None),
@@ -42,7 +43,8 @@ pub(super) fn image(spec: &Wanted) -> Result<Option<ImageRef>, WorkerFailure> {
     }
 }
 
-/// What the shim runs in place of the stage, which has these variables and this command.
+/// Builds the shim spec that runs the stage's command and environment in a container, through the
+/// engine's client.
 pub(super) fn shim_spec(
     ctx: &WorkerContext,
     job: &WorkerHandle,
@@ -63,7 +65,8 @@ pub(super) fn shim_spec(
     let doors = BindMount { path: exec_env_dir(&ctx.paths, job), read_only: true };
     fs_err::create_dir_all(&doors.path).map_err(|error| WorkerFailure::caused(&error))?;
     let mounts = prepared.mounts.iter();
-    // A link in the workspace leads to the host's own path, which is there as well.
+    // Symlinks in the workspace point to host paths, so mount each at the same path in the
+    // container.
     let mounts = mounts.map(|(host, _)| BindMount { path: host.clone(), read_only: true });
     let spec = job.spec();
     let memory_bytes = spec.resources.as_ref().map_or(0, |resources| resources.memory_bytes);
@@ -79,7 +82,7 @@ pub(super) fn shim_spec(
         agent: &ctx.registry.agent_id,
         image,
         argv,
-        // An image's own command is made for its own folder.
+        // An image's default command expects the image's working directory.
         cwd: prepared.program.as_ref().map_or(&work, |own| &own.cwd),
         begun: &space.begun(),
         binds: [own, doors].into_iter().chain(mounts).collect(),
@@ -90,7 +93,7 @@ pub(super) fn shim_spec(
         memory_bytes: Some(memory_bytes).filter(|bytes| *bytes > 0),
         cpu_milli: share(&spec),
         pids: limits.pids.unwrap_or(PIDS_MAX),
-        // As much as a stage without a container has.
+        // As much shared memory as a stage without a container gets.
         shm_bytes: host_memory_bytes() / 2,
         cgroups: (&cgroups, &job.folder(&ctx.paths).join("hooks")),
     };
@@ -100,15 +103,17 @@ pub(super) fn shim_spec(
         env: client_environment(),
         inner,
         cwd: "/".into(),
-        // The engine keeps account of its containers by the host's process numbers and mounts.
+        // The engine tracks its containers by host PIDs and mounts, so its client must not be
+        // isolated.
         isolation: IsolationMode::None,
         cgroups,
         ..WorkerSpec::default()
     })
 }
 
-/// The user of the project's other stages, if a container has to be that one: root, who it is else, can install what it likes,
-/// but may be nobody to a file server.
+/// Returns the project's stage user if the container must run as that user. Containers normally run
+/// as root, which can install anything, but a file server may deny root access to a mount (root
+/// squash).
 fn other_user<'a>(
     ctx: &'a WorkerContext,
     job: &WorkerHandle,
@@ -118,14 +123,15 @@ fn other_user<'a>(
     ctx.stage_user(job).filter(|_| mounts().any(|path| refuses_root(path)))
 }
 
-/// Whether a file system takes root for one like others. What lies in a folder that all may read can still be closed to him,
-/// so he is also refused where he may not write.
+/// Returns whether a file system treats root as an ordinary user. Denied write access counts too,
+/// because a world-readable directory may still contain files that root cannot read.
 fn refuses_root(path: &Path) -> bool {
     let refused = |what| access(path, what) == Err(Errno::EACCES);
     refused(AccessFlags::R_OK) || refused(AccessFlags::W_OK)
 }
 
-/// Gives somebody whom an image does not know a name, and a home in which he may write: programs fail without.
+/// Sets a user name and a writable home for a user that the image does not define. Some programs
+/// fail without them.
 fn introduce(variables: &mut Vec<(OsString, OsString)>, name: &str) {
     for (variable, value) in [("HOME", "/tmp"), ("USER", name), ("LOGNAME", name)] {
         if !variables.iter().any(|(known, _)| known == variable) {
@@ -134,12 +140,13 @@ fn introduce(variables: &mut Vec<(OsString, OsString)>, name: &str) {
     }
 }
 
-/// The folder by which those who enter the worker's container get their variables.
+/// Returns the directory through which exec sessions in the worker's container receive their
+/// environment variables.
 pub(crate) fn exec_env_dir(paths: &AgentPaths, job: &WorkerHandle) -> PathBuf {
     job.folder(paths).join(directory::EXEC_ENV)
 }
 
-/// What the engine's client goes by: nothing that a stage could set.
+/// Returns the environment for the engine's client. It contains nothing that a stage could set.
 pub(crate) fn client_environment() -> Vec<(OsString, OsString)> {
     const NAMES: [&str; 13] = [
         "PATH",
@@ -164,18 +171,19 @@ pub(crate) fn client_environment() -> Vec<(OsString, OsString)> {
     std::env::vars_os().filter(|(name, _)| name.to_str().is_some_and(is_its)).collect()
 }
 
-/// What an engine with a daemon has told of a container that is gone by now.
+/// What a daemon-based engine reported about a container before it was removed.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct ContainerExitInfo {
-    /// A process in it was killed for want of memory.
+    /// Whether a process in the container was OOM-killed.
     ran_out_of_memory: bool,
 }
 
-/// How a stage ended whose client ended so. A client can only exit, and says a signal as shells do. `told`: by an engine with a
-/// daemon, whose client may have lost what it waited for.
+/// Translates the exit status of the engine's client into the stage's. The client reports a fatal
+/// signal as 128 + N, like a shell. `told` is present for a daemon-based engine, whose client may
+/// have lost the container that it waited for.
 pub(super) fn status(seen: ExitStatus, began: bool, told: Option<ContainerExitInfo>) -> ExitStatus {
     let seen = match told {
-        // Its shim has seen the client only.
+        // The shim measured only the client, not the container.
         Some(told) => ExitStatus {
             oom_kills: told.ran_out_of_memory.into(),
             peak_memory_bytes: 0,
@@ -191,7 +199,8 @@ pub(super) fn status(seen: ExitStatus, began: bool, told: Option<ContainerExitIn
             );
             ExitStatus { reason: ExitReason::NotStarted, error: Some(error), ..seen }
         }
-        // A stage that ends so by itself is tried again for nothing; the other way round, its work would be lost.
+        // A stage that itself exits with 125 is retried needlessly, which is better than losing its
+        // work by blaming it for a lost container.
         Some(LOST) if seen.reason == ExitReason::Exit && began && told.is_some() => {
             let error = "its container was lost, as when docker's daemon is started again (exit status 125)";
             ExitStatus { error: Some(error.to_owned()), ..seen }
@@ -201,7 +210,7 @@ pub(super) fn status(seen: ExitStatus, began: bool, told: Option<ContainerExitIn
     }
 }
 
-/// The engine that has the worker's container.
+/// Returns the engine that runs the worker's container.
 pub(crate) fn engine_of(
     paths: &AgentPaths,
     containers: &ContainerManager,
@@ -216,7 +225,8 @@ pub(crate) fn engine_of(
     }
 }
 
-/// What was told of a worker's container, if its engine has a daemon.
+/// Returns the recorded exit information of a worker's container, or `None` if its engine has no
+/// daemon.
 pub(super) fn told(
     paths: &AgentPaths,
     containers: &ContainerManager,
@@ -227,10 +237,11 @@ pub(super) fn told(
     has_daemon.then_some(ContainerExitInfo { ran_out_of_memory })
 }
 
-/// Removes a worker's container; what its engine has to tell of it is noted before.
+/// Removes a worker's container, first recording whether it ran out of memory.
 fn remove(ctx: &WorkerContext, job: &WorkerHandle) -> Result<(), WorkerFailure> {
     let engine = engine_of(&ctx.paths, &ctx.stores.containers, job)?;
-    // One that does not say it is gone, or its engine is away, and then it is not removed either.
+    // If the query fails, either the container is gone or the engine is down, in which case the
+    // removal fails too.
     if engine.has_daemon() && engine.ran_out_of_memory(&job.uid).unwrap_or(false) {
         let noted = fs_err::write(job.folder(&ctx.paths).join(directory::OOM), "");
         if let Err(error) = noted {
@@ -240,7 +251,8 @@ fn remove(ctx: &WorkerContext, job: &WorkerHandle) -> Result<(), WorkerFailure> 
     engine.remove(&job.uid).map_err(|error| WorkerFailure::caused(&error))
 }
 
-/// Sees to it that nothing of a worker's container is left, unless podman has ended by itself and so removed it.
+/// Removes a worker's container, retrying until it is gone. Not needed if podman exited normally,
+/// since it then removes the container itself.
 pub(super) async fn clear(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>) {
     let status = job.status(&ctx.paths).ok().flatten();
     let is_clean = |status: &ExitStatus| {

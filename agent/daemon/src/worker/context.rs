@@ -1,4 +1,4 @@
-//! The handles that the steps of a worker's life cycle use.
+//! The handles that the steps of a worker's lifecycle use.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use crate::state_dir::AgentPaths;
 use crate::stores::LocalStores;
 use crate::tasks::TaskSpawner;
 
-/// What is needed to prepare, start, supervise and publish a worker.
+/// The parts of the agent needed to prepare, start, supervise and publish a worker.
 #[derive(Debug)]
 pub(crate) struct WorkerContext {
     pub(crate) config: Arc<AgentConfig>,

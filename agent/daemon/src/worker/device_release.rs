@@ -1,4 +1,4 @@
-//! The devices of a worker that has ended: they are given back when nothing is left on them.
+//! Releases the devices of a worker that has ended, once no processes or memory remain on them.
 
 use std::io::ErrorKind;
 use std::sync::Arc;
@@ -13,21 +13,23 @@ use super::{WorkerContext, WorkerHandle};
 use crate::fault::{WorkerFailure, blocking};
 use crate::gpus;
 
-/// What is left so long after the end does not go by itself.
+/// Leftovers that remain this long after the worker's end are considered stuck.
 const WEDGED_AFTER: Duration = Duration::from_secs(15);
-/// The result of a worker does not wait longer than this for its devices.
+/// Maximum time that a worker's result waits for its devices to empty.
 const RESULT_DELAY_MAX: Duration = Duration::from_secs(2);
-/// Nor longer than this for a check of them.
+/// Maximum time that a worker's result waits for a self-test of its devices.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(15);
-/// Between two looks at what is left, and at what does not go by itself.
+/// Interval between checks for leftovers. `WEDGED_POLL_INTERVAL` applies once they are stuck.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const WEDGED_POLL_INTERVAL: Duration = Duration::from_secs(5);
-/// An error that made a program fail may be told of a moment after its end.
+/// The driver may report the error that made a process fail shortly after the process exits.
 const ERROR_REPORT_DELAY: Duration = Duration::from_millis(300);
 
-/// Waits until the worker's devices are empty, or somebody else's, and kills what of its own is still there.
+/// Waits until the worker's devices are empty or used only by other processes, killing any of the
+/// worker's own that remain.
 ///
-/// No process of it is left that could be seen; the driver may know of more, and of memory that is nobody's.
+/// At this point no process of the worker is visible, but the driver may know of more, or of memory
+/// that has no owner.
 pub(super) async fn wait_until_empty(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>) {
     let uuids = job.spec().devices.clone();
     if uuids.iter().all(|uuid| ctx.devices.is_simulated(uuid)) {
@@ -62,12 +64,13 @@ pub(super) async fn wait_until_empty(ctx: &Arc<WorkerContext>, job: &Arc<WorkerH
             kill_marked(&uid);
             Ok(())
         });
-        // It is tried again with the next round.
+        // A failure is retried in the next iteration.
         let _ = killed.await;
         tokio::time::sleep(if is_wedged { WEDGED_POLL_INTERVAL } else { POLL_INTERVAL }).await;
         refresh(&ctx.devices).await;
     }
-    // What that shows is told with its result, which took long to come.
+    // Run the self-test now, so that its outcome is reported with the result. A job that ran this
+    // long can afford the wait.
     let Some(every) = ctx.config.gpu_checks else { return };
     let began_ms = ctx.outbox.get(&job.key).map_or(0, |report| report.started_ms);
     let spec = job.spec();
@@ -79,14 +82,15 @@ pub(super) async fn wait_until_empty(ctx: &Arc<WorkerContext>, job: &Arc<WorkerH
     }
 }
 
-/// What is on a device that may be the worker's, in words. What others do there is theirs: it is withheld as busy.
+/// Describes what remains on a device and may belong to the worker. Processes of others do not
+/// count; the device is withheld as busy instead.
 ///
-/// A process that can't be seen may be one of its own that is about to end. When it still is there after a while,
-/// it is somebody's whose processes are hidden from us.
+/// An invisible process may be one of the worker's that is exiting. If it persists (`is_wedged`),
+/// it belongs to another user whose processes are hidden from the agent.
 fn left_on(devices: &DeviceManager, uuid: &str, is_wedged: bool) -> Option<String> {
     let (processes, words) = devices.left_on(uuid)?;
     let is_elses = |pid: u32| match std::fs::read(format!("/proc/{pid}/environ")) {
-        // One that is about to end has none any more.
+        // An exiting process has an empty environment.
         Ok(environ) => !environ.is_empty() && !is_ours(&environ),
         Err(error) if error.kind() == ErrorKind::NotFound => is_wedged,
         Err(error) => error.kind() == ErrorKind::PermissionDenied,
@@ -95,7 +99,7 @@ fn left_on(devices: &DeviceManager, uuid: &str, is_wedged: bool) -> Option<Strin
     (!is_free).then(|| format!("its device {uuid} is not empty ({words})"))
 }
 
-/// Whether an environment is that of a worker's process.
+/// Returns whether an environment belongs to a worker's process.
 fn is_ours(environ: &[u8]) -> bool {
     let mark = format!("{}=", runyard_runtime::MARK);
     environ.split(|byte| *byte == 0).any(|pair| pair.starts_with(mark.as_bytes()))
@@ -107,6 +111,6 @@ async fn refresh(devices: &Arc<DeviceManager>) {
         devices.look();
         Ok::<(), WorkerFailure>(())
     });
-    // It can't fail but by a panic, which is logged.
+    // The task fails only by panicking, which is logged.
     let _ = looked.await;
 }

@@ -13,7 +13,7 @@ use super::handle::AdoptedWorker;
 use super::{WorkerHandle, WorkerRegistry, directory};
 use crate::state_dir::AgentPaths;
 
-/// Between two notes of what workers have made of their devices: a small file each.
+/// Interval between saves of device usage. Each save writes one small file per worker.
 const SAVE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Saves the device usage of all workers to their directories.
@@ -25,7 +25,7 @@ pub(crate) struct DeviceUsageRecorder {
 }
 
 impl DeviceUsageRecorder {
-    /// Notes now and then what workers have made of their devices: so much of it outlasts an agent that is killed.
+    /// Saves device usage periodically, so that most of it survives if the agent is killed.
     pub(crate) async fn run(self) {
         loop {
             tokio::time::sleep(SAVE_INTERVAL).await;
@@ -39,7 +39,7 @@ impl DeviceUsageRecorder {
         let kept = tokio::task::spawn_blocking(move || {
             for job in registry.device_holders().iter().filter_map(|key| registry.get(key)) {
                 match directory::save_device_usage(&job.folder(&paths), &uses(&devices, &job)) {
-                    // It is still being prepared.
+                    // The worker is still being prepared.
                     Err(error) if error.kind() == ErrorKind::NotFound => {}
                     Err(error) => {
                         tracing::warn!(worker = %job.key, %error, "what it makes of its devices is not noted: a restart forgets it");
@@ -56,13 +56,14 @@ impl DeviceUsageRecorder {
 
 fn uses(devices: &DeviceManager, job: &WorkerHandle) -> WorkerDeviceUsage {
     match job.adopted() {
-        // What its devices have done since an end that no agent saw is not its own.
+        // The worker ended while no agent was running, so later activity on its devices is not its
+        // own.
         Some(AdoptedWorker { runs: false, uses }) => uses,
         _ => devices.uses(&job.key),
     }
 }
 
-/// What a worker has made of its devices.
+/// Returns a worker's device usage as protocol messages.
 pub(super) fn to_wire(
     devices: &DeviceManager,
     node: &NodeName,

@@ -1,6 +1,11 @@
-//! What the agent keeps of a worker on disk: `worker` (what was wanted), `report` (its result, once
-//! taken, where taking it again would cost something), `uses` (what it has made of its devices), `space/`; of one in a container
-//! `doors/`, and `oom` if memory had run out.
+//! The agent's per-worker directory, which contains:
+//!
+//! * `worker`: the desired spec.
+//! * `report`: the collected result, if collecting it again would be costly.
+//! * `uses`: the device usage.
+//! * `space/`: the workspace.
+//! * `doors/`: environment files for exec sessions (containers only).
+//! * `oom`: present if the container ran out of memory (containers only).
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -22,16 +27,16 @@ use crate::state_dir::replace;
 
 pub(super) const WORKER: &str = "worker";
 pub(super) const SPACE: &str = "space";
-/// By what is in it, who enters a container gets his variables.
+/// The directory that passes environment variables to exec sessions in a container.
 pub(super) const EXEC_ENV: &str = "doors";
-/// There: its container's engine has told that memory had run out.
+/// A marker file: the container engine reported an OOM kill.
 pub(super) const OOM: &str = "oom";
 const REPORT: &str = "report";
 const USES: &str = "uses";
 
-/// A spare folder as the worker's, with the marks by which it can be seen at the end whether it was
-/// used. `None`: there is none, or something is in its place. It costs a write and a rename, less
-/// than handing it to another thread.
+/// Takes a pooled directory for the worker. Also returns the fingerprint that later shows whether
+/// the workspace was modified. Returns `None` if the pool has none or `folder` already exists.
+/// Costs one write and one rename, less than a handoff to another thread.
 pub(super) fn take_spare(
     spares: &WorkspacePool,
     folder: &Path,
@@ -41,7 +46,8 @@ pub(super) fn take_spare(
     is_free.then(|| spares.take(folder, &wanted.encode_to_vec())).flatten()
 }
 
-/// Makes the worker's folder; what an earlier, unstarted preparation left is removed first.
+/// Creates the worker's directory, first removing any left by an earlier preparation that never
+/// started.
 pub(super) fn make(folder: &Path, wanted: &DesiredWorker) -> Result<Workspace, WorkerFailure> {
     let failed =
         |error: std::io::Error| WorkerFailure::error(format!("cannot make its folder: {error}"));
@@ -52,12 +58,14 @@ pub(super) fn make(folder: &Path, wanted: &DesiredWorker) -> Result<Workspace, W
         }
         other => other.map_err(failed)?,
     }
-    // Not synced: a worker that never ran is prepared anew, one that ran is not restarted.
+    // No fsync: a worker that never ran is prepared again, and a worker that ran is never
+    // restarted.
     own_file(&folder.join(WORKER), &wanted.encode_to_vec()).map_err(failed)?;
     Workspace::create(&folder.join(SPACE)).map_err(|error| WorkerFailure::caused(&error))
 }
 
-/// What was wanted of the worker whose folder this is; `None`: it is no worker's.
+/// Reads the desired spec from a worker's directory. Returns `None` if it is not a worker's
+/// directory.
 pub(super) fn wanted(folder: &Path) -> std::io::Result<Option<DesiredWorker>> {
     match fs::read(folder.join(WORKER)) {
         Ok(bytes) => Ok(DesiredWorker::decode(bytes.as_slice()).ok()),
@@ -68,28 +76,29 @@ pub(super) fn wanted(folder: &Path) -> std::io::Result<Option<DesiredWorker>> {
     }
 }
 
-/// Keeps a result that is about to be told.
+/// Saves a result before it is reported.
 pub(super) fn save_report(folder: &Path, report: &WorkerReport) -> std::io::Result<()> {
     replace(&folder.join(REPORT), &report.encode_to_vec())
 }
 
-/// The result that was kept.
+/// Loads the saved result, if any.
 pub(super) fn load_report(folder: &Path) -> Option<WorkerReport> {
     WorkerReport::decode(fs::read(folder.join(REPORT)).ok()?.as_slice()).ok()
 }
 
-/// Keeps what a worker has made of its devices so far.
+/// Saves a worker's device usage so far.
 pub(super) fn save_device_usage(folder: &Path, uses: &WorkerDeviceUsage) -> std::io::Result<()> {
     replace(&folder.join(USES), &serde_json::to_vec(uses)?)
 }
 
-/// The same as it was kept last; nothing where it was not.
+/// Loads the saved device usage. Returns empty usage if there is none.
 pub(super) fn load_device_usage(folder: &Path) -> WorkerDeviceUsage {
     let kept = fs::read(folder.join(USES)).ok();
     kept.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()
 }
 
-/// How long nothing was written of a worker, neither to its `folder` nor by its `shim`: since its end at the latest, as a rule.
+/// Returns the time since the last write to the worker's `folder` or its `shim` directory. That
+/// write normally happens when the worker ends.
 pub(super) fn unchanged_for(folder: &Path, shim: &Path) -> Option<Duration> {
     let spool = shim.join("spool");
     let segments = std::fs::read_dir(&spool).into_iter().flatten().flatten();
@@ -98,10 +107,10 @@ pub(super) fn unchanged_for(folder: &Path, shim: &Path) -> Option<Duration> {
     written.filter_map(|path| fs::metadata(path).ok()?.modified().ok()).max()?.elapsed().ok()
 }
 
-/// How long the folders of workers that are gone wait for more of them: nobody waits for their end.
+/// Time spent collecting removed workers into one cleanup batch. Nothing waits for the cleanup.
 const CLEANUP_BATCH_DELAY: Duration = Duration::from_millis(20);
 
-/// Removes what is left of workers that are gone, those of some moments at a time.
+/// Deletes the directories of removed workers, in batches.
 pub(crate) async fn clean_up_directories(
     ctx: Arc<WorkerContext>,
     mut cleanup_rx: UnboundedReceiver<Arc<WorkerHandle>>,
@@ -123,13 +132,13 @@ pub(crate) async fn clean_up_directories(
     }
 }
 
-/// Removes all that is left of a worker, or keeps its folders for another where that is safe.
-/// Blocks.
+/// Deletes a worker's directories, or returns them to the pools if that is safe. Blocks.
 fn remove(ctx: &WorkerContext, job: &WorkerHandle) {
     let (shim, folder) = (job.shim(&ctx.paths), job.folder(&ctx.paths));
     let uid = &job.uid;
-    // Only what the kernel itself cleared: no process of the worker can hold anything of it. And a
-    // shim that an earlier agent started may be of another version.
+    // Reuse directories only if the kernel cleared the worker's PID namespace, so that no process
+    // can still hold them open. An adopted worker's are never reused, since its shim may be of
+    // another version.
     let is_process = job.spec().image.is_empty();
     let cleared = ctx.host.isolation.pid_namespace && is_process && !job.is_adopted();
     let over = |shim: WorkerDir| match cleared {
@@ -138,7 +147,7 @@ fn remove(ctx: &WorkerContext, job: &WorkerHandle) {
     };
     match shim.and_then(|shim| shim.map(over).transpose()) {
         Ok(_) => {}
-        // The next start looks at both again.
+        // The next agent start checks both directories again.
         Err(error @ WorkerError::Alive { .. }) => {
             let error = chain(&error);
             tracing::warn!(uid, error, "a worker's folder and workspace stay");
@@ -188,7 +197,7 @@ mod tests {
         };
         [&paths[0], &shim.join("spool")].into_iter().for_each(|path| age(path, 9));
         let days = || unchanged_for(&folder, &shim).map(|age| age.as_secs() / DAY.as_secs());
-        // It ran for nine days, and has just ended.
+        // The worker ran for nine days and has just ended.
         assert_eq!(days(), Some(0));
         age(&paths[2], 2);
         assert_eq!(days(), Some(0), "its last line is of now");

@@ -1,10 +1,10 @@
-//! Workers' folders that were not touched, kept for the next workers.
+//! A pool of unmodified worker directories, ready for the next workers.
 //!
-//! Most short stages leave nothing in their workspace, and the ten folders and files of one are
-//! what it costs most to make and remove ([`runyard_runtime::WorkerDirPool`] says why). So they are made in
-//! advance; a worker's folder gets its name by a rename, and becomes a spare again if the marks of
-//! its workspace show that nothing was done to it. Else it is removed, and another is made, both
-//! while nobody waits.
+//! Most short stages leave nothing in their workspace, and creating and removing its ten
+//! directories and files is their largest cost ([`runyard_runtime::WorkerDirPool`] explains why).
+//! Directories are therefore created in advance and renamed for a worker. Afterwards a directory
+//! returns to the pool if the workspace's fingerprint is unchanged. Otherwise it is deleted and
+//! replaced, off the critical path.
 
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
@@ -18,16 +18,17 @@ use runyard_runtime::workspace::{Workspace, WorkspaceFingerprint};
 use super::directory::{SPACE, WORKER};
 use crate::state_dir::is_spare;
 
-/// Spares that are made at the start.
+/// Number of directories created at startup.
 const SPARES_MIN: usize = 16;
-/// Spares that there are at most.
+/// Maximum size of the pool.
 const SPARES_MAX: usize = 256;
 
-/// The spare folders of one agent.
+/// An agent's pool of ready-made worker directories.
 #[derive(Debug)]
 pub(crate) struct WorkspacePool {
     root: PathBuf,
-    /// Stages are of users of their own: what one has had is not given to another.
+    /// Never reuse a directory. Set when stages run as separate users, so that one user's directory
+    /// is not given to another.
     once: bool,
     inner: Mutex<WorkspacePoolState>,
 }
@@ -35,9 +36,9 @@ pub(crate) struct WorkspacePool {
 #[derive(Debug, Default)]
 struct WorkspacePoolState {
     free: Vec<PooledWorkspace>,
-    /// How many there are, with those that workers have.
+    /// Number of pool directories, including those in use by workers.
     made: usize,
-    /// How many there should be: it grows whenever none was free.
+    /// Target number of directories. Grows whenever none is available.
     wanted: usize,
     named: u64,
 }
@@ -49,8 +50,8 @@ struct PooledWorkspace {
 }
 
 impl WorkspacePool {
-    /// Spares below `root`, the folder of all workers' folders. What an earlier agent kept or left
-    /// half done there is removed.
+    /// Creates the pool under `root`, the parent of all worker directories. Removes pooled and
+    /// half-finished directories of an earlier agent process.
     pub(crate) fn open(root: &Path, once: bool) -> io::Result<Self> {
         for entry in fs::read_dir(root)? {
             let entry = entry?;
@@ -64,8 +65,8 @@ impl WorkspacePool {
         Ok(this)
     }
 
-    /// Gives a spare the name `folder`, with what is wanted of its worker. `None`: there is none,
-    /// or none whose marks would show everything.
+    /// Renames a pooled directory to `folder` and writes the encoded spec `wanted` into it. Returns
+    /// `None` if there is no directory whose fingerprint is old enough to reveal every change.
     pub(super) fn take(
         &self,
         folder: &Path,
@@ -81,7 +82,7 @@ impl WorkspacePool {
             };
             inner.free.remove(at)
         };
-        // It is empty. Cutting it off once more would have ext4 write it to the disk when it is closed.
+        // The file is already empty. Truncating it again would make ext4 flush it to disk on close.
         let file = fs::OpenOptions::new().write(true).open(spare.path.join(WORKER));
         let filled = file.and_then(|mut file| file.write_all(wanted));
         match filled.and_then(|()| fs::rename(&spare.path, folder)) {
@@ -94,8 +95,9 @@ impl WorkspacePool {
         }
     }
 
-    /// Takes back the folder of a worker that is gone, if its workspace still has these marks and nothing
-    /// else is in it. False: it is none any more, and to be removed.
+    /// Returns a removed worker's directory to the pool if its workspace still matches `marks` and
+    /// it holds nothing else. On `false`, the directory has left the pool and the caller must
+    /// delete it.
     pub(super) fn take_back(&self, folder: &Path, marks: WorkspaceFingerprint) -> bool {
         let is_kept = self.keep(folder, marks);
         if !is_kept {
@@ -104,18 +106,20 @@ impl WorkspacePool {
         is_kept
     }
 
-    /// One is none any more.
+    /// Records that a directory has left the pool for good.
     pub(super) fn lost(&self) {
         self.lock().made -= 1;
     }
 
     fn keep(&self, folder: &Path, marks: WorkspaceFingerprint) -> bool {
         let same = Workspace::open(&folder.join(SPACE)).marks().is_ok_and(|now| now == marks);
-        // Another stage of its user may still have a folder of it open.
+        // With `once`: another stage of the same user may still have one of its subdirectories
+        // open.
         if self.once || !same || !holds_no_more(folder).unwrap_or(false) {
             return false;
         }
-        // What was wanted of the worker (its environment!) goes now, not when the next one comes.
+        // Erase the spec now rather than at the next use, since it contains the worker's
+        // environment.
         if fs::write(folder.join(WORKER), b"").is_err() {
             return false;
         }
@@ -127,8 +131,8 @@ impl WorkspacePool {
         true
     }
 
-    /// Makes as many as are wanted. What can't be made is not there; its worker makes its own, and
-    /// says what is wrong.
+    /// Creates directories up to the target number. Errors are ignored: a worker that finds the
+    /// pool empty creates its own directory and reports the error.
     pub(crate) fn fill(&self) {
         loop {
             let path = {
@@ -150,14 +154,14 @@ impl WorkspacePool {
         }
     }
 
-    /// A name for one more, which no stage can guess.
+    /// Returns a new directory name that no stage can guess.
     fn name(&self, inner: &mut WorkspacePoolState) -> PathBuf {
         inner.named += 1;
         self.root.join(format!(".spare-{}-{:032x}", inner.named, rand::random::<u128>()))
     }
 
     fn lock(&self) -> MutexGuard<'_, WorkspacePoolState> {
-        // Nothing panics while it is held.
+        // No code panics while holding this lock.
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -168,14 +172,15 @@ fn make(path: &Path) -> io::Result<WorkspaceFingerprint> {
     Workspace::create(&path.join(SPACE)).map_err(io::Error::other)?.marks()
 }
 
-/// Writes a file that stages can't read: it tells what another one runs, and with what variables.
+/// Writes a file that stages cannot read, since it reveals another stage's command and environment.
 pub(super) fn own_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut options = fs::OpenOptions::new();
     let mut file = options.write(true).create_new(true).mode(0o600).open(path)?;
     file.write_all(bytes)
 }
 
-/// The worker's folder holds its spec, as a file of ours, and its workspace.
+/// Returns whether the worker's directory holds only its spec, as a regular file, and its
+/// workspace.
 fn holds_no_more(folder: &Path) -> io::Result<bool> {
     for entry in fs::read_dir(folder)? {
         let entry = entry?;

@@ -1,4 +1,4 @@
-//! The variables of a worker, from its spec.
+//! Builds a worker's environment variables and command line from its spec.
 
 use std::borrow::Cow;
 use std::ffi::OsString;
@@ -12,26 +12,28 @@ use super::prepare::PreparedWorker;
 use crate::fault::WorkerFailure;
 use crate::host;
 
-/// What the coordinator sets by these names is the contract's, not the stage's own.
+/// Prefixes of the variables that the coordinator sets as part of the stage contract, as opposed to
+/// the stage's own `env`.
 const GIVEN: [&str; 2] = ["RUNYARD_PARAM_", "RUNYARD_MATRIX_"];
 
-/// What of the node the variables depend on.
+/// The properties of the node that the variables depend on.
 #[derive(Debug, Clone, Default)]
 pub(super) struct NodeEnvContext<'a> {
     pub(super) private_tmp: bool,
-    /// The stage has the programs and folders of an image, not the host's.
+    /// Whether the stage runs in a container, with the image's binaries and directories instead of
+    /// the host's.
     pub(super) container: bool,
-    /// Name and home of the user that it runs as, if that is not the agent's own.
+    /// The name and home of the stage user, if it is not the agent's own.
     pub(super) user: Option<(&'a str, &'a Path)>,
-    /// Where other nodes reach this one.
+    /// The address at which other nodes reach this one.
     pub(super) address: &'a str,
-    /// The same for the others of its gang.
+    /// The address at which the other workers of the gang reach this node.
     pub(super) own_addr: &'a str,
     pub(super) master_addr: &'a str,
     pub(super) master_port: u16,
 }
 
-/// The environment of a worker, in order of its names.
+/// Returns a worker's environment, sorted by name.
 pub(super) fn variables(
     spec: &WorkerSpec,
     space: &Workspace,
@@ -71,7 +73,7 @@ pub(super) fn variables(
         add(&name, value.into());
     }
     if !spec.devices.is_empty() {
-        // The same as CUDA's variable, for code that is to run on simulated devices, too.
+        // Mirrors `CUDA_VISIBLE_DEVICES`, for code that must also run on simulated devices.
         add("RUNYARD_DEVICES", spec.devices.join(",").into());
     }
     if let Some(serve) = &spec.serve {
@@ -81,7 +83,7 @@ pub(super) fn variables(
         }
     }
     if here.container && !spec.env.contains_key("PATH") {
-        // That of its image counts.
+        // Use the image's `PATH`.
         env.retain(|(name, _)| name != "PATH");
     }
     if !has(&env, "PYTHONUNBUFFERED") {
@@ -91,7 +93,7 @@ pub(super) fn variables(
     Ok(env)
 }
 
-/// The host's environment with what in it is a user's own.
+/// Returns the host's environment with the user-specific variables replaced or removed.
 fn user_environment(name: &str, home: &Path) -> Vec<(OsString, OsString)> {
     const OWN: [&str; 4] = ["HOME", "USER", "LOGNAME", "HF_HOME"];
     let others = host_environment().iter().filter(|(known, _)| !OWN.iter().any(|own| known == own));
@@ -100,7 +102,8 @@ fn user_environment(name: &str, home: &Path) -> Vec<(OsString, OsString)> {
     others.cloned().chain(own).collect()
 }
 
-/// What of the host's environment holds in a container as well: how networks and packages are reached, no paths.
+/// Returns the host variables that also apply in a container: time zone, proxies and package
+/// indexes, but no paths.
 fn network_environment() -> Vec<(OsString, OsString)> {
     const NAMES: [&str; 7] = [
         "TZ",
@@ -115,7 +118,7 @@ fn network_environment() -> Vec<(OsString, OsString)> {
     host_environment().iter().filter(|(name, _)| holds(name)).cloned().collect()
 }
 
-/// Packages of the code itself come before whatever else the stage's `PYTHONPATH` names.
+/// Prepends the code's own package directories to the stage's `PYTHONPATH`.
 fn with_sources(
     mut own: Vec<(String, String)>,
     sources: &[PathBuf],
@@ -143,24 +146,25 @@ fn gang(spec: &WorkerSpec, prepared: &PreparedWorker, here: &NodeEnvContext<'_>)
         master_port: if alone { prepared.port } else { here.master_port },
         processes_per_node: processes(spec),
         interface: if alone { None } else { host::with_address(here.own_addr) },
-        // Each process gets its own from the launcher of the ranks.
+        // The `RANKS` script sets it for each process.
         local_rank: None,
     }
 }
 
-/// Processes that the worker's command is to have, one a device; at least one.
+/// Returns the number of processes for the worker's command: one per device, and at least one.
 pub(super) fn processes(spec: &WorkerSpec) -> u32 {
     u32::try_from(spec.devices.len()).unwrap_or(u32::MAX).max(1)
 }
 
-/// Where a server of this node listens: one that is reached by loopback only need not be open to anything else.
+/// Returns the bind address for servers on this node. A node that is reached only over loopback
+/// binds only to loopback.
 pub(super) fn listens_on(address: &str) -> Ipv4Addr {
     let is_local = address == "localhost"
         || address.parse::<IpAddr>().is_ok_and(|address| address.is_loopback());
     if is_local { Ipv4Addr::LOCALHOST } else { Ipv4Addr::UNSPECIFIED }
 }
 
-/// The port of a server whose container has a network of its own.
+/// Returns the fixed port of a server whose container has its own network.
 pub(super) fn own_port(spec: &WorkerSpec) -> Option<u16> {
     let serve = spec.serve.as_ref().filter(|_| !spec.image.is_empty())?;
     u16::try_from(serve.port).ok().filter(|port| *port > 0)
@@ -190,8 +194,8 @@ fn replica(
     all
 }
 
-/// Starts one process a device, and ends with the first that fails. Standard output and error are
-/// the worker's own. What is left when it ends is killed by the shim.
+/// A shell script that starts one process per device and exits as soon as one fails. The processes
+/// share the worker's stdout and stderr. The shim kills any that remain when the script exits.
 const RANKS: &str = r#"
 n=$NPROC_PER_NODE
 p=${TMPDIR:-/tmp}/.runyard-ranks-$$
@@ -213,7 +217,7 @@ while [ "$i" -gt 0 ]; do
 done
 "#;
 
-/// The command and its arguments.
+/// Returns the worker's command and arguments.
 pub(super) fn argv(spec: &WorkerSpec) -> Vec<OsString> {
     if !spec.argv.is_empty() && !spec.per_gpu {
         return spec.argv.iter().map(OsString::from).collect();
@@ -232,15 +236,15 @@ pub(super) fn argv(spec: &WorkerSpec) -> Vec<OsString> {
     argv
 }
 
-/// The words of a command that a shell would only pass on: the first is a path, and no character
-/// means anything to any shell. Empty: it needs one.
+/// Splits a command that can run without a shell: its first word is a path, and it has no
+/// characters that are special to any shell. Returns an empty list if a shell is needed.
 pub(super) fn direct(spec: &WorkerSpec) -> Vec<OsString> {
     if !spec.argv.is_empty() || spec.per_gpu {
         return Vec::new();
     }
     let plain = |c: char| c.is_ascii_alphanumeric() || " /._-+:@%,=".contains(c);
     let words: Vec<&str> = spec.command.split(' ').filter(|word| !word.is_empty()).collect();
-    // A word without `/` may be something of the shell's own; one with `=` sets a variable.
+    // A word without `/` may be a shell builtin, and a word with `=` is an assignment.
     let is_path = words.first().is_some_and(|word| word.contains('/') && !word.contains('='));
     match is_path && spec.command.chars().all(plain) {
         true => words.into_iter().map(OsString::from).collect(),
@@ -248,7 +252,7 @@ pub(super) fn direct(spec: &WorkerSpec) -> Vec<OsString> {
     }
 }
 
-/// A word as a shell takes it back unchanged.
+/// Quotes a word for the shell.
 fn quoted(word: &str) -> String {
     format!("'{}'", word.replace('\'', r"'\''"))
 }
@@ -453,7 +457,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a folder");
         let spec = WorkerSpec { per_gpu: true, command: command.into(), ..spec() };
         let argv = argv(&spec);
-        // To a file: a pipe's end would come only with the last rank's.
+        // Write to a file, since a pipe would reach EOF only when the last rank exits.
         let path = dir.path().join("out");
         let file = fs_err::File::create(&path).expect("made").into_parts().0;
         let status = std::process::Command::new(&argv[0])
@@ -473,8 +477,8 @@ mod tests {
     fn each_rank_runs_and_the_first_failure_ends_all() {
         let (code, lines) = ranks("echo $LOCAL_RANK:$RANK/$WORLD_SIZE");
         assert_eq!((code, lines.as_str()), (Some(0), "0:3/6 1:4/6 2:5/6"));
-        // The others hang until what it said is read and its folder is gone, or say that they hung for half a
-        // minute. In a worker the shim kills them as soon as the first has failed.
+        // The other ranks hang until the output has been read and the directory removed, or print
+        // "hung" after 30 s. In a real worker, the shim kills them as soon as the first one fails.
         let (code, lines) = ranks(
             "[ $LOCAL_RANK = 1 ] && exit 7; n=0; while [ $n -lt 300 ]; do \
              [ -e $TMPDIR ] || exit; sleep 0.1; n=$((n+1)); done; echo hung",

@@ -19,21 +19,23 @@ use super::prepare::PreparedWorker;
 use super::watcher::WorkerEvents;
 use crate::state_dir::AgentPaths;
 
-/// One worker, while it is of interest.
+/// The state of one worker, for as long as the agent tracks it.
 #[derive(Debug)]
 pub(crate) struct WorkerHandle {
     pub(crate) key: WorkerKey,
     pub(crate) uid: String,
-    /// What keeps the preparation going.
+    /// Cancels the preparation.
     pub(crate) cancel: CancellationToken,
-    /// It has ended and is asked to stop: its result is taken without what may take long and is not part of it.
+    /// Cancelled if the worker is asked to stop after it has ended. Publishing then skips slow
+    /// steps that are not part of the result.
     pub(crate) skip_optional: CancellationToken,
     pub(crate) events: Arc<WorkerEvents>,
-    /// Nothing more will be written by it.
+    /// Whether the worker will write nothing more.
     finished: watch::Sender<bool>,
-    /// Of an exclusive worker: it may run until this time of the boot-time clock. 0: nothing was said yet.
+    /// The lease deadline of an exclusive worker, on the boot-time clock. 0 until a lease is
+    /// granted.
     until_ms: watch::Sender<u64>,
-    /// Its checkpoints. Whoever saves them holds it.
+    /// The checkpoint state. The lock is held while checkpoints are saved.
     pub(crate) checkpoint_dir: tokio::sync::Mutex<Option<CheckpointDir>>,
     inner: Mutex<WorkerHandleState>,
 }
@@ -42,55 +44,55 @@ pub(crate) struct WorkerHandle {
 struct WorkerHandleState {
     wanted: Arc<wire::DesiredWorker>,
     prepared: Option<PreparedWorker>,
-    /// Its shim died without a status: why.
+    /// The reason, if the shim died without writing a status.
     lost: Option<String>,
-    /// How it ended, once that was read.
+    /// The exit status, cached after the first read.
     status: Option<ExitStatus>,
-    /// What it left, and whether a power cut may still take it.
+    /// Whether the worker's output could still be lost in a power failure.
     durability: OutputDurability,
     sealed_to: u64,
-    /// Of the grace that it has to stop: so much to save a checkpoint and leave.
+    /// The part of the stop grace period that is allowed for saving a checkpoint and exiting.
     save_ms: u64,
     adopted: Option<AdoptedWorker>,
-    /// Its Python environment, by its key, and what keeps that from eviction.
+    /// The key of the worker's Python environment, and the pin that protects it from eviction.
     environment: Option<(String, EnvironmentPin)>,
-    /// Of its workspace, when it was a spare one.
+    /// The workspace's fingerprint, if it came from the pool.
     marks: Option<WorkspaceFingerprint>,
 }
 
-/// A worker that was here before this agent began.
+/// The state of a worker that an earlier agent process left.
 #[derive(Debug, Clone)]
 pub(crate) struct AdoptedWorker {
-    /// It ran then.
+    /// Whether the worker was running when it was adopted.
     pub(crate) runs: bool,
-    /// What it had made of its devices by then.
+    /// The worker's device usage up to its adoption.
     pub(crate) uses: WorkerDeviceUsage,
 }
 
-/// What an ended worker left on the disk and nowhere else.
+/// The durability of the output that a finished worker left only on the local disk.
 #[derive(Debug, Default)]
 enum OutputDurability {
-    /// Nothing, or it is durable.
+    /// There is no such output, or it is durable.
     #[default]
     Safe,
-    /// Output that may be in the page cache only.
+    /// The output may be only in the page cache.
     Unsynced,
-    /// It is being made durable; then this is to be told.
+    /// A sync is in progress. The status is reported once it completes.
     Syncing(WorkerStatus),
 }
 
-/// What is to be done with the news of a worker's end.
+/// How the caller must handle a worker's final status.
 #[derive(Debug)]
 pub(crate) enum CompletionAction {
-    /// Told.
+    /// Report the status now.
     Report(WorkerStatus),
-    /// Kept, and told by who made what the worker left durable: the caller.
+    /// The status is held back. The caller must sync the worker's output and then report it.
     Sync,
-    /// Kept; somebody is at it.
+    /// The status is held back. Another task is syncing and will report it.
     Wait,
 }
 
-/// What a worker runs, shared with what is wanted of it.
+/// A worker's spec, sharing the allocation of its `DesiredWorker`.
 #[derive(Debug, Clone)]
 pub(crate) struct SharedWorkerSpec(Arc<wire::DesiredWorker>);
 
@@ -116,7 +118,8 @@ impl WorkerHandle {
             events,
             uid,
             cancel,
-            // None of the agent's own stop: who begins next takes the result anew.
+            // Not a child of the agent's stop token: after a stop, the next agent process collects
+            // the result again.
             skip_optional: CancellationToken::new(),
             finished: watch::Sender::new(false),
             until_ms: watch::Sender::new(0),
@@ -152,15 +155,15 @@ impl WorkerHandle {
             prepared.map(|built| &built.key).or(own).cloned()
         })
     }
-    /// What the worker runs.
+    /// Returns the worker's spec.
     pub(crate) fn spec(&self) -> SharedWorkerSpec {
         SharedWorkerSpec(self.wanted())
     }
-    /// Notes until when it may run.
+    /// Sets the lease deadline, on the boot-time clock.
     pub(crate) fn set_lease_deadline(&self, until_ms: u64) {
         self.until_ms.send_replace(until_ms);
     }
-    /// Until when it may run; later values follow.
+    /// Returns a receiver for the current and future lease deadlines.
     pub(crate) fn lease_deadline(&self) -> watch::Receiver<u64> {
         self.until_ms.subscribe()
     }
@@ -206,16 +209,16 @@ impl WorkerHandle {
     pub(crate) fn sealed_to(&self) -> u64 {
         self.with(|inner| inner.sealed_to)
     }
-    /// The shim's folder.
+    /// Returns the path of the shim's directory.
     pub(crate) fn shim_path(&self, paths: &AgentPaths) -> PathBuf {
         paths.workers().join(&self.uid)
     }
-    /// The shim's folder; `None` only when there is certainly none. What can't be looked at now
-    /// (no descriptor left, a disk that stumbles) may hold a shim that lives.
+    /// Opens the shim's directory. Returns `None` only if it certainly does not exist. After a
+    /// transient error (out of descriptors, a disk glitch), it may still hold a live shim.
     pub(crate) fn shim(&self, paths: &AgentPaths) -> Result<Option<WorkerDir>, WorkerError> {
         shim_at(&self.shim_path(paths))
     }
-    /// Nothing more will be written by it, and that is certain: said by who supervises it.
+    /// Records that the worker will certainly write nothing more. Called by the supervising task.
     pub(crate) fn set_finished(&self) {
         self.finished.send_replace(true);
         self.events.state.send_modify(|n| *n = n.wrapping_add(1));
@@ -223,15 +226,16 @@ impl WorkerHandle {
     pub(crate) fn is_finished(&self) -> bool {
         *self.finished.borrow()
     }
-    /// Until nothing more will be written by it.
+    /// Waits until the worker will write nothing more.
     ///
     /// # Cancel safety
-    /// It observes a value.
+    /// Cancel-safe: it only observes a value.
     pub(crate) async fn ended(&self) {
-        // Its sender is ours.
+        // Cannot fail, since `self` owns the sender.
         let _ = self.finished.subscribe().wait_for(|finished| *finished).await;
     }
-    /// How it ended, by its shim's word; `None` while it has not, or when its shim left no word.
+    /// Returns the exit status that the shim recorded, or `None` if the worker has not ended or the
+    /// shim recorded none.
     pub(crate) fn status(&self, paths: &AgentPaths) -> Result<Option<ExitStatus>, WorkerError> {
         if let Some(known) = self.with(|inner| inner.status.clone()) {
             return Ok(Some(known));
@@ -241,11 +245,13 @@ impl WorkerHandle {
         self.with(|inner| inner.status.clone_from(&status));
         Ok(status)
     }
-    /// It left output that only its folder holds.
+    /// Records that the worker left output that exists only in its directory and is not yet
+    /// durable.
     pub(crate) fn set_unsynced(&self) {
         self.with(|inner| inner.durability = OutputDurability::Unsynced);
     }
-    /// What to do with the news of its end: nobody is told before what it left is durable.
+    /// Decides how to handle the worker's final status, which must not be reported before its
+    /// output is durable.
     pub(crate) fn end(&self, status: WorkerStatus) -> CompletionAction {
         self.with(|inner| match &mut inner.durability {
             OutputDurability::Safe => CompletionAction::Report(status),
@@ -259,14 +265,14 @@ impl WorkerHandle {
             }
         })
     }
-    /// What it left is durable; the news that waited for it.
+    /// Marks the output as durable and returns the status that was held back.
     pub(crate) fn set_synced(&self) -> Option<WorkerStatus> {
         match self.with(|inner| std::mem::take(&mut inner.durability)) {
             OutputDurability::Syncing(status) => Some(status),
             OutputDurability::Safe | OutputDurability::Unsynced => None,
         }
     }
-    /// What the agent keeps of the worker.
+    /// Returns the path of the agent's directory for this worker.
     pub(crate) fn folder(&self, paths: &AgentPaths) -> PathBuf {
         paths.spaces().join(&self.uid)
     }
@@ -275,7 +281,7 @@ impl WorkerHandle {
     }
 }
 
-/// The shim's folder at a path; `None` only when nothing is there.
+/// Opens the shim directory at `path`. Returns `None` only if it does not exist.
 pub(crate) fn shim_at(path: &Path) -> Result<Option<WorkerDir>, WorkerError> {
     match WorkerDir::adopt(path) {
         Ok(worker) => Ok(Some(worker)),
@@ -284,7 +290,7 @@ pub(crate) fn shim_at(path: &Path) -> Result<Option<WorkerDir>, WorkerError> {
     }
 }
 
-/// The name of a worker on this host: readable, and no other agent's worker has it.
+/// Returns a worker's name on this host, which is human-readable and unique across agents.
 pub(crate) fn uid(agent: &str, key: &WorkerKey) -> String {
     let project = &key.attempt.task.project;
     let hash = Digest::of(format!("{agent}/{project}/{key}").as_bytes()).short();

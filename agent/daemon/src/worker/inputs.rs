@@ -1,4 +1,4 @@
-//! Inputs: trees of the store placed in the working directory, and folders of the host.
+//! Places a stage's inputs in its working directory: trees from the store, and host directories.
 
 use std::path::{Path, PathBuf};
 
@@ -11,16 +11,16 @@ use super::{WorkerContext, WorkerHandle};
 use crate::fault::{WorkerFailure, blocking};
 use crate::mounts::real_path;
 
-/// What was placed.
+/// The inputs placed in a workspace.
 #[derive(Debug, Default)]
 pub(super) struct PlacedInputs {
     /// Each input's name and absolute path.
     pub(super) inputs: Vec<(String, PathBuf)>,
-    /// What of the host is only to be read: its path, and where the stage finds it.
+    /// Read-only host mounts, as (host path, path that the stage sees).
     pub(super) mounts: Vec<(PathBuf, PathBuf)>,
 }
 
-/// Places all inputs.
+/// Places all of a worker's inputs.
 pub(super) async fn place(
     ctx: &WorkerContext,
     job: &WorkerHandle,
@@ -37,7 +37,8 @@ pub(super) async fn place(
             placed.mounts.push((host, path.clone()));
             path
         };
-        // The outputs of a matrix lie side by side in one folder, which is what the stage is told.
+        // The outputs of a matrix are placed side by side in one directory, and the stage is given
+        // that directory.
         let told = match input.folder.as_str() {
             "" => path,
             folder => space.work().join(
@@ -75,7 +76,7 @@ async fn tree(
         .fetch_tree(&tree, &RelPath::default(), &folder)
         .await
         .map_err(|error| refused(&what, &error))?;
-    // A single file under another name is renamed once it is there.
+    // A single file requested under another name is renamed after the download.
     if let (Some(file), true) = (tree.files.first(), path != folder) {
         let here = folder.join(file.path.as_str());
         if here != path {
@@ -89,9 +90,9 @@ async fn tree(
     Ok(path)
 }
 
-/// The folder to fetch into, and what the stage is told. A tree of one file asked for at a path
-/// with the file's own extension (`at: data/train.csv`) goes there as that file; everything else
-/// is a folder.
+/// Returns the directory to download into and the path to give the stage. A tree of one file,
+/// requested at a path with the same extension (`at: data/train.csv`), becomes that file. Anything
+/// else becomes a directory.
 fn target(tree: &Tree, at: &RelPath, written: &str, work: &Path) -> (PathBuf, PathBuf) {
     let path = work.join(at.as_str());
     let extension = |name: &str| Path::new(name).extension().map(|e| e.to_owned());
@@ -115,9 +116,9 @@ fn at(input: &Input) -> Result<RelPath, WorkerFailure> {
         .map_err(|error| WorkerFailure::failure(format!("input `{}`: `at`: {error}", input.name)))
 }
 
-/// A folder or file of the host, below one that this node allows. It is given as it is: its bytes
-/// are not copied. Answers its real path and where the stage finds it: a link, in whose place the
-/// shim mounts it read-only where it can.
+/// Provides a host directory or file from under an allowed directory, without copying it. Returns
+/// its canonical path and the path that the stage sees. The latter is a symlink, which the shim
+/// replaces with a read-only mount where it can.
 async fn mount(
     ctx: &WorkerContext,
     job: &WorkerHandle,
@@ -140,7 +141,7 @@ async fn mount(
     }
     blocking(move || {
         let check = || check_mount(&name, &wanted, &allowed);
-        // A file server may let the stage's user in where it refuses root.
+        // A file server may deny root but allow the stage user.
         let real = match &user {
             Some(user) => {
                 user.reading(check).map_err(|error| WorkerFailure::error(error.to_string()))??
@@ -159,8 +160,8 @@ async fn mount(
     .await
 }
 
-/// Refuses an output that a mount would hold: nothing can be written there, and what the host has
-/// there is not the stage's.
+/// Rejects an output path inside a mount: the stage cannot write there, and the host's files there
+/// are not the stage's output.
 fn no_output_in(input: &Input, outputs: &[OutputSpec]) -> Result<(), WorkerFailure> {
     if input.at.is_empty() {
         return Ok(());
@@ -168,7 +169,7 @@ fn no_output_in(input: &Input, outputs: &[OutputSpec]) -> Result<(), WorkerFailu
     let place = at(input)?;
     for output in outputs {
         let path = RelPath::parse(&output.path);
-        // One that is no path is refused when it is taken.
+        // An invalid path is rejected later, when the outputs are collected.
         if path.is_ok_and(|path| Path::new(path.as_str()).starts_with(place.as_str())) {
             return Err(WorkerFailure::failure(format!(
                 "output `{}`: `{}` lies in `{}`, where the input `{}` shows `mount:{}` read-only; \
@@ -184,8 +185,8 @@ fn no_output_in(input: &Input, outputs: &[OutputSpec]) -> Result<(), WorkerFailu
     Ok(())
 }
 
-/// Refuses an `at` that leads through a link, or is one: what is placed there would be written to
-/// where the link leads, which for a mount is a folder of the host.
+/// Rejects an `at` path that is or passes through a symlink. Files placed there would be written to
+/// the link's target, which for a mount is a host directory.
 pub(super) fn through_no_link(name: &str, at: &RelPath, work: &Path) -> Result<(), WorkerFailure> {
     let mut path = work.to_path_buf();
     for part in at.as_str().split('/') {

@@ -1,4 +1,4 @@
-//! Telling the shim of an exclusive worker how long it may go on.
+//! Forwards lease renewals to the shim of an exclusive worker.
 
 use std::sync::Arc;
 
@@ -6,12 +6,12 @@ use super::WorkerHandle;
 use crate::fault::{WorkerFailure, blocking, chain};
 use crate::state_dir::AgentPaths;
 
-/// Passes on each deadline, the latest first, until the worker has ended. What the shim does not hear of keeps its
-/// deadline: it stops by itself then.
+/// Sends the latest lease deadline to the shim whenever it changes, until the worker ends. If a
+/// renewal does not arrive, the shim keeps its old deadline and stops the stage when that expires.
 pub(crate) async fn renew_lease(paths: &AgentPaths, job: &Arc<WorkerHandle>) {
     let mut until = job.lease_deadline();
     loop {
-        // Cancel-safe: both observe values.
+        // Cancel-safe: both branches only observe values.
         tokio::select! {
             changed = until.changed() => if changed.is_err() { return },
             () = job.ended() => return,
@@ -26,7 +26,7 @@ pub(crate) async fn renew_lease(paths: &AgentPaths, job: &Arc<WorkerHandle>) {
             }
         };
         let tell = move || match shim.deadline(at) {
-            // It has ended, and who supervises it will say so.
+            // The shim has exited; the supervising task reports that.
             Err(_) if !shim.is_alive().unwrap_or(true) => Ok(()),
             told => told.map_err(|error| WorkerFailure::caused(&error)),
         };

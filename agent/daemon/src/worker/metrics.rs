@@ -1,13 +1,14 @@
-//! The last values of what a stage writes to `$RUNYARD_METRICS`.
+//! Tracks the latest values of the metrics that a stage writes to `$RUNYARD_METRICS`.
 
 use std::collections::BTreeMap;
 
 use runyard_evaluation::metrics::{Line, Lines, NAMES_MAX};
 
-/// So much of what a worker writes is kept as a series; the last values are those of all.
+/// Maximum bytes of a worker's metrics that are stored as a series. The latest values cover the
+/// whole file regardless.
 pub(crate) const SERIES_BYTES_MAX: u64 = 256 << 20;
 
-/// The last value of each metric, from lines that come in pieces.
+/// Tracks the latest value of each metric, from input that may be split mid-line.
 #[derive(Debug, Default)]
 pub(crate) struct MetricsTracker {
     lines: Lines,
@@ -22,22 +23,22 @@ struct LatestMetrics {
 }
 
 impl MetricsTracker {
-    /// Takes in what was written next.
+    /// Parses the next bytes of the file.
     pub(crate) fn push(&mut self, bytes: &[u8]) {
         self.lines.push(bytes, |line| self.last.take(line));
     }
 
-    /// The worker has ended: what stands without a line's end is a line.
+    /// Parses a final line without a newline. Call this once the worker has ended.
     pub(crate) fn finish(&mut self) {
         self.lines.finish(|line| self.last.take(line));
     }
 
-    /// The last value of each.
+    /// Returns the latest value of each metric.
     pub(crate) fn last(&self) -> &BTreeMap<String, f64> {
         &self.last.values
     }
 
-    /// What was not understood, in a sentence.
+    /// Returns a warning that describes the skipped lines, if any.
     pub(crate) fn complaint(&self) -> Option<String> {
         let first = self.last.first_refused.as_ref()?;
         Some(match self.last.refused {

@@ -1,4 +1,4 @@
-//! The workers on this node: their registry, and each step of their life cycle (prepare, start,
+//! The workers on this node: their registry, and each step of their lifecycle (prepare, start,
 //! supervise, stop, publish, clean up), including adoption after a restart of the agent.
 
 mod adoption;

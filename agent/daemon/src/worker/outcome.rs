@@ -1,4 +1,4 @@
-//! From how a shim saw its stage end to an outcome in words.
+//! Converts the exit status that a shim recorded into an outcome with a message for the user.
 
 use runyard_devices::health::WorkloadImpact;
 use runyard_proto::agent::{Exit, WorkerSpec};
@@ -8,7 +8,7 @@ use runyard_types::{Cause, Outcome};
 use super::checkpoints::SaveReason;
 use crate::fault::WorkerFailure;
 
-/// The exit as it is reported.
+/// Converts an exit status to its protocol message.
 pub(super) fn exit(status: &ExitStatus) -> Exit {
     Exit {
         code: status.code,
@@ -21,7 +21,8 @@ pub(super) fn exit(status: &ExitStatus) -> Exit {
     }
 }
 
-/// What it did not get as asked, though it ran: in words for its user. Empty as a rule.
+/// Returns a warning for the user if the stage ran without read-only protection of its mounts.
+/// Usually empty.
 pub(super) fn warning(status: &ExitStatus, spec: &WorkerSpec) -> String {
     let mounts: Vec<String> = spec
         .inputs
@@ -29,7 +30,7 @@ pub(super) fn warning(status: &ExitStatus, spec: &WorkerSpec) -> String {
         .filter(|input| !input.mount.is_empty())
         .map(|input| format!("`{}`", input.name))
         .collect();
-    // In a container they are always protected.
+    // Mounts in a container are always read-only.
     if !spec.image.is_empty() {
         return String::new();
     }
@@ -50,12 +51,13 @@ pub(super) fn warning(status: &ExitStatus, spec: &WorkerSpec) -> String {
     )
 }
 
-/// The shim's word for mounts that can't be written to.
+/// The token in the shim's isolation report that means that mounts were read-only.
 const READ_ONLY: &str = "read-only-mounts";
-/// What reads the commands of stages. Each host has it.
+/// The shell that runs stage commands. Every host has it.
 const SHELL: &str = "/bin/sh";
 
-/// What the end means: the user's failure, our error, or success. `asked`: the group wanted it to stop.
+/// Classifies an exit as a success, a user failure or a system error. `asked` means that the
+/// cluster requested the stop.
 pub(super) fn outcome(status: &ExitStatus, spec: &WorkerSpec, asked: bool) -> Outcome {
     match fault(status, spec, asked) {
         None => Outcome::Succeeded,
@@ -63,7 +65,8 @@ pub(super) fn outcome(status: &ExitStatus, spec: &WorkerSpec, asked: bool) -> Ou
     }
 }
 
-/// The same, with what its devices have shown meanwhile: a failure on a device that failed is the machine's error.
+/// Adjusts an outcome for device errors during the run: a failure on a faulty device counts as a
+/// system error.
 pub(super) fn blamed(outcome: Outcome, shown: Option<(WorkloadImpact, String)>) -> Outcome {
     match (outcome, shown) {
         (
@@ -81,8 +84,9 @@ pub(super) fn blamed(outcome: Outcome, shown: Option<(WorkloadImpact, String)>) 
     }
 }
 
-/// The same of a stage that was asked to save a checkpoint and leave. One that did so for its place is not done, and goes on
-/// elsewhere; one that had to leave by its time limit has had all its time.
+/// Adjusts the outcome of a stage that was asked to save a checkpoint and exit. A preempted or
+/// evicted stage is unfinished and resumes elsewhere. A stage that exited because of its timeout
+/// has used up its time.
 pub(super) fn as_asked(outcome: Outcome, asked: Option<SaveReason>, spec: &WorkerSpec) -> Outcome {
     match (asked, outcome) {
         (Some(SaveReason::ForItsPlace), _) => Outcome::Ended {
@@ -108,8 +112,9 @@ fn fault(status: &ExitStatus, spec: &WorkerSpec, asked: bool) -> Option<WorkerFa
                 "it ran longer than its time limit of {limit}"
             )));
         }
-        // What serves is wanted until the group says otherwise, and then the group knows: else it was stopped on
-        // this host, as by the end of `runyard dev` or of a Slurm job, and another takes its place.
+        // A replica is wanted until the cluster stops it, and then the cluster already knows.
+        // Otherwise it was stopped locally, for example at the end of `runyard dev` or of a Slurm
+        // job, and must be replaced.
         ExitReason::Stopped if !asked || spec.serve.is_some() => {
             return Some(WorkerFailure::error("it was stopped on its host"));
         }
@@ -144,17 +149,17 @@ fn fault(status: &ExitStatus, spec: &WorkerSpec, asked: bool) -> Option<WorkerFa
     }
 }
 
-/// Whose doing it is that nothing of a stage has run.
+/// Decides whether the user or the host is responsible for a stage that never started.
 fn not_started(status: &ExitStatus, spec: &WorkerSpec) -> WorkerFailure {
     let why = status.error.clone().unwrap_or_else(|| "no reason was given".into());
     let text = format!("it could not be started: {why}");
     let is_shell = spec.per_gpu || spec.argv.first().is_none_or(|program| program == SHELL);
-    // With a code there was a process for it, which could not become the program.
+    // An exit code means that a process was created but its exec failed.
     match (spec.image.is_empty(), status.code) {
         (true, Some(_)) if is_shell => WorkerFailure::error(format!(
             "{text}. That is its host's doing, not the command's: `sudo runyard doctor` there looks at what stages need"
         )),
-        // A program that the user named, or an image without a shell that can be run.
+        // Either a binary that the user named, or an image without a usable shell.
         (true, Some(_)) | (false, Some(126 | 127)) => WorkerFailure::failure(text),
         _ => WorkerFailure::error(text),
     }
@@ -164,14 +169,14 @@ fn exited(code: i32) -> String {
     match code {
         126 => "exit status 126 (the command is not executable)".into(),
         127 => "exit status 127 (command not found)".into(),
-        // A shell reports a child's signal so.
+        // Shells report a child's fatal signal as 128 + N.
         129..=159 => format!("exit status {code} ({} in a child)", signal_name(code - 128)),
         _ => format!("exit status {code}"),
     }
 }
 
 fn out_of_memory(status: &ExitStatus, spec: &WorkerSpec) -> String {
-    // Docker does not tell it.
+    // Docker does not report the peak.
     let peak = Some(status.peak_memory_bytes).filter(|bytes| *bytes > 0).map(size);
     let asked = spec.resources.as_ref().map_or(0, |resources| resources.memory_bytes);
     match (peak, asked) {
@@ -264,7 +269,7 @@ mod tests {
             assert!(text.contains(words), "{text}");
         }
         assert_eq!(said(code(0)), (None, String::new()));
-        // Nobody of the group has asked for that.
+        // A stop that the cluster did not request.
         match outcome(&because(ExitReason::Stopped), &WorkerSpec::default(), false) {
             Outcome::Ended { cause: Cause::Error, reason } => assert!(reason.contains("its host")),
             other => panic!("{other:?}"),
@@ -343,7 +348,7 @@ mod tests {
         let (cause, reason) = said(&["trian"], Some(127));
         assert_eq!(cause, Cause::Failure);
         assert!(reason.contains("cannot execute it"), "{reason}");
-        // As those that have torchrun begin, and a plain command.
+        // The argv of a torchrun stage, and that of a plain command.
         for argv in [&["/bin/sh", "-c", "exec torchrun", "torchrun", "x"][..], &[]] {
             let (cause, reason) = said(argv, Some(127));
             assert_eq!(cause, Cause::Error, "{reason}");

@@ -1,4 +1,5 @@
-//! `$RUNYARD_OUTPUT`: values for later stages, `key=value` a line, or several lines between marks:
+//! Parses `$RUNYARD_OUTPUT`, which holds values for later stages: one `key=value` per line, or a
+//! multi-line value between delimiters:
 //!
 //! ```text
 //! notes<<END
@@ -9,12 +10,12 @@
 
 use std::collections::BTreeMap;
 
-/// Bytes of the whole file.
+/// Maximum size of the file.
 pub(super) const FILE_BYTES_MAX: u64 = 256 << 10;
-/// Values of one worker.
+/// Maximum number of values per worker.
 const VALUES_MAX: usize = 200;
 
-/// Reads the values; the error names the line.
+/// Parses the values. An error names the offending line.
 pub(super) fn read(bytes: &[u8]) -> Result<BTreeMap<String, String>, String> {
     let text = std::str::from_utf8(bytes).map_err(|error| {
         let line = bytes[..error.valid_up_to()].iter().filter(|byte| **byte == b'\n').count() + 1;

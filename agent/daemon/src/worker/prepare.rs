@@ -1,4 +1,4 @@
-//! From a spec to a workspace that is ready to start in.
+//! Prepares a worker: builds a workspace from its spec, ready for the start.
 
 use std::net::TcpListener;
 use std::path::PathBuf;
@@ -17,36 +17,37 @@ use super::{WorkerContext, WorkerHandle, checkpoints, container, directory, inpu
 use crate::containers::PullRequester;
 use crate::fault::{WorkerFailure, blocking, chain};
 
-/// What a worker is started with.
+/// The results of preparation that a worker is started with.
 #[derive(Debug, Default)]
 pub(crate) struct PreparedWorker {
-    /// Inputs: name, absolute path.
+    /// Each input's name and absolute path.
     pub(super) inputs: Vec<(String, PathBuf)>,
-    /// What of the host is only to be read: its path, and where the stage finds it.
+    /// Read-only host mounts, as (host path, path that the stage sees).
     pub(super) mounts: Vec<(PathBuf, PathBuf)>,
     pub(super) venv: Option<PathBuf>,
-    /// Keeps a built environment while the worker is here.
+    /// Protects a built environment from eviction while the worker exists.
     pub(super) built: Option<BuiltEnvironment>,
-    /// Folders of the code that the stage imports packages from, as if they were installed.
+    /// Code directories from which the stage imports packages as if they were installed.
     pub(super) sources: Vec<PathBuf>,
-    /// What its image runs, where the stage has no command.
+    /// The image's default command, if the stage has none.
     pub(super) program: Option<ImageEntrypoint>,
-    /// The served model.
+    /// The path of the served model.
     pub(super) model: Option<PathBuf>,
-    /// The port of a replica or of the rendezvous, held until the start.
+    /// The port for a replica or a gang's rendezvous. `holds_port` reserves it until the start.
     pub(super) port: u16,
     pub(super) holds_port: Option<TcpListener>,
 }
 
 impl PreparedWorker {
-    /// Its Python environment.
+    /// Returns the worker's built Python environment, if any.
     pub(crate) fn environment(&self) -> Option<&BuiltEnvironment> {
         self.built.as_ref()
     }
 }
 
-/// Prepares a worker that needs nothing but a folder, if there is a spare one: a write and a rename.
-/// `None`: it needs more, and nothing was done.
+/// Fast path: prepares a worker that needs only a directory, using a pooled one at the cost of one
+/// write and one rename. Returns `None`, having done nothing, if the worker needs more or the pool
+/// has none.
 pub(crate) fn try_prepare_inline(ctx: &WorkerContext, job: &WorkerHandle) -> Option<CoreInput> {
     let spec = job.spec();
     let needs_more = spec.python.is_some() || !spec.image.is_empty();
@@ -72,12 +73,12 @@ fn is_prepared(job: &WorkerHandle, prepared: PreparedWorker) -> CoreInput {
     CoreInput::Prepared { key: job.key.clone(), port }
 }
 
-/// Prepares a worker and says how it went.
+/// Prepares a worker and sends the result to the reconciler.
 pub(crate) async fn prepare(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>) {
     let key = job.key.clone();
     let stop = WorkerFailure { cause: runyard_types::Cause::Cancelled, reason: "stopped".into() };
-    // Cancel-safe: what a dropped preparation leaves is removed with the worker's folder. Only the
-    // build of an environment can't be dropped; it looks at the token itself.
+    // Cancel-safe: whatever a dropped preparation leaves is removed with the worker's directory.
+    // Only an environment build cannot be dropped; it checks the token itself.
     let prepared = tokio::select! {
         prepared = materialise(ctx, job) => prepared,
         () = job.cancel.cancelled() => Err(stop),
@@ -109,7 +110,8 @@ async fn materialise(
         Some((space, marks)) => (space, Some(marks)),
         None => {
             blocking(move || {
-                // A shim's folder without a shim: an agent died between making and starting it.
+                // A shim directory without a shim means that an agent died between creating it and
+                // starting the shim.
                 if let Some(shim) = old_shim {
                     shim.remove().map_err(|error| WorkerFailure::caused(&error))?;
                 }
@@ -154,7 +156,7 @@ fn needs_fetching(spec: &wire::WorkerSpec) -> bool {
     !spec.code_root.is_empty() || !spec.inputs.is_empty() || model || checkpoints
 }
 
-/// Code, inputs, model and checkpoint into the workspace.
+/// Downloads the code, inputs, model and checkpoint into the workspace.
 async fn fetch_all(
     ctx: &WorkerContext,
     job: &WorkerHandle,
@@ -179,7 +181,7 @@ async fn fetch_all(
     Ok(prepared)
 }
 
-/// Fetches a tree into a folder, with its progress as the worker's detail.
+/// Downloads a tree into a directory, logging the progress.
 pub(super) async fn fetch(
     ctx: &WorkerContext,
     job: &WorkerHandle,
@@ -193,7 +195,7 @@ pub(super) async fn fetch(
     fetched.map(drop).map_err(|error| refused(what, &error))
 }
 
-/// What fetches for a worker.
+/// Creates a downloader for a worker's project that uses the local cache and logs its progress.
 pub(super) fn downloader(ctx: &WorkerContext, job: &WorkerHandle, what: &str) -> Downloader {
     let project = &job.key.attempt.task.project;
     Downloader::new(ctx.client.remote(project))
@@ -201,7 +203,7 @@ pub(super) fn downloader(ctx: &WorkerContext, job: &WorkerHandle, what: &str) ->
         .with_progress(progress(job, what))
 }
 
-/// Rare enough that nobody is flooded.
+/// Bytes between progress lines; large enough not to flood the log.
 const PROGRESS_INTERVAL_BYTES: u64 = 16 << 20;
 
 fn progress(job: &WorkerHandle, what: &str) -> ProgressCallback {
@@ -224,8 +226,8 @@ pub(super) fn refused(what: &str, error: &dyn std::error::Error) -> WorkerFailur
     WorkerFailure::error(format!("cannot fetch {what}: {}", chain(error)))
 }
 
-/// A free port, held so that nobody else on this host is given it meanwhile. A gang's first worker
-/// that was prepared before keeps the port that its group knows.
+/// Picks a free port and returns a listener that reserves it on this host. A gang's first worker
+/// that was prepared before keeps the port that the cluster already knows.
 fn port(spec: &wire::WorkerSpec, known: u32) -> Result<(u16, Option<TcpListener>), WorkerFailure> {
     if spec.serve.is_none() && spec.rank != 0 {
         return Ok((0, None));

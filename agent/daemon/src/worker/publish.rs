@@ -1,4 +1,4 @@
-//! The end of a worker: its outputs into the store, its result into words.
+//! Publishes a finished worker: uploads its outputs to the store and builds its result report.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -21,17 +21,18 @@ use crate::fault::{WorkerFailure, blocking, chain};
 use crate::mounts;
 use crate::state_dir::AgentPaths;
 
-/// The name under which results files are published.
+/// The output name under which results files are published.
 const RESULTS: &str = "results";
-/// Bytes of a summary; what is beyond is cut.
+/// Summaries are truncated to this many bytes.
 const SUMMARY_BYTES_MAX: u64 = 64 << 10;
-/// A store that fails for so long, while the group can be reached, is not waited for.
+/// How long to retry a failing store while the cluster is reachable.
 const STORE_TIMEOUT: Duration = Duration::from_secs(600);
-/// Between tries at a store that fails.
+/// Interval between retries of a failed upload.
 const STORE_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Takes the result of a worker that left nothing but its exit status, which is that of most small
-/// ones, in four small looks at the disk. `None`: there is more to take, or it can't be known so.
+/// Fast path: collects the result of a worker that left only an exit status, as most small ones do,
+/// with four small disk reads. Returns `None` if there is more to collect, or if these reads cannot
+/// rule that out.
 pub(crate) fn try_publish_inline(
     ctx: &WorkerContext,
     job: &WorkerHandle,
@@ -55,7 +56,8 @@ pub(crate) fn try_publish_inline(
     Some(CoreInput::Published { key: job.key.clone(), outcome })
 }
 
-/// Notes whether the worker left output that is not in the store yet: then its end is told when that is durable.
+/// Marks the worker as unsynced if it left output that is not yet in the store. Its end is then
+/// reported only once that output is durable.
 pub(super) fn note_left(job: &WorkerHandle, report: &WorkerReport) {
     let all_sealed = report.exit.is_some() && report.log_end <= job.sealed_to();
     if !all_sealed || report.metrics_end > 0 {
@@ -63,9 +65,9 @@ pub(super) fn note_left(job: &WorkerHandle, report: &WorkerReport) {
     }
 }
 
-/// Takes a worker's result and says it.
+/// Collects a worker's result and sends it to the reconciler.
 pub(crate) async fn publish(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>, stopped: bool) {
-    // Nobody goes on from what was cancelled.
+    // A cancelled worker is never resumed, so its final checkpoints are not saved.
     let mut complaint = None;
     if !stopped || job.save_ms() > 0 {
         checkpoints::save_checkpoints(ctx, job).await;
@@ -76,7 +78,8 @@ pub(crate) async fn publish(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>, s
         Ok(()) => Outcome::Succeeded,
         Err(fault) => {
             report.outputs.clear();
-            // Who was asked to stop is told as cancelled, whatever came of it.
+            // A worker that was asked to stop is reported as cancelled regardless, so keep the lost
+            // shim as a warning.
             if let Some(why) = job.lost().filter(|_| stopped) {
                 report.warning = why;
             }
@@ -94,7 +97,7 @@ pub(crate) async fn publish(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>, s
     ctx.inbox.send_input(CoreInput::Published { key: job.key.clone(), outcome }).await;
 }
 
-/// What was found out at the end, into what was known before.
+/// Merges the final result into the worker's existing report.
 pub(super) fn merge(board: &mut WorkerReport, found: WorkerReport) {
     board.exit = found.exit;
     board.outputs = found.outputs;
@@ -124,7 +127,7 @@ async fn take(
 ) -> Result<(), WorkerFailure> {
     let spec = job.spec();
     let ended = ended(ctx, job, &spec, stopped, report)?;
-    // Metrics, values and summary help to see why something failed.
+    // Read metrics, values and the summary even after a failure, since they help to diagnose it.
     let told = read_stage_files(&ctx.paths, job, report).await;
     if let Outcome::Ended { cause, reason } = ended {
         return Err(WorkerFailure { cause, reason });
@@ -161,7 +164,7 @@ fn warn(report: &mut WorkerReport, words: String) {
     };
 }
 
-/// How the stage ended, by its shim's word.
+/// Determines the outcome from the shim's exit status, and fills in `report`.
 fn ended(
     ctx: &WorkerContext,
     job: &WorkerHandle,
@@ -169,12 +172,12 @@ fn ended(
     stopped: bool,
     report: &mut WorkerReport,
 ) -> Result<Outcome, WorkerFailure> {
-    // Also of one that was lost.
+    // Report device usage even if the shim was lost.
     report.used = device_usage::to_wire(&ctx.devices, &ctx.config.node, job);
     if let Some(why) = job.lost() {
         return Err(WorkerFailure::error(format!("shim lost: {why}")));
     }
-    // One small file: not worth another thread.
+    // This reads one small file, which is not worth a blocking thread.
     let status = job.status(&ctx.paths).map_err(|error| WorkerFailure::caused(&error))?;
     let status = status.ok_or_else(|| WorkerFailure::error("shim lost: it left no status"))?;
     let status = match spec.image.is_empty() {
@@ -197,7 +200,7 @@ fn ended(
     if let Some((WorkloadImpact::Excused | WorkloadImpact::Stopped, words)) = &struck {
         match ended {
             Outcome::Succeeded => warn(report, format!("look at what it made: {words}")),
-            // Its gang ends by that, whoever ended first.
+            // The device fault is then the cause of the gang's end, whichever worker ended first.
             Outcome::Ended { .. } => report.struck.clone_from(words),
         }
     }
@@ -206,7 +209,7 @@ fn ended(
     Ok(outcome::as_asked(ended, asked, spec))
 }
 
-/// Metrics, values and summary.
+/// Reads the stage's metrics, output values and summary into `report`.
 async fn read_stage_files(
     paths: &AgentPaths,
     job: &Arc<WorkerHandle>,
@@ -262,7 +265,7 @@ async fn read_stage_files(
     refused.map_or(Ok(()), |why| Err(WorkerFailure::failure(why)))
 }
 
-/// How much stands in its metrics, its summary and its values: most stages tell nothing.
+/// Returns the sizes of the metrics, summary and output files. Most stages write none of them.
 fn stage_file_sizes(space: &Workspace) -> [u64; 3] {
     let size = |path: std::path::PathBuf| path.symlink_metadata().map_or(0, |meta| meta.len());
     [size(space.metrics()), size(space.summary()), size(space.output())]
@@ -303,13 +306,13 @@ fn has_outputs(paths: &AgentPaths, job: &WorkerHandle, spec: &WorkerSpec) -> boo
     declared || results || wrote_results(spec, &job.workspace(paths))
 }
 
-/// Something lies in `$RUNYARD_RESULTS` that is to be taken.
+/// Returns whether `$RUNYARD_RESULTS` contains files that should be collected.
 fn wrote_results(spec: &WorkerSpec, space: &Workspace) -> bool {
     let has_any = || std::fs::read_dir(space.results()).is_ok_and(|mut list| list.next().is_some());
     spec.results.is_empty() && (spec.collect_results || spec.collect_outputs) && has_any()
 }
 
-/// Publishes declared outputs and results.
+/// Uploads the declared outputs and the results files.
 async fn outputs(
     ctx: &WorkerContext,
     job: &WorkerHandle,
@@ -354,7 +357,7 @@ async fn results_of(
         blocking(move || result_files::matching(&work, &patterns).map_err(WorkerFailure::failure));
     let found = found.await?;
     if found.is_empty() && spec.rank > 0 {
-        // Those of its gang's first worker may be all.
+        // In a gang, it is enough that the first worker has results.
         return Ok(None);
     }
     if found.is_empty() {
@@ -368,8 +371,9 @@ async fn results_of(
     until_stored(ctx, job, "the results files", publish).await.map(Some)
 }
 
-/// Publishes until it works: an outage of the group is waited out, however long; a store that
-/// fails though the group is there, for ten minutes. Each try has a place among the node's transfers, and the pauses none.
+/// Retries an upload until it succeeds. Waits out a cluster outage indefinitely, but a failing
+/// store with a reachable cluster for only ten minutes. Each attempt holds a transfer permit; the
+/// pauses between attempts do not.
 pub(super) async fn until_stored<W>(
     ctx: &WorkerContext,
     job: &WorkerHandle,
@@ -415,7 +419,7 @@ fn is_remote(error: &TransferError) -> bool {
     matches!(error, TransferError::Remote { .. } | TransferError::Protocol)
 }
 
-/// What the stage left is no output: its own failure, by name.
+/// Returns a user failure that names the output if the stage left it missing or invalid.
 fn users(what: &str, error: &TransferError) -> Option<WorkerFailure> {
     let text = match error {
         TransferError::File(FileError::Missing(path, _)) => format!(
@@ -439,7 +443,7 @@ fn wire(name: &str, kind: &str, tree: &PublishedTree) -> Output {
     }
 }
 
-/// Keeps what would cost something to find out again, before it is told.
+/// Saves the result before it is reported, since it would be costly to collect again.
 async fn keep(paths: &AgentPaths, job: &WorkerHandle, report: &WorkerReport) {
     let (folder, report) = (job.folder(paths), report.clone());
     let kept = blocking(move || {

@@ -1,10 +1,10 @@
-//! The dependencies that a `pyproject.toml` names ([PEP 621](https://peps.python.org/pep-0621/)).
+//! Reads the dependencies from a `pyproject.toml` ([PEP 621](https://peps.python.org/pep-0621/)).
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Deserialize;
 
-/// The `[project]` table, as far as it says what to install.
+/// The fields of the `[project]` table that determine what to install.
 #[derive(Debug, Deserialize)]
 pub(super) struct Project {
     #[serde(default)]
@@ -15,13 +15,13 @@ pub(super) struct Project {
     extras: BTreeMap<String, Vec<String>>,
     #[serde(default)]
     dynamic: Vec<String>,
-    /// Where setuptools finds dynamic dependencies.
+    /// The files from which setuptools reads dynamic dependencies.
     #[serde(skip)]
     lists: Vec<String>,
 }
 
 impl Project {
-    /// Reads the file's text. An error is a sentence about the file.
+    /// Parses a `pyproject.toml`. An error is a message about the file, for the user.
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         let mut file: toml::Table =
             toml::from_str(text).map_err(|error| error.message().to_owned())?;
@@ -44,7 +44,7 @@ impl Project {
         Ok(project)
     }
 
-    /// The lists of requirements, relative to the project, that its dependencies are kept in.
+    /// Returns the requirements files that hold the dynamic dependencies, relative to the project.
     pub(super) fn lists(&self) -> Result<&[String], String> {
         let is_dynamic = self.dynamic.iter().any(|field| field == "dependencies");
         match (is_dynamic, self.lists.is_empty()) {
@@ -56,8 +56,8 @@ impl Project {
         }
     }
 
-    /// What it needs, and what it needs for these extras. An extra that it does not have brings
-    /// nothing, as with pip.
+    /// Returns the project's dependencies, including those of `extras`. Unknown extras are ignored,
+    /// as in pip.
     pub(super) fn dependencies<'p>(&'p self, extras: &[&'p str]) -> Vec<&'p str> {
         let mut all: Vec<&str> = self.dependencies.iter().map(String::as_str).collect();
         let (mut open, mut seen) = (extras.to_vec(), BTreeSet::new());
@@ -77,7 +77,8 @@ impl Project {
         all
     }
 
-    /// The extras of a line that names the project itself: `own-name[plot]`.
+    /// Returns the extras of a requirement that refers to the project itself, such as
+    /// `own-name[plot]`.
     fn own_extras<'l>(&self, line: &'l str) -> Option<Vec<&'l str>> {
         let (name, rest) = line.split_once('[')?;
         let (extras, _) = rest.split_once(']')?;
@@ -85,7 +86,7 @@ impl Project {
     }
 }
 
-/// Names are equal but for case and the kind and number of `-_.` between their parts.
+/// Normalizes a package name, ignoring case and the kind and number of `-_.` separators.
 fn normal(name: &str) -> String {
     let parts = name.trim().split(['-', '_', '.']).filter(|part| !part.is_empty());
     parts.collect::<Vec<_>>().join("-").to_lowercase()

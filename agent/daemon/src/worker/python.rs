@@ -1,4 +1,5 @@
-//! The Python environment of a stage: built from what its code says, or one of the host.
+//! Provides a stage's Python environment: either built from the code's requirements, or an existing
+//! one on the host.
 
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
@@ -15,19 +16,19 @@ use super::requirements::{self, Requirements};
 use super::{WorkerContext, WorkerHandle};
 use crate::fault::{WorkerFailure, blocking, chain};
 
-/// A build says so many times a second, at most, how far it is.
+/// Minimum interval between progress reports of a build.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(300);
 
-/// An environment to run in.
+/// The Python environment that a stage runs in.
 #[derive(Debug)]
 pub(super) struct ResolvedPythonEnv {
     pub(super) path: PathBuf,
     pub(super) built: Option<BuiltEnvironment>,
-    /// Folders of the code that hold packages, by their absolute paths.
+    /// Absolute paths of the code directories that contain packages.
     pub(super) sources: Vec<PathBuf>,
 }
 
-/// The environment that a stage asks for.
+/// Returns the environment that a stage requests, building it if necessary.
 pub(super) async fn environment(
     ctx: &Arc<WorkerContext>,
     job: &Arc<WorkerHandle>,
@@ -56,7 +57,7 @@ pub(super) async fn environment(
         let mut told: Option<Instant> = None;
         let built = environments.get(&spec, |line| {
             let line = line.trim();
-            // An empty one only says that it goes on: at first that is news, too.
+            // An empty line only signals liveness, so it is reported only as the first update.
             if told.is_none_or(|at| !line.is_empty() && at.elapsed() >= PROGRESS_INTERVAL) {
                 told = Some(Instant::now());
                 let line: String = line.chars().take(200).collect();
@@ -76,7 +77,7 @@ pub(super) async fn environment(
             let how = if built.cached { "from the cache" } else { "built" };
             report.detail = format!("Python {} environment {how}", built.python.version);
         });
-        // `.` would stay in the paths that Python shows.
+        // Do not join `.`, which would appear in the paths that Python prints.
         let folder = |source: String| if source == "." { work.clone() } else { work.join(source) };
         let sources = sources.into_iter().map(folder).collect();
         Ok(ResolvedPythonEnv { path: built.path.clone(), built: Some(built), sources })
@@ -84,7 +85,8 @@ pub(super) async fn environment(
     .await
 }
 
-/// What the user's list asks for can't be installed: theirs. No interpreter, no disk: the node's.
+/// Classifies a build error. Uninstallable requirements are a user failure; a missing interpreter
+/// or a disk problem is a node error.
 fn fault(error: &EnvironmentError) -> WorkerFailure {
     match error {
         EnvironmentError::Step { .. } => WorkerFailure::failure(chain(error)),
@@ -103,7 +105,7 @@ fn of_host(venv: &str, work: &Path) -> Result<ResolvedPythonEnv, WorkerFailure> 
     )))
 }
 
-/// What the environment is to hold.
+/// Returns the requirements to install in the environment.
 fn requirements(
     environments: &EnvironmentCache,
     python: &Python,
@@ -116,7 +118,7 @@ fn requirements(
     }
     let read = match path.rsplit('/').next() {
         Some("uv.lock") => {
-            // The file's own folder, through no link out of the snapshot.
+            // Verify that the path to the lock file does not leave the snapshot through a symlink.
             super::stage_files::open_stage_file(work, path)
                 .map_err(|why| WorkerFailure::failure(format!("`python: {path}`: {why}")))?;
             let folder = work.join(path).parent().map_or_else(|| work.into(), Path::to_path_buf);

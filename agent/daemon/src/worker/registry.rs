@@ -39,12 +39,12 @@ impl WorkerRegistry {
         Ok(Self { agent_id, watcher, stop, jobs: Mutex::default(), holders: Mutex::default() })
     }
 
-    /// The job of a worker; `None` once it was removed.
+    /// Returns a worker's handle, or `None` once it has been removed.
     pub(crate) fn get(&self, key: &WorkerKey) -> Option<Arc<WorkerHandle>> {
         self.lock().get(key).cloned()
     }
 
-    /// Takes up a worker, or notes what is wanted of it now.
+    /// Registers a worker, or updates its desired spec.
     pub(crate) fn upsert_worker(
         &self,
         key: &WorkerKey,
@@ -63,24 +63,24 @@ impl WorkerRegistry {
         job
     }
 
-    /// Whether a worker of this name on this host is looked after.
+    /// Returns whether a worker with this uid is registered.
     pub(crate) fn contains_uid(&self, uid: &str) -> bool {
         self.lock().values().any(|job| job.uid == uid)
     }
 
-    /// Whether anything of a worker is here that the group has not let go of.
+    /// Returns whether any worker remains that the cluster has not finished with.
     pub(crate) fn has_workers(&self) -> bool {
         !self.lock().is_empty()
     }
 
-    /// The folders of each worker that is here.
+    /// Returns each worker's key, with its own directory and its shim's.
     pub(crate) fn directories(&self, paths: &AgentPaths) -> Vec<(String, [PathBuf; 2])> {
         let jobs = self.lock();
         let folders = |job: &Arc<WorkerHandle>| [job.folder(paths), job.shim_path(paths)];
         jobs.iter().map(|(key, job)| (key.to_string(), folders(job))).collect()
     }
 
-    /// The workers that have a Python environment, by its key.
+    /// Maps each Python environment key to the workers that use it.
     pub(crate) fn environment_users(&self) -> BTreeMap<String, Vec<String>> {
         let mut users: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for (key, job) in self.lock().iter() {
@@ -91,7 +91,7 @@ impl WorkerRegistry {
         users
     }
 
-    /// The workers that run in containers, by their image.
+    /// Maps each container image to the workers that use it.
     pub(crate) fn image_users(&self) -> BTreeMap<String, Vec<String>> {
         let mut users: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for (key, job) in self.lock().iter() {
@@ -103,7 +103,7 @@ impl WorkerRegistry {
         users
     }
 
-    /// The workers of which nothing runs any more, with their names on this host.
+    /// Returns the key and uid of each released worker.
     pub(crate) fn released(&self, outbox: &ReportOutbox) -> Vec<(WorkerKey, String)> {
         let released = wire::Phase::Released as i32;
         let jobs = self.lock();
@@ -114,7 +114,7 @@ impl WorkerRegistry {
         all.into_iter().filter(|(key, _)| over(key)).collect()
     }
 
-    /// Forgets a worker.
+    /// Unregisters a worker.
     pub(crate) fn remove(&self, key: &WorkerKey) {
         if let Some(job) = self.lock().remove(key) {
             self.watcher.forget(&job.uid);
@@ -125,13 +125,13 @@ impl WorkerRegistry {
         self.jobs.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Notes that a worker has a device.
+    /// Records that a worker holds a device.
     pub(crate) fn hold_device(&self, uuid: String, key: &WorkerKey) {
         let mut holders = self.holders.lock().unwrap_or_else(PoisonError::into_inner);
         holders.insert(uuid, key.clone());
     }
 
-    /// The workers that have devices.
+    /// Returns the workers that hold devices.
     pub(crate) fn device_holders(&self) -> BTreeSet<WorkerKey> {
         let holders = self.holders.lock().unwrap_or_else(PoisonError::into_inner);
         holders.values().cloned().collect()

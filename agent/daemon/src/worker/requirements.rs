@@ -1,10 +1,10 @@
-//! What a stage's Python environment holds: the list of requirements that its code names, with all
-//! that the list includes.
+//! Resolves the requirements of a stage's Python environment: the requirements file that its code
+//! names, plus everything that file includes.
 //!
-//! An environment is built apart from any code snapshot, once for all that ask for the same. So
-//! included lists are joined into one, and a project of the snapshot itself (`-e .`) is not
-//! installed: its dependencies are, and the stage finds its packages by `PYTHONPATH`, which is what
-//! an editable installation comes down to.
+//! An environment is built independently of any code snapshot and shared by all stages with the
+//! same requirements. Included files are therefore merged into one list, and a project in the
+//! snapshot itself (`-e .`) is not installed. Only its dependencies are, and the stage finds its
+//! packages through `PYTHONPATH`, which is essentially what an editable install does.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -12,22 +12,22 @@ use std::path::Path;
 use super::pyproject::Project;
 use super::stage_files;
 
-/// All lists of a stage together are no larger, in bytes.
+/// Maximum total size in bytes of a stage's requirements files.
 const LISTS_BYTES_MAX: u64 = 16 << 20;
 
-/// What to install, and what else to import from.
+/// The packages to install, and the additional directories to import from.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Requirements {
-    /// One list, as pip reads it.
+    /// The merged requirements, in pip's format.
     pub(super) list: String,
-    /// Versions that hold for what the list brings, as pip's `--constraint`.
+    /// Version constraints on the installed packages, as for pip's `--constraint`.
     pub(super) constraints: String,
-    /// Folders of the snapshot that hold packages, relative to it; `.` is the snapshot.
+    /// Directories that contain packages, relative to the snapshot. `.` is its root.
     pub(super) sources: Vec<String>,
 }
 
-/// Reads the list at `path` of the snapshot `work`, or the dependencies of the project there.
-/// An error is a sentence that names the file.
+/// Reads the requirements file or `pyproject.toml` at `path` in the snapshot `work`. An error is a
+/// message that names the file.
 pub(super) fn read(work: &Path, path: &str) -> Result<Requirements, String> {
     let mut reader = RequirementsReader::new(work);
     match path.rsplit('/').next() {
@@ -37,14 +37,15 @@ pub(super) fn read(work: &Path, path: &str) -> Result<Requirements, String> {
     Ok(reader.found)
 }
 
-/// The same of a list that was sent with the stage; what it includes is of the snapshot.
+/// Parses requirements that were sent inline with the stage. Included files are read from the
+/// snapshot.
 pub(super) fn of_text(work: &Path, text: &str) -> Result<Requirements, String> {
     let mut reader = RequirementsReader::new(work);
     reader.lines(text, ".", RequirementsKind::Requirements)?;
     Ok(reader.found)
 }
 
-/// The same of a list that was exported from the lock file at `path`.
+/// Parses requirements that were exported from the lock file at `path`.
 pub(super) fn of_lock(work: &Path, path: &str, text: &str) -> Result<Requirements, String> {
     let base = folder_of(path);
     let mut reader = RequirementsReader { base, is_locked: true, ..RequirementsReader::new(work) };
@@ -61,12 +62,13 @@ enum RequirementsKind {
 struct RequirementsReader<'a> {
     work: &'a Path,
     found: Requirements,
-    /// What was read already: lists may include one another in circles.
+    /// The files already read, since includes may form cycles.
     seen: BTreeSet<(RequirementsKind, String)>,
     bytes_left: u64,
-    /// Where the places of projects begin.
+    /// The directory that project paths are relative to.
     base: &'a str,
-    /// The list has all that its projects need, each in one version.
+    /// Whether the list comes from a lock file, and so already pins every dependency of its
+    /// projects.
     is_locked: bool,
 }
 
@@ -91,8 +93,9 @@ impl<'a> RequirementsReader<'a> {
         String::from_utf8(bytes).map_err(|_| format!("`{path}` is not UTF-8"))
     }
 
-    /// The lines of a list whose own folder is `folder`. What a list includes is relative to it;
-    /// a project's folder is relative to the snapshot, as it is for pip to where it is started.
+    /// Parses a requirements file located in `folder`. Includes are relative to that directory.
+    /// Project paths are relative to the snapshot, just as pip resolves them against its working
+    /// directory.
     fn lines(&mut self, text: &str, folder: &str, kind: RequirementsKind) -> Result<(), String> {
         for line in logical_lines(text) {
             let included = option(&line, "-r", "--requirement").map(|file| (file, kind));
@@ -116,7 +119,8 @@ impl<'a> RequirementsReader<'a> {
             let wanted = editable.unwrap_or(&line);
             match local(wanted, editable.is_some()) {
                 Some((place, extras)) => self.project(&within(self.base, place)?, &extras)?,
-                // An editable checkout of a remote repository would lie inside the environment.
+                // Drop `-e`: an editable checkout of a remote repository would be placed inside the
+                // environment.
                 None => self.push(wanted, kind),
             }
         }
@@ -132,7 +136,7 @@ impl<'a> RequirementsReader<'a> {
         to.push('\n');
     }
 
-    /// A project of the snapshot: its dependencies, and its packages by their folder.
+    /// Adds a project from the snapshot: its dependencies, and its package directory to `sources`.
     fn project(&mut self, folder: &str, extras: &[&str]) -> Result<(), String> {
         if !self.is_locked {
             self.dependencies(folder, extras)?;
@@ -169,8 +173,9 @@ impl<'a> RequirementsReader<'a> {
         Ok(())
     }
 
-    /// One without pyproject.toml. What it depends on only its own code could tell, which is not
-    /// run here; many such projects name nothing and have it all in the list.
+    /// Checks a project without `pyproject.toml`. Finding its dependencies would mean running its
+    /// code, so it is accepted only if it declares none. Many such projects list everything in the
+    /// requirements file.
     fn old_project(&mut self, folder: &str) -> Result<(), String> {
         for name in ["setup.py", "setup.cfg"] {
             let file = within(folder, name)?;
@@ -185,7 +190,8 @@ impl<'a> RequirementsReader<'a> {
     }
 }
 
-/// Lines as pip takes them: joined where one ends in `\`, without comments and empty ones.
+/// Splits text into logical lines as pip does: joins lines that end in `\`, and drops comments and
+/// empty lines.
 fn logical_lines(text: &str) -> Vec<String> {
     let mut lines = vec![String::new()];
     for line in text.lines() {
@@ -208,7 +214,7 @@ fn without_comment(line: &str) -> &str {
     line.match_indices('#').find(begins).map_or(line, |(at, _)| &line[..at])
 }
 
-/// The value of an option that has a line of its own.
+/// Returns the value of an option that occupies a whole line.
 fn option<'l>(line: &'l str, short: &str, long: &str) -> Option<&'l str> {
     let by_long = line.strip_prefix(long).and_then(|rest| {
         rest.starts_with(|c: char| c == '=' || c.is_whitespace()).then(|| &rest[1..])
@@ -218,7 +224,7 @@ fn option<'l>(line: &'l str, short: &str, long: &str) -> Option<&'l str> {
     Some(value.trim_matches(['"', '\'']))
 }
 
-/// The folder and the extras of a requirement that is a place of the code: `./libs/x[dev]`.
+/// Returns the directory and extras of a requirement that is a local path, such as `./libs/x[dev]`.
 fn local(wanted: &str, is_editable: bool) -> Option<(&str, Vec<&str>)> {
     let wanted = wanted.split(';').next().unwrap_or_default().trim();
     let is_place = (is_editable || wanted.starts_with('.') || wanted.contains('/'))
@@ -237,7 +243,7 @@ fn folder_of(path: &str) -> &str {
     path.rsplit_once('/').map_or(".", |(folder, _)| folder)
 }
 
-/// `path` as seen from `folder`, relative to the snapshot; `.` is the snapshot.
+/// Resolves `path` against `folder`. The result is relative to the snapshot, with `.` for its root.
 fn within(folder: &str, path: &str) -> Result<String, String> {
     let leaves = || format!("`{path}` lies outside the code snapshot");
     if path.starts_with('/') {

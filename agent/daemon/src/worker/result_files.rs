@@ -1,15 +1,15 @@
-//! Which files of a working directory a stage's `results:` names.
+//! Finds the files in a working directory that match a stage's `results:` patterns.
 
 use std::path::Path;
 
 use globset::{GlobBuilder, GlobMatcher};
 use runyard_blobs::RelPath;
 
-/// Entries that are looked at; a workspace with more is asked for narrower patterns.
+/// Maximum number of entries to visit. Beyond that, the user is asked for narrower patterns.
 const ENTRIES_MAX: u64 = 1_000_000;
 
-/// The files below `work` that any of the patterns names, sorted. Links are not followed; one that
-/// is named is in the answer, to be refused by its name.
+/// Returns the files under `work` that match any pattern, sorted. Symlinks are not followed; a
+/// matching one is returned so that it can be rejected by name.
 pub(super) fn matching(work: &Path, patterns: &[String]) -> Result<Vec<RelPath>, String> {
     let matchers = patterns.iter().map(|text| matcher(text)).collect::<Result<Vec<_>, _>>()?;
     let mut found = Vec::new();
@@ -45,7 +45,8 @@ fn walk(
         *left = left.checked_sub(1).ok_or_else(|| {
             format!("the working directory has more than {ENTRIES_MAX} entries; name the results' files one by one, or write them to $RUNYARD_RESULTS")
         })?;
-        // A name that no tree can hold is no result; as part of one it is refused later.
+        // Skip names that a stored tree cannot represent. As part of a result, such a name is
+        // rejected later.
         let Some(name) = entry.file_name().to_str().map(str::to_owned) else { continue };
         let Ok(path) = below.join(&name) else { continue };
         if entry.file_type().map_err(failed)?.is_dir() {

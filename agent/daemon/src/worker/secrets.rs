@@ -1,4 +1,5 @@
-//! A worker's secrets, asked for when all else is ready, and kept for as long as its shim takes to start.
+//! Fetches a worker's secrets once everything else is ready, and holds them only until its shim has
+//! started.
 
 use std::ffi::OsString;
 use std::fmt;
@@ -13,16 +14,17 @@ use super::WorkerHandle;
 use crate::client::AgentChannels;
 use crate::fault::WorkerFailure;
 
-/// One call.
+/// Timeout for one RPC.
 const RPC_TIMEOUT: Duration = Duration::from_secs(15);
-/// A group may choose a new leader meanwhile. What is given up is tried again, perhaps elsewhere.
+/// Retry policy, long enough to outlast a leader election. If it is exhausted, the task is retried,
+/// possibly on another node.
 const RETRY_BACKOFF: Backoff = Backoff {
     base: Duration::from_millis(50),
     max: Duration::from_secs(5),
     budget: Duration::from_secs(120),
 };
 
-/// Names and values; wiped when dropped.
+/// Secret names and values. The values are zeroed on drop.
 #[derive(Default)]
 pub(super) struct WorkerSecrets(Vec<(String, String)>);
 
@@ -48,7 +50,7 @@ impl WorkerSecrets {
     }
 }
 
-/// Asks the group for the values that the worker's stage names.
+/// Fetches the values of the secrets that the worker's stage lists.
 pub(super) async fn fetch(
     channels: &AgentChannels,
     job: &WorkerHandle,
@@ -81,7 +83,8 @@ pub(super) async fn fetch(
     }
 }
 
-/// What the group says no to is the user's to put right; that it was not reached is not.
+/// Classifies an error. A rejection by the cluster is for the user to fix; an unreachable cluster
+/// is not.
 fn fault(status: &Status) -> WorkerFailure {
     match status.code() {
         Code::FailedPrecondition => WorkerFailure::failure(status.message()),
@@ -89,7 +92,7 @@ fn fault(status: &Status) -> WorkerFailure {
     }
 }
 
-/// The command as one that leaves no core dump: that would have the secrets, in the working directory.
+/// Wraps a command to disable core dumps, which would write the secrets to the working directory.
 pub(super) fn without_dumps(argv: Vec<OsString>) -> Vec<OsString> {
     let shell = ["/bin/sh", "-c", "ulimit -c 0 && exec \"$@\"", "runyard-stage"];
     shell.into_iter().map(OsString::from).chain(argv).collect()

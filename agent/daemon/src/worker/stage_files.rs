@@ -1,4 +1,4 @@
-//! Reading files that a stage wrote, when it may have put anything in their place.
+//! Safely reads files that a stage wrote and may have replaced with anything.
 
 use std::fs::File;
 use std::io::Read;
@@ -9,7 +9,7 @@ use runyard_blobs::files::RootDir;
 
 use crate::fault::chain;
 
-/// Opens a regular file below `root`, through no link.
+/// Opens a regular file under `root` without following symlinks.
 pub(crate) fn open_stage_file(root: &Path, path: &str) -> Result<File, String> {
     let path = RelPath::parse(path).map_err(|error| error.to_string())?;
     let root = RootDir::open(root).map_err(|error| chain(&error))?;
@@ -18,7 +18,7 @@ pub(crate) fn open_stage_file(root: &Path, path: &str) -> Result<File, String> {
     if meta.is_file() { Ok(file) } else { Err(format!("`{path}` is not a regular file")) }
 }
 
-/// Reads at most `limit` bytes; a larger file is refused.
+/// Reads a whole file. Fails if it is larger than `limit` bytes.
 pub(super) fn read(root: &Path, path: &str, limit: u64) -> Result<Vec<u8>, String> {
     let mut bytes = Vec::new();
     let file = open_stage_file(root, path)?;

@@ -1,4 +1,4 @@
-//! Starting a worker's shim.
+//! Starts a worker's shim.
 
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt as _;
@@ -21,18 +21,19 @@ use super::{WorkerContext, WorkerHandle, container};
 use crate::fault::{WorkerFailure, blocking};
 use crate::state_dir::AgentPaths;
 
-/// Processes and threads of one worker; a fork bomb ends here.
+/// Maximum number of processes and threads per worker, which contains a fork bomb.
 pub(super) const PIDS_MAX: u64 = 32_768;
-/// Files that a stage may have open, unless its host allows fewer or it asks for more (`ulimit -n`). Data loaders have one
-/// for each tensor that they hand over; and some old programs close each that they could have.
+/// A stage's soft limit on open files, unless the host allows fewer or the stage raises it
+/// (`ulimit -n`). Data loaders use one descriptor per tensor in flight, but some old software
+/// closes every possible descriptor, so the limit is not higher.
 const FILES: u64 = 65_536;
-/// The least share of the processors that a server gets, in thousandths of a core: how much it asks for when it is placed
-/// says little of what it needs when it is asked something.
+/// Minimum CPU share of a server, in millicores. The CPU that it requests for placement says little
+/// about what it needs to serve a request.
 const SERVER_CPU_MILLI: u64 = 1_000;
-/// A driver that was not heard of for so long hangs.
+/// A GPU driver that has not responded for this long is considered hung.
 const DRIVER_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Starts a prepared worker and says how it went.
+/// Starts a prepared worker and sends the result to the reconciler.
 pub(crate) async fn start(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>) {
     let started = begin(ctx, job).await;
     let key = job.key.clone();
@@ -68,7 +69,8 @@ fn launch(
         .take_prepared()
         .ok_or_else(|| WorkerFailure::error("the agent lost what it had prepared; try again"))?;
     if !job.spec().devices.is_empty() {
-        // An agent may have begun a moment ago: which devices are others', and which are real, is known from then on.
+        // The agent may have only just started. The first device poll establishes which devices
+        // belong to others and which are real.
         ctx.devices.first_look(DRIVER_TIMEOUT).map_err(|error| WorkerFailure::caused(&error))?;
     }
     let spec = shim_spec(ctx, job, &prepared)?;
@@ -76,7 +78,7 @@ fn launch(
     let worker = ctx.host.shim_pool.create(&spec).map_err(|error| WorkerFailure::caused(&error))?;
     ctx.registry.watcher.watch(&worker);
     job.keep_environment(prepared.built.take().map(|built| (built.key, built.pin)));
-    // The port is the stage's to take now.
+    // Release the port so that the stage can bind it.
     drop(prepared);
     ctx.host.launcher.launch(worker.path(), secrets.pairs()).map_err(|error| match error {
         LaunchError::Refused { why, .. } => {
@@ -86,8 +88,8 @@ fn launch(
     })
 }
 
-/// Leaves a worker's workspace to its user, and to no user of other stages: they learn its name from the cgroups as soon as it
-/// runs.
+/// Restricts a workspace to the worker's user. Stages of other users can learn its name from the
+/// cgroups as soon as it runs.
 fn close(
     ctx: &WorkerContext,
     job: &WorkerHandle,
@@ -98,7 +100,8 @@ fn close(
             let space = job.workspace(&ctx.paths);
             space.give_to(user).map_err(|error| WorkerFailure::caused(&error))
         }
-        // Root passes, on the host as for a container, in which others may work there as well.
+        // Root can still enter, on the host or for a container, inside which other users may use
+        // the workspace too.
         None if ctx.config.stage_users.has_accounts() => {
             let folder = job.folder(&ctx.paths);
             fs_err::set_permissions(folder, Permissions::from_mode(0o700))
@@ -116,7 +119,7 @@ fn shim_spec(
     let (spec, wanted) = (job.spec(), job.wanted());
     let space = job.workspace(&ctx.paths);
     let image = container::image(&spec)?;
-    // The engine decides as whom a container runs.
+    // The engine decides which user a container runs as.
     let account = ctx.stage_user(job).filter(|_| image.is_none());
     let home = account.map(|account| ctx.paths.home(account, &ctx.config.stage_users));
     let here = NodeEnvContext {
@@ -129,7 +132,7 @@ fn shim_spec(
         master_port: u16::try_from(wanted.master_port).unwrap_or(0),
     };
     let mut env = variables(&spec, &space, prepared, &here)?;
-    // A secret takes the place of what the host or Runyard would say by that name.
+    // A secret overrides any variable of the same name from the host or from Runyard.
     env.retain(|(name, _)| !spec.secrets.iter().any(|secret| name == secret.as_str()));
     let argv = prepared.program.as_ref().map_or_else(|| argv(&spec), |own| own.argv.clone());
     let (argv, direct) = match spec.secrets.is_empty() {
@@ -155,12 +158,14 @@ fn shim_spec(
         deadline_ms: (spec.lease_ms > 0).then(|| *job.lease_deadline().borrow()),
         ..shim
     };
-    // What the kernel could not carry is the user's to change, by its name.
+    // A spec that the kernel would reject is a user failure, and the error names the offending
+    // item.
     shim.check().map_err(|error| WorkerFailure::failure(error.to_string()))?;
     Ok(shim)
 }
 
-/// What a process of this host sees of it, and is held by. `home`: that of its user, if he is not the agent's own.
+/// Builds the isolation settings and limits for a host process. `home` is the home of its user, if
+/// that is not the agent's own.
 fn process(
     ctx: &WorkerContext,
     job: &WorkerHandle,
@@ -170,7 +175,8 @@ fn process(
 ) -> WorkerSpec {
     let space = job.workspace(&ctx.paths);
     let to_kill = !ctx.host.isolation.pid_namespace;
-    // A cgroup only for what nothing else can hold: making and entering one costs the most.
+    // Use a cgroup only for limits that nothing else can enforce, since creating and entering one
+    // is the most expensive step.
     let in_cgroups = CgroupLimits {
         pids: limits.pids.filter(|n| !by_namespace(&ctx.host.isolation, *n)),
         ..limits
@@ -190,10 +196,12 @@ fn process(
     }
 }
 
-/// What the kernel holds each process of a stage to. A stage can have more, up to what its host allows.
+/// Returns the rlimits for a stage's processes. A stage may raise them up to the host's hard
+/// limits.
 fn rlimits() -> Vec<(i32, u64, u64)> {
     let raise = |(soft, hard): (u64, u64)| (soft.max(FILES.min(hard)), hard);
-    // A core dump of a training is as large as its memory, and lies in its workspace.
+    // Disable core dumps: that of a training job is as large as its memory, and lands in its
+    // workspace.
     let none = |(_, hard): (u64, u64)| (0, hard);
     let files = getrlimit(Resource::RLIMIT_NOFILE).map(raise);
     let core = getrlimit(Resource::RLIMIT_CORE).map(none);
@@ -215,25 +223,27 @@ fn limits(isolation: &Isolation, spec: &wire::WorkerSpec) -> CgroupLimits {
     CgroupLimits { memory_bytes, pids, cpu_milli }
 }
 
-/// Thousandths of a core by which a worker counts where processors are short. It is no limit: what others leave idle may be used.
+/// Returns a worker's CPU share under contention, in millicores. This is not a limit: the worker
+/// may use CPU that others leave idle.
 pub(super) fn share(spec: &wire::WorkerSpec) -> u64 {
     let asked = spec.resources.as_ref().map_or(0, |resources| resources.cpu_milli);
     let least = if spec.serve.is_some() { SERVER_CPU_MILLI } else { 1 };
     asked.max(least)
 }
 
-/// The stage's PID namespace can hold this limit of processes by itself.
+/// Returns whether the stage's PID namespace can enforce this process limit without a cgroup.
 fn by_namespace(isolation: &Isolation, pids: u64) -> bool {
     isolation.pids_by_namespace && pids >= PIDS_BY_NAMESPACE_MIN
 }
 
-/// What of the host the stage can't write to: its mounts, and the Python environment that others run in as well.
+/// Returns the host paths that are read-only for the stage: its mounts, and the Python environment
+/// that it shares with others.
 fn read_only(prepared: &PreparedWorker) -> Vec<(PathBuf, PathBuf)> {
     let built = prepared.environment().map(|built| (built.path.clone(), built.path.clone()));
     prepared.mounts.iter().cloned().chain(built).collect()
 }
 
-/// What must stay visible although the worker gets a `/tmp` of its own.
+/// Returns the paths that must stay visible despite the worker's private `/tmp`.
 fn keep(
     paths: &AgentPaths,
     job: &WorkerHandle,

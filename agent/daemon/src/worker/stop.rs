@@ -1,4 +1,4 @@
-//! Stopping a worker's shim, and what is done about one that hears nothing.
+//! Stops a worker through its shim, and kills a shim that is unresponsive.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -9,14 +9,14 @@ use super::{WorkerHandle, checkpoints};
 use crate::fault::{WorkerFailure, blocking};
 use crate::state_dir::AgentPaths;
 
-/// Until a stop that a shim did not hear is said again.
+/// Interval between retries of an unacknowledged stop request.
 const STOP_RETRY_INTERVAL: Duration = Duration::from_secs(2);
-/// A shim that has left so many calls without an answer, one after another, hears nothing. One alone proves nothing:
-/// the agent, or the machine, may have stood still just then.
+/// A shim is unresponsive after this many consecutive timeouts. A single timeout proves nothing,
+/// since the agent or the machine may have been paused.
 const UNANSWERED_STOPS_MAX: u32 = 5;
 
-/// Asks a worker's shim to stop it, until it has heard. One that hears nothing, as while its program's file server is
-/// gone, is killed in the end.
+/// Asks a worker's shim to stop it, retrying until the shim acknowledges. An unresponsive shim, for
+/// example one whose binary is on a dead file server, is eventually killed.
 pub(crate) async fn stop(paths: &AgentPaths, job: &Arc<WorkerHandle>, grace_ms: u64) {
     let save_ms = job.save_ms().min(grace_ms);
     if save_ms > 0 {
@@ -42,23 +42,23 @@ pub(crate) async fn stop(paths: &AgentPaths, job: &Arc<WorkerHandle>, grace_ms: 
     }
 }
 
-/// Calls that a shim has left without an answer, one after another.
+/// Counts a shim's consecutive unanswered requests.
 #[derive(Debug, Clone, Copy, Default)]
 struct UnansweredCalls {
     calls: u32,
-    /// When the first of them began.
+    /// When the first unanswered request was sent.
     since: Option<Instant>,
 }
 
 impl UnansweredCalls {
-    /// Says the stop once more, and what has become of the silence by that.
+    /// Sends one stop request, and returns the updated count with the result.
     fn after(mut self, worker: &WorkerDir, grace: Duration) -> (Self, Result<(), WorkerError>) {
         let said = self.say(worker, grace);
         (self, said)
     }
 
     fn say(&mut self, worker: &WorkerDir, grace: Duration) -> Result<(), WorkerError> {
-        // One that has finished is cleared away by its shim, and there is nothing else to ask of that.
+        // If the stage has finished, its shim is already cleaning up and needs no request.
         if worker.state()? != WorkerDirState::Running {
             return Ok(());
         }
@@ -77,16 +77,16 @@ impl UnansweredCalls {
         Ok(())
     }
 
-    /// Counts a call that began at `begun` and ended so.
+    /// Records the error of a request that was sent at `begun`.
     fn note(&mut self, error: &WorkerError, begun: Instant) {
         match error {
             WorkerError::Silent { .. } => {
                 self.calls += 1;
                 self.since.get_or_insert(begun);
             }
-            // It speaks.
+            // A refusal shows that the shim is responsive.
             WorkerError::Refused { .. } => *self = Self::default(),
-            // What went wrong on our side, as when there is no descriptor left, says nothing of the shim.
+            // A local error, such as running out of descriptors, says nothing about the shim.
             WorkerError::Io(_)
             | WorkerError::Spec { .. }
             | WorkerError::Status { .. }
@@ -94,7 +94,8 @@ impl UnansweredCalls {
         }
     }
 
-    /// How long it has heard nothing, if that is too long: the stage had its grace, though nobody told it.
+    /// Returns how long the shim has been unresponsive, if that is long enough to kill it. The
+    /// stage gets its full grace period even though it was never signalled.
     fn deaf(&self, grace: Duration, now: Instant) -> Option<Duration> {
         let long = now.duration_since(self.since?);
         (self.calls >= UNANSWERED_STOPS_MAX && long >= grace).then_some(long)

@@ -1,4 +1,4 @@
-//! Removal of containers that belong to no worker any more.
+//! Removes containers that no longer belong to any worker.
 
 use std::sync::Arc;
 
@@ -10,10 +10,11 @@ use super::handle::shim_at;
 use crate::fault::{WorkerFailure, blocking};
 use crate::state_dir::AgentPaths;
 
-/// Removes containers of this agent whose worker is gone: a client or an agent was killed at the wrong moment. Whoever
-/// watches a worker removes its own.
+/// Removes this agent's containers whose worker is gone, which happens if the engine's client or
+/// the agent is killed at the wrong moment. A known worker's container is removed by its
+/// supervising task.
 pub(crate) async fn remove_stray_containers(registry: Arc<WorkerRegistry>, paths: AgentPaths) {
-    // Another than the one in use may have been so before.
+    // Check all engines, since a different one may have been in use earlier.
     for engine in ContainerEngine::all() {
         let (registry, paths) = (registry.clone(), paths.clone());
         let removed = blocking(move || {
@@ -34,7 +35,7 @@ pub(crate) async fn remove_stray_containers(registry: Arc<WorkerRegistry>, paths
     }
 }
 
-/// Whether a worker of this name is here, or can't be looked at.
+/// Returns whether an unreleased worker with this uid exists, or its state cannot be read.
 fn may_live(paths: &AgentPaths, uid: &str) -> bool {
     let shim = shim_at(&paths.workers().join(uid));
     match shim.and_then(|shim| shim.map(|one| one.state()).transpose()) {

@@ -1,4 +1,4 @@
-//! Watching a worker's processes until none is left.
+//! Supervises a worker until none of its processes remains.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -10,24 +10,27 @@ use tokio::task::JoinHandle;
 use super::{WorkerContext, WorkerHandle, container, device_release};
 use crate::fault::{WorkerFailure, blocking, chain};
 
-/// A look at the folder whatever was heard: notices are hints, and may be dropped by the kernel.
+/// Interval between polls without a notification. Notifications are only hints, and the kernel may
+/// drop them.
 const FALLBACK_POLL_INTERVAL: Duration = Duration::from_secs(5);
-/// What is still there so long after the end can't be killed.
+/// A process that remains this long after the worker's end is considered unkillable.
 const WEDGED_AFTER: Duration = Duration::from_secs(60);
-/// One round of killing what a lost shim left.
+/// Timeout for one round of killing the processes that a lost shim left.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(5);
-/// The kernel may hold up who looks at a process that is stuck in it.
+/// Timeout for inspecting leftover processes. Inspecting a process that is stuck in the kernel can
+/// block.
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Waits for a worker's end and says so.
+/// Waits for a worker to end and notifies the reconciler.
 pub(crate) async fn supervise(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>) {
     let mut heard = job.events.state.subscribe();
     let mut finished: Option<Instant> = None;
     let mut look = StuckProcessProbe::default();
     let mut blind = false;
-    // One that this agent started was watched before it began: as long as nothing was heard, it runs.
+    // A worker started by this agent has been watched from the start, so no event means that it is
+    // still running.
     if !job.is_adopted() && *heard.borrow_and_update() == 0 {
-        // Cancel-safe: it observes a counter and a clock.
+        // Cancel-safe: it only observes a counter and a timer.
         let _ = tokio::time::timeout(FALLBACK_POLL_INTERVAL, heard.changed()).await;
     }
     loop {
@@ -35,7 +38,7 @@ pub(crate) async fn supervise(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>)
         let shim = job.shim(&ctx.paths);
         let state = shim.and_then(|shim| shim.map(|one| Ok((one.state()?, one))).transpose());
         if let (true, Ok(Some((_, worker)))) = (blind, &state) {
-            // It may not have been watched from the beginning.
+            // An earlier error may have prevented the watch from being added.
             blind = !ctx.registry.watcher.watch(worker);
         }
         match state {
@@ -54,7 +57,8 @@ pub(crate) async fn supervise(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>)
                     wedged(ctx, job, look.remains(&worker).await).await;
                 }
             }
-            // It could not be looked at when it was taken up, and had not begun.
+            // The worker's state was unreadable at adoption, and it turns out never to have
+            // started.
             Ok(Some((WorkerDirState::Prepared, worker))) if job.is_adopted() => {
                 match worker.remove() {
                     Ok(()) => {
@@ -67,7 +71,8 @@ pub(crate) async fn supervise(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>)
                 }
             }
             Ok(Some((WorkerDirState::Running | WorkerDirState::Prepared, worker))) => {
-                // Its shim was killed, and something of it is stuck in the kernel: no result will come.
+                // The shim was killed but part of it is stuck in the kernel, so no status will be
+                // written.
                 if matches!(worker.is_dying(), Ok(true))
                     && finished.get_or_insert_with(Instant::now).elapsed() >= WEDGED_AFTER
                 {
@@ -75,13 +80,13 @@ pub(crate) async fn supervise(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>)
                     wedged(ctx, job, look.remains(&worker).await).await;
                 }
             }
-            // Whether it lives is not known, so nothing is said of its end.
+            // The worker may still be alive, so do not report its end.
             Err(error) => {
                 blind = true;
                 tracing::warn!(worker = %job.key, error = chain(&error), "cannot be looked at");
             }
         }
-        // Cancel-safe: it observes a counter and a clock.
+        // Cancel-safe: it only observes a counter and a timer.
         let _ = tokio::time::timeout(FALLBACK_POLL_INTERVAL, heard.changed()).await;
     }
     if !job.spec().image.is_empty() {
@@ -100,7 +105,7 @@ fn why_lost(worker: &WorkerDir) -> String {
     worker.killed().unwrap_or_else(unknown)
 }
 
-/// The shim is dead and has left no status: what it left running is killed.
+/// Kills the processes left by a shim that died without writing a status.
 async fn clear_away(
     ctx: &Arc<WorkerContext>,
     job: &Arc<WorkerHandle>,
@@ -136,12 +141,13 @@ async fn clear_away(
     }
 }
 
-/// Looks at what is stuck. One that is held up itself is waited for again by the next, so that there is one thread at most.
+/// Inspects stuck processes. If an inspection blocks, the next call waits for it instead of
+/// starting another, so at most one thread is used.
 #[derive(Debug, Default)]
 struct StuckProcessProbe(Option<JoinHandle<Vec<LeftoverProcess>>>);
 
 impl StuckProcessProbe {
-    /// What is alive of a worker; nothing if that can't be seen in time.
+    /// Returns the worker's remaining processes, or an empty list on timeout.
     async fn remains(&mut self, worker: &WorkerDir) -> Vec<LeftoverProcess> {
         let one = worker.clone();
         self.at(INSPECT_TIMEOUT, move || one.remains().unwrap_or_default()).await
@@ -159,7 +165,8 @@ impl StuckProcessProbe {
     }
 }
 
-/// Tells that something can't be killed: the worker keeps its devices. Its result does not wait.
+/// Reports that some process cannot be killed. The worker keeps its devices, but its result is
+/// collected without waiting.
 async fn wedged(ctx: &WorkerContext, job: &WorkerHandle, left: Vec<LeftoverProcess>) {
     let named: Vec<String> =
         left.iter().map(|one| format!("{} (pid {}, {})", one.name, one.pid, one.state)).collect();

@@ -1,4 +1,5 @@
-//! What workers left, made durable before their ends are told: by one call for all that ended meanwhile.
+//! Makes finished workers' output durable before their ends are reported, with one `syncfs` for all
+//! workers that ended in the meantime.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -14,30 +15,33 @@ use crate::fault::{WorkerFailure, blocking};
 use crate::host::{SyncFile, SyncScope};
 use crate::state_dir::AgentPaths;
 
-/// A call writes out what everybody has written, the checkpoints of other workers included. Who has waited for it
-/// so long has its own files made durable by themselves.
+/// Time that a worker waits for the shared `syncfs` before it fsyncs its own files instead.
+/// `syncfs` flushes all dirty data, including other workers' checkpoints, so it can be slow.
 const BATCH_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The calls that make everything durable, one at a time.
+/// Batches `syncfs` calls, running one at a time.
 #[derive(Debug)]
 pub(crate) struct SyncBatcher {
     sync: SyncFile,
     root: PathBuf,
-    /// How many have begun.
+    /// Number of calls started.
     begun: AtomicU64,
-    /// The number of the last that has ended well; held while one is under way.
+    /// The sequence number of the last successful call. The lock is held during a call.
     ended: Arc<Mutex<u64>>,
 }
 
 impl SyncBatcher {
-    /// Of the file system of `root`.
+    /// Creates a batcher for the file system that holds `root`.
     pub(crate) fn new(sync: SyncFile, root: &Path) -> Self {
         let (begun, ended) = (AtomicU64::new(0), Arc::default());
         Self { sync, root: root.to_owned(), begun, ended }
     }
 
-    /// Returns when all that was written before is durable: by a call that began since, and that all share who
-    /// asked before it did.
+    /// Returns once everything written before this call is durable. That takes a `syncfs` that
+    /// starts later, which all callers waiting by then share.
+    ///
+    /// One shared `syncfs` is much cheaper than syncing each worker's files and directories, and
+    /// its cost barely grows with the number of workers.
     async fn all(&self) -> Result<(), WorkerFailure> {
         let before = self.begun.load(Ordering::SeqCst);
         let mut ended = self.ended.clone().lock_owned().await;
@@ -46,7 +50,8 @@ impl SyncBatcher {
         }
         let own = self.begun.fetch_add(1, Ordering::SeqCst) + 1;
         let (sync, root) = (self.sync, self.root.clone());
-        // The call has the lock to its own end, also when nobody waits for it any more: there is never a second.
+        // The closure holds the lock until it finishes, even if the caller is cancelled, so calls
+        // never overlap.
         let mut all = move || -> io::Result<()> {
             sync(fs::File::open(&root)?.file(), SyncScope::All)?;
             *ended = own;
@@ -55,8 +60,8 @@ impl SyncBatcher {
         blocking(move || all().map_err(|error| WorkerFailure::caused(&error))).await
     }
 
-    /// Returns when what the worker left is durable. Where the disk refuses, that is logged, and its end is told all
-    /// the same: the result is known, and its log is still on its way to the store.
+    /// Returns once the worker's output is durable. A sync error is only logged and the end is
+    /// still reported, since the result is known and the log is still being shipped to the store.
     pub(crate) async fn sync_worker(&self, paths: &AgentPaths, job: &WorkerHandle) {
         let alone = async {
             tokio::time::sleep(BATCH_TIMEOUT).await;
@@ -65,7 +70,7 @@ impl SyncBatcher {
             let files = move || sync_files(sync, &shim, &own);
             blocking(move || files().map_err(|error| WorkerFailure::caused(&error))).await
         };
-        // Cancel-safe: a call that nobody waits for goes on, and others share it.
+        // Cancel-safe: an abandoned sync continues, and other callers share it.
         let done = tokio::select! {
             done = self.all() => done,
             done = alone => done,
@@ -79,7 +84,7 @@ impl SyncBatcher {
     }
 }
 
-/// Makes durable what a worker's log and metrics are found and read by.
+/// Fsyncs the files and directories needed to find and read a worker's log and metrics.
 fn sync_files(sync: SyncFile, shim: &Path, own: &Path) -> io::Result<()> {
     let one = |path: &Path| match fs::File::open(path) {
         Ok(file) => sync(file.file(), SyncScope::One),
@@ -95,7 +100,8 @@ fn sync_files(sync: SyncFile, shim: &Path, own: &Path) -> io::Result<()> {
         }
         one(folder)?;
     }
-    // The stage's own: what is no file any more holds no metrics either.
+    // The stage controls this path. If it is no longer a regular file, there are no metrics to
+    // sync.
     if let Ok(metrics) = open_stage_file(&own.join("space"), "run/metrics.jsonl") {
         sync(&metrics, SyncScope::One)?;
     }

@@ -1,4 +1,5 @@
-//! Who has new output, who has ended: one inotify instance, spread to whoever waits for a worker.
+//! Watches workers for new output and state changes with one inotify instance, and notifies the
+//! tasks that wait on each worker.
 
 use std::collections::BTreeMap;
 use std::os::fd::{AsFd, OwnedFd};
@@ -12,22 +13,22 @@ use tokio::sync::watch;
 use crate::error::AgentError;
 use crate::host::readable;
 
-/// What is heard of one worker; the numbers only say that something is new.
+/// Change notifications for one worker. The counter values only signal that something changed.
 #[derive(Debug)]
 pub(crate) struct WorkerEvents {
-    /// Its spool has grown.
+    /// Incremented when the spool grows.
     pub(crate) output: watch::Sender<u64>,
-    /// Its status appeared, or its lock was let go.
+    /// Incremented when the status file appears or the shim's lock is released.
     pub(crate) state: watch::Sender<u64>,
 }
 
-/// The notices of all workers.
+/// Dispatches inotify events to each worker's `WorkerEvents`.
 #[derive(Debug)]
 pub(crate) struct WorkerWatcher {
     watch: Mutex<WorkerDirWatcher>,
     fd: OwnedFd,
     by_uid: Mutex<BTreeMap<String, Arc<WorkerEvents>>>,
-    /// The last worker could not be watched, and that was said.
+    /// Whether the last attempt to add a watch failed; used to log only once.
     watch_failed: AtomicBool,
 }
 
@@ -35,13 +36,13 @@ impl WorkerWatcher {
     pub(crate) fn new(root: &std::path::Path) -> Result<Self, AgentError> {
         let failed = || AgentError::io("watch the workers in", root);
         let watch = WorkerDirWatcher::new().map_err(failed())?;
-        // The same instance: waiting on it needs no lock.
+        // Duplicate the inotify descriptor so that waiting on it needs no lock.
         let fd = watch.as_fd().try_clone_to_owned().map_err(failed())?;
         let watch_failed = AtomicBool::new(false);
         Ok(Self { watch: Mutex::new(watch), fd, by_uid: Mutex::default(), watch_failed })
     }
 
-    /// The notices of a worker.
+    /// Returns the notifications for a worker, registering it if necessary.
     pub(crate) fn subscribe(&self, uid: &str) -> Arc<WorkerEvents> {
         let mut by_uid = self.by_uid.lock().unwrap_or_else(PoisonError::into_inner);
         let new = || WorkerEvents { output: watch::Sender::new(0), state: watch::Sender::new(0) };
@@ -52,8 +53,9 @@ impl WorkerWatcher {
         self.by_uid.lock().unwrap_or_else(PoisonError::into_inner).remove(uid);
     }
 
-    /// Begins to watch a worker's folder. False: it can't, as when others have used up all watches. Everyone looks at a worker
-    /// every few seconds whatever was heard, so that is no reason not to run it.
+    /// Starts watching a worker's directory. Returns `false` on failure, for example if the inotify
+    /// watches are exhausted. The worker can still run, since every waiter also polls every few
+    /// seconds.
     pub(crate) fn watch(&self, worker: &WorkerDir) -> bool {
         let watched = self.watch.lock().unwrap_or_else(PoisonError::into_inner).worker(worker);
         let failed_before = self.watch_failed.swap(watched.is_err(), Ordering::Relaxed);
@@ -63,12 +65,12 @@ impl WorkerWatcher {
         watched.is_ok()
     }
 
-    /// Hands notices on until the agent stops.
+    /// Dispatches notifications until the agent stops.
     pub(crate) async fn run(&self) -> std::io::Result<()> {
         let ready = readable(self.fd.try_clone()?)?;
         loop {
             let mut guard = ready.readable().await?;
-            // Cleared first: what comes while we read makes it ready again.
+            // Clear readiness first, so that events that arrive during the read set it again.
             guard.clear_ready();
             let notices = self.watch.lock().unwrap_or_else(PoisonError::into_inner).events()?;
             for notice in notices {

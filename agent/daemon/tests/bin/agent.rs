@@ -1,4 +1,5 @@
-//! What the tests start: an agent as a process of its own, its zygote and its shims.
+//! The agent binary for the integration tests. It runs as the agent process, its zygote and its
+//! shims.
 //!
 //! `runyard-agent-test STATE_DIR ADDRESS NODE DEVICES TOKEN|- [MOUNTS…]`
 
@@ -14,7 +15,7 @@ use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Level, Metadata, Subscriber};
 
-/// Shows errors on stderr, where tests look for them.
+/// A tracing subscriber that prints errors to stderr, where the tests read them.
 struct Errors;
 
 struct Line(String);
@@ -43,7 +44,7 @@ impl Subscriber for Errors {
     fn exit(&self, _: &Id) {}
 }
 
-/// The state directory: while it holds a file `hold-syncs`, nothing is made durable.
+/// The state directory. While it contains a file `hold-syncs`, every sync blocks.
 static STATE_DIR: OnceLock<PathBuf> = OnceLock::new();
 
 fn sync(file: &File, extent: SyncScope) -> std::io::Result<()> {
@@ -73,7 +74,7 @@ fn main() {
     config.mounts = mounts.iter().map(Into::into).collect();
     STATE_DIR.set(dir.into()).expect("once");
     config.sync = sync;
-    // The product's binary writes what it logs; here a line is enough.
+    // The real binary copies its whole log to this buffer; the tests need only one line.
     writeln!(config.log.clone(), "{} begins", config.node).expect("it is kept in memory");
     let runtime =
         tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("a runtime");

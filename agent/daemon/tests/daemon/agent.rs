@@ -1,4 +1,4 @@
-//! A real agent with real shims against a coordinator that says what it is told to.
+//! Tests of a real agent with real shims against a scripted coordinator.
 
 mod inputs;
 mod logs;
@@ -20,7 +20,7 @@ fn spec(worker: &mut runyard_proto::agent::DesiredWorker) -> &mut WorkerSpec {
     worker.spec.as_mut().expect("it has one")
 }
 
-/// The workers' folders in there; those that are kept for others begin with a dot.
+/// Counts the worker directories in `root`, ignoring pooled ones, whose names start with a dot.
 fn folders(root: &std::path::Path) -> usize {
     let names = std::fs::read_dir(root).expect("there").map(|one| one.expect("one").file_name());
     names.filter(|name| !name.to_string_lossy().starts_with('.')).count()
@@ -31,8 +31,8 @@ fn reason(report: &WorkerReport) -> (String, String) {
     (result.cause, result.reason)
 }
 
-/// An agent in this process. A program that another test starts just then shares the lock of an agent that has
-/// ended, until it is on its own.
+/// Runs an agent in this process, retrying while its state directory is locked. A child that
+/// another test has just forked shares the previous agent's lock until it execs.
 async fn run_when_free(config: AgentConfig, stop: CancellationToken) -> Result<(), AgentError> {
     let end = Instant::now() + crate::common::LONG;
     loop {
@@ -82,7 +82,7 @@ async fn two_workers_run_and_all_that_they_leave_arrives() {
     let failed = group.released(&second.key).await;
     assert_eq!(reason(&failed), ("failure".into(), "exit status 3".into()));
     assert_eq!(group.sealed(&second.key, Channel::Log).await, b"no\n");
-    // Told to nobody any more, both are gone from the disk.
+    // Once the desired set no longer lists them, both are removed from disk.
     group.heard.want(|set| set.workers.clear()).await;
     let left = || folders(&group.state_dir("a").join("spaces"));
     group.wait("the folders to go", |_| (left() == 0).then_some(())).await;
@@ -183,6 +183,7 @@ async fn a_trivial_worker_starts_at_once_and_touches_no_store() {
     eprintln!("desired → running p50 {:?} max {:?}", started[20], started[39]);
     eprintln!("desired → released p50 {:?} max {:?}", ended[20], ended[39]);
     assert_eq!(group.store.chunk_count(&crate::common::project()), 0);
-    // A pause where none should be is met by all of them, the quickest too. A busy machine does not hold up all.
+    // A spurious delay would affect every start, including the fastest. A busy machine does not
+    // delay them all.
     assert!(started[0] < Duration::from_millis(500), "something waits where nothing should");
 }

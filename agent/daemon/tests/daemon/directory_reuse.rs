@@ -1,5 +1,5 @@
-//! Workers' folders that are used again: nothing of one worker is there for the next, and a crash
-//! at any moment leaves nothing.
+//! Tests of worker directory reuse: no worker sees a trace of the previous one, and a crash at any
+//! moment leaks no directory.
 
 use std::path::Path;
 use std::time::Duration;
@@ -7,15 +7,16 @@ use std::time::Duration;
 use crate::common::Group;
 use runyard_proto::agent::Channel;
 
-/// What a stage can see of its folders. The first line names the working directory's inode. Processes are counted by
-/// the shell itself: how many of a pipe's are there already is chance.
+/// A script that prints everything a stage can see of its directories. The first line is the
+/// working directory's inode. The shell counts processes itself, because a pipeline's own processes
+/// would make the count racy.
 const LOOK: &str = "stat -c %i .; \
     find . /tmp /dev/shm $RUNYARD_RESULTS $RUNYARD_CHECKPOINT_DIR -mindepth 1; \
     ls -A $(dirname $RUNYARD_METRICS); cat $RUNYARD_METRICS $RUNYARD_OUTPUT $RUNYARD_SUMMARY; \
     stat -c '%a %u %g %h %s' . /tmp $RUNYARD_RESULTS $RUNYARD_CHECKPOINT_DIR $RUNYARD_METRICS; \
     set -- /proc/[0-9]*; echo $#; pwd | wc -l; cat /proc/sys/kernel/pid_max";
 
-/// What a stage can leave.
+/// Commands that leave traces behind.
 const LEAVE: [&str; 5] = [
     "echo secret >x; mkdir -p deep/er",
     "echo secret >/tmp/x; rm /tmp/x; echo secret >/dev/shm/x",
@@ -30,7 +31,7 @@ fn visible(root: &Path) -> Vec<String> {
     names.filter(|name| !name.starts_with('.')).collect()
 }
 
-/// Runs a worker to its end, and until it is forgotten; answers what it said.
+/// Runs a worker until it has ended and been removed, and returns its output.
 async fn run(group: &Group, name: &str, command: &str) -> String {
     let mut worker = group.worker(name, command);
     worker.go = true;
@@ -84,7 +85,8 @@ async fn f24_an_agent_killed_while_folders_change_hands_leaves_none() {
         workers.iter_mut().for_each(|one| one.go = true);
         group.heard.want(|set| set.workers = workers.clone()).await;
         group.released(&workers[0].key).await;
-        // While some are started, some end and some are taken back.
+        // Kill the agent while some workers are starting, some ending, and some directories
+        // returning to the pool.
         group.heard.want(|set| drop(set.workers.drain(..3))).await;
         tokio::time::sleep(Duration::from_millis(round * 3)).await;
         agent.kill();

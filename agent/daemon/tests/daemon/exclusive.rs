@@ -1,4 +1,5 @@
-//! Exclusive stages on their node: they begin and go on by the group's word, and stop without it (RELIABILITY F22).
+//! Tests of exclusive stages on their node: they start and keep running only while the cluster
+//! renews their lease (RELIABILITY F22).
 
 use std::time::{Duration, Instant};
 
@@ -6,7 +7,7 @@ use crate::common::Group;
 use runyard_proto::agent::{DesiredWorker, Phase};
 use runyard_types::{DurationMs, lease_holds};
 
-/// Shorter than a pipeline may ask for, so that the test need not take a minute.
+/// Shorter than a pipeline may request, so that the test takes less than a minute.
 const LEASE_MS: u64 = 15_000;
 
 fn exclusive(group: &Group) -> DesiredWorker {
@@ -16,7 +17,7 @@ fn exclusive(group: &Group) -> DesiredWorker {
     worker
 }
 
-/// How long such a worker goes on after the last confirmed heartbeat.
+/// Returns how long an exclusive worker may run after the last acknowledged heartbeat.
 fn holds() -> Duration {
     let worker = DurationMs(LEASE_MS);
     Duration::from_millis(lease_holds(worker, DurationMs(500)).0)
@@ -33,14 +34,14 @@ async fn f22_an_exclusive_stage_begins_and_goes_on_only_while_heartbeats_are_con
     let _agent = group.agent("a");
     let worker = exclusive(&group);
     group.heard.want(|set| set.workers = vec![worker.clone()]).await;
-    // Without a lease it would run by now, as a rule.
+    // A worker that needed no lease would normally be running by now.
     let beats = group.heard.beats();
     group.wait("heartbeats", |heard| (heard.beats() > beats + 10).then_some(())).await;
     assert!(phase(&group, &worker.key) < Phase::Running as i32, "nobody has confirmed any");
 
     group.heard.set_silent(false);
     group.phase(&worker.key, Phase::Running).await;
-    // What had stopped at its first deadline would have been told of by then.
+    // Had the worker stopped at its first deadline, that would have been reported by then.
     let (begun, more) = (Instant::now(), holds() * 5 / 4);
     group.wait("its first deadline", |_| (begun.elapsed() > more).then_some(())).await;
     assert_eq!(phase(&group, &worker.key), Phase::Running as i32, "it was given others since");

@@ -1,4 +1,4 @@
-//! F33: a worker whose program lies on a file server that does not answer, and that is asked to stop.
+//! F33: stopping a worker whose binary is on an unresponsive file server.
 
 #[path = "../../../runtime/tests/runtime/common/hung_mount.rs"]
 mod hung_mount;

@@ -1,10 +1,10 @@
-//! A18: a join token serves once, and all the same again for an agent that didn't hear that it was let in.
+//! A18: a join token is single-use, but an agent whose join response was lost can use it again.
 
 use std::collections::BTreeSet;
 
 use crate::common::{Group, Heard};
 
-/// Waits until so many processes have opened a session.
+/// Waits until `processes` distinct agent processes have opened a session.
 async fn sessions_of(group: &Group, processes: usize) {
     let enough = |heard: &Heard| {
         let all: BTreeSet<u64> = heard.hellos().iter().map(|hello| hello.process_nonce).collect();
@@ -18,7 +18,7 @@ async fn a18_an_agent_whose_answer_was_lost_joins_with_the_same_token_and_keeps_
     let group = Group::start().await;
     let dir = group.state_dir("a");
     let (joining, identity) = (dir.join("joining.pem"), dir.join("identity.pem"));
-    // It asks again by itself, for a second or two.
+    // The agent retries on its own, for a second or two.
     (0..5).for_each(|_| group.heard.lose_a_join());
     let agent = group.agent("a");
     let key = group.wait("its key", |heard| {
@@ -31,7 +31,7 @@ async fn a18_an_agent_whose_answer_was_lost_joins_with_the_same_token_and_keeps_
     assert!(identity.exists() && !joining.exists());
     agent.kill();
 
-    // As if it had ended between the two.
+    // Simulate a crash between saving the identity and removing the join key.
     std::fs::write(&joining, key).expect("written");
     let _agent = group.agent("a");
     sessions_of(&group, 2).await;

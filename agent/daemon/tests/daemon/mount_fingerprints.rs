@@ -1,4 +1,4 @@
-//! A real agent that says what mounts hold.
+//! Tests of mount fingerprints with a real agent.
 
 use crate::common::Group;
 use runyard_proto::agent::{Input, Phase, SurveyRequest, Tombstone, WorkerReport};
@@ -61,7 +61,7 @@ async fn an_agent_says_what_a_mount_holds_and_whether_a_stage_has_read_just_that
         assert_eq!(report.mounts_unsure.len(), usize::from(expected.1), "{name}: {report:?}");
     }
 
-    // Somebody writes there while it is read.
+    // The mount is modified while the stage reads it.
     let mut worker =
         group.worker("changed", "until [ -e $RUNYARD_INPUT_DATA/y.csv ]; do sleep 0.02; done");
     worker.spec.as_mut().expect("it has one").inputs = vec![input(&listed.digest, false)];
@@ -80,7 +80,7 @@ async fn a_stage_that_is_cancelled_after_its_end_keeps_no_room_to_have_its_data_
     let group = Group::start().await;
     let data = group.nas().join("data");
     std::fs::create_dir_all(&data).expect("made");
-    // It takes no room on the disk, and far longer to read than is waited for here.
+    // A sparse file: it uses no disk space, but takes far longer to read than the test waits.
     let large = std::fs::File::create(data.join("large")).expect("made");
     large.set_len(8 << 40).expect("a sparse file");
     let _agent = group.agent("a");

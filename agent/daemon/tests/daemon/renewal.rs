@@ -1,4 +1,4 @@
-//! Certificates that are renewed while workers run, late, or not at all.
+//! Tests of certificate renewal: while workers run, after expiry, and when it is rejected.
 
 use std::path::Path;
 use std::time::{Duration, SystemTime};
@@ -9,7 +9,8 @@ use runyard_transport::ca::AGENT_LIFETIME;
 use runyard_transport::{AgentIdentity, AgentKey};
 use tonic::Status;
 
-/// So short that, with what it is dated back, two thirds of it are over when it is made.
+/// A lifetime so short that, with backdating, two thirds of it have passed when the certificate is
+/// issued.
 const SHORT: Duration = Duration::from_secs(200);
 
 fn now_ms() -> u64 {
@@ -17,16 +18,16 @@ fn now_ms() -> u64 {
     u64::try_from(now.expect("after 1970").as_millis()).expect("fits")
 }
 
-/// In the line about a refusal.
+/// A substring of the log line about a rejected renewal.
 const SAID: &str = "refuses to renew";
 
-/// When the kept certificate ends, in milliseconds from now; 0 if that is over.
+/// Returns the milliseconds until the saved certificate expires, or 0 if it has expired.
 fn kept_ms(state_dir: &Path) -> u64 {
     let identity = AgentIdentity::load(&state_dir.join("identity.pem")).expect("it is kept whole");
     identity.validity().expect("it has dates").not_after_ms.saturating_sub(now_ms())
 }
 
-/// Waits until `gate` is there, and leaves a mark of each start.
+/// Returns a command that appends a line to `mark` on each start and waits for `gate` to exist.
 fn waiting(gate: &Path, mark: &Path) -> String {
     format!(
         "echo start >>{}; until [ -e {} ]; do sleep 0.02; done; echo done",
@@ -50,7 +51,7 @@ async fn f42_a_certificate_is_renewed_under_a_running_worker() {
     let before = group.heard.certificate_ends_ms().len();
 
     group.heard.answer_renewals(None);
-    // The session is opened anew, with the certificate that was kept first.
+    // The session reopens with the new certificate, which must have been saved first.
     let renewed = |heard: &crate::common::Heard| heard.certificate_ends_ms().get(before).copied();
     let end_ms = group.wait("a session with the new certificate", renewed).await;
     let month_ms = u64::try_from(AGENT_LIFETIME.as_millis()).expect("fits");

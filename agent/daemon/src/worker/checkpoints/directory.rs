@@ -1,7 +1,8 @@
-//! The folder of a worker's checkpoints, and which of them are complete.
+//! Tracks a worker's checkpoint directory and detects which checkpoints are complete.
 //!
-//! One is complete when it was renamed into place, or has a `.done` in it. The kernel tells of renames. What happened while
-//! nobody listened is seen by the times: a rename changes the inode, but nothing that was written.
+//! A checkpoint is complete once it has been renamed into place or contains a `.done` file. Renames
+//! are reported by inotify. Renames that happened without a watch are inferred from timestamps: a
+//! rename updates the inode's ctime but no modification time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::Metadata;
@@ -20,50 +21,55 @@ use serde::{Deserialize, Serialize};
 use crate::fault::chain;
 use crate::state_dir::replace;
 
-/// By this file in it a folder says that it is complete.
+/// The marker file that declares a checkpoint directory complete.
 const DONE: &str = ".done";
-/// In the worker's own folder: what is known of its checkpoints, for the next agent.
+/// The file in the worker's directory that persists the `CheckpointIndex` for the next agent
+/// process.
 const MEMORY: &str = "checkpoints";
-/// So much of a folder is looked at for something that was written after it was moved.
+/// Maximum number of entries inspected when checking whether a directory was written to after its
+/// rename.
 const ENTRIES_MAX: usize = 10_000;
 
-/// What is known of a worker's checkpoints.
+/// The state of a worker's checkpoint directory.
 #[derive(Debug)]
 pub(crate) struct CheckpointDir {
-    /// Where the stage works. It may make links of all that is below, and lead them anywhere.
+    /// The stage's working directory. The stage may replace anything under it with a symlink to
+    /// anywhere.
     work: PathBuf,
-    /// The folder of the checkpoints, below `work`.
+    /// The checkpoint directory, relative to `work`.
     path: RelPath,
-    /// Without one, all is seen by the times.
+    /// The watch for renames. Without it, renames are inferred from timestamps.
     renames: Option<Inotify>,
-    /// Renamed into place, and not saved yet.
+    /// Checkpoints that were renamed into place and are not saved yet.
     moved: BTreeSet<String>,
-    /// Something may have happened that nobody heard.
+    /// Whether rename events may have been missed.
     unheard: bool,
-    /// What the last look took for half written.
+    /// Entries that the last scan considered partly written.
     unfinished: BTreeSet<String>,
-    /// Why the last one that was refused was.
+    /// The reason for the latest rejection of a checkpoint.
     refused: Option<String>,
     memory: CheckpointIndex,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct CheckpointIndex {
-    /// Checkpoints that need not be saved, as they were then.
+    /// Checkpoints that need not be saved, each with its identity at the time.
     known: BTreeMap<String, CheckpointIdentity>,
-    /// The newest that were saved, oldest first.
+    /// The most recently saved checkpoints, oldest first.
     saved: Vec<UploadedCheckpoint>,
 }
 
-/// Tells a checkpoint from another one of its name.
+/// Distinguishes a checkpoint from another with the same name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 struct CheckpointIdentity {
     inode: u64,
-    /// When that was made, in ns, where the file system knows: numbers are given again.
+    /// The inode's birth time in ns, if the file system records it. Needed because inode numbers
+    /// are reused.
     born: Option<u64>,
-    /// When its `.done` was written, in ns.
+    /// The modification time of its `.done` file, in ns.
     done: Option<i64>,
-    /// It was complete without one, which may come yet and says nothing new.
+    /// Whether it was completed by a rename. A `.done` file added later does not make it a new
+    /// checkpoint.
     moved: bool,
 }
 
@@ -75,18 +81,18 @@ struct UploadedCheckpoint {
     saved_ms: u64,
 }
 
-/// A checkpoint that is complete and was not saved.
+/// A checkpoint that is complete but not yet saved.
 #[derive(Debug, Clone)]
 pub(super) struct CompletedCheckpoint {
-    /// Its name.
+    /// The checkpoint's file or directory name.
     pub(super) step: String,
-    /// When it was complete.
+    /// The completion time, in UTC ms.
     pub(super) saved_ms: u64,
     version: CheckpointIdentity,
 }
 
 impl CheckpointDir {
-    /// That of a stage that has not begun: what lies there already is known.
+    /// Starts tracking before the stage starts. Existing entries are treated as already saved.
     pub(crate) fn begin(work: &Path, path: RelPath) -> io::Result<Self> {
         let mut shelf = Self::new(work, path, CheckpointIndex::default());
         let root = shelf.open().map_err(|error| io::Error::other(chain(&error)))?;
@@ -100,7 +106,8 @@ impl CheckpointDir {
         Ok(shelf)
     }
 
-    /// That of a stage that ran before this agent did; `own` is the worker's own folder.
+    /// Resumes tracking for a stage that an earlier agent process started. `own` is the worker's
+    /// directory.
     pub(super) fn adopt(work: &Path, path: RelPath, own: &Path) -> Self {
         let memory = std::fs::read(own.join(MEMORY)).ok();
         let memory = memory.and_then(|bytes| serde_json::from_slice(&bytes).ok());
@@ -120,18 +127,18 @@ impl CheckpointDir {
         }
     }
 
-    /// The folder as it is now, reached through no link.
+    /// Opens the current checkpoint directory without following symlinks.
     pub(super) fn open(&self) -> Result<RootDir, FileError> {
         RootDir::open(&self.work)?.below(&self.path)
     }
 
-    /// What is complete and was not saved, in the order in which it was completed.
+    /// Returns the complete, unsaved checkpoints in order of completion.
     pub(super) fn look(&mut self) -> io::Result<Vec<CompletedCheckpoint>> {
         self.unfinished.clear();
         let root = match self.open() {
             Ok(root) => root,
             Err(FileError::Missing(..)) => {
-                // There may be another one later, of which nothing is known.
+                // The directory may be recreated later, so forget its contents.
                 self.renames = None;
                 self.moved.clear();
                 self.memory.known.clear();
@@ -168,7 +175,8 @@ impl CheckpointDir {
         self.memory.known.retain(|step, _| entries.contains_key(step));
         self.unheard = self.renames.is_none();
         ripe.sort_by_key(|one| one.saved_ms);
-        // A clock that is put right goes back. What is saved later is newer all the same.
+        // The clock may step backwards. Keep the times increasing so that later checkpoints still
+        // count as newer.
         let mut last = self.memory.saved.last().map_or(0, |last| last.saved_ms);
         for one in &mut ripe {
             last = one.saved_ms.max(last + 1);
@@ -177,7 +185,8 @@ impl CheckpointDir {
         Ok(ripe)
     }
 
-    /// Whether what was read is still there: else a part of it may be of another.
+    /// Returns whether the checkpoint is unchanged since the scan. If not, data read from it may
+    /// mix two checkpoints.
     pub(super) fn is_unchanged(&self, one: &CompletedCheckpoint) -> bool {
         let Ok(root) = self.open() else { return false };
         let folder = root.by_descriptor();
@@ -185,7 +194,7 @@ impl CheckpointDir {
         meta.is_ok_and(|meta| one.version.is(&CheckpointIdentity::of(&folder, &one.step, &meta)))
     }
 
-    /// Notes what was saved, of which the newest `keep` are told.
+    /// Records a saved checkpoint, retaining the newest `keep` for reports.
     pub(super) fn note_saved(
         &mut self,
         one: &CompletedCheckpoint,
@@ -199,19 +208,19 @@ impl CheckpointDir {
         self.memory.saved.drain(..old);
     }
 
-    /// Notes that one need not be saved.
+    /// Marks a checkpoint as handled, so that it is not saved.
     pub(super) fn pass_over(&mut self, one: &CompletedCheckpoint) {
         self.moved.remove(&one.step);
         self.memory.known.insert(one.step.clone(), one.version);
     }
 
-    /// Notes that one can't be saved as it is.
+    /// Records that a checkpoint cannot be saved in its current form.
     pub(super) fn refuse(&mut self, one: &CompletedCheckpoint, why: &str) {
         self.pass_over(one);
         self.refused = Some(format!("checkpoint `{}` was not saved: {why}", one.step));
     }
 
-    /// Notes why none can be looked at. Answers whether that is new.
+    /// Records why the directory cannot be scanned. Returns whether the reason has changed.
     pub(super) fn refuse_all(&mut self, error: &io::Error) -> bool {
         let why = Some(format!("checkpoints in `{}` were not saved: {error}", self.path));
         let is_new = self.refused != why;
@@ -219,7 +228,8 @@ impl CheckpointDir {
         is_new
     }
 
-    /// What the stage's author should know: its checkpoints are not what it takes them for.
+    /// Returns a warning for the stage's author if checkpoints are not being saved as they would
+    /// expect.
     pub(super) fn complaint(&self) -> Option<String> {
         let none = self.memory.saved.is_empty().then(|| self.unfinished.last()).flatten();
         let unfinished = none.map(|step| {
@@ -230,7 +240,7 @@ impl CheckpointDir {
         self.refused.clone().or(unfinished)
     }
 
-    /// The newest that were saved, oldest first.
+    /// Returns the most recently saved checkpoints, oldest first.
     pub(super) fn told(&self) -> Vec<SavedCheckpoint> {
         let told = |saved: &UploadedCheckpoint| {
             let UploadedCheckpoint { step, root, bytes, saved_ms } = saved.clone();
@@ -239,7 +249,8 @@ impl CheckpointDir {
         self.memory.saved.iter().map(told).collect()
     }
 
-    /// Leaves word for the next agent. Without it that saves some again, which costs it the reading.
+    /// Persists the index for the next agent process. If this fails, that process only rereads and
+    /// saves some checkpoints again.
     pub(super) fn remember(&self, own: &Path) {
         let written = serde_json::to_vec(&self.memory)
             .map_err(io::Error::from)
@@ -249,7 +260,7 @@ impl CheckpointDir {
         }
     }
 
-    /// Takes in what was renamed into the folder since the last look.
+    /// Collects the renames into the directory since the last scan.
     fn listen(&mut self, folder: &Path) {
         if self.renames.is_none() {
             self.unheard = true;
@@ -263,7 +274,7 @@ impl CheckpointDir {
                         if event.mask.contains(AddWatchFlags::IN_Q_OVERFLOW) {
                             self.unheard = true;
                         } else if event.mask.contains(AddWatchFlags::IN_IGNORED) {
-                            // The folder itself was removed; there may be another.
+                            // The directory itself was removed, and may have been recreated.
                             (self.unheard, self.renames) = (true, watch(folder).ok());
                             return;
                         } else if let Some(name) =
@@ -281,7 +292,7 @@ impl CheckpointDir {
 }
 
 impl CheckpointIdentity {
-    /// That of a checkpoint now; `folder` is where it lies.
+    /// Reads the current identity of checkpoint `step` in `folder`.
     fn of(folder: &Path, step: &str, meta: &Metadata) -> Self {
         let done = || folder.join(step).join(DONE).symlink_metadata().ok();
         let done = meta.is_dir().then(done).flatten();
@@ -291,21 +302,21 @@ impl CheckpointIdentity {
         Self { inode: meta.ino(), born, done, moved: false }
     }
 
-    /// Whether it is what it was.
+    /// Returns whether `now` identifies the same checkpoint.
     fn is(&self, now: &CheckpointIdentity) -> bool {
         let is_same = (self.inode, self.born) == (now.inode, now.born);
         is_same && (self.done == now.done || (self.moved && self.done.is_none()))
     }
 }
 
-/// What could be a checkpoint, by its name. Names that begin with a dot are those of something unfinished, and links
-/// lead to others.
+/// Lists the checkpoint candidates by name. Skips dot-prefixed names, which mark unfinished
+/// checkpoints, and symlinks, which only point to other checkpoints.
 fn entries(folder: &Path) -> io::Result<BTreeMap<String, Metadata>> {
     let mut found = BTreeMap::new();
     for entry in std::fs::read_dir(folder)? {
         let entry = entry?;
         let Ok(name) = entry.file_name().into_string() else { continue };
-        // It may be gone by now.
+        // The entry may have been removed since it was listed.
         let Ok(meta) = entry.metadata() else { continue };
         if !name.starts_with('.') && (meta.is_dir() || meta.is_file()) {
             found.insert(name, meta);
@@ -322,7 +333,8 @@ fn watch(folder: &Path) -> nix::Result<Inotify> {
     Ok(inotify)
 }
 
-/// Whether something was renamed after all that it holds was written, by its times. In doubt it was not.
+/// Infers from timestamps whether `path` was renamed after all its contents were written. Returns
+/// `false` when in doubt.
 fn was_moved(path: &Path, meta: &Metadata) -> bool {
     let changed = |meta: &Metadata| (meta.ctime(), meta.ctime_nsec());
     if changed(meta) <= (meta.mtime(), meta.mtime_nsec()) {
@@ -387,7 +399,7 @@ mod tests {
         }
     }
 
-    /// The names of what is complete; it is saved then.
+    /// Returns the names of the complete checkpoints and marks them as saved.
     fn take(shelf: &mut CheckpointDir) -> Vec<String> {
         let ripe = shelf.look().expect("a look");
         for one in &ripe {
@@ -403,7 +415,7 @@ mod tests {
         place.write("old/state", "0");
         let mut shelf = place.begin();
         assert_eq!(take(&mut shelf), [""; 0], "what lay there before is known");
-        // Half written, under whatever name.
+        // Partly written, under a hidden and a regular name.
         place.write(".tmp/state", "1");
         place.write("step-1/state", "1");
         assert_eq!(take(&mut shelf), [""; 0]);
@@ -413,10 +425,10 @@ mod tests {
         assert_eq!(take(&mut shelf), ["step-2"]);
         assert_eq!(take(&mut shelf), [""; 0], "once");
         place.write("step-1/.done", "");
-        // That it says so, too, makes no other one of it.
+        // Adding `.done` to a renamed checkpoint does not make it a new one.
         place.write("step-2/.done", "");
         assert_eq!(take(&mut shelf), ["step-1"]);
-        // One file that is replaced again and again.
+        // A single file that is replaced repeatedly.
         for _ in 0..3 {
             place.write(".last", "x");
             place.rename(".last", "last.pt");
@@ -451,7 +463,8 @@ mod tests {
         assert_eq!(take(&mut shelf), ["step-1"]);
         shelf.remember(&place.own);
         drop(shelf);
-        // Times have a grain; what is renamed within that of its last change may be missed.
+        // Timestamps have limited granularity; a rename within one tick of the last write may be
+        // missed.
         let grain = || std::thread::sleep(std::time::Duration::from_millis(20));
         place.write(".b/state", "2");
         grain();
@@ -465,7 +478,7 @@ mod tests {
         let mut shelf = CheckpointDir::adopt(place.dir.path(), path(), &place.own);
         assert_eq!(take(&mut shelf), ["step-2"]);
         assert_eq!(shelf.told().len(), 2);
-        // The folder itself may be made anew.
+        // The directory itself may be recreated.
         fs::remove_dir_all(&place.folder).expect("removed");
         assert_eq!(take(&mut shelf), [""; 0]);
         fs::create_dir(&place.folder).expect("made");
@@ -479,7 +492,7 @@ mod tests {
     fn a13_a_link_on_the_way_to_the_checkpoints_leads_nowhere() {
         let place = place();
         let mut shelf = place.begin();
-        // As an agent's own files lie, each renamed into place.
+        // Mimic the agent's own files, which are also renamed into place.
         fs::create_dir(place.own.join("ckpt")).expect("made");
         fs::write(place.own.join("ckpt/.key"), "secret").expect("written");
         fs::rename(place.own.join("ckpt/.key"), place.own.join("ckpt/key")).expect("renamed");

@@ -1,5 +1,5 @@
-//! What a stage leaves while it runs, for another attempt to go on from: saved as soon as it is complete, and laid down
-//! again before the next attempt starts.
+//! Checkpoint and resume. A checkpoint that a running stage writes is uploaded as soon as it is
+//! complete, and restored before the next attempt starts so that the attempt can resume from it.
 
 mod directory;
 mod pin;
@@ -24,13 +24,14 @@ use super::publish::until_stored;
 use crate::fault::{WorkerFailure, blocking, chain};
 use crate::worker::{WorkerContext, WorkerHandle};
 
-/// Between two looks. One costs a few system calls, whatever the checkpoints hold.
+/// Interval between scans for checkpoints. A scan costs a few system calls, regardless of
+/// checkpoint size.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Saves a worker's checkpoints, each as soon as it is complete, until the worker has ended.
+/// Saves each of a worker's checkpoints as soon as it is complete, until the worker ends.
 pub(crate) async fn watch_checkpoints(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>) {
     loop {
-        // Cancel-safe: a clock and a value.
+        // Cancel-safe: a timer and a watched value.
         tokio::select! {
             () = tokio::time::sleep(POLL_INTERVAL) => {}
             () = job.ended() => return,
@@ -39,7 +40,8 @@ pub(crate) async fn watch_checkpoints(ctx: &Arc<WorkerContext>, job: &Arc<Worker
     }
 }
 
-/// Saves what is complete and not saved yet. One does so at a time; who comes later waits for the one before.
+/// Saves the checkpoints that are complete but not yet saved. Concurrent calls for a worker are
+/// serialized.
 pub(super) async fn save_checkpoints(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>) {
     let keep = job.spec().checkpoints.as_ref().map_or(0, |rule| rule.keep as usize);
     if keep == 0 {
@@ -60,7 +62,7 @@ pub(super) async fn save_checkpoints(ctx: &Arc<WorkerContext>, job: &Arc<WorkerH
     let (mut shelf, ripe) = match looked.await {
         Ok((shelf, Ok(ripe))) => (shelf, ripe),
         Ok((mut shelf, Err(error))) => {
-            // It may stay so for as long as the stage runs.
+            // The error may persist for the whole run, so log it only once.
             if shelf.refuse_all(&error) {
                 tracing::warn!(worker = %job.key, %error, "its checkpoints cannot be looked at");
             }
@@ -72,7 +74,8 @@ pub(super) async fn save_checkpoints(ctx: &Arc<WorkerContext>, job: &Arc<WorkerH
             return;
         }
     };
-    // A stage that saves faster than the store takes it is not followed through all of them.
+    // If the stage writes checkpoints faster than they can be uploaded, skip all but the newest
+    // `keep`.
     let late = ripe.len().saturating_sub(keep);
     for one in ripe.into_iter().skip(late) {
         match publish(ctx, job, &shelf, &one).await {
@@ -82,7 +85,8 @@ pub(super) async fn save_checkpoints(ctx: &Arc<WorkerContext>, job: &Arc<WorkerH
                 let told = shelf.told();
                 ctx.outbox.update_soon(&job.key, |report| report.checkpoints = told);
             }
-            // A stage removes its old ones as it likes; the next look finds what has taken its place.
+            // A stage may delete its old checkpoints at any time; the next scan finds any
+            // replacement.
             Err(fault) => {
                 tracing::warn!(worker = %job.key, step = one.step, reason = fault.reason, "checkpoint not saved");
                 match shelf.is_unchanged(&one) {
@@ -95,12 +99,13 @@ pub(super) async fn save_checkpoints(ctx: &Arc<WorkerContext>, job: &Arc<WorkerH
     *place = Some(shelf);
 }
 
-/// What is wrong with the checkpoints of a worker that has ended, in words for its user.
+/// Returns a warning for the user about the checkpoints of a worker that has ended, if any.
 pub(super) async fn complaint(job: &WorkerHandle) -> Option<String> {
     job.checkpoint_dir.lock().await.as_ref()?.complaint()
 }
 
-/// What an earlier agent knew of the worker's checkpoints. What was completed since is found by its times.
+/// Loads the checkpoint state that an earlier agent process saved. Checkpoints completed since then
+/// are found by their timestamps.
 fn adopt(ctx: &WorkerContext, job: &WorkerHandle) -> Option<CheckpointDir> {
     let rule = job.spec().checkpoints.clone()?;
     let path = RelPath::parse(&rule.path).ok()?;
@@ -132,7 +137,8 @@ async fn publish(
     let what = format!("checkpoint {}", one.step);
     let names = [name];
     let publish = async move |to: Uploader| {
-        // What can't be pinned is read where it is. The folder stays open until then, and so can't lead elsewhere.
+        // A checkpoint that cannot be pinned is read in place. Its directory stays open during the
+        // upload, so the path cannot be redirected.
         let folder = place.unwrap_or_else(|| root.by_descriptor());
         to.publish_paths(&folder, &names).await
     };

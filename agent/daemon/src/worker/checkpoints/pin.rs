@@ -1,4 +1,5 @@
-//! A checkpoint held as it is while it is sent. Its stage may remove or replace it meanwhile, and need not wait.
+//! Pins a checkpoint with hard links during its upload, so that the stage can remove or replace it
+//! without waiting.
 
 use std::fs::Permissions;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
@@ -10,15 +11,16 @@ use runyard_blobs::files::{RootDir, ScanLimits, scan_paths};
 
 use crate::fault::{WorkerFailure, chain};
 
-/// In the worker's own folder.
+/// The directory for the hard links, within the worker's directory.
 const PINNED: &str = "pinned";
 
-/// Other names for the files of a checkpoint, below the worker's `own` folder: removed when this is dropped.
+/// Hard links to a checkpoint's files, under the worker's directory. They are removed on drop.
 #[derive(Debug)]
 pub(super) struct PinnedCheckpoint(PathBuf);
 
 impl PinnedCheckpoint {
-    /// Pins `step` below `root`. `None`: this file system can't, and it is to be read where it is.
+    /// Pins `step` under `root`. Returns `None` if hard links cannot be created, in which case the
+    /// checkpoint must be read in place.
     pub(super) fn new(
         root: &RootDir,
         step: &RelPath,
@@ -31,10 +33,10 @@ impl PinnedCheckpoint {
         let folder = root.by_descriptor();
         let place = own.join(PINNED);
         let ours = |error: std::io::Error| WorkerFailure::error(error.to_string());
-        // What an agent left that died.
+        // Remove the leftovers of a crashed agent.
         let _ = std::fs::remove_dir_all(&place);
         fs::create_dir(&place).map_err(ours)?;
-        // Not below what is closed to stages of other users.
+        // The parent directory is not closed to stages of other users, so restrict this one.
         fs::set_permissions(&place, Permissions::from_mode(0o700)).map_err(ours)?;
         let pinned = Self(place);
         for dir in &listing.dirs {
@@ -45,7 +47,8 @@ impl PinnedCheckpoint {
             if std::fs::hard_link(folder.join(file.path.as_str()), &place).is_err() {
                 return Ok(None);
             }
-            // What stands there by now may be anything, and lead anywhere.
+            // Verify the inode: since the scan, the path may have been replaced by anything,
+            // including a symlink.
             let meta = fs::symlink_metadata(&place).map_err(ours)?;
             if (meta.dev(), meta.ino()) != (file.stat.dev, file.stat.ino) {
                 return Err(WorkerFailure::failure(format!("`{}` was replaced", file.path)));

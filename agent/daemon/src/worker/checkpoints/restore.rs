@@ -1,4 +1,4 @@
-//! A checkpoint in its place again, before the next attempt starts.
+//! Restores a checkpoint before an attempt starts, so that the stage can resume from it.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -14,7 +14,7 @@ use crate::worker::inputs::through_no_link;
 use crate::worker::prepare::{digest, downloader, refused};
 use crate::worker::{WorkerContext, WorkerHandle};
 
-/// Makes the folder of the checkpoints, with the one that the worker goes on from.
+/// Creates the checkpoint directory and downloads the checkpoint to resume from, if any.
 pub(in crate::worker) async fn restore(
     ctx: &WorkerContext,
     job: &WorkerHandle,
@@ -52,7 +52,7 @@ pub(in crate::worker) async fn restore(
 
 struct RestoreFailure {
     fault: WorkerFailure,
-    /// It can't be had now or ever.
+    /// Whether the checkpoint is permanently unavailable.
     is_lost: bool,
 }
 
@@ -81,8 +81,8 @@ async fn lay_down(
     fetched.map(drop).map_err(|error| failed(&error))
 }
 
-/// Removes what the code may have brought under the checkpoint's name. That name is the word of another node's agent, and must
-/// not lead out of the folder.
+/// Removes anything that the code snapshot placed under the checkpoint's name. The name comes from
+/// another node's agent, so it is validated and cannot escape the directory.
 fn clear(folder: &Path, step: &str) -> Result<(), WorkerFailure> {
     let failed =
         |error: &dyn std::fmt::Display| WorkerFailure::error(format!("checkpoint: {error}"));
@@ -96,8 +96,8 @@ fn clear(folder: &Path, step: &str) -> Result<(), WorkerFailure> {
     removed.map_err(|error| failed(&error))
 }
 
-/// All trees as one, as if the workers of a gang had written to one folder. Of files with one path the last counts: a worker
-/// finds its own as it left it.
+/// Merges the trees as if the workers of a gang had written to one directory. For duplicate paths
+/// the last tree wins, so that a worker finds its own files as it left them.
 fn together(trees: Vec<Tree>) -> Option<Tree> {
     let mut trees = trees.into_iter();
     let mut all = trees.next()?;
@@ -114,7 +114,8 @@ fn together(trees: Vec<Tree>) -> Option<Tree> {
     Some(all)
 }
 
-/// Whether the store has lost it, or it is damaged there. All else may pass.
+/// Returns whether the checkpoint is missing or corrupt in the store. Any other error may be
+/// transient.
 fn is_lost(error: &TransferError) -> bool {
     match error {
         TransferError::Corrupt { .. } | TransferError::Tree(_) => true,

@@ -1,4 +1,4 @@
-//! Asking a stage to save a checkpoint and leave, before it is stopped.
+//! Asks a stage to save a checkpoint and exit, before it is preempted, evicted or timed out.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -9,19 +9,21 @@ use crate::outbox::ReportOutbox;
 use crate::state_dir::AgentPaths;
 use crate::worker::WorkerHandle;
 
-/// In the worker's own folder: why it was asked. It may end while no agent is there.
+/// The file in the worker's directory that records why the stage was asked. It is on disk because
+/// the stage may exit while no agent is running.
 const ASKED: &str = "asked";
 
-/// Why a stage was asked to save and leave.
+/// The reason why a stage was asked to save a checkpoint and exit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SaveReason {
-    /// Its place is wanted. However it ended then, it is not done.
+    /// The stage is being preempted or evicted. Whatever its exit status, it has not finished its
+    /// work.
     ForItsPlace,
-    /// Its time limit is near.
+    /// The stage is close to its timeout.
     ByItsLimit,
 }
 
-/// Why the stage was asked, if it was; `own` is the worker's own folder.
+/// Returns why the stage was asked to save and exit, if it was. `own` is the worker's directory.
 pub(in crate::worker) fn asked(own: &Path) -> Option<SaveReason> {
     match std::fs::read(own.join(ASKED)).ok()?.as_slice() {
         b"limit" => Some(SaveReason::ByItsLimit),
@@ -29,20 +31,21 @@ pub(in crate::worker) fn asked(own: &Path) -> Option<SaveReason> {
     }
 }
 
-/// Asks a stage for its place, and waits until it has ended, or the time is over. A stage that knows nothing of the signal
-/// is not waited for.
+/// Asks a stage that is being preempted or evicted to save a checkpoint, and waits up to `timeout`
+/// for it to exit. Does not wait for a stage that does not handle the signal.
 pub(in crate::worker) async fn save_and_exit(
     paths: &AgentPaths,
     job: &Arc<WorkerHandle>,
     timeout: Duration,
 ) {
     if ask(paths, job, SaveReason::ForItsPlace).await > 0 {
-        // Cancel-safe: it observes a value and a clock.
+        // Cancel-safe: a watched value and a timer.
         let _ = tokio::time::timeout(timeout, job.ended()).await;
     }
 }
 
-/// Asks a stage to save and leave before its time limit is reached: by its grace, but not in the first half of its time.
+/// Asks a stage to save a checkpoint and exit one grace period before its timeout, but not within
+/// the first half of its allowed time.
 pub(crate) async fn checkpoint_before_time_limit(
     paths: &AgentPaths,
     outbox: &ReportOutbox,
@@ -56,18 +59,18 @@ pub(crate) async fn checkpoint_before_time_limit(
         0 => 0,
         began_ms => runyard_runtime::clock::utc_ms().saturating_sub(began_ms),
     };
-    // Cancel-safe: a clock and a value.
+    // Cancel-safe: a timer and a watched value.
     tokio::select! {
         () = tokio::time::sleep(Duration::from_millis(due_ms.saturating_sub(ran_ms))) => {}
         () = job.ended() => return,
     }
-    // An earlier agent may have done so.
+    // An earlier agent process may already have asked.
     if asked(&job.folder(paths)).is_none() {
         ask(paths, job, SaveReason::ByItsLimit).await;
     }
 }
 
-/// Answers how many processes were told.
+/// Sends the checkpoint signal and returns the number of processes signalled.
 async fn ask(paths: &AgentPaths, job: &Arc<WorkerHandle>, why: SaveReason) -> usize {
     let Some(rule) = job.spec().checkpoints.clone() else { return 0 };
     let (shim, own) = (job.shim(paths), job.folder(paths));
@@ -77,7 +80,7 @@ async fn ask(paths: &AgentPaths, job: &Arc<WorkerHandle>, why: SaveReason) -> us
             SaveReason::ForItsPlace => "place",
             SaveReason::ByItsLimit => "limit",
         };
-        // First, since it may end at once.
+        // Write the file before signalling, since the stage may exit immediately.
         let note = own.join(ASKED);
         fs_err::write(&note, word).map_err(|error| WorkerFailure::error(error.to_string()))?;
         let told = shim.notify(&rule.signal).map_err(|error| WorkerFailure::caused(&error))?;

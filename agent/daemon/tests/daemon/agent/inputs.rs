@@ -1,4 +1,5 @@
-//! What a worker is given before it starts.
+//! Tests of what a worker is given before it starts: code, inputs, mounts and its Python
+//! environment.
 
 use std::time::Duration;
 
@@ -18,7 +19,7 @@ async fn a_mount_is_read_in_place_and_stays_as_it_was() {
     let _agent = group.agent("a");
     let inventory = group.wait("a hello", |heard| heard.hellos().first().cloned()).await;
     let isolation = inventory.inventory.expect("one").isolation;
-    // `rm -rf` of a link's content, of the mount's, and of both by the host's own path.
+    // Try `rm -rf` on the mount's contents, both at its workspace path and at the host's own path.
     let mut worker = group.worker(
         "train",
         "exec 2>&1; cat sets/data/x.csv $RUNYARD_INPUT_RAW/x.csv; [ -L sets/data ] && echo link; \
@@ -37,7 +38,7 @@ async fn a_mount_is_read_in_place_and_stays_as_it_was() {
         Input { name: "raw".into(), mount: mount.clone(), ..Input::default() },
     ];
     spec(&mut worker).outputs = vec![output("n", "out")];
-    // The place of the second lies in the first, which is the host's.
+    // The second input's path is inside the first, which is a host directory.
     let mut inside = group.worker("inside", "true");
     let at = |name: &str, at: &str| Input {
         name: name.into(),
@@ -101,7 +102,7 @@ async fn code_and_inputs_are_placed_and_a_gang_waits_for_its_go() {
     let agent = group.agent("a");
     let hello = group.wait("a hello", |heard| heard.hellos().first().cloned()).await;
     assert_eq!(hello.inventory.expect("one").devices.len(), 2);
-    // Published as a user would.
+    // Upload the code and data as a user would.
     let code = group.folder.path().join("code");
     std::fs::create_dir_all(code.join("data")).expect("made");
     std::fs::write(code.join("run.sh"), "cat $RUNYARD_INPUT_DATA/x.csv $RUNYARD_INPUT_ONE")
@@ -138,7 +139,8 @@ async fn code_and_inputs_are_placed_and_a_gang_waits_for_its_go() {
     assert!(prepared.port > 0, "rank 0 picks the port");
     tokio::time::sleep(Duration::from_millis(100)).await;
     assert_eq!(group.heard.report(&worker.key).expect("told").phase, Phase::Prepared as i32);
-    // Its agent dies before the go: it is prepared anew, with the port that the gang knows.
+    // Kill the agent before the gang's go signal. The worker is prepared again, with the port that
+    // the gang already knows.
     agent.kill();
     let _agent = group.agent("a");
     group

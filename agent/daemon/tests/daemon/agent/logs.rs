@@ -1,4 +1,4 @@
-//! What workers and the agent itself say, on its way to readers and into the store.
+//! Tests of shipping worker and agent logs to live readers and to the store.
 
 use std::process::Command;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use super::folders;
 use crate::common::{AGENT, Group, Heard};
 use runyard_testkit::skip;
 
-/// Asks to follow the log of `worker` from its beginning, under the ticket `live`.
+/// Builds a request to follow the log of `worker` from the start, with the ticket `live`.
 fn live(worker: &str) -> TailRequest {
     TailRequest {
         ticket: "live".into(),
@@ -70,7 +70,7 @@ async fn a_tail_is_followed_live_and_ends_with_the_log() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn f45_without_an_inotify_watch_left_stages_run_and_their_logs_are_followed() {
-    // In a user namespace of its own, root sets the limit for himself alone.
+    // In a separate user namespace, root can lower the limit without affecting the host.
     let without_watches = |program: &str| {
         let mut command = Command::new("unshare");
         let script = "echo 0 >/proc/sys/user/max_inotify_watches && exec \"$0\" \"$@\"";
@@ -118,7 +118,8 @@ async fn a_tail_whose_call_is_lost_comes_without_being_asked_for_again() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn readers_that_pause_hold_up_no_seal() {
-    // Less than is sealed before the end, and all together more than a connection takes that nobody reads.
+    // Small enough that nothing is sealed before the end, but in total more than an unread
+    // connection can buffer.
     const BYTES: usize = 7_500_000;
     const READERS: usize = 4;
     let group = Group::start().await;
@@ -144,7 +145,7 @@ async fn readers_that_pause_hold_up_no_seal() {
         group.heard.ask_for_tail(request).await;
     }
     group.wait("the readers", |heard| (heard.tails_begun() == READERS).then_some(())).await;
-    // By then as much is on its way to them as there is room for.
+    // Give the tails time to fill the connection.
     tokio::time::sleep(Duration::from_secs(1)).await;
     std::fs::write(&gate, "").expect("written");
     assert_eq!(group.sealed(&worker.key, Channel::Log).await.len(), BYTES);
@@ -202,7 +203,7 @@ async fn f24_an_end_is_told_when_its_log_is_durable_and_waits_for_no_other() {
     let loud = group.worker("loud", "echo hello");
     group.heard.want(|set| set.workers = vec![loud.clone()]).await;
     group.wait("a sync to begin", |_| dir.join("syncing").exists().then_some(())).await;
-    // It has nothing that a power cut could take.
+    // This worker has no output that a power failure could lose.
     let silent = group.worker("silent", "true");
     group.heard.want(|set| set.workers.push(silent.clone())).await;
     group.released(&silent.key).await;

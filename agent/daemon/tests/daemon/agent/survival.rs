@@ -1,4 +1,5 @@
-//! What outlasts an agent, a session and a coordinator, and what ends a worker.
+//! Tests of what survives the loss of an agent, a session or a coordinator, and of what stops a
+//! worker.
 
 use std::time::{Duration, Instant};
 
@@ -37,7 +38,7 @@ async fn f24_a_killed_agent_adopts_the_living_and_finishes_the_dead() {
     group.phase(&dies.key, Phase::Running).await;
     group.phase(&lives.key, Phase::Running).await;
     agent.kill();
-    // One ends while no agent is there.
+    // Let one worker end while no agent is running.
     std::fs::write(&early, "").expect("written");
     let dirs = runyard_runtime::WorkerDir::scan(&group.state_dir("a").join("workers"));
     let dirs = dirs.expect("listed");
@@ -101,7 +102,7 @@ async fn f24_workers_are_adopted_while_the_engine_of_containers_hangs() {
     let hello = group.wait("the second hello", |heard| heard.hellos().get(1).cloned()).await;
     let took = begun.elapsed();
     assert_eq!(hello.workers.len(), 1, "{hello:?}");
-    // An agent without workers gives the engine five.
+    // An agent without workers would wait five seconds for the engine.
     assert!(took < usual + Duration::from_secs(4), "{took:?}, and {usual:?} without workers");
     std::fs::write(&gate, "").expect("written");
     assert!(group.released(&worker.key).await.result.expect("a result").succeeded);
@@ -125,7 +126,7 @@ async fn f24_a_shim_that_cannot_be_looked_at_is_not_taken_for_gone() {
     group.wait("the stage to run", |_| mark.exists().then_some(())).await;
     group.phase(&worker.key, Phase::Running).await;
     agent.kill();
-    // A loop of links: an error that no look gets past, and not "not found".
+    // A symlink loop makes every read fail, with an error other than "not found".
     let workers = group.state_dir("a").join("workers");
     let dirs = runyard_runtime::WorkerDir::scan(&workers).expect("listed");
     let (spec_file, aside) = (dirs[0].path().join("spec"), dirs[0].path().join("spec.aside"));
@@ -160,7 +161,8 @@ async fn f25_a_worker_whose_shim_was_killed_is_an_error_and_nothing_is_left_of_i
     group.wait("the stage to run", |_| pid.exists().then_some(())).await;
     let workers = group.state_dir("a").join("workers");
     let dirs = runyard_runtime::WorkerDir::scan(&workers).expect("listed");
-    // What the shim has not read from its pipe dies with it; what it has read must not.
+    // Output that the shim has not read from its pipe is lost with it; output that it has read must
+    // survive.
     let written = || dirs[0].output().poll_new(1 << 20).expect("readable");
     group.wait("its output in the spool", |_| (!written().is_empty()).then_some(())).await;
     let shim = dirs[0].shim_pid().expect("readable").expect("it began");
@@ -190,7 +192,7 @@ async fn a_tombstone_stops_and_a_graceful_stop_of_the_agent_does_not() {
     let stop = CancellationToken::new();
     let first = run(config.clone(), &stop);
     group.phase(&worker.key, Phase::Running).await;
-    // A second one on the same folder is told so.
+    // A second agent on the same state directory is rejected.
     let second = runyard_daemon::run(config.clone(), stop.clone());
     let second = task::spawn("agent", second).await.expect("no panic");
     let second = second.expect_err("taken");
@@ -229,7 +231,7 @@ async fn f34_an_agent_whose_disk_hangs_falls_silent_and_its_workers_run_on() {
     let worker = group.worker("train", &command);
     group.heard.want(|set| set.workers = vec![worker.clone()]).await;
     group.phase(&worker.key, Phase::Running).await;
-    // Whoever opens a pipe that nobody writes to waits, as he does for a disk that hangs.
+    // Opening a FIFO that has no writer blocks, which simulates a hung disk.
     let dirs = runyard_runtime::WorkerDir::scan(&group.state_dir("a").join("workers"));
     let dir = dirs.expect("listed").remove(0);
     let [lock, aside, pipe] = ["lock", "lock.aside", "pipe"].map(|name| dir.path().join(name));
@@ -257,7 +259,7 @@ async fn f34_an_agent_whose_disk_hangs_falls_silent_and_its_workers_run_on() {
     group.released(&worker.key).await;
 }
 
-/// A replica that begins each answer at once, and ends it when it may.
+/// Starts a replica that begins each response at once and finishes it when `may_end` is set.
 async fn replica(may_end: watch::Receiver<bool>) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("an address").to_string();
@@ -270,7 +272,7 @@ async fn replica(may_end: watch::Receiver<bool>) -> String {
                 let len = stream.read(&mut head).await.unwrap_or(0);
                 let begin =
                     "HTTP/1.1 200 OK\r\ncontent-length: 10\r\nconnection: close\r\n\r\nbegun";
-                // Whoever leaves early has only asked whether it is ready.
+                // Ignore write errors: a client that disconnects early is only a readiness probe.
                 let _ = stream.write_all(begin.as_bytes()).await;
                 if !head[..len].starts_with(b"GET /ready") {
                     may_end.wait_for(|may| *may).await.expect("the test lives");
@@ -282,7 +284,8 @@ async fn replica(may_end: watch::Receiver<bool>) -> String {
     address
 }
 
-/// Asks a gateway, and returns once the answer has begun; `None`: it has none yet.
+/// Sends a request through the gateway and returns once the response has begun. Returns `None` if
+/// the replica is not serving yet.
 async fn ask(gateway: &str) -> Option<TcpStream> {
     let mut stream = TcpStream::connect(gateway).await.expect("it listens");
     let request = b"GET /digits/ HTTP/1.1\r\nhost: gateway\r\nconnection: close\r\n\r\n";
@@ -391,7 +394,7 @@ async fn a_broken_session_is_opened_anew_and_everything_is_told_again() {
     let worker = group.worker("train", "echo x");
     group.heard.want(|set| set.workers = vec![worker.clone()]).await;
     group.released(&worker.key).await;
-    // A new leader knows nothing, and has not heard of the end.
+    // Simulate a new leader, which has not received the worker's final report.
     group.heard.forget();
     group.wait("a second hello", |heard| heard.hellos().get(1).cloned()).await;
     let done = group.released(&worker.key).await;
@@ -425,10 +428,10 @@ async fn f28_late_and_repeated_sets_change_nothing_and_absence_kills_nobody() {
         reason: "of an old leader".into(),
         ..Tombstone::default()
     };
-    // Late: it names the worker, and must not be obeyed.
+    // Stale sets with a tombstone for the worker. They must be ignored.
     group.heard.want(|set| (set.index, set.tombstones) = (40, vec![tombstone.clone()])).await;
     group.heard.want(|set| (set.generation, set.index) = (0, 90)).await;
-    // In order, and the worker is not in it.
+    // A current set that omits the worker.
     group
         .heard
         .want(|set| {
@@ -439,7 +442,8 @@ async fn f28_late_and_repeated_sets_change_nothing_and_absence_kills_nobody() {
     let (back, other) = (worker.clone(), group.worker("other", "true"));
     let again = vec![back.clone(), back, other.clone()];
     group.heard.want(|set| (set.index, set.workers) = (61, again)).await;
-    // Only once this set is obeyed: what ends as an orphan is forgotten, and would be started as if it were new.
+    // Wait until this set is applied. A worker that ends as an orphan is forgotten, and would then
+    // be started as if it were new.
     group.released(&other.key).await;
     std::fs::write(&gate, "").expect("written");
     let done = group.released(&worker.key).await;

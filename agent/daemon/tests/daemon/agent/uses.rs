@@ -1,4 +1,4 @@
-//! What a worker makes of its GPUs, summed up by one agent after the other.
+//! Tests that a worker's GPU usage accumulates across agent restarts.
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -37,7 +37,7 @@ async fn what_a_worker_made_of_its_gpu_outlasts_its_agent_and_its_shim() {
     stop.cancel();
     first.await.expect("no panic").expect("an orderly end");
 
-    // As after days of work.
+    // Simulate days of accumulated usage.
     let dirs = runyard_runtime::WorkerDir::scan(&group.state_dir("a").join("workers"));
     let dir = dirs.expect("listed").remove(0);
     let file = group.state_dir("a").join("spaces").join(dir.uid()).join("uses");

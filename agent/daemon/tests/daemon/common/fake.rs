@@ -1,4 +1,4 @@
-//! The services of the fake coordinator.
+//! The gRPC services of the fake coordinator.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -26,7 +26,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt as _};
 use tonic::{Request, Response, Status, Streaming};
 
-/// How far a channel of a worker is.
+/// The sealed state of a worker's log or metrics channel.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct SealedTo {
     pub(crate) to: u64,
@@ -37,52 +37,53 @@ pub(crate) struct SealedTo {
 #[derive(Default)]
 struct Inner {
     reports: BTreeMap<String, WorkerReport>,
-    /// All phases that were told, in their order.
+    /// Each worker's reported phases, in order.
     phases: BTreeMap<String, Vec<i32>>,
     sealed: BTreeMap<(String, i32), SealedTo>,
     hellos: Vec<Hello>,
     devices: Vec<runyard_proto::v1::Device>,
     orphans: Vec<String>,
-    /// What the last health of a report says.
+    /// The `leaving` flag of the latest health report.
     is_leaving: bool,
     beats: u64,
-    /// By the last heartbeat.
+    /// The clock offset from the latest heartbeat.
     clock_ahead_ms: i64,
-    /// Heartbeats are not confirmed, though all else is answered.
+    /// Whether to fail heartbeats while serving all other requests.
     is_silent: bool,
     tails: BTreeMap<String, Vec<u8>>,
     tails_begun: usize,
-    /// Calls with a tail that are still to be lost on the way.
+    /// Number of upcoming tail RPCs to fail.
     tails_to_lose: u32,
     tails_done: Vec<String>,
     checked: Vec<CheckReport>,
-    /// The connections that those came by, and for each whether it leads to a leader that was lost.
+    /// The connections that check reports arrived on, each with whether it leads to a former
+    /// leader.
     checked_by: BTreeMap<SocketAddr, bool>,
     surveyed: Vec<SurveyReport>,
     desired: DesiredSet,
-    /// How long the certificates hold that joining gives; 0: as long as the product's.
+    /// Lifetime of the certificates issued on join. 0 uses the production default.
     lifetime_s: u64,
-    /// The key that each node joined with: the token serves no other.
+    /// The key that each node joined with. The token is rejected for any other key.
     joined: BTreeMap<String, Digest>,
-    /// Joins whose answer is still to be lost on the way.
+    /// Number of upcoming joins whose response is to be lost.
     joins_to_lose: u32,
-    /// What a renewal is answered with, if not with a certificate.
+    /// The error to return for renewals instead of a certificate.
     no_renewal: Option<Status>,
     renewals: u64,
-    /// The ends of the certificates that sessions were opened with.
+    /// Expiry times of the certificates that sessions were opened with.
     certificate_ends_ms: Vec<u64>,
     sessions: Vec<mpsc::Sender<Result<ToAgent, Status>>>,
-    /// Ends the sessions that are open.
+    /// Notified to end all open sessions.
     cut: Arc<tokio::sync::Notify>,
 }
 
-/// What the coordinator heard, and what it says.
+/// The fake coordinator's state: the messages that it has received, and its scripted behavior.
 pub(crate) struct Heard {
     inner: Mutex<Inner>,
     pub(crate) changed: watch::Sender<u64>,
-    /// Seals of metrics wait while this is set.
+    /// While set, seal requests for metrics block.
     pub(crate) holds_metrics: watch::Sender<bool>,
-    /// Nobody reads the tails that come while this is set.
+    /// While set, incoming tails are not read.
     pub(crate) holds_tails: watch::Sender<bool>,
 }
 
@@ -128,18 +129,18 @@ impl Heard {
     pub(crate) fn set_lifetime(&self, lifetime: Duration) {
         self.with(|inner| inner.lifetime_s = lifetime.as_secs());
     }
-    /// The next one who joins is let in, and doesn't hear of it.
+    /// Makes the next join succeed on the coordinator but lose its response.
     pub(crate) fn lose_a_join(&self) {
         self.with(|inner| inner.joins_to_lose += 1);
     }
     pub(crate) fn has_joined(&self, node: &str) -> bool {
         self.look(|inner| inner.joined.contains_key(node))
     }
-    /// From now on renewals are answered so; `None`: with a certificate.
+    /// Sets the error for all further renewals. `None` issues certificates again.
     pub(crate) fn answer_renewals(&self, with: Option<Status>) {
         self.with(|inner| inner.no_renewal = with);
     }
-    /// How often a renewal was asked for.
+    /// Returns the number of renewal requests received.
     pub(crate) fn renewals(&self) -> u64 {
         self.look(|inner| inner.renewals)
     }
@@ -161,7 +162,7 @@ impl Heard {
     pub(crate) fn clock_ahead_ms(&self) -> i64 {
         self.look(|inner| inner.clock_ahead_ms)
     }
-    /// How many tails have come.
+    /// Returns the number of tail RPCs accepted.
     pub(crate) fn tails_begun(&self) -> usize {
         self.look(|inner| inner.tails_begun)
     }
@@ -172,7 +173,7 @@ impl Heard {
         })
     }
 
-    /// Changes what is desired, and says it to every session.
+    /// Changes the desired set and sends it to every session.
     pub(crate) async fn want(&self, change: impl FnOnce(&mut DesiredSet)) {
         let (set, sessions) = self.with(|inner| {
             inner.desired.generation = 1;
@@ -202,7 +203,7 @@ impl Heard {
         self.look(|inner| inner.checked.iter().find(|one| one.ticket == ticket).cloned())
     }
 
-    /// Has the agents look into a mount, and waits for the last word of one.
+    /// Asks the agents to scan a mount, and waits for the first final report.
     pub(crate) async fn survey(&self, request: SurveyRequest) -> SurveyReport {
         let (ticket, sessions) =
             (request.ticket.clone(), self.look(|inner| inner.sessions.clone()));
@@ -230,7 +231,7 @@ impl Heard {
         }
     }
 
-    /// Cuts all sessions and forgets what was reported, as a new leader would.
+    /// Ends all sessions and forgets the worker reports, as a leader change would.
     pub(crate) fn forget(&self) {
         self.with(|inner| {
             inner.sessions.clear();
@@ -257,7 +258,7 @@ impl Heard {
     }
 }
 
-/// The services.
+/// The fake coordinator, which implements the `Enrol` and `Agent` services.
 #[derive(Clone)]
 pub(crate) struct Fake {
     pub(crate) heard: Arc<Heard>,
@@ -374,7 +375,7 @@ impl Agent for Fake {
         if is_silent {
             return Err(Status::unavailable("no quorum"));
         }
-        // Its clock is an hour behind.
+        // The fake coordinator's clock is an hour behind.
         let now_ms = runyard_runtime::clock::utc_ms() - 3_600_000;
         Ok(Response::new(HeartbeatResponse { sent_boottime_ms, known: true, now_ms }))
     }

@@ -1,4 +1,4 @@
-//! A coordinator that says what it is told to, and remembers what it hears; agents as processes.
+//! Test harness: a scripted coordinator that records what it receives, and agents run as processes.
 
 mod fake;
 
@@ -20,13 +20,13 @@ use runyard_types::{Digest, ProjectName};
 
 pub(crate) use fake::{Fake, Heard};
 
-/// What is waited for comes within this on any machine, or never.
+/// A timeout long enough that only a real failure reaches it, on any machine.
 pub(crate) const LONG: Duration = Duration::from_secs(120);
 
-/// The program of [`Group::agent`].
+/// The binary that [`Group::agent`] runs.
 pub(crate) const AGENT: &str = env!("CARGO_BIN_EXE_runyard-agent-test");
 
-/// A group of one fake coordinator, and a folder for agents.
+/// A cluster of one fake coordinator, with a temporary directory for agents.
 pub(crate) struct Group {
     pub(crate) heard: Arc<Heard>,
     pub(crate) store: Arc<LocalStore>,
@@ -70,17 +70,17 @@ impl Group {
         self.folder.path().join(node)
     }
 
-    /// What the agents allow as mounts. It is for the test to make.
+    /// Returns the directory that the agents allow for mounts. The test must create it.
     pub(crate) fn nas(&self) -> PathBuf {
         self.folder.path().join("nas")
     }
 
-    /// An agent as a process of its own, which ends with what this returns.
+    /// Starts an agent process, which is killed when the returned value is dropped.
     pub(crate) fn agent(&self, node: &str) -> Agent {
         self.agent_by(node, Command::new(AGENT))
     }
 
-    /// The same, begun by a command that gets the agent's arguments.
+    /// Like `agent`, but runs `command` with the agent's arguments appended.
     pub(crate) fn agent_by(&self, node: &str, mut command: Command) -> Agent {
         let log = std::fs::File::options()
             .create(true)
@@ -99,7 +99,7 @@ impl Group {
         Agent { child }
     }
 
-    /// A worker of `digits-1`, run by a shell.
+    /// Builds a worker of the run `digits-1` that executes a shell command.
     pub(crate) fn worker(&self, task: &str, command: &str) -> DesiredWorker {
         let task = format!("digits-1/{task}");
         DesiredWorker {
@@ -134,7 +134,7 @@ impl Group {
         }
     }
 
-    /// The report of a worker once nothing of it is left.
+    /// Waits until a worker is released and returns its report.
     pub(crate) async fn released(&self, key: &str) -> WorkerReport {
         self.phase(key, Phase::Released).await
     }
@@ -144,7 +144,8 @@ impl Group {
         self.wait(&format!("{key} to be {phase:?}"), found).await
     }
 
-    /// The bytes of a worker's sealed log, checked to be without gap or overlap.
+    /// Waits until a channel is completely sealed and returns its bytes, checking for gaps and
+    /// overlaps.
     pub(crate) async fn sealed(&self, key: &str, channel: Channel) -> Vec<u8> {
         let complete = |heard: &Heard| heard.sealed(key, channel).filter(|one| one.complete);
         let sealed = self.wait(&format!("{key}'s {channel:?} to be sealed"), complete).await;
@@ -162,7 +163,7 @@ impl Group {
         bytes
     }
 
-    /// The files of a published output, with their bytes.
+    /// Returns the paths and contents of the files in a published output.
     pub(crate) fn files(&self, root: &str) -> Vec<(String, Vec<u8>)> {
         let root = Digest::parse(root).expect("a digest");
         let tree = self.store.tree(&project(), root).expect("it is whole");
@@ -176,8 +177,8 @@ impl Group {
     }
 }
 
-/// A folder that workers see as well. They have a `/tmp` and a `/var/tmp` of their own, and the build's
-/// folder may lie there.
+/// Creates a temporary directory that workers can also see. They have a private `/tmp` and
+/// `/var/tmp`, and the build directory may be under either.
 fn visible_folder() -> tempfile::TempDir {
     let cache = std::env::var_os("XDG_CACHE_HOME").map(PathBuf::from);
     let home = std::env::var_os("HOME").map(|home| PathBuf::from(home).join(".cache"));
@@ -196,13 +197,13 @@ pub(crate) fn project() -> ProjectName {
     ProjectName::default_project()
 }
 
-/// An agent's process.
+/// An agent process, killed on drop.
 pub(crate) struct Agent {
     pub(crate) child: Child,
 }
 
 impl Agent {
-    /// As `kill -9`.
+    /// Kills the agent with SIGKILL.
     pub(crate) fn kill(mut self) {
         self.child.kill().expect("killed");
         self.child.wait().expect("reaped");
