@@ -1,6 +1,10 @@
-//! The allocator of this program: jemalloc.
+//! Sets up jemalloc as the global allocator.
 //!
-//! The C library's took over a quarter of a busy coordinator's time, and kept what a load had taken.
+//! The C library's allocator took over a quarter of a busy coordinator's time and did not release
+//! memory after a load spike. mimalloc is as fast as jemalloc but uses more memory.
+//!
+//! jemalloc's page size is fixed at build time, so cross-building for ARM hosts with 64 KiB pages
+//! needs `JEMALLOC_SYS_WITH_LG_PAGE=16`.
 #![expect(
     unsafe_code,
     reason = "jemalloc finds its settings by the name of a symbol, the C library by a call"
@@ -14,34 +18,43 @@ use tikv_jemallocator::Jemalloc;
 #[global_allocator]
 static ALLOCATOR: Jemalloc = Jemalloc;
 
-/// Threads share two heaps; by default there are four for each processor, each with gaps of its own. What is free goes
-/// back to the system after a second. Of large pieces no thread keeps any for itself. And no small piece is cut from a large one
-/// that was used before: HTTP/2 has a buffer for each connection that it hardly writes to, and all of it would be resident.
+/// jemalloc settings that reduce resident memory:
+///
+/// * All threads share two arenas. The default is four per CPU, each with its own fragmentation.
+/// * Free memory returns to the OS after one second.
+/// * Large allocations bypass the per-thread caches.
+/// * Small allocations are not split from a large, previously used extent. HTTP/2 has a mostly
+///   unwritten buffer per connection, which would then be fully resident.
 const SETTINGS: &CStr = c"narenas:2,lg_tcache_max:12,cache_oblivious:false,dirty_decay_ms:1000,muzzy_decay_ms:0,lg_extent_max_active_fit:0";
 
-/// A pointer to text, as C has it.
+/// A pointer to a C string.
 #[repr(transparent)]
 struct CStrPtr(*const c_char);
 
-// SAFETY: it points to a constant.
+// SAFETY: the pointer refers to an immutable static string.
 unsafe impl Sync for CStrPtr {}
 
-// SAFETY: jemalloc looks for a pointer to text by this name, which is its own, when memory is first asked for.
+// SAFETY: this symbol name is reserved for jemalloc, which reads it as a C string pointer on the
+// first allocation.
 #[unsafe(export_name = "_rjem_malloc_conf")]
 static CONF: CStrPtr = CStrPtr(SETTINGS.as_ptr());
 
-/// Has all threads share one heap of the C library; to be called before any is started. zstd has its memory from there, and a
-/// megabyte of it stays in each heap.
+/// Limits the C library's allocator to one arena. Must be called before any thread starts.
+///
+/// zstd allocates from the C library and would leave a megabyte in every arena.
 pub(crate) fn share_the_c_heap() {
     #[cfg(target_env = "gnu")]
-    // SAFETY: it takes two numbers, and sets a limit under the library's own lock.
+    // SAFETY: `mallopt` takes two integers and sets a limit under the library's own lock.
     unsafe {
         nix::libc::mallopt(nix::libc::M_ARENA_MAX, 1);
     }
 }
 
-/// Has agents and coordinators give back what a burst took though they rest afterwards: they live for months, beside other
-/// people's work. It starts a thread, which a shim must not have.
+/// Starts jemalloc's background thread, which releases memory after a burst even if the process
+/// then idles.
+///
+/// Agents and coordinators need this because they run for months next to other workloads. A shim
+/// must not call it, because it must not have extra threads.
 pub(crate) fn give_back_at_rest() {
     let begun = max_background_threads::write(1).and_then(|()| background_thread::write(true));
     if let Err(error) = begun {

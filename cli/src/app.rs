@@ -1,4 +1,4 @@
-//! Parses the command line, runs the verb and reports its error.
+//! Parses the command line, runs the command and reports its error.
 
 use std::ffi::OsString;
 
@@ -10,10 +10,11 @@ use runyard_output::report;
 use crate::commands::{App, Command};
 use crate::logging::start_logging;
 
-/// Parses the arguments; on help or an error the text is printed and the exit code returned.
+/// Parses the arguments. For help or a usage error, prints the text and returns the exit code as
+/// `Err`.
 pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<App, ExitOutcome> {
     let mut args: Vec<OsString> = args.into_iter().collect();
-    // `help VERB`, as many are used to.
+    // Accept the customary `help COMMAND`.
     if args.get(1).is_some_and(|verb| verb == "help") {
         args.remove(1);
         args.push("--help".into());
@@ -29,7 +30,8 @@ pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<App, Exi
     })
 }
 
-/// Words of other programs, and of our own that stand elsewhere, with what does it here.
+/// Commands from other tools, and Runyard subcommands typed at the top level, each with a hint at
+/// the right command.
 const ELSEWHERE: [(&[&str], &str); 9] = [
     (
         &["status", "queue", "squeue", "jobs", "runs", "list", "sacct", "history"],
@@ -60,7 +62,8 @@ const ELSEWHERE: [(&[&str], &str); 9] = [
     ),
 ];
 
-/// Says what does here what is called otherwise elsewhere, in place of what merely looks alike.
+/// Adds a hint to a usage error. A match in `ELSEWHERE` replaces clap's suggestion of a similarly
+/// spelled command.
 fn hint(error: &mut clap::Error, args: &[OsString]) {
     use clap::error::{ContextKind, ContextValue};
     if let Some(remedy) = misplaced(error, args) {
@@ -71,7 +74,7 @@ fn hint(error: &mut clap::Error, args: &[OsString]) {
     let Some(ContextValue::String(word)) = error.get(ContextKind::InvalidSubcommand) else {
         return;
     };
-    // Within a verb it means something of that: `nodes list` is `nodes ls`.
+    // Below the top level, clap's own suggestion is better: `nodes list` means `nodes ls`.
     let verbs = App::command();
     let mut before = args.iter().take_while(|arg| *arg != word.as_str());
     if before.any(|arg| verbs.find_subcommand(arg).is_some()) {
@@ -84,7 +87,8 @@ fn hint(error: &mut clap::Error, args: &[OsString]) {
     error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![remedy]));
 }
 
-/// Where a file, a parameter or a command belongs that was written just behind the verb.
+/// Suggests the right syntax for a file, parameter or command that was given as a positional
+/// argument.
 fn misplaced(error: &clap::Error, args: &[OsString]) -> Option<String> {
     use clap::error::{ContextKind, ContextValue, ErrorKind};
     let Some(ContextValue::String(word)) = error.get(ContextKind::InvalidArg) else { return None };
@@ -102,10 +106,10 @@ fn misplaced(error: &clap::Error, args: &[OsString]) -> Option<String> {
     }
 }
 
-/// Runs the verb and reports what went wrong.
+/// Runs the command and reports its error, if any.
 pub(crate) async fn run(app: App) -> ExitOutcome {
     let global = app.global.clone();
-    // Daemons tell what they do, and start their logs themselves.
+    // The daemons log their activity and set up logging themselves.
     if !matches!(app.command, Command::Server(_) | Command::Agent(_)) {
         start_logging(global.verbose, global.color);
     }

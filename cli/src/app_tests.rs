@@ -1,3 +1,5 @@
+//! Tests of the command-line interface: help, usage errors, hints and documented variables.
+
 use clap::CommandFactory;
 
 use super::*;
@@ -7,7 +9,7 @@ fn the_tree_of_commands_is_sound() {
     App::command().debug_assert();
 }
 
-/// The help of a verb and of all below it.
+/// Collects the help pages of a command and all its subcommands.
 fn help(command: &mut clap::Command, path: &str, out: &mut Vec<(String, String)>) {
     let path = format!("{path} {}", command.get_name()).trim().to_owned();
     out.push((path.clone(), command.render_long_help().to_string()));
@@ -22,7 +24,7 @@ fn the_help_of_each_verb() {
     let mut command = App::command().term_width(100);
     command.build();
     help(&mut command, "", &mut pages);
-    // The flags of every verb are shown once, at the top.
+    // Keep the global options only on the top-level page.
     for (path, page) in &mut pages {
         if path != "runyard"
             && let Some(global) = page.find("\nGlobal options:")
@@ -139,7 +141,7 @@ fn a41_no_flag_takes_a_token() {
     check(&command);
 }
 
-/// The texts in quotes in the sources below a folder that name a variable of ours.
+/// Returns the `RUNYARD_*` string literals in the non-test sources under `folder`.
 fn variables(folder: &str) -> std::collections::BTreeSet<String> {
     let mut found = std::collections::BTreeSet::new();
     for entry in fs_err::read_dir(folder).expect("a folder") {
@@ -169,7 +171,7 @@ fn the_manual_lists_the_variables_that_the_code_reads_and_no_others() {
         let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
         words.filter(|word| is_variable(word)).map(str::to_owned).collect()
     };
-    // What a stage finds in its environment is told in the guide.
+    // The variables that stages receive are documented in the guide instead.
     let guide = ["pipeline", "evaluate", "deploy"].map(|page| read(&format!("guide/{page}.md")));
     let of_stages = words(&guide.concat());
     let mut code = variables(&format!("{root}/cli/src"));
@@ -177,7 +179,7 @@ fn the_manual_lists_the_variables_that_the_code_reads_and_no_others() {
         code.extend(variables(&format!("{root}/cli/{name}/src")));
     }
     code.extend(variables(&format!("{root}/agent/devices/src")));
-    // The clock of tests.
+    // Used only by tests, to fix the clock.
     code.remove("RUNYARD_NOW_MS");
     code.retain(|name| !of_stages.contains(name));
     let table = read("reference/cli.md");

@@ -1,4 +1,4 @@
-//! This program's own log, on stderr, with `-v` or RUNYARD_LOG.
+//! Sets up the binary's own log on stderr, controlled by `-v` or `RUNYARD_LOG`.
 
 use std::io::IsTerminal as _;
 
@@ -9,16 +9,16 @@ use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{EnvFilter, Layer as _, fmt};
 
-/// What an agent keeps of its log for others. Whatever is set for stderr, it is never more than this: what
-/// libraries tell when they are asked for all of it may have in it what passes over the wire.
+/// The filter for the agent's log buffer, which is readable remotely. It is independent of the
+/// stderr filter, because verbose library logs may contain data sent over the network.
 const BUFFER_FILTER: &str = "warn,runyard=info";
 
-/// Starts it; quiet unless asked.
+/// Starts logging for a CLI command. By default only errors are logged.
 pub(crate) fn start_logging(verbose: u8, color: Option<ColorChoice>) {
     start(verbose, color, None);
 }
 
-/// Starts that of a daemon, which tells what it does; `kept` gets the same.
+/// Starts logging for a daemon, at `info` level by default. Events also go to `buffer`, if given.
 pub(crate) fn start_daemon_logging(
     verbose: u8,
     color: Option<ColorChoice>,
@@ -27,7 +27,8 @@ pub(crate) fn start_daemon_logging(
     start(verbose.max(1), color, buffer);
 }
 
-/// Where stderr is a file, as a daemon's is, it gets no colours.
+/// Installs the subscriber. By default there is no colour if stderr is a file, as it is for a
+/// daemon.
 fn start(verbose: u8, color: Option<ColorChoice>, buffer: Option<AgentLogBuffer>) {
     let default = match verbose {
         0 => "error",
@@ -45,6 +46,6 @@ fn start(verbose: u8, color: Option<ColorChoice>, buffer: Option<AgentLogBuffer>
             fmt::layer().with_ansi(false).with_target(false).with_writer(move || log.clone());
         layer.with_filter(EnvFilter::new(BUFFER_FILTER))
     });
-    // A second start (in tests) finds the first one's subscriber in place.
+    // A second call, in tests, fails because a subscriber is already installed.
     let _ = tracing_subscriber::registry().with(shown).with(buffer).try_init();
 }

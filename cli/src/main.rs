@@ -1,4 +1,4 @@
-//! The binary `runyard`: command line, agent and coordinator in one.
+//! The `runyard` binary, which contains the CLI, the agent and the coordinator.
 
 mod allocator;
 mod app;
@@ -11,15 +11,16 @@ use std::ffi::OsStr;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    // A shim and the zygote that forks it are this same binary: they must branch off before a thread
-    // is started or an allocation made that they would carry along.
+    // The shim and the zygote that forks it are this same binary. They must branch off before any
+    // thread or allocation that they would inherit.
     runyard_daemon::dispatch();
     if std::env::args_os().nth(1).as_deref() == Some(OsStr::new("__gate")) {
-        // A gate's statistics: one job on stdin, one answer on stdout, limits on itself.
+        // The subprocess for a gate's statistics. It sets its own resource limits, reads one job
+        // from stdin and writes one result to stdout.
         let code = runyard_server::gate_child_main();
         return ExitCode::from(u8::try_from(code).unwrap_or(1));
     }
-    // Every TLS connection of this process uses ring.
+    // Use `ring` for every TLS connection in this process.
     runyard_transport::install_crypto();
     let app = match app::parse(std::env::args_os()) {
         Ok(app) => app,
@@ -34,7 +35,7 @@ fn main() -> ExitCode {
         }
     };
     let exit = runtime.block_on(app::run(app));
-    // A detached task (a stream being read) must not hold the process back.
+    // A detached task, such as a stream reader, must not delay the exit.
     runtime.shutdown_background();
     ExitCode::from(exit.0)
 }

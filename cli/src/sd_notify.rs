@@ -1,4 +1,5 @@
-//! What a daemon tells the service manager that started it, by the protocol of sd_notify(3).
+//! Sends readiness and watchdog notifications to the service manager, using the sd_notify(3)
+//! protocol.
 
 use std::ffi::OsStr;
 use std::io;
@@ -9,16 +10,17 @@ use std::time::Duration;
 
 use runyard_transport::task;
 
-/// The service manager, if there is one that listens.
+/// A connection to the service manager. Does nothing if there is none.
 #[derive(Debug, Default)]
 pub(crate) struct ServiceNotifier {
     socket: Option<UnixDatagram>,
-    /// It takes this process for hung when it hears nothing for so long.
+    /// The watchdog timeout: without a ping for this long, the manager considers the process hung.
     patience: Option<Duration>,
 }
 
 impl ServiceNotifier {
-    /// The one that `NOTIFY_SOCKET` names. One that can't be reached is none: it must not keep a daemon from its work.
+    /// Connects to `NOTIFY_SOCKET`. An unreachable socket is only logged, because it must not stop
+    /// the daemon.
     pub(crate) fn from_environment() -> Self {
         let Some(address) = std::env::var_os("NOTIFY_SOCKET").filter(|name| !name.is_empty())
         else {
@@ -32,18 +34,18 @@ impl ServiceNotifier {
             }
         };
         let number = |name: &str| std::env::var(name).ok()?.parse::<u64>().ok();
-        // Meant for another process, whose environment this one has.
+        // The variables may be inherited, and meant for another process.
         let is_ours = number("WATCHDOG_PID").is_none_or(|pid| pid == u64::from(std::process::id()));
         let patience = number("WATCHDOG_USEC").filter(|micros| *micros > 0 && is_ours);
         Self { socket: Some(socket), patience: patience.map(Duration::from_micros) }
     }
 
-    /// It serves; `status` is for who looks, as one line.
+    /// Reports that the daemon is ready. `status` is one line of text for operators.
     pub(crate) fn ready(&self, status: &str) {
         tell(self.socket.as_ref(), &format!("READY=1\nSTATUS={status}"));
     }
 
-    /// Begins to show that the tasks of this process go on, if the manager wants to hear that.
+    /// Starts sending watchdog pings from an async task, if the manager has enabled its watchdog.
     pub(crate) fn show_life(&self) {
         let socket = self.socket.as_ref().and_then(|socket| socket.try_clone().ok());
         let Some((socket, patience)) = socket.zip(self.patience) else { return };
@@ -57,7 +59,8 @@ impl ServiceNotifier {
     }
 }
 
-/// What can't be told now is told again, or was only for who looks.
+/// Sends a notification. Failures are only logged: each message is either repeated or
+/// informational.
 fn tell(socket: Option<&UnixDatagram>, text: &str) {
     if let Some(Err(error)) = socket.map(|socket| socket.send(text.as_bytes())) {
         tracing::debug!(%error, "the service manager did not listen");

@@ -1,4 +1,4 @@
-//! The configuration files.
+//! Loads and merges the CLI's configuration files.
 
 use std::path::{Path, PathBuf};
 
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::paths::CliPaths;
 
-/// `config.toml`, the user's or a folder's `.runyard/config.toml`.
+/// The contents of a `config.toml`: either the user's, or a directory's `.runyard/config.toml`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
 pub struct CliConfig {
@@ -20,17 +20,19 @@ pub struct CliConfig {
     pub color: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub progress: Option<String>,
-    /// A credentials file beside this one, in place of a context (as `runyard dev` writes it).
+    /// A credentials file to use instead of a context, relative to this file. `runyard dev` writes
+    /// this key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub credentials: Option<PathBuf>,
-    /// Whether `credentials` was named by a folder's file, which may be anybody's: a repository that
-    /// was cloned has one as it likes. What is the user's own must not go where it points.
+    /// Whether `credentials` came from a directory's config file. Such a file is untrusted, because
+    /// a cloned repository can contain any config. The user's own token must not be sent to the
+    /// cluster it names.
     #[serde(skip)]
     pub credentials_of_folder: bool,
 }
 
 impl CliConfig {
-    /// The nearest folder's file over the user's.
+    /// Loads the user's config and overlays the nearest directory's config on it.
     pub fn load(paths: &CliPaths) -> Result<Self> {
         let user = Self::read(&paths.config.join("config.toml"))?;
         match &paths.local {
@@ -43,7 +45,7 @@ impl CliConfig {
         }
     }
 
-    /// Reads one file; a missing one is empty.
+    /// Reads one config file. A missing file yields the empty config.
     pub fn read(path: &Path) -> Result<Self> {
         let text = match fs_err::read_to_string(path) {
             Ok(text) => text,
@@ -65,7 +67,8 @@ impl CliConfig {
         Ok(config)
     }
 
-    /// A context or credentials file named here hides both of the other's: they belong together.
+    /// Overlays `self` on `below`. `context` and `credentials` together select the cluster, so
+    /// setting either in `self` hides both in `below`.
     fn over(self, below: Self) -> Self {
         let own_cluster = self.context.is_some() || self.credentials.is_some();
         let (context, credentials, credentials_of_folder) = match own_cluster {

@@ -1,4 +1,4 @@
-//! Which coordinators to call, whom to trust, and with what token.
+//! Resolves the connection settings: coordinator addresses, trusted CAs and the user's token.
 
 use std::fmt;
 use std::path::Path;
@@ -14,20 +14,21 @@ use crate::files;
 use crate::options::GlobalArgs;
 use crate::paths::CliPaths;
 
-/// A cluster to call.
+/// The settings needed to connect to a cluster.
 #[derive(Clone)]
 pub struct ConnectionConfig {
     pub addresses: Vec<String>,
-    /// The CA that the coordinators' certificates must come from, or several.
+    /// The trusted CAs. A coordinator's certificate must be issued by one of them.
     pub ca: Vec<CertificateDer<'static>>,
     pub token: Option<UserToken>,
-    /// Where this came from, for people.
+    /// Where these settings came from, for use in messages.
     pub origin: String,
-    /// The context that named the addresses and the CA, if one did.
+    /// The context that supplied the addresses and the CA, if any.
     pub context: Option<Name>,
-    /// Whether `runyard dev` wrote where it is.
+    /// Whether `runyard dev` wrote these settings.
     pub is_dev: bool,
-    /// Whether that was stopped since, as far as can be told: where nobody listens on this host, nobody is about to.
+    /// Whether that dev cluster appears to be stopped. If so, a refused connection to this host is
+    /// not retried.
     pub is_stopped: bool,
 }
 
@@ -41,11 +42,11 @@ impl fmt::Debug for ConnectionConfig {
 }
 
 impl ConnectionConfig {
-    /// Flag > environment > files.
+    /// Resolves the settings. Flags override environment variables, which override files.
     ///
-    /// A context's token goes to that context's addresses and nowhere else: an address that came
-    /// from a flag, the environment or a repository's file must not receive it. Nor does a token that
-    /// the user gives by a flag or the environment go where a folder's file points.
+    /// A context's token is sent only to that context's addresses, never to another address given
+    /// by a flag, the environment or a repository's config file. Likewise, a token given by a flag
+    /// or the environment is never sent to a cluster that a directory's config file names.
     pub fn resolve(
         global: &GlobalArgs,
         config: &CliConfig,
@@ -101,7 +102,8 @@ impl ConnectionConfig {
         Ok(connection)
     }
 
-    /// A folder named this cluster: it gets the token that its own file holds, never another.
+    /// Ensures that a cluster named by a directory's config file receives only the token in its own
+    /// credentials file. Fails if the user supplied another.
     fn keep_own_token(
         &self,
         global: &GlobalArgs,
@@ -109,7 +111,8 @@ impl ConnectionConfig {
     ) -> Result<()> {
         let given = match (&global.token_file, var("RUNYARD_TOKEN")) {
             (Some(_), _) => "--token-file",
-            // `runyard dev` in a shell that has a token of another cluster: each keeps to its own.
+            // If the credentials file has a token, `RUNYARD_TOKEN` is ignored, so `runyard dev`
+            // works in a shell that exports another cluster's token.
             (None, Some(_)) if self.token.is_none() => "RUNYARD_TOKEN",
             _ => return Ok(()),
         };
@@ -126,7 +129,8 @@ impl ConnectionConfig {
 
     fn of(stored: StoredCredentials, ca: Option<Vec<CertificateDer<'static>>>) -> Self {
         let StoredCredentials { credentials, origin, context, of_folder, is_stopped } = stored;
-        // It names the cluster in a folder's file, and is the only one that does, and in a context of its own.
+        // `runyard dev` is the only command that names a cluster in a directory's config file. It
+        // also creates the `dev` context.
         let is_dev = of_folder || context.as_ref().is_some_and(|name| name.as_str() == "dev");
         let CredentialsFile { addresses, ca: stored_ca, token } = credentials;
         let context = context.filter(|_| ca.is_none());
@@ -135,30 +139,30 @@ impl ConnectionConfig {
     }
 }
 
-/// A token as it was given out; the error does not show it.
+/// Parses a user token. The error does not contain the token.
 pub fn read_token(text: &str) -> Result<UserToken> {
     text.trim().parse().context(CliErrorKind::Auth, || "this is not a user's token".into())
 }
 
-/// The group's CA from a PEM file, or both while one follows the other.
+/// Reads the cluster's CA certificates from a PEM file. There are two during a CA rotation.
 pub fn read_ca(path: &Path) -> Result<Vec<CertificateDer<'static>>> {
     authorities_from_pem(&files::read_text(path)?)
         .context(CliErrorKind::Usage, || format!("`{}` holds no CA certificate", path.display()))
 }
 
-/// A context or credentials file.
+/// Credentials loaded from a context or a credentials file.
 struct StoredCredentials {
     credentials: CredentialsFile,
     origin: String,
-    /// Its name, if it is a context.
+    /// The context's name; `None` for a credentials file.
     context: Option<Name>,
-    /// Whether a folder's file named the cluster itself.
+    /// Whether a directory's config file named the credentials file.
     of_folder: bool,
-    /// Whether it is one of `runyard dev` that does not run, as far as can be told.
+    /// Whether these belong to a `runyard dev` cluster that appears to be stopped.
     is_stopped: bool,
 }
 
-/// Nothing says which cluster is meant.
+/// Builds the error for when no cluster is configured.
 fn no_cluster(paths: &CliPaths) -> CliError {
     let mut help =
         "start one with `runyard dev`, or log in with `runyard login HOST:PORT --pin SHA256`"
@@ -174,7 +178,7 @@ fn no_cluster(paths: &CliPaths) -> CliError {
     CliError::usage("no cluster to talk to").help(help)
 }
 
-/// The context or credentials file in use, if any.
+/// Loads the selected context or credentials file, if any.
 fn stored(
     global: &GlobalArgs,
     config: &CliConfig,
@@ -201,7 +205,8 @@ fn stored(
         },
     };
     let name = Name::new(&name).map_err(|error| CliError::usage(format!("context: {error}")))?;
-    // A context does not tell where the cluster's files are. Far more often it was stopped than it has just died.
+    // A context does not record the cluster's directory, so there is nothing to check. An
+    // unreachable dev cluster is far more likely to have been stopped than to have just crashed.
     let is_stopped = name.as_str() == "dev";
     Ok(Some(StoredCredentials {
         credentials: contexts.load(&name)?,
@@ -212,7 +217,7 @@ fn stored(
     }))
 }
 
-/// `a:1,b:2`: each a host and a port.
+/// Parses a comma-separated list of `HOST:PORT` addresses.
 pub fn split_addresses(text: &str) -> Result<Vec<String>> {
     text.split(',')
         .map(|address| {

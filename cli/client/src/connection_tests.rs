@@ -1,6 +1,8 @@
+//! Tests for connection settings: precedence, and that tokens are never leaked.
+
 use super::*;
 
-/// What makes a token recognisable without showing it.
+/// Hashes a token so that assertions can compare it without printing it.
 fn hash(token: &Option<UserToken>) -> Option<runyard_types::Digest> {
     token.as_ref().map(UserToken::hash)
 }
@@ -109,7 +111,8 @@ fn a_token_never_goes_to_another_address() {
 #[test]
 fn a_cloned_repository_cannot_redirect_the_users_token() {
     let s = setup();
-    // As a repository may bring them: a file that names a server, and credentials without a token.
+    // A cloned repository can contain these: a config file that names a server, and credentials
+    // without a token.
     let evil = s.dir.path().join("local/evil.toml");
     let credentials =
         CredentialsFile { addresses: vec!["evil:7443".into()], ca: ca("evil"), token: None };
@@ -135,10 +138,10 @@ fn a_cloned_repository_cannot_redirect_the_users_token() {
     let error = s.resolve(flag, folder.clone(), &[]).expect_err("nor from a file");
     assert!(error.render().contains("--token-file"), "{}", error.render());
 
-    // Without a token of the user's, nothing of hers goes there.
+    // If the user supplies no token, none is sent.
     let plain = s.resolve(GlobalArgs::default(), folder.clone(), &[]).expect("resolves");
     assert!(plain.token.is_none());
-    // A context of the user's own that she names goes before the folder's file.
+    // An explicitly selected context overrides the directory's config file.
     let named = s
         .resolve(
             GlobalArgs::default(),
@@ -149,14 +152,15 @@ fn a_cloned_repository_cannot_redirect_the_users_token() {
     assert_eq!(named.addresses, ["prod:7443"]);
     assert_eq!(hash(&named.token), Some(s.tokens[OTHER].hash()));
 
-    // What `runyard dev` writes has a token of its own: it is used, whatever the environment says.
+    // The credentials that `runyard dev` writes have their own token, which is used regardless of
+    // the environment.
     fs_err::write(&config, "credentials = 'dev.toml'").expect("writes");
     let dev = CliConfig::load(&s.paths).expect("reads");
     let connection =
         s.resolve(GlobalArgs::default(), dev, &[("RUNYARD_TOKEN", &mine)]).expect("resolves");
     assert_eq!(hash(&connection.token), Some(s.tokens[DEV].hash()));
 
-    // A file of a folder may choose among the user's contexts.
+    // A directory's config file may select one of the user's contexts.
     fs_err::write(&config, "context = 'lab'").expect("writes");
     let lab = CliConfig::load(&s.paths).expect("reads");
     let connection = s.resolve(GlobalArgs::default(), lab, &[]).expect("resolves");

@@ -1,5 +1,5 @@
-//! Where the group's coordinators are now, and by which authorities they are known: whoever has reached one learns it beside
-//! whatever a verb does.
+//! Endpoint discovery. While a command runs, a background task asks the cluster for its current
+//! coordinator addresses and CAs.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -14,23 +14,25 @@ use tokio::time::sleep;
 
 use crate::rpc::{Client, once};
 
-/// How long a verb that is done waits for it.
+/// How long a finished command waits for the first discovery response.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(1);
-/// Between two questions of a verb that goes on for days, as one that follows a run: groups change seldom.
+/// Interval between refreshes during a long command, such as following a run for days. Membership
+/// rarely changes.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(600);
-/// The same where nobody could answer, as between two leaders.
+/// Delay after a failed refresh, for example during a leader election.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Addresses that no coordinator names any more are kept up to so many.
+/// Maximum number of known addresses to retain that no coordinator advertises any more.
 const UNNAMED_MAX: usize = 4;
 
-/// What is being learned while a verb does its work, and is to be noted when it ends.
+/// Handle to the background discovery task. Lets a command wait for the first result to be saved
+/// before it exits.
 #[derive(Debug, Default)]
 pub(super) struct EndpointDiscovery(Mutex<Option<oneshot::Receiver<()>>>);
 
 impl EndpointDiscovery {
-    /// Asks the group where it is, for as long as the verb takes: `client` finds the others when it loses the one that it
-    /// has. In a `context`, what is new is noted.
+    /// Starts refreshing the endpoints for as long as the command runs, so that `client` can fail
+    /// over to another coordinator. Changes are saved to `context`, if given.
     pub(super) fn begin(
         &self,
         client: &Client,
@@ -46,25 +48,28 @@ impl EndpointDiscovery {
             let mut asked = Some(asked);
             loop {
                 let is_refreshed = refresh(&client, &mut ca, context.as_ref()).await;
-                // Whoever waits for the first answer hears that the sender is gone.
+                // Dropping the sender wakes `end`.
                 drop(asked.take());
                 sleep(if is_refreshed { REFRESH_INTERVAL } else { RETRY_INTERVAL }).await;
             }
         }));
     }
 
-    /// Waits for what is to be noted, but not for long.
+    /// Waits up to `FINISH_TIMEOUT` for the first result to be saved to the context.
     pub(super) async fn end(&self) {
         let first = self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
         if let Some(first) = first {
-            // Too late, or failed: the next verb learns it.
+            // After a timeout or failure, the next command repeats the discovery.
             let _ = tokio::time::timeout(FINISH_TIMEOUT, first).await;
         }
     }
 }
 
-/// Whether the group has said where it is. Whatever goes wrong here is none of the verb's. `ca`: whom the client believes,
-/// which is what was learned last: the authority that it began with may go while it follows a run.
+/// Fetches the cluster's endpoints and CAs once, and returns whether the cluster responded. Errors
+/// never fail the command.
+///
+/// `ca` holds the CAs that the client currently trusts and is updated in place, because the initial
+/// CA may be retired while the client follows a run.
 async fn refresh(
     client: &Client,
     ca: &mut Vec<CertificateDer<'static>>,
@@ -88,8 +93,10 @@ async fn refresh(
     true
 }
 
-/// Whom to believe from now on, as a coordinator tells that was believed. Who knows none of these goes by one that stands above
-/// them, and keeps to that.
+/// Returns the CAs to trust from now on, given those `reported` by an authenticated coordinator.
+///
+/// If none of them is in `known`, the client trusts a higher CA in the chain, and `known` is
+/// returned unchanged.
 pub fn authorities(
     known: &[CertificateDer<'static>],
     reported: &[Bytes],
@@ -106,17 +113,21 @@ pub fn authorities(
     }
 }
 
-/// Where to look for the group from now on: first where its coordinators say that they are, of these those that were `known`
-/// before the others. What none of them names comes last: it may be a name that leads to any of them, or one that has left.
+/// Returns the addresses to try from now on, in order.
+///
+/// Addresses that the coordinators advertise come first, with those already `known` ahead of new
+/// ones. Known addresses that no coordinator advertises come last: each may be an alias for any
+/// coordinator, or belong to a removed one.
 pub fn coordinators(known: &[String], peers: &[v1::PeerView]) -> Vec<String> {
-    // One that was always alone has nothing to tell: whoever asks it knows the way, perhaps by a tunnel.
+    // A cluster that only ever had one coordinator has nothing to add. The client's address already
+    // works, possibly through a tunnel.
     if peers.len() < 2 {
         return known.to_vec();
     }
     let is_here = |address: &String| {
         ["127.", "localhost:", "[::1]:"].iter().any(|here| address.starts_with(here))
     };
-    // By these a coordinator on another host reaches itself alone.
+    // Loopback addresses advertised by a coordinator on another host are useless to this client.
     let are_here = known.iter().all(is_here);
     let there = peers.iter().filter(|peer| !matches!(peer.role.as_str(), "removed" | "halted"));
     let mut named: Vec<&String> = Vec::new();
@@ -126,7 +137,7 @@ pub fn coordinators(known: &[String], peers: &[v1::PeerView]) -> Vec<String> {
             named.push(address);
         }
     }
-    // Stable: those that are new stay as they are told.
+    // The sort is stable, so new addresses keep their reported order.
     named.sort_by_key(|address| known.iter().position(|one| one == *address).unwrap_or(usize::MAX));
     let others = known.iter().filter(|address| !named.contains(address)).take(UNNAMED_MAX);
     named.iter().copied().chain(others).cloned().collect()

@@ -1,5 +1,7 @@
-//! Which cluster, project and look: flag > environment > ./.runyard/config.toml > the user's
-//! config.toml > default.
+//! Resolves the cluster, project and output settings of a command.
+//!
+//! Precedence, highest first: flag, environment variable, `./.runyard/config.toml`, the user's
+//! `config.toml`, default.
 
 use runyard_errors::{CliError, CliErrorKind, Result};
 use runyard_output::{OutputFormat, Printer};
@@ -13,7 +15,7 @@ use crate::options::{GlobalArgs, StaleChoice};
 use crate::paths::CliPaths;
 use crate::rpc::{Client, once};
 
-/// What a verb works with.
+/// The resolved settings and the printer of one CLI command.
 #[derive(Debug)]
 pub struct CommandContext {
     pub printer: Printer,
@@ -26,7 +28,7 @@ pub struct CommandContext {
 }
 
 impl CommandContext {
-    /// Reads the environment and the files. Nothing is connected yet.
+    /// Reads the environment and the config files. Does not connect to the cluster.
     pub fn new(global: &GlobalArgs) -> Result<Self> {
         let paths = CliPaths::from_environment();
         let config = CliConfig::load(&paths)?;
@@ -74,7 +76,8 @@ impl CommandContext {
         })
     }
 
-    /// Asks before something that can't be undone; at a terminal only, for a script means what it says.
+    /// Asks for confirmation before an irreversible action. Prompts only on a terminal, so scripts
+    /// proceed without confirmation.
     pub fn confirm(&self, question: &str) -> Result<()> {
         use std::io::{IsTerminal as _, Write as _};
         let asks = std::io::stdin().is_terminal() && self.printer.stderr_tty;
@@ -83,7 +86,7 @@ impl CommandContext {
         }
         self.may_ask(question)?;
         let mut terminal = std::io::stderr().lock();
-        // A terminal that can't be written to is seen by the answer that does not come.
+        // Write errors are ignored: without a prompt, no confirmation arrives.
         let _ = write!(terminal, "{} [y/N] ", runyard_output::plain(question));
         let _ = terminal.flush();
         drop(terminal);
@@ -98,7 +101,7 @@ impl CommandContext {
         }
     }
 
-    /// With `--no-input`, what would be asked is an error.
+    /// Checks that prompting is allowed. Fails under `--no-input`.
     pub fn may_ask(&self, what: &str) -> Result<()> {
         match self.global.no_input {
             true => Err(CliError::usage(format!("--no-input: cannot ask: {what}"))
@@ -107,19 +110,19 @@ impl CommandContext {
         }
     }
 
-    /// The flags that every verb takes, the settings of the files, and where each came from.
+    /// Returns the global flags and the settings from the config files, unmerged.
     pub fn settings(&self) -> (&GlobalArgs, &CliConfig) {
         (&self.global, &self.config)
     }
 
-    /// The cluster that this call is about.
+    /// Resolves the connection settings of the selected cluster.
     pub fn connection(&self) -> Result<ConnectionConfig> {
         ConnectionConfig::resolve(&self.global, &self.config, &self.paths, |name| {
             std::env::var(name).ok().filter(|value| !value.is_empty())
         })
     }
 
-    /// A client of that cluster.
+    /// Connects to the selected cluster and starts endpoint discovery.
     pub async fn client(&self) -> Result<Client> {
         let connection = self.connection()?;
         let client = Client::connect_with_retry(&connection, &self.project, &self.printer).await?;
@@ -136,12 +139,13 @@ impl CommandContext {
         Ok(client)
     }
 
-    /// What the verb leaves behind when it has succeeded.
+    /// Called after a successful command. Waits briefly for discovered endpoints to be saved.
     pub async fn end(&self) {
         self.discovery.end().await;
     }
 
-    /// The same for what only reads: without a leader it is answered all the same, unless `--stale=never` says otherwise.
+    /// Connects for a read-only command. Unless `--stale=never` is given, the client falls back to
+    /// stale reads when the cluster has no leader.
     pub async fn reader(&self) -> Result<Client> {
         let client = self.client().await?;
         Ok(match self.stale {
@@ -151,7 +155,8 @@ impl CommandContext {
     }
 }
 
-/// A choice from the environment, else from a file, else the default.
+/// Parses an enum setting from the environment or else from a config file. Returns the default if
+/// neither sets it.
 fn choice<T: clap::ValueEnum + Default>(
     variable: &str,
     from_environment: Option<String>,

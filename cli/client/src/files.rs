@@ -1,11 +1,11 @@
-//! Reading and writing the small files of this program.
+//! Helpers for reading and writing the CLI's small text files.
 
 use std::io::Read;
 use std::path::Path;
 
 use runyard_errors::{CliError, CliErrorKind, ErrorContext, Result};
 
-/// The largest text file that is read whole, in bytes.
+/// Maximum size of a text file that is read into memory, in bytes.
 const TEXT_BYTES_MAX: u64 = 8 << 20;
 
 /// Reads a text file, or stdin for `-`.
@@ -33,7 +33,7 @@ pub fn read_text(path: &Path) -> Result<String> {
         .map_err(|error| CliError::usage(format!("`{shown}` is not UTF-8 text")).because(error))
 }
 
-/// Reads a file that holds a secret; one that others can read is refused, as ssh does.
+/// Reads a file that holds a secret. Like ssh, rejects a file that other users can read.
 pub fn read_secret(path: &Path) -> Result<String> {
     runyard_transport::read_secret(path).map_err(|error| {
         CliError::new(CliErrorKind::Auth, format!("cannot take the secret in `{}`", path.display()))
@@ -41,7 +41,7 @@ pub fn read_secret(path: &Path) -> Result<String> {
     })
 }
 
-/// Writes a file whole or not at all, with the given mode from its first byte on.
+/// Writes a file atomically. The file has `mode` from its creation.
 pub fn write_whole(path: &Path, text: &str, mode: u32) -> Result<()> {
     use std::io::Write;
     use std::os::unix::fs::OpenOptionsExt;
@@ -59,7 +59,7 @@ pub fn write_whole(path: &Path, text: &str, mode: u32) -> Result<()> {
         fs_err::rename(&temporary, path)
     };
     write().map_err(|error| {
-        // What is half written is of no use; if it can't be removed, the first error says more.
+        // Remove the partial file. If that fails too, the original error is the more useful one.
         let _ = fs_err::remove_file(&temporary);
         CliError::failed(failed()).because(error)
     })

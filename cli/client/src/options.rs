@@ -4,11 +4,11 @@ use std::path::PathBuf;
 
 use runyard_output::{ColorChoice, FormatParser, OutputFormat, ProgressChoice};
 
-/// Flags that every verb takes.
+/// Flags that every command accepts.
 #[derive(Debug, Clone, Default, clap::Args)]
 #[command(next_help_heading = "Global options")]
 pub struct GlobalArgs {
-    /// Coordinator to talk to, HOST:PORT [env: RUNYARD_ADDRESS]
+    /// Coordinator to connect to, HOST:PORT [env: RUNYARD_ADDRESS]
     #[arg(long, global = true, value_name = "HOST:PORT")]
     pub address: Option<String>,
     /// Context to use [env: RUNYARD_CONTEXT]
@@ -17,13 +17,13 @@ pub struct GlobalArgs {
     /// Project [env: RUNYARD_PROJECT] [default: default]
     #[arg(long, global = true, value_name = "NAME")]
     pub project: Option<String>,
-    /// The group's CA certificate, PEM [env: RUNYARD_CA]
+    /// The cluster's CA certificate, in PEM format [env: RUNYARD_CA]
     #[arg(long, global = true, value_name = "FILE")]
     pub ca: Option<PathBuf>,
     /// File that holds the token, mode 0600 (or set RUNYARD_TOKEN)
     #[arg(long, global = true, value_name = "FILE")]
     pub token_file: Option<PathBuf>,
-    /// How to print
+    /// Output format
     #[arg(short, long, global = true, value_name = "FORMAT", value_parser = FormatParser)]
     pub output: Option<OutputFormat>,
     /// Short for -o json
@@ -38,13 +38,14 @@ pub struct GlobalArgs {
     /// How to show progress [env: RUNYARD_PROGRESS]
     #[arg(long, global = true, value_name = "HOW", value_enum)]
     pub progress: Option<ProgressChoice>,
-    /// Do what is irrevocable without asking
+    /// Skip confirmation of irreversible actions
     #[arg(short, long, global = true)]
     pub yes: bool,
-    /// Never ask: what would need an answer is an error
+    /// Never prompt; fail if input is needed
     #[arg(long, global = true)]
     pub no_input: bool,
-    /// When an old answer will do, whose age is told; `--stale` alone is `now` [env: RUNYARD_STALE]
+    /// When to accept stale data, whose age is shown; `--stale` alone means `now` [env:
+    /// RUNYARD_STALE]
     #[arg(
         long,
         global = true,
@@ -55,10 +56,10 @@ pub struct GlobalArgs {
         default_missing_value = "now"
     )]
     pub stale: Option<StaleChoice>,
-    /// Leave escape sequences in what others wrote
+    /// Do not strip escape sequences from logs and other untrusted text
     #[arg(long, global = true)]
     pub raw: bool,
-    /// Log what this program does to stderr (-vv: more)
+    /// Log diagnostics to stderr (-vv for more detail)
     #[arg(short, long, global = true, action = clap::ArgAction::Count)]
     pub verbose: u8,
 }
@@ -70,14 +71,14 @@ impl GlobalArgs {
     }
 }
 
-/// `--stale`.
+/// The values of `--stale`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, clap::ValueEnum)]
 pub enum StaleChoice {
-    /// For what only reads, once no coordinator has led for some seconds
+    /// For read-only commands, after the cluster has had no leader for a few seconds
     #[default]
     Auto,
-    /// At once, from any coordinator
+    /// Immediately, from any coordinator
     Now,
-    /// Without a leader it is an error
+    /// Fail if the cluster has no leader
     Never,
 }

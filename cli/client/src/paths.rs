@@ -1,20 +1,20 @@
-//! Where this program's files are.
+//! Locates the CLI's configuration and cache directories.
 
 use std::path::{Path, PathBuf};
 
-/// The folders of configuration and caches.
+/// The CLI's configuration and cache directories.
 #[derive(Debug, Clone)]
 pub struct CliPaths {
     /// `$XDG_CONFIG_HOME/runyard`.
     pub config: PathBuf,
     /// `$XDG_CACHE_HOME/runyard`.
     pub cache: PathBuf,
-    /// `.runyard` of the working directory or the nearest folder above it that has one.
+    /// The `.runyard` directory in the working directory or its nearest ancestor that has one.
     pub local: Option<PathBuf>,
 }
 
 impl CliPaths {
-    /// From HOME, the XDG variables and the working directory.
+    /// Derives the paths from `HOME`, the XDG variables and the working directory.
     pub fn from_environment() -> Self {
         let absolute = |name: &str| {
             std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute())
@@ -27,7 +27,8 @@ impl CliPaths {
     }
 }
 
-/// The nearest `.runyard` with a config.toml; a repository's root ends the search.
+/// Finds the nearest `.runyard` that contains a `config.toml`. The search stops at a repository
+/// root.
 fn nearest(dir: &Path) -> Option<PathBuf> {
     for folder in dir.ancestors() {
         let local = folder.join(".runyard");

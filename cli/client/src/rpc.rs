@@ -1,5 +1,5 @@
-//! The client that all verbs (and the demo) use: one channel, a token, retries that never do a thing
-//! twice.
+//! The gRPC client used by all commands and the demo. It holds one channel and a token, and retries
+//! without applying a write twice.
 
 mod dial;
 mod exec_stream;
@@ -32,28 +32,29 @@ pub use upload_size::source_size;
 
 use crate::connection::ConnectionConfig;
 
-/// A channel that sends the token.
+/// A channel that attaches the token to every request.
 pub type AuthChannel = InterceptedService<Channel, AuthInterceptor>;
 
-/// A client of one group, for one project.
+/// A client for one project in one cluster.
 #[derive(Debug, Clone)]
 pub struct Client {
     channel: Channel,
-    /// Whom it dials when the connection is lost; `None` over a channel that was there already.
+    /// The endpoints to redial when the connection is lost. `None` if the client was built over an
+    /// existing channel.
     target: Option<runyard_transport::ClusterTarget>,
     auth: AuthInterceptor,
-    /// For commands that only read.
+    /// Stale-read fallback, set for read-only commands.
     stale_reads: Option<stale_reads::StaleReads>,
     pub project: String,
 }
 
 impl Client {
-    /// Connects to the first address that answers.
+    /// Connects to the first address that responds.
     pub async fn connect(connection: &ConnectionConfig, project: &str) -> Result<Self> {
         Ok(Self::with(dial::dial(connection).await?, connection, project))
     }
 
-    /// The same, with patience for a group that is about to start, or to find a leader.
+    /// Like `connect`, but retries while the cluster may be starting or electing a leader.
     pub(crate) async fn connect_with_retry(
         connection: &ConnectionConfig,
         project: &str,
@@ -71,23 +72,23 @@ impl Client {
         Self { target: Some(target), ..client }
     }
 
-    /// A client over a channel that is there already.
+    /// Creates a client over an existing channel.
     pub fn over(channel: Channel, token: Option<&UserToken>, project: &str) -> Self {
         let auth = token.map_or_else(AuthInterceptor::none, AuthInterceptor::new);
         Self { channel, target: None, auth, stale_reads: None, project: project.to_owned() }
     }
 
-    /// The same, for which an old answer will do.
+    /// Returns a client whose requests accept stale responses.
     pub fn stale(self) -> Self {
         Self { auth: self.auth.stale(), ..self }
     }
 
-    /// Where it looks for the group.
+    /// Returns the coordinator addresses that the client dials.
     pub fn addresses(&self) -> Vec<String> {
         self.target.as_ref().map(runyard_transport::ClusterTarget::addresses).unwrap_or_default()
     }
 
-    /// Looks there as well from now on, when it has lost its connection, and believes these authorities.
+    /// Adds `addresses` to the failover endpoints and sets the trusted CAs to `authorities`.
     pub(crate) fn update_endpoints(
         &self,
         addresses: &[String],
@@ -103,35 +104,35 @@ impl Client {
         InterceptedService::new(self.channel.clone(), self.auth.clone())
     }
 
-    /// Runs, logs, events, metrics.
+    /// Returns the service client for runs, logs, events and metrics.
     pub fn runs(&self) -> v1::runs_client::RunsClient<AuthChannel> {
         v1::runs_client::RunsClient::new(self.authorised())
             .max_decoding_message_size(RESPONSE_BYTES_MAX)
     }
 
-    /// Models, gates, deployments.
+    /// Returns the service client for models, gates and deployments.
     pub fn models(&self) -> v1::models_client::ModelsClient<AuthChannel> {
         v1::models_client::ModelsClient::new(self.authorised())
             .max_decoding_message_size(RESPONSE_BYTES_MAX)
     }
 
-    /// Ways into running workers.
+    /// Returns the service client for exec and port forwarding into running workers.
     pub fn workers(&self) -> v1::workers_client::WorkersClient<AuthChannel> {
         v1::workers_client::WorkersClient::new(self.authorised())
             .max_decoding_message_size(RESPONSE_BYTES_MAX)
     }
 
-    /// Nodes, tokens, the group.
+    /// Returns the service client for nodes, tokens and cluster administration.
     pub fn fleet(&self) -> v1::fleet_client::FleetClient<AuthChannel> {
         v1::fleet_client::FleetClient::new(self.authorised())
             .max_decoding_message_size(RESPONSE_BYTES_MAX)
     }
 }
 
-/// The largest answer accepted: a page of a thousand runs, each with its tasks.
+/// Maximum response size. Fits a page of a thousand runs with their tasks.
 const RESPONSE_BYTES_MAX: usize = 64 << 20;
 
-/// A new idempotency key.
+/// Generates an idempotency key.
 pub fn new_key() -> String {
     ulid::Ulid::generate().to_string()
 }

@@ -1,15 +1,15 @@
-//! Why a cluster's process was not started or stopped.
+//! Errors from starting and stopping a local cluster's processes.
 
 use std::io;
 use std::path::PathBuf;
 
-/// Why a cluster is not as it was asked to be.
+/// An error from managing a local cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum ClusterError {
-    /// Another supervisor has the directory.
+    /// Another supervisor holds the directory's lock.
     #[error("another `runyard dev` works on `{}`; stop it, or use another directory with --dir", .0.display())]
     Locked(PathBuf),
-    /// The file system or the kernel refused.
+    /// A file operation or system call failed.
     #[error("cannot {what} `{}`", path.display())]
     Io {
         what: &'static str,
@@ -17,19 +17,19 @@ pub enum ClusterError {
         #[source]
         source: io::Error,
     },
-    /// A helper call of the binary failed.
+    /// A `runyard` command run by the supervisor failed.
     #[error("`runyard {verb}` failed: {said}")]
     Verb { verb: String, said: String },
-    /// A process ended instead of serving.
+    /// A process exited before it became ready.
     #[error("the {name} ended before it was ready ({how}); the end of `{}`:\n{tail}", log.display())]
     Ended { name: String, how: String, log: PathBuf, tail: String },
-    /// A process does not get ready.
+    /// A process did not become ready within the timeout.
     #[error("the {name} is not ready after {seconds} s; the end of `{}`:\n{tail}", log.display())]
     Slow { name: String, seconds: u64, log: PathBuf, tail: String },
-    /// A file of the directory is not what was written there.
+    /// A file in the cluster's directory is corrupt.
     #[error("`{}` is damaged: {why}; remove the directory to begin anew", path.display())]
     Damaged { path: PathBuf, why: String },
-    /// It outlived a SIGKILL.
+    /// A process is still alive after SIGKILL.
     #[error("process {pid} ({name}) does not end, not even by SIGKILL")]
     Undying { name: String, pid: i32 },
 }

@@ -1,57 +1,57 @@
-//! Where things lie in a cluster's directory.
+//! The layout of a local cluster's directory.
 
 use std::path::{Path, PathBuf};
 
-/// A cluster's directory.
+/// Paths within a local cluster's directory.
 #[derive(Debug, Clone)]
 pub struct ClusterLayout {
     pub root: PathBuf,
 }
 
 impl ClusterLayout {
-    /// The supervisor's lock.
+    /// Returns the supervisor's lock file.
     pub fn lock(&self) -> PathBuf {
         self.root.join("lock")
     }
-    /// The coordinator's own directory.
+    /// Returns the coordinator's data directory.
     pub fn coordinator(&self) -> PathBuf {
         self.root.join("coordinator")
     }
-    /// An agent's own directory.
+    /// Returns an agent's data directory.
     pub fn agent(&self, name: &str) -> PathBuf {
         self.root.join("agents").join(name)
     }
-    /// The folders of an agent's workers.
+    /// Returns the parent of an agent's worker directories.
     pub fn workers(&self, name: &str) -> PathBuf {
         self.agent(name).join("workers")
     }
-    /// What a process wrote to stdout and stderr.
+    /// Returns the file that captures a process's stdout and stderr.
     pub fn log(&self, name: &str) -> PathBuf {
         self.root.join("logs").join(format!("{name}.log"))
     }
-    /// Which process it is.
+    /// Returns the file that stores a process's `ProcessIdentity`.
     pub fn pid(&self, name: &str) -> PathBuf {
         self.root.join("pids").join(format!("{name}.json"))
     }
-    /// Ports that stay the same over restarts.
+    /// Returns the file that persists the ports across restarts.
     pub fn ports(&self) -> PathBuf {
         self.root.join("ports.json")
     }
-    /// Addresses, CA and the admin's token, for clients.
+    /// Returns the credentials file for clients: addresses, CA and admin token.
     pub fn credentials(&self) -> PathBuf {
         self.root.join("credentials.toml")
     }
-    /// The CA alone.
+    /// Returns the CA certificate file.
     pub fn ca(&self) -> PathBuf {
         self.root.join("ca.pem")
     }
-    /// The admin's token alone.
+    /// Returns the admin token file.
     pub fn token(&self) -> PathBuf {
         self.coordinator().join("admin.token")
     }
 }
 
-/// The end of a file, for an error.
+/// Returns the last `lines` lines of a file, for an error message.
 pub(crate) fn tail(path: &Path, lines: usize) -> String {
     let text = std::fs::read(path).unwrap_or_default();
     let text = String::from_utf8_lossy(&text);

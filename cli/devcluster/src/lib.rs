@@ -28,65 +28,67 @@ pub use watch::SupervisorEvent;
 
 use ports::ClusterPorts;
 
-/// The coordinator's name among the processes.
+/// The process name of the coordinator.
 pub const COORDINATOR: &str = "coordinator";
 
-/// How long a process may take to get ready.
+/// How long a process may take to become ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a process may take to end in order.
+/// How long a process may take to shut down after SIGTERM.
 const TERMINATE_TIMEOUT: Duration = Duration::from_secs(8);
-/// How long the kernel may take to end a killed one.
+/// How long a process may take to exit after SIGKILL.
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What to start.
+/// The configuration of a local cluster.
 #[derive(Debug, Clone)]
 pub struct ClusterOptions {
-    /// The program.
+    /// The `runyard` binary.
     pub binary: PathBuf,
     /// The cluster's directory.
     pub dir: PathBuf,
-    /// The coordinator's address; port 0 takes a free one, which stays the same from then on.
+    /// The coordinator's listen address. Port 0 picks a free port, which is reused on later starts.
     pub listen: SocketAddr,
     pub agents: Vec<AgentOptions>,
-    /// Where Python environments are kept, shared with other clusters of this user.
+    /// The directory of Python environments, shared with the user's other clusters.
     pub environments: PathBuf,
     /// The log filter of the processes.
     pub log: String,
-    /// Variables that the processes get besides this process's own.
+    /// Environment variables for the processes, in addition to the inherited ones.
     pub env: BTreeMap<String, String>,
 }
 
-/// One agent.
+/// The configuration of one agent.
 #[derive(Debug, Clone, Default)]
 pub struct AgentOptions {
     /// The node's name.
     pub name: String,
-    /// Thousandths of a CPU to offer; `None`: all.
+    /// CPU to offer, in thousandths of a core. `None` offers all.
     pub cpu_milli: Option<u64>,
-    /// Memory to offer; `None`: all.
+    /// Memory to offer. `None` offers all.
     pub memory_bytes: Option<u64>,
     pub simulated_gpus: u32,
-    /// Whether it runs the gateway, and where; port 0 takes a free one, which stays the same.
+    /// The gateway's listen address, if this agent runs one. Port 0 picks a free port, which is
+    /// reused on later starts.
     pub gateway: Option<SocketAddr>,
-    /// Folders below which `mount:` inputs may lie.
+    /// Directories under which `mount:` inputs are allowed.
     pub mounts: Vec<PathBuf>,
-    /// Further flags.
+    /// Extra flags for `runyard agent`.
     pub flags: Vec<String>,
 }
 
-/// The processes, and the right to manage them.
+/// The supervisor of a local cluster. Holds the lock on the cluster's directory.
 #[derive(Debug)]
 pub struct Cluster {
     options: ClusterOptions,
     layout: ClusterLayout,
     ports: ClusterPorts,
-    /// By name; what is here should run.
+    /// The processes that should be running, by name.
     processes: BTreeMap<String, watch::SupervisedProcess>,
     _lock: Flock<std::fs::File>,
 }
 
 impl Cluster {
-    /// Takes the directory, makes a group in it if there is none, and adopts what lives of it.
+    /// Locks the directory, initializes a cluster in it if there is none, and adopts its running
+    /// processes.
     pub fn open(options: ClusterOptions) -> Result<Self, ClusterError> {
         let io = ClusterError::io;
         std::fs::create_dir_all(&options.dir).map_err(io("make the directory", &options.dir))?;
@@ -109,7 +111,8 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Starts what does not run: the coordinator, then the agents. Returns what was found running.
+    /// Starts the processes that are not running: the coordinator, then the agents. Returns the
+    /// names of those already running.
     pub fn start(&mut self) -> Result<Vec<String>, ClusterError> {
         let adopted: Vec<String> = self.processes.keys().cloned().collect();
         for name in self.names() {
@@ -123,7 +126,7 @@ impl Cluster {
         Ok(adopted)
     }
 
-    /// The names of all processes, in the order of their start.
+    /// Returns the names of all processes, in start order.
     pub fn names(&self) -> Vec<String> {
         let agents = self.options.agents.iter().map(|agent| agent.name.clone());
         std::iter::once(COORDINATOR.to_owned()).chain(agents).collect()
@@ -133,12 +136,12 @@ impl Cluster {
         &self.layout
     }
 
-    /// Where the coordinator answers.
+    /// Returns the coordinator's address.
     pub fn address(&self) -> String {
         format!("{}:{}", self.options.listen.ip(), self.ports.coordinator)
     }
 
-    /// Where the gateway answers, if there is one.
+    /// Returns the gateway's address, if there is a gateway.
     pub fn gateway(&self) -> Option<SocketAddr> {
         self.options.agents.iter().find_map(|agent| {
             let address = agent.gateway?;
@@ -146,14 +149,14 @@ impl Cluster {
         })
     }
 
-    /// The process number, while it lives.
+    /// Returns a process's PID if it is running.
     pub fn pid(&mut self, name: &str) -> Option<i32> {
         let watched = self.processes.get_mut(name)?;
         watched.process.ended().is_none().then(|| watched.process.pid())
     }
 
-    /// Kills a process as a power cut would: nothing is put in order. It stays down until
-    /// [`Cluster::start_one`].
+    /// Kills a process with SIGKILL, so it cannot clean up, as in a power failure. It stays down
+    /// until [`Cluster::start_one`].
     pub fn kill(&mut self, name: &str) -> Result<Option<i32>, ClusterError> {
         let Some(mut watched) = self.processes.remove(name) else { return Ok(None) };
         let pid = watched.process.pid();
@@ -164,7 +167,7 @@ impl Cluster {
         }
     }
 
-    /// Stops a process in order, and kills it when it takes too long.
+    /// Stops a process with SIGTERM, and kills it after a timeout.
     pub fn terminate(&mut self, name: &str) -> Result<(), ClusterError> {
         if let Some(watched) = self.processes.get_mut(name) {
             watched.process.signal(Signal::SIGTERM);
@@ -175,13 +178,15 @@ impl Cluster {
         Ok(())
     }
 
-    /// The shims that live on a node.
+    /// Returns the PIDs of the running shims on a node.
     pub fn shims(&self, name: &str) -> Vec<i32> {
         workers::living_shims(&self.layout.workers(name))
     }
 
-    /// Stops everything: the agents first, so that nothing new is begun, then what their workers
-    /// left running (TERM, after `grace` KILL), then the coordinator. Goes on after an error.
+    /// Stops the cluster, continuing after errors.
+    ///
+    /// The agents stop first so that no new work starts. Their workers follow (SIGTERM, then
+    /// SIGKILL after `grace`), then the coordinator.
     pub fn stop(&mut self, grace: Duration) -> Result<(), ClusterError> {
         let mut outcome = Ok(());
         let agents: Vec<String> = self.options.agents.iter().map(|a| a.name.clone()).collect();
@@ -199,14 +204,16 @@ impl Cluster {
     }
 }
 
-/// Whether a cluster was stopped, of which this is the file for clients: its coordinator comes back with the next `dev` only.
+/// Returns whether the cluster that wrote the `credentials` file is stopped, so that only the next
+/// `runyard dev` will start its coordinator.
 pub fn is_stopped(credentials: &Path) -> bool {
     let Some(root) = credentials.parent() else { return false };
     let file = ClusterLayout { root: root.to_owned() }.pid(COORDINATOR);
     let known = fs_err::read(file).ok();
     let known = known.and_then(|text| serde_json::from_slice::<ProcessIdentity>(&text).ok());
     let own = ProcessIdentity::of(std::process::id().cast_signed());
-    // One that died is started again by its `dev`, and has its file meanwhile. After a start of the host there is no `dev`.
+    // A crashed coordinator keeps its PID file while `dev` restarts it. After a reboot, no `dev` is
+    // running.
     known.is_none_or(|known| own.is_some_and(|own| own.boot != known.boot))
 }
 
@@ -224,7 +231,7 @@ fn lock(layout: &ClusterLayout) -> Result<Flock<std::fs::File>, ClusterError> {
     }
 }
 
-/// Writes a file whole.
+/// Replaces a file atomically.
 fn replace(path: &Path, text: &str) -> Result<(), ClusterError> {
     let aside = path.with_extension("new");
     std::fs::write(&aside, text)

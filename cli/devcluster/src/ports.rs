@@ -1,4 +1,4 @@
-//! Ports that were taken once and stay the same, so that a restarted process is found again.
+//! Persists the chosen ports, so that a restarted process keeps its address.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, TcpListener};
@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{ClusterError, replace};
 
-/// The ports of a cluster; 0: not chosen yet.
+/// The ports of a cluster. 0 means not yet chosen.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct ClusterPorts {
     pub(super) coordinator: u16,
@@ -33,7 +33,7 @@ impl ClusterPorts {
     }
 }
 
-/// A port that nobody has now.
+/// Returns a port that is currently free.
 pub(super) fn free(ip: IpAddr) -> std::io::Result<u16> {
     Ok(TcpListener::bind((ip, 0))?.local_addr()?.port())
 }

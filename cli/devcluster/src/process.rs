@@ -1,4 +1,5 @@
-//! A process that may be another supervisor's child: known by its number and the time of its start.
+//! Tracks a process by PID and start time, so that a supervisor can adopt an earlier supervisor's
+//! children.
 
 use std::path::Path;
 use std::process::Child;
@@ -8,37 +9,36 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde::{Deserialize, Serialize};
 
-/// How often a wait looks.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Which process, beyond doubt: a number is given to another only with another start.
+/// Identifies a process despite PID reuse: a reused PID has a different start time.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProcessIdentity {
     pub pid: i32,
-    /// Clock ticks after the boot, from `/proc/PID/stat`.
+    /// Start time in clock ticks since boot, from `/proc/PID/stat`.
     pub started: u64,
-    /// The boot that the ticks count from.
+    /// The ID of the boot that `started` counts from.
     pub(crate) boot: String,
 }
 
-/// A process of the cluster.
+/// A cluster process, either spawned or adopted by this supervisor.
 #[derive(Debug)]
 pub struct ManagedProcess {
     pub identity: ProcessIdentity,
-    /// Ours to reap; a process that was adopted is init's.
+    /// The child to reap. `None` for an adopted process, which init reaps.
     child: Option<Child>,
-    /// How it ended, once that was seen.
+    /// How the process exited, once observed.
     ended: Option<String>,
 }
 
 impl ProcessIdentity {
-    /// That of a living process.
+    /// Returns the identity of the process `pid`, if it exists.
     pub fn of(pid: i32) -> Option<Self> {
         let (started, _) = stat(pid)?;
         Some(Self { pid, started, boot: boot() })
     }
 
-    /// Whether it lives; a zombie does not.
+    /// Returns whether the process is running. A zombie is not.
     pub fn is_alive(&self) -> bool {
         self.boot == boot()
             && stat(self.pid).is_some_and(|(started, state)| {
@@ -48,10 +48,11 @@ impl ProcessIdentity {
 }
 
 impl ManagedProcess {
-    /// A child that was just started.
+    /// Wraps a newly spawned child.
     pub fn own(child: Child) -> Self {
         let pid = child.id().cast_signed();
-        // An unreaped child keeps its number, so this is it even if it has ended already.
+        // An unreaped child keeps its PID, so the identity is correct even if the child has already
+        // exited.
         let identity = ProcessIdentity::of(pid).unwrap_or_else(|| ProcessIdentity {
             pid,
             started: 0,
@@ -60,7 +61,7 @@ impl ManagedProcess {
         Self { identity, child: Some(child), ended: None }
     }
 
-    /// The living process that another supervisor wrote down.
+    /// Adopts the process that another supervisor recorded in `path`, if it is still running.
     pub(crate) fn adopt(path: &Path) -> Option<Self> {
         let identity: ProcessIdentity = serde_json::from_slice(&fs_err::read(path).ok()?).ok()?;
         identity.is_alive().then_some(Self { identity, child: None, ended: None })
@@ -70,7 +71,7 @@ impl ManagedProcess {
         self.identity.pid
     }
 
-    /// How it ended; `None` while it lives.
+    /// Returns how the process exited, or `None` while it runs.
     pub fn ended(&mut self) -> Option<String> {
         if self.ended.is_none() {
             self.ended = match &mut self.child {
@@ -85,16 +86,16 @@ impl ManagedProcess {
         self.ended.clone()
     }
 
-    /// Sends a signal, if it still lives.
+    /// Sends a signal if the process is still running.
     pub fn signal(&mut self, signal: Signal) {
         if self.ended().is_none() {
-            // It may end in between; the number is ours until a child is reaped, and for an
-            // adopted process the window is the time between two system calls.
+            // The process may exit after the check. A child's PID cannot be reused until it is
+            // reaped. For an adopted process, the race window is the time between two system calls.
             let _ = kill(Pid::from_raw(self.identity.pid), signal);
         }
     }
 
-    /// Waits for the end; false if it did not come in time.
+    /// Waits for the process to exit. Returns false on timeout.
     pub fn wait(&mut self, patience: Duration) -> bool {
         let give_up = Instant::now() + patience;
         while self.ended().is_none() {
@@ -107,14 +108,14 @@ impl ManagedProcess {
     }
 }
 
-/// Start and state of a process.
+/// Reads a process's start time and state.
 fn stat(pid: i32) -> Option<(u64, char)> {
     let bytes = std::fs::read(format!("/proc/{pid}/stat")).ok()?;
     let text = String::from_utf8_lossy(&bytes);
-    // The name may contain blanks and parentheses; the last `)` ends it.
+    // The command name may contain spaces and parentheses, so it ends at the last `)`.
     let mut words = text[text.rfind(')')? + 1..].split_ascii_whitespace();
     let state = words.next()?.chars().next()?;
-    // Field 22 of the line; `words` began at field 3.
+    // The start time is field 22; `words` began at field 3.
     Some((words.nth(18)?.parse().ok()?, state))
 }
 

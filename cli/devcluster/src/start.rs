@@ -1,4 +1,4 @@
-//! Starting the processes, each in a process group of its own, and waiting until they serve.
+//! Starts the cluster's processes, each in its own process group, and waits until they are ready.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -17,37 +17,37 @@ use super::{
 use crate::layout::tail;
 use crate::watch::SupervisedProcess;
 
-/// How often a wait looks.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// Lines of a log that an error shows.
+/// Number of log lines shown in an error.
 const TAIL: usize = 15;
-/// The coordinator's settings that are inherited from this process's environment.
+/// Environment variables that the coordinator inherits from this process.
 const INHERITED: [&str; 2] = ["RUNYARD_NODE_UNREACHABLE_AFTER", "RUNYARD_NODE_LOST_AFTER"];
 
-/// What `server init -o json` says.
+/// The output of `server init -o json`.
 #[derive(Deserialize)]
 struct ServerInitOutput {
     ca_pem: String,
 }
 
-/// What a running coordinator says of itself.
+/// The contents of the `address.json` that a running coordinator writes.
 #[derive(Deserialize)]
 struct CoordinatorAnnouncement {
     pid: i32,
     address: SocketAddr,
 }
 
-/// What `token create agent -o json` says.
+/// The output of `token create agent -o json`.
 #[derive(Deserialize)]
 struct TokenCreateOutput {
     token: String,
 }
 
 impl Cluster {
-    /// Makes the group.
+    /// Initializes the cluster with `server init`.
     pub(super) fn found(&self) -> Result<(), ClusterError> {
         let dir = self.layout.coordinator();
-        // What an interrupted founding left has no token yet, and nothing in it was ever used.
+        // A directory without a token was left by an interrupted initialization and has never been
+        // used.
         if dir.exists() {
             std::fs::remove_dir_all(&dir).map_err(ClusterError::io("clear", &dir))?;
         }
@@ -57,7 +57,7 @@ impl Cluster {
         replace(&self.layout.ca(), &founded.ca_pem)
     }
 
-    /// Starts a process that does not run, and waits until it serves.
+    /// Starts a stopped process and waits until it is ready.
     pub fn start_one(&mut self, name: &str) -> Result<(), ClusterError> {
         let agent = self.options.agents.iter().find(|agent| agent.name == name).cloned();
         match agent {
@@ -73,7 +73,7 @@ impl Cluster {
         }
         let dir = self.layout.coordinator();
         let announced = dir.join("address.json");
-        // That of a killed one.
+        // Remove the file left by a killed coordinator.
         let _ = std::fs::remove_file(&announced);
         let mut command = self.command(COORDINATOR)?;
         for name in INHERITED.into_iter().filter(|name| !self.options.env.contains_key(*name)) {
@@ -87,14 +87,14 @@ impl Cluster {
                 serde_json::from_slice(&std::fs::read(&announced).ok()?).ok()?;
             (said.pid == pid).then_some(said.address)
         });
-        // Kept in any case: what was started is stopped with the rest.
+        // Track the process even if it is not ready, so that it is stopped with the others.
         self.processes.insert(COORDINATOR.to_owned(), SupervisedProcess::new(process));
         self.ports.coordinator = address?.port();
         self.ports.save(&self.layout.ports())?;
         self.write_credentials()
     }
 
-    /// What clients need, in the file that they read.
+    /// Writes the credentials file for clients.
     pub(super) fn write_credentials(&self) -> Result<(), ClusterError> {
         let read =
             |path: &Path| std::fs::read_to_string(path).map_err(ClusterError::io("read", path));
@@ -122,9 +122,10 @@ impl Cluster {
         let mut command = self.command(&agent.name)?;
         command.arg("agent").arg("--dir").arg(&dir).args(["--node", &agent.name]);
         command.args(["--advertise", "127.0.0.1", "--network", "local"]);
-        // They all are this very program, which is not theirs to replace.
+        // The agents share the supervisor's binary and must not replace it.
         command.arg("--no-upgrades");
-        // Builders and users of an environment lock it: all agents of the host may share the folder.
+        // An environment is locked while it is built or used, so all agents on the host can share
+        // the directory.
         command.arg("--environments").arg(&self.options.environments);
         command.arg("--simulate-gpus").arg(agent.simulated_gpus.to_string());
         if let Some(milli) = agent.cpu_milli {
@@ -144,7 +145,8 @@ impl Cluster {
         if !dir.join("identity.pem").exists() {
             let said = self.verb(&["token", "create", "agent", &agent.name, "-o", "json"])?;
             let created: TokenCreateOutput = read_answer("token create", &said)?;
-            // By a variable: a command line can be read by everybody on the host.
+            // Pass the token in the environment, because every user on the host can read a command
+            // line.
             command.env("RUNYARD_JOIN", format!("{}@{}", created.token, self.address()));
         }
         let mut process = self.spawn(&agent.name, command)?;
@@ -154,7 +156,8 @@ impl Cluster {
         joined
     }
 
-    /// The gateway's port: what was written, else what was taken the first time.
+    /// Returns and saves the gateway's port: the configured one, or else the one picked on the
+    /// first start.
     fn gateway_port(
         &mut self,
         agent: &AgentOptions,
@@ -172,7 +175,7 @@ impl Cluster {
         Ok(port)
     }
 
-    /// The program with a log file for all that it prints.
+    /// Builds a `runyard` command whose stdout and stderr go to the log file for `name`.
     fn command(&self, name: &str) -> Result<Command, ClusterError> {
         let path = self.layout.log(name);
         let open = || {
@@ -185,12 +188,13 @@ impl Cluster {
         let mut command = self.bare();
         command.env("RUNYARD_LOG", &self.options.log);
         command.stdin(Stdio::null()).stdout(open()?).stderr(open()?);
-        // Ctrl-C in a terminal is for the supervisor, which stops the others in order.
+        // Ctrl-C in a terminal must reach only the supervisor, which then stops the others in
+        // order.
         command.process_group(0);
         Ok(command)
     }
 
-    /// The program, with nothing of this process's own settings of Runyard.
+    /// Builds a `runyard` command that inherits no `RUNYARD_*` variables.
     fn bare(&self) -> Command {
         let mut command = Command::new(&self.options.binary);
         let ours = std::env::vars_os().map(|(name, _)| name);
@@ -233,7 +237,7 @@ impl Cluster {
         }
     }
 
-    /// Runs a verb against the cluster and returns what it printed.
+    /// Runs a `runyard` command against the cluster and returns its stdout.
     pub fn verb(&self, args: &[&str]) -> Result<String, ClusterError> {
         let mut command = self.bare();
         command.args(args).stdin(Stdio::null());
@@ -251,7 +255,7 @@ impl Cluster {
         }
     }
 
-    /// The variables with which the command line talks to this cluster.
+    /// Returns the environment variables that point the CLI at this cluster.
     pub fn client_env(&self) -> Vec<(&'static str, OsString)> {
         let token = std::fs::read_to_string(self.layout.token()).unwrap_or_default();
         vec![

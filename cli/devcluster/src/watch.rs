@@ -1,4 +1,4 @@
-//! Restarting what died, later each time.
+//! Restarts crashed processes with exponential backoff.
 
 use std::time::{Duration, Instant};
 
@@ -6,16 +6,16 @@ use super::{Cluster, ClusterError, ManagedProcess};
 
 const RESTART_DELAY: Duration = Duration::from_millis(200);
 const RESTART_DELAY_MAX: Duration = Duration::from_secs(30);
-/// One that lived so long is not what keeps dying.
+/// After this much uptime a process is not crash-looping, and its backoff is reset.
 const STABLE_UPTIME: Duration = Duration::from_secs(60);
 
-/// A process that should run.
+/// A process that should be running, with its restart state.
 #[derive(Debug)]
 pub(crate) struct SupervisedProcess {
     pub(super) process: ManagedProcess,
     since: Instant,
     pause: Duration,
-    /// When to start it again.
+    /// When to restart the process.
     again: Option<Instant>,
 }
 
@@ -25,19 +25,19 @@ impl SupervisedProcess {
     }
 }
 
-/// What a look at the processes found or did.
+/// An event reported by `Cluster::watch`.
 #[derive(Debug)]
 pub enum SupervisorEvent {
-    /// It died; it is started again after the pause.
+    /// The process exited and will be restarted after `pause`.
     Died { name: String, how: String, pause: Duration },
-    /// It runs again.
+    /// The process was restarted.
     Restarted { name: String },
-    /// It could not be started; it is tried again.
+    /// The restart failed and will be retried.
     Failed { name: String, error: ClusterError },
 }
 
 impl Cluster {
-    /// Looks at every process once, and starts what has been down for its pause.
+    /// Checks every process once, and restarts those whose backoff has elapsed.
     pub fn watch(&mut self) -> Vec<SupervisorEvent> {
         let mut changes = Vec::new();
         for name in self.names() {
@@ -66,7 +66,8 @@ impl Cluster {
         let outcome = self.start_one(name);
         if let Some(watched) = self.processes.get_mut(name) {
             watched.pause = pause;
-            // A failed start is not waited for twice: the next look finds it dead or alive.
+            // Clear the restart time even after a failed start: the next check sees whether the
+            // process is alive.
             watched.again = None;
         }
         match outcome {

@@ -1,4 +1,5 @@
-//! Stopping what an agent's workers left running, by their folders alone: shims outlive agents.
+//! Stops the workers that an agent left running. Shims outlive their agent, so this uses only the
+//! worker directories.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Write};
@@ -11,30 +12,30 @@ use nix::fcntl::{Flock, FlockArg};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-/// How often a wait looks.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// A living shim answers at once.
+/// A running shim responds immediately.
 const SHIM_RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Stops all workers below these folders: TERM, after `grace` KILL, and no process is left.
-/// Returns how many were alive.
+/// Stops all workers under `roots` with SIGTERM, then SIGKILL after `grace`, leaving no process
+/// behind. Returns how many were running.
 pub fn stop_all(roots: &[PathBuf], grace: Duration) -> usize {
     let alive: Vec<PathBuf> =
         roots.iter().flat_map(|root| folders(root)).filter(|folder| is_alive(folder)).collect();
     let shims: Vec<Option<i32>> = alive.iter().map(|folder| shim(folder)).collect();
     for folder in &alive {
-        // A shim that does not answer is killed below.
+        // A shim that does not respond is killed below.
         let _ = ask(folder, &format!("stop {}", grace.as_millis()));
     }
     wait(&alive, grace + SHIM_RESPONSE_TIMEOUT);
     for (folder, shim) in alive.iter().zip(shims) {
         if let (true, Some(pid)) = (is_alive(folder), shim) {
-            // It holds its lock, so the number is still its own.
+            // The shim still holds its lock, so its PID has not been reused.
             let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
         }
     }
     wait(&alive, SHIM_RESPONSE_TIMEOUT);
-    // Where the kernel gave no namespace to a worker, its processes are found by their mark.
+    // A worker without a PID namespace can leave processes behind. Find them by their
+    // `RUNYARD_WORKER` variable.
     for root in roots {
         for folder in folders(root) {
             kill_marked(&folder);
@@ -43,7 +44,8 @@ pub fn stop_all(roots: &[PathBuf], grace: Duration) -> usize {
     alive.len()
 }
 
-/// The shims of the workers that live below a folder. On a busy machine one may be late with its answer.
+/// Returns the shim PIDs of the running workers under `root`. Retries, because a shim may respond
+/// late on a busy machine.
 #[allow(dead_code, reason = "tests kill them; the supervisor itself has no need to")]
 pub fn living_shims(root: &Path) -> Vec<i32> {
     let give_up = Instant::now() + SHIM_RESPONSE_TIMEOUT * 10;
@@ -66,7 +68,7 @@ fn folders(root: &Path) -> Vec<PathBuf> {
     folders
 }
 
-/// Alive is who holds the lock.
+/// Returns whether a worker is alive, meaning that its lock is held.
 fn is_alive(folder: &Path) -> bool {
     let Ok(file) = File::open(folder.join("lock")) else { return false };
     matches!(
@@ -80,9 +82,9 @@ fn shim(folder: &Path) -> Option<i32> {
     answer.strip_prefix("ok")?.split_ascii_whitespace().next()?.parse().ok()
 }
 
-/// One line of the shim's protocol 1.
+/// Sends one command in version 1 of the shim protocol and returns the response line.
 fn ask(folder: &Path, command: &str) -> std::io::Result<String> {
-    // By descriptor: the path may be longer than a socket address can hold.
+    // Connect through a file descriptor, because the path may be too long for a socket address.
     let held = File::open(folder)?;
     let mut stream = UnixStream::connect(format!("/proc/self/fd/{}/sock", held.as_raw_fd()))?;
     stream.set_read_timeout(Some(SHIM_RESPONSE_TIMEOUT))?;
@@ -100,7 +102,7 @@ fn wait(folders: &[PathBuf], patience: Duration) {
     }
 }
 
-/// Kills what carries the mark of a worker in its environment.
+/// Kills every process whose environment has this worker's `RUNYARD_WORKER` value.
 fn kill_marked(folder: &Path) {
     let Some(uid) = folder.file_name() else { return };
     let mark = format!("RUNYARD_WORKER={}", uid.to_string_lossy());

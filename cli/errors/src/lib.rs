@@ -1,7 +1,7 @@
 //! The error type of the command line.
 //!
-//! An [`CliError`] has a [`CliErrorKind`], a message, a chain of causes and an optional hint. The kind
-//! determines the exit code. gRPC statuses and transport errors convert into it with `?`.
+//! A [`CliError`] has a [`CliErrorKind`], a message, a chain of causes and an optional hint. The
+//! kind determines the exit code. gRPC statuses and transport errors convert into it with `?`.
 
 mod status;
 mod transport;
@@ -9,39 +9,39 @@ mod transport;
 use std::error::Error as StdError;
 use std::fmt;
 
-/// What kind of thing went wrong, each with an exit code of its own.
+/// The category of an error. Each has its own exit code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CliErrorKind {
     /// The command or the run did not succeed.
     Failed,
-    /// Cancelled or declined.
+    /// The run was cancelled, or the user declined a prompt.
     Cancelled,
-    /// Wrong usage or an invalid pipeline.
+    /// Invalid usage or an invalid pipeline.
     Usage,
     /// Not logged in, or a role is missing.
     Auth,
-    /// There is no such thing.
+    /// The requested object does not exist.
     NotFound,
-    /// Something else is already there, or a precondition does not hold.
+    /// The object already exists, or a precondition does not hold.
     Conflict,
-    /// A gate said no.
+    /// A gate rejected the candidate.
     GateRejected,
-    /// A wait ended before its condition held.
+    /// A wait ended before its condition was met.
     Pending,
-    /// A gate could not tell.
+    /// A gate was inconclusive.
     GateInconclusive,
-    /// No coordinator answered.
+    /// No coordinator responded.
     Unreachable,
-    /// A bug of ours.
+    /// A bug in Runyard.
     Internal,
-    /// Ctrl-C.
+    /// Interrupted by Ctrl-C.
     Interrupted,
-    /// Whoever read our output has gone; nothing is wrong.
+    /// The reader closed the output pipe. This is not a failure.
     OutputClosed,
 }
 
 impl CliErrorKind {
-    /// Its name in JSON.
+    /// Returns the name used in JSON output.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Failed => "failed",
@@ -60,7 +60,7 @@ impl CliErrorKind {
         }
     }
 
-    /// The exit code; the list stands in the manual and never changes.
+    /// Returns the exit code. The codes are documented and never change.
     pub const fn code(self) -> u8 {
         match self {
             Self::OutputClosed => 0,
@@ -80,7 +80,7 @@ impl CliErrorKind {
     }
 }
 
-/// An error as it is shown: once, with its causes and a remedy.
+/// A user-facing error, shown once with its causes and a hint.
 #[derive(Debug)]
 pub struct CliError {
     pub kind: CliErrorKind,
@@ -89,40 +89,41 @@ pub struct CliError {
     source: Option<Box<dyn StdError + Send + Sync>>,
 }
 
-/// What every verb returns.
+/// The result type of every command.
 pub type Result<T, E = CliError> = std::result::Result<T, E>;
 
-/// How a verb that did its work ended: the exit code of what it reports on.
+/// The exit code of a command that completed. It reflects the subject of the command, such as a run
+/// or a gate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ExitOutcome(pub u8);
 
 impl ExitOutcome {
-    /// All is well.
+    /// Success.
     pub const OK: Self = Self(0);
-    /// The exit code of a kind.
+    /// Returns the outcome with the exit code of `kind`.
     pub const fn of(kind: CliErrorKind) -> Self {
         Self(kind.code())
     }
 }
 
 impl CliError {
-    /// An error of a kind, told in one sentence that names the thing.
+    /// Creates an error. `message` should be one sentence that names the object concerned.
     pub fn new(kind: CliErrorKind, message: impl Into<String>) -> Self {
         Self { kind, message: message.into(), help: None, source: None }
     }
-    /// Wrong usage.
+    /// Creates a `Usage` error.
     pub fn usage(message: impl Into<String>) -> Self {
         Self::new(CliErrorKind::Usage, message)
     }
-    /// No such thing.
+    /// Creates a `NotFound` error.
     pub fn not_found(message: impl Into<String>) -> Self {
         Self::new(CliErrorKind::NotFound, message)
     }
-    /// The command failed.
+    /// Creates a `Failed` error.
     pub fn failed(message: impl Into<String>) -> Self {
         Self::new(CliErrorKind::Failed, message)
     }
-    /// Adds what to do about it.
+    /// Adds a hint on how to fix the error.
     pub fn help(mut self, help: impl Into<String>) -> Self {
         self.help = Some(help.into());
         self
@@ -132,24 +133,24 @@ impl CliError {
         self.source = Some(source.into());
         self
     }
-    /// The sentence.
+    /// Returns the message, without causes.
     pub fn message(&self) -> &str {
         &self.message
     }
-    /// Replaces the sentence.
+    /// Replaces the message.
     pub fn with_message(mut self, message: impl Into<String>) -> Self {
         self.message = message.into();
         self
     }
 
-    /// The sentences of the causes, each once.
+    /// Returns the messages of the causes, without duplicates.
     fn causes(&self) -> Vec<String> {
         let mut shown = self.message.clone();
         let mut sentences = Vec::new();
         let mut cause = self.source();
         while let Some(error) = cause {
             let sentence = error.to_string();
-            // Wrappers like to repeat what they wrap.
+            // Wrapper errors often repeat their source's message.
             if !shown.contains(&sentence) {
                 shown.push_str(&sentence);
                 sentences.push(sentence);
@@ -159,13 +160,13 @@ impl CliError {
         sentences
     }
 
-    /// The sentence with those of its causes, where there is room for one line.
+    /// Formats the message and its causes as one line.
     pub fn to_single_line(&self) -> String {
         let sentences = std::iter::once(self.message.clone()).chain(self.causes());
         sentences.collect::<Vec<_>>().join(": ")
     }
 
-    /// The form for programs: `{"error": {kind, code, message, causes, help}}`.
+    /// Returns the machine-readable form: `{"error": {kind, code, message, causes, help}}`.
     pub fn to_json(&self) -> serde_json::Value {
         serde_json::json!({ "error": {
             "kind": self.kind.name(),
@@ -176,7 +177,7 @@ impl CliError {
         }})
     }
 
-    /// The text for a terminal: the sentence, each cause once, the remedy.
+    /// Formats the error for a terminal: the message, each distinct cause, then the hint.
     pub fn render(&self) -> String {
         let mut text = format!("error: {}\n", self.message);
         for cause in self.causes() {
@@ -207,9 +208,9 @@ impl From<runyard_proto::JsonError> for CliError {
     }
 }
 
-/// Adds a sentence and a kind to a failed file operation or the like.
+/// Converts any error, such as an I/O error, into a `CliError` with a kind and a message.
 pub trait ErrorContext<T> {
-    /// What was tried, on what.
+    /// Wraps the error. `message` should name the operation and its object.
     fn context(self, kind: CliErrorKind, message: impl FnOnce() -> String) -> Result<T>;
 }
 

@@ -1,4 +1,4 @@
-//! What a coordinator's refusal means to a person.
+//! Converts gRPC statuses into user-facing errors.
 
 use std::error::Error as StdError;
 
@@ -25,7 +25,7 @@ impl From<tonic::Status> for CliError {
                 Self::new(CliErrorKind::Conflict, message)
             }
             Code::InvalidArgument | Code::OutOfRange => Self::usage(message),
-            // A coordinator said so: of a connection that failed, the cause is known.
+            // A status without a source came from a coordinator. Connection failures have a source.
             Code::Unavailable if StdError::source(&status).is_none() => {
                 Self::new(CliErrorKind::Unreachable, message)
                     .help("`runyard cluster status` tells how the coordinators are")

@@ -37,7 +37,8 @@ fn remedy(error: &DialError) -> (CliErrorKind, &'static str) {
             CliErrorKind::Auth,
             "one of the two clocks is wrong: compare `date -u` here and there. A minute after its clock is right, a coordinator has a certificate that is",
         ),
-        // One that answers says more than all that don't.
+        // An error from a coordinator that responded is more informative than any number of
+        // unreachable ones.
         DialError::All { errors } => {
             let told =
                 errors.iter().map(remedy).find(|(kind, _)| *kind != CliErrorKind::Unreachable);

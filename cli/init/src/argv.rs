@@ -1,4 +1,5 @@
-//! The arguments of a script that takes them from `sys.argv` itself: by the names that it gives them.
+//! Detects the positional arguments of a script that reads `sys.argv` directly, named after the
+//! variables they are assigned to.
 
 use std::collections::BTreeMap;
 
@@ -7,8 +8,8 @@ use runyard_types::Name;
 use crate::options::{OptionType, ScriptOption};
 use crate::python::{PyValue, assigned_arguments};
 
-/// The arguments in their order, from the first on without a gap: what lies behind one that has no name
-/// could not be given.
+/// Returns the arguments in order, up to the first one without a name, because later ones could not
+/// be passed.
 pub(super) fn arguments(text: &str) -> Vec<ScriptOption> {
     let mut found: BTreeMap<usize, ScriptOption> = BTreeMap::new();
     for argument in assigned_arguments(text) {

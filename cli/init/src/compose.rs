@@ -1,4 +1,4 @@
-//! From a repository to the text of a pipeline file.
+//! Generates the text of a pipeline file from an analysed repository.
 
 mod command;
 mod stages;
@@ -8,18 +8,18 @@ use std::path::Path;
 
 use crate::repository::Repository;
 
-/// Above this, data is suggested as a mount, in bytes.
+/// Data of this many bytes or more is suggested as a `mount:` input.
 pub(super) const MOUNT_BYTES: u64 = 20 << 30;
 
-/// A file that was written, and what its author should know.
+/// The generated pipeline file, with notes for the user.
 #[derive(Debug)]
 pub(super) struct GeneratedPipeline {
     pub(super) text: String,
-    /// What to do next, or what was guessed.
+    /// Next steps, and the guesses that were made.
     pub(super) notes: Vec<String>,
 }
 
-/// The file's text; `root` is the repository's absolute path, for mounts.
+/// Generates the pipeline file. `root` is the repository's absolute path, used for mounts.
 pub(super) fn compose(repository: &Repository, name: &str, root: &Path) -> GeneratedPipeline {
     let mut plan = stages::PipelineComposer::new(repository, name, root);
     plan.all();
@@ -43,7 +43,7 @@ pub(super) fn compose(repository: &Repository, name: &str, root: &Path) -> Gener
     GeneratedPipeline { text, notes: plan.notes() }
 }
 
-/// The three lines that give a row per example.
+/// A Python snippet, suggested to the user, that writes one result row per example.
 pub(super) const THREE_LINES: [&str; 3] = [
     "import csv, os",
     r#"rows = csv.writer(open(os.path.join(os.environ.get("RUNYARD_RESULTS", "/tmp"), "rows.csv"), "w", newline=""))"#,

@@ -1,4 +1,5 @@
-//! `.runyardignore`: what the code snapshot leaves out besides what git ignores.
+//! Generates `.runyardignore`, which lists files to exclude from the code snapshot in addition to
+//! those that git ignores.
 
 use std::path::Path;
 
@@ -7,7 +8,8 @@ use crate::repository::Repository;
 /// The name of the ignore file.
 pub const NAME: &str = ".runyardignore";
 
-/// The file's text; `None` where there is one already, which is never replaced.
+/// Returns the ignore file's contents, or `None` if the file exists. An existing file is never
+/// replaced.
 pub(super) fn text(root: &Path, repository: &Repository) -> Option<String> {
     if root.join(NAME).symlink_metadata().is_ok() {
         return None;

@@ -31,7 +31,7 @@ pub struct GeneratedPipeline {
     pub ignore_text: Option<String>,
     /// The detected scripts, in the order in which they run.
     pub scripts: Vec<DetectedScript>,
-    /// The detected data files and folders that the code snapshot excludes.
+    /// The detected data files and directories that the code snapshot excludes.
     pub data: Vec<DataPath>,
 }
 

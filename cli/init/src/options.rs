@@ -1,4 +1,4 @@
-//! The options of a script: argparse's and click's.
+//! Extracts the argparse and click options of a script.
 
 use runyard_types::Name;
 
@@ -16,23 +16,24 @@ pub(super) enum OptionType {
 /// An option of a script.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct ScriptOption {
-    /// As it is written on the command line, `--lr`; empty for a positional argument.
+    /// The flag as written on the command line, such as `--lr`. Empty for a positional argument.
     pub(super) flag: String,
-    /// Its name as a parameter's.
+    /// The name to use for the pipeline parameter.
     pub(super) name: String,
     pub(super) kind: OptionType,
-    /// `None` if there is none, or it is not written as a literal.
+    /// `None` if there is no default or it is not a literal.
     pub(super) default: Option<PyValue>,
     pub(super) required: bool,
     pub(super) choices: Vec<PyValue>,
     pub(super) help: String,
-    /// A switch without a value.
+    /// Whether the option is a switch that takes no value.
     pub(super) switch: bool,
-    /// The default is what the repository's own commands give; the script may have another.
+    /// Whether `default` comes from an invocation found in the repository. The script's own default
+    /// may differ.
     pub(super) told: bool,
 }
 
-/// The options that a script declares, in order, each once.
+/// Returns the options that a script declares, in order and without duplicates.
 pub(super) fn options(text: &str) -> Vec<ScriptOption> {
     let mut options: Vec<ScriptOption> = Vec::new();
     for call in calls(text) {
@@ -54,7 +55,7 @@ fn is_click(call: &PyCall) -> bool {
     matches!(call.name.as_str(), "click.option" | "click.argument" | "option" | "argument")
 }
 
-/// The option of a call of `add_argument`.
+/// Parses an `add_argument` call.
 pub(super) fn of_argparse(call: &PyCall) -> Option<ScriptOption> {
     let names = texts(&call.positional);
     let long = names.iter().find(|name| name.starts_with("--"));
@@ -63,7 +64,7 @@ pub(super) fn of_argparse(call: &PyCall) -> Option<ScriptOption> {
     if flag.is_none() && bare.is_none() {
         return None;
     }
-    // Several values have no parameter of one value.
+    // A parameter holds a single value, so multi-valued options are skipped.
     if call.keyword("nargs").is_some() {
         return None;
     }
@@ -115,7 +116,7 @@ fn build(
         .filter(|default| !matches!(default, PyValue::Code(_) | PyValue::None));
     let choices = match (call.keyword("choices"), call.keyword("type")) {
         (Some(PyValue::List(items)), _) => items.clone(),
-        // click.Choice(["a", "b"]) stays code; its words are taken from it.
+        // `click.Choice(["a", "b"])` is parsed as code, so extract its strings.
         (_, Some(PyValue::Code(code))) if code.contains("Choice") => quoted(code),
         _ => Vec::new(),
     };
@@ -138,7 +139,8 @@ fn kind(declared: Option<&PyValue>, default: Option<&PyValue>) -> OptionType {
             "bool" | "BOOL" => OptionType::Bool,
             _ => OptionType::Text,
         },
-        // argparse leaves a default as it is; without `type` a value from outside is text.
+        // Without `type`, infer the type from the default. argparse leaves a default unconverted,
+        // but passes command-line values as text.
         (_, Some(PyValue::Int(_))) => OptionType::Int,
         (_, Some(PyValue::Float(_))) => OptionType::Float,
         (_, Some(PyValue::Bool(_))) => OptionType::Bool,
@@ -154,7 +156,7 @@ fn texts(values: &[PyValue]) -> Vec<String> {
     texts.collect()
 }
 
-/// The quoted words of code.
+/// Returns the double-quoted strings in a code fragment.
 fn quoted(code: &str) -> Vec<PyValue> {
     code.split('"').skip(1).step_by(2).map(|word| PyValue::Text(word.to_owned())).collect()
 }

@@ -1,5 +1,5 @@
-//! A small, tolerant reader of Python's text: calls and their arguments. It never runs anything, and
-//! what it does not understand it passes over.
+//! A small, tolerant Python parser that extracts calls and their arguments. It never executes code,
+//! and skips whatever it does not understand.
 
 mod tokens;
 
@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use tokens::{PyToken, tokens};
 
-/// A value as far as the text tells.
+/// A Python value, as far as it can be determined statically.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum PyValue {
     None,
@@ -20,30 +20,30 @@ pub(super) enum PyValue {
     Code(String),
 }
 
-/// A call: the dotted name before the parenthesis, and its arguments in order.
+/// A call expression: the dotted name and the arguments in order.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct PyCall {
     pub(super) name: String,
-    /// The one name that its value is given: `parser` of `parser = ArgumentParser()`.
+    /// The variable that the result is assigned to: `parser` in `parser = ArgumentParser()`.
     pub(super) assigned: Option<String>,
-    /// What stands in the parentheses before its point: `"x"` of `Path("x").open()`.
+    /// The parenthesized value before the dot: `"x"` in `Path("x").open()`.
     pub(super) receiver: Option<PyValue>,
     pub(super) positional: Vec<PyValue>,
     pub(super) keywords: Vec<(String, PyValue)>,
 }
 
 impl PyCall {
-    /// The last part of the name.
+    /// Returns the last component of the dotted name.
     pub(super) fn method(&self) -> &str {
         self.name.rsplit('.').next().unwrap_or_default()
     }
-    /// A keyword argument.
+    /// Returns the value of a keyword argument.
     pub(super) fn keyword(&self, name: &str) -> Option<&PyValue> {
         self.keywords.iter().find(|(key, _)| key == name).map(|(_, value)| value)
     }
 }
 
-/// All calls of a text, nested ones included, in the order in which they begin.
+/// Returns all calls in `text`, including nested ones, in order of their start.
 pub(super) fn calls(text: &str) -> Vec<PyCall> {
     let tokens = tokens(text);
     let mut calls = Vec::new();
@@ -63,7 +63,7 @@ pub(super) fn calls(text: &str) -> Vec<PyCall> {
     calls
 }
 
-/// The value in the parentheses that end before a point.
+/// Returns the parenthesized value, if `before` ends with `).`.
 fn receiver(before: &[PyToken]) -> Option<PyValue> {
     let [before @ .., PyToken::Mark(')'), PyToken::Mark('.')] = before else { return None };
     let begin =
@@ -72,7 +72,8 @@ fn receiver(before: &[PyToken]) -> Option<PyValue> {
     Some(value(&inner))
 }
 
-/// Names that are given a path, as `MODEL = Path("models") / "net.pt"`; the first value of each.
+/// Returns the variables that are assigned a path, as in `MODEL = Path("models") / "net.pt"`, each
+/// with its first value.
 pub(super) fn constants(text: &str) -> BTreeMap<String, String> {
     let tokens = tokens(text);
     let mut constants = BTreeMap::new();
@@ -82,7 +83,7 @@ pub(super) fn constants(text: &str) -> BTreeMap<String, String> {
         if argument || constants.contains_key(name) {
             continue;
         }
-        // Where the next statement begins the text does not say: the longest beginning that is a path.
+        // The tokens do not mark statement boundaries, so take the longest prefix that is a path.
         let rest: Vec<&PyToken> = tokens[at + 2..].iter().take(RECEIVER_TOKENS_MAX).collect();
         let path = (1..=rest.len()).rev().find_map(|end| path(&value(&rest[..end]), &constants));
         if let Some(path) = path {
@@ -92,7 +93,7 @@ pub(super) fn constants(text: &str) -> BTreeMap<String, String> {
     constants
 }
 
-/// The path that a value stands for: a literal, a known name, or several put together.
+/// Evaluates a value as a path: a literal, a known constant, or several of them joined.
 pub(super) fn path(value: &PyValue, constants: &BTreeMap<String, String>) -> Option<String> {
     let code = match value {
         PyValue::Text(text) => return Some(text.clone()),
@@ -123,14 +124,14 @@ pub(super) fn path(value: &PyValue, constants: &BTreeMap<String, String>) -> Opt
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct PyParameter {
     pub(super) name: String,
-    /// The words of its annotation.
+    /// The names in the type annotation.
     pub(super) annotation: Vec<String>,
     pub(super) default: Option<PyValue>,
-    /// A call in its annotation or default, as `typer.Option(…)`.
+    /// A call in the annotation or the default, such as `typer.Option(…)`.
     pub(super) call: Option<PyCall>,
 }
 
-/// The parameters of a function; none where there is no such function.
+/// Returns the parameters of `function`, or an empty list if it is not defined.
 pub(super) fn signature(text: &str, function: &str) -> Vec<PyParameter> {
     let tokens = tokens(text);
     let begins = |window: &[PyToken]| matches!(window, [PyToken::Name(def), PyToken::Name(name), PyToken::Mark('(')] if def == "def" && name == function);
@@ -161,7 +162,7 @@ pub(super) fn signature(text: &str, function: &str) -> Vec<PyParameter> {
     parameters
 }
 
-/// The place of a mark outside all brackets.
+/// Returns the position of the first `mark` outside all brackets.
 fn outer(tokens: &[&PyToken], mark: char) -> Option<usize> {
     let mut depth = 0usize;
     tokens.iter().position(|token| {
@@ -174,7 +175,7 @@ fn outer(tokens: &[&PyToken], mark: char) -> Option<usize> {
     })
 }
 
-/// All string literals.
+/// Returns all string literals in `text`.
 pub(super) fn strings(text: &str) -> Vec<String> {
     tokens(text)
         .into_iter()
@@ -185,25 +186,25 @@ pub(super) fn strings(text: &str) -> Vec<String> {
         .collect()
 }
 
-/// An argument of the command line that the text gives a name.
+/// A variable that is assigned an element of `sys.argv`.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct ArgvBinding {
-    /// From 1; 0 is the script.
+    /// The index into `sys.argv`. Arguments start at 1; 0 is the script.
     pub(super) index: usize,
     pub(super) name: String,
-    /// What it is converted with, as `int`.
+    /// The conversion function, such as `int`.
     pub(super) converted: Option<String>,
-    /// Of `… if len(sys.argv) > N else DEFAULT`.
+    /// The default in `… if len(sys.argv) > N else DEFAULT`.
     pub(super) default: Option<PyValue>,
 }
 
-/// Names that are assigned elements of `sys.argv`.
+/// Returns the variables that are assigned elements of `sys.argv`.
 pub(super) fn assigned_arguments(text: &str) -> Vec<ArgvBinding> {
     let tokens = tokens(text);
     let mut found = Vec::new();
     for at in 1..tokens.len() {
         let PyToken::Mark('=') = &tokens[at] else { continue };
-        // `==` compares.
+        // `==` is a comparison, not an assignment.
         if tokens.get(at + 1) == Some(&PyToken::Mark('=')) || tokens[at - 1] == PyToken::Mark('=') {
             continue;
         }
@@ -244,7 +245,7 @@ fn is_argv(name: &str) -> bool {
     matches!(name, "sys.argv" | "argv")
 }
 
-/// `a, b` before an `=`, from the left.
+/// Returns the assignment targets, such as `a, b`, at the end of `tokens`, from left to right.
 fn names_before(tokens: &[PyToken]) -> Vec<String> {
     let mut names = Vec::new();
     let mut rest = tokens;
@@ -262,7 +263,8 @@ fn names_before(tokens: &[PyToken]) -> Vec<String> {
     names
 }
 
-/// `sys.argv[N]` or `int(sys.argv[N])`: the index, the conversion, and what follows.
+/// Parses `sys.argv[N]` or `int(sys.argv[N])`. Returns the index, the conversion and the remaining
+/// tokens.
 fn single(tokens: &[PyToken]) -> Option<(usize, Option<String>, &[PyToken])> {
     match tokens {
         [
@@ -272,7 +274,7 @@ fn single(tokens: &[PyToken]) -> Option<(usize, Option<String>, &[PyToken])> {
             PyToken::Mark(']'),
             rest @ ..,
         ] if is_argv(argv) => Some((index.parse().ok()?, None, rest)),
-        // One level, spelled out: a file may nest calls as deep as it likes.
+        // Match one level without recursion, because a file can nest calls arbitrarily deep.
         [
             PyToken::Name(convert),
             PyToken::Mark('('),
@@ -287,7 +289,7 @@ fn single(tokens: &[PyToken]) -> Option<(usize, Option<String>, &[PyToken])> {
     }
 }
 
-/// The most tokens between an argument and its default.
+/// Maximum number of tokens between an argument and its default.
 const DEFAULT_TOKENS_MAX: usize = 16;
 
 fn default_of(tokens: &[PyToken]) -> Option<PyValue> {
@@ -315,10 +317,10 @@ fn default_of(tokens: &[PyToken]) -> Option<PyValue> {
     (!matches!(literal, PyValue::Code(_) | PyValue::None)).then_some(literal)
 }
 
-/// The most tokens of a path that is put together.
+/// Maximum number of tokens in a path expression.
 const RECEIVER_TOKENS_MAX: usize = 12;
 
-/// The most tokens that are looked at in one call's arguments.
+/// Maximum number of tokens examined in one call's arguments.
 const ARGUMENT_TOKENS_MAX: usize = 400;
 
 fn call(name: &str, tokens: &[PyToken]) -> PyCall {
@@ -331,7 +333,7 @@ fn call(name: &str, tokens: &[PyToken]) -> PyCall {
     call
 }
 
-/// The arguments up to the parenthesis that ends them.
+/// Splits `tokens` into arguments, up to the closing parenthesis.
 fn arguments(tokens: &[PyToken]) -> Vec<Vec<&PyToken>> {
     let mut depth = 0usize;
     let mut arguments: Vec<Vec<&PyToken>> = vec![Vec::new()];
@@ -371,7 +373,7 @@ fn value(tokens: &[&PyToken]) -> PyValue {
             PyValue::Float(number) => PyValue::Float(-number),
             _ => PyValue::Code(format!("-{word}")),
         },
-        // Adjacent literals are one.
+        // Python concatenates adjacent string literals.
         texts
             if !texts.is_empty() && texts.iter().all(|token| matches!(token, PyToken::Text(_))) =>
         {
@@ -391,7 +393,7 @@ fn value(tokens: &[&PyToken]) -> PyValue {
     }
 }
 
-/// A flat list; one with brackets inside stays code.
+/// Parses a flat list. A list with nested brackets is treated as code.
 fn list(inner: &[&PyToken]) -> PyValue {
     if inner.iter().any(|token| matches!(token, PyToken::Mark('(' | '[' | '{' | ')' | ']' | '}'))) {
         return PyValue::Code("[…]".into());

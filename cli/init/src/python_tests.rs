@@ -1,3 +1,5 @@
+//! Tests of the Python parser.
+
 use super::*;
 
 fn one(text: &str) -> PyCall {

@@ -1,4 +1,4 @@
-//! What a repository has: scripts, requirements, data that git ignores.
+//! Analyses a repository: its scripts, its Python requirements and the data that git ignores.
 
 mod config;
 mod data;
@@ -19,17 +19,17 @@ pub(super) use script::{Script, is_relative};
 use files::RepositoryFiles;
 use find::{ScriptFinder, ScriptPurpose};
 
-/// A folder or file of data.
+/// A data file or directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DataPath {
     pub path: String,
     pub bytes: u64,
     pub folder: bool,
-    /// Where it leads, if it is a link.
+    /// The target, if the path is a symlink.
     pub link: Option<String>,
 }
 
-/// Data that a script reads and that is not there.
+/// Data that a script reads but that does not exist.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct MissingData {
     pub(super) path: String,
@@ -37,7 +37,7 @@ pub(super) struct MissingData {
     pub(super) script: String,
 }
 
-/// A repository as `init` sees it.
+/// The result of analysing a repository.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Repository {
     pub(super) prepare: Option<Script>,
@@ -47,15 +47,16 @@ pub(super) struct Repository {
     pub(super) environment: Environment,
     pub(super) data: Vec<DataPath>,
     pub(super) absent: Vec<MissingData>,
-    /// Folders with more files of data than can be named, which git keeps in part.
+    /// Partly tracked directories with too many data files to list as inputs, each with its file
+    /// count.
     pub(super) scattered: Vec<(String, usize)>,
     pub(super) in_git: bool,
-    /// Whether there are notebooks, which are not read.
+    /// Whether the repository has notebooks, which are not analysed.
     pub(super) notebooks: bool,
     files: RepositoryFiles,
 }
 
-/// Reads a repository. What can't be read is passed over.
+/// Analyses the repository at `root`, skipping unreadable files.
 pub(super) fn read(root: &Path) -> Repository {
     let files = RepositoryFiles::read(root);
     let environment = Environment::read(root, &files);
@@ -79,12 +80,12 @@ pub(super) fn read(root: &Path) -> Repository {
 }
 
 impl Repository {
-    /// Whether the code snapshot has a path, or something in it.
+    /// Returns whether the code snapshot contains `path` or anything under it.
     pub(super) fn carries(&self, path: &str) -> bool {
         self.files.has(path) || self.files.has_folder(path)
     }
 
-    /// The scripts, in the order in which they run.
+    /// Returns the scripts in the order in which they run.
     pub(super) fn scripts(&self) -> impl Iterator<Item = &Script> {
         [&self.prepare, &self.train, &self.eval, &self.serve].into_iter().flatten()
     }

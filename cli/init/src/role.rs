@@ -1,25 +1,25 @@
-//! What an option of a script is for, by its name.
+//! Classifies a script's options by their names.
 
 use crate::options::{OptionType, ScriptOption};
 
-/// The use of an option.
+/// What an option is used for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum OptionRole {
-    /// Where data is read.
+    /// A path to read data from.
     Data,
-    /// Where something is written.
+    /// A path to write to.
     Out,
-    /// Where a model is read.
+    /// A path to read a model from.
     Model,
     Port,
     Host,
-    /// A path of another kind (a config file, say), left to its default.
+    /// Any other path, such as a config file. It keeps its default.
     Path,
-    /// A value that a person may want to set.
+    /// A value that the user may want to set.
     Value,
 }
 
-/// The role of an option; `writes_model` for the script that makes the model.
+/// Classifies an option. `writes_model` is true for the script that produces the model.
 pub(super) fn role(option: &ScriptOption, writes_model: bool) -> OptionRole {
     let name = option.name.replace('_', "-");
     let parts: Vec<&str> = name.split('-').collect();
@@ -37,7 +37,8 @@ pub(super) fn role(option: &ScriptOption, writes_model: bool) -> OptionRole {
         return OptionRole::Out;
     }
     if has(&["model", "ckpt", "checkpoint", "weights", "artifact"]) {
-        // `--model resnet18` of a training script names an architecture, `--model-dir` a place.
+        // For a training script, `--model resnet18` names an architecture, but `--model-dir` is an
+        // output path.
         return match (writes_model, path_like) {
             (true, true) => OptionRole::Out,
             (true, false) => OptionRole::Value,
@@ -45,26 +46,26 @@ pub(super) fn role(option: &ScriptOption, writes_model: bool) -> OptionRole {
         };
     }
     if has(&["data", "dataset", "datasets", "input", "inputs", "csv", "datadir", "dataroot"]) {
-        // `--dataset mnist` names one; a default with a `/` or an ending is a place.
+        // `--dataset mnist` names a data set; a default with a `/` or an extension is a path.
         return OptionRole::Data;
     }
     if path_like { OptionRole::Path } else { OptionRole::Value }
 }
 
-/// Whether the name of an option says where something is written.
+/// Returns whether an option's name suggests an output path.
 pub(super) fn is_of_output(name: &str) -> bool {
     name.split(['-', '_']).any(|part| OUT.contains(&part))
 }
 
-/// Words in the name of an option that says where something is written.
+/// Words in the names of output options.
 const OUT: &[&str] = &[
     "out", "output", "outputs", "outdir", "outfile", "save", "export", "dest", "results", "metrics",
 ];
-/// Words in the name of an option or a file for what has a row per example.
+/// Words in option and file names that suggest one row per example.
 const ROWS: &[&str] =
     &["rows", "row", "predictions", "prediction", "preds", "pred", "samples", "examples"];
 
-/// Whether a name, of an option or a file, speaks of a row per example.
+/// Returns whether an option or file name suggests one row per example.
 pub(super) fn is_of_rows(name: &str) -> bool {
     let name = name.rsplit('/').next().unwrap_or_default().to_ascii_lowercase();
     name.split(['-', '_', '.']).any(|part| ROWS.contains(&part))

@@ -1,5 +1,5 @@
-//! Scripts that do several things: `main.py train`, `main.py eval`; and functions that take their
-//! parameters from the command line.
+//! Detects subcommands, such as `main.py train` and `main.py eval`, and functions whose parameters
+//! are command-line options.
 
 use std::collections::BTreeMap;
 
@@ -8,18 +8,19 @@ use runyard_types::Name;
 use crate::options::{OptionType, ScriptOption, of_argparse, options};
 use crate::python::{PyCall, PyParameter, PyValue, calls, signature};
 
-/// One of the things that a script does.
+/// A subcommand of a script.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct ScriptSubcommand {
-    /// As it is written on the command line.
+    /// The name as written on the command line.
     pub(super) name: String,
-    /// The function that does it, if the text tells.
+    /// The function that implements it, if that can be determined.
     pub(super) function: String,
     pub(super) options: Vec<ScriptOption>,
 }
 
 impl ScriptSubcommand {
-    /// A function that is called by itself, so that no name of it stands on the command line.
+    /// Describes an entry point function. It is called directly, so it has no name on the command
+    /// line.
     pub(super) fn of_function(text: &str, function: &str) -> Option<Self> {
         let decorators =
             text.split(&format!("\ndef {function}(")).next().filter(|before| *before != text)?;
@@ -32,14 +33,14 @@ impl ScriptSubcommand {
     }
 }
 
-/// What can stand behind a script's name; nothing where it does one thing only.
+/// Returns a script's subcommands, if it has any.
 pub(super) fn subcommands(text: &str) -> Vec<ScriptSubcommand> {
     let parsers = of_parsers(text);
     if !parsers.is_empty() {
         return parsers;
     }
     let decorated = decorated(text);
-    // A typer application with one command has no name for it.
+    // The only command of a Typer application is invoked without its name.
     let alone = decorated.len() < 2 && text.contains("typer");
     if !decorated.is_empty() && !alone {
         return decorated;
@@ -51,8 +52,8 @@ pub(super) fn subcommands(text: &str) -> Vec<ScriptSubcommand> {
     functions.filter(|name| !name.starts_with('_')).map(|name| called(text, name, name)).collect()
 }
 
-/// The options of a script that does one thing: argparse's and click's, or the parameters of the function
-/// that typer or fire calls.
+/// Returns the options of a script without subcommands: its argparse or click options, or the
+/// parameters of the function that Typer or Fire calls.
 pub(super) fn own_options(text: &str) -> Vec<ScriptOption> {
     let options = options(text);
     if !options.is_empty() || !(text.contains("typer") || text.contains("fire.Fire")) {
@@ -70,7 +71,7 @@ pub(super) fn own_options(text: &str) -> Vec<ScriptOption> {
     }
 }
 
-/// The lines of a top-level function; the whole text where it has none of that name.
+/// Returns the source of a top-level function, or all of `text` if there is no such function.
 pub(super) fn body<'t>(text: &'t str, function: &str) -> &'t str {
     let head = format!("def {function}(");
     let mut begin = None;
@@ -87,7 +88,7 @@ pub(super) fn body<'t>(text: &'t str, function: &str) -> &'t str {
     begin.map_or(text, |begin| &text[begin..])
 }
 
-/// argparse's: `p = commands.add_parser("train")`, and what is then added to `p`.
+/// Finds argparse subcommands: `p = commands.add_parser("train")` and the arguments added to `p`.
 fn of_parsers(text: &str) -> Vec<ScriptSubcommand> {
     let mut found: Vec<ScriptSubcommand> = Vec::new();
     let mut by_variable: BTreeMap<String, usize> = BTreeMap::new();
@@ -108,7 +109,7 @@ fn of_parsers(text: &str) -> Vec<ScriptSubcommand> {
     found
 }
 
-/// The function that does what a name says, by the usual ways to call it.
+/// Guesses the function that implements subcommand `name`, by common naming conventions.
 fn function_of(text: &str, name: &str) -> String {
     let name = name.replace('-', "_");
     let usual = ["", "cmd_", "run_", "do_", "command_"].map(|before| format!("{before}{name}"));
@@ -117,7 +118,7 @@ fn function_of(text: &str, name: &str) -> String {
     usual.into_iter().find(there).unwrap_or(name)
 }
 
-/// click's and typer's: functions below `@cli.command()`.
+/// Finds click and Typer subcommands: functions decorated with `@cli.command()`.
 fn decorated(text: &str) -> Vec<ScriptSubcommand> {
     let mut found = Vec::new();
     let mut decorators = String::new();
@@ -165,7 +166,8 @@ fn of_signature(text: &str, function: &str) -> Vec<ScriptOption> {
 
 fn option(parameter: &PyParameter, is_fire: bool) -> Option<ScriptOption> {
     let call = parameter.call.as_ref().filter(|call| call.name.starts_with("typer."));
-    // `x: int = typer.Option(5)`: the default is the call's; `...` is none.
+    // In `x: int = typer.Option(5)` the default is the call's first argument; `...` means no
+    // default.
     let default = match (&parameter.default, call) {
         (Some(PyValue::Code(_)), Some(call)) => call.positional.first().cloned(),
         (default, _) => default.clone(),
@@ -182,7 +184,7 @@ fn option(parameter: &PyParameter, is_fire: bool) -> Option<ScriptOption> {
         Some(PyValue::Bool(_)) => OptionType::Bool,
         _ => OptionType::Text,
     };
-    // Several values have no parameter of one value.
+    // A parameter holds a single value, so multi-valued options are skipped.
     if has("List")
         || has("list")
         || has("Tuple")

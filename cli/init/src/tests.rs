@@ -1,3 +1,5 @@
+//! Tests that generate pipelines for sample repositories.
+
 use std::path::Path;
 use std::process::{Command, Stdio};
 
@@ -45,7 +47,7 @@ fn git_init(dir: &Path) {
     assert!(quiet(&["init", "-q"]), "these tests need git");
 }
 
-/// The file for a repository; it must parse, without warnings.
+/// Generates the pipeline for `dir` and asserts that it parses without warnings.
 fn written(dir: &Path) -> compose::GeneratedPipeline {
     let repository = repository::read(dir);
     let mut composed = compose::compose(&repository, "wine", Path::new("/repo"));
@@ -109,7 +111,7 @@ fn a_repository_without_scripts_gets_a_stage_to_edit() {
     assert!(text.contains("hello:") && text.contains("neither a train.py"), "{text}");
 }
 
-/// The pipeline of a repository with these scripts, and its text.
+/// Generates the pipeline for a repository with these files. Returns it parsed and as text.
 fn pipeline(files: &[(&str, &str)]) -> (runyard_pipeline::Pipeline, String) {
     let dir = repository_with(files);
     git_init(dir.path());
@@ -119,7 +121,7 @@ fn pipeline(files: &[(&str, &str)]) -> (runyard_pipeline::Pipeline, String) {
     (parsed.pipeline, text)
 }
 
-/// The command of the evaluation and the files of its results; the gate must be there.
+/// Returns the `eval` stage's command and result files. Asserts that the pipeline has a gate.
 fn evaluation(files: &[(&str, &str)]) -> (String, Vec<String>) {
     let (pipeline, text) = pipeline(files);
     let stage = pipeline.stage("eval").unwrap_or_else(|| panic!("no evaluation in\n{text}"));
@@ -215,7 +217,7 @@ fn rows_in_the_results_folder_need_no_pattern() {
 fn huge_data_is_a_mount() {
     let dir = repository_with(&[("train.py", "open('data/x.bin')\n"), ("data/a.csv", "")]);
     let huge = fs_err::File::create(dir.path().join("data/x.npy")).expect("create");
-    // A sparse file: the length counts, no space is taken.
+    // A sparse file has the length without using disk space.
     huge.set_len(compose::MOUNT_BYTES + 1).expect("a long file");
     let text = written(dir.path()).text;
     assert!(text.contains("mount:/repo/data") && text.contains("file:data"), "{text}");
@@ -233,7 +235,7 @@ fn hostile_scripts_and_names_still_give_a_file_that_parses() {
     assert!(!text.contains("/abs/dir") && !text.contains("etc/x"), "{text}");
 }
 
-/// The commands of stages by name, and the whole text.
+/// Returns the commands of the named stages, and the generated text.
 fn commands(files: &[(&str, &str)], stages: &[&str]) -> (Vec<String>, String) {
     let (pipeline, text) = pipeline(files);
     let command = |name: &&str| {
@@ -361,7 +363,7 @@ fn the_place_of_a_model_is_found_in_the_configuration() {
     let (found, text) = commands(&files, &["train", "eval"]);
     assert_eq!(found, expected, "{text}");
     assert!(text.contains("{ from: train.model, at: outputs/run }"), "{text}");
-    // Without a word of it there, the place from which the evaluation reads will do.
+    // Without the config file, the path that the evaluation reads is used.
     let (found, text) = commands(&[files[0], files[1], files[3]], &["train", "eval"]);
     assert_eq!(found, expected, "{text}");
     assert!(text.contains("eval.py reads: `outputs/run/net.pt`"), "{text}");
@@ -376,7 +378,7 @@ fn an_evaluation_without_a_model_is_a_comment_that_can_be_put_back() {
     let (parsed, text) = pipeline(&files);
     assert!(parsed.stage("eval").is_none() && parsed.stage("train").is_some(), "{text}");
     assert!(text.contains("eval.py needs the model. Name its place"), "{text}");
-    // As its author would finish it.
+    // Uncomment the stages as the user would.
     let file = text.split("\n--- notes").next().unwrap_or_default();
     let finished: String = file
         .replace("    # outputs: {", "    outputs: {")
@@ -436,7 +438,7 @@ fn a_folder_that_git_keeps_in_part_gives_its_files_one_by_one() {
     ];
     let dir = repository_with(&files);
     git_init(dir.path());
-    // Only what git has is kept in part.
+    // A directory is partly tracked only once git has files in it.
     let added = Command::new("git").arg("-C").arg(dir.path()).args(["add", "-A"]).status();
     assert!(added.is_ok_and(|status| status.success()));
     let text = written(dir.path()).text;

@@ -1,6 +1,6 @@
-//! Whether to colour.
+//! Decides whether to colour the output.
 
-/// `--color`.
+/// The values of `--color`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, clap::ValueEnum)]
 pub enum ColorChoice {
     /// On a terminal, unless NO_COLOR or TERM=dumb
@@ -10,9 +10,10 @@ pub enum ColorChoice {
     Never,
 }
 
-/// Decides for one stream; `var` reads the environment.
+/// Returns whether to colour one stream. `var` reads the environment.
 ///
-/// The flag rules; then NO_COLOR, CLICOLOR_FORCE, TERM=dumb, CLICOLOR=0, and whether it is a terminal.
+/// Precedence: the flag, `NO_COLOR`, `CLICOLOR_FORCE`, `TERM=dumb`, `CLICOLOR=0`, and finally
+/// whether the stream is a terminal.
 pub fn enabled(choice: ColorChoice, tty: bool, var: impl Fn(&str) -> Option<String>) -> bool {
     let set = |name| var(name).is_some_and(|value| !value.is_empty());
     match choice {

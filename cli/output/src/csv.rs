@@ -1,6 +1,6 @@
-//! Tables as CSV (RFC 4180, lines end in LF), safe to open in a spreadsheet.
+//! Writes tables as CSV (RFC 4180, with LF line endings) that is safe to open in a spreadsheet.
 
-/// One line.
+/// Formats one CSV line.
 pub(super) fn line<'a>(fields: impl IntoIterator<Item = &'a str>) -> String {
     let mut out = String::new();
     for (index, value) in fields.into_iter().enumerate() {
@@ -13,7 +13,8 @@ pub(super) fn line<'a>(fields: impl IntoIterator<Item = &'a str>) -> String {
     out
 }
 
-/// A field that a spreadsheet would run as a formula gets a quote before it; numbers stay numbers.
+/// Formats one field. To prevent formula injection, a field that a spreadsheet would evaluate is
+/// prefixed with `'`, unless it is a number.
 fn field(value: &str) -> String {
     let formula =
         value.starts_with(['=', '+', '-', '@', '\t', '\r']) && value.parse::<f64>().is_err();

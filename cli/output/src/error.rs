@@ -1,8 +1,8 @@
-//! An error printed once, and its exit code.
+//! Prints a command's error and determines the exit code.
 
 use runyard_errors::{CliError, CliErrorKind, ExitOutcome};
 
-/// Prints an error on stderr: for people, or as JSON where JSON was asked for.
+/// Prints an error to stderr, as text or JSON, and returns its exit code.
 pub fn report(error: &CliError, json: bool) -> ExitOutcome {
     use std::io::Write as _;
     let exit = ExitOutcome::of(error.kind);
@@ -13,12 +13,12 @@ pub fn report(error: &CliError, json: bool) -> ExitOutcome {
         true => format!("{}\n", error.to_json()),
         false => sanitised(&error.render()),
     };
-    // Nobody is left to be told if stderr is closed.
+    // If stderr is closed, there is nowhere to report the failure.
     let _ = std::io::stderr().lock().write_all(text.as_bytes());
     exit
 }
 
-/// Messages may quote what others wrote.
+/// Escapes control characters, because messages may quote untrusted text.
 fn sanitised(text: &str) -> String {
     text.lines().map(|line| format!("{}\n", super::plain(line))).collect()
 }

@@ -1,6 +1,6 @@
-//! A glyph and a colour for each state word; the word always stands beside them.
+//! Maps state names to glyphs and colours. The name is always printed next to them.
 
-/// What a state means to a reader.
+/// The visual category of a state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Tone {
     Good,
@@ -12,7 +12,7 @@ pub enum Tone {
 }
 
 impl Tone {
-    /// The colour on a terminal.
+    /// Returns the colour for table cells.
     pub const fn color(self) -> comfy_table::Color {
         use comfy_table::Color;
         match self {
@@ -23,7 +23,7 @@ impl Tone {
             Self::Muted => Color::DarkGrey,
         }
     }
-    /// The same colour for text outside a table.
+    /// Returns the style for text outside a table.
     pub const fn style(self) -> anstyle::Style {
         use anstyle::{AnsiColor, Style};
         let color = match self {
@@ -37,7 +37,7 @@ impl Tone {
     }
 }
 
-/// The tone of a state word of any entity.
+/// Returns the tone for a state of any entity.
 pub fn tone(state: &str) -> Tone {
     match state {
         "succeeded" | "ready" | "serving" | "ok" | "pass" | "promoted" | "approved" | "open"
@@ -54,10 +54,10 @@ pub fn tone(state: &str) -> Tone {
     }
 }
 
-/// The glyph of a state word.
+/// Returns the glyph for a state.
 pub fn glyph(state: &str) -> &'static str {
     match tone(state) {
-        // It asks for something; what waits does not.
+        // Unlike the other waiting states, a warning needs attention.
         _ if state == "warn" => "!",
         Tone::Good => "✓",
         Tone::Bad => "✗",

@@ -1,4 +1,4 @@
-//! A list whose items come one after another: written as they come, and one document all the same.
+//! Streams a list item by item, while still producing a single valid document.
 
 use runyard_errors::Result;
 use serde_json::{Value, json};
@@ -6,12 +6,12 @@ use serde_json::{Value, json};
 use crate::view::API_VERSION;
 use crate::{OutputFormat, yaml};
 
-/// The text of a list that grows. Its length is not known, so nothing is kept back.
+/// Formats a list of unknown length incrementally, without buffering.
 #[derive(Debug)]
 pub struct StreamingList {
     format: Option<OutputFormat>,
     count: u64,
-    /// How old they may be; 0 if they are not.
+    /// Maximum staleness of the items; 0 if they are current.
     age_ms: u64,
 }
 
@@ -20,7 +20,8 @@ impl StreamingList {
         Self { format, count: 0, age_ms }
     }
 
-    /// Whether items are to be written as values at all.
+    /// Returns whether the output format is structured, so that items should be written through
+    /// this list.
     pub fn wanted(&self) -> bool {
         matches!(
             self.format,
@@ -33,7 +34,7 @@ impl StreamingList {
         )
     }
 
-    /// The text of one more item.
+    /// Formats the next item.
     pub fn item(&mut self, value: &Value) -> Result<String> {
         let first = self.count == 0;
         self.count += 1;
@@ -53,7 +54,7 @@ impl StreamingList {
         })
     }
 
-    /// What makes the document whole.
+    /// Returns the text that closes the document.
     pub fn end(self) -> String {
         match (&self.format, self.count) {
             (Some(OutputFormat::Json), 0) => format!("{}]\n}}\n", self.head().trim_end()),
@@ -63,7 +64,8 @@ impl StreamingList {
         }
     }
 
-    /// A list that is read while it is written has no index of its own.
+    /// Returns the start of the JSON document. A streamed list is not read at a single index, so
+    /// `index` is 0.
     fn head(&self) -> String {
         let age = match self.age_ms {
             0 => String::new(),

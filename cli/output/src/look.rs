@@ -1,13 +1,13 @@
 //! Rendering settings: the current time, the terminal width and colour.
 
-/// How things look.
+/// The settings that affect rendering.
 #[derive(Debug, Clone)]
 pub struct RenderOptions {
-    /// For ages.
+    /// The current time, for computing ages.
     pub now_ms: u64,
-    /// All columns.
+    /// Whether to show all columns.
     pub wide: bool,
-    /// Columns of the terminal; `None` where stdout is none.
+    /// The terminal's width, or `None` if stdout is not a terminal.
     pub width: Option<u16>,
     pub color: bool,
 }

@@ -1,6 +1,6 @@
-//! Markdown that text of others can't break out of.
+//! Writes Markdown, escaping untrusted text.
 
-/// A table; headings as given.
+/// Formats a table with the given headings.
 pub(super) fn table(titles: &[String], rows: impl Iterator<Item = Vec<String>>) -> String {
     let line = |cells: &[String]| {
         let cells: Vec<String> = cells.iter().map(|cell| escape(cell)).collect();
@@ -14,7 +14,7 @@ pub(super) fn table(titles: &[String], rows: impl Iterator<Item = Vec<String>>) 
     out
 }
 
-/// Text inside a table's cell or a sentence.
+/// Escapes text for use in a table cell or a sentence.
 pub fn escape(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for c in super::plain(text).chars() {
@@ -25,7 +25,8 @@ pub fn escape(text: &str) -> String {
                 out.push('\\');
                 out.push(c);
             }
-            // A mention or an issue number of a forge would notify people.
+            // On sites such as GitHub, a mention or an issue number would notify people. Break it
+            // with a zero-width space.
             '@' | '#' => {
                 out.push(c);
                 out.push('\u{200b}');

@@ -1,4 +1,4 @@
-//! The one place that writes to stdout and stderr.
+//! The `Printer`, through which commands write to stdout and stderr.
 
 use std::io::{IsTerminal, Write};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,27 +17,27 @@ use crate::table::Table;
 use crate::view::API_VERSION;
 use crate::{OutputFormat, Printable, yaml};
 
-/// Prints data and notes.
+/// Prints data to stdout and notes to stderr.
 #[derive(Debug, Clone)]
 pub struct Printer {
     pub format: Option<OutputFormat>,
     pub quiet: bool,
-    /// Escape sequences of others are left alone.
+    /// Whether escape sequences in untrusted text are passed through.
     pub raw: bool,
     pub stdout_tty: bool,
     pub stderr_tty: bool,
     pub stderr_color: bool,
-    /// Columns of the terminal; `None` where stderr is none.
+    /// The terminal's width, or `None` if stderr is not a terminal.
     pub stderr_width: Option<u16>,
     pub progress: ProgressChoice,
     look: RenderOptions,
-    /// How old the answers may be that are shown, in milliseconds; 0 if they are not.
+    /// Maximum staleness of the data shown, in milliseconds; 0 if it is current.
     age_ms: Arc<AtomicU64>,
-    /// The words for that, until they are said.
+    /// The staleness warning, until it has been printed.
     age_note: Arc<Mutex<Option<String>>>,
 }
 
-/// What decides how to print, besides the terminal itself.
+/// The user's output settings.
 #[derive(Debug, Clone, Default)]
 pub struct PrinterOptions {
     pub format: Option<OutputFormat>,
@@ -48,7 +48,7 @@ pub struct PrinterOptions {
 }
 
 impl Printer {
-    /// A printer for this process's stdout and stderr.
+    /// Creates a printer for this process's stdout and stderr.
     pub fn new(choices: PrinterOptions) -> Self {
         let var = |name: &str| std::env::var(name).ok();
         let stdout_tty = std::io::stdout().is_terminal();
@@ -75,8 +75,10 @@ impl Printer {
         }
     }
 
-    /// What is shown from now on may be so old, because of `why`; documents say so, too. It is said before the first of it
-    /// is shown: there may be nothing that follows.
+    /// Marks later output as up to `age_ms` old, for the reason `why`. Structured documents get an
+    /// `age_ms` field.
+    ///
+    /// The warning is deferred until the first output, because there may be none.
     pub fn set_staleness(&self, why: &str, age_ms: u64) {
         self.age_ms.store(age_ms, Ordering::Relaxed);
         let seconds = age_ms.div_ceil(1_000);
@@ -91,7 +93,7 @@ impl Printer {
         }
     }
 
-    /// Each document says what it is a document of, and how old that may be if it is not of now.
+    /// Adds `api_version` to a document, and `age_ms` if the data is stale.
     fn document(&self, mut value: Value) -> Value {
         if let Some(map) = value.as_object_mut() {
             map.entry("api_version").or_insert_with(|| API_VERSION.into());
@@ -103,12 +105,12 @@ impl Printer {
         value
     }
 
-    /// How things look now.
+    /// Returns the render options, with the current time.
     pub fn look(&self) -> RenderOptions {
         RenderOptions { now_ms: now_ms(), ..self.look.clone() }
     }
 
-    /// Prints a thing in the format asked for.
+    /// Prints a value in the selected format.
     pub fn show(&self, thing: &dyn Printable) -> Result<()> {
         self.print_staleness_note();
         let look = self.look();
@@ -138,7 +140,8 @@ impl Printer {
         self.data(text.as_bytes())
     }
 
-    /// The answer of a verb that has nothing to show people beyond a note: one document for programs.
+    /// Prints `value` only if a structured format was selected. For commands whose human-readable
+    /// output is just a note.
     pub fn answer(&self, value: &Value) -> Result<()> {
         let value = || self.document(value.clone());
         match &self.format {
@@ -159,7 +162,7 @@ impl Printer {
         table.render(look)
     }
 
-    /// Writes data.
+    /// Writes bytes to stdout.
     pub fn data(&self, bytes: &[u8]) -> Result<()> {
         self.print_staleness_note();
         let mut out = std::io::stdout().lock();
@@ -171,26 +174,27 @@ impl Printer {
         })
     }
 
-    /// Says something that is not data; silent with `-q`.
+    /// Prints a note to stderr, unless `-q` is set.
     pub fn note(&self, text: &str) {
         if !self.quiet {
             self.warn(text);
         }
     }
 
-    /// Says something that must not be missed.
+    /// Prints a message to stderr, even with `-q`.
     pub fn warn(&self, text: &str) {
-        // Nobody is left to be told if stderr is closed.
+        // If stderr is closed, there is nowhere to report the failure.
         let _ = writeln!(std::io::stderr().lock(), "{text}");
     }
 
-    /// The next useful command.
+    /// Suggests the next command to run.
     pub fn next(&self, command: &str) {
         self.note(&format!("→ {command}"));
     }
 
-    /// Shows parts that belong together: for programs one document, the first part's fields (or those
-    /// under its key) and each further part under its own; for people one after another.
+    /// Prints related parts one after another, or as one document in a structured format. In the
+    /// document, each part appears under its key; a part with an empty key is merged into the top
+    /// level.
     pub fn show_parts(&self, parts: &[(&str, &dyn Printable)]) -> Result<()> {
         if !self.structured() {
             return parts.iter().try_for_each(|(_, part)| self.show(*part));
@@ -205,12 +209,13 @@ impl Printer {
         self.answer(&Value::Object(document))
     }
 
-    /// Items that come one after another.
+    /// Starts a streaming list in the selected format.
     pub fn items(&self) -> StreamingList {
         StreamingList::new(self.format.clone(), self.age_ms.load(Ordering::Relaxed))
     }
 
-    /// For `-w`: what is printed again and again is no single document.
+    /// Checks that the format works with `--watch`. JSON and YAML do not, because repeated output
+    /// is not a single document.
     pub fn may_repeat(&self) -> Result<()> {
         match self.format {
             Some(OutputFormat::Json | OutputFormat::Yaml) => {
@@ -221,7 +226,7 @@ impl Printer {
         }
     }
 
-    /// Whether the format is one that is read as a value, not as a table or names.
+    /// Returns whether the format is JSON, JSON Lines, YAML or a template.
     pub fn structured(&self) -> bool {
         matches!(
             self.format,
@@ -234,7 +239,7 @@ impl Printer {
         )
     }
 
-    /// Whether the format is one for programs.
+    /// Returns whether the format is anything other than a table for humans.
     pub fn for_programs(&self) -> bool {
         !matches!(self.format, None | Some(OutputFormat::Table | OutputFormat::Wide))
     }
@@ -244,7 +249,7 @@ fn pretty(value: &Value) -> String {
     format!("{value:#}\n")
 }
 
-/// Items of a list, or the thing itself, one a line.
+/// Formats a value as JSON Lines: one line per item of a list, or a single line otherwise.
 fn lines(value: &Value) -> String {
     match value.get("items").and_then(|items| items.as_array()) {
         Some(items) => items.iter().map(|item| format!("{item}\n")).collect(),
@@ -252,7 +257,7 @@ fn lines(value: &Value) -> String {
     }
 }
 
-/// Returns the wall clock in milliseconds. In debug builds, tests can fix it with RUNYARD_NOW_MS.
+/// Returns the wall clock in milliseconds. In debug builds, tests can fix it with `RUNYARD_NOW_MS`.
 pub fn now_ms() -> u64 {
     #[cfg(debug_assertions)]
     if let Some(fixed) = std::env::var("RUNYARD_NOW_MS").ok().and_then(|text| text.parse().ok()) {
@@ -262,7 +267,7 @@ pub fn now_ms() -> u64 {
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// The width of the terminal on stderr or stdout.
+/// Returns the width of the terminal on stderr or stdout.
 fn terminal_columns() -> Option<u16> {
     use comfy_table::Table;
     Table::new().width()

@@ -1,4 +1,4 @@
-//! Progress on stderr: live on a terminal, a line per change elsewhere.
+//! Shows progress on stderr: redrawn in place on a terminal, otherwise one line per change.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,13 +12,13 @@ use crate::progress_choice::ProgressChoice;
 use crate::stage_summary::{cut, waits, words};
 use crate::{Printer, glyph, plain, tone};
 
-/// Between two looks at the clock.
+/// How often elapsed times are redrawn.
 const TICK_INTERVAL: Duration = Duration::from_secs(1);
-/// Stages shown live at a time; the rest are counted.
+/// Maximum number of stages in the live display. The rest are only counted.
 const STAGES_SHOWN: usize = 16;
 
 impl ProgressChoice {
-    /// What `auto` means here.
+    /// Resolves `auto` to a concrete mode.
     fn settle(self, tty: bool, quiet: bool, var: impl Fn(&str) -> Option<String>) -> Self {
         match self {
             Self::Auto if quiet => Self::None,
@@ -34,7 +34,7 @@ impl ProgressChoice {
     }
 }
 
-/// What is shown while a verb works.
+/// The progress display of a command.
 #[derive(Debug, Clone)]
 pub struct Progress {
     printer: Printer,
@@ -43,7 +43,7 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// Nothing is shown yet.
+    /// Creates an empty progress display.
     pub fn new(printer: &Printer) -> Self {
         let choice = printer
             .progress
@@ -55,12 +55,12 @@ impl Progress {
         Self { printer: printer.clone(), choice, bars: MultiProgress::with_draw_target(target) }
     }
 
-    /// Whether anything is drawn and drawn over.
+    /// Returns whether progress is redrawn in place.
     pub fn is_live(&self) -> bool {
         self.choice == ProgressChoice::Tty
     }
 
-    /// A line above what is live.
+    /// Prints a line to stderr, above the live display.
     pub fn line(&self, text: &str) {
         match self.choice {
             ProgressChoice::None => {}
@@ -68,12 +68,12 @@ impl Progress {
         }
     }
 
-    /// Data on stdout, above what is live.
+    /// Writes data to stdout, above the live display.
     pub fn data(&self, bytes: &[u8]) -> Result<()> {
         self.bars.suspend(|| self.printer.data(bytes))
     }
 
-    /// A bar for bytes that move.
+    /// Adds a progress bar for a byte transfer.
     pub fn bytes(&self, label: &'static str) -> ByteProgress {
         let bar = self.bars.add(ProgressBar::new(0));
         bar.set_style(style(
@@ -83,7 +83,7 @@ impl Progress {
         ByteProgress { bar }
     }
 
-    /// The stages of a run.
+    /// Creates a display of a run's stages.
     pub fn stages(&self) -> StageProgressBars {
         StageProgressBars {
             progress: self.clone(),
@@ -95,9 +95,9 @@ impl Progress {
         }
     }
 
-    /// Removes what is live.
+    /// Clears the live display.
     pub fn clear(&self) {
-        // A terminal that cannot be written to has nothing to clear.
+        // A terminal that cannot be written to needs no clearing.
         let _ = self.bars.clear();
     }
 }
@@ -106,14 +106,14 @@ fn style(template: &str) -> ProgressStyle {
     ProgressStyle::with_template(template).expect("the templates here are constants that parse")
 }
 
-/// A bar of bytes.
+/// A progress bar that counts bytes.
 #[derive(Debug, Clone)]
 pub struct ByteProgress {
     bar: ProgressBar,
 }
 
 impl ByteProgress {
-    /// So many of so many.
+    /// Sets the completed and total byte counts.
     pub fn set(&self, done: u64, total: u64) {
         self.bar.set_length(total);
         self.bar.set_position(done);
@@ -124,40 +124,40 @@ impl ByteProgress {
     }
 }
 
-/// The stages of a run as they go.
+/// Shows the progress of a run's stages.
 #[derive(Debug)]
 pub struct StageProgressBars {
     progress: Progress,
     bars: Vec<ProgressBar>,
-    /// The words last shown for each stage.
+    /// The summary last shown for each stage.
     seen: BTreeMap<String, String>,
-    /// As it was last, for times that go on.
+    /// The run's latest state, retained so that elapsed times can be redrawn.
     run: v1::Run,
-    /// When that was shown.
+    /// When the display was last drawn.
     drawn: Instant,
-    /// The stage that waits, and why.
+    /// The waiting stage and the reason it waits.
     waits: Option<(String, String)>,
 }
 
 impl StageProgressBars {
-    /// Waits for what comes next; until then, the times that are shown go on.
+    /// Awaits `coming`, and meanwhile redraws the elapsed times.
     ///
     /// # Cancel safety
     /// As cancel-safe as `coming`.
     pub async fn until<T>(&mut self, coming: impl Future<Output = T>) -> T {
         let mut coming = std::pin::pin!(coming);
         loop {
-            // By the last look, and not from now on: much may come in a second.
+            // Measure from the last draw, or frequent updates would postpone the tick forever.
             let due = self.drawn + TICK_INTERVAL;
             tokio::select! {
                 come = &mut coming => return come,
-                // Cancel-safe: a clock.
+                // Sleeping is cancel-safe.
                 () = tokio::time::sleep_until(due), if self.progress.is_live() => self.draw(),
             }
         }
     }
 
-    /// Says why nothing of the run goes on; the same only once.
+    /// Shows why the run is waiting, unless the reason is unchanged.
     pub fn waits(&mut self, why: &v1::WhyResponse) {
         let now = Some(waits(why));
         if self.waits == now {
@@ -173,7 +173,7 @@ impl StageProgressBars {
         }
     }
 
-    /// Shows a run's present state.
+    /// Shows a run's current state.
     pub fn update(&mut self, run: &v1::Run) {
         match self.progress.choice {
             ProgressChoice::Tty => {
@@ -191,12 +191,12 @@ impl StageProgressBars {
         let width = run.stages.iter().map(|s| s.name.len()).max().unwrap_or(0);
         while self.bars.len() < run.stages.len().min(STAGES_SHOWN + 1) {
             let bar = self.progress.bars.add(ProgressBar::new_spinner());
-            // Cut to the terminal's width: a line that goes on in the next one would stay there.
+            // Truncate to the terminal's width, because a wrapped line would not be erased.
             bar.set_style(style("{wide_msg}"));
             self.bars.push(bar);
         }
         let color = self.progress.printer.stderr_color;
-        // Behind the sign, the name, and the spaces between.
+        // The width left after the glyph, the name and the spaces.
         let room = self
             .progress
             .printer
@@ -225,7 +225,7 @@ impl StageProgressBars {
 
     fn changes(&mut self, run: &v1::Run) {
         for stage in &run.stages {
-            // Without the time that passes: only changes are told.
+            // Omit the elapsed time, so that only real changes print a line.
             let words = words(stage, 0);
             if self.seen.get(&stage.name) != Some(&words) {
                 let first = !self.seen.contains_key(&stage.name);

@@ -1,12 +1,12 @@
 //! The value of the `--progress` option.
 
-/// `--progress`.
+/// The values of `--progress`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, clap::ValueEnum)]
 pub enum ProgressChoice {
-    /// tty on a terminal outside CI, else plain
+    /// tty on a terminal outside CI, otherwise plain
     #[default]
     Auto,
-    /// Live
+    /// Redraw in place
     Tty,
     /// One line per change
     Plain,

@@ -1,13 +1,15 @@
-//! What others wrote, made harmless for a terminal: no escape sequences, no control characters, no
+//! Makes untrusted text safe for a terminal by removing escape sequences, control characters and
 //! characters that reorder text.
 
-/// A filter of a byte stream that may cut a sequence, or a character, anywhere.
+/// A streaming filter for untrusted bytes. Chunks may be split anywhere, even inside an escape
+/// sequence or a character.
 #[derive(Debug, Default)]
 pub struct Sanitiser {
     state: EscapeState,
-    /// Bytes of a character that is not complete yet.
+    /// The bytes of an incomplete UTF-8 character.
     partial: Vec<u8>,
-    /// Bytes swallowed in the present sequence: a stream that never ends one must not vanish whole.
+    /// Length of the current sequence. It is limited so that an unterminated sequence cannot hide
+    /// the rest of the stream.
     swallowed: usize,
     after_cr: bool,
 }
@@ -18,19 +20,19 @@ enum EscapeState {
     Text,
     /// After ESC.
     Escape,
-    /// After `ESC [`, until a final byte.
+    /// After `ESC [`, until the final byte.
     Csi,
-    /// A string (OSC, DCS, APC, PM, SOS), until BEL or ST.
+    /// Inside a control string (OSC, DCS, APC, PM, SOS), until BEL or ST.
     String,
-    /// In a string, after ESC.
+    /// Inside a control string, after ESC.
     StringEscape,
 }
 
-/// The longest sequence that is swallowed, in characters.
+/// Maximum length of a discarded sequence, in characters.
 const SEQUENCE_MAX: usize = 4096;
 
 impl Sanitiser {
-    /// The harmless text of the next bytes.
+    /// Filters the next chunk and returns its safe text.
     pub fn push(&mut self, bytes: &[u8]) -> String {
         let mut out = String::with_capacity(bytes.len());
         let joined;
@@ -48,7 +50,7 @@ impl Sanitiser {
                 }
                 Err(error) => {
                     let (good, bad) = rest.split_at(error.valid_up_to());
-                    // `good` is valid by the error's own word, so nothing is lost here.
+                    // `good` is valid UTF-8, so the conversion is lossless.
                     String::from_utf8_lossy(good).chars().for_each(|c| self.step(c, &mut out));
                     let Some(length) = error.error_len() else {
                         self.partial = bad.to_vec();
@@ -61,7 +63,7 @@ impl Sanitiser {
         }
     }
 
-    /// What is left when the stream has ended.
+    /// Returns any buffered text at the end of the stream.
     pub fn finish(&mut self) -> String {
         let mut out = String::new();
         if !std::mem::take(&mut self.partial).is_empty() {
@@ -92,7 +94,7 @@ impl Sanitiser {
             }
             (EscapeState::Escape, '[') => EscapeState::Csi,
             (EscapeState::Escape, ']' | 'P' | 'X' | '^' | '_') => EscapeState::String,
-            // Intermediate bytes are followed by a final one.
+            // Intermediate bytes are followed by a final byte.
             (EscapeState::Escape, ' '..='/' | '\u{1b}') => EscapeState::Escape,
             (EscapeState::Escape, _) => EscapeState::Text,
             (EscapeState::Csi, '@'..='~') => EscapeState::Text,
@@ -112,7 +114,8 @@ impl Sanitiser {
         state
     }
 
-    /// A lone carriage return would overwrite what stands on the line: it becomes a line end.
+    /// Emits an ordinary character. A lone carriage return would overwrite the line, so it becomes
+    /// a newline.
     fn text(&mut self, c: char, out: &mut String) {
         let after_cr = std::mem::take(&mut self.after_cr);
         match c {
@@ -135,13 +138,14 @@ impl Sanitiser {
     }
 }
 
-/// Control characters, and those that reorder or hide text.
+/// Returns whether `c` is a control character, or one that reorders or hides text.
 fn is_harmful(c: char) -> bool {
     c.is_control()
         || matches!(c, '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{2069}' | '\u{feff}')
 }
 
-/// A name or message on one line: controls are shown escaped, so that nothing hides.
+/// Makes a name or message safe to print on one line. Control characters are escaped rather than
+/// removed, so nothing is hidden.
 pub fn plain(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for c in text.chars() {

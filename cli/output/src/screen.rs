@@ -1,4 +1,4 @@
-//! A terminal that is drawn over again and again, and is as before at the end.
+//! A full-screen display that is redrawn repeatedly and restores the terminal when it ends.
 
 use std::io::IsTerminal as _;
 use std::time::Duration;
@@ -12,21 +12,21 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::Printer;
 
-/// Another page of the terminal, without a cursor; and back.
+/// Switches to the alternate screen and hides the cursor. `LEAVE` undoes both.
 const ENTER: &[u8] = b"\x1b[?1049h\x1b[?25l";
 const LEAVE: &[u8] = b"\x1b[?25h\x1b[?1049l";
 
-/// The whole terminal, until it is dropped.
+/// Owns the whole terminal until dropped.
 #[derive(Debug)]
 pub struct Screen {
     printer: Printer,
-    /// What is typed, and how the terminal was before; `None` where nobody types.
+    /// Keyboard input and the saved terminal settings. `None` if stdin is not a terminal.
     keys: Option<(File, Termios)>,
     resized: Signal,
 }
 
 impl Screen {
-    /// Takes the terminal at stdout, and what is typed at stdin.
+    /// Takes over the terminal on stdout, and reads keys from stdin.
     pub fn open(printer: &Printer) -> Result<Self> {
         let failed = || "cannot use the terminal".to_owned();
         let resized = signal(SignalKind::window_change()).context(CliErrorKind::Failed, failed)?;
@@ -36,7 +36,7 @@ impl Screen {
             true => {
                 let before = tcgetattr(&input).context(CliErrorKind::Failed, failed)?;
                 let mut plain = before.clone();
-                // Each key comes at once, and is not shown. Ctrl-C stays what it is.
+                // Deliver keys immediately and without echo. Ctrl-C still raises a signal.
                 plain.local_flags.remove(LocalFlags::ICANON | LocalFlags::ECHO);
                 let own = std::os::fd::AsFd::as_fd(&input).try_clone_to_owned();
                 let own = own.context(CliErrorKind::Failed, failed)?;
@@ -50,7 +50,7 @@ impl Screen {
         Ok(screen)
     }
 
-    /// Columns and rows.
+    /// Returns the terminal's size as columns and rows.
     pub fn size(&self) -> (u16, u16) {
         match tcgetwinsize(std::io::stdout()) {
             Ok(size) if size.ws_col > 0 && size.ws_row > 0 => (size.ws_col, size.ws_row),
@@ -58,26 +58,27 @@ impl Screen {
         }
     }
 
-    /// Shows a text in place of the one before; what is below the last row is left out.
+    /// Replaces the screen's contents with `text`. Lines beyond the last row are omitted.
     pub fn draw(&self, text: &str) -> Result<()> {
         let (_, rows) = self.size();
-        // What is left of the line before goes with each; a new line after the last row would move all up.
+        // Erase the rest of each line. Omit the final newline, which would scroll the screen.
         let lines: Vec<String> =
             text.lines().take(rows.into()).map(|line| format!("{line}\x1b[K")).collect();
         self.printer.data(format!("\x1b[H{}\x1b[J", lines.join("\n")).as_bytes())
     }
 
-    /// Waits until it is time to draw anew; answers `false` when the user leaves.
+    /// Waits until it is time to redraw. Returns `false` if the user quits.
     pub async fn wait(&mut self, every: Duration) -> bool {
         tokio::select! {
-            // All cancel-safe: a clock, signals, and a key that is read by the next who waits.
+            // All branches are cancel-safe: a timer, signals, and a key read that the next call
+            // resumes.
             () = tokio::time::sleep(every) => true,
             _ = self.resized.recv() => true,
             () = left(&mut self.keys) => false,
         }
     }
 
-    /// Waits until the user leaves.
+    /// Waits until the user quits.
     pub async fn left(&mut self) {
         left(&mut self.keys).await;
     }
@@ -87,9 +88,9 @@ async fn left(keys: &mut Option<(File, Termios)>) {
     let typed = async {
         let Some((keys, _)) = keys else { return std::future::pending().await };
         let mut key = [0];
-        // Who is gone reads nothing more.
+        // End of input also quits.
         while matches!(keys.read(&mut key).await, Ok(1..)) {
-            // Escape, and what Ctrl-C is where nobody makes a signal of it.
+            // 0x1b is Escape. 0x03 is Ctrl-C on a terminal that does not turn it into a signal.
             if matches!(key[0], b'q' | b'Q' | 0x1b | 0x03) {
                 break;
             }

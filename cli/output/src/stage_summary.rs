@@ -1,10 +1,11 @@
-//! A stage in a line.
+//! Formats one-line summaries of stages.
 
 use runyard_proto::v1;
 
 use crate::{count, duration, fitted, glyph, plain};
 
-/// A stage's state in words; the time that it took is told when `now` is given or it has ended.
+/// Summarizes a stage's state. Includes the elapsed time if the stage has ended or `now_ms` is
+/// non-zero.
 pub(super) fn words(stage: &v1::Stage, now_ms: u64) -> String {
     let tasks = &stage.tasks;
     let mut words = plain(&stage.state);
@@ -31,7 +32,7 @@ pub(super) fn words(stage: &v1::Stage, now_ms: u64) -> String {
         let prepares =
             |worker: &&v1::Worker| worker.phase == "preparing" && !worker.detail.is_empty();
         if let Some(worker) = attempt.workers.iter().find(prepares) {
-            // Where each change has its line, not each line of pip's is one.
+            // In plain mode every change prints a line, so omit details such as pip's output.
             let told = if now_ms > 0 { None } else { worker.detail.split(": ").next() };
             words.push_str(&format!(": {}", plain(told.unwrap_or(&worker.detail))));
         }
@@ -39,7 +40,7 @@ pub(super) fn words(stage: &v1::Stage, now_ms: u64) -> String {
     let started = tasks.iter().map(|task| task.started_ms).filter(|at| *at > 0).min().unwrap_or(0);
     let ended = tasks.iter().map(|task| task.ended_ms).max().unwrap_or(0);
     let over = tasks.iter().all(|task| task.ended_ms > 0);
-    // A gate or deployment is carried out by the coordinator: it has no attempt that started.
+    // Gates and deployments run on the coordinator, so they have no start time.
     if over && ended > 0 && started > 0 {
         words.push_str(&format!(" in {}", duration(ended, started, ended)));
     } else if now_ms > 0 && started > 0 {
@@ -56,7 +57,8 @@ pub(super) fn words(stage: &v1::Stage, now_ms: u64) -> String {
     words
 }
 
-/// What stays of a run's stages when they are gone from the terminal: what was decided, and what went wrong.
+/// Returns the summary to print after the live display is cleared: failed stages, and successful
+/// gates and deployments.
 pub fn remains(run: &v1::Run, width: Option<u16>) -> String {
     let stays = |stage: &&v1::Stage| match stage.state.as_str() {
         "failed" | "error" => true,
@@ -66,7 +68,7 @@ pub fn remains(run: &v1::Run, width: Option<u16>) -> String {
     let mut out = String::new();
     for stage in run.stages.iter().filter(stays) {
         let mut stage = stage.clone();
-        // What an installation wrote, and the like, is for `why`.
+        // Further lines, such as installer output, are left to `runyard why`.
         let brief = |text: &mut String| text.truncate(text.find('\n').unwrap_or(text.len()));
         brief(&mut stage.reason);
         stage.tasks.iter_mut().for_each(|task| brief(&mut task.reason));
@@ -77,16 +79,16 @@ pub fn remains(run: &v1::Run, width: Option<u16>) -> String {
     out
 }
 
-/// Stands before the command that tells more.
+/// Separates the reasons from the suggested command.
 const MORE: &str = " → ";
-/// Reasons of which the first words are told.
+/// Maximum number of wait reasons shown.
 const REASONS: usize = 3;
 
-/// Why a task waits, in few words: `GPUs busy on 2 nodes, draining on 1`.
+/// Summarizes why a task is waiting: `GPUs busy on 2 nodes, draining on 1`.
 fn reasons(why: &v1::WhyResponse) -> String {
     let mut said = Vec::new();
     for reason in why.reasons.iter().filter(|reason| reason.nodes > 0).take(REASONS) {
-        // What follows is for `why`.
+        // The details are left to `runyard why`.
         let short = reason.reason.split([',', '(']).next().unwrap_or_default();
         let nodes = match said.is_empty() {
             true => count(reason.nodes.into(), "node"),
@@ -103,20 +105,21 @@ fn reasons(why: &v1::WhyResponse) -> String {
     said.join(", ")
 }
 
-/// The stage that waits, why, and who tells more.
+/// Returns the waiting stage's name, and a line with the reasons and the `runyard why` command.
 pub fn waits(why: &v1::WhyResponse) -> (String, String) {
     let (run, task) = why.task.split_once('/').unwrap_or((&why.task, ""));
     let stage = task.split('[').next().unwrap_or_default();
     (plain(stage), format!("queued: {}{MORE}runyard why {}", reasons(why), plain(run)))
 }
 
-/// What [`waits`] says in a line of so many columns. The last reasons give way, not the command that tells all of them.
+/// Truncates a line from [`waits`] to `columns`. The reasons are shortened, and the command that
+/// lists them all is kept.
 pub(super) fn cut(words: &str, columns: usize) -> String {
     let over = words.chars().count().saturating_sub(columns);
     let Some((reasons, command)) = words.rsplit_once(MORE).filter(|_| over > 0) else {
         return words.to_owned();
     };
-    // Less one for the sign that something is missing.
+    // Reserve one column for the ellipsis.
     let kept = reasons.chars().count().saturating_sub(over + 1);
     let kept: String = reasons.chars().take(kept).collect();
     format!("{}…{MORE}{command}", kept.trim_end_matches([' ', ',']))
@@ -146,7 +149,8 @@ mod tests {
             words,
             "queued: GPUs busy on 2 nodes, draining on 1, tainted a=b on 1, … → runyard why churn-3"
         );
-        // The rest of 80 columns behind a stage's name, and less than the reasons themselves.
+        // The space left in 80 columns after the stage's name, and then a width shorter than the
+        // reasons alone.
         let narrow = cut(&words, 71);
         assert_eq!(
             narrow,

@@ -1,4 +1,4 @@
-//! Tables without borders: fitted to a terminal, whole elsewhere.
+//! Borderless tables. They are fitted to a terminal's width, and printed in full otherwise.
 
 use comfy_table::{ColumnConstraint, ContentArrangement, Width, presets};
 
@@ -7,54 +7,55 @@ use crate::sanitise::plain;
 use crate::wrap::wrapped;
 use crate::{Tone, age, bytes, csv, duration, glyph, minute, time, tone};
 
-/// What is left free between two columns, and before what stands below a row.
+/// Spaces between columns, and the indent of overflow lines below a row.
 const GAP: u16 = 2;
 
-/// A column's heading; `wide` ones appear with `-o wide` and in CSV.
+/// A table column. `wide` columns appear only with `-o wide` and in CSV.
 #[derive(Debug, Clone, Copy)]
 pub struct Column {
     title: &'static str,
     wide: bool,
-    /// It is never cut: half of it says nothing.
+    /// Whether the column is never truncated, because a partial value would be useless.
     whole: bool,
 }
 
 impl Column {
-    /// A column that is always shown.
+    /// Creates a column that is always shown.
     pub const fn new(title: &'static str) -> Self {
         Self { title, wide: false, whole: false }
     }
-    /// One that is shown in full however narrow the terminal is, as ids and times.
+    /// Creates a column that is never truncated, for values such as IDs and times.
     pub const fn whole(title: &'static str) -> Self {
         Self { title, wide: false, whole: true }
     }
-    /// One for wide tables only where it `says_nothing`, as when it is the same in all rows.
+    /// Creates a column that is wide-only if `says_nothing` is true, for example when all rows have
+    /// the same value.
     pub const fn wide_if(title: &'static str, says_nothing: bool) -> Self {
         Self { title, wide: says_nothing, whole: false }
     }
-    /// A column for wide tables.
+    /// Creates a column that appears only in wide tables.
     pub const fn wide(title: &'static str) -> Self {
         Self { title, wide: true, whole: false }
     }
 }
 
-/// One value: as people read it, and as programs do.
+/// A table cell, with a human-readable and a machine-readable form.
 #[derive(Debug, Clone, Default)]
 pub struct Cell {
     text: String,
-    /// For CSV, where it differs.
+    /// The value for CSV, if it differs from `text`.
     raw: Option<String>,
     tone: Option<Tone>,
-    /// What stands in the row where that has no room for all of it.
+    /// A short form, shown when the full text does not fit.
     brief: Option<String>,
 }
 
 impl Cell {
-    /// Text of whatever origin.
+    /// Creates a cell from text, which may be untrusted.
     pub fn new(text: impl ToString) -> Self {
         Self { text: plain(&text.to_string()), ..Self::default() }
     }
-    /// A state word with its glyph.
+    /// Creates a cell with a state and its glyph.
     pub fn state(state: &str) -> Self {
         Self {
             text: format!("{} {}", glyph(state), plain(state)),
@@ -63,15 +64,16 @@ impl Cell {
             brief: None,
         }
     }
-    /// The same in a colour that means something, too.
+    /// Sets the cell's colour.
     pub fn toned(self, tone: Tone) -> Self {
         Self { tone: Some(tone), ..self }
     }
-    /// On a terminal that is too narrow, only `brief` stands in the row, and the whole in lines of its own below it.
+    /// Sets a short form. If the terminal is too narrow, the row shows `brief` and the full text
+    /// appears on lines below it.
     pub fn or_below(self, brief: Self) -> Self {
         Self { brief: Some(brief.text), ..self }
     }
-    /// A state word with more words behind it.
+    /// Creates a state cell with details in parentheses.
     pub fn state_and(state: &str, more: &str) -> Self {
         let mut cell = Self::state(state);
         if !more.is_empty() {
@@ -79,16 +81,17 @@ impl Cell {
         }
         cell
     }
-    /// How long ago an instant was.
+    /// Creates a cell with the age of a timestamp.
     pub fn age(look: &RenderOptions, at_ms: u64) -> Self {
         Self { text: age(look.now_ms, at_ms), raw: Some(at_ms.to_string()), ..Self::default() }
     }
-    /// An instant: to the minute, in wide tables to the millisecond.
+    /// Creates a timestamp cell, precise to the minute, or to the millisecond in wide tables.
     pub fn time(look: &RenderOptions, at_ms: u64) -> Self {
         let text = if look.wide { time(at_ms) } else { minute(at_ms) };
         Self { text, raw: Some(at_ms.to_string()), ..Self::default() }
     }
-    /// How long something took, or takes so far; nothing of what has not begun.
+    /// Creates a cell with a duration, or the time elapsed so far if `end_ms` is 0. It has no value
+    /// if `start_ms` is 0.
     pub fn duration(look: &RenderOptions, start_ms: u64, end_ms: u64) -> Self {
         let end = if end_ms == 0 { look.now_ms } else { end_ms };
         let raw = match start_ms {
@@ -97,44 +100,44 @@ impl Cell {
         };
         Self { text: duration(look.now_ms, start_ms, end_ms), raw: Some(raw), ..Self::default() }
     }
-    /// A number of bytes.
+    /// Creates a cell with a size in bytes.
     pub fn bytes(count: u64) -> Self {
         Self { text: bytes(count), raw: Some(count.to_string()), ..Self::default() }
     }
-    /// A text whose CSV form differs.
+    /// Creates a cell with a different value for CSV.
     pub fn with_raw(text: impl ToString, raw: impl ToString) -> Self {
         Self { raw: Some(raw.to_string()), ..Self::new(text) }
     }
     fn csv(&self) -> &str {
         self.raw.as_deref().unwrap_or(&self.text)
     }
-    /// What stands in the row.
+    /// Returns the text shown in the row.
     fn shown(&self, is_brief: bool) -> &str {
         self.brief.as_deref().filter(|_| is_brief).unwrap_or(&self.text)
     }
 }
 
-/// Rows under headings.
+/// A table of columns and rows.
 #[derive(Debug, Clone)]
 pub struct Table {
     columns: Vec<Column>,
     rows: Vec<Vec<Cell>>,
-    /// Said on stderr in place of a table without rows.
+    /// The message printed to stderr instead of an empty table.
     empty: String,
 }
 
 impl Table {
-    /// A table; `empty` is what to say when it has no rows.
+    /// Creates a table. `empty` is the message to print if it has no rows.
     pub fn new(columns: impl Into<Vec<Column>>, empty: impl Into<String>) -> Self {
         Self { columns: columns.into(), rows: Vec::new(), empty: empty.into() }
     }
-    /// Adds a row; it has a cell for each column.
+    /// Adds a row, which must have one cell per column.
     pub fn row(&mut self, cells: impl Into<Vec<Cell>>) {
         let cells = cells.into();
         debug_assert_eq!(cells.len(), self.columns.len(), "a cell for each column");
         self.rows.push(cells);
     }
-    /// What to say when there are no rows.
+    /// Returns the message to print if the table has no rows.
     pub(crate) fn empty_note(&self) -> Option<&str> {
         self.rows.is_empty().then_some(&self.empty)
     }
@@ -151,7 +154,7 @@ impl Table {
             .map(|(_, cell)| cell)
     }
 
-    /// Of each column the room of its longest cell, whole and brief.
+    /// Returns each visible column's longest cell width, in full and in brief form.
     fn longest(&self, look: &RenderOptions) -> Vec<(u16, u16)> {
         let mut longest = vec![(0, 0); self.visible(look, &self.columns).count()];
         for cells in &self.rows {
@@ -163,8 +166,8 @@ impl Table {
         longest
     }
 
-    /// The columns that are brief, so that all fit into the terminal: no more than it takes, and those first by which the most is
-    /// won.
+    /// Chooses which columns use their brief form so that the table fits the terminal. Shortens as
+    /// few as possible, largest saving first.
     fn brief(&self, look: &RenderOptions, longest: &[(u16, u16)]) -> Vec<bool> {
         let mut is_brief = vec![false; longest.len()];
         let Some(room) = look.width else { return is_brief };
@@ -188,8 +191,8 @@ impl Table {
         is_brief
     }
 
-    /// Of each column the room that it gets in any case: for its heading, where no cell is longer, and for all of it where a part
-    /// says nothing.
+    /// Returns each column's minimum width, if it has one. A column keeps its full width if it is
+    /// marked `whole` or no cell is longer than its heading.
     fn least(
         &self,
         look: &RenderOptions,
@@ -206,7 +209,7 @@ impl Table {
             .collect()
     }
 
-    /// The table for a terminal or a pipe.
+    /// Renders the table for a terminal or a pipe.
     pub fn render(&self, look: &RenderOptions) -> String {
         if self.rows.is_empty() {
             return String::new();
@@ -247,7 +250,7 @@ impl Table {
             }
         }
         let text = table.to_string();
-        // Each row is one line; the headings may take more.
+        // Each row is one line, but the headings may wrap.
         let headings = text.lines().count().saturating_sub(self.rows.len());
         let below = self.rows.iter().map(|cells| self.below(look, cells, &is_brief));
         let below = std::iter::repeat_n(String::new(), headings).chain(below);
@@ -255,7 +258,7 @@ impl Table {
         lines.map(|(line, below)| format!("{}\n{below}", line.trim_end())).collect()
     }
 
-    /// What the row of these cells has no room for.
+    /// Returns the overflow lines for the cells that a row shows in brief form.
     fn below(&self, look: &RenderOptions, cells: &[Cell], is_brief: &[bool]) -> String {
         let room = usize::from(look.width.unwrap_or(u16::MAX).saturating_sub(GAP));
         let cut = self.visible(look, cells).zip(is_brief).filter(|(cell, is_brief)| {
@@ -265,7 +268,7 @@ impl Table {
         lines.map(|line| format!("  {line}\n")).collect()
     }
 
-    /// All columns as CSV, with machine-readable values and headings in snake_case.
+    /// Renders all columns as CSV, with machine-readable values and snake_case headings.
     pub fn csv(&self) -> String {
         let titles: Vec<String> = self
             .columns
@@ -279,7 +282,7 @@ impl Table {
         out
     }
 
-    /// The table in Markdown.
+    /// Renders the table as Markdown.
     pub fn markdown(&self, look: &RenderOptions) -> String {
         let titles = self.visible(look, &self.columns).map(|c| c.title.to_owned());
         let rows = self

@@ -1,23 +1,24 @@
-//! `-o template=TEXT`: `{field}` of each item, one line an item.
+//! Implements `-o template=TEXT`, which prints one line per item with each `{field}` substituted.
 
 use runyard_errors::{CliError, Result};
 use serde_json::Value;
 
 use crate::plain;
 
-/// A text with the places of values in it.
+/// A parsed output template: literal text and field references.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Template(Vec<TemplatePart>);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum TemplatePart {
     Text(String),
-    /// `git.commit`, `stages.0.name`.
+    /// A field path, such as `git.commit` or `stages.0.name`.
     Field(String),
 }
 
 impl Template {
-    /// `{name} {git.commit}\n`: fields in braces, `{{` and `}}` for braces, `\n` and `\t` as in C.
+    /// Parses a template such as `{name} {git.commit}\n`. Fields are in braces, `{{` and `}}` are
+    /// literal braces, and `\n` and `\t` are as in C.
     pub fn parse(text: &str) -> std::result::Result<Self, String> {
         let mut parts = Vec::new();
         let mut plain = String::new();
@@ -60,7 +61,7 @@ impl Template {
         Ok(Self(parts))
     }
 
-    /// The text of a document: of each of its items, if it is a list.
+    /// Renders a document, or each of its items if it is a list.
     pub(super) fn render(&self, value: &Value) -> Result<String> {
         match value.get("items").and_then(Value::as_array) {
             Some(items) => items.iter().map(|item| self.line(item)).collect(),
@@ -68,7 +69,7 @@ impl Template {
         }
     }
 
-    /// The text of one thing, with the end of its line.
+    /// Renders one value, ending with a newline.
     pub(super) fn line(&self, value: &Value) -> Result<String> {
         let mut out = String::new();
         for part in &self.0 {

@@ -1,10 +1,11 @@
-//! Quantities as people read them.
+//! Formats quantities for humans: ages, durations, sizes, money and timestamps.
 
 use std::collections::BTreeMap;
 
 use runyard_types::{ByteSize, CpuMilli, DurationMs};
 
-/// An age in one unit: `5s`, `12m`, `3h`, `8d`; empty for "never".
+/// Formats an age in a single unit: `5s`, `12m`, `3h`, `8d`. Empty if `then_ms` is 0, meaning
+/// never.
 pub fn age(now_ms: u64, then_ms: u64) -> String {
     if then_ms == 0 {
         return String::new();
@@ -18,7 +19,7 @@ pub fn age(now_ms: u64, then_ms: u64) -> String {
     }
 }
 
-/// A duration between two instants; an end of zero means that it still goes on.
+/// Formats the duration between two timestamps. An `end_ms` of 0 means that it is still running.
 pub fn duration(now_ms: u64, start_ms: u64, end_ms: u64) -> String {
     if start_ms == 0 {
         return String::new();
@@ -27,22 +28,22 @@ pub fn duration(now_ms: u64, start_ms: u64, end_ms: u64) -> String {
     DurationMs(end.saturating_sub(start_ms)).to_string()
 }
 
-/// `1 file`, `2 files`.
+/// Formats a count with its noun: `1 file`, `2 files`.
 pub fn count(number: u64, what: &str) -> String {
     format!("{number} {what}{}", if number == 1 { "" } else { "s" })
 }
 
-/// `1.5 GB`.
+/// Formats a size: `1.5 GB`.
 pub fn bytes(count: u64) -> String {
     ByteSize(count).to_string()
 }
 
-/// `2.5` CPUs.
+/// Formats thousandths of a CPU as a decimal: `2.5`.
 pub fn cpus(milli: u64) -> String {
     CpuMilli(milli).to_string()
 }
 
-/// An energy as people read it on a bill, or in small.
+/// Formats energy in J, kJ or kWh.
 pub fn energy(joules: f64) -> String {
     const KWH: f64 = 3_600_000.0;
     match joules {
@@ -52,7 +53,8 @@ pub fn energy(joules: f64) -> String {
     }
 }
 
-/// `8.06 EUR`, of amounts in millionths by their currency; `None` where there are none.
+/// Formats amounts, given in millionths per currency, as `8.06 EUR`. Returns `None` if there are
+/// none.
 pub fn money(micros: &BTreeMap<String, u64>) -> Option<String> {
     let one = |(currency, micros): (&String, &u64)| match micros.saturating_add(5_000) / 10_000 {
         0 => format!("<0.01 {currency}"),
@@ -62,12 +64,12 @@ pub fn money(micros: &BTreeMap<String, u64>) -> Option<String> {
     (!all.is_empty()).then(|| all.join(" + "))
 }
 
-/// `93%`.
+/// Formats a ratio as a percentage: `93%`.
 pub fn percent(ratio: f64) -> String {
     format!("{:.0}%", ratio * 100.0)
 }
 
-/// A metric's value: four significant digits, no needless zeros.
+/// Formats a metric value with four significant digits and no trailing zeros.
 pub fn number(value: f64) -> String {
     if value == 0.0 || !value.is_finite() {
         return format!("{value}");
@@ -76,7 +78,7 @@ pub fn number(value: f64) -> String {
     if !(-4.0..9.0).contains(&magnitude) {
         return format!("{value:.3e}");
     }
-    // At most nine: the magnitude lies above -5.
+    // The magnitude is above -5, so nine decimals are enough.
     let decimals = (3.0 - magnitude).clamp(0.0, 9.0) as usize;
     let text = format!("{value:.decimals$}");
     match text.contains('.') {
@@ -85,19 +87,19 @@ pub fn number(value: f64) -> String {
     }
 }
 
-/// An instant as RFC 3339 in UTC, to the millisecond; empty for "never".
+/// Formats a timestamp as RFC 3339 in UTC, to the millisecond. Empty for 0, meaning never.
 pub fn time(at_ms: u64) -> String {
     if at_ms == 0 {
         return String::new();
     }
     match std::time::UNIX_EPOCH.checked_add(std::time::Duration::from_millis(at_ms)) {
-        // humantime prints no year past 9999.
+        // humantime cannot format years after 9999.
         Some(at) if at_ms < 253_402_300_800_000 => humantime::format_rfc3339_millis(at).to_string(),
         _ => format!("{at_ms}ms"),
     }
 }
 
-/// The same to the minute, for tables: `2026-12-25 02:00Z`.
+/// Formats a timestamp to the minute, for tables: `2026-12-25 02:00Z`.
 pub fn minute(at_ms: u64) -> String {
     let text = time(at_ms);
     match text.get(..16) {

@@ -1,4 +1,4 @@
-//! What a verb prints, in each format.
+//! The output formats, and the `Printable` trait that renders a value in each of them.
 
 use std::ffi::OsStr;
 
@@ -11,7 +11,7 @@ use crate::look::RenderOptions;
 use crate::table::Table;
 use crate::template::Template;
 
-/// `-o`.
+/// The output format selected with `-o`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum OutputFormat {
     Table,
@@ -25,7 +25,7 @@ pub enum OutputFormat {
     Template(Template),
 }
 
-/// The formats by name, each with its help.
+/// The named formats, with their help text.
 const FORMATS: [(&str, Option<&str>, OutputFormat); 8] = [
     ("table", None, OutputFormat::Table),
     ("wide", Some("A table with all columns"), OutputFormat::Wide),
@@ -38,7 +38,7 @@ const FORMATS: [(&str, Option<&str>, OutputFormat); 8] = [
 ];
 const TEMPLATE: &str = "template=";
 
-/// Reads `-o`.
+/// The clap value parser for `-o`.
 #[derive(Debug, Clone)]
 pub struct FormatParser;
 
@@ -84,28 +84,28 @@ impl TypedValueParser for FormatParser {
     }
 }
 
-/// The package whose messages the JSON forms are; each document names it.
+/// The protobuf package that defines the JSON output. Every document names it as `api_version`.
 pub(crate) const API_VERSION: &str = "runyard.v1";
 
-/// A thing to print.
+/// A value that can be printed in every output format.
 pub trait Printable {
-    /// The documented, stable form.
+    /// Returns the documented, stable JSON form.
     fn json(&self) -> Result<Value>;
-    /// The form for people.
+    /// Returns the human-readable table.
     fn table(&self, look: &RenderOptions) -> Table;
-    /// Names that other verbs take.
+    /// Returns the names for `-o name`, which other commands accept as arguments.
     fn names(&self) -> Vec<String>;
-    /// Text for people, where a table would not do.
+    /// Returns human-readable text to print instead of the table, if any.
     fn text(&self, _look: &RenderOptions) -> Option<String> {
         None
     }
-    /// Markdown, where a table would not do.
+    /// Returns Markdown to print instead of the table, if any.
     fn markdown(&self, _look: &RenderOptions) -> Option<String> {
         None
     }
 }
 
-/// The JSON form of a message of package `runyard.v1`.
+/// Converts a `runyard.v1` protobuf message to JSON.
 pub fn json_of(name: &str, message: &impl Message) -> Result<Value> {
     Ok(runyard_proto::to_json(&format!("runyard.v1.{name}"), message)?)
 }

@@ -1,6 +1,6 @@
-//! Text in lines that fit a terminal.
+//! Wraps text to a terminal's width.
 
-/// The words of a text in lines of so many columns at most; a word that is longer has one of its own.
+/// Wraps text at spaces into lines of at most `width` columns. A longer word gets its own line.
 pub fn wrapped(text: &str, width: usize) -> Vec<String> {
     let mut lines = vec![String::new()];
     for word in text.split(' ') {
@@ -18,7 +18,7 @@ pub fn wrapped(text: &str, width: usize) -> Vec<String> {
     lines
 }
 
-/// A line with its end, for a terminal of `width`: what has no room goes on below it, a little further in.
+/// Wraps a line to `width` with a hanging indent, and appends a newline.
 pub fn fitted(line: &str, width: Option<u16>) -> String {
     let text = line.trim_start();
     let indent = " ".repeat(line.len() - text.len());

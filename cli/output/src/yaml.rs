@@ -1,8 +1,8 @@
-//! JSON values written as YAML, block style.
+//! Writes JSON values as block-style YAML.
 
 use serde_json::Value;
 
-/// The document, ending in a line end.
+/// Formats a value as a YAML document that ends in a newline.
 pub(super) fn document(value: &Value) -> String {
     let mut out = String::new();
     block(value, 0, &mut out);
@@ -51,7 +51,7 @@ fn nested(value: &Value, indent: usize, out: &mut String) {
     }
 }
 
-/// A list's item: a mapping's first key stands beside the dash.
+/// Writes a list item. A mapping's first key goes on the same line as the dash.
 fn item_of(value: &Value, indent: usize, out: &mut String) {
     if is_block(value) {
         let mut text = String::new();
@@ -73,7 +73,8 @@ fn flow(value: &Value) -> String {
     }
 }
 
-/// A string: plain where no reader of YAML 1.1 or 1.2 could take it for something else, else as JSON.
+/// Formats a string: plain if no YAML 1.1 or 1.2 parser could misread it, otherwise as a JSON
+/// string.
 fn scalar_text(text: &str) -> String {
     let first =
         text.bytes().next().is_some_and(|b| b.is_ascii_alphabetic() || b == b'_' || b == b'/');

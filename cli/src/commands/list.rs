@@ -1,7 +1,7 @@
 //! Lists of protobuf messages as printable output.
 //!
-//! [`ListItem`] is defined here, not in `runyard-output`, so that each verb can implement it for a
-//! message of `runyard-proto` (the orphan rule).
+//! [`ListItem`] is defined here, not in `runyard-output`, so that each command can implement it for
+//! a message of `runyard-proto` (the orphan rule).
 
 use prost_reflect::prost::Message;
 use runyard_errors::Result;
@@ -15,15 +15,15 @@ pub(crate) struct IndexedList<T> {
     pub(crate) items: Vec<T>,
 }
 
-/// What a verb lists, one kind of thing at a time.
+/// A protobuf message that can be printed as a list.
 pub(crate) trait ListItem: Message + Sized {
-    /// Its message in package `runyard.v1`.
+    /// The message's name in package `runyard.v1`.
     const MESSAGE: &'static str;
 
-    /// The name that other verbs take.
+    /// Returns the item's name, which other commands accept as an argument.
     fn name(&self) -> String;
 
-    /// All of them, for people.
+    /// Builds the human-readable table of `items`.
     fn table(items: &[Self], look: &RenderOptions) -> Table;
 }
 
@@ -42,7 +42,7 @@ impl<T: ListItem> Printable for IndexedList<T> {
 }
 
 impl<T: Message> IndexedList<T> {
-    /// `{"api_version", "index", "items"}`; `name` is the items' message.
+    /// Returns `{"api_version", "index", "items"}`. `name` is the items' message name.
     pub(crate) fn to_json(&self, name: &str) -> Result<Value> {
         let items: Vec<Value> =
             self.items.iter().map(|item| json_of(name, item)).collect::<Result<_>>()?;

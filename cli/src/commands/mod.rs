@@ -1,8 +1,8 @@
-//! The verbs, grouped by subject.
+//! The subcommands, grouped by subject.
 //!
-//! Each verb is a module with its flags (`Args`) and a `run` function. To add a verb, create its
-//! file in a subject's folder, then declare the module and add a line to `verbs!`, both below. The
-//! subject modules are inline so that this file is the only one to edit.
+//! Each subcommand is a module with its flags (`Args`) and a `run` function. To add one, create its
+//! file in a subject's directory, then declare the module and add a line to `verbs!`, both below.
+//! The subject modules are inline so that this file is the only one to edit.
 
 mod admin {
     //! Cluster administration: nodes, access control, quotas, certificates and backups.
@@ -20,7 +20,7 @@ mod admin {
 }
 
 mod host {
-    //! Verbs that run cluster processes on this host.
+    //! Commands that run cluster processes on this host.
 
     pub(super) mod agent;
     pub(super) mod demo;
@@ -62,7 +62,7 @@ mod models {
 }
 
 mod pipelines {
-    //! Creating and checking pipeline files. These verbs need no cluster.
+    //! Creating and checking pipeline files. These commands need no cluster.
 
     pub(super) mod explain;
     pub(super) mod init;
@@ -129,17 +129,17 @@ pub(crate) struct App {
 
 macro_rules! verbs {
     ($($(#[$meta:meta])* $variant:ident => $subject:ident::$module:ident),* $(,)?) => {
-        /// The verbs.
+        /// The subcommands of `runyard`.
         #[derive(Debug, Subcommand)]
         pub(crate) enum Command {
             $($(#[$meta])* $variant($subject::$module::Args),)*
         }
 
         impl Command {
-            /// Does what the verb says.
+            /// Runs the subcommand.
             pub(crate) async fn run(self, env: &CommandContext) -> Result<ExitOutcome, CliError> {
                 match self {
-                    // Boxed, because some verbs keep large messages across their waits.
+                    // Boxed, because some commands hold large messages across await points.
                     $(Self::$variant(args) => Box::pin($subject::$module::run(args, env)).await,)*
                 }
             }
@@ -147,18 +147,18 @@ macro_rules! verbs {
     };
 }
 
-// `--help` lists the verbs in this order.
+// `--help` lists the commands in this order.
 verbs! {
-    /// Show the main job end to end on a cluster of its own
+    /// Run an end-to-end demo on a temporary local cluster
     Demo => host::demo,
-    /// Keep a small cluster of several processes on this host
+    /// Run a small development cluster on this host
     Dev => host::dev,
-    /// Read this repository and write a runyard.yaml that runs
+    /// Generate a runyard.yaml for this repository
     Init => pipelines::init,
     /// Check a pipeline file without a cluster
     #[command(visible_alias = "lint")]
     Validate => pipelines::validate,
-    /// What a run would do: graph, cache hits, nodes
+    /// Preview a run: stage graph, cache hits and nodes
     Plan => runs::plan,
     /// Run a pipeline, or one command (`run -- CMD`)
     #[command(visible_aliases = ["up", "submit"])]
@@ -168,94 +168,94 @@ verbs! {
     Ps => runs::ps,
     /// Print the log of a run, stage, task or attempt
     Logs => runs::logs,
-    /// Show what a stage writes from now on, and end as it does
+    /// Stream a stage's new output and exit with its status
     Attach => interactive::attach,
-    /// Run a command beside a stage that runs
+    /// Run a command in a running stage
     Exec => interactive::exec,
-    /// A shell in a stage that runs, or in one of its own
+    /// Open a shell in a running stage or in a new one
     Shell => interactive::shell,
-    /// Copy files to or from a stage that runs
+    /// Copy files to or from a running stage
     Cp => interactive::cp,
-    /// Ports of a stage that runs, on this machine
+    /// Forward local ports to a running stage
     PortForward => interactive::port_forward,
-    /// How ssh, and what goes by it, gets into a stage that runs
+    /// Print an SSH configuration for connecting to running stages
     SshConfig => interactive::ssh_config,
-    /// All of a run, stage, task, node, model or deployment
+    /// Show details of a run, stage, task, node, model or deployment
     #[command(visible_alias = "show")]
     Describe => inspect::describe,
-    /// Why a task is not running, or how NAME@ALIAS came to be
+    /// Explain why a task is not running, or show the lineage of NAME@ALIAS
     Why => inspect::why,
-    /// Watch a run until it is done
+    /// Watch a run until it finishes
     Watch => runs::watch,
-    /// Stop runs
+    /// Cancel runs
     #[command(visible_alias = "stop")]
     Cancel => runs::cancel,
-    /// Run again what did not succeed
+    /// Retry the parts of a run that did not succeed
     ///
-    /// Its code and parameters stay what they are. For code that was changed since, `runyard run` makes another run, which
-    /// takes from the cache what is as it was.
+    /// The code and parameters stay the same. If the code has changed, use `runyard run`: it starts
+    /// a new run, which takes unchanged stages from the cache.
     #[command(visible_alias = "rerun")]
     Retry => runs::retry,
-    /// Delete runs that are over, for ever
+    /// Permanently delete finished runs
     #[command(visible_alias = "delete")]
     Rm => runs::rm,
-    /// What stages wrote
+    /// List and download stage outputs
     Artifacts => runs::artifacts,
-    /// Metrics of a run
+    /// Show the metrics of a run
     Metrics => runs::metrics,
-    /// Check results files of an evaluation
+    /// Check the results files of an evaluation
     Results => models::results,
-    /// Registered models
+    /// Manage registered models
     Models => models::registry,
-    /// Gates: show, approve, reject
+    /// Show, approve or reject gates
     Gate => models::gate,
-    /// Deployments
+    /// Manage deployments
     Deploy => models::deploy,
-    /// Put the previous (or a given) revision of a deployment back
+    /// Roll a deployment back to the previous or a given revision
     Rollback => models::rollback,
-    /// Nodes of the cluster
+    /// Manage the cluster's nodes
     Nodes => admin::nodes,
-    /// Nodes and their GPUs, what works there and what waits, on one screen
+    /// Show nodes, GPUs, and running and queued work on one screen
     Top => inspect::top,
-    /// What nodes keep of code, inputs and environments
+    /// Manage the nodes' caches of code, inputs and environments
     Cache => admin::cache,
-    /// What happened
+    /// Show cluster events
     Events => inspect::events,
-    /// Check this installation and its way to the cluster
+    /// Check this installation and its connection to the cluster
     Doctor => inspect::doctor,
-    /// The page of a diagnostic, e.g. RY0101
+    /// Explain a diagnostic code, e.g. RY0101
     Explain => pipelines::explain,
-    /// The JSON Schema of runyard.yaml
+    /// Print the JSON Schema of runyard.yaml
     Schema => pipelines::schema,
-    /// Completions for a shell
+    /// Print a shell completion script
     Completions => setup::completions,
-    /// Versions of this program and of the coordinator
+    /// Show the client and coordinator versions
     Version => setup::version,
     /// Log in to a cluster
     Login => setup::login,
-    /// Forget a context and its token
+    /// Remove a context and its token
     Logout => setup::logout,
-    /// Who the cluster takes you for
+    /// Show which user you are logged in as
     Whoami => setup::whoami,
-    /// Contexts: clusters that you use
+    /// Manage contexts, the saved connections to clusters
     Context => setup::context,
-    /// What this program works with, and where it comes from
+    /// Show the effective settings and their sources
     Config => setup::config,
-    /// Users and their roles
+    /// Manage users and their roles
     User => admin::user,
-    /// Tokens of users, agents and coordinators
+    /// Manage tokens of users, agents and coordinators
     Token => admin::token,
-    /// Secrets that stages are given
+    /// Manage secrets for stages
     Secrets => admin::secrets,
-    /// What projects may hold at one time
+    /// Manage the resource quotas of projects
     Quota => admin::quota,
-    /// Certificates of the group
+    /// Manage the cluster's certificates
     Cert => admin::cert,
-    /// Who asked for what, and what came of it
+    /// Show the audit log of requests and their outcomes
     Audit => admin::audit,
-    /// The coordinators of the group
+    /// Manage the cluster's coordinators
     Cluster => admin::cluster,
-    /// Copies of the group's state: save, check, restore
+    /// Save, check and restore backups of the cluster's state
     Backup => admin::backup,
     /// Run a coordinator
     Server => host::server,

@@ -1,4 +1,4 @@
-//! What comes by stdin: names for `-`, and what nobody else is to see.
+//! Reads from stdin: names given as `-`, and secrets typed without echo.
 
 use std::io::Read;
 
@@ -7,10 +7,10 @@ use nix::sys::termios::{LocalFlags, SetArg, SpecialCharacterIndices, tcgetattr, 
 use runyard_client::CommandContext;
 use runyard_errors::{CliError, CliErrorKind, ErrorContext, Result};
 
-/// The most that is read from stdin, in bytes.
+/// Maximum number of bytes read from stdin.
 const BYTES_MAX: u64 = 1 << 20;
 
-/// Names as given; `-` stands for those on stdin, separated by white space.
+/// Returns the given names, replacing `-` with the whitespace-separated names on stdin.
 pub(crate) fn names(given: &[String]) -> Result<Vec<String>> {
     let mut names = Vec::new();
     for name in given {
@@ -23,7 +23,7 @@ pub(crate) fn names(given: &[String]) -> Result<Vec<String>> {
     Ok(names)
 }
 
-/// One name; `-` reads it from stdin.
+/// Returns a single name, reading it from stdin if it is `-`.
 pub(crate) fn name(given: &str) -> Result<String> {
     let mut names = names(std::slice::from_ref(&given.to_owned()))?;
     match (names.pop(), names.is_empty()) {
@@ -33,7 +33,7 @@ pub(crate) fn name(given: &str) -> Result<String> {
     }
 }
 
-/// All of stdin.
+/// Reads stdin as text. Input beyond `BYTES_MAX` is ignored.
 pub(crate) fn text() -> Result<String> {
     let mut text = String::new();
     std::io::stdin()
@@ -44,26 +44,27 @@ pub(crate) fn text() -> Result<String> {
     Ok(text)
 }
 
-/// What Ctrl-C sends.
+/// The byte that Ctrl-C sends.
 const INTERRUPT: u8 = 3;
-/// The longest line that a terminal takes; the rest of a longer one is lost.
+/// Maximum line length that a terminal accepts. It discards the rest of a longer line.
 const LINE_BYTES_MAX: usize = 4_095;
 
-/// Asks for `what` at the terminal: a line that is not shown.
+/// Prompts for `what` on the terminal and reads one line without echo.
 pub(crate) fn hidden(env: &CommandContext, what: &str) -> Result<String> {
     env.may_ask(what)?;
     let input = std::io::stdin();
     let failed = || format!("cannot keep the terminal from showing {what}");
     let before = tcgetattr(&input).context(CliErrorKind::Failed, failed)?;
     let mut hidden = before.clone();
-    // Ctrl-C ends the line instead of this program, which has to put the terminal back.
+    // Make Ctrl-C end the line rather than kill the process, so that the terminal settings are
+    // restored.
     hidden.local_flags.remove(LocalFlags::ECHO | LocalFlags::ISIG);
     hidden.control_chars[SpecialCharacterIndices::VEOL as usize] = INTERRUPT;
     tcsetattr(&input, SetArg::TCSADRAIN, &hidden).context(CliErrorKind::Failed, failed)?;
     env.printer.warn(&format!("Paste {what} (it is not shown), then Enter:"));
     let mut line = vec![0; 2 * LINE_BYTES_MAX];
     let read = input.lock().read(&mut line);
-    // What is pasted comes at once.
+    // Pasted text arrives all at once, so further pending input means that it had several lines.
     let mut more = [PollFd::new(std::os::fd::AsFd::as_fd(&input), PollFlags::POLLIN)];
     let is_cut = poll(&mut more, PollTimeout::from(50_u8)).is_ok_and(|ready| ready > 0);
     tcsetattr(&input, SetArg::TCSAFLUSH, &before).context(CliErrorKind::Failed, failed)?;

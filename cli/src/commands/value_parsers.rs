@@ -1,4 +1,4 @@
-//! Parsers for flag values that several verbs share.
+//! Parsers for flag values that several commands share.
 
 use std::time::Duration;
 

@@ -7,7 +7,8 @@ use std::time::Duration;
 use runyard_harness::{Cluster, wait_for, write_files};
 
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
-/// Lines that the stage writes, one in 100 ms; the last one when the two agents were found out.
+/// Number of lines that the stage writes, one every 100 ms. The last is written after the duplicate
+/// agent has been detected.
 const LINES: usize = 200;
 const PATIENCE: Duration = Duration::from_secs(120);
 const PIPELINE: &str = r#"version: 1
@@ -22,7 +23,7 @@ stages:
     inputs: { hold: { from: "mount:HOLD", at: hold } }
 "#;
 
-/// A process that ends with the test.
+/// A child process that is killed on drop.
 struct Copy(Child);
 
 impl Drop for Copy {
@@ -32,7 +33,7 @@ impl Drop for Copy {
     }
 }
 
-/// An agent of the name `node-1`.
+/// Builds the command for an agent named `node-1`.
 fn agent(dir: &Path) -> Command {
     let mut command = Command::new(BINARY);
     command.args(["agent", "--node", "node-1", "--simulate-gpus", "2", "--dir"]).arg(dir);
@@ -53,10 +54,10 @@ fn f29_a_copied_agent_is_found_out_and_the_worker_of_the_original_runs_on() {
         if task["state"] == "running" { Ok(()) } else { Err(now.to_string()) }
     });
 
-    // The whole directory, on the same host: refused before it does any harm.
+    // A copy of the whole directory on the same host is rejected before it can do harm.
     let (original, copied) = (cluster.agent_dir("node-1"), cluster.root().join("copied"));
     wait_for("a whole copy", PATIENCE, || {
-        // A file that is replaced or removed while `cp` comes to it makes it fail.
+        // `cp` fails if a file is replaced or removed during the copy, so retry.
         let _ = fs_err::remove_dir_all(&copied);
         let done = Command::new("cp").arg("-a").args([&original, &copied]).output();
         let done = done.expect("cp is there");
@@ -67,7 +68,7 @@ fn f29_a_copied_agent_is_found_out_and_the_worker_of_the_original_runs_on() {
     let said = String::from_utf8_lossy(&refused.stderr).into_owned();
     assert!(!refused.status.success() && said.contains("is a copy of"), "{said}");
 
-    // Its identity alone, as on another host, where nothing of the original's workers is.
+    // Copy only the identity, as on another host that has none of the original's workers.
     let elsewhere = cluster.folder("elsewhere");
     for file in ["identity.pem", "agent.json", "position"] {
         fs_err::copy(original.join(file), elsewhere.join(file)).expect("copied");

@@ -1,4 +1,5 @@
-//! `-o json` of every verb, against a real cluster: exactly one document, which says what it is one of.
+//! Checks against a real cluster that every command with `-o json` prints exactly one document,
+//! with an `api_version`.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -9,13 +10,14 @@ use runyard_harness::{Cluster, wait_for, write_files};
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
 const OVER: Duration = Duration::from_secs(120);
 
-/// A model and a deployment of one name, without any library: what is judged is what is counted.
+/// A pipeline with a model and a deployment of the same name. It needs no libraries, and its
+/// evaluation writes fixed rows.
 const PIPELINE: &str = include_str!("../tiny.yaml");
 
 const FAILS: &str = "version: 1\nname: fails\ndefaults: { resources: { cpu: 0.1 } }\nstages:\n  a:\n    \
                      run: echo the last words; exit 3\n  b: { run: \"true\", needs: a }\n";
 
-/// Verbs that have no answer of that kind, each with its reason.
+/// Commands exempt from this check, each with the reason.
 const WITHOUT: &[(&str, &str)] = &[
     ("demo", "it tells a story"),
     ("dev", "it stays until it is stopped; tests/e2e/dev looks at what it prints"),
@@ -44,7 +46,7 @@ const WITHOUT: &[(&str, &str)] = &[
     ("gate reject", "the other side of `gate approve`"),
 ];
 
-/// The verbs that the help lists, those of nouns as `noun verb`.
+/// Returns the commands that `--help` lists, with subcommands as `noun verb`.
 fn verbs(cluster: &Cluster) -> BTreeSet<String> {
     let listed = |path: &[&str]| -> Vec<String> {
         let mut args = path.to_vec();
@@ -53,7 +55,7 @@ fn verbs(cluster: &Cluster) -> BTreeSet<String> {
         let list = help.split("Commands:\n").nth(1).unwrap_or_default();
         list.lines()
             .take_while(|line| !line.is_empty())
-            // What a long description goes on with is indented further.
+            // Skip the continuation lines of long descriptions, which are indented further.
             .filter(|line| line.starts_with("  ") && !line.starts_with("   "))
             .filter_map(|line| line.split_whitespace().next().map(str::to_owned))
             .collect()
@@ -119,7 +121,7 @@ fn each_verb_answers_with_one_document_that_names_its_version() {
     let restored = cluster.root().join("a-restored-server").display().to_string();
     let key = cluster.coordinator_dir().join("sealing.key").display().to_string();
 
-    // What each verb is called with, and its exit code.
+    // Each command's arguments and expected exit code.
     let table: Vec<(&str, Vec<&str>, i32)> = vec![
         ("init", vec!["init", "other"], 0),
         ("validate", vec!["validate"], 0),
@@ -131,7 +133,7 @@ fn each_verb_answers_with_one_document_that_names_its_version() {
         ("logs", vec!["logs", &train, "--tail", "3"], 0),
         ("describe", vec!["describe", &run], 0),
         ("describe", vec!["describe", &run, "--events"], 0),
-        // A model and a deployment have this name.
+        // Both a model and a deployment have this name.
         ("describe", vec!["describe", "tiny", "--events"], 0),
         ("describe", vec!["describe", &node], 0),
         ("why", vec!["why", &run], 0),
@@ -229,7 +231,7 @@ fn each_verb_answers_with_one_document_that_names_its_version() {
         wrong.extend(one_document(&cluster.cli(&folder, &args), *exit).err());
     }
 
-    // What needs an answer of the ones before, or ends what they need.
+    // These commands need earlier results, or destroy state that the earlier ones need.
     let second = cluster.cli(&folder, &["ps", "-a", "-q", "-n", "1"]).exits(0).stdout;
     wait_for("the second revision", OVER, || {
         let said = cluster.cli(&folder, &["deploy", "get", "tiny", "-o", "json"]);
@@ -242,24 +244,24 @@ fn each_verb_answers_with_one_document_that_names_its_version() {
     let id = token["id"].as_str().unwrap_or_default().to_owned();
     for (verb, call, exit) in [
         ("token revoke", vec!["token", "revoke", &id], 0),
-        // Nothing waits for an approver here: the error is a document on stderr, and stdout has none.
+        // No gate awaits approval, so the error document goes to stderr and stdout stays empty.
         ("gate approve", vec!["gate", "approve", &gate, "--reason", "a test"], 6),
         ("rollback", vec!["rollback", "tiny"], 0),
         ("deploy rm", vec!["deploy", "rm", "tiny"], 0),
-        // The run has logged none.
+        // The run has logged no metrics.
         ("metrics diff", vec!["metrics", "diff", &run, &run], 5),
-        // Its value comes from stdin, which is empty here.
+        // The value comes from stdin, which is empty here.
         ("secrets set", vec!["secrets", "set", "KEY"], 3),
         ("secrets rm", vec!["secrets", "rm", "KEY"], 5),
         ("secrets rotate-key", vec!["secrets", "rotate-key"], 0),
         ("cluster finalize", vec!["cluster", "finalize"], 0),
         ("cluster remove", vec!["cluster", "remove", "ffff"], 5),
         ("cluster add", vec!["cluster", "add", "b"], 6),
-        // It may be on another host.
+        // A relative path is rejected, because the coordinator may be on another host.
         ("cluster move-blobs", vec!["cluster", "move-blobs", "shared"], 3),
         ("cluster replace", vec!["cluster", "replace", "ffff", "--yes"], 6),
         ("cluster transfer-leader", vec!["cluster", "transfer-leader"], 6),
-        // None was begun.
+        // No upgrade has been started.
         ("nodes upgrade", vec!["nodes", "upgrade", "status"], 5),
         ("nodes stop-orphan", vec!["nodes", "stop-orphan", &node, "d-1/train.1:0"], 5),
         ("nodes drain", vec!["nodes", "drain", &node], 0),
@@ -280,7 +282,7 @@ fn each_verb_answers_with_one_document_that_names_its_version() {
             wrong.push(format!("expected an error {exit} of {said}"));
         }
     }
-    // What is printed again and again is no document.
+    // Repeated output is not a single document, so `-w` is rejected.
     let watched = cluster.cli(&folder, &["ps", "-w", "-o", "json"]);
     if watched.code != Some(3) {
         wrong.push(format!("expected a refusal of {watched}"));

@@ -1,4 +1,4 @@
-//! The binary itself, without a cluster: exit codes, streams, files.
+//! Tests of the binary without a cluster: exit codes, output streams and files.
 
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
@@ -14,7 +14,7 @@ struct Home {
 impl Home {
     fn new() -> Self {
         let dir = tempfile::tempdir().expect("tempdir");
-        // The search for `.runyard` ends at a repository.
+        // The search for `.runyard` stops at a repository root.
         fs_err::create_dir(dir.path().join(".git")).expect("mkdir");
         Self { dir }
     }
@@ -87,7 +87,8 @@ fn files_that_a_pipeline_names_are_looked_for() {
     let wrong = home.run(&["validate", "--format", "github"]);
     assert_eq!(code(&wrong), 5, "{}", err(&wrong));
     assert!(out(&wrong).starts_with("::error file=runyard.yaml,line=6,col=13"), "{}", out(&wrong));
-    // Data that git does not carry is absent from a fresh clone: a run needs it, the file may be right.
+    // Untracked data is missing from a fresh clone. A run needs it, but the pipeline file may still
+    // be valid.
     home.write("runyard.yaml", &format!("{stage}    inputs: {{ x: \"file:data\" }}\n"));
     let fresh = home.run(&["validate"]);
     assert!(code(&fresh) == 0 && err(&fresh).contains("1 warning"), "{}", err(&fresh));
@@ -170,7 +171,7 @@ fn doctor_looks_at_the_host_where_an_agent_has_been_at_work() {
     }
 }
 
-/// A CA and a context that points where nobody listens.
+/// Saves a context, with a new CA, for an address where nothing listens. Returns its path.
 fn login(home: &Home) -> std::path::PathBuf {
     use runyard_transport::{ContextStore, CredentialsFile, ca::Ca, token::UserToken};
     let ca = Ca::create("test", std::time::SystemTime::now()).expect("a CA");
@@ -201,14 +202,15 @@ fn config_explain_names_the_token_that_is_sent() {
         token["from"].as_str().expect("text").to_owned()
     };
     assert_eq!(token_from(&[]), "RUNYARD_TOKEN");
-    // As `runyard dev` writes it: the folder's own cluster gets the folder's own token.
+    // With a config like the one `runyard dev` writes, the directory's cluster gets the directory's
+    // token.
     home.write(".runyard/config.toml", "credentials = 'dev.toml'");
     home.write(".runyard/dev.toml", &stored);
     let file = home.path().join(".runyard/dev.toml");
     use std::os::unix::fs::PermissionsExt;
     fs_err::set_permissions(&file, std::fs::Permissions::from_mode(0o600)).expect("chmod");
     assert!(token_from(&[]).contains("dev.toml"), "{}", token_from(&[]));
-    // A cluster that the user names herself gets hers.
+    // A cluster that the user selects explicitly gets the user's token.
     assert_eq!(token_from(&["--context", "lab"]), "RUNYARD_TOKEN");
     assert_eq!(token_from(&["--address", "127.0.0.1:1"]), "RUNYARD_TOKEN");
 }
@@ -223,12 +225,12 @@ fn nobody_there_is_69_and_doctor_says_so() {
     let contexts = home.run(&["context", "ls", "-q"]);
     assert_eq!(out(&contexts), "lab\n");
     assert_eq!(code(&home.run(&["context", "use", "nope"])), 5);
-    // As `runyard dev` leaves it that was stopped: nobody is waited for.
+    // The files of a stopped `runyard dev` cluster: the client must not retry.
     home.write(".runyard/config.toml", "credentials = 'dev/credentials.toml'");
     home.write(".runyard/dev/credentials.toml", &stored);
     let file = home.path().join(".runyard/dev/credentials.toml");
     fs_err::set_permissions(&file, std::fs::Permissions::from_mode(0o600)).expect("chmod");
-    // So it knows its cluster in other folders.
+    // The `dev` context names the same cluster from other directories.
     fs_err::copy(&lab, lab.with_file_name("dev.toml")).expect("copied");
     let check = |call: &[&str], from: &str| {
         let ps = home.run(call);
@@ -240,7 +242,7 @@ fn nobody_there_is_69_and_doctor_says_so() {
     };
     check(&["ps"], "dev/credentials.toml");
     check(&["ps", "--context", "dev"], "context `dev`");
-    // The host went down with it.
+    // The PID file is from before a reboot.
     let before = r#"{"pid":1,"started":1,"boot":"another"}"#;
     home.write(".runyard/dev/pids/coordinator.json", before);
     check(&["ps"], "dev/credentials.toml");

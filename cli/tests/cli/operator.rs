@@ -1,5 +1,5 @@
-//! What an operator asks of nodes: the agents' own logs, a look at their hosts; and what is asked back before
-//! something that can't be undone.
+//! Tests of operator tasks: reading agent logs, checking hosts remotely, and confirming
+//! irreversible actions.
 
 use std::io::{BufRead as _, BufReader};
 use std::time::Duration;
@@ -9,7 +9,7 @@ use runyard_harness::{Cluster, wait_for, write_files};
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
 const PATIENCE: Duration = Duration::from_secs(120);
 
-/// One stage that ends, and one that does not.
+/// One stage that finishes and one that keeps running.
 const PIPELINE: &str = "version: 1\nname: two\ndefaults: { resources: { cpu: 0.1 } }\nstages:\n  \
                         short: { run: \"true\" }\n  long:\n    run: sleep 600\n    needs: short\n    \
                         resources: { gpu: 1, cpu: 0.1 }\n";
@@ -24,7 +24,7 @@ fn the_log_of_an_agent_and_the_state_of_its_host_are_had_from_afar() {
     let run = run.trim();
     let cli = |args: &[&str]| cluster.cli(&folder, args);
 
-    // What its GPU does, while it has one.
+    // GPU metrics are available while the run holds a GPU.
     let devices = wait_for("readings of its device", PATIENCE, || {
         let told = cli(&["metrics", run, "--gpu", "-o", "json"]).json()["devices"].clone();
         if told[0]["samples"][1].is_object() { Ok(told) } else { Err(told.to_string()) }
@@ -35,14 +35,14 @@ fn the_log_of_an_agent_and_the_state_of_its_host_are_had_from_afar() {
 
     let of_node = cli(&["logs", "--system", "node-2"]).exits(0);
     assert!(of_node.stdout.contains("agent started") && of_node.stdout.contains("node-2"));
-    // What it was let in with, and what it proves itself with, is in no line.
+    // The log contains neither the join token nor the private key.
     for secret in ["ry1.", "PRIVATE KEY"] {
         assert!(!of_node.stdout.contains(secret), "{secret} in {of_node}");
     }
     let last = cli(&["logs", "--system", "node-2", "--tail", "1"]).exits(0);
     assert_eq!(last.stdout.lines().count(), 1, "{last}");
 
-    // The agent that has a worker is found by the worker's name.
+    // A task's name selects the agent that ran its worker.
     let described = cluster.run(run).expect("a run");
     let node = described["stages"][0]["tasks"][0]["attempts"][0]["workers"][0]["node"].clone();
     let node = node.as_str().expect("it was placed");
@@ -75,7 +75,7 @@ fn the_log_of_an_agent_and_the_state_of_its_host_are_had_from_afar() {
 
 #[test]
 fn a_run_is_waited_for_until_it_has_come_to_a_state_or_the_time_is_over() {
-    // One for each run: the stages that have one keep it.
+    // One GPU per run, because the long stages never release theirs.
     let cluster = Cluster::builder(BINARY).agents(1).gpus(4).start();
     cluster.wait_nodes("ready", 1);
     let folder = cluster.folder("repository");
@@ -121,7 +121,7 @@ fn what_cannot_be_undone_is_asked_at_a_terminal_and_only_there() {
     assert_eq!(eve.expect("it is listed")["revoked"], false, "{tokens}");
 
     cluster.cli_typed(&root, &revoke, "y\n").exits(0);
-    // A script means what it says.
+    // Without a terminal there is no prompt.
     cluster.cli(&root, &remove).exits(0);
     wait_for("the node to be gone", PATIENCE, || {
         let nodes = cluster.cli(&root, &["nodes", "ls", "-q"]);

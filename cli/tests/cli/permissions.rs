@@ -1,5 +1,6 @@
-//! A41: folders and keys that this user may not use are named, with whose they are and what to do. The
-//! binary runs as a user who is not root: as nobody where the tests run as root.
+//! A41: errors about inaccessible directories and keys name the path, its owner and the fix.
+//!
+//! The binary runs as a non-root user: as `nobody` if the tests run as root.
 
 use std::os::unix::fs::{PermissionsExt, chown};
 use std::path::{Path, PathBuf};
@@ -12,13 +13,14 @@ fn is_root() -> bool {
     nix::unistd::geteuid().is_root()
 }
 
-/// A folder that everybody may look into, and a way to run the binary there as somebody without rights.
+/// A world-readable directory in which the binary runs as an unprivileged user.
 struct Place {
     folder: tempfile::TempDir,
 }
 
 impl Place {
-    /// `None`, said loudly: nobody can be nobody here.
+    /// Returns `None`, and reports the test as skipped, if the binary cannot run as an unprivileged
+    /// user.
     fn new() -> Option<Self> {
         let folder = tempfile::tempdir().expect("a folder");
         set_mode(folder.path(), 0o755);
@@ -49,7 +51,7 @@ impl Place {
         command.output().expect("`timeout` is there")
     }
 
-    /// The binary refuses, and says all of `parts` and a remedy.
+    /// Asserts that the command fails with a message containing all of `parts` and a fix.
     #[track_caller]
     fn refused(&self, arguments: &[&str], parts: &[&str]) {
         let output = self.run(arguments);
@@ -62,7 +64,7 @@ impl Place {
         }
     }
 
-    /// A group that the user who runs the binary made.
+    /// Initializes a cluster as the unprivileged user and returns its directory.
     fn group(&self) -> String {
         let open = self.path("open");
         std::fs::create_dir(&open).expect("made");
@@ -78,14 +80,14 @@ fn set_mode(path: &Path, mode: u32) {
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode)).expect("ours");
 }
 
-/// Makes it the user's who runs the binary.
+/// Makes the unprivileged user the owner of `path`.
 fn give(path: &Path) {
     if is_root() {
         chown(path, Some(NOBODY), Some(NOBODY)).expect("root may");
     }
 }
 
-/// Takes it from that user: root's alone, or shut.
+/// Makes `path` inaccessible to the unprivileged user: root-only, or mode 000.
 fn take(path: &Path) {
     if is_root() {
         chown(path, Some(0), Some(0)).expect("root may");
@@ -136,7 +138,7 @@ fn a41_keys_and_folders_of_a_group_that_cannot_be_used_are_named() {
         place.refused(&["server", "--dir", &dir, "--listen", "127.0.0.1:0"], &[&owner]);
         give_back(&path, mode);
     }
-    // One that everybody may read was perhaps read already.
+    // A world-readable key is rejected, because it may already have leaked.
     let key = Path::new(&dir).join("ca.key");
     set_mode(&key, 0o644);
     let output = place.run(&["server", "--dir", &dir, "--listen", "127.0.0.1:0"]);

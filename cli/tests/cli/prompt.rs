@@ -1,4 +1,4 @@
-//! What is asked for at a terminal and not shown.
+//! Tests of the terminal prompt for secrets, which does not echo.
 
 use std::fs::File;
 use std::io::{Read as _, Write as _};
@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use nix::pty::openpty;
 use nix::sys::termios::{LocalFlags, tcgetattr};
 
-/// Answers the question for a secret; the exit code, and what was said.
+/// Types `text` at the secret prompt. Returns the exit code and stderr.
 fn answered(text: &[u8]) -> (Option<i32>, String) {
     let home = tempfile::tempdir().expect("a folder");
     let terminal = openpty(None, None).expect("a terminal");
@@ -23,7 +23,7 @@ fn answered(text: &[u8]) -> (Option<i32>, String) {
         .expect("it starts");
     let mut stderr = child.stderr.take().expect("it is piped");
     let mut said = Vec::new();
-    // The terminal is ready once the question stands there.
+    // The terminal is configured once the prompt appears.
     while !said.ends_with(b"Enter:") {
         let mut byte = [0];
         stderr.read_exact(&mut byte).expect("it asks");

@@ -1,4 +1,4 @@
-//! What the verbs that only ask say of a real cluster: `plan`, `why`, `logs`, `artifacts`.
+//! Tests of the read-only commands against a real cluster: `plan`, `why`, `logs` and `artifacts`.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -78,7 +78,7 @@ fn a_plan_foresees_the_cache_and_sends_nothing() {
         assert!(reason.contains(&format!("{run}/{name}")), "{reason}");
     }
 
-    // What the plan says of a change is what the run then does.
+    // After a change, the run does what the plan predicted.
     write_files(&folder, &[("make.sh", &format!("# changed\n{MAKE}"))]);
     let changed = plan();
     assert_eq!(stage(&changed, "make")["cached"], false);
@@ -88,10 +88,11 @@ fn a_plan_foresees_the_cache_and_sends_nothing() {
     let over = cluster.wait_over(&second, PATIENCE);
     assert_eq!(over["stages"][0]["tasks"][0]["cached"], false, "{over}");
     assert_eq!(over["stages"][0]["tasks"][0]["cache_reason"], "changed: file make.sh", "{over}");
-    // Its output is the same as before, so what uses it is restored.
+    // The output of `make` is unchanged, so the downstream stage is restored from the cache.
     assert_eq!(over["stages"][1]["tasks"][0]["cached"], true, "{over}");
 
-    // One output by its name, and no other. It lies in the repository, and is no part of it.
+    // Download one output by name. It lands in the repository but is excluded from the code
+    // snapshot.
     let said = cluster.cli(&folder, &["artifacts", "get", &format!("{run}/make:second")]).exits(0);
     assert_eq!(said.stdout.trim(), format!("artifacts/{run}/make/second"), "{said}");
     let got = folder.join("artifacts").join(&run).join("make");
@@ -148,7 +149,7 @@ fn why_tells_how_it_ended_and_what_becomes_of_what_is_not_heard() {
     assert!(sentence.contains("node-1, which is unreachable since 20"), "{sentence}");
     assert!(sentence.contains("it will be placed again at 20"), "{sentence}");
     assert_eq!(text(&answer, "next"), "runyard nodes get node-1");
-    // The stage is waited for ten minutes from when its node fell silent.
+    // The stage is rescheduled ten minutes after its node became unreachable.
     let instants: Vec<&str> =
         sentence.split(['a', ' ', ',', ';']).filter(|w| w.ends_with('Z')).collect();
     let [since, until] = instants.as_slice() else { panic!("two instants in {sentence}") };
@@ -161,7 +162,7 @@ fn why_tells_how_it_ended_and_what_becomes_of_what_is_not_heard() {
     let waited = (seconds(until) - seconds(since)).rem_euclid(86_400);
     assert!((590..=610).contains(&waited), "{sentence}");
 
-    // A daemon's log is a file: no colours.
+    // A daemon's log is a file, so it has no colours.
     let logs = fs_err::read_dir(cluster.root().join("cluster/logs")).expect("the logs' folder");
     let mut lines = 0;
     for log in logs.flatten() {
@@ -179,7 +180,7 @@ fn why_tells_how_it_ended_and_what_becomes_of_what_is_not_heard() {
     cluster.stop();
 }
 
-/// A model and a deployment of one name, without any library.
+/// A pipeline with a model and a deployment of the same name. It needs no libraries.
 const SERVES: &str = include_str!("../tiny.yaml");
 
 #[test]
@@ -206,7 +207,8 @@ fn the_log_of_what_never_ends_is_printed_and_left() {
         (&1.into(), &"serving".into()),
         "the reader came back before the end: {shown}"
     );
-    // Lines of several stages carry their names from the first on, all in one width.
+    // In a log of several stages, every line has a stage prefix, and all prefixes have the same
+    // width.
     let all = cluster.cli(&folder, &["logs", &run]).exits(0).stdout;
     let bars: Vec<usize> = all.lines().filter_map(|line| line.find(" │ ")).collect();
     assert_eq!(bars.len(), all.lines().count(), "{all}");
@@ -233,7 +235,7 @@ fn a_deployment_follows_its_alias_and_what_is_the_same_is_left_alone() {
         text(&stage["tasks"][0], "reason")
     };
     run("runyard.yaml");
-    // The same once more: from the cache, and nothing is registered or deployed.
+    // An identical run comes from the cache, and registers and deploys nothing.
     let again = run("runyard.yaml");
     assert!(reason(&again, "gate").contains("it is tiny@champion already (version 1)"), "{again}");
     assert!(reason(&again, "serve").contains("revision 1 serves just this already"), "{again}");
@@ -241,7 +243,7 @@ fn a_deployment_follows_its_alias_and_what_is_the_same_is_left_alone() {
 
     run("other.yaml");
     assert_eq!(deployment()["serving_revision"], 2);
-    // A person moves the alias: the deployment goes with it, and one revision is kept warm.
+    // When a user moves the alias, the deployment follows it and one revision stays warm.
     let moved = ["models", "alias", "tiny@champion", "1", "--override-reason", "version 2 is rude"];
     cluster.cli(&folder, &moved).exits(0);
     wait_for("the deployment to follow", PATIENCE, || {
@@ -279,7 +281,7 @@ fn f25_nothing_is_left_of_a_worker_whose_shim_was_killed() {
     cluster.wait_nodes("ready", 1);
     let run = submit(&cluster, &folder, "slow.yaml");
     wait_task(&cluster, &run, "running");
-    // Who lives is read from folders that change meanwhile: asked again where none was seen.
+    // Live shims are found from directories that change concurrently, so retry if none is found.
     wait_for("a shim to kill", PATIENCE, || {
         cluster.kill_shim("node-1").ok_or_else(|| "no shim lives".to_owned())
     });
@@ -291,7 +293,7 @@ fn f25_nothing_is_left_of_a_worker_whose_shim_was_killed() {
             .map_err(|error| error.to_string())?
             .flatten()
             .map(|entry| entry.file_name().to_string_lossy().into_owned())
-            // Hidden ones are kept for the next worker, and belong to none.
+            // Hidden directories are pooled for future workers and belong to none.
             .filter(|name| !name.starts_with('.'))
             .collect();
         if left.is_empty() { Ok(()) } else { Err(left.join(", ")) }

@@ -1,4 +1,4 @@
-//! Roles, tokens and the audit, as people meet them; whichever coordinator is asked.
+//! Tests roles, tokens and the audit log through the CLI, against each coordinator.
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::PermissionsExt as _;
@@ -14,7 +14,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 fn a21_any_coordinator_refuses_with_the_role_that_is_missing_and_the_audit_has_it() {
     let mut group = HaCluster::start(BINARY, 3, 0);
     let cli = |args: &[&str]| group.cli(group.root(), args);
-    // It must be said where a role holds.
+    // A role needs an explicit scope.
     let nowhere = cli(&["user", "set", "bob", "--role", "admin"]).exits(3);
     assert!(nowhere.stderr.contains("--all-projects"), "{nowhere}");
     cli(&["user", "set", "bob", "--role", "submitter", "--project", "vision"]).exits(0);
@@ -29,7 +29,7 @@ fn a21_any_coordinator_refuses_with_the_role_that_is_missing_and_the_audit_has_i
     let who = cli(&["whoami", "--token-file", &file]).exits(0);
     assert!(who.stdout.contains("bob") && who.stdout.contains("submitter in vision"), "{who}");
     cli(&["ps", "--project", "vision", "--token-file", &file]).exits(0);
-    // With that role the whole way to a run is open.
+    // The submitter role is enough to submit, inspect and cancel a run.
     let folder = group.folder("repository");
     write_files(&folder, &[("runyard.yaml", PIPELINE), ("train.py", "print('here')\n")]);
     let his = ["--project", "vision", "--token-file", &file];
@@ -37,7 +37,7 @@ fn a21_any_coordinator_refuses_with_the_role_that_is_missing_and_the_audit_has_i
     for verb in [["describe", run.stdout.trim()], ["why", "@last"], ["cancel", "@last"]] {
         group.cli(&folder, &[&verb, &his[..]].concat()).exits(0);
     }
-    // What only the leader answers, and what each does.
+    // Check one request that only the leader serves, and one that every coordinator serves.
     for name in ["c1", "c2", "c3"] {
         let refused = group.cli_at(name, &["nodes", "cordon", "x", "--token-file", &file]).exits(4);
         for part in ["operator in all projects", "admin can give it", "runyard user set bob"] {
@@ -45,7 +45,7 @@ fn a21_any_coordinator_refuses_with_the_role_that_is_missing_and_the_audit_has_i
         }
         group.cli_at(name, &["ps", "--token-file", &file]).exits(4);
     }
-    // Whichever is asked, alone.
+    // A single coordinator returns the audit records of all three.
     let noted = wait_for("the notes of all three", PATIENCE, || {
         let lists = ["audit", "--user", "bob", "--call", "runs/list", "-o", "json"];
         let said = group.cli_at("c2", &lists).exits(0);
@@ -70,7 +70,7 @@ fn a21_any_coordinator_refuses_with_the_role_that_is_missing_and_the_audit_has_i
     let gone = group.id("c3");
     group.kill("c3");
     let left = group.cli_at("c1", &["audit", "--call", "user"]).exits(0);
-    // What it had copied is there all the same.
+    // The records that the stopped coordinator had already copied are still listed.
     let missing = format!("notes of coordinator {gone} are missing: it does not answer");
     assert!(left.stderr.contains(&missing) && left.stdout.contains("SetUser"), "{left}");
 }

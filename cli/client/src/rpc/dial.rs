@@ -1,4 +1,5 @@
-//! Opening the channel. The certificate must come from the group's CA, whatever the address.
+//! Opens the channel to a coordinator. Whatever the address, the certificate must be issued by the
+//! cluster's CA.
 
 use runyard_errors::{CliError, CliErrorKind};
 use runyard_output::Printer;
@@ -9,15 +10,16 @@ use tonic::transport::Channel;
 use super::retry::{RETRY_POLICY, RetryBackoff};
 use crate::connection::ConnectionConfig;
 
-/// A connection, and whom to dial when it is lost.
+/// A channel, and the endpoints to redial when its connection is lost.
 pub(super) type DialedChannel = (Channel, ClusterTarget);
 
-/// Connects to the first of the addresses that answers.
+/// Connects to the first address that responds.
 pub(super) async fn dial(connection: &ConnectionConfig) -> Result<DialedChannel, CliError> {
     try_dial(connection).await.map_err(|error| explain(connection, error))
 }
 
-/// The same for as long as calls are repeated, where a coordinator may be about to start, or others about to take over.
+/// Like `dial`, but retries transient errors within the RPC retry budget, because a coordinator may
+/// be starting or a failover may be in progress.
 pub(super) async fn dial_with_retry(
     connection: &ConnectionConfig,
     printer: &Printer,
@@ -47,7 +49,8 @@ async fn try_dial(connection: &ConnectionConfig) -> Result<DialedChannel, DialEr
     Ok((target.connect().await?, target))
 }
 
-/// Whether somebody may answer later: also on this host a coordinator may be about to start.
+/// Returns whether a later attempt may succeed. Even on this host a coordinator may be about to
+/// start.
 fn is_transient(connection: &ConnectionConfig, error: &DialError) -> bool {
     match error {
         DialError::Timeout { .. } | DialError::Tls { .. } | DialError::Http(_) => true,

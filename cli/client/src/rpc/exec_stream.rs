@@ -1,4 +1,5 @@
-//! A way into a running worker: bytes in both directions, and a few words beside them.
+//! A bidirectional byte stream into a running worker, with control messages, for exec and port
+//! forwarding.
 
 use std::future::pending;
 use std::io;
@@ -15,7 +16,7 @@ use tonic::{Status, Streaming};
 
 use super::{Client, retry_if_not_executed};
 
-/// Messages on their way to the coordinator.
+/// Maximum number of messages queued for the coordinator.
 const OUTGOING_MAX: usize = 16;
 
 /// A command that was started in a worker, or a connection to one of its ports.
@@ -27,13 +28,13 @@ pub struct ExecStream {
     responses: Streaming<WorkerOutput>,
 }
 
-/// Says something beside the bytes.
+/// Sends control messages on an `ExecStream`, alongside its data.
 #[derive(Debug, Clone)]
 pub struct ExecControlSender(mpsc::Sender<OpenRequest>);
 
 impl ExecControlSender {
     pub async fn send(&self, part: worker_input::Part) {
-        // Nobody hears it once the way is over.
+        // The send fails only if the stream has closed.
         let _ = self.0.send(input_request(part)).await;
     }
 }
@@ -43,8 +44,10 @@ fn input_request(part: worker_input::Part) -> OpenRequest {
 }
 
 impl Client {
-    /// Opens a way into the running worker of a target; `rank`: of its gang. It is never opened twice: what is done there may
-    /// not bear it.
+    /// Opens a stream into the running worker of `target`. `rank` selects a member of its gang.
+    ///
+    /// The request is retried only if it was not executed, because the command may not be
+    /// idempotent.
     pub async fn open_exec_stream(
         &self,
         target: &str,
@@ -60,7 +63,7 @@ impl Client {
         };
         let (requests, mut responses) = retry_if_not_executed(|| async {
             let (requests, receive) = mpsc::channel(OUTGOING_MAX);
-            // There is room: nothing else was said yet.
+            // The channel is empty, so this does not block.
             let _ = requests.send(first.clone()).await;
             let answer = self.workers().open(ReceiverStream::new(receive)).await;
             answer.map(|answer| answer.map(|responses| (requests, responses)))
@@ -83,7 +86,8 @@ impl ExecStream {
         ExecControlSender(self.requests.clone())
     }
 
-    /// Moves bytes both ways until it is over; the exit code. Dropped before, it ends what it was opened for.
+    /// Copies bytes in both directions until the stream ends, and returns the exit code. Dropping
+    /// the future ends the remote command or connection.
     pub async fn serve(
         self,
         input: impl AsyncRead + Unpin,
@@ -100,7 +104,8 @@ impl ExecStream {
             while let Some(message) =
                 responses.message().await.map_err(|status| lost(&worker, status))?
             {
-                // Both have room for all that may be on its way: what is said beside it never waits.
+                // Each buffer holds a full flow-control window, so these writes never block control
+                // messages.
                 match message.part {
                     Some(worker_output::Part::Stdout(bytes)) => {
                         if let Some(out) = &mut out {
@@ -140,7 +145,7 @@ impl ExecStream {
         };
         tokio::select! {
             over = writing => over.map(|(code, (), ())| code),
-            // It never ends: who says no more still hears.
+            // `feeding` never completes: output is still received after the input has ended.
             () = feeding => Ok(0),
         }
     }

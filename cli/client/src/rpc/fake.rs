@@ -1,4 +1,4 @@
-//! A coordinator for tests: answers from what a test puts in, and can be told to fail.
+//! A fake coordinator for tests, with scripted responses and injected failures.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -15,26 +15,26 @@ use tonic::{Request, Response, Status};
 use super::Client;
 use crate::connection::ConnectionConfig;
 
-/// What it knows and what it was asked.
+/// The fake's scripted responses and the requests it has received.
 #[derive(Debug, Default)]
 pub struct FakeScript {
-    /// The states of the one run, one an answer; the last stays.
+    /// Successive states of the single run, one per response. The last one repeats.
     pub states: VecDeque<Run>,
     pub listed: Vec<Run>,
-    /// Each reading of the log: records, then perhaps a break.
+    /// The items of each successive log stream: records, optionally followed by an error.
     pub logs: VecDeque<Vec<Result<LogRecord, Status>>>,
     pub submissions: Vec<SubmitRequest>,
-    /// Answers of the next calls to `Submit`, before it works.
+    /// Errors to return from the next `Submit` requests, before one succeeds.
     pub submit_failures: VecDeque<Status>,
     pub authorization: Vec<String>,
-    /// Those that came with submissions.
+    /// Idempotency keys received with submissions.
     pub keys: Vec<String>,
     pub lists: Vec<ListRunsRequest>,
-    /// Why the run waits; not known if `None`.
+    /// The response to `Why`. If `None`, the RPC is unimplemented.
     pub why: Option<WhyResponse>,
 }
 
-/// A running fake and a client of it.
+/// A running fake coordinator and a client connected to it.
 #[derive(Debug)]
 pub struct FakeCoordinator {
     pub client: Client,
@@ -42,7 +42,7 @@ pub struct FakeCoordinator {
 }
 
 impl FakeCoordinator {
-    /// Starts one on a free port.
+    /// Starts a fake coordinator on a free port.
     pub async fn start(script: FakeScript) -> Self {
         let script = Arc::new(Mutex::new(script));
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("binds");
@@ -58,7 +58,8 @@ impl FakeCoordinator {
         Self { client: Client::over(channel, None, "default"), script }
     }
 
-    /// Serves the same over TLS, as a coordinator does; returns how to connect.
+    /// Also serves the script over TLS, like a real coordinator. Returns the settings to connect
+    /// with.
     pub async fn over_tls(&self, token: &UserToken) -> ConnectionConfig {
         let now = std::time::SystemTime::now();
         let ca = Ca::create("test", now).expect("a CA");
@@ -144,7 +145,7 @@ impl Runs for FakeService {
         let request = request.into_inner();
         let mut script = self.script();
         let from: usize = request.page_token.parse().unwrap_or(0);
-        // Small pages, so that tests see several.
+        // Use small pages so that tests exercise pagination.
         let items: Vec<Run> = script
             .listed
             .iter()

@@ -1,4 +1,4 @@
-//! A run as it goes: its state after each change, and its log.
+//! Follows a run: streams its state after each change, and its log.
 
 use std::time::Duration;
 
@@ -13,30 +13,30 @@ use tonic::Streaming;
 use super::retry::RetryBackoff;
 use super::{Client, is_finished};
 
-/// What is seen of a run.
+/// One update about a followed run.
 #[derive(Debug)]
 pub enum RunUpdate {
-    /// Its state, whole; the last one is over.
+    /// The run's complete state. The last such update has a terminal state.
     Run(Box<v1::Run>),
-    /// A record of its log.
+    /// A record of the run's log.
     Log(v1::LogRecord),
-    /// Why nothing of it runs, where that takes long.
+    /// Why none of the run's tasks is running. Sent only after a long wait.
     Waits(Box<v1::WhyResponse>),
 }
 
-/// How many happenings wait for a slow reader.
+/// Number of updates buffered for a slow reader before backpressure applies.
 const QUEUE: usize = 256;
-/// Changes that come together are looked at once.
+/// Delay after an event, so that a burst of changes causes a single fetch.
 const DEBOUNCE_DELAY: Duration = Duration::from_millis(50);
-/// How often to look without an event, in case one was missed.
+/// How often to fetch the state without an event, in case one was missed.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
-/// How long a run may wait for its turn before it is asked why.
+/// How long a run may be queued before the client asks why.
 const WAIT_REASON_DELAY: Duration = Duration::from_secs(3);
-/// How long it is not asked again then; each time twice as long, up to the second.
+/// Minimum and maximum interval between `Why` requests. The interval doubles each time.
 const AGAIN: [Duration; 2] = [Duration::from_secs(60), Duration::from_secs(1_000)];
 
-/// A stream of happenings; it ends when the run is over and its log complete.
+/// A stream of run updates. It ends when the run has finished and its log is complete.
 #[derive(Debug)]
 pub struct RunUpdateStream {
     receiver: mpsc::Receiver<Result<RunUpdate>>,
@@ -44,10 +44,10 @@ pub struct RunUpdateStream {
 }
 
 impl RunUpdateStream {
-    /// The next happening; `None` at the end.
+    /// Returns the next update, or `None` at the end.
     ///
     /// # Cancel safety
-    /// Dropping the future loses nothing.
+    /// Dropping the future loses no update.
     pub async fn next(&mut self) -> Option<Result<RunUpdate>> {
         self.receiver.recv().await
     }
@@ -77,7 +77,7 @@ impl Client {
         let (client, run) = (self.clone(), run.to_owned());
         task::spawn("follow-state", async move {
             if let Err(error) = watch(&client, &run, &sender).await {
-                // A closed channel means that nobody wants to know.
+                // The send fails only if the receiver was dropped.
                 let _ = sender.send(Err(error)).await;
             }
         })
@@ -103,7 +103,7 @@ impl Client {
         })
     }
 
-    /// Events about a subject from an index on.
+    /// Streams the events about a subject, starting at an index.
     pub async fn events(&self, request: v1::EventsRequest) -> Result<Streaming<v1::Event>> {
         self.read(|client| {
             let mut runs = client.runs();
@@ -114,7 +114,7 @@ impl Client {
     }
 }
 
-/// When to ask why a run waits.
+/// Schedules the requests that ask why a run is waiting.
 #[derive(Debug, Default)]
 struct WaitReasonPoll {
     at: Option<Instant>,
@@ -122,7 +122,7 @@ struct WaitReasonPoll {
 }
 
 impl WaitReasonPoll {
-    /// Whether it is time for it, of a run that `waits` or does not.
+    /// Returns whether a `Why` request is due. Resets the schedule if `waits` is false.
     fn is_due(&mut self, waits: bool, now: Instant) -> bool {
         if !waits {
             *self = Self::default();
@@ -136,13 +136,13 @@ impl WaitReasonPoll {
         true
     }
 
-    /// How long to wait for news, so as not to come too late.
+    /// Returns how long to wait for an event without missing the next poll or `Why` request.
     fn patience(&self, now: Instant) -> Duration {
         self.at.map_or(POLL_INTERVAL, |at| at.saturating_duration_since(now).min(POLL_INTERVAL))
     }
 }
 
-/// Whether something of a run waits for its turn, and nothing else goes on.
+/// Returns whether a run has a queued task and no active one.
 pub fn waits(run: &v1::Run) -> bool {
     let has = |words: &[&str]| {
         run.stages.iter().any(|s| s.tasks.iter().any(|task| words.contains(&task.state.as_str())))
@@ -150,7 +150,8 @@ pub fn waits(run: &v1::Run) -> bool {
     has(&["queued"]) && !has(&["starting", "running", "unknown"])
 }
 
-/// Sends the run's state at first, after each event about it, and now and then.
+/// Fetches the run's state initially, after each event about it and periodically, and sends it when
+/// it has changed.
 async fn watch(client: &Client, run: &str, sender: &mpsc::Sender<Result<RunUpdate>>) -> Result<()> {
     let mut events = None;
     let mut backoff = RetryBackoff::default();
@@ -167,7 +168,7 @@ async fn watch(client: &Client, run: &str, sender: &mpsc::Sender<Result<RunUpdat
         if over {
             return Ok(());
         }
-        // Without the reason it waits all the same.
+        // The reason is optional, so a failed request is ignored.
         if asking.is_due(waits, Instant::now())
             && let Ok(why) = client.why(run).await
             && sender.send(Ok(RunUpdate::Waits(Box::new(why)))).await.is_err()
@@ -183,7 +184,7 @@ async fn watch(client: &Client, run: &str, sender: &mpsc::Sender<Result<RunUpdat
                 ..Default::default()
             };
             events = Some(client.events(request).await?);
-            // What happened before the stream began is seen by looking again.
+            // Fetch again to catch changes made before the stream started.
             continue;
         };
         match tokio::time::timeout(asking.patience(Instant::now()), news(stream)).await {
@@ -192,7 +193,8 @@ async fn watch(client: &Client, run: &str, sender: &mpsc::Sender<Result<RunUpdat
                 backoff.reset();
                 tokio::time::sleep(DEBOUNCE_DELAY).await;
             }
-            // Cut (as a slow reader, by a lost coordinator, behind the floor): begin anew at the present.
+            // The stream ended: the reader was too slow, the coordinator was lost, or the events
+            // were compacted. Resubscribe at the current index.
             Ok(false) => {
                 events = None;
                 backoff.sleep(None).await;
@@ -201,7 +203,8 @@ async fn watch(client: &Client, run: &str, sender: &mpsc::Sender<Result<RunUpdat
     }
 }
 
-/// Waits for an event; false when the stream has ended. Bookmarks only tell the number reached.
+/// Waits for an event, and returns false if the stream ends. Skips bookmarks, which only report the
+/// current index.
 async fn news(stream: &mut Streaming<v1::Event>) -> bool {
     while let Ok(Some(event)) = stream.message().await {
         if !event.bookmark {

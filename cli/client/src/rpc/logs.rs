@@ -1,4 +1,5 @@
-//! A log as a stream that survives a lost connection: joined by offset, no byte twice, none missed.
+//! A log stream that resumes by offset after a lost connection, without repeating or missing a
+//! byte.
 
 use std::collections::BTreeMap;
 
@@ -9,23 +10,23 @@ use tonic::Streaming;
 use super::Client;
 use super::retry::{RetryBackoff, is_retryable};
 
-/// Consecutive failures without a record between them after which a reader gives up.
+/// Number of consecutive failures, with no record in between, after which the reader gives up.
 const FAILURES_MAX: u32 = 40;
 
-/// Reads records in order.
+/// Reads log records in order, reconnecting after transient errors.
 #[derive(Debug)]
 pub struct LogStream {
     client: Client,
     request: v1::LogsRequest,
     stream: Option<Streaming<v1::LogRecord>>,
-    /// For each worker, the offset behind what was handed out.
+    /// For each worker, the end offset of the data returned so far.
     seen: BTreeMap<String, u64>,
     backoff: RetryBackoff,
     failures: u32,
 }
 
 impl Client {
-    /// A log; the request's project is filled in.
+    /// Creates a log stream. The request's project is set to the client's.
     pub fn logs(&self, request: v1::LogsRequest) -> LogStream {
         LogStream {
             client: self.clone(),
@@ -39,10 +40,10 @@ impl Client {
 }
 
 impl LogStream {
-    /// The next record; `None` at the end.
+    /// Returns the next record, or `None` at the end.
     ///
     /// # Cancel safety
-    /// A record that was received is handed out before the next wait: dropping the future loses none.
+    /// A received record is returned before the next await, so dropping the future loses none.
     pub async fn next(&mut self) -> Result<Option<v1::LogRecord>> {
         loop {
             let answer = match &mut self.stream {
@@ -75,7 +76,8 @@ impl LogStream {
     async fn open(&mut self) -> Result<(), tonic::Status> {
         let mut request = self.request.clone();
         if !self.seen.is_empty() {
-            // The tail was counted when the reading began; what was seen since is skipped by offset.
+            // `tail_lines` applies only to the first request. After a reconnect, data already
+            // returned is skipped by offset.
             request.tail_lines = 0;
             if let (Some(_), Some(offset)) = (request.worker, self.seen.values().max()) {
                 request.from_offset = *offset;
@@ -86,7 +88,7 @@ impl LogStream {
     }
 }
 
-/// The part of a record that was not handed out yet.
+/// Returns the part of `record` that has not been returned yet, and updates `seen`.
 fn unseen(seen: &mut BTreeMap<String, u64>, mut record: v1::LogRecord) -> Option<v1::LogRecord> {
     let end = record.offset + record.data.len() as u64 + record.cut_bytes;
     match seen.get(&record.worker) {
@@ -121,7 +123,7 @@ mod tests {
     fn after_a_break_no_byte_comes_twice_and_none_is_missed() {
         let mut seen = BTreeMap::new();
         let mut text = Vec::new();
-        // The second reading begins at the front again, with other borders between its records.
+        // The second stream restarts from the beginning, with different record boundaries.
         for r in [
             record(0, "abc"),
             record(3, "def"),

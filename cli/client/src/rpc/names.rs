@@ -1,4 +1,5 @@
-//! What people type for an entity, made the name that the coordinator knows.
+//! Resolves the shorthand that users type for runs and tasks to the names that the coordinator
+//! uses.
 
 use runyard_errors::{CliError, Result};
 use runyard_proto::v1;
@@ -6,29 +7,30 @@ use runyard_types::RunName;
 
 use super::Client;
 
-/// A run, or something in it.
+/// A run, or a stage, task, attempt or worker in it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RunTarget {
     /// The run's name.
     pub run: String,
-    /// `train`, `train[3]`, `train[3].2`, `train[3].2:0`; empty for the run itself.
+    /// The part after the run name: `train`, `train[3]`, `train[3].2` or `train[3].2:0`. Empty for
+    /// the run itself.
     pub rest: String,
 }
 
 impl RunTarget {
-    /// The whole key.
+    /// Returns the full key, including the run name.
     pub fn key(&self) -> String {
         match self.rest.as_str() {
             "" => self.run.clone(),
             rest => format!("{}/{rest}", self.run),
         }
     }
-    /// The stage's name, if one is named.
+    /// Returns the stage's name, if the target names one.
     pub fn stage(&self) -> Option<&str> {
         let stage = self.rest.split(['[', ':']).next().unwrap_or_default();
         let stage = match self.rest.contains('[') {
             true => stage,
-            // `train.2` is an attempt of `train`; stages' own names may have dots, too.
+            // `train.2` is an attempt of `train`, but stage names may also contain dots.
             false => match stage.rsplit_once('.') {
                 Some((name, number)) if number.bytes().all(|b| b.is_ascii_digit()) => name,
                 _ => stage,
@@ -36,7 +38,7 @@ impl RunTarget {
         };
         (!stage.is_empty()).then_some(stage)
     }
-    /// Whether a task of the run is meant.
+    /// Returns whether the task with `key` is inside this target or contains it.
     pub fn covers(&self, key: &str) -> bool {
         let own = self.key();
         key == own
@@ -45,16 +47,17 @@ impl RunTarget {
     }
 }
 
-/// Whether a text has the form of a run's name.
+/// Returns whether `text` is syntactically a run name.
 pub fn is_run_name(text: &str) -> bool {
     text.parse::<RunName>().is_ok()
 }
 
-/// Characters of a uid that are enough to look for.
+/// Minimum length of a uid prefix.
 const PREFIX_MIN: usize = 4;
 
 impl Client {
-    /// `digits-42`, `@last`, a unique prefix of a uid; each with `/STAGE`, `[INDEX]` or `[LABEL]`.
+    /// Resolves a run name (`digits-42`), `@last` or a unique uid prefix, optionally followed by
+    /// `/STAGE` and `[INDEX]` or `[LABEL]`.
     pub async fn target(&self, text: &str) -> Result<RunTarget> {
         let (head, rest) = text.split_once('/').unwrap_or((text, ""));
         let run = self.run_named(head).await?;
@@ -107,14 +110,15 @@ impl Client {
     }
 }
 
-/// `train[seed=0,suite=ood].2` → (`train`, `seed=0,suite=ood`, `.2`); `None` without a label.
+/// Splits `train[seed=0,suite=ood].2` into (`train`, `seed=0,suite=ood`, `.2`). Returns `None` if
+/// there is no label.
 fn label(rest: &str) -> Option<(&str, &str, &str)> {
     let (stage, tail) = rest.split_once('[')?;
     let (label, tail) = tail.rsplit_once(']')?;
     label.contains('=').then_some((stage, label, tail))
 }
 
-/// The index of the task with a label; the axes may come in any order.
+/// Returns the index of the task with `label`. The axes may be in any order.
 fn index_of(run: &v1::Run, stage: &str, label: &str) -> Result<u32> {
     let sorted = |text: &str| {
         let mut axes: Vec<&str> = text.split(',').map(str::trim).collect();

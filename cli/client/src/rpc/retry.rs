@@ -1,4 +1,5 @@
-//! Calls with a deadline, repeated while no coordinator answers: a failover is a pause.
+//! Timeouts and retries for RPCs. Requests are retried while no coordinator responds, so a failover
+//! only delays a command.
 
 use std::future::Future;
 use std::time::Duration;
@@ -10,9 +11,9 @@ use tonic::{Code, Response, Status};
 
 use super::Client;
 
-/// How long one attempt may take.
+/// Timeout of a single attempt.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long to go on while nobody answers, and between which delays.
+/// The backoff delays and the total time budget for retries.
 pub(super) const RETRY_POLICY: retry::Backoff = retry::Backoff {
     base: Duration::from_millis(50),
     max: Duration::from_secs(2),
@@ -20,8 +21,10 @@ pub(super) const RETRY_POLICY: retry::Backoff = retry::Backoff {
 };
 
 impl Client {
-    /// Makes a call that changes something, by the client that it is given. All tries have one key: what was done is not
-    /// done again where only the answer was lost.
+    /// Sends a mutating request, with retries. `call` must use the client passed to it.
+    ///
+    /// All attempts share one idempotency key, so the write is not applied twice if only the
+    /// response was lost.
     pub async fn write<T, F, C>(&self, mut call: C) -> Result<T>
     where
         C: FnMut(Self) -> F,
@@ -32,7 +35,7 @@ impl Client {
     }
 }
 
-/// Makes a call that may be repeated: a read, or a write whose repetition changes nothing.
+/// Sends a read or an idempotent write, retrying on transient errors.
 pub async fn retry<T, F, C>(call: C) -> Result<T>
 where
     C: FnMut() -> F,
@@ -41,7 +44,8 @@ where
     retry_for(RETRY_POLICY.budget, call).await
 }
 
-/// Makes a call that must not be made twice: it is repeated for as long as nothing is done for it.
+/// Sends a request that is not idempotent. Retries only if the error shows that it was not
+/// executed.
 pub async fn retry_if_not_executed<T, F, C>(call: C) -> Result<T>
 where
     C: FnMut() -> F,
@@ -51,7 +55,7 @@ where
         .await
 }
 
-/// Makes a call once, with a deadline: one that looks how things are at this moment.
+/// Sends a request once, with a timeout and no retry. Used to probe the current state.
 pub async fn once<T>(call: impl Future<Output = Result<Response<T>, Status>>) -> Result<T> {
     Ok(with_deadline(call).await?.into_inner())
 }
@@ -65,7 +69,7 @@ async fn with_deadline<T>(
     }
 }
 
-/// Repeats until `budget` is spent.
+/// Retries on transient errors until `budget` has elapsed.
 pub async fn retry_for<T, F, C>(budget: Duration, call: C) -> Result<T>
 where
     C: FnMut() -> F,
@@ -99,20 +103,20 @@ where
     }
 }
 
-/// Whether another try may find the group in a better state.
+/// Returns whether `status` is transient, so that a retry may succeed.
 pub fn is_retryable(status: &Status) -> bool {
     status.code() == Code::DeadlineExceeded
         || matches!(classify(status), RetryDecision::Retry { .. })
 }
 
-/// The delays of calls that are repeated. Whoever is sent away by a busy coordinator stays away for as long as that says.
+/// Backoff state between retries. Honours the delay that an overloaded coordinator asks for.
 #[derive(Debug, Default)]
 pub(crate) struct RetryBackoff {
     attempt: u32,
 }
 
 impl RetryBackoff {
-    /// Waits before the next try, of what failed with `status` if there is one.
+    /// Sleeps before the next attempt. `status` is the last error, if there was one.
     pub(crate) async fn sleep(&mut self, status: Option<&Status>) {
         let asked = match status.map(classify) {
             Some(RetryDecision::Retry { after }) => after,
@@ -122,7 +126,7 @@ impl RetryBackoff {
         self.attempt = self.attempt.saturating_add(1);
         tokio::time::sleep(delay).await;
     }
-    /// Begins anew, after a success.
+    /// Resets the delay after a success.
     pub(crate) fn reset(&mut self) {
         self.attempt = 0;
     }

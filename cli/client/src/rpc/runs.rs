@@ -1,4 +1,4 @@
-//! Runs: submit, get, list, wait.
+//! RPCs to submit, get, list and wait for runs.
 
 use std::time::Duration;
 
@@ -8,16 +8,16 @@ use tokio::time::Instant;
 
 use super::{Client, RunUpdate, retry};
 
-/// Items asked for in one page.
+/// Maximum number of runs requested per page.
 const PAGE: u32 = 1_000;
 
-/// Whether a state of a run is its last.
+/// Returns whether a run state is terminal.
 pub fn is_finished(state: &str) -> bool {
     matches!(state, "succeeded" | "failed" | "error" | "cancelled")
 }
 
 impl Client {
-    /// Submits; the request's key makes a repetition the same submission.
+    /// Submits a run. The request's idempotency key makes retries safe.
     pub async fn submit(&self, request: v1::SubmitRequest) -> Result<v1::SubmitResponse> {
         retry(|| {
             let (mut runs, request) = (self.runs(), request.clone());
@@ -26,7 +26,7 @@ impl Client {
         .await
     }
 
-    /// One run.
+    /// Fetches a run by name.
     pub async fn run(&self, name: &str) -> Result<v1::Run> {
         self.read(|client| {
             let mut runs = client.runs();
@@ -36,7 +36,7 @@ impl Client {
         .await
     }
 
-    /// Why something does not run, or how it ended.
+    /// Asks why a target is not running, or how it ended.
     pub async fn why(&self, target: &str) -> Result<v1::WhyResponse> {
         self.read(|client| {
             let mut runs = client.runs();
@@ -46,7 +46,8 @@ impl Client {
         .await
     }
 
-    /// Runs, newest first, at most `limit` (0: all), and the index they were read at.
+    /// Lists up to `limit` runs (0 for all), newest first, and returns them with the index they
+    /// were read at.
     pub async fn list(&self, all: bool, limit: u32) -> Result<(u64, Vec<v1::Run>)> {
         let mut items = Vec::new();
         let mut page_token = String::new();
@@ -64,7 +65,7 @@ impl Client {
                 async move { runs.list(request).await }
             });
             let page = read.await?;
-            // What the first page was read at is what a watch can go on from without a gap.
+            // Return the first page's index: a watch can resume from it without a gap.
             let index = *index.get_or_insert(page.index);
             items.extend(page.items);
             let enough = limit > 0 && items.len() >= limit as usize;
@@ -79,7 +80,7 @@ impl Client {
         }
     }
 
-    /// Waits until a run is over; after `limit` it is an error of kind `Pending`.
+    /// Waits until a run has finished. Fails with `Pending` if `limit` elapses first.
     pub async fn wait(&self, run: &str, limit: Option<Duration>) -> Result<v1::Run> {
         let waiting = async {
             let mut follow = self.follow_state(run);
@@ -103,7 +104,7 @@ impl Client {
         }
     }
 
-    /// The exit code that a run's end deserves.
+    /// Returns the exit code for a run's state.
     pub async fn exit_of(&self, run: &v1::Run) -> Result<ExitOutcome> {
         Ok(match run.state.as_str() {
             "succeeded" => ExitOutcome::OK,
@@ -121,7 +122,7 @@ impl Client {
         })
     }
 
-    /// A gate's view.
+    /// Fetches a gate.
     pub async fn gate(&self, target: &str) -> Result<v1::GateView> {
         self.read(|client| {
             let mut models = client.models();
@@ -132,7 +133,7 @@ impl Client {
     }
 }
 
-/// The exit code of a gate's verdict: what can't be tested is rejected.
+/// Returns the exit code for a gate's decision and verdict. `cannot_test` counts as rejected.
 pub fn gate_exit(gate: &v1::GateView) -> ExitOutcome {
     match (gate.decision.as_str(), gate.verdict.as_str()) {
         ("promoted" | "approved", _) | (_, "pass") => ExitOutcome::OK,

@@ -1,4 +1,5 @@
-//! Reads that one coordinator answers by what it still knows, where nobody leads.
+//! Falls back to stale reads, served from one coordinator's local state, when the cluster has no
+//! leader.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -14,10 +15,11 @@ use tonic::{Response, Status};
 use super::retry::retry_for;
 use super::{Client, once, retry};
 
-/// How long a command waits for a leader before an old answer will do: several times as long as an election takes.
+/// How long a command waits for a leader before it accepts stale data. Several times the length of
+/// an election.
 const LEADER_WAIT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Where to tell that answers are old, and whether they are from now on.
+/// Fallback state: whether stale reads are active, and the printer that reports their age.
 #[derive(Debug, Clone)]
 pub(super) struct StaleReads {
     printer: Printer,
@@ -25,14 +27,15 @@ pub(super) struct StaleReads {
 }
 
 impl Client {
-    /// The same for a command that only reads: when nobody has led for some seconds, an old answer will do, and is told as
-    /// one.
+    /// Enables the fallback for a read-only command. After a few seconds without a leader, the
+    /// client accepts stale responses and reports them as stale.
     pub(crate) fn with_stale_fallback(self, printer: &Printer) -> Self {
         let stale_reads = StaleReads { printer: printer.clone(), is_active: Arc::default() };
         Self { stale_reads: Some(stale_reads), ..self }
     }
 
-    /// Makes a call that only reads, by the client that it is given.
+    /// Sends a read-only request, with retries and the stale-read fallback. `call` must use the
+    /// client passed to it.
     pub async fn read<T, F, C>(&self, mut call: C) -> Result<T>
     where
         C: FnMut(Self) -> F,
@@ -54,8 +57,8 @@ impl Client {
         retry(|| call(client.clone())).await
     }
 
-    /// The same, which takes old answers if such are taken by now: for what goes on over several calls, as a log or a
-    /// download does.
+    /// Returns a client that accepts stale responses if the fallback is already active. Used for
+    /// operations that span several requests, such as logs and downloads.
     pub(super) fn reader(&self) -> Self {
         let is_stale = self
             .stale_reads
@@ -64,10 +67,11 @@ impl Client {
         if is_stale { self.clone().stale() } else { self.clone() }
     }
 
-    /// Takes old answers from now on if nobody leads; the others may only be busy.
+    /// Activates stale reads if the cluster has no leader. The timeout alone could also mean that
+    /// the coordinators are busy.
     async fn activate_if_leaderless(&self, stale_reads: &StaleReads) {
         let mut fleet = self.clone().stale().fleet();
-        // Whoever can't say this knows nothing else either.
+        // A coordinator that cannot report its status cannot serve other stale reads either.
         let Ok(status) = once(fleet.status(v1::StatusRequest {})).await else { return };
         if status.age_ms > 0 && status.peers.iter().all(|peer| peer.role != "leader") {
             stale_reads.is_active.store(true, Ordering::Relaxed);

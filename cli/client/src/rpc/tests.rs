@@ -1,3 +1,5 @@
+//! Tests of the RPC client against the fake coordinator.
+
 use std::time::Duration;
 
 use runyard_errors::{CliErrorKind, ExitOutcome};
@@ -32,7 +34,7 @@ async fn a_submission_that_is_tried_again_keeps_its_key() {
     assert!(submissions.iter().all(|one| one.idempotency_key == request.idempotency_key));
 }
 
-/// Submits as what has no key of its own.
+/// Submits a request that has no idempotency key of its own.
 async fn submit(client: Client) -> Result<tonic::Response<v1::SubmitResponse>, Status> {
     client.runs().submit(v1::SubmitRequest::default()).await
 }
@@ -230,7 +232,7 @@ async fn a_lone_coordinator_of_this_host_that_is_started_again_is_waited_for() {
     let fake = FakeCoordinator::start(FakeScript::default()).await;
     let connection = fake.over_tls(&UserToken::generate()).await;
     let served = connection.addresses[1].clone();
-    // No other test takes a port of this address.
+    // No other test binds a port on this address.
     let free = TcpListener::bind("127.0.0.9:0").await.expect("binds");
     let address = free.local_addr().expect("is bound");
     drop(free);

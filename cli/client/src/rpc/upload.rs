@@ -1,4 +1,4 @@
-//! Code and inputs up, outputs down.
+//! Uploads code and inputs, and downloads outputs.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -14,14 +14,14 @@ use tonic::service::Interceptor;
 use super::Client;
 use crate::paths::CliPaths;
 
-/// A tree that the store has now.
+/// A tree that has been uploaded to the blob store.
 #[derive(Debug, Clone)]
 pub struct UploadedTree {
-    /// Its digest.
+    /// The digest of the tree's root.
     pub root: String,
     pub files: u64,
     pub bytes: u64,
-    /// Bytes that had to be sent; the rest was there.
+    /// Bytes actually sent. The store already had the rest.
     pub sent_bytes: u64,
 }
 
@@ -37,7 +37,7 @@ impl From<PublishedTree> for UploadedTree {
 }
 
 impl Client {
-    /// Sends the code in a folder: what neither .gitignore nor .runyardignore excludes.
+    /// Uploads the code in `folder`, except files excluded by `.gitignore` or `.runyardignore`.
     pub async fn send_code(
         &self,
         folder: &Path,
@@ -57,8 +57,8 @@ impl Client {
         Ok(published.into())
     }
 
-    /// Sends a `file:` input: a file or folder below `folder`, or a link there to one anywhere on this
-    /// host, whatever git ignores.
+    /// Uploads a `file:` input, even if git ignores it. The input is a file or directory under
+    /// `folder`, or a symlink there that points anywhere on this host.
     pub async fn send_input(
         &self,
         folder: &Path,
@@ -81,7 +81,7 @@ impl Client {
         Ok(published.into())
     }
 
-    /// Sends a program that agents are to go on as.
+    /// Uploads a binary for agents to upgrade to.
     pub async fn send_program(
         &self,
         file: &Path,
@@ -99,7 +99,7 @@ impl Client {
         Ok(published.into())
     }
 
-    /// Fetches a tree into a folder that appears whole or not at all.
+    /// Downloads a tree into the directory `place`, which appears only once it is complete.
     pub async fn fetch_tree(
         &self,
         root: &str,
@@ -123,7 +123,8 @@ impl Client {
             Err(error) => Err(transfer(error, &format!("cannot fetch `{}`", place.display()))),
         };
         if put.is_err() {
-            // What is left of it is no use to anybody; the error above says more than this one's.
+            // Remove the partial download. If that fails too, the original error is the more useful
+            // one.
             let _ = fs_err::remove_dir_all(&part);
         }
         put
@@ -140,7 +141,7 @@ impl Client {
     ) -> Result<(runyard_output::ByteProgress, Uploader)> {
         let bar = progress.bytes(doing);
         let told = bar.clone();
-        // One cache for each folder and input: it remembers what of it was read.
+        // Each directory and input has its own stat cache, which records the files already read.
         let key = Digest::of(format!("{kind}\0{}\0{what}", folder.display()).as_bytes());
         let cache = paths.cache.join("stat").join(key.short());
         let uploader = Uploader::new(self.remote()?)
@@ -158,19 +159,20 @@ impl Client {
     }
 }
 
-/// The folder's own path, without links, so that each is known by one name.
+/// Canonicalizes `folder`, so that each directory has exactly one name.
 pub(super) fn whole(folder: &Path) -> Result<PathBuf> {
     fs_err::canonicalize(folder)
         .context(CliErrorKind::NotFound, || format!("there is no folder `{}`", folder.display()))
 }
 
-/// The place of a `file:` input.
+/// Returns the path of a `file:` input. Rejects a symlink that leads out of `folder` and may have
+/// been committed to git.
 pub(super) fn named(folder: &Path, path: &str) -> Result<PathBuf> {
     let within = RelPath::parse(path).context(CliErrorKind::Usage, || {
         format!("`file:{path}` is no path beside the pipeline file")
     })?;
     let place = folder.join(within.as_str());
-    // Who clones a repository has not asked to send what its links name on their host.
+    // Cloning a repository must not let its symlinks upload arbitrary files from the user's host.
     if let Ok(real) = fs_err::canonicalize(&place)
         && !real.starts_with(folder)
         && let Some(whose) = committed(folder, within.as_str())
@@ -182,12 +184,13 @@ pub(super) fn named(folder: &Path, path: &str) -> Result<PathBuf> {
     Ok(place)
 }
 
-/// Why what is at `path`, or a link on the way there, may be others' doing; `None` if it is this host's own.
+/// Returns why a symlink in `path` may have come from a git repository, or `None` if all its
+/// symlinks were created locally.
 fn committed(folder: &Path, path: &str) -> Option<&'static str> {
     let ends = path.match_indices('/').map(|(at, _)| at).chain([path.len()]);
     let links = ends.map(|end| folder.join(&path[..end])).filter(|part| part.is_symlink());
     links.into_iter().find_map(|link| {
-        // From where the link lies, for that may be a repository within another.
+        // Run git in the link's directory, which may belong to a nested repository.
         let (parent, name) = (link.parent()?, link.file_name()?);
         parent.ancestors().find(|above| above.join(".git").exists())?;
         let mut git = std::process::Command::new("git");
@@ -218,7 +221,7 @@ fn put_in_place(part: &Path, place: &Path, replace: bool) -> Result<()> {
         .context(CliErrorKind::Failed, || format!("cannot put `{}` in its place", place.display()))
 }
 
-/// A transfer's error as one of ours.
+/// Converts a transfer error into a `CliError`.
 pub(super) fn transfer(error: TransferError, tried: &str) -> CliError {
     match error {
         TransferError::Remote { source, .. } => {
@@ -250,7 +253,7 @@ mod tests {
             let mut git = std::process::Command::new("git");
             git.arg("-C").arg(at).args(args).output().is_ok_and(|said| said.status.success())
         };
-        // git reads the second as a pattern, unless it is told not to.
+        // Without `--literal-pathspecs`, git would read `:x` as a pattern.
         for link in ["data", ":x", "vendor/lib/data"] {
             let place = folder.join(link);
             std::os::unix::fs::symlink(elsewhere.path(), &place).expect("linked");

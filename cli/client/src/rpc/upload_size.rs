@@ -1,4 +1,4 @@
-//! What a submission would send, with nothing sent.
+//! Measures what a submission would upload, without uploading anything.
 
 use std::path::Path;
 
@@ -11,7 +11,8 @@ use super::Client;
 use super::upload::{named, transfer, whole};
 use crate::paths::CliPaths;
 
-/// Bytes of the code in a folder and of `file:` inputs, by a look at their sizes alone.
+/// Returns the total size in bytes of the code in `folder` and the `file:` inputs. Reads only file
+/// metadata.
 pub fn source_size<'p>(folder: &Path, inputs: impl IntoIterator<Item = &'p String>) -> Result<u64> {
     let folder = whole(folder)?;
     let code = scan_code(&folder, ScanLimits::default()).map_err(|error| {
@@ -29,7 +30,7 @@ pub fn source_size<'p>(folder: &Path, inputs: impl IntoIterator<Item = &'p Strin
 }
 
 impl Client {
-    /// The code in a folder, as `send_code` would send it.
+    /// Measures the code that `send_code` would upload.
     pub async fn measure_code(
         &self,
         folder: &Path,
@@ -45,7 +46,7 @@ impl Client {
         })
     }
 
-    /// A `file:` input, as `send_input` would send it.
+    /// Measures the `file:` input that `send_input` would upload.
     pub async fn measure_input(
         &self,
         folder: &Path,

@@ -1,4 +1,4 @@
-//! A script's command line.
+//! Builds the command line that runs a script.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,8 @@ use crate::options::ScriptOption;
 use crate::python::PyValue;
 use crate::repository::{Script, is_relative};
 
-/// A script's command as it grows: options with flags as they come, the others in the script's order.
+/// A command line under construction. Flags appear in the order added, and positional arguments in
+/// the script's order.
 #[derive(Debug, Clone)]
 pub(super) struct ScriptCommandLine {
     parts: Vec<String>,
@@ -18,7 +19,7 @@ impl ScriptCommandLine {
         Self { parts: vec![script.launch.clone()], by_place: BTreeMap::new() }
     }
 
-    /// Gives an option a value.
+    /// Passes `value` for `option`.
     pub(super) fn give(&mut self, script: &Script, option: &ScriptOption, value: &str) {
         if !option.flag.is_empty() {
             self.parts.push(format!("{} {value}", option.flag));
@@ -28,7 +29,8 @@ impl ScriptCommandLine {
         self.by_place.insert(place.unwrap_or(usize::MAX), value.to_owned());
     }
 
-    /// The command. What stands before an argument that is given must be given, too.
+    /// Renders the command. Unset positional arguments that precede a set one are filled in with
+    /// their default or `""`.
     pub(super) fn text(&self, script: &Script) -> String {
         let last = self.by_place.keys().next_back().copied();
         let mut parts = self.parts.clone();

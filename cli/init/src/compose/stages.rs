@@ -1,4 +1,4 @@
-//! The stages of the file, one after another.
+//! Generates the stages of the pipeline file, in order.
 
 mod eval;
 mod inputs;
@@ -15,7 +15,7 @@ use crate::python::PyValue;
 use crate::repository::{Repository, Script, within};
 use crate::role::{OptionRole, role};
 
-/// What is known of the file so far.
+/// Accumulates the generated stages, parameters and notes.
 pub(super) struct PipelineComposer<'a> {
     repository: &'a Repository,
     name: &'a str,
@@ -23,25 +23,25 @@ pub(super) struct PipelineComposer<'a> {
     params: Vec<ScriptOption>,
     text: String,
     notes: Vec<String>,
-    /// The folder that the training fills, if it is known.
+    /// The directory that training writes the model to, if known.
     model: Option<String>,
-    /// The model's file in it, if it is one and its name is known.
+    /// The model's file name in that directory, if the model is a single file with a known name.
     file: Option<String>,
-    /// What the stage `prepare` makes: names of outputs, and their paths.
+    /// The outputs of the `prepare` stage, as names and paths.
     made: Vec<(String, String)>,
-    /// Whether the evaluation hands over rows.
+    /// The kind of results that the evaluation writes.
     rows: ResultsFormat,
-    /// The stage at hand is written as a comment.
+    /// Whether the current stage is being written commented out.
     commented: bool,
 }
 
-/// Where a model is put that has no folder of its own.
+/// The output directory for a model that has no directory of its own.
 const OUT: &str = "out";
 
-/// What the evaluation hands over.
+/// The kind of results that an evaluation script writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ResultsFormat {
-    /// A row per example.
+    /// One row per example.
     Examples,
     /// Flat metrics only.
     Flat,
@@ -134,7 +134,7 @@ impl<'a> PipelineComposer<'a> {
         }
     }
 
-    /// A stage of its own for data that is not here and that a script makes.
+    /// Writes a `prepare` stage for missing data that `script` generates.
     fn prepare(&mut self, script: &Script) {
         let written = self.written(script);
         let mut names = BTreeSet::new();
@@ -178,7 +178,7 @@ impl<'a> PipelineComposer<'a> {
         );
         self.line("  prepare:");
         self.line(&format!("    run: {}", quoted(&command)));
-        // What it makes is not there for itself.
+        // The stage's own outputs must not become its inputs.
         let made = std::mem::take(&mut self.made);
         self.inputs(script);
         self.made = made;
@@ -196,7 +196,8 @@ impl<'a> PipelineComposer<'a> {
         self.line(&format!("    run: {}", quoted(&command)));
         self.inputs(script);
         let gpu = if self.repository.environment.gpu { "gpu: 1, " } else { "" };
-        // One: what each agent of `dev` offers on a host of two. No memory: a guess would stop what needs more.
+        // One CPU is what each `dev` agent offers on a two-core host. Memory is left unset, because
+        // a low guess would kill the stage.
         self.line(&format!("    resources: {{ {gpu}cpu: 1 }}"));
         match &place.folder {
             Some(folder) => {
@@ -217,7 +218,8 @@ impl<'a> PipelineComposer<'a> {
         (self.model, self.file) = (place.folder, place.file);
     }
 
-    /// The evaluation of a model whose place is not known: it could only fail.
+    /// Writes the evaluation and the gate commented out, because they would fail while the model's
+    /// location is unknown.
     fn unfinished(&mut self, train: &Script, script: &Script) {
         self.line(&format!(
             "\n  # {} needs the model. Name its place under `outputs:` above, then uncomment this.",
@@ -237,22 +239,22 @@ impl<'a> PipelineComposer<'a> {
     }
 }
 
-/// Whether one path is the other, or lies in it.
+/// Returns whether the paths are equal or either contains the other.
 fn is_around(one: &str, other: &str) -> bool {
     within(one, other) || within(other, one)
 }
 
-/// The last part of a path.
+/// Returns the last component of a path.
 fn last(path: &str) -> &str {
     path.trim_end_matches('/').rsplit('/').next().unwrap_or_default()
 }
 
-/// Whether a path looks like a file's.
+/// Guesses whether a path names a file, by a dot in its last component.
 fn is_file(path: &str) -> bool {
     last(path).contains('.')
 }
 
-/// Lines commented out so that taking `# ` away puts them back; comments stay as they are.
+/// Comments out `block` so that removing `# ` restores it. Existing comments are unchanged.
 fn commented(block: &str) -> String {
     let line = |line: &str| match line.trim_start().starts_with('#') || line.is_empty() {
         true => format!("{line}\n"),
@@ -261,7 +263,7 @@ fn commented(block: &str) -> String {
     block.lines().map(line).collect()
 }
 
-/// A command as a YAML string: plain if it can be, in double quotes else.
+/// Formats a command as a YAML string: plain if possible, otherwise double-quoted.
 fn quoted(command: &str) -> String {
     let plain =
         !command.contains(": ") && !command.contains(" #") && !command.contains(['\'', '{', '}']);

@@ -1,4 +1,4 @@
-//! Pieces of YAML.
+//! Formats fragments of YAML.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,8 @@ use runyard_types::Name;
 use crate::options::{OptionType, ScriptOption};
 use crate::python::PyValue;
 
-/// A string as YAML: plain where that is safe, else in double quotes (JSON's are YAML's).
+/// Formats a string as YAML: plain if that is safe, otherwise as a JSON string, which is valid
+/// YAML.
 pub(super) fn text(value: &str) -> String {
     let first = value.bytes().next().is_some_and(|b| b.is_ascii_alphabetic());
     let tame = value.bytes().all(|b| b.is_ascii_alphanumeric() || b"_-./".contains(&b));
@@ -21,7 +22,7 @@ pub(super) fn text(value: &str) -> String {
     }
 }
 
-/// A literal of Python as YAML, if it is a scalar.
+/// Formats a Python literal as YAML, if it is a scalar.
 pub(super) fn scalar(value: &PyValue) -> Option<String> {
     Some(match value {
         PyValue::Bool(value) => value.to_string(),
@@ -32,7 +33,7 @@ pub(super) fn scalar(value: &PyValue) -> Option<String> {
     })
 }
 
-/// The `params:` block; nothing without parameters.
+/// Formats the `params:` block. Returns an empty string if there are no parameters.
 pub(super) fn params(options: &[ScriptOption]) -> String {
     if options.is_empty() {
         return String::new();
@@ -55,7 +56,7 @@ pub(super) fn params(options: &[ScriptOption]) -> String {
             fields.push(format!("choices: [{}]", choices.join(", ")));
         }
         if !option.help.is_empty() {
-            // argparse's %(default)s says what stands beside it anyway.
+            // Drop argparse's `%(default)s` note, since the default is listed separately.
             let help = option.help.split(" (default").next().unwrap_or_default();
             fields.push(format!("help: {}", serde_json::Value::from(help.replace("%%", "%"))));
         }
@@ -68,7 +69,8 @@ pub(super) fn params(options: &[ScriptOption]) -> String {
     out
 }
 
-/// A value in the form of its parameter's type; an int serves as a float and any scalar as a string.
+/// Formats a value as the parameter's type. An int is accepted as a float, and any scalar as a
+/// string.
 fn typed(value: &PyValue, kind: OptionType) -> Option<String> {
     match (kind, value) {
         (OptionType::Int, PyValue::Int(_)) | (OptionType::Bool, PyValue::Bool(_)) => scalar(value),
@@ -82,12 +84,12 @@ fn typed(value: &PyValue, kind: OptionType) -> Option<String> {
     }
 }
 
-/// Whether a default fits its option's type, so that a parameter can have it.
+/// Returns whether the option has a default of its own type, which a parameter can then use.
 pub(super) fn fits(option: &ScriptOption) -> bool {
     option.default.as_ref().is_some_and(|value| typed(value, option.kind).is_some())
 }
 
-/// A name made of a path's last part.
+/// Derives a valid name from a path's last component.
 pub(super) fn name(path: &str) -> String {
     let last = path.trim_end_matches('/').rsplit('/').next().unwrap_or_default();
     let stem = last.split('.').next().unwrap_or_default().to_ascii_lowercase();
@@ -97,7 +99,7 @@ pub(super) fn name(path: &str) -> String {
     if Name::new(&tame).is_ok() { tame } else { "data".into() }
 }
 
-/// The same, made unlike the names that are taken.
+/// Like `name`, but appends a number if the name is in `taken`, and adds the result to `taken`.
 pub(super) fn new_name(path: &str, taken: &mut BTreeSet<String>) -> String {
     let name = name(path);
     let numbered = (2..).map(|number| format!("{name}-{number}"));
@@ -107,7 +109,7 @@ pub(super) fn new_name(path: &str, taken: &mut BTreeSet<String>) -> String {
     free
 }
 
-/// A text for a comment, which ends with its line.
+/// Replaces control characters so that `text` fits in a one-line comment.
 pub(super) fn comment(text: &str) -> String {
     text.chars().map(|c| if c.is_control() { '?' } else { c }).collect()
 }

@@ -1,4 +1,4 @@
-//! Python's text as names, literals and marks.
+//! Tokenizes Python source into names, string literals and punctuation.
 
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum PyToken {
@@ -8,7 +8,7 @@ pub(super) enum PyToken {
     Mark(char),
 }
 
-/// The tokens; comments and white space are dropped.
+/// Tokenizes `text`, dropping comments and whitespace.
 pub(super) fn tokens(text: &str) -> Vec<PyToken> {
     let chars: Vec<char> = text.chars().collect();
     let mut tokens = Vec::new();
@@ -24,12 +24,12 @@ pub(super) fn tokens(text: &str) -> Vec<PyToken> {
             c if is_word(c) || c == '.' && chars.get(at + 1).is_some_and(char::is_ascii_digit) => {
                 let (word, next) = word(&chars, at);
                 match chars.get(next) {
-                    // A prefix of a literal: r"", f"", b"".
+                    // A string prefix: `r""`, `f""`, `b""`.
                     Some('\'' | '"')
                         if word.len() <= 2 && word.chars().all(|c| "rRbBfFuU".contains(c)) =>
                     {
                         let (text, next) = string(&chars, next, word.contains(['r', 'R']));
-                        // A formatted literal is not known before it runs.
+                        // An f-string's value is unknown until run time.
                         let formatted = word.contains(['f', 'F']) && text.contains('{');
                         tokens.push(if formatted {
                             PyToken::Name("f-string".into())
@@ -58,7 +58,8 @@ fn is_word(c: char) -> bool {
     c.is_alphanumeric() || c == '_'
 }
 
-/// A dotted name, or a number with its point and exponent.
+/// Reads a dotted name, or a number with its decimal point and exponent. Returns it with its end
+/// position.
 fn word(chars: &[char], start: usize) -> (String, usize) {
     let number = !chars[start].is_alphabetic() && chars[start] != '_';
     let mut end = start;
@@ -73,7 +74,8 @@ fn word(chars: &[char], start: usize) -> (String, usize) {
     (chars[start..end].iter().collect(), end)
 }
 
-/// A literal from its quote on; one that never ends goes to the end of its line or text.
+/// Reads the string literal whose quote is at `start`. An unterminated literal runs to the end of
+/// the line or the text.
 fn string(chars: &[char], start: usize, raw: bool) -> (String, usize) {
     let quote = chars[start];
     let triple = chars.get(start + 1) == Some(&quote) && chars.get(start + 2) == Some(&quote);

@@ -1,4 +1,4 @@
-//! Configuration files that a script reads: where they say that something is written, and which data is read.
+//! Extracts output and data paths from the YAML configuration files that a script reads.
 
 use std::path::Path;
 
@@ -6,16 +6,16 @@ use super::files::{RepositoryFiles, folder_of, joined};
 use super::script::{Script, is_relative, read_text};
 use crate::python::{PyValue, calls};
 
-/// Paths that configuration names.
+/// The paths found in configuration files.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct ConfiguredPaths {
-    /// Where a model or all output goes.
+    /// Paths that a model or other output is written to.
     pub(super) written: Vec<String>,
-    /// All of them.
+    /// All paths, including `written`.
     pub(super) paths: Vec<String>,
 }
 
-/// Keys of places to write to.
+/// Words in keys that name an output path.
 const OUT: &[&str] = &[
     "out",
     "output",
@@ -28,14 +28,14 @@ const OUT: &[&str] = &[
     "ckpt",
     "artifacts",
 ];
-/// Keys of models, which may be names as well.
+/// Words in keys that name a model. The value may be a model name rather than a path.
 const MODEL: &[&str] = &["model", "weights"];
-/// Keys that speak of something else that is written.
+/// Words in keys that are about something other than the model, such as logs.
 const OTHER: &[&str] = &[
     "log", "logs", "logging", "metrics", "report", "reports", "results", "figures", "name",
     "every", "data",
 ];
-/// Endings of files that hold models.
+/// File extensions of model files.
 pub(crate) const MODEL_ENDINGS: &[&str] = &[
     "pt",
     "pth",
@@ -53,7 +53,8 @@ pub(crate) const MODEL_ENDINGS: &[&str] = &[
     "cbm",
 ];
 
-/// Reads the configuration of a script: files that its text, its defaults or its arguments name, and hydra's.
+/// Reads a script's configuration: the YAML files named in its source, defaults or arguments, and
+/// Hydra's main file.
 pub(super) fn of(
     root: &Path,
     files: &RepositoryFiles,
@@ -86,7 +87,7 @@ pub(super) fn of(
     configured
 }
 
-/// The main file of `@hydra.main(config_path="conf", config_name="config")`.
+/// Returns the main config file of `@hydra.main(config_path="conf", config_name="config")`.
 fn of_hydra(files: &RepositoryFiles, script: &str, text: &str) -> Option<String> {
     let calls = calls(text);
     let main = calls.iter().find(|call| call.name == "hydra.main")?;
@@ -106,7 +107,8 @@ fn of_hydra(files: &RepositoryFiles, script: &str, text: &str) -> Option<String>
     Some(format!("{path}.yaml")).filter(|path| files.has(path))
 }
 
-/// Takes the paths among the values, line by line: what a file includes or puts together stays unknown.
+/// Collects the values that look like paths, line by line. Includes and interpolations are not
+/// resolved.
 fn read(text: &str, files: &RepositoryFiles, configured: &mut ConfiguredPaths) {
     for line in text.lines() {
         let Some((key, value)) = line.split_once(':') else { continue };

@@ -1,4 +1,4 @@
-//! Data that the code snapshot does not hold.
+//! Detects data that the code snapshot excludes.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -11,7 +11,7 @@ use super::{DataPath, MissingData, Repository};
 use crate::python::PyValue;
 use crate::role::{OptionRole, role};
 
-/// Folders that are no data, ignored or not.
+/// Directory names that never count as data, whether or not git ignores them.
 const NO_DATA: &[&str] = &[
     "venv",
     "env",
@@ -43,12 +43,13 @@ const DATA_ENDINGS: &[&str] = &[
     "csv", "tsv", "parquet", "jsonl", "json", "npz", "npy", "h5", "hdf5", "arrow", "tfrecord",
     "feather", "png", "jpg", "jpeg", "wav", "flac", "txt", "gz", "zst", "zip", "db", "sqlite",
 ];
-/// The most files of one folder that are inputs of their own.
+/// Maximum number of files in one directory that become separate inputs.
 const FILES_MAX: usize = 16;
-/// Entries of a folder that are looked at to weigh it.
+/// Maximum number of entries examined when sizing a directory.
 const ENTRIES_MAX: usize = 200_000;
 
-/// What git ignores here, folders with a `/` at their end; `None` outside git.
+/// Lists the paths that git ignores; directories end in `/`. Returns `None` outside a git
+/// repository.
 pub(super) fn ignored(root: &Path) -> Option<Vec<String>> {
     let output = Command::new("git")
         .arg("-C")
@@ -67,7 +68,8 @@ pub(super) fn ignored(root: &Path) -> Option<Vec<String>> {
         .then(|| text.split('\0').filter(|p| !p.is_empty()).map(str::to_owned).collect())
 }
 
-/// Ignored data, and what links that are no code lead to; outside git, folders with a usual name.
+/// Finds data among the ignored paths and the symlinks that the code snapshot skips. Outside git,
+/// looks for directories with common data names.
 pub(super) fn find(
     root: &Path,
     ignored: Option<&[String]>,
@@ -84,7 +86,8 @@ pub(super) fn find(
     candidates.into_iter().filter_map(|path| data(root, path, repository)).collect()
 }
 
-/// Takes out the files of folders that have too many for an input each; answers with these folders.
+/// Removes from `data` the files of directories that have too many for one input each. Returns
+/// those directories with their file counts.
 pub(super) fn scattered(data: &mut Vec<DataPath>) -> Vec<(String, usize)> {
     let mut files: BTreeMap<String, usize> = BTreeMap::new();
     for one in data.iter().filter(|one| !one.folder) {
@@ -100,7 +103,8 @@ fn data(root: &Path, path: String, repository: &Repository) -> Option<DataPath> 
     let own = |script: &super::Script| script.writes.iter().any(|write| within(write, &path));
     let is_made =
         [&repository.train, &repository.eval, &repository.serve].into_iter().flatten().any(own);
-    // A cluster of `runyard dev` has logs and blobs, which look like data. So do outputs that `artifacts get` put here.
+    // The logs and blobs of a `runyard dev` cluster look like data, and so do outputs downloaded by
+    // `artifacts get`.
     let is_fetched = path.starts_with("artifacts/") && root.join(&path).join(".gitignore").exists();
     let is_ours = is_fetched || path.split('/').any(|part| part == ".runyard");
     let is_none = is_ours || name.starts_with('.') || NO_DATA.contains(&name);
@@ -120,7 +124,7 @@ fn data(root: &Path, path: String, repository: &Repository) -> Option<DataPath> 
         return None;
     }
     let usual = DATA_NAMES.contains(&name);
-    // A folder that git ignores is there for something; a link may lead to anything.
+    // An ignored directory is probably deliberate, whereas a symlink may point to anything.
     let meant = named || usual || metadata.is_dir() && !is_link;
     let link = is_link.then(|| real.display().to_string());
     (bytes > 0 && like_data && meant).then_some(DataPath {
@@ -131,7 +135,8 @@ fn data(root: &Path, path: String, repository: &Repository) -> Option<DataPath> 
     })
 }
 
-/// Data that scripts read and that is not there: by their defaults, and by the paths that they open.
+/// Finds data that the scripts read but that does not exist, from their option defaults and the
+/// paths they open.
 pub(super) fn absent(root: &Path, repository: &Repository) -> Vec<MissingData> {
     let mut found: Vec<MissingData> = Vec::new();
     let written = |path: &str| {
@@ -165,7 +170,7 @@ pub(super) fn absent(root: &Path, repository: &Repository) -> Vec<MissingData> {
     found
 }
 
-/// Whether `path` is `folder` or lies in it.
+/// Returns whether `path` is `folder` or is inside it.
 pub(crate) fn within(path: &str, folder: &str) -> bool {
     path.strip_prefix(folder).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
@@ -175,7 +180,7 @@ fn has_data_ending(path: &Path) -> bool {
     DATA_ENDINGS.contains(&ending.as_str())
 }
 
-/// The bytes of a folder, and whether any file looks like data.
+/// Returns a directory's size in bytes, and whether any file in it looks like data.
 fn weigh(folder: &Path) -> (u64, bool) {
     let (mut bytes, mut like_data, mut left) = (0u64, false, ENTRIES_MAX);
     let mut folders: Vec<PathBuf> = vec![folder.to_owned()];

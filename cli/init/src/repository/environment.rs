@@ -1,19 +1,19 @@
-//! The Python environment that a repository asks for.
+//! Detects the Python environment that a repository declares.
 
 use std::path::Path;
 
 use super::files::RepositoryFiles;
 
-/// What `python:` will name, and what that brings.
+/// The value for `python:`, and what that environment provides.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Environment {
-    /// The list of requirements or the project; `None` leaves stages to the host's own Python.
+    /// The requirements file or `pyproject.toml`. If `None`, stages use the host's Python.
     pub(crate) file: Option<String>,
-    /// Folders of the repository in which stages find modules, `""` for itself.
+    /// Repository directories on the stages' module search path. `""` is the root.
     sources: Vec<String>,
-    /// Whether it has a library that computes on GPUs.
+    /// Whether the dependencies include a GPU library.
     pub(crate) gpu: bool,
-    /// What cannot be used as it is, and the remedy.
+    /// A note for the user about an unsupported dependency file and how to convert it.
     pub(crate) note: Option<String>,
 }
 
@@ -80,7 +80,8 @@ impl Environment {
         Self { gpu: other.is_some_and(|(name, _)| has_gpu(&text(name))), note, ..Self::default() }
     }
 
-    /// An environment has `python`; a host may have `python3` only.
+    /// Returns the interpreter's name. An environment has `python`, but a host may have only
+    /// `python3`.
     pub(super) fn interpreter(&self) -> &'static str {
         if self.file.is_some() { "python" } else { "python3" }
     }
@@ -89,7 +90,8 @@ impl Environment {
         self.sources.iter().any(|known| known == source)
     }
 
-    /// What a `PYTHONPATH` of one's own must go on with.
+    /// Returns the suffix that a custom `PYTHONPATH` needs to keep the environment's source
+    /// directories.
     pub(super) fn rest_of_path(&self) -> &'static str {
         if self.sources.is_empty() { "" } else { ":\"$PYTHONPATH\"" }
     }

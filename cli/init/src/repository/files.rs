@@ -1,23 +1,23 @@
-//! The files of a repository, as the code snapshot has them.
+//! Lists the repository files that the code snapshot would contain.
 
 use std::collections::BTreeSet;
 use std::path::Path;
 
 use runyard_blobs::files::{ScanLimits, scan_code};
 
-/// Paths relative to the repository.
+/// The files in the code snapshot, relative to the repository root.
 #[derive(Debug, Clone, Default)]
 pub(super) struct RepositoryFiles {
     paths: BTreeSet<String>,
-    /// Links that are no part of it.
+    /// Symlinks that the code snapshot skips.
     pub(super) links: Vec<String>,
 }
 
-/// Folders in which a module of the repository may begin.
+/// Directories that may contain the repository's top-level modules.
 const SOURCES: [&str; 2] = ["", "src"];
 
 impl RepositoryFiles {
-    /// Lists them; none where the folder can't be read.
+    /// Lists the files under `root`. The result is empty if the directory cannot be read.
     pub(super) fn read(root: &Path) -> Self {
         let Ok(listing) = scan_code(root, ScanLimits::default()) else { return Self::default() };
         let skipped = listing.skipped.iter().filter(|skipped| skipped.why.contains("link"));
@@ -36,13 +36,13 @@ impl RepositoryFiles {
         self.paths.contains(path)
     }
 
-    /// Whether there is anything in a folder.
+    /// Returns whether `folder` contains any file.
     pub(super) fn has_folder(&self, folder: &str) -> bool {
         let begin = format!("{folder}/");
         self.paths.range(begin.clone()..).next().is_some_and(|path| path.starts_with(&begin))
     }
 
-    /// Python's files, the shallowest first.
+    /// Returns the Python files, shallowest first.
     pub(super) fn python(&self) -> Vec<&str> {
         let mut found: Vec<&str> =
             self.paths.iter().filter(|path| path.ends_with(".py")).map(String::as_str).collect();
@@ -54,13 +54,13 @@ impl RepositoryFiles {
         self.paths.iter().any(|path| path.ends_with(".ipynb"))
     }
 
-    /// A script by the path that a command gives it.
+    /// Resolves a script path as written in a command.
     pub(super) fn script(&self, path: &str) -> Option<String> {
         let path = path.trim_start_matches("./");
         (path.ends_with(".py") && self.has(path)).then(|| path.to_owned())
     }
 
-    /// The file of a module, `a.b.c`.
+    /// Returns the file that defines a dotted module name such as `a.b.c`.
     pub(super) fn module(&self, module: &str) -> Option<String> {
         let path = module.trim().replace('.', "/");
         let candidates = SOURCES.iter().flat_map(|source| {
@@ -70,8 +70,9 @@ impl RepositoryFiles {
         candidates.into_iter().find(|path| self.has(path))
     }
 
-    /// The folder in which a top-level module lies that a script in `folder` imports: its own folder, which
-    /// Python looks in first, or another of the repository; `None` for what is installed.
+    /// Returns the directory that provides a top-level `module` imported by a script in `folder`.
+    /// Like Python, checks `folder` first, then the repository's source directories. Returns `None`
+    /// for an installed module.
     pub(super) fn source_of(&self, module: &str, folder: &str) -> Option<String> {
         let mut candidates = vec![folder.to_owned()];
         candidates.extend(SOURCES.map(str::to_owned));
@@ -82,12 +83,12 @@ impl RepositoryFiles {
     }
 }
 
-/// A path in a folder, which may be the repository itself.
+/// Joins `path` to `folder`, which is empty for the repository root.
 pub(super) fn joined(folder: &str, path: &str) -> String {
     if folder.is_empty() { path.to_owned() } else { format!("{folder}/{path}") }
 }
 
-/// The folder of a path; empty for the repository itself.
+/// Returns a path's directory, which is empty for the repository root.
 pub(super) fn folder_of(path: &str) -> &str {
     path.rsplit_once('/').map_or("", |(folder, _)| folder)
 }

@@ -1,4 +1,4 @@
-//! Which scripts of a repository do what.
+//! Finds the repository's scripts for data preparation, training, evaluation and serving.
 
 use std::path::Path;
 
@@ -20,7 +20,7 @@ pub(super) enum ScriptPurpose {
 }
 
 impl ScriptPurpose {
-    /// Names of scripts, the likeliest first.
+    /// Returns typical script names, most likely first.
     fn names(self) -> &'static [&'static str] {
         match self {
             Self::Prepare => {
@@ -32,7 +32,7 @@ impl ScriptPurpose {
         }
     }
 
-    /// Words in the name of a command, a target of make or a longer file's name.
+    /// Returns words that suggest this purpose in a command, a make target or a longer file name.
     fn words(self) -> &'static [&'static str] {
         match self {
             Self::Prepare => &["prepare", "preprocess", "data", "dataset"],
@@ -47,7 +47,7 @@ impl ScriptPurpose {
     }
 }
 
-/// Folders whose scripts are not those of the work itself.
+/// Directories whose scripts are not part of the main workflow.
 const ASIDE: &[&str] = &[
     "test",
     "tests",
@@ -61,14 +61,14 @@ const ASIDE: &[&str] = &[
     "external",
     "build",
 ];
-/// Scripts that do the whole work, where none has a name of its own for training.
+/// Names of all-in-one scripts, tried when no script is named for training.
 const MAINS: &[&str] = &["main", "run", "model", "experiment", "pipeline", "__main__"];
-/// Signs that a script trains.
+/// Strings that indicate that a script trains a model.
 const TRAINS: &[&str] = &[".fit(", ".backward(", ".train(", "train("];
-/// The most scripts that are read in search of one with commands.
+/// Maximum number of scripts read when searching for subcommands.
 const READ_MAX: usize = 300;
 
-/// What is needed to find scripts and to understand them.
+/// The context needed to find and analyse scripts.
 #[derive(Debug)]
 pub(super) struct ScriptFinder<'a> {
     pub(super) root: &'a Path,
@@ -86,8 +86,8 @@ impl<'a> ScriptFinder<'a> {
         Self { root, files, environment, invocations: invocations(root, files) }
     }
 
-    /// The script for a job: what the repository calls so itself, else the shallowest and best named
-    /// script, else a command of a script that has several.
+    /// Finds the script for `job`. Prefers a matching make target or project script, then the
+    /// shallowest and best-named file, then a subcommand of a script.
     pub(super) fn find(&self, job: ScriptPurpose) -> Option<Script> {
         let called = self.invocations.iter().filter(|invocations| job.is_named(&invocations.name));
         let by_call = called.filter_map(|invocations| self.called(job, invocations)).next();
@@ -119,7 +119,8 @@ impl<'a> ScriptFinder<'a> {
         for path in self.files.python().into_iter().filter(|path| !is_aside(path)) {
             let stem = stem(path);
             let exact = job.names().iter().position(|name| *name == stem);
-            // `train_resnet.py`, `01-train.py`; data has many words in its scripts' names.
+            // Also match names like `train_resnet.py` and `01-train.py`, except for `Prepare`,
+            // whose words occur in too many script names.
             let Some(rank) = exact.or_else(|| {
                 (job != ScriptPurpose::Prepare && job.is_named(stem)).then_some(job.names().len())
             }) else {
@@ -128,7 +129,7 @@ impl<'a> ScriptFinder<'a> {
             let depth = path.matches('/').count();
             found.push((if exact.is_some() { depth } else { depth + 100 }, rank, path));
         }
-        // Sources before scripts, as they stand in most repositories.
+        // On a tie, prefer `src/`, where most repositories keep their sources.
         found.sort_by_key(|(depth, rank, path)| (*depth, *rank, !path.starts_with("src/"), *path));
         found.into_iter().find_map(|(_, _, path)| {
             let text = read_text(self.root, path)?;
@@ -142,7 +143,7 @@ impl<'a> ScriptFinder<'a> {
         })
     }
 
-    /// How a web application is served that does not start itself.
+    /// Returns the command that serves a web application which does not start its own server.
     fn application(&self, path: &str, text: &str) -> Option<String> {
         let launch = launch(path, text, self.files, self.environment);
         let calls = calls(text);
@@ -178,7 +179,8 @@ impl<'a> ScriptFinder<'a> {
         })
     }
 
-    /// How a script is started; one that only defines things by the function that the project names for it.
+    /// Returns the command that starts a script. A file with only definitions is started through
+    /// the entry point that the project declares for it.
     fn launch(&self, path: &str, text: &str, function: Option<&str>) -> Option<String> {
         let launch = launch(path, text, self.files, self.environment);
         if !is_library(text) {
@@ -195,8 +197,8 @@ impl<'a> ScriptFinder<'a> {
         Some(format!("{python} -c \"from {module} import {function}; {function}()\""))
     }
 
-    /// A script with the arguments that somebody gives it; the shortest command of the texts, where none is at
-    /// hand.
+    /// Analyses a script with the given `arguments`. If there are none, uses those of its shortest
+    /// documented invocation.
     fn understood(
         &self,
         path: &str,
@@ -243,7 +245,7 @@ fn is_aside(path: &str) -> bool {
         || stem.ends_with("_test")
 }
 
-/// Whether a text only defines things for others: started, it would do nothing.
+/// Returns whether a file contains only definitions, so that running it would do nothing.
 fn is_library(text: &str) -> bool {
     if text.contains("__name__ ==") || text.contains("__name__==") {
         return false;

@@ -1,26 +1,26 @@
-//! Command lines that a repository tells itself: in its Makefile, its README, and as scripts of its
-//! project. They show what is run, and with which arguments.
+//! Extracts the commands that a repository documents in its Makefile, README and `pyproject.toml`
+//! scripts. They show which scripts are run, and with which arguments.
 
 use std::path::Path;
 
 use super::files::RepositoryFiles;
 
-/// A script with the arguments that somebody gives it.
+/// A documented invocation of a script.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct DocumentedCommand {
-    /// Relative to the repository.
+    /// The script's path, relative to the repository.
     pub(super) script: String,
-    /// The function that is called, where it is a script of the project.
+    /// The entry point function, for a script declared in `pyproject.toml`.
     pub(super) function: Option<String>,
     pub(super) arguments: Vec<String>,
-    /// What it is called there: a target of make, or a script's name; empty in a text.
+    /// The make target or the project script's name. Empty for a command from the README.
     pub(super) name: String,
 }
 
-/// Texts beyond this length are not read, in bytes.
+/// Files larger than this many bytes are not read.
 const TEXT_BYTES_MAX: u64 = 1 << 20;
 
-/// All of them, those with a name first.
+/// Returns all documented commands, named ones first.
 pub(super) fn invocations(root: &Path, files: &RepositoryFiles) -> Vec<DocumentedCommand> {
     let read = |names: &[&str]| {
         let path = names.iter().map(|name| root.join(name)).find(|path| path.is_file())?;
@@ -52,7 +52,7 @@ fn of_make(text: &str, files: &RepositoryFiles) -> Vec<DocumentedCommand> {
     invocations
 }
 
-/// `[project.scripts]`, and poetry's own.
+/// Extracts `[project.scripts]` or `[tool.poetry.scripts]`.
 fn of_project(text: &str, files: &RepositoryFiles) -> Vec<DocumentedCommand> {
     let table: toml::Table = toml::from_str(text).unwrap_or_default();
     let at = |path: &[&str]| path.iter().try_fold(&table, |table, key| table.get(*key)?.as_table());
@@ -66,7 +66,7 @@ fn of_project(text: &str, files: &RepositoryFiles) -> Vec<DocumentedCommand> {
     invocations.collect()
 }
 
-/// Lines and quoted pieces of a text that are commands.
+/// Extracts commands from the lines and backtick spans of a README.
 fn of_text(text: &str, files: &RepositoryFiles) -> Vec<DocumentedCommand> {
     let pieces = text.lines().flat_map(|line| line.split('`'));
     pieces
@@ -74,14 +74,14 @@ fn of_text(text: &str, files: &RepositoryFiles) -> Vec<DocumentedCommand> {
         .collect()
 }
 
-/// Understands `… python [-m MODULE | FILE] ARGUMENTS`.
+/// Parses `… python [-m MODULE | FILE] ARGUMENTS`.
 fn command(line: &str, name: &str, files: &RepositoryFiles) -> Option<DocumentedCommand> {
     let words = words(line);
     let python = |word: &String| {
         let word = word.rsplit('/').next().unwrap_or_default();
         ["python", "$(PY", "${PY", "$PY"].iter().any(|begin| word.starts_with(begin))
     };
-    // What may stand before it: `uv run`, `CUDA_VISIBLE_DEVICES=0`.
+    // The interpreter may follow a prefix such as `uv run` or `CUDA_VISIBLE_DEVICES=0`.
     let at = words.iter().take(4).position(python)?;
     let mut rest = words[at + 1..].iter().map(String::as_str).skip_while(|word| *word == "-u");
     let script = match rest.next()? {
@@ -96,7 +96,7 @@ fn command(line: &str, name: &str, files: &RepositoryFiles) -> Option<Documented
     Some(DocumentedCommand { script, function: None, arguments, name: name.to_owned() })
 }
 
-/// The words of a line of shell, without their quotes.
+/// Splits a shell line into words, removing quotes.
 fn words(line: &str) -> Vec<String> {
     let (mut words, mut word, mut quote) = (Vec::new(), None::<String>, None);
     for c in line.chars() {

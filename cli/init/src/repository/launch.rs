@@ -1,17 +1,17 @@
-//! How a script is started, so that it finds the modules that it imports.
+//! Works out how to start a script so that its imports resolve.
 
 use std::borrow::Cow;
 
 use super::environment::Environment;
 use super::files::{RepositoryFiles, folder_of, joined};
 
-/// The parts of `PYTHONPATH=src python -m churn.train`.
+/// The parts of a command such as `PYTHONPATH=src python -m churn.train`.
 pub(super) struct ScriptLaunch {
-    /// The interpreter, with what stands before it.
+    /// The interpreter, with any `PYTHONPATH=` prefix.
     pub(super) python: String,
-    /// What it is given.
+    /// The interpreter's argument: a file, or `-m MODULE`.
     script: String,
-    /// The script's name where it is imported, `churn.train`.
+    /// The script's import name, such as `churn.train`.
     pub(super) module: String,
 }
 
@@ -20,14 +20,15 @@ impl ScriptLaunch {
         format!("{} {}", self.python, self.script)
     }
 
-    /// Whether `import` takes the module's name.
+    /// Returns whether the module name is valid in an `import` statement.
     pub(super) fn is_importable(&self) -> bool {
         let plain = |c: char| c.is_alphanumeric() || c == '_';
         self.module.split('.').all(|part| !part.is_empty() && part.chars().all(plain))
     }
 }
 
-/// `python train.py`, `python -m churn.train`, or with a `PYTHONPATH` where nothing else would provide it.
+/// Chooses between `python train.py` and `python -m churn.train`, and adds a `PYTHONPATH` if the
+/// imports need one.
 pub(super) fn launch(
     path: &str,
     text: &str,
@@ -36,7 +37,8 @@ pub(super) fn launch(
 ) -> ScriptLaunch {
     let folder = folder_of(path);
     let python = environment.interpreter();
-    // A module of a package is run as one: only so do `from .x import y` and its like work.
+    // A module inside a package must run with `-m`, or relative imports such as `from .x import y`
+    // fail.
     let in_package = !folder.is_empty() && files.has(&joined(folder, "__init__.py"));
     let is_module = in_package || text.contains("\nfrom .");
     let (source, script, module) = if is_module {
@@ -53,7 +55,7 @@ pub(super) fn launch(
             module,
         )
     };
-    // `-m` looks in the working directory by itself.
+    // `-m` already searches the working directory.
     let found = match &source {
         None => true,
         Some(source) => source.is_empty() && is_module || environment.finds(source),
@@ -68,7 +70,7 @@ pub(super) fn launch(
     ScriptLaunch { python, script, module }
 }
 
-/// A path as one word of the command, whatever its folders are called.
+/// Quotes a path as a single shell word, if necessary.
 pub(super) fn for_shell(path: &str) -> Cow<'_, str> {
     let plain = |c: char| c.is_alphanumeric() || "/._-+@,=:".contains(c);
     match path.chars().all(plain) {
@@ -77,20 +79,20 @@ pub(super) fn for_shell(path: &str) -> Cow<'_, str> {
     }
 }
 
-/// The folder that holds the topmost package around a folder.
+/// Returns the directory that contains the outermost package around `folder`.
 fn package_source<'f>(folder: &'f str, files: &RepositoryFiles) -> &'f str {
     let mut source = folder;
     while !source.is_empty() && files.has(&joined(source, "__init__.py")) {
         source = folder_of(source);
     }
-    // A package may have no `__init__.py`; the folder of sources is none.
+    // A package may lack `__init__.py`. `src` itself is not a package.
     if source == folder && !source.is_empty() {
         return if source == "src" || source.starts_with("src/") { "src" } else { "" };
     }
     source
 }
 
-/// The top-level modules that a text imports.
+/// Returns the top-level modules that `text` imports.
 pub(super) fn imports(text: &str) -> impl Iterator<Item = &str> {
     let names = text.lines().filter_map(|line| {
         let line = line.trim_start();

@@ -1,4 +1,4 @@
-//! What the text of a script tells, with that of the modules that it imports from the repository.
+//! Statically analyses a script and the repository modules that it imports.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -13,31 +13,32 @@ use crate::python::{PyCall, PyValue, calls, constants, path, strings};
 use crate::role::is_of_output;
 use crate::subcommands::{ScriptSubcommand, body, own_options};
 
-/// A script, with what its text tells.
+/// The result of analysing a script.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Script {
-    /// Relative to the repository.
+    /// The script's path, relative to the repository.
     pub(crate) path: String,
-    /// How it is started, without options: `python -m churn.train`.
+    /// The command that starts the script, without options: `python -m churn.train`.
     pub(crate) launch: String,
     pub(crate) options: Vec<ScriptOption>,
-    /// String literals, for the paths among them.
+    /// String literals, which are searched for paths.
     pub(crate) literals: BTreeSet<String>,
-    /// Relative paths that it writes, as far as they are known.
+    /// Relative paths that the script is known to write.
     pub(crate) writes: Vec<String>,
-    /// Relative paths that modules of the repository write for it, or that its configuration names for that.
+    /// Relative paths written indirectly: by imported repository modules, or as named in the
+    /// script's configuration.
     pub(crate) lent: Vec<String>,
-    /// Paths that it reads, as far as they are known.
+    /// Paths that the script is known to read.
     pub(crate) reads: Vec<String>,
     pub(crate) text: String,
 }
 
-/// The largest script that is read, in bytes.
+/// Scripts larger than this many bytes are not read.
 const SCRIPT_BYTES_MAX: u64 = 1 << 20;
-/// The most modules of the repository that are read for one script.
+/// Maximum number of repository modules read for one script.
 const MODULES_MAX: usize = 40;
 
-/// The text of a file of the repository.
+/// Reads a repository file. Returns `None` if it is unreadable or too large.
 pub(super) fn read_text(root: &Path, path: &str) -> Option<String> {
     let full = root.join(path);
     let small = full.metadata().is_ok_and(|m| m.is_file() && m.len() <= SCRIPT_BYTES_MAX);
@@ -46,7 +47,8 @@ pub(super) fn read_text(root: &Path, path: &str) -> Option<String> {
 }
 
 impl Script {
-    /// Understands a script, or one command of it; `given` is what somebody gives it.
+    /// Analyses a script, or one of its subcommands. `given` holds the arguments of a documented
+    /// invocation.
     pub(super) fn read(
         search: &ScriptFinder<'_>,
         path: &str,
@@ -85,7 +87,7 @@ impl Script {
             text: own.to_owned(),
             options,
         };
-        // What somebody gives stands in no text of the script.
+        // Values from a documented invocation do not appear in the script's source, so add them.
         script.literals.extend(script.options.iter().filter_map(|option| match &option.default {
             Some(PyValue::Text(text)) if option.told => Some(text.clone()),
             _ => None,
@@ -101,27 +103,28 @@ impl Script {
         script
     }
 
-    /// Whether a path, or something in it, stands among the literals.
+    /// Returns whether a string literal names `path` or something under it.
     pub(crate) fn mentions(&self, path: &str) -> bool {
         self.literals
             .iter()
             .any(|text| within(text.trim_start_matches("./").trim_end_matches('/'), path))
     }
 
-    /// Whether it speaks of data: by its path, or by the folder in which git keeps it beside other files.
+    /// Returns whether the script refers to the data at `path`, directly or through its partly
+    /// tracked parent directory.
     pub(crate) fn speaks_of(&self, path: &str) -> bool {
         let folder = folder_of(path);
         self.mentions(path) || folder.contains('/') && self.mentions(folder)
     }
 
-    /// Whether its text has a word.
+    /// Returns whether the script's source contains `word`.
     pub(crate) fn has(&self, word: &str) -> bool {
         self.text.contains(word)
     }
 }
 
-/// Takes the values that somebody gives as defaults. Where a script's options are not known, its arguments stay as
-/// they are given: overrides of hydra, for one.
+/// Applies the values in `given` as option defaults. If the script's options are unknown, returns
+/// the arguments to pass through unchanged, such as Hydra overrides.
 fn tell(options: &mut [ScriptOption], given: &[String]) -> Vec<String> {
     let tame = |word: &str| {
         !word.is_empty()
@@ -169,7 +172,7 @@ fn tell(options: &mut [ScriptOption], given: &[String]) -> Vec<String> {
     Vec::new()
 }
 
-/// The texts of the repository's modules that a script imports, and of those that they do.
+/// Returns the source of the repository modules that a script imports, transitively.
 fn modules(root: &Path, files: &RepositoryFiles, path: &str, text: &str) -> Vec<String> {
     let mut seen: BTreeSet<String> = BTreeSet::from([path.to_owned()]);
     let mut texts: Vec<String> = Vec::new();
@@ -185,7 +188,7 @@ fn modules(root: &Path, files: &RepositoryFiles, path: &str, text: &str) -> Vec<
     texts
 }
 
-/// The files behind `import a.b` and `from a import b`.
+/// Resolves `import a.b` and `from a import b` to repository files.
 fn imported(files: &RepositoryFiles, folder: &str, text: &str) -> Vec<String> {
     let mut found = Vec::new();
     for line in text.lines().map(str::trim_start) {
@@ -217,7 +220,7 @@ fn imported(files: &RepositoryFiles, folder: &str, text: &str) -> Vec<String> {
     found
 }
 
-/// Paths given to calls that read.
+/// Returns the paths passed to calls that read a file.
 fn reads(text: &str, known: &BTreeMap<String, String>) -> Vec<String> {
     let calls = calls(text);
     let read = calls.iter().filter_map(|call| {
@@ -239,19 +242,20 @@ fn reads(text: &str, known: &BTreeMap<String, String>) -> Vec<String> {
     read.collect()
 }
 
-/// Relative paths given to calls that write.
+/// Returns the relative paths passed to calls that write a file.
 fn writes(text: &str, known: &BTreeMap<String, String>) -> Vec<String> {
     let mut paths = Vec::new();
     for call in calls(text) {
         let second = || call.positional.get(1);
         let argument = match call.method() {
-            // dump(object, path), torch.save(object, path)
+            // `dump(object, path)`, `torch.save(object, path)`
             "dump" => second().or(call.keyword("filename")),
             "save" if call.name.contains("torch") || call.positional.len() > 1 => second(),
             "save" | "save_model" | "save_pretrained" | "save_weights" | "save_checkpoint"
             | "to_csv" | "to_json" | "to_parquet" | "savez" | "savetxt" | "write_csv"
             | "write_ndjson" => call.positional.first(),
-            // pickle.dump(model, open("model.pkl", "wb")), json.dump(…, open("metrics.json", "w"))
+            // `pickle.dump(model, open("model.pkl", "wb"))`,
+            // `json.dump(…, open("metrics.json", "w"))`
             "open" if opens_to_write(&call) => call.positional.first(),
             _ => None,
         };
@@ -270,14 +274,15 @@ fn writes(text: &str, known: &BTreeMap<String, String>) -> Vec<String> {
     paths
 }
 
-/// The path whose method is called: `Path("x").open()`, `OUT.write_text(…)`.
+/// Returns the path that a method is called on, as in `Path("x").open()` or `OUT.write_text(…)`.
 fn receiver(call: &PyCall, known: &BTreeMap<String, String>) -> Option<String> {
     let variable =
         call.name.rsplit_once('.').and_then(|(variable, _)| known.get(variable).cloned());
     variable.or_else(|| path(call.receiver.as_ref()?, known))
 }
 
-/// Whether an `open` has a mode that writes: its second argument, or the first of a path's own method.
+/// Returns whether an `open` call has a write mode. The mode is the second argument, or the first
+/// for `Path.open`.
 fn opens_to_write(call: &PyCall) -> bool {
     let mode = call.positional.get(1).or(call.keyword("mode")).or(
         match call.name == "open" && call.receiver.is_none() {
@@ -288,7 +293,7 @@ fn opens_to_write(call: &PyCall) -> bool {
     matches!(mode, Some(PyValue::Text(mode)) if mode.len() <= 3 && mode.contains(['w', 'a', 'x']))
 }
 
-/// Whether a text can be a path within the repository.
+/// Returns whether `path` could be a path inside the repository.
 pub(crate) fn is_relative(path: &str) -> bool {
     let tame = |c: char| c.is_ascii_alphanumeric() || "_-./".contains(c);
     !path.is_empty()

@@ -1,4 +1,4 @@
-//! `runyard audit`: who asked for what, and what came of it.
+//! `runyard audit`: queries the audit log of API requests and their outcomes.
 
 use std::net::IpAddr;
 
@@ -11,34 +11,34 @@ use super::user::named_project;
 use crate::commands::list::{IndexedList, ListItem};
 use crate::commands::runs::logs::past;
 
-/// Flags of `audit`.
+/// Arguments of `runyard audit`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Only from then on: a duration ago (7d) or an instant (2026-01-31T12:00:00Z)
+    /// Show entries from this time on: a duration ago (7d) or a timestamp (2026-01-31T12:00:00Z)
     #[arg(long, value_name = "WHEN")]
     since: Option<String>,
-    /// Only up to then, in the same form
+    /// Show entries up to this time, in the same format as --since
     #[arg(long, value_name = "WHEN")]
     until: Option<String>,
-    /// Only of this user
+    /// Show only requests by this user
     #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
     user: String,
-    /// Only what came from this address
+    /// Show only requests from this IP address
     #[arg(long, value_name = "IP")]
     from: Option<IpAddr>,
-    /// Only calls with this in their names, as in SetUser
+    /// Show only requests whose method name contains this text, such as SetUser
     #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     call: String,
-    /// Only what was about this, or has it in its name: a run, a node, a user, a token
+    /// Show only requests whose subject (a run, node, user or token) contains this text
     #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     about: String,
-    /// Only those that ended so
+    /// Show only requests with this outcome
     #[arg(long, value_enum)]
     result: Option<OutcomeFilter>,
-    /// The newest so many; all if 0
+    /// Show only the newest N entries; 0 shows all
     ///
     /// [default: 200]
-    // For people: programs get all, see `limit`.
+    // The default applies to tables only; structured output has all entries. See `limit`.
     #[arg(short = 'n', long, value_name = "N")]
     limit: Option<u32>,
 }
@@ -46,27 +46,30 @@ pub(crate) struct Args {
 #[derive(Debug, Clone, Copy, clap::ValueEnum)]
 enum OutcomeFilter {
     Ok,
-    /// For want of a role, or of a good token
+    /// Rejected for lack of a role or a valid token
     Refused,
     Failed,
-    /// Its caller did not wait for the answer; it may have been done
+    /// The client did not wait for the response; the request may have taken effect
     Left,
 }
 
-/// What fits a screen or few.
+/// Default number of entries in a table: a few screens.
 const SHOWN: u32 = 200;
 
-/// How many are wanted: a program that is given a part of them takes it for all.
+/// Returns the number of entries to request, 0 for all. Structured output is unlimited by default,
+/// because a script would mistake a truncated list for the complete one.
 fn limit(asked: Option<u32>, is_structured: bool) -> u32 {
     asked.unwrap_or(if is_structured { 0 } else { SHOWN })
 }
 
-/// An address as coordinators note it, whichever way it was written: they look for the same text.
+/// Formats an IP address in the canonical form used in the audit log, because coordinators compare
+/// addresses as text.
 fn noted(address: IpAddr) -> String {
     address.to_canonical().to_string()
 }
 
-/// Does what the verb says. Each coordinator has notes of its own: whichever is asked has those of the others, too.
+/// Runs `runyard audit`. Each coordinator keeps its own audit log, so the coordinator that receives
+/// the request also collects the others' entries.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let now_ms = env.printer.look().now_ms;
     let at = |flag, text: Option<String>| text.map_or(Ok(0), |text| past(flag, &text, now_ms));
@@ -82,7 +85,8 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         user: args.user,
         address: args.from.map(noted).unwrap_or_default(),
         call: args.call,
-        // The flag alone: a setting would hide what concerns the whole group.
+        // Filter by the `--project` flag only: a configured default project would hide cluster-wide
+        // entries.
         in_project: named_project(env),
         subject: args.about,
         result: result.to_owned(),
@@ -95,7 +99,8 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         async move { fleet.audit(request).await }
     });
     let mut stream = read.await?;
-    // Programs get each as it comes: there may be gigabytes. A table has to know all of its rows.
+    // Stream structured output entry by entry, since there may be gigabytes. A table needs all its
+    // rows before it can be rendered.
     let (mut items, mut rows) = (env.printer.items(), Vec::new());
     while let Some(entry) = stream.message().await? {
         if entry.missing {

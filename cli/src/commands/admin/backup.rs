@@ -1,4 +1,4 @@
-//! `runyard backup`: copies of the group's state, and going back to one.
+//! `runyard backup`: saves, schedules, verifies and restores backups of the cluster state.
 
 mod ls;
 mod save;
@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 
 use crate::commands::host::server::{ExternalCaArgs, ServerDirArgs};
 
-/// Flags of `backup`.
+/// Arguments of `runyard backup`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(subcommand)]
@@ -24,57 +24,59 @@ pub(crate) struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum BackupCommand {
-    /// Save the group's state to a file, while the group works on
+    /// Save the cluster state to a file while the cluster keeps running
     Save {
-        /// Where to; a file that is there is replaced once the new one is whole
+        /// Destination file; an existing file is replaced only once the new backup is complete
         file: PathBuf,
     },
-    /// List the backups that the group has made by itself, in its blob store
+    /// List the scheduled backups in the cluster's blob store
     Ls {
-        /// Look into this folder of blobs, or of backups, instead: no coordinator has to answer
+        /// List the backups in this blob or backup directory instead; needs no running coordinator
         #[arg(long, value_name = "DIR")]
         dir: Option<PathBuf>,
     },
-    /// Show or change how often the group makes a backup by itself, and how many stay
+    /// Show or change the interval and retention of automatic backups
     Schedule {
-        /// From one backup to the next, such as 6h; a second at least
+        /// Interval between backups, such as 6h; at least 1s
         #[arg(long, value_name = "DURATION", value_parser = duration)]
         every: Option<DurationMs>,
-        /// So many of the newest stay
+        /// Keep the newest N backups
         #[arg(long, value_name = "N")]
         keep: Option<u32>,
-        /// Make none any more; those that are there stay
+        /// Turn off scheduled backups; existing backups are kept
         #[arg(long, conflicts_with = "every")]
         off: bool,
     },
-    /// Say what a backup is; needs no key and no coordinator
+    /// Show a summary of a backup; needs no key or coordinator
     Inspect {
-        /// The backup
+        /// Backup file
         file: PathBuf,
     },
-    /// Check that a backup is whole, and that its state loads and holds together
+    /// Check that a backup is complete and that its state loads and is consistent
     Verify {
-        /// The backup
+        /// Backup file
         file: PathBuf,
-        /// The group's sealing key, a copy of a coordinator's sealing.key: checks that it opens the backup, and that
-        /// nobody changed that
+        /// The cluster's encryption key (a copy of a coordinator's sealing.key); also checks that
+        /// the key matches the backup and that the backup was not tampered with
         #[arg(long, value_name = "FILE")]
         key: Option<PathBuf>,
-        /// The folder of blobs, in use or not, or a copy of it: checks that all is there that the state names
+        /// Blob directory (it may be in use) or a copy of it; also checks that every blob
+        /// referenced by the state exists
         #[arg(long, value_name = "DIR")]
         blobs: Option<PathBuf>,
     },
-    /// Make the directory of a first coordinator that goes on from a backup; then start it
+    /// Restore a backup into the data directory of a new first coordinator, ready to be started
     Restore {
-        /// The backup
+        /// Backup file
         file: PathBuf,
         #[command(flatten)]
         dir: ServerDirArgs,
-        /// The group's sealing key, a copy of a coordinator's sealing.key
+        /// The cluster's encryption key (a copy of a coordinator's sealing.key)
         #[arg(long, value_name = "FILE", required_unless_present = "new_authority")]
         key: Option<PathBuf>,
-        /// Make a new certificate authority. Agents have to join anew, users to log in anew. If the sealing key is lost there
-        /// is no other way, and projects have to set their secrets anew, too
+        /// Create a new certificate authority (CA). Agents must rejoin and users must log in again.
+        /// Required if the encryption key is lost, in which case projects must also set their
+        /// secrets again
         #[arg(long)]
         new_authority: bool,
         #[command(flatten)]
@@ -86,7 +88,7 @@ fn duration(text: &str) -> std::result::Result<DurationMs, String> {
     DurationMs::parse(text).map_err(|error| error.to_string())
 }
 
-/// Does what the verb says.
+/// Runs a `runyard backup` subcommand.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     match args.verb {
         BackupCommand::Save { file } => {
@@ -168,7 +170,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     Ok(ExitOutcome::OK)
 }
 
-/// What was changed since is changed no more in a group that has gone back; and what changes it again.
+/// The kinds of change that a restore undoes, each with the commands that reapply it.
 const TAKEN_BACK: [(&str, &str); 7] = [
     ("tokens that were revoked are good again", "runyard token revoke ID"),
     (
@@ -196,7 +198,8 @@ fn forgotten(as_of: &str) -> String {
     )
 }
 
-/// What a new authority asks of everybody; of projects, too, if nobody has the key that opens their secrets.
+/// Returns the steps that users and nodes must take after a restore with a new CA. If the
+/// encryption key was not given (`is_open` is false), projects must also set their secrets again.
 fn unknown(pin: &str, is_open: bool) -> String {
     let secrets =
         if is_open { "" } else { "\n  projects set their secrets anew: runyard secrets set NAME" };
@@ -206,7 +209,7 @@ fn unknown(pin: &str, is_open: bool) -> String {
     )
 }
 
-/// Prints what a backup is, with `more` for programs.
+/// Prints a backup's summary. The fields of `more` are added to structured output.
 fn show(summary: &BackupSummary, more: Value, env: &CommandContext) -> Result<()> {
     if env.printer.structured() {
         let mut value = json!(summary);
@@ -246,7 +249,7 @@ fn text(summary: &BackupSummary) -> String {
     lines.iter().map(|(name, value)| format!("{name:<13}{value}\n")).collect()
 }
 
-/// Prints how a backup did; exit code 1 if blobs are missing.
+/// Prints the result of `backup verify`. The exit code is 1 if blobs are missing.
 fn verdict(verified: &VerifiedBackup, env: &CommandContext) -> Result<ExitOutcome> {
     let missing = verified.blobs.as_ref().map_or(0, |blobs| blobs.missing);
     if env.printer.structured() {
@@ -269,7 +272,7 @@ fn verdict(verified: &VerifiedBackup, env: &CommandContext) -> Result<ExitOutcom
     Ok(if missing == 0 { ExitOutcome::OK } else { ExitOutcome::of(CliErrorKind::Failed) })
 }
 
-/// What to do about a backup that can't be used, or a group that can't begin anew.
+/// Converts a backup, restore or recovery error into a CLI error, with a hint on what to do.
 pub(super) fn explain(error: BackupError) -> CliError {
     let (kind, help) = match &error {
         BackupError::Init(InitError::Exists { .. }) => (

@@ -1,4 +1,4 @@
-//! `runyard cache`: what nodes keep so that the next stages begin sooner.
+//! `runyard cache`: lists and prunes the node caches that let later stages start sooner.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use crate::commands::value_parsers::{parse_duration, parse_size};
 
-/// Flags of `cache`.
+/// Arguments of `runyard cache`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(subcommand)]
@@ -21,19 +21,20 @@ pub(crate) struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum CacheCommand {
-    /// List code, inputs, Python environments and images that nodes keep, and who needs them now
+    /// List the code, inputs, Python environments and images cached on nodes, and what is using
+    /// them
     Ls(CacheNodeArgs),
-    /// Remove what nobody needs now, the least recently used first
+    /// Remove cache entries that are not in use, least recently used first
     Prune {
         #[command(flatten)]
         nodes: CacheNodeArgs,
-        /// Only what nobody has used for so long, such as 7d
+        /// Remove only entries unused for this long, such as 7d
         #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
         older_than: Option<Duration>,
-        /// Of each kind, so much stays on each node, such as 50GiB
+        /// Keep this much of each kind of entry on each node, such as 50GiB
         #[arg(long, value_name = "SIZE", value_parser = parse_size)]
         keep: Option<ByteSize>,
-        /// Only say what would go
+        /// Show what would be removed, without removing it
         #[arg(long)]
         dry_run: bool,
     },
@@ -41,12 +42,12 @@ enum CacheCommand {
 
 #[derive(Debug, clap::Args)]
 struct CacheNodeArgs {
-    /// Only this node; may be repeated [default: all that are ready]
+    /// Only this node; may be repeated [default: all ready nodes]
     #[arg(long = "node", value_name = "NAME")]
     nodes: Vec<String>,
 }
 
-/// Does what the verb says.
+/// Runs a `runyard cache` subcommand.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let client = env.client().await?;
     let (nodes, prune) = match args.verb {
@@ -85,7 +86,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     Ok(if troubles.is_empty() { ExitOutcome::OK } else { ExitOutcome::of(CliErrorKind::Failed) })
 }
 
-/// What could not be removed from a node, with the reason.
+/// Returns a message, with the reason, for each entry that could not be removed from a node.
 fn stays<'a>(node: &'a str, items: &'a [v1::CacheItem]) -> impl Iterator<Item = String> + 'a {
     let troubled = items.iter().filter(|item| !item.trouble.is_empty());
     troubled.map(move |item| {
@@ -114,7 +115,7 @@ async fn ask(
     prune: Option<v1::CachePrune>,
 ) -> Result<v1::NodeCacheResponse> {
     let request = v1::NodeCacheRequest { name: name.to_owned(), prune };
-    // Repeated, it finds less to remove.
+    // Safe to retry: a repeated prune only finds less to remove.
     retry(|| {
         let (mut fleet, request) = (client.fleet(), request.clone());
         async move { fleet.node_cache(request).await }

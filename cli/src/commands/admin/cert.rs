@@ -1,4 +1,4 @@
-//! `runyard cert`: whose certificates there are, until when they hold, and others in their place.
+//! `runyard cert`: lists certificates with their expiry dates, and rotates them.
 
 mod rotate_ca;
 
@@ -10,13 +10,13 @@ use runyard_output::{Cell, Column, Printable, RenderOptions, Table};
 use runyard_proto::v1;
 use serde_json::{Value, json};
 
-/// How long a node may take to come back with its new certificate.
+/// Timeout for a node to reconnect with its renewed certificate.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Digits by which one authority is told from another.
+/// Number of fingerprint digits shown to distinguish CAs.
 const SHORT: usize = 12;
 
-/// Flags of `cert`.
+/// Arguments of `runyard cert`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(subcommand)]
@@ -25,33 +25,33 @@ pub(crate) struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum CertCommand {
-    /// List those of the authority, the coordinators (for users and agents, and for each other) and the nodes; all but the first
-    /// renew by themselves
+    /// List the certificates of the CA, the coordinators (client-facing and peer) and the nodes;
+    /// all but the CA's renew automatically
     Ls,
-    /// Print the authority's certificate (PEM), for browsers, Prometheus and others who are to trust the group; both, while one
-    /// authority follows another
+    /// Print the CA certificate (PEM) for browsers, Prometheus and other clients that must trust
+    /// the cluster; prints both CAs during a rotation
     Ca,
-    /// Have nodes and coordinators renew their certificates now, or put another authority in the place of the group's; what runs
-    /// goes on
+    /// Renew node and coordinator certificates now, or replace the cluster's CA; running work
+    /// continues
     Rotate(RotateArgs),
 }
 
 #[derive(Debug, clap::Args)]
 struct RotateArgs {
-    /// Names of nodes
+    /// Nodes whose certificates to renew
     #[arg(value_name = "NODE", required_unless_present_any = ["all", "coordinators", "authority"])]
     nodes: Vec<String>,
-    /// The id of a coordinator, as `cluster status` lists it; may be repeated
+    /// Renew the certificates of this coordinator, by its ID from `cluster status`; may be repeated
     #[arg(long = "coordinator", value_name = "ID")]
     coordinators: Vec<String>,
-    /// All coordinators, and all nodes that are connected
+    /// Renew the certificates of all coordinators and all connected nodes
     #[arg(long, conflicts_with_all = ["nodes", "coordinators"])]
     all: bool,
     #[command(flatten)]
     authority: rotate_ca::Args,
 }
 
-/// Does what the verb says.
+/// Runs a `runyard cert` subcommand.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     match args.verb {
         CertCommand::Ls => {
@@ -76,7 +76,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     Ok(ExitOutcome::OK)
 }
 
-/// All that there are. Coordinators that can't tell are named on stderr.
+/// Fetches all certificates. Warns on stderr about coordinators that could not report theirs.
 async fn list(env: &CommandContext, client: &Client) -> Result<CertificateList> {
     let answer = client.read(|client| {
         let mut fleet = client.fleet();
@@ -97,7 +97,8 @@ async fn renew(env: &CommandContext, rotate: RotateArgs) -> Result<()> {
     if all {
         coordinators = heard(env, &client).await?;
     }
-    // One after the other: where something is wrong, the others keep what they have.
+    // Renew one coordinator at a time, so that after a failure the rest keep their current
+    // certificates.
     for peer in &coordinators {
         ask(&client, String::new(), peer.clone()).await?;
     }
@@ -114,7 +115,7 @@ async fn renew(env: &CommandContext, rotate: RotateArgs) -> Result<()> {
         }
         nodes = there.into_iter().map(|node| node.name).collect();
     }
-    // All are asked before any is waited for.
+    // Send the request to every node before waiting for any of them.
     let mut asked = Vec::new();
     for name in &nodes {
         asked.push((name, ask(&client, name.clone(), String::new()).await?));
@@ -130,7 +131,7 @@ async fn renew(env: &CommandContext, rotate: RotateArgs) -> Result<()> {
     env.printer.show(&renewed)
 }
 
-/// The ids of the coordinators that are heard; the others are named on stderr.
+/// Returns the IDs of the reachable coordinators. Warns on stderr about unreachable or halted ones.
 async fn heard(env: &CommandContext, client: &Client) -> Result<Vec<String>> {
     let status = client.read(|client| {
         let mut fleet = client.fleet();
@@ -146,7 +147,8 @@ async fn heard(env: &CommandContext, client: &Client) -> Result<Vec<String>> {
     Ok(there.into_iter().map(|peer| peer.id).collect())
 }
 
-/// Has a node, or a coordinator, renew its certificate. Until when the one holds that a node has until then.
+/// Asks a node or a coordinator to renew its certificate. For a node, returns the expiry time (ms)
+/// of the certificate it had before.
 async fn ask(client: &Client, name: String, peer: String) -> Result<u64> {
     let answer = retry(|| {
         let request = v1::RotateCertificateRequest { name: name.clone(), peer: peer.clone() };
@@ -156,7 +158,7 @@ async fn ask(client: &Client, name: String, peer: String) -> Result<u64> {
     Ok(answer.await?.until_ms)
 }
 
-/// Waits for a session that was opened with a newer certificate.
+/// Waits until the node has opened a session with a certificate that expires after `before_ms`.
 async fn wait_renewed(client: &Client, name: &str, before_ms: u64, give_up: Instant) -> Result<()> {
     loop {
         let node = retry(|| {
@@ -217,7 +219,7 @@ impl Printable for CertificateList {
                 Cell::new(&one.name),
                 Cell::time(look, one.until_ms),
                 Cell::with_raw(short(&one.authority), &one.authority),
-                // `login --pin` takes all of it.
+                // Never drop the full fingerprint: `login --pin` needs all of it.
                 Cell::new(&one.fingerprint).or_below(Cell::new(short(&one.fingerprint))),
             ]);
         }

@@ -1,4 +1,4 @@
-//! `runyard cluster`: the coordinators of the group.
+//! `runyard cluster`: shows and manages the cluster's coordinators.
 
 mod invite;
 mod move_blobs;
@@ -19,11 +19,12 @@ use serde_json::json;
 
 use crate::commands::host::server::ServerDirArgs;
 
-/// How long the coordinator that is named may take to lead: an election, on however busy a host.
+/// Timeout for the chosen coordinator to become leader. Allows for an election on a heavily loaded
+/// host.
 const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Flags of `cluster`.
+/// Arguments of `runyard cluster`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(subcommand)]
@@ -32,75 +33,77 @@ pub(crate) struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum ClusterCommand {
-    /// The coordinators of the group, and who leads
+    /// Show the cluster's coordinators and its leader
     Status,
-    /// Let one more coordinator in: prints what to run on its host
+    /// Add a coordinator; prints the commands to run on its host
     #[command(
         long_about = "Let one more coordinator in: prints the two commands to run on its host.\n\nThe first has a token that is \
                       good once, for an hour. Asked again for the same host, it makes another, and the one before is worthless.\n\nA \
                       second coordinator follows, and votes together with a third: of two that vote, neither can be lost."
     )]
     Add {
-        /// The new host, by a name or address that others reach it by
+        /// Name or address at which the new host is reachable
         #[arg(default_value = "", hide_default_value = true)]
         host: String,
-        /// Let a second one vote without a third: losing either of the two stops all changes then
+        /// Let a second coordinator vote without a third; losing either one then blocks all writes
         #[arg(long)]
         two: bool,
     },
-    /// Move the blobs of a single coordinator to a folder that others will see, so that they can join
+    /// Move a single coordinator's blobs to a shared directory, so that other coordinators can join
     #[command(
         long_about = "Move the blobs of a single coordinator to a folder that others will see, so that they can join.\n\nIt works on \
                       while they are copied, and begins anew for a moment at the end. From then on it finds them there by itself. \
                       Ctrl-C leaves it going; asked again, it says how far that is."
     )]
     MoveBlobs {
-        /// The folder, as on NFS, by its path on the coordinator's host; empty, or not there yet
+        /// Path of the shared directory (on NFS, for example) on the coordinator's host; must be
+        /// empty or not exist yet
         dir: String,
     },
-    /// Let a coordinator in that takes another's place: prints what to run on its host
+    /// Replace a coordinator with a new one; prints the commands to run on the new host
     #[command(
         long_about = "Let a coordinator in that takes the place of one that is lost, or is to be retired: prints the two commands \
                       to run on the new host.\n\nThe old one stays until the new one has caught up and votes, and leaves by itself \
                       then, for ever. `runyard cluster status` shows how far that is."
     )]
     Replace {
-        /// The id of the old one, as `cluster status` lists it
+        /// ID of the coordinator to replace, from `cluster status`
         id: String,
-        /// The new host, by a name or address that others reach it by [default: that of the old one]
+        /// Name or address at which the new host is reachable [default: the old coordinator's host]
         #[arg(default_value = "", hide_default_value = true)]
         host: String,
     },
-    /// Take a coordinator out of the group, for ever
+    /// Remove a coordinator from the cluster permanently
     #[command(
         long_about = "Take a coordinator out of the group, for ever.\n\nOf the two that three leave behind only the one that leads \
                       votes, so that the other one can be lost, too."
     )]
     Remove {
-        /// Its id, as `cluster status` lists it
+        /// Coordinator ID, from `cluster status`
         id: String,
-        /// Let both vote that are left: losing either stops all changes then
+        /// Keep both remaining coordinators as voters; losing either one then blocks all writes
         #[arg(long)]
         two: bool,
     },
-    /// Let another coordinator lead, as before work on the host of the one that does
+    /// Transfer leadership to another coordinator, for example before maintenance on the leader's
+    /// host
     TransferLeader {
-        /// The id of the one that is to lead, as `cluster status` lists it [default: the group chooses]
+        /// ID of the new leader, from `cluster status` [default: chosen by the cluster]
         #[arg(default_value = "", hide_default_value = true)]
         id: String,
     },
-    /// End an upgrade: what only the new version can do begins, and the way back to the old one ends
+    /// Finalize an upgrade: enable the new version's features and rule out a downgrade
     #[command(
         long_about = "End an upgrade: what only the new version can do begins, and the way back to the old one ends.\n\nUntil \
                       then coordinators of both versions work together, and each can be started with the old one again. It \
                       is refused while a coordinator runs the old one, and says which."
     )]
     Finalize {
-        /// Agents older than this get no new work from now on; what runs under them runs to its end
+        /// Give no new work to agents older than this version; their running work finishes
         #[arg(long, value_name = "VERSION")]
         oldest_agent: Option<String>,
     },
-    /// Go on with one coordinator, when most of a group are lost for good
+    /// Recover the cluster from one coordinator after a majority is permanently lost
     #[command(
         long_about = "Go on with one coordinator, when most of a group are lost for good.\n\nRun it on the host \
                       of the one that is left, with that one stopped. It says what may be lost before it asks; \
@@ -113,17 +116,17 @@ enum ClusterCommand {
     },
 }
 
-/// Does what the verb says.
+/// Runs a `runyard cluster` subcommand.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     match args.verb {
-        // It asks no coordinator: there is no group that could answer.
+        // Recovery works offline: without a majority the cluster cannot respond.
         ClusterCommand::Recover { dir } => return recover(&dir.resolve()?, env),
         ClusterCommand::Status => {
             let status = status(&env.reader().await?).await?;
             let (version, known) = (status.state_version, status.known_state_version);
             let backups = status.backups.clone().unwrap_or_default();
             peers::show(env, status)?;
-            // What waits for the end of an upgrade is said below.
+            // Skip the warning while an upgrade awaits finalization; that is reported below.
             if !backups.trouble.is_empty() && known <= version {
                 env.printer.warn(&format!("the next backup: {}", backups.trouble));
             }
@@ -197,10 +200,11 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
 }
 
 async fn transfer_leader(env: &CommandContext, to: String) -> Result<()> {
-    // As `cluster status` writes it.
+    // Normalize the ID to the format that `cluster status` prints.
     let to = u64::from_str_radix(&to, 16).map_or(to, |id| format!("{id:016x}"));
     let client = env.client().await?;
-    // The call may be cut by what it brings about, and is then made again.
+    // The transfer may interrupt its own request, which is then retried, so name the leader that is
+    // to step down.
     let from = leader(&client).await?;
     retry(|| {
         let (mut fleet, from, to) = (client.fleet(), from.clone(), to.clone());
@@ -228,7 +232,7 @@ async fn transfer_leader(env: &CommandContext, to: String) -> Result<()> {
     }
 }
 
-/// The id of the coordinator that leads; empty while none does.
+/// Returns the leader's ID, or an empty string if there is no leader.
 async fn leader(client: &Client) -> Result<String> {
     let leader = status(client).await?.peers.into_iter().find(|peer| peer.role == "leader");
     Ok(leader.map(|leader| leader.id).unwrap_or_default())
@@ -263,7 +267,7 @@ fn recover(dir: &Path, env: &CommandContext) -> Result<ExitOutcome> {
     Ok(ExitOutcome::OK)
 }
 
-/// What is known here, and what therefore may be lost.
+/// Describes how far this coordinator's log goes, and therefore what recovery may lose.
 fn losses(found: &RecoveryReport, now_ms: u64) -> String {
     let RecoveryReport { committed, last_index, newest_ms, .. } = found;
     let others: String =

@@ -1,4 +1,4 @@
-//! `runyard nodes`: hosts with an agent.
+//! `runyard nodes`: lists and manages nodes, the hosts that run an agent.
 
 mod labels;
 mod maintenance;
@@ -16,10 +16,10 @@ use serde_json::Value;
 use crate::commands::list::IndexedList;
 use crate::commands::value_parsers::parse_duration;
 
-/// Between two looks at a node that is drained.
+/// Interval between polls of a draining node.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Flags of `nodes`.
+/// Arguments of `runyard nodes`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(subcommand)]
@@ -30,88 +30,91 @@ pub(crate) struct Args {
 enum NodesCommand {
     /// List nodes
     Ls,
-    /// All of a node: devices, workers, isolation
+    /// Show a node's details: devices, workers and isolation
     Get {
-        /// The node
+        /// Node name
         name: String,
     },
-    /// Place nothing more on a node; what runs goes on
+    /// Stop scheduling new work on a node; running work continues
     Cordon {
-        /// The node
+        /// Node name
         name: String,
-        /// Why, for the others
+        /// Reason, shown to other users
         #[arg(long, default_value = "", hide_default_value = true)]
         reason: String,
     },
-    /// Empty a node: place nothing more there, and move what runs
+    /// Drain a node: stop scheduling work on it and move its running work elsewhere
     ///
-    /// Stages that save checkpoints are asked to save one and go on elsewhere. Replicas move one after the other, as long as
-    /// others serve. All else may end by itself, until the deadline.
+    /// Stages that save checkpoints are asked to save one and resume on another node. Replicas move
+    /// one at a time, as long as others are serving. All other work may run to completion, up to
+    /// the deadline.
     Drain {
-        /// The node
+        /// Node name
         name: String,
-        /// How long those may go on that would lose their work, such as 2h; for ever unless given
+        /// How long to let work run that would lose its progress, such as 2h; unlimited by default
         #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
         deadline: Option<Duration>,
-        /// Wait until the node is empty, and tell for what; Ctrl-C leaves it draining
+        /// Wait until the node is empty, showing what remains; Ctrl-C stops waiting but not the
+        /// drain
         #[arg(long)]
         wait: bool,
-        /// Why, for the others
+        /// Reason, shown to other users
         #[arg(long, default_value = "", hide_default_value = true)]
         reason: String,
     },
-    /// Open a cordoned or drained node again
+    /// Allow scheduling on a cordoned or drained node again
     Uncordon {
-        /// The node
+        /// Node name
         name: String,
     },
-    /// Keep a node for stages that tolerate its taint, such as `dedicated=vision`
+    /// Reserve a node for stages that tolerate a taint, such as `dedicated=vision`
     ///
-    /// Nothing else is placed there from now on; what runs there stays. A stage says `tolerations: [dedicated=vision]`.
-    /// `dedicated-` takes it off again.
+    /// No other work is scheduled on the node from now on; running work continues. A stage
+    /// tolerates the taint with `tolerations: [dedicated=vision]`. `dedicated-` removes the taint.
     Taint {
-        /// The node
+        /// Node name
         name: String,
-        /// KEY or KEY=VALUE to put on, KEY- to take off
+        /// KEY or KEY=VALUE to add a taint, KEY- to remove one
         #[arg(required = true, value_name = "TAINT")]
         taints: Vec<String>,
     },
-    /// Say what a node is known by, such as `disk=nvme`, so that stages can ask for it
+    /// Set labels on a node, such as `disk=nvme`, so that stages can select it
     ///
-    /// A stage asks by `resources: { labels: { disk: nvme } }`. An operator's label goes before that of the node's agent, and stays
-    /// when that starts again. `disk-` takes it back.
+    /// A stage selects nodes with `resources: { labels: { disk: nvme } }`. A label set here
+    /// overrides the agent's own and survives agent restarts. `disk-` removes the label.
     Label(labels::Args),
-    /// Say when a node will be away
+    /// Schedule a maintenance window for nodes
     ///
-    /// Nothing is placed there that is likely to last until then. The node is drained when the time comes, and opened
-    /// when it is over.
+    /// Work that is unlikely to finish before the window is not scheduled on the node. The node is
+    /// drained when the window starts and uncordoned when it ends.
     Maintenance(maintenance::Args),
-    /// Bring another version to the agents of nodes, some at a time; workers run on
+    /// Upgrade agents in a rolling upgrade; workers keep running
     ///
-    /// The program is sent to the group once, and each agent fetches it from there. The next nodes are asked when the last
-    /// ones were ready and well for a while. At the first that is not, no further one is asked; its old version is put back.
+    /// The binary is uploaded to the cluster once, and each agent downloads it from there. The next
+    /// nodes are upgraded once the previous ones have been ready and healthy for a while. The
+    /// upgrade halts at the first node that fails, and that node is rolled back to its old version.
     Upgrade(Box<upgrade::Args>),
-    /// Take a lost node out of the group; its certificate opens nothing any more
+    /// Remove a lost node from the cluster and revoke its certificate
     Rm {
-        /// The node
+        /// Node name
         name: String,
-        /// Also one that is not lost or still has workers: these are given up
+        /// Remove the node even if it is not lost or still has workers; the workers are abandoned
         #[arg(long)]
         force: bool,
     },
-    /// Stop a worker that a node has and nobody knows
+    /// Stop an orphaned worker, which runs on a node but is unknown to the cluster
     StopOrphan {
-        /// The node
+        /// Node name
         node: String,
-        /// As `nodes get` lists it
+        /// Worker name, from `nodes get`
         worker: String,
-        /// Why, for the others
+        /// Reason, shown to other users
         #[arg(long, default_value = "", hide_default_value = true)]
         reason: String,
     },
 }
 
-/// Does what the verb says.
+/// Runs a `runyard nodes` subcommand.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let client = match &args.verb {
         NodesCommand::Ls | NodesCommand::Get { .. } => env.reader().await?,
@@ -212,7 +215,7 @@ async fn list(client: &Client) -> Result<IndexedList<v1::Node>> {
     Ok(IndexedList { index: answer.index, items: answer.items })
 }
 
-/// One node.
+/// Fetches a node by name.
 pub(crate) async fn get(client: &Client, name: &str) -> Result<v1::Node> {
     let read = client.read(|client| {
         let (mut fleet, name) = (client.fleet(), name.to_owned());
@@ -241,7 +244,7 @@ async fn set(client: &Client, request: v1::SetEligibilityRequest) -> Result<v1::
         .map_err(unknown)
 }
 
-/// Whoever names a node that is not there is told who lists them.
+/// Adds a hint about `runyard nodes ls` to a not-found error.
 fn unknown(error: CliError) -> CliError {
     match error.kind {
         CliErrorKind::NotFound => error.help("`runyard nodes ls` lists them"),
@@ -249,8 +252,8 @@ fn unknown(error: CliError) -> CliError {
     }
 }
 
-/// Whether a node has what is to be taken off it: who misspells a key leaves it on. `what`: a taint or a label; `of`: all of
-/// these.
+/// Checks that the node has every key that is to be removed, so that a misspelled key is not
+/// silently ignored. `what` is "taint" or "label", and `of` returns the node's taints or labels.
 async fn check_there(
     client: &Client,
     name: &str,
@@ -275,7 +278,8 @@ fn lacks(name: &str, what: &str, all: &[String], keys: &[String]) -> Option<CliE
     })
 }
 
-/// `KEY=VALUE` and `KEY` are put on, `KEY-` is taken off, as with kubectl. The one effect that there is may be named, too.
+/// Parses taint arguments as kubectl does: `KEY=VALUE` and `KEY` add a taint, and `KEY-` removes
+/// one. A `:NoSchedule` suffix, the only supported effect, is accepted.
 fn tainting(name: String, taints: &[String]) -> Result<v1::TaintNodeRequest> {
     let mut request = v1::TaintNodeRequest { name, ..Default::default() };
     let plain = |text: &str| text.strip_suffix(":NoSchedule").unwrap_or(text).to_owned();
@@ -304,13 +308,13 @@ async fn drain(
     let name = node.name.clone();
     env.printer.note(&format!("{name} is draining: nothing more is placed there"));
     let mut told = Vec::new();
-    // One for all rounds: it may come between two of them.
+    // Create the future once, so that a Ctrl-C between iterations is not missed.
     let mut interrupted = std::pin::pin!(tokio::signal::ctrl_c());
     let exit = loop {
         let now = awaited(&node);
         now.iter().filter(|line| !told.contains(*line)).for_each(|line| env.printer.note(line));
         told = now;
-        // Another may have opened it again.
+        // Another operator may have uncordoned the node.
         if !wait || is_empty(&node) || node.eligibility != "draining" {
             break ExitOutcome::OK;
         }
@@ -319,7 +323,7 @@ async fn drain(
             get(client, &name).await
         };
         tokio::select! {
-            // Both cancel-safe: a look changes nothing, and the signal is waited for once.
+            // Both branches are cancel-safe: polling is read-only, and the signal future is reused.
             found = look => node = found?,
             _ = &mut interrupted => {
                 env.printer.note(&format!("{name} goes on draining"));
@@ -339,7 +343,8 @@ async fn drain(
     Ok(exit)
 }
 
-/// What a node that is drained waits for. Workers that nobody knows run until somebody stops them.
+/// Returns one line for each worker that a draining node is waiting for. Orphaned workers run until
+/// an operator stops them.
 fn awaited(node: &v1::Node) -> Vec<String> {
     let known = node.awaited.iter();
     let known = known.map(|one| format!("waits for {}: {}", plain(&one.key), plain(&one.why)));
@@ -369,7 +374,7 @@ impl Printable for NodeList {
 
     fn table(&self, look: &RenderOptions) -> Table {
         let is_narrow = look.width.is_some_and(|width| width < 100);
-        // While agents are upgraded, it is of interest who is what.
+        // Show the version column when versions differ, as they do during an upgrade.
         let mut versions = self.0.items.iter().map(|node| &node.version);
         let first = versions.next();
         let is_one = versions.all(|version| Some(version) == first);
@@ -432,19 +437,20 @@ impl Printable for NodeList {
     }
 }
 
-/// All labels of a node, as `KEY=VALUE`.
+/// Returns a node's labels as `KEY=VALUE` strings.
 pub(crate) fn known_by(node: &v1::Node) -> Vec<String> {
     node.labels.iter().map(|(key, value)| format!("{key}={value}")).collect()
 }
 
-/// An operator's words, and for whom it is kept.
+/// Returns the operator's reason for the node's eligibility, followed by its taints.
 fn closed_for(node: &v1::Node) -> String {
     let tainted = (!node.taints.is_empty()).then(|| format!("tainted {}", node.taints.join(", ")));
     let reason = Some(node.reason.clone()).filter(|reason| !reason.is_empty());
     reason.into_iter().chain(tainted).collect::<Vec<_>>().join("; ")
 }
 
-/// What asks for an operator, though work is placed there; of devices `nodes get` says what for.
+/// Returns the warnings that need an operator's attention but do not stop scheduling. GPUs are only
+/// listed by index; `nodes get` shows the details.
 fn warned(node: &v1::Node) -> Option<String> {
     let warned = node.devices.iter().filter(|device| !device.sign.is_empty());
     let numbers: Vec<String> = warned.map(|device| device.index.to_string()).collect();
@@ -453,13 +459,14 @@ fn warned(node: &v1::Node) -> Option<String> {
     devices.into_iter().chain(own).reduce(|all, one| format!("{all}; {one}"))
 }
 
-/// `1/2`: held and all; nothing where there are none.
+/// Formats allocated and total devices, as in `1/2`. Empty if the node has none.
 fn held(devices: &[v1::Device]) -> String {
     let held = devices.iter().filter(|device| !device.held_by.is_empty()).count();
     if devices.is_empty() { String::new() } else { format!("{held}/{}", devices.len()) }
 }
 
-/// `1/2 H100 80GB HBM3`: held and all, per model; simulated ones say so.
+/// Formats allocated and total GPUs per model, as in `1/2 H100 80GB HBM3`. Simulated GPUs are
+/// marked.
 fn gpus(devices: &[v1::Device]) -> String {
     let mut models: std::collections::BTreeMap<String, (usize, usize)> = Default::default();
     for device in devices {

@@ -1,3 +1,5 @@
+//! Tests for `runyard nodes`: table and detail output, taint parsing and drain status.
+
 use super::*;
 
 fn look() -> RenderOptions {
@@ -54,7 +56,7 @@ fn liveness_eligibility_and_health_are_three_columns() {
     insta::assert_snapshot!(nodes.table(&look()).render(&look()));
 }
 
-/// On a terminal of 80 columns nothing of why a node takes no work is cut, nor what GPUs it has.
+/// An 80-column terminal truncates neither the reason why a node is unschedulable nor its GPUs.
 #[test]
 fn what_a_narrow_terminal_has_no_room_for_stands_below_its_node() {
     let mut ill = node();

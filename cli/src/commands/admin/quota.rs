@@ -1,4 +1,4 @@
-//! `runyard quota`: what projects may hold at one time.
+//! `runyard quota`: shows and sets per-project resource limits.
 
 use std::str::FromStr;
 
@@ -10,7 +10,7 @@ use runyard_types::ByteSize;
 
 use crate::commands::list::{IndexedList, ListItem};
 
-/// Flags of `quota`.
+/// Arguments of `runyard quota`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(subcommand)]
@@ -19,23 +19,24 @@ pub(crate) struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum QuotaCommand {
-    /// List what projects hold, and what they may
+    /// List each project's usage and limits
     Ls,
-    /// Bound what a project may hold; what it has already goes on
+    /// Set a project's limits; work that it already has continues
     Set {
-        /// The project
+        /// Project name
         project: String,
-        /// Runs that are not at their end; `none` takes the bound away
+        /// Maximum number of unfinished runs; `none` removes the limit
         #[arg(long, value_name = "N", required_unless_present_any = ["tasks", "gpus", "stored"])]
         runs: Option<QuotaLimit>,
-        /// Tasks that are not at their end, waiting ones included; `none` takes the bound away
+        /// Maximum number of unfinished tasks, including waiting ones; `none` removes the limit
         #[arg(long, value_name = "N")]
         tasks: Option<QuotaLimit>,
-        /// GPUs that it has at one time; what would take more waits. `none` takes the bound away
+        /// Maximum number of GPUs in use at once; work that would exceed it waits. `none` removes
+        /// the limit
         #[arg(long, value_name = "N")]
         gpus: Option<QuotaLimit>,
-        /// What it may have in the blob store before it is given nothing new to store, such as 2TB; `none` takes the bound
-        /// away. What it runs may always store its logs and results
+        /// Blob store usage at which new uploads are rejected, such as 2TB; `none` removes the
+        /// limit. Running work can always store its logs and results
         #[arg(long, value_name = "SIZE")]
         stored: Option<QuotaLimit<ByteSize>>,
     },
@@ -66,7 +67,7 @@ impl FromStr for QuotaLimit<ByteSize> {
     }
 }
 
-/// Does what the verb says.
+/// Runs a `runyard quota` subcommand.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let list = match args.verb {
         QuotaCommand::Ls => {
@@ -109,7 +110,8 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     Ok(ExitOutcome::OK)
 }
 
-/// What is said of a quota whose project's name may be a slip. Scripts set quotas before anybody comes, so it is no error.
+/// Returns a warning if a quota is set for a project that has never been used, since its name may
+/// be a typo. This is not an error, because scripts set quotas before a project's first use.
 fn slip(quota: &v1::Quota) -> Option<String> {
     let v1::Quota { name, runs, tasks, gpus, stored_bytes, is_new, .. } = quota;
     let is_bound = runs.or(*tasks).or(*gpus).is_some() || stored_bytes.is_some();

@@ -1,4 +1,5 @@
-//! `runyard secrets`: what stages of a project are given, and nobody can read back; and the key that seals it.
+//! `runyard secrets`: manages a project's secrets and rotates the key that encrypts them. Secrets
+//! are passed to stages and cannot be read back.
 
 use std::io::IsTerminal as _;
 
@@ -12,7 +13,7 @@ use serde_json::json;
 use crate::commands::list::{IndexedList, ListItem};
 use crate::commands::stdin;
 
-/// Flags of `secrets`.
+/// Arguments of `runyard secrets`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(subcommand)]
@@ -21,27 +22,27 @@ pub(crate) struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum SecretsCommand {
-    /// Set a secret of the project; its value comes from stdin or a prompt, and is never shown again
+    /// Set a project secret; the value is read from stdin or a prompt and is never shown again
     Set {
-        /// Also the variable in which stages find it, such as HF_TOKEN
+        /// Secret name, which is also the environment variable that stages see, such as HF_TOKEN
         name: String,
     },
     /// List the names of the project's secrets
     Ls,
-    /// Remove a secret; stages that name it can't start any more
+    /// Remove a secret; stages that use it can no longer start
     Rm {
-        /// As `secrets ls` lists it
+        /// Secret name, from `secrets ls`
         name: String,
     },
-    /// Seal secrets, authorities and backups of the whole group with another key from now on
+    /// Rotate the key that encrypts the whole cluster's secrets, CA keys and backups
     RotateKey,
 }
 
-/// Does what the verb says.
+/// Runs a `runyard secrets` subcommand.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     match args.verb {
         SecretsCommand::Set { name } => {
-            // Before the value is asked for.
+            // Validate the name before prompting for the value.
             SecretName::new(&name).context(CliErrorKind::Usage, || "the name is refused".into())?;
             let value = value(env, &name)?;
             let client = env.client().await?;
@@ -91,7 +92,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                 async move { fleet.rotate_sealing_key(v1::RotateSealingKeyRequest {}).await }
             });
             let key = rotated.await?.key;
-            // Who keeps only the old one can't open what is saved from now on.
+            // The old key cannot decrypt backups made from now on.
             env.printer.warn(&format!(
                 "the group has sealing key {key} now: copy `sealing.key` anew from a coordinator's directory to where you keep it, for backups from now on don't open with the old copy"
             ));
@@ -101,7 +102,8 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     Ok(ExitOutcome::OK)
 }
 
-/// The value, without the line's end that an editor or `echo` puts behind it.
+/// Reads a secret's value from a prompt or stdin, and strips the trailing newline that an editor or
+/// `echo` adds.
 fn value(env: &CommandContext, name: &str) -> Result<String> {
     let mut value = if std::io::stdin().is_terminal() {
         stdin::hidden(env, &format!("the value of {name}"))?

@@ -1,4 +1,4 @@
-//! `runyard token`: tokens of users, agents and coordinators.
+//! `runyard token`: creates, lists and revokes tokens for users, agents and coordinators.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use super::user::{RoleArg, named_project};
 use crate::commands::list::IndexedList;
 use crate::commands::value_parsers::parse_duration;
 
-/// Flags of `token`.
+/// Arguments of `runyard token`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(subcommand)]
@@ -23,48 +23,49 @@ pub(crate) struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum TokenCommand {
-    /// Make a token; it is printed once and stored hashed
+    /// Create a token; it is printed once and only its hash is stored
     Create {
-        /// For a user, or for one agent or coordinator to join with
+        /// Kind of token: for a user, or a single-use join token for an agent or coordinator
         #[arg(value_enum, default_value = "user")]
         kind: TokenKindArg,
-        /// The user whose it is; for others a note
+        /// User that the token belongs to; for a join token, a description
         #[arg(default_value = "")]
         name: String,
-        /// The same as `user NAME`
+        /// Equivalent to `user NAME`
         #[arg(long, value_name = "NAME", conflicts_with = "name")]
         user: Option<String>,
-        /// The most that it opens, whatever its user may; with --project in that project alone
+        /// Limit the token to this role, even if its user has a higher one; with --project, to that
+        /// project only
         #[arg(long, value_enum)]
         role: Option<RoleArg>,
-        /// How long it is good for; a user's token for ever, if not given
+        /// Lifetime of the token; by default a user token never expires
         #[arg(long, alias = "ttl", value_name = "DURATION", value_parser = parse_duration)]
         expires: Option<Duration>,
         #[command(flatten)]
         binding: NodeBindingArgs,
     },
-    /// List tokens (never their secrets)
+    /// List tokens, without their secrets
     Ls,
-    /// Make a token worthless, at once
+    /// Revoke a token immediately
     Revoke {
-        /// The token's id, as `token ls` lists it, or enough of its beginning
+        /// Token ID from `token ls`, or a unique prefix of it
         id: String,
     },
 }
 
-/// What is true of the node that joins with the token, whatever its agent says.
+/// Settings imposed on the node that joins with the token, regardless of what its agent reports.
 #[derive(Debug, clap::Args)]
 struct NodeBindingArgs {
-    /// For an agent: a label that the node has, whatever it says; may be repeated
+    /// Agent tokens: give the node this label, overriding its agent; may be repeated
     #[arg(long = "label", value_name = "KEY=VALUE", value_parser = label)]
     labels: Vec<(String, String)>,
-    /// For an agent: a network that the node is in, and in no others than those named so
+    /// Agent tokens: put the node in this network, and only in the networks given with this flag
     #[arg(long = "network", value_name = "NAME")]
     networks: Vec<String>,
-    /// For an agent: how many of the node's GPUs are used at most
+    /// Agent tokens: use at most this many of the node's GPUs
     #[arg(long, value_name = "N")]
     gpus: Option<u32>,
-    /// For an agent: keeps away what does not tolerate this, whatever it says; may be repeated
+    /// Agent tokens: give the node this taint, regardless of its agent's settings; may be repeated
     #[arg(long = "taint", value_name = "KEY[=VALUE]")]
     taints: Vec<Taint>,
 }
@@ -77,7 +78,7 @@ fn label(text: &str) -> Result<(String, String), String> {
 }
 
 impl NodeBindingArgs {
-    /// As the coordinators take it; `None` if it says nothing.
+    /// Converts the flags to the API type. Returns `None` if no flag was given.
     fn asked(self) -> Option<v1::NodeBinding> {
         let Self { labels, networks, gpus: devices, taints } = self;
         let (labels, taints) =
@@ -91,7 +92,7 @@ impl NodeBindingArgs {
 enum TokenKindArg {
     User,
     Agent,
-    /// A further coordinator
+    /// An additional coordinator
     Peer,
 }
 
@@ -105,7 +106,7 @@ impl TokenKindArg {
     }
 }
 
-/// Does what the verb says.
+/// Runs a `runyard token` subcommand.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let client = match args.verb {
         TokenCommand::Ls => env.reader().await?,
@@ -167,10 +168,11 @@ async fn list(client: &Client, project: String) -> Result<v1::ListTokensResponse
     read.await
 }
 
-/// Characters of an id that are enough to look for.
+/// Minimum length of a token ID prefix.
 const PREFIX_MIN: usize = 4;
 
-/// The id that begins so. What is the beginning of none, the coordinator refuses.
+/// Expands a prefix to the full token ID, failing if it is ambiguous. Text that matches no token is
+/// returned unchanged, for the coordinator to reject.
 fn whole(text: String, tokens: &[v1::TokenInfo]) -> Result<String> {
     let ids = tokens.iter().map(|token| token.id.as_str());
     let found: Vec<&str> = ids.filter(|id| id.starts_with(&text)).collect();
@@ -228,8 +230,8 @@ fn is_narrowed(request: &v1::CreateTokenRequest) -> bool {
     !request.role.is_empty() || !request.project.is_empty() || request.binding.is_some()
 }
 
-/// A coordinator of an older version does not see what a token is to be kept to, and makes one that
-/// opens everything. Such a one is worthless before anybody has it.
+/// Verifies that a new token has the requested restrictions, and revokes it before it is printed if
+/// not. An older coordinator ignores the restrictions and creates an unrestricted token.
 async fn check_narrowed(client: &Client, request: &v1::CreateTokenRequest, id: &str) -> Result<()> {
     let listed = list(client, request.project.clone()).await;
     let wrong = match listed {
@@ -260,7 +262,8 @@ fn is_as_asked(request: &v1::CreateTokenRequest, made: &v1::TokenInfo) -> bool {
     made.role == request.role && made.project == request.project && made.binding == request.binding
 }
 
-/// The id of what may be a whole token: the secret stays here.
+/// Returns the ID part if `text` is a complete token, so that its secret is never sent. Otherwise
+/// returns `text` unchanged.
 fn id_of(text: &str) -> String {
     let user = text.parse().map(|token: UserToken| token.id);
     let id = user.or_else(|_| text.parse().map(|token: JoinToken| token.id));
@@ -311,7 +314,7 @@ impl Printable for TokenList {
     }
 }
 
-/// What it was made for: the most that it opens.
+/// Describes the most that a token permits, for the `OPENS` column.
 fn opens(token: &v1::TokenInfo) -> String {
     let place = match token.project.as_str() {
         "" => String::new(),
@@ -372,7 +375,7 @@ mod tests {
         };
         assert!(is_narrowed(&request) && !is_narrowed(&v1::CreateTokenRequest::default()));
         assert!(is_as_asked(&request, &made("viewer", "vision")));
-        // As a coordinator of a version before lists it.
+        // An older coordinator lists the token without its restrictions.
         assert!(!is_as_asked(&request, &made("", "")));
         assert!(!is_as_asked(&request, &made("viewer", "")));
     }

@@ -1,4 +1,4 @@
-//! `runyard user`: who may do what.
+//! `runyard user`: manages users and their roles.
 
 use runyard_client::CommandContext;
 use runyard_errors::{CliError, ExitOutcome, Result};
@@ -8,7 +8,7 @@ use serde_json::json;
 
 use crate::commands::list::{IndexedList, ListItem};
 
-/// Flags of `user`.
+/// Arguments of `runyard user`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(subcommand)]
@@ -17,42 +17,43 @@ pub(crate) struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum UserCommand {
-    /// List users and their roles; with --project those of one project
+    /// List users and their roles; with --project, only for that project
     Ls,
-    /// Make a user known, or change what one may do
+    /// Create a user, or change a user's roles or status
     Set {
-        /// The user's name
+        /// User name
         name: String,
-        /// The role, in the project of --project or in all of them; `none` takes it away
+        /// Role to grant in the project given by --project, or in all projects; `none` removes the
+        /// role
         #[arg(long, value_enum)]
         role: Option<RoleArg>,
-        /// The role is for all projects, those to come included
+        /// Grant the role in all projects, including future ones
         #[arg(long, requires = "role")]
         all_projects: bool,
-        /// The user's tokens open nothing from now on
+        /// Disable the user; the user's tokens stop working
         #[arg(long, conflicts_with = "enable")]
         disable: bool,
-        /// They open again what they did
+        /// Enable the user; the user's tokens work again
         #[arg(long)]
         enable: bool,
     },
-    /// Forget a user; all tokens of it are worthless at once
+    /// Remove a user; all of the user's tokens stop working immediately
     Rm {
-        /// The user's name
+        /// User name
         name: String,
     },
 }
 
-/// What somebody may do. Each role may do all that those before it may.
+/// A user's role. Each role includes the permissions of the roles before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub(super) enum RoleArg {
-    /// Reads
+    /// Read-only access
     Viewer,
-    /// Submits, cancels and retries runs
+    /// Submit, cancel and retry runs
     Submitter,
-    /// Approves, deploys, rolls back; looks after nodes
+    /// Approve, deploy, roll back and manage nodes
     Operator,
-    /// Manages users and tokens
+    /// Manage users and tokens
     Admin,
     #[value(hide = true)]
     None,
@@ -70,12 +71,13 @@ impl RoleArg {
     }
 }
 
-/// The project that was named by the flag. A setting of a folder or the environment gives nobody a role.
+/// Returns the value of `--project`, or an empty string. A project set by a directory's settings or
+/// the environment is ignored, so that it never determines where a role is granted.
 pub(super) fn named_project(env: &CommandContext) -> String {
     env.settings().0.project.clone().unwrap_or_default()
 }
 
-/// Roles in words: `admin in all projects, viewer in vision`.
+/// Formats role grants, as in `admin in all projects, viewer in vision`.
 pub(crate) fn roles(grants: &[v1::Grant]) -> String {
     let all = grants.iter().map(|grant| match grant.project.as_str() {
         "" => format!("{} in all projects", grant.role),
@@ -84,7 +86,7 @@ pub(crate) fn roles(grants: &[v1::Grant]) -> String {
     all.collect::<Vec<_>>().join(", ")
 }
 
-/// Does what the verb says.
+/// Runs a `runyard user` subcommand.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let project = named_project(env);
     match args.verb {

@@ -1,4 +1,4 @@
-//! `runyard agent`: this host's devices, offered to a group; `runyard agent upgrade`: as another version.
+//! `runyard agent`, which offers this host's resources to a cluster, and its `upgrade` subcommand.
 
 mod reexec;
 mod remote_upgrade;
@@ -34,9 +34,9 @@ use crate::hardening::keep_memory_private;
 use crate::logging::start_daemon_logging;
 use crate::sd_notify::ServiceNotifier;
 
-/// Where the agent works that the packages and the install script set up for a whole host.
+/// The directory of the system-wide agent that the packages and the install script set up.
 const INSTALLED: &str = "/var/lib/runyard/agent";
-/// A check takes a second or two.
+/// Minimum interval between GPU checks. A check takes a second or two.
 const GPU_CHECKS_MIN: Duration = Duration::from_secs(10);
 
 /// Flags of `agent`.
@@ -51,13 +51,14 @@ pub(crate) struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum AgentCommand {
-    /// Put another version in place on this host; its workers run on, and the old one returns if that does not come up
+    /// Upgrade this host's agent; workers keep running, and the old version is restored if the new
+    /// one fails to start
     Upgrade(upgrade::Args),
 }
 
 #[derive(Debug, clap::Args)]
 struct AgentDirArgs {
-    /// The agent's own directory [default: $XDG_STATE_HOME/runyard/agent]
+    /// The agent's state directory [default: $XDG_STATE_HOME/runyard/agent]
     #[arg(long, value_name = "DIR", env = "RUNYARD_AGENT_DIR", hide_env_values = true)]
     dir: Option<PathBuf>,
 }
@@ -75,13 +76,13 @@ impl AgentDirArgs {
 struct AgentRunArgs {
     #[command(flatten)]
     dir: AgentDirArgs,
-    /// Join a group; needed once (`runyard token create agent`)
+    /// Join a cluster; needed only on the first start (see `runyard token create agent`)
     #[arg(long, value_name = "TOKEN@HOST:PORT", env = "RUNYARD_JOIN", hide_env_values = true)]
     join: Option<String>,
-    /// The node's name [default: the host's]
+    /// The node's name [default: the host name]
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
-    /// Offer so many simulated GPUs in place of the host's own
+    /// Offer N simulated GPUs instead of the host's real ones
     #[arg(long, value_name = "N")]
     simulate_gpus: Option<u32>,
     /// CPUs to offer [default: all]
@@ -90,51 +91,55 @@ struct AgentRunArgs {
     /// Memory to offer, e.g. 64GB [default: all]
     #[arg(long, value_name = "SIZE", value_parser = parse_size)]
     memory: Option<ByteSize>,
-    /// What the node is known by, so that stages can ask for it by `resources: labels:`; may be repeated
+    /// A node label, which stages can select with `resources: labels:`; may be repeated
     #[arg(long = "label", value_name = "KEY=VALUE")]
     labels: Vec<String>,
-    /// Keep away what does not tolerate this, by `tolerations:`; may be repeated
+    /// Run only stages that list this taint under `tolerations:`; may be repeated
     #[arg(long = "taint", value_name = "KEY[=VALUE]")]
     taints: Vec<Taint>,
-    /// A network that it shares with other nodes: a gang forms within one, and stages name it by
-    /// `network:`; one that is called as an interface of this host, such as ib0, is used by that; may be
-    /// repeated [default: one that all nodes without a name share]
+    /// A network shared with other nodes; may be repeated. A gang is placed within one network, and
+    /// stages select it with `network:`. If the name matches an interface of this host, such as
+    /// ib0, that interface is used [default: a network shared by all nodes that name none]
     #[arg(long = "network", value_name = "NAME")]
     networks: Vec<String>,
-    /// Where other nodes reach this one [default: found from its way to the coordinators]
+    /// The address at which other nodes reach this one [default: detected from the route to the
+    /// coordinators]
     #[arg(long, value_name = "HOST")]
     advertise: Option<String>,
-    /// When this host goes, in seconds since 1970, as at the end of a Slurm job: only stages come here whose
-    /// `timeout:` ends before
+    /// When this host goes away, in Unix seconds, such as the end of a Slurm job; only stages whose
+    /// `timeout:` expires earlier are placed here
     #[arg(long, value_name = "TIME")]
     until: Option<u64>,
-    /// Answer requests to deployed models here
+    /// Run the gateway for deployed models on this address
     #[arg(long, value_name = "IP:PORT")]
     gateway: Option<SocketAddr>,
-    /// Answer `/metrics` for Prometheus here, to anybody who gets there
+    /// Serve Prometheus `/metrics` on this address, without authentication
     #[arg(long, value_name = "IP:PORT")]
     metrics: Option<SocketAddr>,
-    /// How often GPUs that nobody uses compute for a moment, to see whether they are well: a duration, or `never`
+    /// How often to run a short health check on idle GPUs: a duration, or `never`
     #[arg(long, value_name = "EVERY", value_parser = gpu_checks, default_value = "1h")]
     gpu_checks: OptionalDuration,
-    /// Folders below which `mount:` inputs may lie; may be repeated
+    /// A directory under which `mount:` inputs are allowed; may be repeated
     #[arg(long = "mount", value_name = "DIR")]
     mounts: Vec<PathBuf>,
-    /// How much the cache of code and inputs may take, and again as much for Python environments
+    /// Size limit of the code and input cache; Python environments have a separate limit of the
+    /// same size
     #[arg(long, value_name = "SIZE", value_parser = parse_size, default_value = "20GiB")]
     cache: ByteSize,
-    /// Keep no code, input, Python environment or image of stages that nobody has used for so long: a duration, or `never`
+    /// Evict cached code, inputs, Python environments and stage images that have been unused for
+    /// this long: a duration, or `never`
     #[arg(long, value_name = "AGE", value_parser = or_never, default_value = "90d")]
     cache_age: OptionalDuration,
-    /// Where Python environments are kept; agents of one host may share it [default: in the agent's directory]
+    /// Directory for Python environments; agents on one host may share it [default: in the agent's
+    /// directory]
     #[arg(long, value_name = "DIR", env = "RUNYARD_ENVIRONMENTS", hide_env_values = true)]
     environments: Option<PathBuf>,
-    /// A cgroup beside the agent's own, by its name, for those of its workers (v2): a service manager can
-    /// then start the agent again while they run [default: within its own]
+    /// Name of a sibling cgroup (v2) for the workers, so that a service manager can restart the
+    /// agent while they run [default: inside the agent's cgroup]
     #[arg(long, value_name = "NAME", env = "RUNYARD_WORKERS_CGROUP", hide_env_values = true)]
     workers_cgroup: Option<String>,
-    /// Run stages as this user of the host, which only root can, and those of a project as a user of its own; may be
-    /// repeated [default: the agent's own]
+    /// Run stages as this user (requires root), or with PROJECT= only that project's stages; may be
+    /// repeated [default: the agent's user]
     #[arg(
         long = "stage-user",
         value_name = "[PROJECT=]NAME",
@@ -143,14 +148,15 @@ struct AgentRunArgs {
         hide_env_values = true
     )]
     stage_users: Vec<String>,
-    /// Take no upgrades from the group (`runyard nodes upgrade`): whoever looks after this host does them
+    /// Refuse upgrades from the cluster (`runyard nodes upgrade`), leaving them to this host's
+    /// administrator
     #[arg(long)]
     no_upgrades: bool,
-    /// Start the agent again whenever it ends, and stop its workers at the end of this process: for the first one of
-    /// a pod or a Slurm job
+    /// Restart the agent whenever it exits, and stop its workers when this process ends; for the
+    /// main process of a pod or Slurm job
     #[arg(long)]
     supervise: bool,
-    /// With --supervise: what the workers have to end in order, in seconds
+    /// With --supervise: seconds that workers get to shut down gracefully
     #[arg(long, value_name = "SECONDS", default_value_t = 30)]
     grace: u64,
 }
@@ -159,7 +165,7 @@ fn cpus(text: &str) -> Result<CpuMilli, String> {
     CpuMilli::parse(text).map_err(|error| error.to_string())
 }
 
-/// After how long something is done; `None`: never.
+/// A duration, or `None` for `never`.
 #[derive(Debug, Clone, Copy)]
 struct OptionalDuration(Option<Duration>);
 
@@ -179,7 +185,7 @@ fn gpu_checks(text: &str) -> Result<OptionalDuration, String> {
     }
 }
 
-/// Does what the verb says.
+/// Runs `runyard agent`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let offer = match args.verb {
         Some(AgentCommand::Upgrade(args)) => return upgrade::run(args, env).await,
@@ -195,7 +201,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     let log = AgentLogBuffer::default();
     start_daemon_logging(global.verbose, global.color, Some(log.clone()));
     keep_memory_private();
-    // Its workers are not its children: they go on whatever becomes of it.
+    // Workers are not the agent's children, so they keep running however it exits.
     let stop = signals::stop_on_signals(true)?;
     let reexec_request = ReexecRequest::on_signal(stop.clone())?;
     let leave = supervise::leave_on_signal()?;
@@ -215,7 +221,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     Ok(ExitOutcome::OK)
 }
 
-/// Tells whoever looks after this process how far the agent is.
+/// Reports each change of the agent's phase to the service manager and the status file.
 async fn tell(
     manager: ServiceNotifier,
     mut running: Option<AgentProcessInfo>,
@@ -235,8 +241,8 @@ async fn tell(
     }
 }
 
-/// Where the agent of this host works, if it has one and nobody has put it elsewhere by a flag. Of several, the one that runs
-/// counts, and else this user's own.
+/// Returns the directory of this host's agent, unless there is none or `--dir` put it elsewhere. Of
+/// several, prefers a running agent, then this user's own.
 pub(crate) fn own_dir() -> Option<PathBuf> {
     let named = std::env::var_os("RUNYARD_AGENT_DIR").filter(|dir| !dir.is_empty());
     let usual = || [Some(INSTALLED.into()), state_dir("agent").ok()];
@@ -295,7 +301,8 @@ fn config(args: AgentRunArgs) -> Result<AgentConfig> {
     Ok(config)
 }
 
-/// `TOKEN@HOST:PORT[,HOST:PORT]` for an `agent` or a `peer`; an error does not show the token.
+/// Parses `TOKEN@HOST:PORT[,HOST:PORT]`. `who` is `agent` or `peer`. Errors do not contain the
+/// token.
 pub(super) fn split_join(text: &str, who: &str) -> Result<(JoinToken, Vec<String>)> {
     let help = format!("write TOKEN@HOST:PORT with a token of `runyard token create {who}`");
     let (token, addresses) = text
@@ -309,7 +316,7 @@ pub(super) fn split_join(text: &str, who: &str) -> Result<(JoinToken, Vec<String
     Ok((token, split_addresses(addresses)?))
 }
 
-/// As whom stages run, from `NAME` and `PROJECT=NAME`; empty ones say nothing.
+/// Parses the `--stage-user` values, `NAME` and `PROJECT=NAME`. Empty values are ignored.
 fn stage_users(given: &[String]) -> Result<StageUsers> {
     let mut users = BTreeMap::new();
     for text in given.iter().filter(|text| !text.is_empty()) {
@@ -329,14 +336,14 @@ fn stage_users(given: &[String]) -> Result<StageUsers> {
     let projects: BTreeMap<_, _> =
         users.into_iter().filter_map(|(project, user)| Some((project?, user))).collect();
     match (others, projects.is_empty()) {
-        // Root is to be meant, not left over.
+        // Stages must run as root only by explicit choice, never as the fallback.
         (None, false) => Err(CliError::usage("--stage-user names no user for all other projects")
             .help("name theirs as well, without a project: `--stage-user NAME`")),
         (others, _) => Ok(StageUsers { others: others.flatten(), projects }),
     }
 }
 
-/// The user that stages run as; `None`: it is this process's own.
+/// Looks up a stage user. Returns `None` if it is this process's own user.
 fn stage_user(name: &str) -> Result<Option<Account>> {
     let refused = |why: &str| CliError::usage(format!("--stage-user {name}: {why}"));
     let found = Account::find(name)
@@ -383,7 +390,7 @@ fn labels(given: &[String]) -> Result<BTreeMap<String, String>> {
     pairs.collect()
 }
 
-/// The host's name up to its first dot, in lower case.
+/// Returns the host name up to its first dot, in lower case.
 fn host_name() -> Result<String> {
     let name = nix::unistd::gethostname()
         .context(CliErrorKind::Failed, || "this host's name is unknown".into())

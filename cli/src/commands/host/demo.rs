@@ -1,4 +1,5 @@
-//! `runyard demo`: the main job from end to end, on a cluster of its own, with real parts only.
+//! `runyard demo`: runs the main workflow end to end on a temporary local cluster, using the real
+//! components.
 
 mod context;
 mod crash;
@@ -30,15 +31,15 @@ use traffic::PredictionClient;
 
 const AGENTS: u64 = 2;
 const GPUS: u32 = 2;
-/// How long nodes may take to be ready.
+/// How long the nodes may take to become ready.
 const NODES_READY_TIMEOUT: Duration = Duration::from_secs(20);
-/// What a worker gets between TERM and KILL at the end.
+/// Grace period between SIGTERM and SIGKILL for workers at shutdown.
 const GRACE: Duration = Duration::from_secs(2);
 
 /// Flags of `demo`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Where to put the demo's folder [default: $XDG_CACHE_HOME/runyard/demo]
+    /// Where to create the demo's directory [default: $XDG_CACHE_HOME/runyard/demo]
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
     /// Leave the cluster running at the end, until Ctrl-C
@@ -46,14 +47,15 @@ pub(crate) struct Args {
     stay: bool,
 }
 
-/// Does what the verb says.
+/// Runs `runyard demo`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let stop = signals::stop_on_signals(false)?;
-    // Not in /tmp: workers get one of their own, and what it hides could not be shared with them.
+    // Not under `/tmp`: workers get a private `/tmp`, which would hide the demo's files from them.
     let parent = args.dir.clone().unwrap_or_else(|| env.paths.cache.join("demo"));
     prerequisites::check(&parent, &env.paths.cache).await?;
     if args.dir.is_none() {
-        // Never in a folder that others can write to: what lies there says which processes to stop.
+        // Never sweep a directory that others may write to, because its files determine which
+        // processes are killed.
         sweep(&parent, env).await;
     }
     let dir = fresh(&parent)?;
@@ -66,7 +68,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         }
     };
     let outcome = tokio::select! {
-        // Boxed: the story is long. Dropping it is safe: what it started is stopped below.
+        // Boxed because the future is large. Dropping it is safe: the cluster is stopped below.
         outcome = Box::pin(story(&handle, &dir, env, &narrator, &args, &stop)) => outcome,
         () = stop.cancelled() => Err(CliError::new(CliErrorKind::Interrupted, "interrupted")),
     };
@@ -90,8 +92,11 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     }
 }
 
-/// Stops and removes what demos left that were killed, or that failed and kept their logs. A demo that
-/// runs holds its lock, and is passed over; so is what can't be removed, for it hinders nobody.
+/// Stops and removes the clusters of earlier demos that were killed, or that failed and kept their
+/// logs.
+///
+/// Running demos hold their lock and are skipped. Failed removals are ignored, because the
+/// leftovers are harmless.
 async fn sweep(parent: &Path, env: &CommandContext) {
     let entries = std::fs::read_dir(parent).into_iter().flatten().flatten();
     for dir in entries.map(|entry| entry.path()) {

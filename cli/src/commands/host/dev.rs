@@ -1,4 +1,4 @@
-//! `runyard dev`: a coordinator and agents on this host, kept up until Ctrl-C.
+//! `runyard dev`: runs a coordinator and agents on this host until Ctrl-C.
 
 pub(crate) mod handle;
 mod local_config;
@@ -17,16 +17,16 @@ use tokio_util::sync::CancellationToken;
 use super::signals;
 use handle::{DevClusterHandle, nodes_ready};
 
-/// How often the processes are looked at.
+/// How often the processes are checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// How long nodes may take to be ready.
+/// How long the nodes may take to become ready.
 const NODES_READY_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long cancelled runs may take to end when `dev` ends.
+/// How long cancelled runs may take to finish at shutdown.
 const RUN_CANCEL_TIMEOUT: Duration = Duration::from_secs(15);
-/// What each agent offers at least, in thousandths of a CPU: a stage that says nothing of it asks for one, and has to find that
-/// beside what serves a model, however few this host has.
+/// Minimum CPU that each agent offers, in thousandths of a core, however few the host has. A stage
+/// requests one core by default and must fit next to a serving replica.
 const CPU_LEAST: u64 = 2_000;
-/// What a worker gets between TERM and KILL when a cluster ends.
+/// Grace period between SIGTERM and SIGKILL for workers at shutdown.
 pub(crate) const GRACE: Duration = Duration::from_secs(5);
 
 /// Flags of `dev`.
@@ -35,30 +35,30 @@ pub(crate) struct Args {
     /// The cluster's directory
     #[arg(long, value_name = "DIR", default_value = ".runyard/dev")]
     dir: PathBuf,
-    /// The coordinator's port [default: 7443, or a free one where that is taken]
+    /// The coordinator's port [default: 7443, or a free port if that is in use]
     #[arg(long, value_name = "PORT")]
     port: Option<u16>,
-    /// The gateway's port [default: 7480, or a free one where that is taken]
+    /// The gateway's port [default: 7480, or a free port if that is in use]
     #[arg(long, value_name = "PORT")]
     gateway_port: Option<u16>,
-    /// How many agents
+    /// Number of agents
     #[arg(long, value_name = "N", default_value_t = 2,
           value_parser = clap::value_parser!(u8).range(1..=16))]
     agents: u8,
-    /// Simulated GPUs of each agent
+    /// Number of simulated GPUs per agent
     #[arg(long, value_name = "N", default_value_t = 2)]
     gpus: u32,
-    /// A folder below which `mount:` inputs may lie; may be repeated
+    /// A directory under which `mount:` inputs are allowed; may be repeated
     #[arg(long = "mount", value_name = "DIR")]
     mounts: Vec<PathBuf>,
 }
 
-/// Does what the verb says.
+/// Runs `runyard dev`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let stop = signals::stop_on_signals(false)?;
     let handle = DevClusterHandle::open(options(&args, env)?).await?;
     let outcome = keep(&handle, &args, env, &stop).await;
-    // Whatever went wrong: what was started does not stay behind.
+    // Stop the processes even after an error.
     let stopped = halt(&handle, env).await;
     outcome?;
     stopped?;
@@ -66,7 +66,8 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     Ok(ExitOutcome::OK)
 }
 
-/// Starts, tells where everything is, and watches until the signal.
+/// Starts the cluster, prints its addresses, and restarts crashed processes until `stop` is
+/// cancelled.
 async fn keep(
     handle: &DevClusterHandle,
     args: &Args,
@@ -76,7 +77,8 @@ async fn keep(
     let starting = handle.try_with(Cluster::start);
     let adopted = tokio::select! {
         adopted = starting => adopted?,
-        // What is being started is stopped by the caller, who waits for its turn at the cluster.
+        // The start continues on its thread. The caller waits for the cluster's lock and then stops
+        // everything.
         () = stop.cancelled() => return Ok(()),
     };
     let client = handle.client(env).await?;
@@ -102,7 +104,7 @@ async fn keep(
     }
 }
 
-/// Ends runs, then processes.
+/// Cancels the runs, then stops the processes.
 async fn halt(handle: &DevClusterHandle, env: &CommandContext) -> Result<()> {
     env.printer.note("\nstopping: runs, agents, replicas, coordinator");
     if let Ok(Ok(client)) = tokio::time::timeout(Duration::from_secs(2), handle.client(env)).await
@@ -116,7 +118,7 @@ async fn halt(handle: &DevClusterHandle, env: &CommandContext) -> Result<()> {
     Ok(())
 }
 
-/// Cancels what is under way, and waits for its end.
+/// Cancels all active runs and waits for them to finish.
 async fn cancel_runs(client: &Client, env: &CommandContext) -> Result<()> {
     let (_, runs) =
         tokio::time::timeout(Duration::from_secs(3), client.list(false, 0)).await.map_err(
@@ -217,7 +219,7 @@ fn options(args: &Args, env: &CommandContext) -> Result<ClusterOptions> {
     })
 }
 
-/// So many agents that share this host's CPUs and memory, the first with the gateway.
+/// Configures `count` agents that share this host's CPUs and memory. The first runs the gateway.
 pub(crate) fn agents(
     count: u64,
     gpus: u32,
@@ -239,7 +241,8 @@ pub(crate) fn agents(
         .collect()
 }
 
-/// The port asked for; else the one that was taken before; else the usual one; else a free one.
+/// Chooses a loopback address. Prefers the requested port, then the previous start's, then `usual`,
+/// then any free port.
 fn local_address(asked: Option<u16>, usual: u16, known: bool) -> SocketAddr {
     let ip = IpAddr::V4(Ipv4Addr::LOCALHOST);
     let port = match asked {

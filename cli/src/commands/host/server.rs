@@ -1,4 +1,5 @@
-//! `runyard server`: a coordinator; `runyard server init`: a new group; `runyard server join`: one more of a group.
+//! `runyard server`, which runs a coordinator. `server init` creates a cluster, and `server join`
+//! adds a coordinator to one.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -31,18 +32,19 @@ pub(crate) struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum ServerCommand {
-    /// Make a new group: its keys, its empty log, its first token
+    /// Create a new cluster, with its keys, an empty log and an admin token
     Init {
         #[command(flatten)]
         dir: ServerDirArgs,
         #[command(flatten)]
         given: ExternalCaArgs,
     },
-    /// Make the directory of a further coordinator of a group; then start it
+    /// Prepare the directory of an additional coordinator; start it afterwards with
+    /// `runyard server`
     Join {
         #[command(flatten)]
         dir: ServerDirArgs,
-        /// What `runyard cluster add` prints: a token, and where the group is
+        /// The join token and cluster address that `runyard cluster add` prints
         #[arg(value_name = "TOKEN@HOST:PORT", env = "RUNYARD_JOIN", hide_env_values = true)]
         join: String,
     },
@@ -50,18 +52,19 @@ enum ServerCommand {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct ServerDirArgs {
-    /// The coordinator's own directory [default: $XDG_STATE_HOME/runyard/server]
+    /// The coordinator's data directory [default: $XDG_STATE_HOME/runyard/server]
     #[arg(long, value_name = "DIR", env = "RUNYARD_SERVER_DIR", hide_env_values = true)]
     dir: Option<PathBuf>,
 }
 
-/// A certificate authority of the operator's own.
+/// Flags for using the operator's own CA.
 #[derive(Debug, clap::Args)]
 pub(crate) struct ExternalCaArgs {
-    /// Your own certificate authority instead of a new one, as PEM; with those above it, if clients are to be shown them
+    /// Use your own CA certificate (PEM) instead of generating one; append its chain if clients
+    /// should receive it
     #[arg(long, value_name = "FILE", requires = "ca_key")]
     ca_cert: Option<PathBuf>,
-    /// Its private key, as PEM (PKCS #8), which only you can read; each coordinator keeps a copy
+    /// The CA's private key (PEM, PKCS #8), readable only by you; each coordinator stores a copy
     #[arg(long, value_name = "FILE", requires = "ca_cert")]
     ca_key: Option<PathBuf>,
 }
@@ -80,20 +83,23 @@ impl ExternalCaArgs {
 struct ServeArgs {
     #[command(flatten)]
     dir: ServerDirArgs,
-    /// Where users and agents are answered; port 0 takes a free one
+    /// Address to listen on for users and agents; port 0 picks a free port
     #[arg(long, value_name = "IP:PORT", default_value = "0.0.0.0:7443")]
     listen: SocketAddr,
-    /// A name or address under which others reach it, for its certificate; may be repeated
+    /// A host name or address of this coordinator, to include in its certificate; may be repeated
     #[arg(long = "host", value_name = "HOST")]
     hosts: Vec<String>,
-    /// How much memory it may have; near that it takes on nothing new [default: what its control group or the host has]
+    /// Memory limit; near it, the coordinator rejects new work [default: the cgroup's limit or the
+    /// host's memory]
     #[arg(long, value_name = "SIZE", value_parser = parse_size, env = "RUNYARD_SERVER_MEMORY", hide_env_values = true)]
     memory: Option<ByteSize>,
-    /// The folder of blobs that all coordinators share, as on NFS. Needed once: it is remembered, and what this one has to
-    /// itself is copied there first [default: the one of last time; for a first coordinator, a folder of its own]
+    /// Blob directory shared by all coordinators, for example on NFS. Needed only once: it is
+    /// remembered, and local blobs are copied there first [default: the previous setting; for a
+    /// first coordinator, a local directory]
     #[arg(long, value_name = "DIR")]
     blobs: Option<PathBuf>,
-    /// Where other coordinators are answered, once there may be any; port 0 takes a free one
+    /// Address to listen on for other coordinators, once the cluster can have any; port 0 picks a
+    /// free port
     #[arg(long, value_name = "IP:PORT", default_value = "0.0.0.0:7444")]
     peer_listen: SocketAddr,
     /// Mark a node unreachable after this long without a heartbeat, from 5s to 10m [default: 10s]
@@ -108,7 +114,7 @@ fn duration(text: &str) -> std::result::Result<DurationMs, String> {
     DurationMs::parse(text).map_err(|error| error.to_string())
 }
 
-/// Does what the verb says.
+/// Runs `runyard server`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let (global, _) = env.settings();
     start_daemon_logging(global.verbose, global.color, None);
@@ -130,7 +136,7 @@ impl ServerDirArgs {
     }
 }
 
-/// `$XDG_STATE_HOME/runyard/WHAT`.
+/// Returns the default state directory, `$XDG_STATE_HOME/runyard/WHAT`.
 pub(super) fn state_dir(what: &str) -> Result<PathBuf> {
     let absolute =
         |name: &str| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
@@ -198,7 +204,8 @@ async fn serve(args: ServeArgs, env: &CommandContext) -> Result<ExitOutcome> {
     let node_timeouts = NodeTimeouts::new(args.node_unreachable_after, args.node_lost_after)
         .map_err(|error| CliError::usage(error.to_string()).help(error.remedy()))?;
     let dir = args.dir.resolve()?;
-    // Its log is whole at any moment, and agents are not its children.
+    // An immediate exit is safe: the log is always consistent, and the agents are not child
+    // processes.
     let stop = signals::stop_on_signals(true)?;
     let program = std::env::current_exe()
         .context(CliErrorKind::Failed, || "cannot find this program's own file".into())?;
@@ -219,14 +226,14 @@ async fn serve(args: ServeArgs, env: &CommandContext) -> Result<ExitOutcome> {
         node_timeouts,
     };
     let manager = ServiceNotifier::from_environment();
-    // One that begins anew is expected to live already.
+    // After a re-exec, the service manager already expects watchdog pings.
     manager.show_life();
     let started = runyard_server::start(config, stop).await.map_err(explain)?;
     announce(&dir, &started)?;
     manager.ready(&format!("serving on {}", started.address));
     env.printer.note(&format!("serving on {}; status page {}", started.address, started.page()));
     let ended = started.wait().await.map_err(explain);
-    // Whoever looks for it finds no server that has gone.
+    // Remove the address file so that it does not point to a stopped server.
     let _ = fs_err::remove_file(address_file(&dir));
     match ended? {
         ShutdownReason::BeginsAnew => Err(exec_binary(&next)),
@@ -234,7 +241,8 @@ async fn serve(args: ServeArgs, env: &CommandContext) -> Result<ExitOutcome> {
     }
 }
 
-/// Where a running coordinator says how to reach it; supervisors and tests wait for it.
+/// Returns the file in which a running coordinator publishes its address. Supervisors and tests
+/// wait for it.
 pub(super) fn address_file(dir: &Path) -> PathBuf {
     dir.join("address.json")
 }
@@ -251,7 +259,8 @@ fn announce(dir: &Path, started: &RunningServer) -> Result<()> {
     let said =
         fs_err::write(&aside, format!("{text}\n")).and_then(|()| fs_err::rename(&aside, &path));
     match said {
-        // It serves all the same: what ends work and gives room back has to reach it.
+        // Keep serving: requests that end work and free disk space must still reach the
+        // coordinator.
         Err(error) if error.kind() == std::io::ErrorKind::StorageFull => {
             tracing::warn!(%error, "there is no room to say where this server listens");
             Ok(())
@@ -262,13 +271,14 @@ fn announce(dir: &Path, started: &RunningServer) -> Result<()> {
     }
 }
 
-/// Names of this host that others may use: where it listens, else the address of its way out, and its name.
+/// Returns the names under which others may reach this host: the listen address if it is specific,
+/// otherwise the outbound address, the host name and loopback.
 fn own_hosts(listen: SocketAddr) -> Vec<String> {
     if !listen.ip().is_unspecified() {
         return vec![listen.ip().to_string()];
     }
     let mut hosts = Vec::new();
-    // Connecting a datagram socket sends nothing; it only makes the kernel choose a source address.
+    // Connecting a UDP socket sends nothing; it only makes the kernel choose a source address.
     let way_out = std::net::UdpSocket::bind("0.0.0.0:0").and_then(|socket| {
         socket.connect("192.0.2.1:9")?;
         socket.local_addr()
@@ -280,7 +290,7 @@ fn own_hosts(listen: SocketAddr) -> Vec<String> {
     hosts
 }
 
-/// What to do about a coordinator that is not let in.
+/// Converts a failure to join a cluster into a user-facing error with a hint.
 fn refused(error: JoinClusterError) -> CliError {
     let (kind, help) = match error {
         JoinClusterError::Init(error) => return explain(error.into()),
@@ -296,10 +306,11 @@ fn refused(error: JoinClusterError) -> CliError {
     CliError::new(kind, error.to_string()).help(help)
 }
 
-/// What to do where a coordinator's data is lost: an empty log would have forgotten what it acknowledged.
+/// The hint for a coordinator that lost its data. It cannot rejoin with an empty log, because it
+/// would have forgotten entries that it acknowledged.
 const SUCCESSOR: &str = "a coordinator of a group that had its data here can't come back without it: `runyard cluster replace ID`, asked of the others, prints the `runyard server join` that puts a new one in its place (`runyard cluster status` lists the ids); one that was alone comes back by `runyard backup restore`";
 
-/// What to do about a coordinator that does not start.
+/// Converts a coordinator error into a user-facing error with a hint.
 fn explain(error: ServerError) -> CliError {
     let (kind, help) = match &error {
         ServerError::Init(InitError::Missing { dir }) => (

@@ -1,12 +1,12 @@
-//! SIGINT, SIGTERM and SIGHUP as a token.
+//! Turns SIGINT, SIGTERM and SIGHUP into a cancellation token.
 
 use runyard_errors::{CliErrorKind, ErrorContext as _, Result};
 use runyard_transport::task;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
-/// A token that the first of these signals cancels. Further ones change nothing, unless there is
-/// somebody `impatient` to be served: then the third ends the process where it stands.
+/// Returns a token that the first SIGINT, SIGTERM or SIGHUP cancels. Later signals are ignored,
+/// unless `impatient` is set: then the third exits the process immediately.
 pub(crate) fn stop_on_signals(impatient: bool) -> Result<CancellationToken> {
     let failed = || "cannot listen for signals".to_owned();
     let mut interrupt = signal(SignalKind::interrupt()).context(CliErrorKind::Failed, failed)?;
@@ -16,7 +16,7 @@ pub(crate) fn stop_on_signals(impatient: bool) -> Result<CancellationToken> {
     let told = stop.clone();
     drop(task::spawn("signals", async move {
         for round in 0.. {
-            // Cancel-safe: a signal that was not received yet stays pending in its stream.
+            // Cancel-safe: an unreceived signal stays pending in its stream.
             let name = tokio::select! {
                 _ = interrupt.recv() => "SIGINT",
                 _ = terminate.recv() => "SIGTERM",
@@ -32,5 +32,5 @@ pub(crate) fn stop_on_signals(impatient: bool) -> Result<CancellationToken> {
     Ok(stop)
 }
 
-/// Repetitions that an orderly stop survives; it has deadlines of its own.
+/// Number of signals tolerated before a forced exit. A graceful shutdown has its own timeouts.
 const SIGNALS_IGNORED: u32 = 2;

@@ -1,4 +1,4 @@
-//! `runyard describe`: all of a thing.
+//! `runyard describe`: shows the details of a run, stage, task, node, model or deployment.
 
 mod node;
 mod run_view;
@@ -15,18 +15,18 @@ use runyard_proto::v1;
 
 use crate::commands::stdin;
 
-/// Flags of `describe`.
+/// Arguments of `runyard describe`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// Run, stage, task, node, model or deployment
     #[arg(value_name = "NAME")]
     name: String,
-    /// What happened to it, too
+    /// Also show its events
     #[arg(long)]
     events: bool,
 }
 
-/// Does what the verb says.
+/// Runs `runyard describe`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let client = env.reader().await?;
     let name = stdin::name(&args.name)?;
@@ -41,7 +41,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             parts.push(("", Box::new(RunView::part(run, &target)?)));
             target.key()
         }
-        // `node-1` could have been a run.
+        // A name like `node-1` looks like a run, so try the other kinds if no run matches.
         Err(error)
             if matches!(error.kind, CliErrorKind::Usage | CliErrorKind::NotFound)
                 && is_plain(&name) =>
@@ -65,8 +65,8 @@ fn is_plain(name: &str) -> bool {
     !name.contains('/') && !name.starts_with('@')
 }
 
-/// A node, a model, a deployment: whichever has the name; where several have it, all are shown. For
-/// programs each stands under what it is, so that a document has one form however many there are.
+/// Looks up `name` as a node, a model and a deployment, and returns every match. Each match is
+/// keyed by its kind, so that structured output has the same shape for any number of matches.
 async fn other(client: &Client, name: &str) -> Result<Vec<(&'static str, Box<dyn Printable>)>> {
     let mut found: Vec<(&'static str, Box<dyn Printable>)> = Vec::new();
     if let Some(node) = present(crate::commands::admin::nodes::get(client, name).await)? {
@@ -102,7 +102,7 @@ fn present<T>(answer: Result<T>) -> Result<Option<T>> {
     }
 }
 
-/// `key: value` lines with aligned values; those without a value are left out.
+/// Formats `key: value` lines with aligned values, omitting empty ones.
 pub(crate) fn fields(pairs: &[(&str, String)]) -> String {
     let shown = || pairs.iter().filter(|(_, value)| !value.is_empty());
     let width = shown().map(|(key, _)| key.len()).max().unwrap_or(0) + 2;
@@ -113,7 +113,7 @@ pub(crate) fn fields(pairs: &[(&str, String)]) -> String {
         .collect()
 }
 
-/// Names of a run's git state for people.
+/// Formats a run's Git commit, subject, branch and author as one line. Empty if there is no commit.
 pub(crate) fn git_line(git: &v1::Git) -> String {
     match git.commit.is_empty() {
         true => String::new(),

@@ -1,4 +1,5 @@
-//! `runyard doctor`: this installation and its way to the cluster, each check with its remedy.
+//! `runyard doctor`: checks this installation and its connection to the cluster, or a node, and
+//! suggests a remedy for each problem.
 
 mod checks;
 mod node;
@@ -11,15 +12,15 @@ use serde_json::Value;
 
 use crate::commands::list::IndexedList;
 
-/// Flags of `doctor`.
+/// Arguments of `runyard doctor`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Check a node instead: its agent looks at its host
+    /// Check this node instead; its agent runs the host checks
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
 }
 
-/// Does what the verb says; exit code 1 if something failed.
+/// Runs `runyard doctor`. The exit code is 1 if any check fails.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let checks = match &args.node {
         None => checks::all(env).await,
@@ -70,7 +71,7 @@ impl Printable for HostCheckList {
 
     fn text(&self, look: &RenderOptions) -> Option<String> {
         let width = self.0.items.iter().map(|check| check.name.len()).max().unwrap_or(0);
-        // What is said stands in a column of its own, however long it is.
+        // Wrap long text so that it stays within its own column.
         let room = look.width.map_or(usize::MAX, |all| usize::from(all).saturating_sub(width + 6));
         let gap = format!("\n{:1$}", "", width + 4);
         let mut out = String::new();

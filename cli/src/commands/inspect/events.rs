@@ -1,4 +1,4 @@
-//! `runyard events`: what happened.
+//! `runyard events`: lists or follows the cluster's events.
 
 use runyard_client::{Client, CommandContext};
 use runyard_errors::{CliErrorKind, ExitOutcome, Result};
@@ -8,23 +8,23 @@ use runyard_output::{
 use runyard_proto::v1;
 use serde_json::{Value, json};
 
-/// Flags of `events`.
+/// Arguments of `runyard events`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Only about this: a run, a node, a model, a deployment
+    /// Show only events about this run, node, model or deployment
     subject: Option<String>,
-    /// Go on as things happen
+    /// Keep printing new events as they occur
     #[arg(short, long)]
     follow: bool,
-    /// Begin at this event number
+    /// Start at this event index
     #[arg(long, value_name = "INDEX", default_value_t = 0, hide_default_value = true)]
     from: u64,
-    /// At most so many
+    /// Show at most N events
     #[arg(short = 'n', long, value_name = "N", default_value_t = 0, hide_default_value = true)]
     limit: u32,
 }
 
-/// Does what the verb says.
+/// Runs `runyard events`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let client = if args.follow { env.client().await? } else { env.reader().await? };
     let mut request = v1::EventsRequest {
@@ -41,7 +41,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     }
     let mut items = env.printer.items();
     let exit = tokio::select! {
-        // Both may be dropped: reading changes nothing.
+        // Both branches are cancel-safe: following events is read-only.
         ended = follow(&client, env, &mut request, &mut items) => {
             ended?;
             ExitOutcome::OK
@@ -55,7 +55,8 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     Ok(exit)
 }
 
-/// Prints events as they come; after a break it goes on behind the last one, kept in `request`.
+/// Prints events as they arrive. After a disconnect, resumes after the last event, whose position
+/// is kept in `request`.
 async fn follow(
     client: &Client,
     env: &CommandContext,
@@ -101,7 +102,7 @@ fn line(event: &v1::Event) -> String {
     )
 }
 
-/// The events about a subject, at most `limit`.
+/// Fetches at most `limit` events about `subject`.
 pub(super) async fn collect(client: &Client, subject: &str, limit: u32) -> Result<Vec<v1::Event>> {
     read(client, v1::EventsRequest { subject: subject.to_owned(), limit, ..Default::default() })
         .await
@@ -118,7 +119,7 @@ async fn read(client: &Client, request: v1::EventsRequest) -> Result<Vec<v1::Eve
     Ok(events)
 }
 
-/// A list of events.
+/// A printable list of events.
 #[derive(Debug)]
 pub(crate) struct EventList(pub(crate) Vec<v1::Event>);
 

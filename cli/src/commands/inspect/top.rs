@@ -1,4 +1,4 @@
-//! `runyard top`: what the cluster does now, on one screen.
+//! `runyard top`: a live, single-screen view of cluster activity.
 
 mod fleet;
 
@@ -9,18 +9,17 @@ use runyard_client::CommandContext;
 use runyard_errors::{ExitOutcome, Result};
 use runyard_output::{RenderOptions, Screen, age};
 
-/// Between two looks.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Flags of `top`.
+/// Arguments of `runyard top`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Print it once, as it also does where stdout is no terminal
+    /// Print once and exit; the default when stdout is not a terminal
     #[arg(long)]
     once: bool,
 }
 
-/// Does what the verb says.
+/// Runs `runyard top`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let printer = &env.printer;
     if args.once || !printer.stdout_tty || printer.for_programs() || printer.quiet {
@@ -36,7 +35,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         let look = RenderOptions { width: Some(columns), ..printer.look() };
         let note = match &trouble {
             None => "q leaves".to_owned(),
-            // The last answer stays in sight.
+            // After a failed refresh, keep showing the last snapshot.
             Some(why) => format!("as of {} ago: {why}", age(look.now_ms, fleet.read_ms)),
         };
         screen.draw(&fleet.screen(&look, rows.into(), &note))?;
@@ -44,7 +43,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             return Ok(ExitOutcome::OK);
         }
         let read = tokio::select! {
-            // Cancel-safe: it only reads.
+            // Cancel-safe: the request is read-only.
             read = FleetSnapshot::read(&client) => read,
             () = screen.left() => return Ok(ExitOutcome::OK),
         };

@@ -1,4 +1,4 @@
-//! `runyard why`: what keeps a task from running, or how a model version came to be.
+//! `runyard why`: explains why a task is not running, or shows a model version's lineage.
 
 mod lineage;
 
@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use crate::commands::runs::logs::TailFilter;
 use crate::commands::stdin;
 
-/// Flags of `why`.
+/// Arguments of `runyard why`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// RUN, RUN/STAGE, a replica of DEPLOYMENT@REVISION, MODEL@ALIAS or MODEL@VERSION
@@ -23,7 +23,7 @@ pub(crate) struct Args {
     target: String,
 }
 
-/// Does what the verb says.
+/// Runs `runyard why`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let client = env.reader().await?;
     let name = stdin::name(&args.target)?;
@@ -35,7 +35,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         env.printer.show(&lineage::LineageView(lineage))?;
         return Ok(ExitOutcome::OK);
     }
-    // A replica of a deployment belongs to no run.
+    // A deployment's replica does not belong to a run.
     let mut asked = match name.split_once('@') {
         Some((deployment, _)) if !deployment.is_empty() => vec![WhyQuery { key: name, alike: 0 }],
         _ => waiting(&client, &client.target(&name).await?).await?,
@@ -59,12 +59,12 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     Ok(ExitOutcome::OK)
 }
 
-/// Lines of a failed worker's log that are shown.
+/// Number of log lines shown for a failed worker.
 const LINES: u64 = 8;
-/// How long they may take: the reason is worth more than its illustration.
+/// Timeout for fetching the log lines, which must not hold up the explanation itself.
 const LOG_TAIL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The last lines of a worker's log; none where they can't be had.
+/// Returns the last lines of a worker's log, or none if they are unavailable.
 async fn last_lines(client: &Client, worker: &str) -> Vec<String> {
     if worker.is_empty() {
         return Vec::new();
@@ -80,24 +80,25 @@ async fn last_lines(client: &Client, worker: &str) -> Vec<String> {
             tail.push(record);
         }
     };
-    // Dropped or done, what was read until then is shown.
+    // On timeout, show the lines that were read so far.
     let _ = tokio::time::timeout(LOG_TAIL_TIMEOUT, reading).await;
     let bytes: Vec<u8> = tail.take().iter().flat_map(|record| record.data.to_vec()).collect();
     String::from_utf8_lossy(&bytes).lines().map(str::to_owned).collect()
 }
 
-/// The most tasks that are asked about, of a run or stage with many that differ.
+/// Maximum number of tasks to explain for a run or stage whose tasks wait for many different
+/// reasons.
 const ASKED_MAX: usize = 8;
 
-/// A task that stands for those that wait as it does.
+/// A task to explain, representing all tasks that wait for the same reason.
 #[derive(Debug, PartialEq, Eq)]
 struct WhyQuery {
     key: String,
-    /// How many others it stands for.
+    /// Number of other tasks that it represents.
     alike: usize,
 }
 
-/// The tasks that wait, of a run or a stage; what was named itself where none does.
+/// Returns the waiting tasks of a run or stage, or the target itself if no task is waiting.
 async fn waiting(client: &Client, target: &RunTarget) -> Result<Vec<WhyQuery>> {
     let itself = || vec![WhyQuery { key: target.key(), alike: 0 }];
     if target.rest.contains('[') || !is_run_name(&target.run) {
@@ -107,8 +108,8 @@ async fn waiting(client: &Client, target: &RunTarget) -> Result<Vec<WhyQuery>> {
     Ok(if asked.is_empty() { itself() } else { asked })
 }
 
-/// Those that wait, one of each kind: tasks of a stage want the same, and what else there is to say of them is their reason and
-/// where they are.
+/// Groups the waiting tasks and returns one task per group. Tasks of a stage request the same
+/// resources, so they can differ only in state, reason and assigned nodes.
 fn alike(run: &v1::Run, target: &RunTarget) -> Vec<WhyQuery> {
     let mut kinds: Vec<(_, WhyQuery)> = Vec::new();
     for stage in &run.stages {
@@ -149,16 +150,16 @@ async fn lineage(client: &Client, model: &str, selector: &str) -> Result<v1::Lin
     })
 }
 
-/// What is to be said of one task, or of several of a run.
+/// Explanations for one task, or for several tasks of a run.
 #[derive(Debug)]
 struct ExplanationList(Vec<TaskExplanation>);
 
 #[derive(Debug)]
 struct TaskExplanation {
     answer: v1::WhyResponse,
-    /// Of the log of the worker that decided it.
+    /// The last log lines of the worker that determined the outcome.
     last_lines: Vec<String>,
-    /// How many other tasks of its stage are as it is.
+    /// Number of other tasks in the stage to which this explanation applies.
     alike: usize,
 }
 

@@ -1,3 +1,5 @@
+//! Tests for `runyard why`: scheduling reasons, task grouping, failures and lineage.
+
 use super::*;
 
 fn look() -> RenderOptions {

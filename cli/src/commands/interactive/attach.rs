@@ -1,4 +1,4 @@
-//! `runyard attach`: what a stage writes from now on, and how it ends.
+//! `runyard attach`: follows a stage's output from now on and exits with its exit status.
 
 use runyard_client::CommandContext;
 use runyard_errors::{ExitOutcome, Result};
@@ -8,19 +8,20 @@ use crate::commands::runs::logs;
 use crate::commands::runs::run::remote_code;
 use crate::commands::runs::watch::ended;
 
-/// Flags of `attach`.
+/// Arguments of `runyard attach`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
     place: WorkerTargetArgs,
 }
 
-/// What is to be known before the first line. Who comes a moment too late gets the last lines and the exit status all the same.
+/// Returns the note printed before the first log line. If the stage has just finished, the user
+/// still gets its last lines and exit status.
 async fn opening(env: &CommandContext, name: &str) -> Result<String> {
     let goes_on = format!(
         "stages read nothing that is typed here; `runyard shell {name}` goes in; Ctrl-C leaves it alone"
     );
-    // A replica of a deployment belongs to no run.
+    // A deployment's replica does not belong to a run.
     if name.split_once('@').is_some_and(|(deployment, _)| !deployment.is_empty()) {
         return Ok(goes_on);
     }
@@ -38,7 +39,7 @@ async fn opening(env: &CommandContext, name: &str) -> Result<String> {
     Ok(goes_on)
 }
 
-/// Does what the verb says.
+/// Runs `runyard attach`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let WorkerTargetArgs { target, rank } = args.place;
     env.printer.note(&opening(env, &target).await?);

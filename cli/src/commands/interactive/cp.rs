@@ -1,4 +1,5 @@
-//! `runyard cp`: files and folders between this machine and a stage that runs, by the `tar` that is there.
+//! `runyard cp`: copies files and directories between this machine and a running stage, using the
+//! worker's `tar`.
 
 mod archive;
 mod location;
@@ -14,25 +15,26 @@ use super::remote_command::{self, ExecOutcome, WorkerTargetArgs};
 use archive::UnpackedArchive;
 use location::CopyEndpoint;
 
-/// Flags of `cp`.
+/// Arguments of `runyard cp`.
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = "A path in a worker is relative to where its stage began. A folder that is there takes what is \
                   copied into it; else the copy has the name that is given."
 )]
 pub(crate) struct Args {
-    /// What to copy: NAME:PATH in a worker that runs, or a path here
+    /// Source: NAME:PATH in a running worker, or a local path
     #[arg(value_name = "FROM")]
     from: String,
-    /// Where to: the other way round
+    /// Destination: a local path if the source is in a worker, otherwise NAME:PATH
     #[arg(value_name = "TO")]
     to: String,
-    /// The worker of a gang
+    /// Rank of the worker within a gang
     #[arg(long, value_name = "RANK")]
     rank: Option<u32>,
 }
 
-/// Takes a file or folder named `x` from its input, and puts it at the path, or into the folder there.
+/// Shell script that extracts a file or directory named `x` from the archive on stdin and moves it
+/// to the path `$1`. If `$1` is a directory, it is placed inside under the name `$2`.
 const TAKE: &str = r#"set -e
 if [ -d "$1" ]; then folder=$1 name=$2; else folder=$(dirname -- "$1") name=$(basename -- "$1"); fi
 if [ -d "$folder/$name" ]; then echo "there is a folder $folder/$name already" >&2; exit 1; fi
@@ -42,7 +44,7 @@ tar -C "$new" -xof -
 mv -f -- "$new/x" "$folder/$name"
 "#;
 
-/// Does what the verb says.
+/// Runs `runyard cp`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let place = |target| WorkerTargetArgs { target, rank: args.rank };
     match (CopyEndpoint::parse(&args.from), CopyEndpoint::parse(&args.to)) {
@@ -71,7 +73,8 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     Ok(ExitOutcome::OK)
 }
 
-/// The two ends of a pipe: one for a thread that blocks, one for the worker.
+/// Creates a socket pair: a blocking end for the archive thread, and an async end for the worker's
+/// stream.
 fn pipe() -> Result<(UnixStream, tokio::net::UnixStream)> {
     let made = UnixStream::pair().and_then(|(here, there)| {
         there.set_nonblocking(true)?;
@@ -80,7 +83,7 @@ fn pipe() -> Result<(UnixStream, tokio::net::UnixStream)> {
     made.context(CliErrorKind::Failed, || "cannot make a pipe".to_owned())
 }
 
-/// Copies from a worker; where the copy is, and what is to be said of it.
+/// Copies from a worker. Returns the local path of the copy, and a warning if `tar` gave one.
 async fn fetch(
     client: &Client,
     place: &WorkerTargetArgs,
@@ -110,23 +113,25 @@ async fn fetch(
     unpacked.place(&copy).map(|()| (copy, warning))
 }
 
-/// What has come, if it is all that was asked for, with what `tar` had to say of it.
+/// Combines the results of unpacking and of the remote `tar`. Returns the archive if it is
+/// complete, with any warning from `tar`.
 fn whole(
     unpacked: Result<UnpackedArchive>,
     ended: Result<ExecOutcome>,
 ) -> Result<(UnpackedArchive, Option<String>)> {
     match (unpacked, ended) {
-        // So it ends when a file was written to meanwhile, as logs are: the archive is whole all the same.
+        // `tar` exits with 1 if a file changed while it was read, as logs do. The archive is still
+        // complete.
         (Ok(unpacked), Ok(ended)) if ended.code == 1 && unpacked.is_there() => {
             Ok((unpacked, Some(ended.said)))
         }
-        // One that takes no more ends the other: its own error says why.
+        // A failed unpack closes the pipe and so ends the stream. The unpack error is the cause.
         (Err(error), Err(told)) if told.kind == CliErrorKind::OutputClosed => Err(error),
         (unpacked, ended) => ended?.well().and(unpacked).map(|unpacked| (unpacked, None)),
     }
 }
 
-/// Copies to a worker.
+/// Copies a local file or directory to a worker.
 async fn send(client: &Client, place: &WorkerTargetArgs, from: &Path, path: &str) -> Result<()> {
     let failed = || format!("cannot read {}", from.display());
     let from = from.canonicalize().context(CliErrorKind::NotFound, failed)?;
@@ -138,7 +143,7 @@ async fn send(client: &Client, place: &WorkerTargetArgs, from: &Path, path: &str
     let argv = ["/bin/sh", "-c", TAKE, "cp", path, &name].map(str::to_owned).to_vec();
     let told = remote_command::through(client, place, argv, there, sink()).await;
     let packed = packing.await.context(CliErrorKind::Internal, || "packing was cut off".into())?;
-    // The worker's word first: what it takes no more of can't be packed to the end.
+    // Report the worker's error first: if it stops reading, packing fails as a consequence.
     told.and_then(ExecOutcome::well).and(packed)
 }
 
@@ -165,7 +170,8 @@ mod tests {
         assert!(warning.expect("said").contains("changed"));
         assert!(came(&archive, 0).expect("whole").1.is_none());
         assert!(came(&archive, 2).is_err());
-        // As of a file that is not there, by a tar that ends with 1 for everything.
+        // An empty archive, as produced for a missing file by a `tar` that exits with 1 on any
+        // error.
         assert!(came(&[0; 1024], 1).is_err());
     }
 }

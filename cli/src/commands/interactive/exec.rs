@@ -1,4 +1,4 @@
-//! `runyard exec`: a command beside a stage that runs.
+//! `runyard exec`: runs a command inside a running stage.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use runyard_errors::{CliError, ExitOutcome, Result};
 
 use super::remote_command::{self, StdioOptions, WorkerTargetArgs};
 
-/// Flags of `exec`.
+/// Arguments of `runyard exec`.
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = "It runs where the stage runs: same files, variables, user and limits, and it ends with \
@@ -17,13 +17,13 @@ use super::remote_command::{self, StdioOptions, WorkerTargetArgs};
 pub(crate) struct Args {
     #[command(flatten)]
     place: WorkerTargetArgs,
-    /// The command reads what comes here by stdin
+    /// Pass stdin to the command
     #[arg(short, long)]
     interactive: bool,
-    /// The command has a terminal
+    /// Allocate a terminal for the command
     #[arg(short, long)]
     tty: bool,
-    /// A variable besides those of the stage
+    /// Set an environment variable in addition to the stage's own
     #[arg(short, long = "env", value_name = "NAME=VALUE")]
     env: Vec<String>,
     /// The command and its arguments
@@ -31,7 +31,7 @@ pub(crate) struct Args {
     command: Vec<String>,
 }
 
-/// Does what the verb says.
+/// Runs `runyard exec`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let Args { place, interactive, tty, env: given, command } = args;
     if interactive && tty && !remote_command::is_at_terminal() {

@@ -1,4 +1,4 @@
-//! `runyard port-forward`: ports of a running worker on this machine.
+//! `runyard port-forward`: forwards local ports to a running worker.
 
 use std::net::Ipv4Addr;
 
@@ -12,18 +12,18 @@ use tokio::net::{TcpListener, TcpStream};
 
 use super::remote_command::WorkerTargetArgs;
 
-/// Flags of `port-forward`.
+/// Arguments of `runyard port-forward`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
     place: WorkerTargetArgs,
-    /// A port at which something in the worker listens, and the one on this machine if it is another; 0 is any
-    /// that is free
+    /// Port in the worker, preceded by the local port if it differs; local port 0 picks any free
+    /// port
     #[arg(required = true, value_name = "[LOCAL:]REMOTE", value_parser = PortMapping::parse)]
     ports: Vec<PortMapping>,
 }
 
-/// A port here, and the one that it stands for.
+/// A local port and the worker port that it forwards to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct PortMapping {
     local: u16,
@@ -41,11 +41,12 @@ impl PortMapping {
     }
 }
 
-/// Does what the verb says.
+/// Runs `runyard port-forward`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let client = env.client().await?;
-    // It reads what never comes. So it is known from the start that the worker is there, and later when it has ended; and
-    // whoever looks whether somebody is in the worker sees it.
+    // Keep a `cat` running in the worker on input that never arrives. This confirms up front that
+    // the worker exists, signals when it ends, and makes the worker count as in use for idle
+    // detection.
     let stay = What::Exec(Exec { argv: vec!["cat".to_owned()], ..Exec::default() });
     let staying = client.open_exec_stream(&args.place.target, args.place.rank, stay).await?;
     let worker = staying.worker.clone();
@@ -67,7 +68,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     }
     let (_open, silence) = duplex(1);
     tokio::select! {
-        // Dropped, all ways close.
+        // Dropping this future closes the stream.
         ended = staying.serve(silence, sink(), sink()) => {
             ended?;
             Err(CliError::failed(format!("{worker} has ended"))
@@ -86,14 +87,14 @@ async fn accept(
 ) {
     loop {
         let Ok((stream, _)) = listener.accept().await else {
-            // No descriptor is left; those that are open end some time.
+            // Probably out of file descriptors. Wait for open connections to close.
             tokio::time::sleep(std::time::Duration::from_millis(100)).await;
             continue;
         };
         let (client, worker, printer) = (client.clone(), worker.to_owned(), printer.clone());
         drop(task::spawn("forward", async move {
             match forward(&client, &worker, port, stream).await {
-                // Who called has left, as is usual.
+                // `OutputClosed` means that the local client disconnected, which is normal.
                 Err(error) if error.kind != CliErrorKind::OutputClosed => {
                     printer.warn(&format!("a connection to port {port} is over: {error}"));
                 }
@@ -104,7 +105,7 @@ async fn accept(
 }
 
 async fn forward(client: &Client, worker: &str, port: u16, stream: TcpStream) -> Result<()> {
-    // What is typed goes at once.
+    // Disable Nagle's algorithm so that keystrokes are sent immediately.
     let _ = stream.set_nodelay(true);
     let tunnel = client.open_exec_stream(worker, None, What::Port(port.into())).await?;
     let (from, to) = stream.into_split();

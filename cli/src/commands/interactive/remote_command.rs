@@ -1,4 +1,4 @@
-//! Commands in running workers, with the streams of this process as their own.
+//! Runs commands in running workers, connected to this process's standard streams.
 
 use std::collections::BTreeMap;
 use std::io::IsTerminal as _;
@@ -15,32 +15,32 @@ use tokio::io::{AsyncRead, AsyncWrite, empty};
 use tokio::signal::ctrl_c;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// What Ctrl-C sends.
+/// SIGINT, the signal sent by Ctrl-C.
 const INTERRUPT: u32 = 2;
-/// The size of a terminal that nobody sees.
+/// Terminal size to use when no local terminal reports one.
 const UNSEEN: TerminalSize = TerminalSize { rows: 24, columns: 80 };
 
-/// A worker as people name it.
+/// Arguments that select a running worker.
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct WorkerTargetArgs {
-    /// Run, stage, task, attempt or worker; one of it runs
+    /// Run, stage, task, attempt or worker; must match one running worker
     #[arg(value_name = "NAME")]
     pub(crate) target: String,
-    /// The worker of a gang
+    /// Rank of the worker within a gang
     #[arg(long, value_name = "RANK")]
     pub(crate) rank: Option<u32>,
 }
 
-/// How a command gets on with this process's streams.
+/// How a remote command is connected to this process's standard streams.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct StdioOptions {
-    /// It reads what comes here by stdin.
+    /// Whether stdin is forwarded to the command.
     pub(crate) input: bool,
-    /// It has a terminal, which this one stands for.
+    /// Whether the command gets a pseudo-terminal that mirrors the local terminal.
     pub(crate) terminal: bool,
 }
 
-/// Runs a command in a worker; the exit code is its own.
+/// Runs a command in a worker and returns the command's exit code.
 pub(crate) async fn run(
     client: &Client,
     place: &WorkerTargetArgs,
@@ -62,25 +62,25 @@ pub(crate) async fn run(
         false => None,
     };
     let code = tokio::select! {
-        // Dropped, it ends the command.
+        // Dropping this future terminates the command.
         code = serve(stream, streams.input) => code?,
         () = pass_on(&control, streams.terminal) => return Ok(ExitOutcome::of(CliErrorKind::Interrupted)),
     };
     Ok(ExitOutcome(u8::try_from(code).unwrap_or(u8::MAX)))
 }
 
-/// How a command in a worker has ended.
+/// The result of a command that ran in a worker.
 #[derive(Debug)]
 pub(crate) struct ExecOutcome {
     pub(crate) code: u32,
-    /// What it wrote to its standard error.
+    /// The command's stderr output.
     pub(crate) said: String,
-    /// The command and its worker.
+    /// Names the command and its worker, for error messages.
     pub(crate) what: String,
 }
 
 impl ExecOutcome {
-    /// One that fails is an error, with what it said.
+    /// Converts a non-zero exit code into an error, with the command's stderr as its cause.
     pub(crate) fn well(self) -> Result<()> {
         let Self { code, said, what } = self;
         match code {
@@ -90,7 +90,7 @@ impl ExecOutcome {
     }
 }
 
-/// Runs a command in a worker between two ends here.
+/// Runs a command in a worker with the given stdin and stdout, and captures its stderr.
 pub(crate) async fn through(
     client: &Client,
     place: &WorkerTargetArgs,
@@ -115,15 +115,15 @@ async fn serve(stream: ExecStream, has_input: bool) -> Result<u32> {
     stream.serve(input, own(std::io::stdout())?, own(std::io::stderr())?).await
 }
 
-/// A stream of this process, without the buffers that others use.
+/// Duplicates one of this process's standard streams, bypassing the shared buffers of `std::io`.
 fn own(stream: impl AsFd) -> Result<File> {
     let own = stream.as_fd().try_clone_to_owned();
     let own = own.context(CliErrorKind::Failed, || "a standard stream is closed".to_owned())?;
     Ok(File::from_std(own.into()))
 }
 
-/// Passes on what happens to this process: another size, Ctrl-C. At the second one it returns, whatever the command makes
-/// of the first.
+/// Forwards terminal resizes and the first Ctrl-C to the command. Returns on the second Ctrl-C,
+/// however the command handled the first.
 async fn pass_on(control: &ExecControlSender, has_terminal: bool) {
     let mut resized = signal(SignalKind::window_change()).ok();
     let mut is_told = false;
@@ -135,7 +135,7 @@ async fn pass_on(control: &ExecControlSender, has_terminal: bool) {
             }
         };
         tokio::select! {
-            // Cancel-safe: both only observe.
+            // Cancel-safe: both branches only wait for a signal.
             _ = changed => control.send(Part::Size(size())).await,
             _ = ctrl_c() => {
                 if is_told {
@@ -161,12 +161,12 @@ fn size() -> TerminalSize {
     })
 }
 
-/// Whether somebody sits at stdin.
+/// Returns `true` if stdin is a terminal.
 pub(crate) fn is_at_terminal() -> bool {
     std::io::stdin().is_terminal()
 }
 
-/// The terminal at stdin passes on what is typed as it is; dropped, it is as before.
+/// Keeps the terminal on stdin in raw mode, and restores its settings on drop.
 struct RawModeGuard(Termios);
 
 impl RawModeGuard {
@@ -183,7 +183,7 @@ impl RawModeGuard {
 
 impl Drop for RawModeGuard {
     fn drop(&mut self) {
-        // One that is gone needs nothing.
+        // If the terminal is gone, there is nothing to restore.
         let _ = tcsetattr(std::io::stdin(), SetArg::TCSADRAIN, &self.0);
     }
 }

@@ -1,4 +1,4 @@
-//! `runyard shell`: a shell in a stage that runs, or in one of its own.
+//! `runyard shell`: opens a shell in a running stage, or in a new stage started for the purpose.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,12 +13,16 @@ use crate::commands::runs::run::{AdhocResourceArgs, RunSourceArgs, submission};
 use crate::commands::runs::watch;
 use crate::commands::value_parsers::parse_duration;
 
-/// What most people like best, where it is there.
+/// Starts bash if it is installed, and sh otherwise.
 const SHELL: &str = "if command -v bash >/dev/null; then exec bash; else exec sh; fi";
 
-/// What a stage does that is there for who is in it. Whoever has entered has a parent that is not seen from inside, as
-/// only the first process has else. Where the stage has no PID namespace, its shim is not the first, and who lets somebody
-/// in is seen: he names the worker's folder. (The brackets keep `grep` from finding itself.)
+/// Script of a stage that exists only to host shells. It exits once no session has been open for
+/// `IDLE` seconds.
+///
+/// In a PID namespace, a process that entered from outside has parent PID 0, which is otherwise
+/// true only of PID 1. Without a PID namespace the shim is not PID 1, and the helper process that
+/// opens a session is visible: its command line names the worker's directory. (The brackets stop
+/// `grep` from matching itself.)
 const WAIT: &str = r#"left=IDLE
 if [ "$PPID" = 1 ]; then
   somebody() { grep -lsx 'PPid:	0' /proc/[0-9]*/status | grep -qvx /proc/1/status; }
@@ -31,30 +35,30 @@ while [ "$left" -gt 0 ]; do
 done
 echo 'nobody has been here for IDLE s'"#;
 
-/// Flags of `shell`.
+/// Arguments of `runyard shell`.
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = "Without a NAME a stage of its own is started, with the code of this folder, and ends when the \
                   shell is left."
 )]
 pub(crate) struct Args {
-    /// Run, stage, task, attempt or worker; one of it runs
+    /// Run, stage, task, attempt or worker; must match one running worker
     #[arg(value_name = "NAME", conflicts_with_all = ["gpus", "cpus", "memory", "python", "timeout", "idle", "keep"])]
     target: Option<String>,
-    /// The worker of a gang
+    /// Rank of the worker within a gang
     #[arg(long, value_name = "RANK", requires = "target")]
     rank: Option<u32>,
     #[command(flatten)]
     room: AdhocResourceArgs,
-    /// The stage ends when nobody has been in it for so long
+    /// Idle timeout: stop the stage once no session has been open for this long
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "30m")]
     idle: Duration,
-    /// The stage stays when the shell is left, until nobody has been in it for long
+    /// Keep the stage running after the shell exits, until the idle timeout
     #[arg(long)]
     keep: bool,
 }
 
-/// Does what the verb says.
+/// Runs `runyard shell`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     if let Some(target) = args.target {
         let client = env.client().await?;
@@ -76,7 +80,8 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             return Err(error);
         }
     };
-    // A connection that broke, as that of a laptop that slept, is no wish to lose what is in there.
+    // Keep the stage after a broken connection, such as from a suspended laptop, so that the user's
+    // work is not lost.
     if args.keep || exit.is_err() {
         env.printer.next(&format!("runyard shell {run}"));
     } else {
@@ -85,14 +90,14 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     exit
 }
 
-/// Waits for the stage's place.
+/// Waits until the stage is running.
 async fn wait(client: &Client, progress: &Progress, run: &str) -> Result<()> {
     let is_running = |now: &v1::Run| {
         let mut tasks = now.stages.iter().flat_map(|stage| &stage.tasks);
         Ok(tasks.any(|task| task.state == "running"))
     };
     let now = tokio::select! {
-        // Dropping it changes nothing: the caller cancels the run.
+        // Cancel-safe: watching is read-only, and the caller cancels the run.
         now = watch::follow(client, progress, run, is_running) => now?,
         _ = tokio::signal::ctrl_c() => return Err(CliError::new(CliErrorKind::Interrupted, "interrupted")),
     };
@@ -112,10 +117,10 @@ async fn enter(client: &Client, place: &WorkerTargetArgs) -> Result<ExitOutcome>
     remote_command::run(client, place, shell, BTreeMap::new(), streams).await
 }
 
-/// Ends the stage; an error is said.
+/// Cancels the shell's run. A failure is printed as a warning.
 async fn end(client: &Client, env: &CommandContext, run: &str) {
     if let Err(error) = cancel(client, run).await
-        // It may have ended before.
+        // The run may have finished already.
         && error.kind != CliErrorKind::Conflict
     {
         env.printer.warn(&format!("{run} may still be there: {error}"));
@@ -135,13 +140,13 @@ async fn cancel(client: &Client, run: &str) -> Result<()> {
     cancelled.await.map(drop)
 }
 
-/// The script of a stage that ends when nobody has been in it for so long.
+/// Returns the script of a stage that exits after `idle` without a session.
 fn waiting(idle: Duration) -> Result<String> {
     let idle = idle.as_secs();
     if idle == 0 {
         return Err(CliError::usage("--idle is less than a second").help("write e.g. --idle 30m"));
     }
-    // A look costs little, and need not be more precise than this.
+    // Polling is cheap, and the timeout need not be more precise than this.
     let step = (idle / 20).clamp(1, 15);
     Ok(WAIT.replace("IDLE", &idle.to_string()).replace("STEP", &step.to_string()))
 }

@@ -1,7 +1,7 @@
-//! `runyard ssh-config`: ssh, and what goes by it, into a stage that runs.
+//! `runyard ssh-config`: connects ssh, and tools built on it, to a running stage.
 //!
-//! Nothing listens anywhere: ssh's bytes go by the way that `exec` takes, to an `sshd` that serves this one connection with
-//! keys that were made for it.
+//! No port is opened. The ssh traffic goes through the `exec` tunnel to an `sshd` that serves only
+//! this connection, with keys generated for it.
 
 use std::collections::BTreeMap;
 use std::fs::DirBuilder;
@@ -17,19 +17,23 @@ use tokio::process::Command;
 use super::remote_command::{self, StdioOptions, WorkerTargetArgs};
 use crate::commands::runs::run::shell_line;
 
-/// Flags of `ssh-config`.
+/// Arguments of `runyard ssh-config`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "As in: runyard ssh-config digits-42/train >> ~/.ssh/config\n\
                   The node, or the stage's image, needs OpenSSH's sshd; it need not run there.")]
 pub(crate) struct Args {
     #[command(flatten)]
     place: WorkerTargetArgs,
-    /// What ssh itself calls: speaks to an sshd in the worker that lets this public key in
+    /// Used by ssh as its ProxyCommand: connect to an sshd in the worker that accepts this public
+    /// key
     #[arg(long, value_name = "FILE", hide = true)]
     serve: Option<PathBuf>,
 }
 
-/// Serves one connection. The user that the stage has may be no other's, and what its programs go by is the stage's.
+/// Shell script that runs `sshd` for a single connection, accepting the public key in `$1`. It runs
+/// as the stage's user and passes the stage's search paths, GPU selection and `RUNYARD_*` variables
+/// on to the session. It fails with an explanation if `sshd` is missing, or if root is the only
+/// user in the stage's user namespace.
 const SERVE: &str = r#"if [ "$(id -u)" = 0 ] && [ "$(grep -scv ' 1$' /proc/self/uid_map)" = 0 ]; then
   echo 'sshd needs users beside root, and there are none where this stage runs: in a rootless container, ranges for the user of the agent in /etc/subuid and /etc/subgid of its host help (then `podman system migrate`); `runyard shell` needs none' >&2; exit 127
 fi
@@ -63,10 +67,11 @@ SetEnv$variables
 END
 "$sshd" -i -f "$here/config""#;
 
-/// Tells the stage's user, and what its host's list has of him. Of one without a name `id` tells the number, and fails.
+/// Shell script that prints the stage's user name and its passwd entry. For a user without a name,
+/// `id` prints the UID and fails.
 const WHO: &str = r#"id -un || exit; getent passwd "$(id -un)"; true"#;
 
-/// Does what the verb says.
+/// Runs `runyard ssh-config`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let client = env.client().await?;
     if let Some(key) = &args.serve {
@@ -93,7 +98,8 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     Ok(ExitOutcome::OK)
 }
 
-/// The worker that is meant, and the user that its stage is.
+/// Returns the selected worker and the name of the user that its stage runs as. Fails if that user
+/// has no name or no login shell.
 async fn who(client: &Client, place: &WorkerTargetArgs) -> Result<(String, String)> {
     let argv = ["/bin/sh", "-c", WHO].map(str::to_owned).to_vec();
     let exec = Exec { argv, ..Exec::default() };
@@ -117,20 +123,23 @@ async fn who(client: &Client, place: &WorkerTargetArgs) -> Result<(String, Strin
     Ok((worker, user.to_owned()))
 }
 
-/// Whether somebody can begin a session, by the host's entry for him. Where nobody could be asked, ssh will tell.
+/// Returns `true` if the passwd entry has a login shell. An empty entry is accepted, leaving ssh to
+/// report any problem.
 fn has_shell(entry: &str) -> bool {
     let shell = entry.trim().rsplit(['/', ':']).next().unwrap_or_default();
     !["nologin", "false"].contains(&shell)
 }
 
-/// `digits-42/train[3].1:0` → `digits-42-train-3-1-0`.
+/// Converts a worker key to an ssh host name: `digits-42/train[3].1:0` becomes
+/// `digits-42-train-3-1-0`.
 fn host(worker: &str) -> String {
     let tame = |c: char| if c.is_ascii_alphanumeric() { c } else { '-' };
     let tame: String = worker.chars().map(tame).collect();
     tame.split('-').filter(|part| !part.is_empty()).collect::<Vec<_>>().join("-")
 }
 
-/// Makes a key for one worker, in place of an earlier one.
+/// Generates an ssh key for one worker, replacing any earlier one. Returns the path of the private
+/// key.
 async fn make_key(folder: &Path, host: &str) -> Result<PathBuf> {
     let failed = || format!("cannot make a key in {}", folder.display());
     let mut private = DirBuilder::new();
@@ -158,7 +167,8 @@ async fn make_key(folder: &Path, host: &str) -> Result<PathBuf> {
     }
 }
 
-/// The command by which ssh gets there: this very program, where and as it was called now.
+/// Builds ssh's `ProxyCommand`: this binary, with the current working directory and connection
+/// flags.
 fn proxy(env: &CommandContext, key: &Path, worker: &str) -> Result<String> {
     let here = std::env::current_dir()
         .context(CliErrorKind::Failed, || "the working directory is gone".into())?;
@@ -178,7 +188,7 @@ fn proxy(env: &CommandContext, key: &Path, worker: &str) -> Result<String> {
     Ok(shell_line(&words))
 }
 
-/// As ssh's configuration writes it.
+/// Escapes `%` for an ssh configuration file.
 fn percent(text: &str) -> String {
     text.replace('%', "%%")
 }
@@ -206,7 +216,7 @@ mod tests {
     #[test]
     fn a_container_that_has_no_user_but_root_is_told_of() {
         let told = |users: &str| {
-            // Neither is there an sshd.
+            // Stub `command` so that no sshd is found either.
             let script = format!(
                 "id() {{ echo 0; }}\ngrep() {{ printf '{users}' | env grep \"$1\" \"$2\"; }}\n\
                  command() {{ return 1; }}\n{SERVE}"

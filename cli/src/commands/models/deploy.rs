@@ -1,4 +1,4 @@
-//! `runyard deploy`: served models.
+//! `runyard deploy`: lists, shows and removes model deployments.
 
 use runyard_client::{Client, CommandContext};
 use runyard_errors::{ExitOutcome, Result};
@@ -9,7 +9,7 @@ use serde_json::json;
 use crate::commands::inspect::describe::{DeploymentView, last_rollout};
 use crate::commands::list::{IndexedList, ListItem};
 
-/// Flags of `deploy`.
+/// Arguments of `runyard deploy`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(subcommand)]
@@ -20,19 +20,19 @@ pub(crate) struct Args {
 enum DeployCommand {
     /// List deployments
     Ls,
-    /// Revisions, replicas, requests and errors of a deployment
+    /// Show a deployment's revisions, replicas, requests and errors
     Get {
-        /// The deployment
+        /// Deployment name
         name: String,
     },
-    /// Stop serving and forget a deployment
+    /// Stop serving a deployment and delete it
     Rm {
-        /// The deployment
+        /// Deployment name
         name: String,
     },
 }
 
-/// Does what the verb says.
+/// Runs a `runyard deploy` subcommand.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let client = match &args.verb {
         DeployCommand::Ls | DeployCommand::Get { .. } => env.reader().await?,
@@ -61,7 +61,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     Ok(ExitOutcome::OK)
 }
 
-/// All of the project.
+/// Fetches all deployments of the project.
 pub(crate) async fn list(client: &Client) -> Result<IndexedList<v1::Deployment>> {
     let answer = client
         .read(|client| {
@@ -73,7 +73,7 @@ pub(crate) async fn list(client: &Client) -> Result<IndexedList<v1::Deployment>>
     Ok(IndexedList { index: answer.index, items: answer.items })
 }
 
-/// One deployment.
+/// Fetches a deployment by name.
 pub(crate) async fn get(client: &Client, name: &str) -> Result<v1::Deployment> {
     client
         .read(|client| {

@@ -1,4 +1,4 @@
-//! `runyard gate`: decisions about candidates.
+//! `runyard gate`: shows gate decisions, and approves or rejects candidate models.
 
 use runyard_client::{Client, CommandContext, gate_exit};
 use runyard_errors::{CliError, ExitOutcome, Result};
@@ -8,7 +8,7 @@ use runyard_output::{
 use runyard_proto::v1;
 use serde_json::Value;
 
-/// Flags of `gate`.
+/// Arguments of `runyard gate`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(subcommand)]
@@ -17,27 +17,27 @@ pub(crate) struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum GateCommand {
-    /// What a gate decided, with its figures (exit code 7: rejected, 9: inconclusive)
+    /// Show a gate's decision and figures (exit code 7: rejected, 9: inconclusive)
     Show {
-        /// Run, or RUN/STAGE
+        /// RUN or RUN/STAGE
         name: String,
     },
-    /// Let a waiting candidate pass
+    /// Approve a candidate that is waiting at a gate
     Approve(GateDecisionArgs),
-    /// Refuse a waiting candidate
+    /// Reject a candidate that is waiting at a gate
     Reject(GateDecisionArgs),
 }
 
 #[derive(Debug, clap::Args)]
 struct GateDecisionArgs {
-    /// Run, or RUN/STAGE
+    /// RUN or RUN/STAGE
     name: String,
-    /// Why, for the record
+    /// Reason, recorded with the decision
     #[arg(long, value_name = "TEXT")]
     reason: String,
 }
 
-/// Does what the verb says.
+/// Runs a `runyard gate` subcommand.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let client = match &args.verb {
         GateCommand::Show { .. } => env.reader().await?,
@@ -86,7 +86,7 @@ async fn decide(
     Ok(ExitOutcome::OK)
 }
 
-/// A gate as it is shown.
+/// Printable view of a gate's decision.
 #[derive(Debug)]
 pub(crate) struct GateOutput(pub(crate) v1::GateView);
 
@@ -131,7 +131,7 @@ impl Printable for GateOutput {
         if !gate.approver.is_empty() {
             out.push_str(&format!(" by {}", plain(&gate.approver)));
         }
-        // Of a gate that rejects, the figures begin with it.
+        // Avoid repeating the reason: the report of a rejecting gate already starts with it.
         if !gate.reason.is_empty() && !gate.text.contains(&gate.reason) {
             out.push_str(&format!(" ({})", plain(&gate.reason)));
         }

@@ -1,4 +1,4 @@
-//! `runyard models`: registered models and their aliases.
+//! `runyard models`: shows registered models and manages their aliases.
 
 use runyard_client::{Client, CommandContext};
 use runyard_errors::{CliError, ExitOutcome, Result};
@@ -8,7 +8,7 @@ use runyard_proto::v1;
 use crate::commands::inspect::describe::ModelView;
 use crate::commands::list::{IndexedList, ListItem};
 
-/// Flags of `models`.
+/// Arguments of `runyard models`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(subcommand)]
@@ -19,31 +19,32 @@ pub(crate) struct Args {
 enum ModelsCommand {
     /// List models
     Ls,
-    /// Versions and aliases of a model
+    /// Show a model's versions and aliases
     Get {
-        /// The model
+        /// Model name
         name: String,
     },
     /// Move an alias to a version
     Alias {
         /// MODEL@ALIAS, e.g. digits@champion
         name: String,
-        /// The version it moves to
+        /// Version that the alias should point to
         #[arg(required_unless_present = "remove", conflicts_with = "remove")]
         version: Option<u64>,
         /// Remove the alias
         #[arg(long)]
         remove: bool,
-        /// Move a protected alias past its gate, for this reason (recorded)
+        /// Move a protected alias without passing its gate; the reason is recorded
         #[arg(long, value_name = "REASON", default_value = "", hide_default_value = true)]
         override_reason: String,
-        /// Only if it is at this revision, as `models get -o json` shows it; 0: only if it is not there
+        /// Proceed only if the alias is at this revision, from `models get -o json`; 0 means that
+        /// it must not exist
         #[arg(long, value_name = "REVISION")]
         if_revision: Option<u64>,
     },
 }
 
-/// Does what the verb says.
+/// Runs a `runyard models` subcommand.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let client = match &args.verb {
         ModelsCommand::Ls | ModelsCommand::Get { .. } => env.reader().await?,
@@ -102,7 +103,7 @@ async fn list(client: &Client) -> Result<IndexedList<v1::Model>> {
     Ok(IndexedList { index: answer.index, items: answer.items })
 }
 
-/// One model.
+/// Fetches a model by name.
 pub(crate) async fn get(client: &Client, name: &str) -> Result<v1::Model> {
     client
         .read(|client| {

@@ -1,4 +1,5 @@
-//! `runyard results check`: what results files are understood as, before any GPU-hour.
+//! `runyard results check`: shows how results files will be interpreted, before any GPU time is
+//! spent.
 
 use std::path::PathBuf;
 
@@ -10,7 +11,7 @@ use serde_json::{Value, json};
 
 use crate::commands::inspect::describe::fields;
 
-/// Flags of `results`.
+/// Arguments of `runyard results`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(subcommand)]
@@ -19,25 +20,25 @@ pub(crate) struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum ResultsCommand {
-    /// Columns, examples, and the smallest difference that they can show (exit code 1: --against
-    /// has other examples)
+    /// Show the columns, the examples and the smallest detectable difference (exit code 1:
+    /// --against has different examples)
     Check {
-        /// csv or jsonl files of one evaluation, or a flat metrics.json
+        /// CSV or JSONL files of one evaluation, or a flat metrics.json
         #[arg(required = true, value_name = "FILE")]
         files: Vec<PathBuf>,
-        /// The column of the examples' ids, where it is none of the usual ones
+        /// Column that holds the example IDs, if it does not have one of the usual names
         #[arg(long, value_name = "COLUMN")]
         id: Option<String>,
-        /// Results of another model on the same examples
+        /// Results of another model on the same examples, for comparison
         #[arg(long, value_name = "FILE")]
         against: Vec<PathBuf>,
     },
 }
 
-/// All files together, in bytes: they are held in memory.
+/// Limit on the total size of the files in bytes, because they are held in memory.
 const BYTES_MAX: u64 = 4 << 30;
 
-/// Does what the verb says.
+/// Runs `runyard results check`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let ResultsCommand::Check { files, id, against } = args.verb;
     let rows = match read(&files, id.as_deref())? {
@@ -98,7 +99,7 @@ fn read(paths: &[PathBuf], id: Option<&str>) -> Result<Results> {
         .context(CliErrorKind::Usage, || format!("{} is not understood as results", files[0].0))
 }
 
-/// A flat metrics.json.
+/// Printable view of a flat `metrics.json`.
 struct FlatMetricsView(Vec<(String, f64)>);
 
 impl Printable for FlatMetricsView {

@@ -1,4 +1,4 @@
-//! `runyard rollback`: back to a revision that served.
+//! `runyard rollback`: returns a deployment to a revision that served earlier.
 
 use runyard_client::CommandContext;
 use runyard_errors::{ExitOutcome, Result};
@@ -6,21 +6,21 @@ use runyard_proto::v1;
 
 use crate::commands::inspect::describe::DeploymentView;
 
-/// Flags of `rollback`.
+/// Arguments of `runyard rollback`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// The deployment
+    /// Deployment name
     #[arg(value_name = "DEPLOYMENT")]
     name: String,
-    /// The revision to go back to; the one that served before, if not given
+    /// Revision to roll back to; by default the previously serving revision
     #[arg(long, value_name = "REVISION", default_value_t = 0, hide_default_value = true)]
     to: u32,
-    /// Why, for the record
+    /// Reason, recorded with the rollback
     #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     reason: String,
 }
 
-/// Does what the verb says.
+/// Runs `runyard rollback`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let client = env.client().await?;
     let before = super::deploy::get(&client, &args.name).await?;
@@ -43,9 +43,12 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     Ok(ExitOutcome::OK)
 }
 
-/// What a rollback does. One that starts something anew is known by a revision that was not there before, whatever
-/// that is called: where nothing else is up, it is said to serve before anything of it runs. One that is over already
-/// was deployed by somebody else meanwhile, and is what was rolled back from.
+/// Describes the effect of a rollback by comparing the deployment before and after.
+///
+/// A rollback that has to restart replicas is recognized by a new revision, whatever its state: if
+/// nothing else is up, that revision is marked as serving before any replica runs. A new revision
+/// that has already failed or been rolled back does not count. It was deployed concurrently, and is
+/// the revision that was rolled back from.
 fn told(before: &v1::Deployment, after: &v1::Deployment) -> String {
     let (name, serving) = (&after.name, after.serving_revision);
     let last = before.revisions.last().map_or(0, |revision| revision.number);
@@ -107,7 +110,7 @@ mod tests {
             told(&before, &beside),
             "shop goes back to shop@1: its replicas were gone, so it is started anew as revision 3; revision 2 serves until that is ready"
         );
-        // The first was stopped to make room for the second.
+        // Revision 1 was stopped to free capacity for revision 2.
         let before = deployment(0, &[(1, "retired"), (2, "starting")]);
         let alone = deployment(3, &[(1, "retired"), (2, "failed"), (3, "serving")]);
         assert_eq!(

@@ -1,17 +1,17 @@
-//! `runyard explain`: the page of a diagnostic.
+//! `runyard explain`: prints the explanation of a diagnostic code.
 
 use runyard_client::CommandContext;
 use runyard_errors::{CliError, ExitOutcome, Result};
 use serde_json::{Value, json};
 
-/// Flags of `explain`.
+/// Arguments of `runyard explain`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// The code, e.g. RY0101; without one, all are listed
+    /// Diagnostic code, such as RY0101; lists all codes if omitted
     code: Option<String>,
 }
 
-/// Does what the verb says.
+/// Runs `runyard explain`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let Some(code) = args.code else {
         if env.printer.structured() {
@@ -42,7 +42,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     }
 }
 
-/// A page in parts.
+/// Returns a diagnostic's code, title and text as JSON.
 fn page(code: &str) -> Option<Value> {
     let text = runyard_pipeline::explain(code)?;
     let title = text.lines().next().unwrap_or_default().trim_start_matches("# ");

@@ -1,4 +1,4 @@
-//! `runyard init`: reads a repository and writes a pipeline file that runs.
+//! `runyard init`: scans a repository and generates a working pipeline file.
 
 use std::path::{Path, PathBuf};
 
@@ -9,24 +9,24 @@ use runyard_output::{count, plain};
 use super::pipeline_file::DEFAULT_NAME;
 use crate::commands::runs::run::folder_name;
 
-/// Flags of `init`.
+/// Arguments of `runyard init`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// The repository
+    /// Repository directory
     #[arg(value_name = "DIR", default_value = ".")]
     dir: PathBuf,
-    /// Name of the pipeline [default: the folder's]
+    /// Name of the pipeline [default: the directory's name]
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
-    /// Replace a runyard.yaml that is there
+    /// Overwrite an existing runyard.yaml
     #[arg(long)]
     force: bool,
-    /// Print the file in place of writing it
+    /// Print the file instead of writing it
     #[arg(long)]
     dry_run: bool,
 }
 
-/// Does what the verb says.
+/// Runs `runyard init`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let root = fs_err::canonicalize(&args.dir).context(CliErrorKind::NotFound, || {
         format!("there is no folder `{}`", args.dir.display())
@@ -79,7 +79,8 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     Ok(ExitOutcome::OK)
 }
 
-/// What is written must be right: anything else is a bug of ours.
+/// Validates the generated file. A failure is a bug in Runyard, and is reported as an internal
+/// error.
 fn check(text: &str) -> Result<()> {
     runyard_pipeline::parse(DEFAULT_NAME, text).map(|_| ()).map_err(|found| {
         let shown: Vec<String> = found.iter().map(|diagnostic| diagnostic.render(text)).collect();

@@ -1,4 +1,4 @@
-//! Reading a pipeline file, and telling what is wrong with it.
+//! Finds and parses a pipeline file, and reports its errors and warnings.
 
 mod clip;
 mod diagnostics;
@@ -13,22 +13,22 @@ use runyard_pipeline::{Diagnostic, Label, Pipeline, Severity};
 
 pub(crate) use diagnostics::DiagnosticFormat;
 
-/// The file used where none is named.
+/// Default name of the pipeline file.
 pub(crate) const DEFAULT_NAME: &str = "runyard.yaml";
 
-/// A file that is right.
+/// A pipeline file that parsed without errors.
 #[derive(Debug)]
 pub(crate) struct PipelineFile {
     pub(crate) path: PathBuf,
     pub(crate) text: String,
     pub(crate) pipeline: Pipeline,
     pub(crate) warnings: Vec<Diagnostic>,
-    /// The files that it names, with their places in it.
+    /// The files that the pipeline references, each with the source location of its reference.
     files: BTreeMap<String, Label>,
 }
 
 impl PipelineFile {
-    /// The folder that the file's paths are relative to.
+    /// Returns the directory that the pipeline's paths are relative to.
     pub(crate) fn folder(&self) -> PathBuf {
         match self.path.parent() {
             Some(parent) if !parent.as_os_str().is_empty() => parent.to_owned(),
@@ -36,12 +36,13 @@ impl PipelineFile {
         }
     }
 
-    /// Its name for messages.
+    /// Returns the file's name for use in messages.
     pub(crate) fn name(&self) -> String {
         shown(&self.path)
     }
 
-    /// Another verb for this file, which is named unless it is the one that is found without.
+    /// Returns the command line that runs `verb` on this file. It includes `-f` unless the file
+    /// would be found by default.
     pub(crate) fn next(&self, verb: &str) -> String {
         let mut up = self.path.ancestors().skip(1).take_while(|path| !path.as_os_str().is_empty());
         let is_found = self.path.ends_with(DEFAULT_NAME) && up.all(|path| path.ends_with(".."));
@@ -51,14 +52,19 @@ impl PipelineFile {
         }
     }
 
-    /// Which of a coordinator's warnings are news: it reads the same file, and says again what was said with its place.
+    /// Returns the coordinator's warnings that were not already printed. The coordinator parses the
+    /// same file, so it repeats warnings that were shown locally with their source locations.
     pub(crate) fn news<'a>(&'a self, warnings: &'a [String]) -> impl Iterator<Item = &'a String> {
         let is_said = |text: &String| self.warnings.iter().any(|said| said.message == *text);
         warnings.iter().filter(move |text| !is_said(text))
     }
 
-    /// Prints its warnings, and what the stages `only` (all, where it is empty) need and is not there; that
-    /// ends the verb. Absent data is as grave as `data` says. Returns how many warnings there are.
+    /// Prints the file's warnings, and any missing files that the stages in `only` need (all stages
+    /// if it is empty). `data` is the severity of a missing input file. Returns the number of
+    /// warnings.
+    ///
+    /// # Errors
+    /// Fails if any missing file has error severity.
     pub(crate) fn report(
         &self,
         env: &CommandContext,
@@ -87,8 +93,11 @@ fn shown(path: &Path) -> String {
     if path == Path::new("-") { "stdin".into() } else { path.display().to_string() }
 }
 
-/// Reads and parses; errors are printed and end the verb. Warnings wait for [`PipelineFile::report`].
-/// Without a path it is the file here, or the one above in the same git repository.
+/// Reads and parses a pipeline file. Errors are printed and fail the command; warnings are deferred
+/// to [`PipelineFile::report`].
+///
+/// Without a `path`, uses `runyard.yaml` in the current directory, or else the nearest one in a
+/// parent directory of the same Git repository.
 pub(crate) fn load(
     env: &CommandContext,
     path: Option<&Path>,
@@ -118,16 +127,17 @@ pub(crate) fn load(
     parse(env, path.to_owned(), text, format)
 }
 
-/// A pipeline file above a folder.
+/// A pipeline file found in an ancestor of a directory.
 #[derive(Debug, PartialEq, Eq)]
 struct AncestorPipelineFile {
-    /// Relative to that folder.
+    /// Path relative to the directory where the search started.
     path: PathBuf,
-    /// Whether one git repository holds both. Elsewhere it may be anybody's, and its folder any folder.
+    /// Whether the file and the starting directory are in the same Git repository. If not, the file
+    /// may belong to another user, and its directory may be unrelated.
     in_repository: bool,
 }
 
-/// The nearest one; a repository's root ends the search.
+/// Finds the nearest pipeline file in `folder` or its ancestors, stopping at the repository root.
 fn above(folder: &Path) -> Option<AncestorPipelineFile> {
     let mut up = PathBuf::new();
     let is_root = |folder: &Path| folder.join(".git").exists();
@@ -147,7 +157,7 @@ fn above(folder: &Path) -> Option<AncestorPipelineFile> {
     None
 }
 
-/// Parses a text.
+/// Parses `text` as a pipeline file. On failure, prints the diagnostics and returns a usage error.
 pub(crate) fn parse(
     env: &CommandContext,
     path: PathBuf,

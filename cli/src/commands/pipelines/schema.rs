@@ -1,13 +1,13 @@
-//! `runyard schema`: the JSON Schema of the pipeline file.
+//! `runyard schema`: prints the JSON Schema of the pipeline file.
 
 use runyard_client::CommandContext;
 use runyard_errors::{ExitOutcome, Result};
 
-/// Flags of `schema`.
+/// Arguments of `runyard schema`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {}
 
-/// Does what the verb says.
+/// Runs `runyard schema`.
 pub(crate) async fn run(_args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let schema = runyard_pipeline::schema();
     env.printer.data(format!("{schema:#}\n").as_bytes())?;

@@ -1,4 +1,4 @@
-//! `runyard validate`: a pipeline file, without a cluster.
+//! `runyard validate`: checks a pipeline file without contacting a cluster.
 
 use std::path::PathBuf;
 
@@ -9,21 +9,21 @@ use runyard_pipeline::Severity;
 
 use super::pipeline_file::{self, DiagnosticFormat};
 
-/// Flags of `validate`.
+/// Arguments of `runyard validate`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// The file; `-` is stdin
+    /// Pipeline file; `-` reads from stdin
     #[arg(short, long, value_name = "FILE")]
     file: Option<PathBuf>,
-    /// Refuse warnings, too
+    /// Treat warnings as errors
     #[arg(long)]
     strict: bool,
-    /// How to print what is wrong
+    /// Output format for errors and warnings
     #[arg(long, value_name = "FORMAT", value_enum)]
     format: Option<DiagnosticFormat>,
 }
 
-/// Does what the verb says.
+/// Runs `runyard validate`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let json = env.printer.format == Some(OutputFormat::Json);
     let format = args.format.unwrap_or(match json {

@@ -1,4 +1,4 @@
-//! `runyard artifacts`: what stages wrote.
+//! `runyard artifacts`: lists and downloads the outputs of stages.
 
 use std::path::{Path, PathBuf};
 
@@ -10,10 +10,10 @@ use runyard_output::{
 use runyard_proto::v1;
 use serde_json::{Value, json};
 
-/// Where outputs go unless told otherwise; each run has a folder in it.
+/// Default download directory. Each run gets a subdirectory.
 const FOLDER: &str = "artifacts";
 
-/// Flags of `artifacts`.
+/// Arguments of `runyard artifacts`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(subcommand)]
@@ -24,28 +24,29 @@ pub(crate) struct Args {
 enum ArtifactsCommand {
     /// List outputs
     Ls {
-        /// Run, stage or task; STAGE:OUTPUT names one of them
+        /// Run, stage or task; STAGE:OUTPUT selects a single output
         #[arg(value_name = "NAME")]
         target: String,
     },
-    /// Fetch outputs, verified, into a folder
+    /// Download and verify outputs
     Get {
-        /// Run, stage or task; STAGE:OUTPUT names one of them
+        /// Run, stage or task; STAGE:OUTPUT selects a single output
         #[arg(value_name = "NAME")]
         target: String,
-        /// Only these outputs
+        /// Download only these outputs
         #[arg(value_name = "OUTPUT")]
         outputs: Vec<String>,
-        /// Where to put them; each in a folder of its stage and name [default: artifacts/RUN]
+        /// Destination directory; each output goes to STAGE/OUTPUT inside it [default:
+        /// artifacts/RUN]
         #[arg(long, value_name = "DIR")]
         into: Option<PathBuf>,
-        /// Replace what is there
+        /// Overwrite existing files
         #[arg(long)]
         force: bool,
     },
 }
 
-/// Does what the verb says.
+/// Runs a `runyard artifacts` subcommand.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let client = env.reader().await?;
     match args.verb {
@@ -93,10 +94,10 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     Ok(ExitOutcome::OK)
 }
 
-/// `digits-42/train:model` → (`digits-42/train`, `model`). A worker's rank stands there as well, but a
-/// worker by itself has no outputs.
+/// Splits `digits-42/train:model` into `digits-42/train` and `model`. A worker's rank uses the same
+/// syntax, but there is no conflict because an individual worker has no outputs.
 fn split_output(text: &str) -> (&str, Option<&str>) {
-    // A task's label may have a colon in it.
+    // A task's label may contain a colon.
     let from = text.rfind(']').map_or(0, |at| at + 1);
     match text[from..].split_once(':') {
         Some((head, output)) if text.contains('/') && !output.is_empty() => {
@@ -106,7 +107,7 @@ fn split_output(text: &str) -> (&str, Option<&str>) {
     }
 }
 
-/// An output and the task that wrote it.
+/// An output and the task that produced it.
 struct ArtifactEntry {
     task: String,
     label: String,
@@ -127,7 +128,8 @@ async fn outputs(client: &Client, target: &RunTarget) -> Result<Vec<ArtifactEntr
     Ok(items)
 }
 
-/// The outputs that were asked for; each name must be there.
+/// Selects the outputs in `names`, or all if it is empty. Fails if a name does not exist or there
+/// are no outputs.
 fn choose(
     items: Vec<ArtifactEntry>,
     target: &RunTarget,
@@ -152,8 +154,8 @@ fn choose(
         .collect())
 }
 
-/// The folder of a run's outputs below `here`. Git and the code of later runs leave it out: who has looked at a model
-/// has changed nothing that it was made from.
+/// Creates the download directory for a run under `here`. Its `.gitignore` excludes it from Git and
+/// from later code snapshots, so that downloading a model does not count as a code change.
 fn own_folder(here: &Path, run: &str) -> Result<PathBuf> {
     let folder = here.join(FOLDER).join(safe(run)?);
     let ignore = folder.join(".gitignore");
@@ -165,7 +167,8 @@ fn own_folder(here: &Path, run: &str) -> Result<PathBuf> {
     Ok(folder)
 }
 
-/// Where each goes: `DIR/STAGE/OUTPUT`, with the task's label between them in a matrix.
+/// Returns each output's destination: `DIR/STAGE/OUTPUT`, or `DIR/STAGE/LABEL/OUTPUT` for a matrix
+/// task. Creates the parent directories, and fails if a destination exists unless `force` is set.
 fn places(items: &[ArtifactEntry], into: &Path, force: bool) -> Result<Vec<PathBuf>> {
     let mut places = Vec::new();
     for item in items {
@@ -192,7 +195,7 @@ fn places(items: &[ArtifactEntry], into: &Path, force: bool) -> Result<Vec<PathB
     Ok(places)
 }
 
-/// A single part of a path, whatever the coordinator says.
+/// Checks that a name from the coordinator is a single path component, to prevent path traversal.
 fn safe(part: &str) -> Result<&str> {
     match part.is_empty() || matches!(part, "." | "..") || part.contains(['/', '\0']) {
         true => Err(CliError::new(

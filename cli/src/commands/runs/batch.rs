@@ -1,11 +1,12 @@
-//! What is done to whole runs, one after the other.
+//! Applies a command to several whole runs in turn.
 
 use runyard_client::{Client, CommandContext};
 use runyard_errors::{CliError, ExitOutcome, Result};
 use serde_json::{Value, json};
 
-/// Does `act`, which `verb` stands for, to each run by its name, and answers with what it says of each. Every run is tried;
-/// each error is told, and the last one makes the exit code.
+/// Calls `act` on each named run and prints the results as structured output. `verb` names the
+/// command in hints. A failure does not stop the remaining runs: every error is printed, and the
+/// last one determines the exit code.
 pub(super) async fn each(
     env: &CommandContext,
     client: &Client,

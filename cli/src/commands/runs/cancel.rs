@@ -1,4 +1,4 @@
-//! `runyard cancel`: stop runs.
+//! `runyard cancel`: cancels runs.
 
 use runyard_client::CommandContext;
 use runyard_errors::{ExitOutcome, Result};
@@ -8,18 +8,18 @@ use serde_json::json;
 use super::batch;
 use crate::commands::stdin;
 
-/// Flags of `cancel`.
+/// Arguments of `runyard cancel`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Runs; `-` reads them from stdin
+    /// Runs to cancel; `-` reads their names from stdin
     #[arg(required = true, value_name = "RUN")]
     runs: Vec<String>,
-    /// Why, for the record
+    /// Reason, recorded with the cancellation
     #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     reason: String,
 }
 
-/// Does what the verb says.
+/// Runs `runyard cancel`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let client = env.client().await?;
     let names = stdin::names(&args.runs)?;

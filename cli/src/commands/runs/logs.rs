@@ -1,4 +1,4 @@
-//! `runyard logs`: what stages wrote, as it comes or as it was.
+//! `runyard logs`: prints or follows the output of stages.
 
 mod lines;
 mod tail;
@@ -14,23 +14,23 @@ use runyard_types::DurationMs;
 
 use crate::commands::stdin;
 
-/// Flags of `logs`.
+/// Arguments of `runyard logs`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Run, stage, task or attempt; with --system also a node
+    /// Run, stage, task or attempt; with --system, also a node
     #[arg(value_name = "NAME")]
     target: String,
-    /// The log of the agent itself, on the node that has or had this: its last lines
+    /// Show the last lines of the agent's own log, on the node that runs or ran NAME
     #[arg(long, conflicts_with_all = ["failed", "previous", "timestamps"])]
     system: bool,
-    /// Follow while it runs. This is what happens to a run anyhow; a replica of a deployment serves
-    /// without end, and is followed only with this flag
+    /// Follow the log. This is the default for runs; a deployment's replica never finishes, so it
+    /// is followed only with this flag
     #[arg(short, long, overrides_with = "no_follow")]
     follow: bool,
-    /// Print what is there and end
+    /// Print the log so far and exit
     #[arg(long, overrides_with = "follow")]
     no_follow: bool,
-    /// Begin so many lines before the end of each worker's log
+    /// Start this many lines before the end of each worker's log
     #[arg(
         long,
         short_alias = 'n',
@@ -39,34 +39,34 @@ pub(crate) struct Args {
         hide_default_value = true
     )]
     tail: u64,
-    /// Only what was written since: a duration ago (10m) or an instant (2026-01-31T12:00:00Z)
+    /// Show only output since this time: a duration ago (10m) or a timestamp (2026-01-31T12:00:00Z)
     #[arg(long, value_name = "WHEN")]
     since: Option<String>,
-    /// Only tasks that did not succeed
+    /// Show only tasks that did not succeed
     #[arg(long)]
     failed: bool,
-    /// Only this attempt
+    /// Show only this attempt
     #[arg(long, value_name = "N", conflicts_with = "previous")]
     attempt: Option<u32>,
-    /// The attempt before the latest
+    /// Show the attempt before the latest one
     #[arg(long)]
     previous: bool,
-    /// Only this worker of the gang
+    /// Show only the gang worker with this rank
     #[arg(long, value_name = "RANK")]
     worker: Option<u32>,
-    /// Print the time of each line
+    /// Print a timestamp on each line
     #[arg(short, long)]
     timestamps: bool,
-    /// Only lines that contain this text
+    /// Show only lines that contain this text
     #[arg(long, value_name = "TEXT")]
     grep: Option<String>,
 }
 
-/// What is shown of the past where somebody looks in.
+/// Number of past lines that `attach` shows.
 const LATEST: u64 = 10;
 
 impl Args {
-    /// What a target writes from now on, with its last lines.
+    /// Returns the arguments that show a target's last lines and then follow its output.
     pub(crate) fn from_now(target: String, worker: Option<u32>) -> Self {
         Self {
             target,
@@ -85,12 +85,12 @@ impl Args {
     }
 }
 
-/// Does what the verb says.
+/// Runs `runyard logs`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
-    // Who says that he follows it waits for the next leader.
+    // With an explicit `--follow`, wait for a leader rather than fall back to a stale read.
     let client = if args.follow { env.client().await? } else { env.reader().await? };
     let name = stdin::name(&args.target)?;
-    // A replica of a deployment belongs to no run, and neither does a node.
+    // Neither a deployment's replica nor a node belongs to a run.
     let target = match name.split_once('@') {
         _ if args.system => None,
         Some((head, _)) if !head.is_empty() => None,
@@ -105,7 +105,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         Some(text) => past("--since", text, env.printer.look().now_ms)?,
         None => 0,
     };
-    // A run ends, and so does its log; what serves never does.
+    // Follow by default only for runs, whose logs end. A replica's log never does.
     let follow = args.follow || (!args.no_follow && target.is_some());
     let request = v1::LogsRequest {
         target: target.as_ref().map_or_else(|| name.clone(), RunTarget::key),
@@ -135,7 +135,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             let (name, needs) = (plain(&stage.name), plain(&stage.needs.join(", ")));
             env.printer.note(&format!("{} {name} waits for {needs}", glyph(&stage.state)));
         }
-        // Known before the first line, so that lines look the same from the first to the last.
+        // Settle the prefixes before the first line, so that all lines have the same layout.
         lines.expect(&run, Some(target));
     }
     let mut items = env.printer.items();
@@ -145,14 +145,15 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             ExitOutcome::OK
         }
         never = tell_why(&client, env, waiting) => match never {},
-        // Reading changes nothing: dropping it is safe.
+        // Cancel-safe: reading logs changes nothing.
         _ = tokio::signal::ctrl_c() => ExitOutcome::of(CliErrorKind::Interrupted),
     };
     env.printer.data(items.end().as_bytes())?;
     Ok(exit)
 }
 
-/// A gate has no process that could write: what it decided is shown elsewhere.
+/// Fails if the target is a gate, which runs no process and so has no log. The hint points to
+/// `gate show`.
 fn check_writes(run: &v1::Run, target: &RunTarget) -> Result<()> {
     let is_gate =
         |stage: &v1::Stage| Some(stage.name.as_str()) == target.stage() && stage.kind == "gate";
@@ -165,7 +166,7 @@ fn check_writes(run: &v1::Run, target: &RunTarget) -> Result<()> {
     }
 }
 
-/// Says why nothing comes of a run as long as all of it waits.
+/// Prints why a run is waiting, for as long as all of it is. Never returns.
 async fn tell_why(
     client: &Client,
     env: &CommandContext,
@@ -191,9 +192,9 @@ async fn tell_why(
     std::future::pending().await
 }
 
-/// How long the first record may take.
+/// Timeout for the first log record while collecting lines for `--tail`.
 const FIRST_RECORD_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(3600);
-/// How long nothing must come for the past to be over.
+/// A pause of this length in the stream marks the end of the log's backlog.
 const IDLE_TIMEOUT: std::time::Duration = std::time::Duration::from_millis(300);
 
 async fn print(
@@ -203,14 +204,14 @@ async fn print(
     mut lines: LogFormatter,
     items: &mut StreamingList,
 ) -> Result<()> {
-    // Of a node that was named it is known; of others each line says which.
+    // With `--system`, lines get a node prefix unless they come from the node that was named.
     let node = request.system.then(|| request.target.clone());
     let mut past = (request.tail_lines > 0).then(|| tail::TailFilter::new(request.tail_lines));
     let mut logs = client.logs(request);
     loop {
         let next = match &mut past {
             None => logs.next().await,
-            // Until something has come, nothing tells a slow answer from an empty log.
+            // Before the first record, a slow response cannot be distinguished from an empty log.
             Some(tail) => {
                 match tokio::time::timeout(
                     if tail.is_empty() { FIRST_RECORD_TIMEOUT } else { IDLE_TIMEOUT },
@@ -222,7 +223,7 @@ async fn print(
                         tail.push(record);
                         continue;
                     }
-                    // The present is reached, or the end.
+                    // Caught up with the live log, or reached its end.
                     other => {
                         for record in tail.take() {
                             show(env, &mut lines, items, &record, node.as_deref())?;
@@ -259,7 +260,7 @@ fn show(
     }
 }
 
-/// The number of the attempt before the latest.
+/// Returns the number of the attempt before the latest one.
 async fn previous(client: &Client, target: &RunTarget) -> Result<u32> {
     let run = client.run(&target.run).await?;
     let attempts = run
@@ -276,7 +277,8 @@ async fn previous(client: &Client, target: &RunTarget) -> Result<u32> {
     }
 }
 
-/// `10m` before now, or an instant, as a flag has it; never 0, which means none.
+/// Parses the value of `flag`, a duration ago (`10m`) or a timestamp, into milliseconds since the
+/// Unix epoch. Never returns 0, which means "not set" in requests.
 pub(crate) fn past(flag: &str, text: &str, now_ms: u64) -> Result<u64> {
     if let Ok(ago) = DurationMs::parse(text) {
         return Ok(now_ms.saturating_sub(ago.get()).max(1));

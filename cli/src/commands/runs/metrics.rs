@@ -1,4 +1,4 @@
-//! `runyard metrics`: what stages measured, and the devices under them.
+//! `runyard metrics`: shows the metrics that stages report, and the telemetry of their GPUs.
 
 mod diff;
 mod sparkline;
@@ -12,7 +12,7 @@ use runyard_output::{
 use runyard_proto::v1;
 use serde_json::Value;
 
-/// Flags of `metrics`.
+/// Arguments of `runyard metrics`.
 #[derive(Debug, clap::Args)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
 pub(crate) struct Args {
@@ -21,32 +21,33 @@ pub(crate) struct Args {
     /// Run, stage or task
     #[arg(value_name = "NAME", required = true)]
     target: Option<String>,
-    /// Only these metrics
+    /// Show only these metrics
     #[arg(value_name = "METRIC")]
     names: Vec<String>,
-    /// The devices that it holds now and their last minute, in place of metrics; when it has ended, what it made of them
+    /// Show GPUs instead of metrics: the last minute of those in use, or overall GPU utilization
+    /// once the work has finished
     #[arg(long)]
     gpu: bool,
-    /// At most so many points of each series; thinned out by the coordinator
+    /// Maximum number of points per series; the coordinator downsamples to fit
     #[arg(long, value_name = "N")]
     points: Option<u32>,
-    /// Print again every two seconds
+    /// Refresh every two seconds
     #[arg(short, long)]
     watch: bool,
 }
 
 #[derive(Debug, clap::Subcommand)]
 enum MetricsCommand {
-    /// Compare the last value of each metric
+    /// Compare the last value of each metric between two runs, stages or tasks
     Diff(diff::Args),
 }
 
-/// Points that a sparkline needs.
+/// Number of points requested for a sparkline.
 const POINTS_TABLE: u32 = 400;
-/// Points asked for where all are wanted.
+/// Number of points requested when the whole series is wanted.
 const POINTS_ALL: u32 = 1_000_000;
 
-/// Does what the verb says.
+/// Runs `runyard metrics`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     if args.watch {
         env.printer.may_repeat()?;
@@ -112,7 +113,7 @@ async fn asked(
 
 struct MetricsView {
     answer: v1::MetricsResponse,
-    /// One row a point, in place of one a series.
+    /// Print one row per point instead of one per series.
     csv: bool,
 }
 

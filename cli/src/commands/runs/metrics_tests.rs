@@ -1,3 +1,5 @@
+//! Tests for the table and CSV output of `runyard metrics`.
+
 use super::*;
 
 fn answer() -> v1::MetricsResponse {

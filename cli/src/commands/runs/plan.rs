@@ -1,4 +1,5 @@
-//! `runyard plan`: what a run would do.
+//! `runyard plan`: a dry run that shows what would execute, what is cached and what would be
+//! uploaded.
 
 use runyard_client::{CommandContext, retry};
 use runyard_errors::{ExitOutcome, Result};
@@ -10,14 +11,14 @@ use serde_json::{Value, json};
 
 use super::run::{RunSourceArgs, UploadEstimate, planned};
 
-/// Flags of `plan`.
+/// Arguments of `runyard plan`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
     source: RunSourceArgs,
 }
 
-/// Does what the verb says. Code and inputs are hashed here: nothing is uploaded.
+/// Runs `runyard plan`. Code and inputs are hashed locally; nothing is uploaded.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let file = args.source.load(env)?;
     let client = env.client().await?;
@@ -63,7 +64,7 @@ impl Printable for PlanView {
         }
         for (name, all, missing) in self.estimate.parts.iter().filter(|(.., missing)| *missing > 0)
         {
-            // The list of files itself is sent as well.
+            // `missing` can exceed `all`, because the file list is uploaded too.
             let part = match missing >= all {
                 true => format!("all of it, {}", bytes(*all)),
                 false => format!("{} of {}", bytes(*missing), bytes(*all)),

@@ -1,4 +1,4 @@
-//! `runyard ps`: runs.
+//! `runyard ps`: lists runs.
 
 use std::time::Duration;
 
@@ -10,31 +10,31 @@ use serde_json::Value;
 
 use crate::commands::list::IndexedList;
 
-/// Flags of `ps`.
+/// Arguments of `runyard ps`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Finished runs, too
+    /// Include finished runs
     #[arg(short, long)]
     all: bool,
-    /// At most so many
+    /// Show at most N runs
     #[arg(short = 'n', long, value_name = "N", default_value_t = 0, hide_default_value = true)]
     limit: u32,
-    /// Print again every two seconds
+    /// Refresh every two seconds
     #[arg(short, long)]
     watch: bool,
 }
 
-/// Does what the verb says.
+/// Runs `runyard ps`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     if args.watch {
         env.printer.may_repeat()?;
     }
-    // Who goes on watching sees the next leader.
+    // With `--watch`, wait for a leader rather than fall back to a stale read.
     let client = if args.watch { env.client().await? } else { env.reader().await? };
     loop {
         let (index, items) = client.list(args.all, args.limit).await?;
         if args.watch && env.printer.stdout_tty && !env.printer.for_programs() {
-            // Home, and clear what is below.
+            // Move the cursor to the top left and clear the screen.
             env.printer.data(b"\x1b[H\x1b[J")?;
         }
         let waits = items.iter().find(|run| run.state == "queued").map(|run| run.name.clone());
@@ -49,7 +49,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     }
 }
 
-/// A list of runs.
+/// A printable list of runs.
 struct RunList {
     list: IndexedList<v1::Run>,
     all: bool,

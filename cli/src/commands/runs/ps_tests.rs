@@ -1,3 +1,5 @@
+//! Tests for the table, CSV, JSON and Markdown output of `runyard ps`.
+
 use super::*;
 
 fn look(wide: bool, width: Option<u16>, color: bool) -> RenderOptions {

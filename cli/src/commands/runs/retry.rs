@@ -1,4 +1,4 @@
-//! `runyard retry`: run again what did not succeed.
+//! `runyard retry`: reruns the tasks of a run that did not succeed.
 
 use runyard_client::CommandContext;
 use runyard_errors::{ExitOutcome, Result};
@@ -7,15 +7,15 @@ use serde_json::json;
 
 use crate::commands::stdin;
 
-/// Flags of `retry`.
+/// Arguments of `runyard retry`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Run, or RUN/STAGE
+    /// Run or stage to retry
     #[arg(value_name = "RUN[/STAGE]")]
     target: String,
 }
 
-/// Does what the verb says.
+/// Runs `runyard retry`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let client = env.client().await?;
     let target = client.target(&stdin::name(&args.target)?).await?;
@@ -29,7 +29,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         async move { runs.retry(request).await }
     });
     let answer = retried.await?;
-    // An older coordinator does not say it.
+    // Older coordinators do not return the run's name.
     let run = if answer.run.is_empty() { target.run.clone() } else { answer.run };
     env.printer.answer(&json!({ "run": run, "tasks": answer.tasks }))?;
     if run != target.run {

@@ -1,4 +1,4 @@
-//! `runyard rm`: delete runs that are over.
+//! `runyard rm`: deletes finished runs.
 
 use runyard_client::CommandContext;
 use runyard_errors::{ExitOutcome, Result};
@@ -9,15 +9,15 @@ use serde_json::json;
 use super::batch;
 use crate::commands::stdin;
 
-/// Flags of `rm`.
+/// Arguments of `runyard rm`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Runs; `-` reads them from stdin
+    /// Runs to delete; `-` reads their names from stdin
     #[arg(required = true, value_name = "RUN")]
     runs: Vec<String>,
 }
 
-/// Does what the verb says.
+/// Runs `runyard rm`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let names = stdin::names(&args.runs)?;
     let what = match names.as_slice() {

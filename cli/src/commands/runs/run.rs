@@ -1,4 +1,5 @@
-//! `runyard run`: check, upload, submit, attach.
+//! `runyard run`: validates a pipeline, uploads its code and inputs, submits it and attaches to the
+//! run.
 
 mod adhoc;
 mod attach;
@@ -25,34 +26,37 @@ pub(crate) use submission::{UploadEstimate, planned, submission};
 use super::watch;
 use crate::commands::value_parsers::parse_duration;
 
-/// Flags of `run`.
+/// Arguments of `runyard run`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
     source: RunSourceArgs,
-    /// Submit and come back
+    /// Submit the run and return immediately
     #[arg(short, long, conflicts_with_all = ["wait", "exit_status", "timeout"])]
     detach: bool,
-    /// Wait for the end without the logs; then print the run (-o markdown: the report for a pull request)
+    /// Wait for the run to finish without showing logs, then print it (-o markdown prints a report
+    /// for a pull request)
     #[arg(long)]
     wait: bool,
-    /// Wait without the logs until the run has come to this state, as `running`; then print its name
+    /// Print the run's name and wait, without showing logs, until it reaches this state, such as
+    /// `running`
     #[arg(long, value_name = "STATE", value_parser = watch::STATES,
           conflicts_with_all = ["detach", "wait", "exit_status"])]
     wait_for: Option<String>,
-    /// Give up waiting after this long (exit code 8); the run goes on
+    /// Stop waiting after this long (exit code 8); the run continues
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     timeout: Option<Duration>,
-    /// Exit with the exit status of the command itself
+    /// Exit with the command's own exit status
     #[arg(long)]
     exit_status: bool,
-    /// A key of your own: the same submission with the same key makes one run, however often it is tried. A ULID or a UUID
-    /// of version 7, not older than a day
+    /// Make the submission idempotent: repeating it with the same key creates only one run. Must be
+    /// a ULID or a version 7 UUID, at most a day old
     #[arg(long, value_name = "KEY", value_parser = idempotency_key)]
     idempotency_key: Option<Ulid>,
 }
 
-/// Both are 128 bits that begin with the time, in other letters.
+/// Parses a ULID or a UUID. A ULID and a version 7 UUID are both 128 bits that start with a
+/// timestamp, in different text encodings.
 fn idempotency_key(text: &str) -> Result<Ulid, String> {
     let digits: String = text.chars().filter(|c| *c != '-').collect();
     let of_uuid = || u128::from_str_radix(&digits, 16).ok().map(Ulid::from);
@@ -60,7 +64,7 @@ fn idempotency_key(text: &str) -> Result<Ulid, String> {
     key.ok_or_else(|| "it is neither a ULID nor a UUID".to_owned())
 }
 
-/// Does what the verb says.
+/// Runs `runyard run`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let file = args.source.load(env)?;
     let client = env.client().await?;
@@ -68,8 +72,8 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     let submitting = submit(&client, env, &progress, &file, &args);
     let submitted = tokio::select! {
         submitted = submitting => submitted?,
-        // What was uploaded stays for the next try; nothing is half submitted, because a submission
-        // is one call.
+        // Cancel-safe: uploaded data is kept for the next try, and a submission is a single
+        // request, so it is never partial.
         _ = tokio::signal::ctrl_c() => {
             progress.clear();
             env.printer.warn("stopped before the run was known to be submitted; `runyard ps` tells");
@@ -127,7 +131,7 @@ async fn submit(
     Ok(answer)
 }
 
-/// Prints the end, and makes it an exit code.
+/// Prints the result of a finished run and returns the matching exit code.
 async fn finish(
     client: &Client,
     env: &CommandContext,
@@ -142,7 +146,7 @@ async fn finish(
     } else {
         let mut end = attach::ended(&run);
         if progress.is_live() {
-            // Elsewhere each change has had its line.
+            // Without a live display, every state change has already been printed as a line.
             end.insert_str(0, &remains(&run, env.printer.stderr_width));
         }
         env.printer.note(&end);
@@ -156,7 +160,8 @@ async fn finish(
     client.exit_of(&run).await
 }
 
-/// What tells most about a run that is over: where it serves, why it failed, else all of it.
+/// Returns the most useful command to suggest after a run: list its deployment, explain its
+/// failure, or describe it.
 fn next(run: &v1::Run) -> String {
     let serves = |stage: &v1::Stage| stage.kind == "deploy" && stage.state == "succeeded";
     match run.state.as_str() {
@@ -166,7 +171,8 @@ fn next(run: &v1::Run) -> String {
     }
 }
 
-/// The exit status of the first process that failed, of the latest attempts; signals as 128 + n.
+/// Returns the exit status of the first failed worker in the tasks' latest attempts, or 0 if none
+/// failed. Signal `n` maps to `128 + n`. Returns `None` if no status is available.
 pub(crate) fn remote_code(run: &v1::Run) -> Option<u8> {
     let tasks = run.stages.iter().flat_map(|stage| &stage.tasks);
     let workers =

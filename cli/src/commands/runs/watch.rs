@@ -1,4 +1,4 @@
-//! `runyard watch`: a run until it is done.
+//! `runyard watch`: shows a run's progress until it finishes or reaches a given state.
 
 use std::time::Duration;
 
@@ -11,17 +11,17 @@ use super::run::{AttachOutcome, attached};
 use crate::commands::stdin;
 use crate::commands::value_parsers::parse_duration;
 
-/// Flags of `watch`.
+/// Arguments of `runyard watch`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// The run; with --wait-for also a stage or task of it
+    /// Run to watch; with --wait-for, also one of its stages or tasks
     #[arg(value_name = "RUN")]
     run: String,
-    /// Only until it has come to this state, as `running` or `succeeded` (exit code 1: it ended
-    /// without it)
+    /// Wait only until it reaches this state, such as `running` or `succeeded` (exit code 1: it
+    /// finished without reaching it)
     #[arg(long, value_name = "STATE", value_parser = STATES)]
     wait_for: Option<String>,
-    /// Give up waiting after this long (exit code 8)
+    /// Stop waiting after this long (exit code 8)
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     timeout: Option<Duration>,
     /// Exit with the exit status of the first process that failed
@@ -29,7 +29,7 @@ pub(crate) struct Args {
     exit_status: bool,
 }
 
-/// The states that a run, stage or task can be waited for.
+/// The states that `--wait-for` accepts for a run, stage or task.
 pub(super) const STATES: [&str; 9] = [
     "queued",
     "starting",
@@ -42,7 +42,7 @@ pub(super) const STATES: [&str; 9] = [
     "ended",
 ];
 
-/// The state of what was named, in the run's own words.
+/// Returns the state of the run, stage or task that `target` names.
 fn state_of<'a>(run: &'a v1::Run, target: &RunTarget) -> Result<&'a str> {
     if target.rest.is_empty() {
         return Ok(&run.state);
@@ -58,14 +58,14 @@ fn state_of<'a>(run: &'a v1::Run, target: &RunTarget) -> Result<&'a str> {
     )
 }
 
-/// Whether a state is the one waited for, or a later one of what goes well.
+/// Returns `true` if `state` is `wanted`, or comes after it on the path to success.
 fn reached(state: &str, wanted: &str) -> bool {
     let order = ["waiting", "queued", "starting", "running"];
     let place = |word: &str| order.iter().position(|known| *known == word);
     match (place(state), place(wanted)) {
         _ if state == wanted => true,
         (Some(state), Some(wanted)) => state > wanted,
-        // What has succeeded has run, perhaps between two looks.
+        // Success implies all earlier states, even if they passed between two updates.
         (None, Some(_)) => state == "succeeded",
         (None, None) => wanted == "ended" && ended(state),
         (Some(_), None) => false,
@@ -76,7 +76,7 @@ pub(crate) fn ended(state: &str) -> bool {
     is_finished(state) || state == "skipped"
 }
 
-/// Does what the verb says.
+/// Runs `runyard watch`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let client = env.client().await?;
     let target = client.target(&stdin::name(&args.run)?).await?;
@@ -103,7 +103,8 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     client.exit_of(&over).await
 }
 
-/// Waits until a run or a part of it has come to a state; that it never will is an error.
+/// Waits until a run, stage or task reaches the state `wanted`. Fails if it finishes without doing
+/// so.
 pub(super) async fn until(
     client: &Client,
     env: &CommandContext,
@@ -133,7 +134,7 @@ pub(super) async fn until(
     }
 }
 
-/// Shows a run's stages until it is over, or as one wants to see it.
+/// Shows the progress of a run's stages until the run finishes or `enough` returns `true`.
 pub(crate) async fn follow(
     client: &Client,
     progress: &Progress,

@@ -1,4 +1,4 @@
-//! `runyard completions`: for a shell.
+//! `runyard completions`: prints a shell completion script.
 
 use clap::CommandFactory as _;
 use clap_complete::{Generator, Shell as Known};
@@ -8,7 +8,7 @@ use runyard_errors::{ExitOutcome, Result};
 
 use crate::commands::App;
 
-/// The shells that have completions.
+/// The shells for which completions can be generated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 enum Shell {
     Bash,
@@ -22,12 +22,12 @@ enum Shell {
 /// Flags of `completions`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// The shell
+    /// The shell to generate completions for
     #[arg(value_enum)]
     shell: Shell,
 }
 
-/// Does what the verb says.
+/// Runs `runyard completions`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let script = script(args.shell);
     if env.printer.structured() {
@@ -41,7 +41,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     Ok(ExitOutcome::OK)
 }
 
-/// The script of a shell.
+/// Generates the completion script for `shell`.
 fn script(shell: Shell) -> Vec<u8> {
     match shell {
         Shell::Bash => generated(Known::Bash),

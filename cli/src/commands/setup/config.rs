@@ -1,4 +1,4 @@
-//! `runyard config`: what this program works with, and where each setting comes from.
+//! `runyard config`: shows the effective settings and the source of each.
 
 use runyard_client::{CliConfig, CommandContext};
 use runyard_errors::{ExitOutcome, Result};
@@ -14,18 +14,18 @@ pub(crate) struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum ConfigCommand {
-    /// Each setting, its value, and where it comes from
+    /// Show each setting with its value and source
     Explain,
 }
 
-/// Does what the verb says.
+/// Runs `runyard config`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let ConfigCommand::Explain = args.verb;
     env.printer.show(&SettingList(settings(env)?))?;
     Ok(ExitOutcome::OK)
 }
 
-/// A setting as it is in force.
+/// A setting's effective value and its source.
 #[derive(Debug, PartialEq, Eq)]
 struct EffectiveSetting {
     name: &'static str,
@@ -45,7 +45,7 @@ fn settings(env: &CommandContext) -> Result<Vec<EffectiveSetting>> {
     };
     let local_shown = local_file.map(|file| file.display().to_string()).unwrap_or_default();
     let user_shown = user_file.display().to_string();
-    // Flag > environment > the folder's file > the user's file > default.
+    // Precedence: flag, environment, the directory's config file, the user's config file, default.
     let pick = |name,
                 flag: Option<String>,
                 flag_name: &str,

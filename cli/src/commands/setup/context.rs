@@ -1,4 +1,4 @@
-//! `runyard context`: clusters that you use.
+//! `runyard context`: lists and selects contexts, the saved connections to clusters.
 
 use runyard_client::CommandContext;
 use runyard_errors::{CliError, ExitOutcome, Result};
@@ -18,14 +18,14 @@ pub(crate) struct Args {
 enum ContextCommand {
     /// List contexts; the current one is marked
     Ls,
-    /// Make a context the current one
+    /// Set the current context
     Use {
-        /// The context, as `context ls` lists it
+        /// The context's name, as listed by `context ls`
         name: String,
     },
 }
 
-/// Does what the verb says.
+/// Runs `runyard context`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let contexts = ContextStore::at(&env.paths.config);
     match args.verb {
@@ -33,7 +33,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             let current = contexts.current()?;
             let mut rows = Vec::new();
             for name in contexts.list()? {
-                // One that is damaged or too open is listed with what is wrong with it.
+                // A context that is corrupt or has unsafe permissions is listed with its error.
                 let addresses = match contexts.load(&name) {
                     Ok(context) => context.addresses,
                     Err(error) => vec![error.to_string()],

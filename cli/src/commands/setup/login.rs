@@ -1,4 +1,5 @@
-//! `runyard login`: trust a group's CA, check a token, remember both.
+//! `runyard login`: establishes trust in a cluster's CA, verifies a token, and saves both as a
+//! context.
 
 use std::io::IsTerminal;
 use std::path::PathBuf;
@@ -19,10 +20,10 @@ use crate::commands::stdin;
 /// Flags of `login`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Coordinators, HOST:PORT[,HOST:PORT…]
+    /// Coordinator addresses, HOST:PORT[,HOST:PORT…]
     #[arg(value_name = "ADDRESS")]
     addresses: String,
-    /// Fingerprint of the group's CA, as `runyard server init` printed it
+    /// Fingerprint of the cluster's CA, as printed by `runyard server init`
     #[arg(
         long,
         value_name = "SHA256",
@@ -30,7 +31,7 @@ pub(crate) struct Args {
         conflicts_with = "ca_file"
     )]
     pin: Option<String>,
-    /// The group's CA certificate, PEM, in place of its fingerprint
+    /// The cluster's CA certificate (PEM), instead of its fingerprint
     #[arg(long, value_name = "FILE")]
     ca_file: Option<PathBuf>,
     /// Name of the context
@@ -38,7 +39,7 @@ pub(crate) struct Args {
     name: String,
 }
 
-/// Does what the verb says. The token comes from RUNYARD_TOKEN, stdin or a prompt, never from argv.
+/// Runs `runyard login`. The token comes from `RUNYARD_TOKEN`, stdin or a prompt, never from argv.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let name =
         Name::new(&args.name).map_err(|error| CliError::usage(format!("--name: {error}")))?;
@@ -48,7 +49,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         (None, Some(pin)) => {
             let pin: CaPin =
                 pin.parse().context(CliErrorKind::Usage, || "--pin is no fingerprint".into())?;
-            // The pin is checked in the handshake, before the token is read, let alone sent.
+            // The pin is verified in the TLS handshake, before the token is read or sent.
             vec![runyard_transport::fetch_ca(&addresses, pin).await?]
         }
         (None, None) => return Err(CliError::usage("give --pin or --ca-file")),

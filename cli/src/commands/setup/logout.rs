@@ -1,4 +1,4 @@
-//! `runyard logout`: forget a context and its token.
+//! `runyard logout`: removes a context and its token from this machine.
 
 use runyard_client::CommandContext;
 use runyard_errors::{CliError, ExitOutcome, Result};
@@ -8,11 +8,11 @@ use runyard_types::Name;
 /// Flags of `logout`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// The context; the current one, if not given
+    /// The context to remove [default: the current one]
     name: Option<String>,
 }
 
-/// Does what the verb says.
+/// Runs `runyard logout`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let contexts = ContextStore::at(&env.paths.config);
     let name = match args.name {

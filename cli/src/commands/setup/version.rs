@@ -1,4 +1,4 @@
-//! `runyard version`: of this program and of the coordinator.
+//! `runyard version`: shows the client's and the coordinator's versions.
 
 use runyard_client::{Client, CommandContext, once};
 use runyard_errors::{ExitOutcome, Result};
@@ -9,19 +9,19 @@ use serde_json::{Value, json};
 /// Flags of `version`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Don't ask the coordinator
+    /// Show only the client's version, without contacting the coordinator
     #[arg(long)]
     client: bool,
 }
 
-/// Does what the verb says. A coordinator that does not answer is no error here.
+/// Runs `runyard version`. An unreachable coordinator is not an error.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let mut view = VersionView { coordinator: None };
     if !args.client
         && let Ok(connection) = env.connection()
     {
         let status = async {
-            // Nobody waits for a coordinator to be told a version.
+            // No retries: printing a version should not wait for a coordinator.
             let client = Client::connect(&connection, &env.project).await?;
             once(client.fleet().status(v1::StatusRequest {})).await
         };

@@ -1,4 +1,4 @@
-//! `runyard whoami`: who the cluster takes you for.
+//! `runyard whoami`: shows the authenticated user and their roles.
 
 use runyard_client::CommandContext;
 use runyard_errors::{ExitOutcome, Result};
@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {}
 
-/// Does what the verb says.
+/// Runs `runyard whoami`.
 pub(crate) async fn run(_args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let connection = env.connection()?;
     let client = env.reader().await?;
@@ -31,7 +31,7 @@ pub(crate) async fn run(_args: Args, env: &CommandContext) -> Result<ExitOutcome
 
 struct WhoamiView {
     principal: String,
-    /// What the token opens.
+    /// The roles that the token grants.
     grants: Vec<v1::Grant>,
     project: String,
     addresses: Vec<String>,

@@ -120,7 +120,9 @@ impl WalItem {
             COMMIT => Self::Commit(from.u64()?),
             SNAPSHOT => Self::Snapshot(SnapshotMeta::decode(from)?),
             _ => {
-                return Err(MalformedRecord("an item is of a kind that this version does not know"));
+                return Err(MalformedRecord(
+                    "an item is of a kind that this version does not know",
+                ));
             }
         })
     }

@@ -1,4 +1,4 @@
-//! The evaluation: whose model it judges, and what rows it hands over.
+//! Generates the `eval` stage: how it receives the model, and where it writes its results.
 
 use super::super::{THREE_LINES, yaml};
 use super::results::{self, ResultsLocation};
@@ -14,7 +14,7 @@ impl PipelineComposer<'_> {
         let (mut at, mut before) = (String::new(), String::new());
         match takes {
             Some(option) => line.give(script, option, &self.model_path(script, option, &folder)),
-            // The script knows the place: the model is put there.
+            // The script hard-codes the model's path, so the model is placed there.
             None if folder == OUT && !script.mentions(OUT) => {
                 before = "cp -r \"$RUNYARD_INPUT_MODEL\"/. . && ".to_owned();
             }
@@ -37,7 +37,8 @@ impl PipelineComposer<'_> {
         self.inputs(script);
         match results {
             Some(results) => self.line(&format!("    results: {}", yaml::text(&results))),
-            // It writes to $RUNYARD_RESULTS; what judges a model is an evaluation without more words.
+            // The script writes to `$RUNYARD_RESULTS`. A stage with `evaluates:` needs no
+            // `results:` key for that.
             None if rows == ResultsFormat::Examples => {}
             None => {
                 self.line("    # One row per example lets a gate compare models with an interval. Three lines give them:");

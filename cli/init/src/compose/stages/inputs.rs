@@ -1,4 +1,4 @@
-//! A script's command and the data it reads.
+//! Generates a stage's command, parameters and data inputs.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,8 @@ use crate::repository::{DataPath, MODEL_ENDINGS, Script, is_relative, within};
 use crate::role::{OptionRole, role};
 
 impl PipelineComposer<'_> {
-    /// A model option's value: the folder, or the file in it that the script expects.
+    /// Returns the value for a model option: the model directory, or the file in it that the script
+    /// expects.
     pub(super) fn model_path(
         &self,
         script: &Script,
@@ -32,7 +33,8 @@ impl PipelineComposer<'_> {
             (Some(path), _) if is_file(path) => Some(below(path)),
             (Some(_), None) => None,
             (_, Some(file)) => Some(file.clone()),
-            // The file that the training writes by a name of its own, unless the script adds that itself.
+            // Use the file name hard-coded in the training script, unless this script appends that
+            // name itself.
             (None, None) => self.repository.train.as_ref().and_then(|train| {
                 let ends = |name: &&String| {
                     name.rsplit_once('.').is_some_and(|(_, ending)| MODEL_ENDINGS.contains(&ending))
@@ -49,7 +51,8 @@ impl PipelineComposer<'_> {
         }
     }
 
-    /// `python train.py --lr "$RUNYARD_PARAM_LR" …`; parameters are declared on the way.
+    /// Builds a command such as `python train.py --lr "$RUNYARD_PARAM_LR" …`, and declares the
+    /// parameters it uses.
     pub(super) fn command(&mut self, script: &Script, writes_model: bool) -> ScriptCommandLine {
         let mut line = ScriptCommandLine::new(script);
         let mut switches = Vec::new();
@@ -80,11 +83,11 @@ impl PipelineComposer<'_> {
     }
 
     fn parameter(&mut self, script: &Script, option: &ScriptOption, line: &mut ScriptCommandLine) {
-        // A default that is no literal stays the script's own.
+        // If the default is not a usable literal, leave the option to the script.
         if !option.required && !yaml::fits(option) {
             return;
         }
-        // A parameter that only a comment uses would be an unused one.
+        // A parameter used only by a commented-out stage would count as unused.
         if self.commented {
             if option.required || option.told {
                 let value = option.default.as_ref().and_then(yaml::scalar);
@@ -107,7 +110,8 @@ impl PipelineComposer<'_> {
         line.give(script, option, &format!("\"$RUNYARD_PARAM_{variable}\""));
     }
 
-    /// Data lies where the script looks for it, so its own default serves where it has one.
+    /// Passes a data option. Inputs are placed where the script expects them, so its own default
+    /// works if it has one.
     fn data_option(
         &mut self,
         script: &Script,
@@ -134,7 +138,8 @@ impl PipelineComposer<'_> {
         }
     }
 
-    /// The data's place; the one file in a folder, where a file is asked for.
+    /// Returns the data's path. If the option expects a file and the data is a directory with one
+    /// entry, returns that entry.
     fn data_path(&self, data: &DataPath, option: &ScriptOption) -> String {
         let wants_file = option.name.contains("csv") || option.name.contains("file");
         let only = fs_err::read_dir(self.root.join(&data.path)).ok().and_then(|entries| {

@@ -1,4 +1,5 @@
-//! Where a script writes its model, and what is done so that this is one folder.
+//! Infers where the training script writes its model, and adapts the command so that the model ends
+//! up in one directory.
 
 use super::{OUT, PipelineComposer, is_file, last};
 use crate::options::ScriptOption;
@@ -6,22 +7,23 @@ use crate::python::{PyValue, calls};
 use crate::repository::{MODEL_ENDINGS, Script, is_relative};
 use crate::role::{OptionRole, role};
 
-/// The place of a model.
+/// Where a script writes its model.
 #[derive(Debug, Default)]
 pub(super) struct ModelLocation {
-    /// The folder; `None` where it is not known.
+    /// The model directory, if known.
     pub(super) folder: Option<String>,
-    /// The file in it, if it is one and its name is known.
+    /// The file name in that directory, if the model is a single file with a known name.
     pub(super) file: Option<String>,
-    /// The option that says it, and its value.
+    /// The option that sets the location, and the value to pass.
     pub(super) give: Option<(ScriptOption, String)>,
-    /// What stands before and after the command.
+    /// Shell text to put before the command; `after` follows it.
     pub(super) before: String,
     pub(super) after: String,
 }
 
 impl ModelLocation {
-    /// A folder that is there before the script begins: git keeps no empty ones, and a script may not make its own.
+    /// Returns a location whose directory is created before the script runs. Git does not track
+    /// empty directories, and the script may not create it.
     fn made(folder: &str, file: Option<&str>) -> Self {
         let before = format!("mkdir -p {folder} && ");
         Self {
@@ -39,8 +41,8 @@ impl ModelLocation {
 }
 
 impl PipelineComposer<'_> {
-    /// By an option, by the paths that the script writes, by those that its modules and its configuration
-    /// name, and at last by the path from which the evaluation reads.
+    /// Infers the model's location. Tries an output option, the paths that the script writes, the
+    /// paths in its modules and configuration, and finally the path that the evaluation reads.
     pub(super) fn place(&mut self, script: &Script) -> ModelLocation {
         let by_hydra = script.has("hydra.main");
         if by_hydra && script.has("HydraConfig") {
@@ -56,7 +58,8 @@ impl PipelineComposer<'_> {
                 None => self.by_path(script),
             };
         if by_hydra {
-            // Else it may go to a folder named by the time, and what it writes with it.
+            // Otherwise Hydra may change into a timestamped directory, and the output would go
+            // there.
             place.after = format!(" hydra.run.dir=.{}", place.after);
         }
         place
@@ -110,7 +113,8 @@ impl PipelineComposer<'_> {
         }
     }
 
-    /// The place from which the evaluation reads a model by itself, and the script's path.
+    /// Returns the path from which the evaluation script reads the model by default, and that
+    /// script's path.
     fn expected(&self) -> Option<(String, String)> {
         let eval = self.repository.eval.as_ref()?;
         let ends = |path: &&str| {
@@ -124,20 +128,22 @@ impl PipelineComposer<'_> {
         });
         let read = || eval.reads.iter().map(String::as_str).find(ends);
         let path = default.or_else(read)?.trim_start_matches("./").trim_end_matches('/');
-        // What git carries was not written by this run; a name without a place may be a model's of another kind.
+        // A path in the code snapshot was not written by this run. A bare name may identify a model
+        // that is not a local file.
         let fits = is_relative(path)
             && (path.contains('/') || ends(&path))
             && !self.repository.carries(path);
         fits.then(|| (path.to_owned(), eval.path.clone()))
     }
 
-    /// All that a script writes: by itself, and by its options' defaults.
+    /// Returns all paths that a script writes, whether hard-coded or as option defaults.
     pub(super) fn written(&self, script: &Script) -> Vec<String> {
         let options = script.options.iter().filter_map(|option| match &option.default {
             Some(PyValue::Text(path)) if role(option, true) == OptionRole::Out => {
                 Some(path.clone())
             }
-            // The arguments of a script that makes data are often a place to read and one to write.
+            // The positional arguments of a data preparation script are often an input path and an
+            // output path.
             Some(PyValue::Text(path)) if option.flag.is_empty() => Some(path.clone()),
             _ => None,
         });
@@ -170,7 +176,8 @@ fn by_option(script: &Script, option: &ScriptOption) -> ModelLocation {
     ModelLocation::made(OUT, None).given(option, OUT.into())
 }
 
-/// Whether a script writes to the very path that an option says: `open(args.out, "wb")`.
+/// Returns whether the script uses the option's value directly as a file path, as in
+/// `open(args.out, "wb")`.
 fn takes_file(script: &Script, option: &ScriptOption) -> bool {
     let variable = option.name.replace('-', "_");
     let is_it = |value: &PyValue| match value {
@@ -184,7 +191,7 @@ fn takes_file(script: &Script, option: &ScriptOption) -> bool {
     })
 }
 
-/// The usual ending of the files that a script's library writes.
+/// Returns the usual model file extension for the library that the script uses.
 fn ending(script: &Script) -> &'static str {
     let endings =
         [("joblib", ".joblib"), ("torch", ".pt"), ("keras", ".keras"), ("pickle", ".pkl")];

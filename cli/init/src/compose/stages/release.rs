@@ -1,14 +1,14 @@
-//! What a model must pass, and how it is served.
+//! Generates the `gate` and `serve` stages.
 
 use super::{OUT, PipelineComposer, ResultsFormat, commented, quoted};
 use crate::repository::Script;
 use crate::role::{OptionRole, role};
 
-/// Columns and metrics by their usual names.
+/// Common names of columns and metrics for which higher is better.
 const MORE_IS_BETTER: &[&str] = &["accuracy", "f1", "auc", "score", "exact_match", "r2"];
 const LESS_IS_BETTER: &[&str] =
     &["absolute_error", "squared_error", "error", "loss", "mae", "mse", "rmse", "latency_ms"];
-/// Signs that a model answers with numbers, which are never quite right.
+/// Strings that indicate a regression model, whose numeric predictions are never exactly correct.
 const OF_NUMBERS: &[&str] = &[
     "Regressor",
     "LinearRegression",
@@ -25,7 +25,8 @@ impl PipelineComposer<'_> {
         let name = self.name;
         let named = self.metric();
         let metric = named.unwrap_or("accuracy");
-        // How small an error can be depends on what is measured: the bound is there to be set.
+        // An achievable error depends on the data, so its bound is a placeholder for the user to
+        // set.
         let checks = match (self.rows, LESS_IS_BETTER.contains(&metric)) {
             (ResultsFormat::Flat, false) => format!("{metric}: {{ metric: {metric}, min: 0.5 }}"),
             (ResultsFormat::Flat, true) => {
@@ -65,7 +66,8 @@ impl PipelineComposer<'_> {
         }
     }
 
-    /// The column that is judged: what predictions give, else a name that eval.py has among its texts.
+    /// Chooses the gate's metric: one derived from the predictions, or else a known name among the
+    /// evaluation script's string literals.
     fn metric(&self) -> Option<&'static str> {
         let eval = self.repository.eval.as_ref()?;
         let has = |word: &&&str| eval.literals.contains(**word);
@@ -126,7 +128,8 @@ impl PipelineComposer<'_> {
         self.notes.push(format!("the stage `serve` is commented out: {} {why}", script.path));
     }
 
-    /// Puts the model where a server looks for it by itself; `None` if that is not known.
+    /// Returns a command prefix that copies the model to the path hard-coded in the server script,
+    /// or `None` if that path is unknown.
     fn placed(&self, script: &Script) -> Option<String> {
         let folder = self.model.as_ref()?;
         if script.mentions(folder) {
@@ -137,7 +140,7 @@ impl PipelineComposer<'_> {
     }
 }
 
-/// The path that tells best whether a server is ready.
+/// Returns the best readiness probe path among the script's string literals.
 fn ready(script: &Script) -> &'static str {
     let usual = ["/ready", "/readyz", "/healthz", "/health", "/ping", "/live", "/status"];
     usual.into_iter().find(|path| script.literals.contains(*path)).unwrap_or("/")

@@ -1,4 +1,5 @@
-//! What an evaluation hands over, found in its options and in the files that it names.
+//! Infers where an evaluation script writes its results, from its options and the file names it
+//! mentions.
 
 use super::super::command::ScriptCommandLine;
 use super::ResultsFormat;
@@ -7,21 +8,23 @@ use crate::python::PyValue;
 use crate::repository::{Script, is_relative};
 use crate::role::{OptionRole, is_of_rows, role};
 
-/// How results are handed over.
+/// Where an evaluation writes its results, and in what format.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct ResultsLocation {
-    /// For `results:`; none where the script writes to the folder of results itself, or writes nothing.
+    /// The value for `results:`. `None` if the script writes to `$RUNYARD_RESULTS` itself, or
+    /// writes nothing.
     pub(super) pattern: Option<String>,
     pub(super) rows: ResultsFormat,
-    /// A folder that must be there before the script begins.
+    /// A directory to create before the script runs.
     pub(super) make: Option<String>,
 }
 
-/// Finds out, and gives the options that say where to write their values.
+/// Infers the results location, and adds the necessary output options to `line`.
 pub(super) fn handed(script: &Script, line: &mut ScriptCommandLine) -> ResultsLocation {
     let outs: Vec<&ScriptOption> =
         script.options.iter().filter(|option| role(option, false) == OptionRole::Out).collect();
-    // Rows go before flat metrics: of several options, the one that speaks of them.
+    // Prefer per-example rows to flat metrics: of several output options, choose one that suggests
+    // rows.
     let chosen = outs
         .iter()
         .find(|option| is_of_rows(&option.name))
@@ -29,7 +32,7 @@ pub(super) fn handed(script: &Script, line: &mut ScriptCommandLine) -> ResultsLo
         .or(outs.first())
         .copied();
     for other in outs.iter().filter(|option| Some(**option) != chosen) {
-        // The others are written where the script likes, if it does.
+        // The other outputs keep the script's default unless they are required.
         if other.required {
             line.give(script, other, &guess(other, script));
         }
@@ -65,7 +68,7 @@ fn by_option(
 ) -> ResultsLocation {
     let is_file = |path: &str| path.rsplit('/').next().is_some_and(|name| name.contains('.'));
     let given = default(option).filter(|path| is_relative(path)).map(str::to_owned);
-    // A name of its own without a folder is joined to the folder that the option says.
+    // A hard-coded file name without a directory is assumed to be joined to the option's directory.
     let inner = named(script).filter(|name| !name.contains('/'));
     let folder_word = ["dir", "folder", "outdir"].iter().any(|word| option.name.contains(word));
     let file = given.as_deref().is_some_and(is_file);
@@ -93,7 +96,7 @@ fn by_option(
     ResultsLocation { pattern: Some(pattern), rows, make }
 }
 
-/// A file for an option that has none.
+/// Picks a file name for an option without a default.
 fn guess(option: &ScriptOption, script: &Script) -> String {
     if option.name.contains("metrics") {
         return "metrics.json".into();
@@ -102,7 +105,7 @@ fn guess(option: &ScriptOption, script: &Script) -> String {
     format!("{stem}.{}", ending(script))
 }
 
-/// The kind of rows that the script seems to write.
+/// Guesses the extension of the rows file: `jsonl` or `csv`.
 fn ending(script: &Script) -> &'static str {
     let lines = script.has("jsonl")
         || script.has("jsonlines")
@@ -122,13 +125,13 @@ fn has_rows(path: &str) -> bool {
     path.ends_with(".csv") || path.ends_with(".jsonl")
 }
 
-/// Of files with rows, the one whose name says that they are of examples.
+/// Picks the path whose name suggests per-example rows, or else the first.
 fn best<'a>(paths: impl Iterator<Item = &'a String> + Clone) -> Option<&'a String> {
     paths.clone().find(|path| is_of_rows(path)).or_else(|| paths.clone().next())
 }
 
-/// A file of rows by its name, which the script does not read: it was not seen in a call that writes, as
-/// where its path is put together.
+/// Finds a string literal that looks like a rows file and that the script does not read. This
+/// catches files not seen in a write call, for example because the path is computed.
 fn named(script: &Script) -> Option<String> {
     let paths = script.literals.iter().map(|text| text.trim_start_matches("./"));
     let mut found = paths.filter(|path| {

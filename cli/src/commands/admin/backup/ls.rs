@@ -1,4 +1,4 @@
-//! The backups that the group has made by itself, and when it makes them.
+//! `runyard backup ls` and `runyard backup schedule`: automatic backups and their schedule.
 
 use std::path::Path;
 
@@ -11,7 +11,8 @@ use serde_json::Value;
 
 use crate::commands::list::IndexedList;
 
-/// Lists what is in the group's blob store, or in the folder `dir` of one: there nobody has to answer.
+/// Lists the backups in the cluster's blob store, or in the local directory `dir`, which needs no
+/// coordinator.
 pub(super) async fn list(dir: Option<&Path>, env: &CommandContext) -> Result<()> {
     if let Some(dir) = dir {
         let folder = runyard_server::backups_of(dir);
@@ -33,7 +34,7 @@ pub(super) async fn list(dir: Option<&Path>, env: &CommandContext) -> Result<()>
     Ok(())
 }
 
-/// Changes the schedule, if anything of it is given, and says how it is.
+/// Updates the backup schedule if the request sets any field, then prints the schedule.
 pub(super) async fn schedule(
     request: v1::ScheduleBackupsRequest,
     env: &CommandContext,
@@ -58,7 +59,7 @@ pub(super) async fn schedule(
     Ok(())
 }
 
-/// When backups are made, in words.
+/// Describes the backup schedule in one line.
 fn rule(schedule: &v1::BackupSchedule) -> String {
     match schedule.every_ms {
         Some(ms) => {
@@ -68,7 +69,7 @@ fn rule(schedule: &v1::BackupSchedule) -> String {
     }
 }
 
-/// Says what is in the way of the next one.
+/// Prints a warning if a problem is blocking the next scheduled backup.
 fn warn(schedule: &v1::BackupSchedule, env: &CommandContext) {
     if !schedule.trouble.is_empty() {
         env.printer.warn(&format!("the next backup: {}", schedule.trouble));
@@ -96,14 +97,14 @@ impl Printable for BackupScheduleView<'_> {
     }
 }
 
-/// The last part of a path, which is enough to tell one from the others.
+/// Returns the file name of a path, which is enough to distinguish backups.
 fn name_of(file: &str) -> &str {
     file.rsplit_once('/').map_or(file, |(_, name)| name)
 }
 
 struct BackupList {
     list: IndexedList<v1::BackupFile>,
-    /// Said where there are none.
+    /// Message printed when there are no backups.
     empty: String,
 }
 

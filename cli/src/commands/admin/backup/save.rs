@@ -1,4 +1,5 @@
-//! Fetching a backup: whole under its name, or not at all.
+//! `runyard backup save`: downloads a backup and writes it atomically, so the destination never
+//! holds a partial file.
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -12,29 +13,30 @@ use runyard_server::BackupSummary;
 use tonic::Status;
 use ulid::Ulid;
 
-/// How long the coordinator may take for the next bytes.
+/// Timeout for receiving the next chunk from the coordinator.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
-/// Tries of which each is cut off in the middle.
+/// Maximum number of attempts when the download is interrupted.
 const TRIES: u32 = 3;
 
-/// The file while it is written; gone with this, unless it got its name.
+/// A temporary file that is removed on drop, unless it has been renamed to its destination.
 struct PartialFile(PathBuf);
 
 impl Drop for PartialFile {
     fn drop(&mut self) {
-        // It is not there any more once it has its name.
+        // The file no longer exists if it was renamed.
         let _ = fs_err::remove_file(&self.0);
     }
 }
 
-/// Saves the state to `file`, which only its owner can read.
+/// Saves a backup of the cluster state to `file`, readable only by its owner.
 pub(super) async fn save(file: &Path, env: &CommandContext) -> Result<BackupSummary> {
     let failed = || format!("cannot write `{}`", file.display());
     let name = file.file_name().ok_or_else(|| CliError::usage(failed()))?.to_string_lossy();
-    // Of one that was killed, the file stays; and in a container, the next one has the same process id.
+    // The PID is not unique enough: a killed process leaves its file behind, and in a container the
+    // next process gets the same PID.
     let unique = Ulid::generate();
     let aside = PartialFile(file.with_file_name(format!(".{name}.{unique}.tmp")));
-    // Before anything is asked for: the folder may not be there, or not be ours.
+    // Create the file before sending any request: the directory may be missing or not writable.
     let mut to = fs_err::OpenOptions::new()
         .write(true)
         .create_new(true)
@@ -62,7 +64,8 @@ pub(super) async fn save(file: &Path, env: &CommandContext) -> Result<BackupSumm
     Ok(summary)
 }
 
-/// Fetches one from the beginning; the inner error is how it was cut off.
+/// Downloads a backup into `to`, starting from the beginning. The inner error is the status that
+/// interrupted the stream.
 async fn fetch(client: &Client, to: &mut fs_err::File) -> Result<Result<(), Status>> {
     use std::io::Seek as _;
     let written =

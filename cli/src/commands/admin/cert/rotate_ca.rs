@@ -1,4 +1,4 @@
-//! `runyard cert rotate --authority`: another certificate authority in the place of the group's.
+//! `runyard cert rotate --authority`: replaces the cluster's certificate authority (CA).
 
 use runyard_client::{CommandContext, files, retry};
 use runyard_errors::{CliError, Result};
@@ -9,13 +9,14 @@ use crate::commands::host::server::ExternalCaArgs;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
-    /// Put another certificate authority beside the group's: both are trusted until `--finish`
+    /// Start a CA rotation: add a new certificate authority, and trust both until `--finish`
     #[arg(long, conflicts_with_all = ["nodes", "coordinators", "all"])]
     authority: bool,
-    /// With `--authority`: the one before goes, once all coordinators and nodes know the other one
+    /// With `--authority`: remove the old CA, once all coordinators and nodes trust the new one
     #[arg(long, requires = "authority")]
     finish: bool,
-    /// With `--finish`: also if nodes may not know it; these would have to join anew
+    /// With `--finish`: proceed even if some nodes may not trust the new CA; those nodes would have
+    /// to rejoin
     #[arg(long, requires = "finish")]
     force: bool,
     #[command(flatten)]
@@ -23,13 +24,13 @@ pub(super) struct Args {
 }
 
 impl Args {
-    /// Whether it is about the authority.
+    /// Returns `true` if the arguments ask for a CA rotation.
     pub(super) fn is_meant(&self) -> bool {
         self.authority || self.given.is_given()
     }
 }
 
-/// Begins, or ends, the time in which both are trusted.
+/// Starts or finishes a CA rotation. In between, both CAs are trusted.
 pub(super) async fn rotate(env: &CommandContext, args: Args) -> Result<()> {
     let Args { authority, finish, force, given } = args;
     if given.is_given() && (finish || !authority) {

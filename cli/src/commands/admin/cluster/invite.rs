@@ -1,4 +1,5 @@
-//! What is to be done on the host of a new coordinator.
+//! Prints the instructions for setting up a new coordinator, for `cluster add` and
+//! `cluster replace`.
 
 use runyard_client::CommandContext;
 use runyard_errors::Result;
@@ -6,7 +7,8 @@ use runyard_output::{json_of, time};
 use runyard_proto::v1;
 use serde_json::Value;
 
-/// Shows the two commands that let a coordinator in, or who has come already.
+/// Prints the two commands that join and start a new coordinator. There are no commands if it has
+/// already joined.
 pub(super) fn show(env: &CommandContext, made: &v1::AddPeerResponse) -> Result<()> {
     let commands = commands(made);
     if env.printer.structured() {
@@ -23,7 +25,8 @@ pub(super) fn show(env: &CommandContext, made: &v1::AddPeerResponse) -> Result<(
     Ok(())
 }
 
-/// What the commands can't say, which know nothing of the new host.
+/// Returns the advice that depends on the new host, which the generated commands cannot take into
+/// account.
 fn advice(made: &v1::AddPeerResponse) -> String {
     format!(
         "Run these on the new host, which has to see {} as the others do. The token is good once, until {}.\nOn a host that has a \
@@ -33,7 +36,7 @@ fn advice(made: &v1::AddPeerResponse) -> String {
     )
 }
 
-/// None where there is nothing left to do.
+/// Returns the commands to run on the new host, or an empty list if there is nothing left to do.
 fn commands(made: &v1::AddPeerResponse) -> Vec<String> {
     if made.token.is_empty() {
         return Vec::new();
@@ -44,13 +47,13 @@ fn commands(made: &v1::AddPeerResponse) -> Vec<String> {
         host => format!(" --host {}", word(host)),
     };
     vec![
-        // Everybody on a host can read what its programs were called with.
+        // Pass the token in the environment: any user on a host can read command-line arguments.
         format!("RUNYARD_JOIN={} runyard server join --dir {dir}", word(&way)),
         format!("runyard server --dir {dir}{host} --blobs {}", word(&made.blobs)),
     ]
 }
 
-/// As a shell takes it back unchanged.
+/// Quotes `text` as a single shell word, if necessary.
 fn word(text: &str) -> String {
     let is_plain = |c: char| c.is_alphanumeric() || "/._-:+@,=".contains(c);
     match !text.is_empty() && text.chars().all(is_plain) {

@@ -1,4 +1,4 @@
-//! `runyard cluster move-blobs`: the blobs of a single coordinator come to where others will see them.
+//! `runyard cluster move-blobs`: migrates a single coordinator's blobs to a shared directory.
 
 use std::time::Duration;
 
@@ -7,16 +7,18 @@ use runyard_errors::{CliErrorKind, ExitOutcome, Result};
 use runyard_output::{Progress, json_of};
 use runyard_proto::v1::{MoveBlobsRequest, MoveBlobsResponse};
 
-/// How long the coordinator may take to be back: it reads its log, and copies what came last.
+/// Timeout for the coordinator to restart, which includes replaying its log and copying the newest
+/// blobs.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(15 * 60);
-/// Between two questions.
+/// Delay before the request is sent again.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Waits until all is there. Ctrl-C ends the waiting, and nothing else.
+/// Starts the migration and waits for it to finish. Ctrl-C stops the wait, but not the migration.
 pub(super) async fn move_to(env: &CommandContext, dir: String) -> Result<ExitOutcome> {
     let again = format!("runyard cluster move-blobs {dir}");
     tokio::select! {
-        // Dropped, it asks no more; the coordinator copies by itself.
+        // Cancel-safe: dropping the future only stops the requests, and the coordinator keeps
+        // copying.
         moved = follow(env, dir) => moved.map(|()| ExitOutcome::OK),
         _ = tokio::signal::ctrl_c() => {
             env.printer.note("the coordinator goes on with it");
@@ -26,7 +28,7 @@ pub(super) async fn move_to(env: &CommandContext, dir: String) -> Result<ExitOut
     }
 }
 
-/// Asks for the move until it is done, and shows how far it is.
+/// Repeats the `MoveBlobs` request until the migration is done, and shows its progress.
 async fn follow(env: &CommandContext, dir: String) -> Result<()> {
     let client = env.client().await?;
     let progress = Progress::new(&env.printer);
@@ -37,7 +39,7 @@ async fn follow(env: &CommandContext, dir: String) -> Result<()> {
             async move { fleet.move_blobs(MoveBlobsRequest { dir }).await }
         });
         let mut told = asked.await?;
-        // It ends when the coordinator begins anew.
+        // The stream ends when the coordinator restarts.
         let last = loop {
             match told.message().await {
                 Ok(Some(moved)) if moved.is_done => break Some(moved),

@@ -1,4 +1,5 @@
-//! The coordinators as a table: what is the same for all stands below it.
+//! Renders the cluster status: a table of coordinators, with the values they all share summarized
+//! below it.
 
 use runyard_client::CommandContext;
 use runyard_errors::Result;
@@ -8,12 +9,12 @@ use serde_json::Value;
 
 use crate::commands::list::IndexedList;
 
-/// A clock that is less off says nothing.
+/// Clock skew below this threshold is not worth showing.
 const OFF_MS_MIN: u64 = 100;
-/// What was mended by itself is spoken of for a day.
+/// How long an automatic repair is still reported: one day.
 const TOLD_MS: u64 = 86_400_000;
 
-/// Shows the group, and what is wrong or under way in it.
+/// Prints the coordinators, followed by a summary and warnings about problems and pending changes.
 pub(super) fn show(env: &CommandContext, status: v1::StatusResponse) -> Result<()> {
     let told = told(&status);
     env.printer.show(&PeerList(status))?;
@@ -23,7 +24,7 @@ pub(super) fn show(env: &CommandContext, status: v1::StatusResponse) -> Result<(
     Ok(())
 }
 
-/// What is said beside the table.
+/// The summary line and warnings printed below the table.
 struct ClusterSummary {
     summary: String,
     troubles: Vec<String>,
@@ -38,7 +39,7 @@ fn told(status: &v1::StatusResponse) -> ClusterSummary {
     if let Some(room) = status.blobs_disk.as_ref().filter(|room| room.state != "away") {
         summary.push(format!("{} free for blobs", bytes(room.free_bytes)));
     }
-    // Only one that others can reach has an address for them.
+    // A coordinator has a peer address only if other coordinators can reach it.
     if let [peer] = status.peers.as_slice()
         && peer.address.is_empty()
     {
@@ -70,7 +71,8 @@ fn told(status: &v1::StatusResponse) -> ClusterSummary {
     ClusterSummary { summary: summary.join(" · "), troubles }
 }
 
-/// Says of a coordinator that its disk damaged what can be built anew, if that was lately.
+/// Returns a warning if the coordinator recently rebuilt its read model (the files behind lists and
+/// searches) after disk corruption.
 fn rebuilt(peer: &v1::PeerView, now_ms: u64) -> Option<String> {
     let at_ms = peer.log_disk.as_ref()?.rebuilt_ms;
     (at_ms > 0 && now_ms.saturating_sub(at_ms) < TOLD_MS).then(|| {
@@ -82,14 +84,14 @@ fn rebuilt(peer: &v1::PeerView, now_ms: u64) -> Option<String> {
     })
 }
 
-/// What is wrong with the group as a whole, and with each coordinator.
+/// Returns the cluster-wide problem, if any, followed by the problems of individual coordinators.
 pub(crate) fn troubles(status: &v1::StatusResponse) -> Vec<String> {
     let group = Some(&status.trouble).filter(|trouble| !trouble.is_empty()).cloned();
     let ill = status.peers.iter().filter(|peer| !peer.trouble.is_empty());
     group.into_iter().chain(ill.map(|peer| format!("{}: {}", peer.id, peer.trouble))).collect()
 }
 
-/// Which certificate ends or has ended, and when.
+/// Describes which certificate expires or has expired, and when.
 pub(crate) fn ends(ending: &v1::EndingCertificate, now_ms: u64) -> String {
     let v1::EndingCertificate { kind, name, until_ms, .. } = ending;
     let what = match kind.as_str() {
@@ -101,7 +103,7 @@ pub(crate) fn ends(ending: &v1::EndingCertificate, now_ms: u64) -> String {
     format!("{what} {ends} at {}", time(*until_ms))
 }
 
-/// What is the same for all that are in the group.
+/// Returns the value of `of` if it is equal for all coordinators that have not been removed.
 fn same<T: PartialEq>(peers: &[v1::PeerView], of: impl Fn(&v1::PeerView) -> T) -> Option<T> {
     let mut here = peers.iter().filter(|peer| peer.role != "removed").map(of);
     let first = here.next()?;
@@ -115,9 +117,9 @@ impl Printable for PeerList {
         let status = &self.0;
         let peers = IndexedList { index: status.applied_index, items: status.peers.clone() };
         let mut value = peers.to_json("PeerView")?;
-        // Raft's: it grows with each election.
+        // The Raft term, which increases with each election.
         value["term"] = status.term.into();
-        // Of what the group does now; each peer says what it knows.
+        // The cluster's active state version. Each peer reports the newest version it supports.
         value["state_version"] = status.state_version.into();
         if !status.oldest_agent.is_empty() {
             value["oldest_agent"] = status.oldest_agent.clone().into();
@@ -137,7 +139,8 @@ impl Printable for PeerList {
         self.0.peers.iter().map(|peer| peer.id.clone()).collect()
     }
 
-    /// Of an old group those that were removed would be most: they are in wide tables, and for programs.
+    /// Hides removed coordinators, which would dominate the table of an old cluster. Wide and
+    /// structured output include them.
     fn text(&self, look: &RenderOptions) -> Option<String> {
         let mut here = self.0.clone();
         here.peers.retain(|peer| look.wide || peer.role != "removed");
@@ -207,7 +210,7 @@ fn role(peer: &v1::PeerView) -> Cell {
     Cell::state_and(&peer.role, &more)
 }
 
-/// The first will do for people, unless they want all.
+/// Returns a cell with the peer's first address, or with all of them in wide and raw output.
 fn addresses(look: &RenderOptions, peer: &v1::PeerView) -> Cell {
     let all = peer.addresses.join(",");
     match peer.addresses.first() {

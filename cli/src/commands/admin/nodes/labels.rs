@@ -1,4 +1,4 @@
-//! `runyard nodes label`: what operators say that nodes are known by.
+//! `runyard nodes label`: adds and removes operator-defined node labels.
 
 use runyard_client::{Client, CommandContext};
 use runyard_errors::{CliError, Result};
@@ -7,17 +7,17 @@ use runyard_types::Label;
 
 use super::{check_there, known_by};
 
-/// Flags of `nodes label`.
+/// Arguments of `runyard nodes label`.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
-    /// The node
+    /// Node name
     name: String,
-    /// KEY=VALUE to give, KEY- to take back
+    /// KEY=VALUE to set a label, KEY- to remove one
     #[arg(required = true, value_name = "LABEL")]
     labels: Vec<String>,
 }
 
-/// Changes the labels of a node.
+/// Adds and removes a node's labels.
 pub(super) async fn run(args: Args, client: &Client, env: &CommandContext) -> Result<()> {
     let request = labelling(args)?;
     check_there(client, &request.name, "label", known_by, &request.remove).await?;

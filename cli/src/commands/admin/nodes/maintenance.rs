@@ -1,4 +1,4 @@
-//! `runyard nodes maintenance`: when nodes will be away.
+//! `runyard nodes maintenance`: schedules, lists and cancels maintenance windows.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use crate::commands::list::IndexedList;
 use crate::commands::value_parsers::parse_duration;
 
-/// Flags of `nodes maintenance`.
+/// Arguments of `runyard nodes maintenance`.
 #[derive(Debug, clap::Args)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
 pub(super) struct Args {
@@ -24,36 +24,36 @@ pub(super) struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum MaintenanceCommand {
-    /// List what is planned
+    /// List scheduled maintenance windows
     Ls,
-    /// Forget what was planned; nodes that it has closed are open again
+    /// Cancel a maintenance window and uncordon the nodes that it closed
     Cancel {
-        /// Its number, as `ls` lists it
+        /// Window number, from `ls`
         number: u64,
     },
 }
 
 #[derive(Debug, clap::Args)]
 struct MaintenanceArgs {
-    /// The node
+    /// Node name
     #[arg(required_unless_present = "label")]
     node: Option<String>,
-    /// All nodes that have this label, in place of one
+    /// Select all nodes with this label instead of a single node
     #[arg(long, value_name = "KEY=VALUE", conflicts_with = "node")]
     label: Option<String>,
-    /// When it begins: from now (2h), or an instant in UTC (2026-01-31T22:00:00Z)
+    /// Start time: a duration from now (2h) or a UTC timestamp (2026-01-31T22:00:00Z)
     #[arg(long, value_name = "TIME", required = true)]
     at: Option<String>,
-    /// How long it takes
+    /// Length of the window
     #[arg(long = "for", value_name = "DURATION", required = true, value_parser = parse_duration)]
     lasts: Option<Duration>,
-    /// The same again after so long, such as 7d for every week; until it is cancelled
+    /// Repeat at this interval until cancelled, such as 7d for weekly
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     every: Option<Duration>,
-    /// Drain the nodes for so long before; those may end meanwhile that save no checkpoints
+    /// Start draining this long before the window, giving work without checkpoints time to finish
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     drain_before: Option<Duration>,
-    /// Why, for the others
+    /// Reason, shown to other users
     #[arg(long, default_value = "", hide_default_value = true)]
     reason: String,
 }
@@ -64,7 +64,7 @@ impl Args {
     }
 }
 
-/// Does what the verb says.
+/// Runs a `runyard nodes maintenance` subcommand, or schedules a window if none is given.
 pub(super) async fn run(args: Args, client: &Client, env: &CommandContext) -> Result<ExitOutcome> {
     match args.verb {
         Some(MaintenanceCommand::Ls) => env.printer.show(&MaintenanceList(list(client).await?))?,
@@ -130,7 +130,8 @@ async fn plan(client: &Client, env: &CommandContext, plan: MaintenanceArgs) -> R
     Ok(())
 }
 
-/// `2h` from now, or an instant.
+/// Parses `--at`, either a duration from now (`2h`) or a timestamp, into milliseconds since the
+/// Unix epoch.
 fn at(text: &str, now_ms: u64) -> Result<u64> {
     if let Ok(ahead) = DurationMs::parse(text) {
         return Ok(now_ms.saturating_add(ahead.get()));

@@ -1,4 +1,4 @@
-//! `runyard nodes upgrade`: another version of the program under the agents of many nodes.
+//! `runyard nodes upgrade`: rolling upgrade of the agent binary across nodes.
 
 use std::collections::BTreeMap;
 use std::io::Read as _;
@@ -14,10 +14,10 @@ use serde_json::Value;
 use crate::commands::host::agent::version_of;
 use crate::commands::value_parsers::parse_duration;
 
-/// Between two looks at an upgrade that is waited for.
+/// Interval between polls while waiting for an upgrade.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Flags of `nodes upgrade`.
+/// Arguments of `runyard nodes upgrade`.
 #[derive(Debug, clap::Args)]
 #[command(args_conflicts_with_subcommands = true)]
 pub(super) struct Args {
@@ -29,19 +29,19 @@ pub(super) struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum UpgradeCommand {
-    /// How far the newest upgrade is
+    /// Show the progress of the latest upgrade
     Status,
-    /// Ask no further nodes; those that were asked go on
+    /// Pause the upgrade; nodes that are already upgrading continue
     Pause {
-        /// Why, for the others
+        /// Reason, shown to other users
         #[arg(long, default_value = "", hide_default_value = true)]
         reason: String,
     },
-    /// Go on after a pause or a halt; nodes that have failed are asked again
+    /// Resume a paused or halted upgrade; failed nodes are retried
     Resume,
-    /// Leave all nodes as they are that were not asked yet
+    /// Cancel the upgrade; nodes that have not started keep their version
     Cancel {
-        /// Why, for the others
+        /// Reason, shown to other users
         #[arg(long, default_value = "", hide_default_value = true)]
         reason: String,
     },
@@ -49,28 +49,29 @@ enum UpgradeCommand {
 
 #[derive(Debug, clap::Args)]
 struct StartUpgradeArgs {
-    /// The new `runyard`; once for each kind of machine [default: this program itself]
+    /// The new `runyard` binary; repeat for each architecture [default: this binary]
     #[arg(long, value_name = "FILE")]
     to: Vec<PathBuf>,
-    /// What version the files are, where none of them runs on this machine
+    /// Version of the binaries; needed if none of them runs on this machine
     #[arg(long = "as", value_name = "VERSION")]
     version: Option<String>,
-    /// Only this node; may be repeated
+    /// Upgrade only this node; may be repeated
     #[arg(long = "node", value_name = "NAME")]
     nodes: Vec<String>,
-    /// Only nodes with all of these labels
+    /// Upgrade only nodes that have all of these labels
     #[arg(long, value_name = "KEY=VALUE,...", value_delimiter = ',')]
     selector: Vec<String>,
-    /// So many nodes at one time, or a part of them, one at least
+    /// Number or percentage of nodes to upgrade at a time; at least one node
     #[arg(long, value_name = "N|N%", default_value = "10%", value_parser = share)]
     max_unavailable: MaxUnavailable,
-    /// How long a node is to be ready and well as the new version before the next ones are asked
+    /// How long a node must be ready and healthy on the new version before the next nodes are
+    /// upgraded
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = parse_duration)]
     settle: Duration,
-    /// How long the new version may take on a node to be where the old one was; then that one returns
+    /// Timeout for the new version to take over on a node, after which the node is rolled back
     #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = parse_duration)]
     within: Duration,
-    /// Don't wait for its end
+    /// Do not wait for the upgrade to finish
     #[arg(short, long)]
     detach: bool,
 }
@@ -81,7 +82,7 @@ impl Args {
     }
 }
 
-/// How many of the nodes go at one time.
+/// How many nodes are upgraded at a time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum MaxUnavailable {
     Nodes(u32),
@@ -187,11 +188,12 @@ fn ms(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// What the first file says that runs here; they are all of one version, to which agents hold them.
+/// Returns the version reported by the first binary that runs on this host, or else `said` (the
+/// `--as` flag). All binaries must have this version, which the agents verify.
 async fn version(files: &[PathBuf], said: Option<String>) -> Result<String> {
     let mut refused = None;
     for file in files {
-        // Without a folder in its name it would be looked for among the programs of this host.
+        // Prefix `./`, because a bare file name would be looked up in `PATH`.
         match version_of(&Path::new(".").join(file), file).await {
             Ok(version) => match said.filter(|said| *said != version) {
                 None => return Ok(version),
@@ -211,14 +213,15 @@ async fn version(files: &[PathBuf], said: Option<String>) -> Result<String> {
     }
 }
 
-/// The system and the machine that a program is for, as agents name theirs. A script is for any.
+/// Returns the OS and architecture that a binary is built for, in the format that agents report. A
+/// script matches any architecture.
 fn platform(file: &Path) -> Result<String> {
     let mut head = [0; 20];
     let read = fs_err::File::open(file).and_then(|mut file| file.read_exact(&mut head));
     read.context(CliErrorKind::Failed, || format!("cannot read `{}`", file.display()))?;
     let machine = match head {
         [b'#', b'!', ..] => return Ok("linux".to_owned()),
-        // The machine of an ELF file, whose bytes are in the order of the machine.
+        // Read `e_machine` from the ELF header. The pattern accepts only little-endian files.
         [0x7f, b'E', b'L', b'F', _, 1, .., low, high] => u16::from_le_bytes([low, high]),
         _ => 0,
     };
@@ -230,7 +233,7 @@ fn platform(file: &Path) -> Result<String> {
     }
 }
 
-/// Tells what becomes of each node, to the end.
+/// Prints each node's progress until the upgrade finishes, halts or is cancelled.
 async fn follow(
     client: &Client,
     env: &CommandContext,
@@ -238,7 +241,7 @@ async fn follow(
 ) -> Result<ExitOutcome> {
     let mut told = BTreeMap::new();
     let mut state = String::new();
-    // One for all rounds: it may come between two of them.
+    // Create the future once, so that a Ctrl-C between iterations is not missed.
     let mut interrupted = std::pin::pin!(tokio::signal::ctrl_c());
     loop {
         for node in &upgrade.items {
@@ -261,7 +264,7 @@ async fn follow(
             get(client).await
         };
         tokio::select! {
-            // Both cancel-safe: a look changes nothing, and the signal is waited for once.
+            // Both branches are cancel-safe: polling is read-only, and the signal future is reused.
             found = look => upgrade = found?,
             _ = &mut interrupted => {
                 env.printer.note("the upgrade goes on");

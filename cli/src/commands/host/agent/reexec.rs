@@ -1,6 +1,7 @@
-//! SIGUSR2: an agent goes on as what lies in its program's place now, in the same process.
+//! On SIGUSR2, the agent re-executes the file now at its binary's path.
 //!
-//! So it needs nobody who starts it again: a service manager, a Slurm job or a pod sees one process that stays.
+//! No external restart is needed: a service manager, Slurm job or pod sees one process that keeps
+//! running.
 
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
@@ -15,7 +16,7 @@ use runyard_transport::task;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
-/// Whether this process was asked to begin anew, and as what.
+/// Tracks whether a re-exec was requested, and which binary to execute.
 #[derive(Debug)]
 pub(super) struct ReexecRequest {
     program: PathBuf,
@@ -23,7 +24,7 @@ pub(super) struct ReexecRequest {
 }
 
 impl ReexecRequest {
-    /// Stops the agent at the signal; [`ReexecRequest::start_if_asked`] does the rest.
+    /// Cancels `stop` on SIGUSR2. Call `exec_if_requested` once the agent has stopped.
     pub(super) fn on_signal(stop: CancellationToken) -> Result<Self> {
         let mut asked = signal(SignalKind::user_defined2())
             .context(CliErrorKind::Failed, || "cannot listen for signals".into())?;
@@ -39,15 +40,16 @@ impl ReexecRequest {
         Ok(again)
     }
 
-    /// The file that is started.
+    /// Returns the path of the binary to execute.
     pub(super) fn program(&self) -> &Path {
         &self.program
     }
 
-    /// Becomes what lies in the program's place, with the same arguments. Returns if nobody asked for that.
+    /// Re-executes the binary with the same arguments if that was requested, and otherwise returns.
     ///
     /// # Errors
-    /// It can't be started. Whoever looks after this process may have more luck.
+    /// Fails if the binary cannot be executed. A service manager may still be able to restart the
+    /// agent.
     pub(super) fn exec_if_requested(&self) -> Result<()> {
         if !self.is_asked.load(Ordering::Acquire) {
             return Ok(());
@@ -56,17 +58,17 @@ impl ReexecRequest {
     }
 }
 
-/// Becomes `program`, with the arguments of this process. Returns if it can't be started.
+/// Replaces this process with `program`, passing the same arguments. Returns only on failure.
 pub(crate) fn exec_binary(program: &Path) -> CliError {
     let error = Command::new(program).args(std::env::args_os().skip(1)).exec();
     CliError::failed(format!("cannot go on as `{}`", program.display())).because(error)
 }
 
-/// Buries, each at its end, those whom the program before this one has started: they are children of this process, and nobody
-/// else knows of them. To be called before it has any of its own.
+/// Reaps the children inherited across a re-exec as they exit, since nothing else knows about them.
+/// Must be called before this process spawns any children.
 pub(super) fn reap_inherited_children() {
     for task in std::fs::read_dir("/proc/self/task").into_iter().flatten().flatten() {
-        // A kernel may not list them; they stay unburied then, as long as the agent lives.
+        // If the kernel does not list children, they remain zombies until the agent exits.
         let children = std::fs::read_to_string(task.path().join("children")).unwrap_or_default();
         for child in children.split_whitespace().filter_map(|pid| pid.parse().ok()) {
             std::thread::spawn(move || waitpid(Pid::from_raw(child), None));
@@ -74,8 +76,11 @@ pub(super) fn reap_inherited_children() {
     }
 }
 
-/// By the name that it was called by if that leads there: it may be a link, which an upgrade turns elsewhere. Asked at
-/// the start, for the kernel knows a file that was replaced by another name.
+/// Returns the path of this binary. Prefers an absolute `argv[0]`, which may be a symlink that an
+/// upgrade repoints.
+///
+/// Call this at startup, because the kernel reports a different path once the file has been
+/// replaced.
 pub(crate) fn current_binary() -> Result<PathBuf> {
     let called = std::env::args_os().next().map(PathBuf::from).filter(|name| name.is_absolute());
     match called {

@@ -1,4 +1,4 @@
-//! Programs that the group wants here: each is put in place by `agent upgrade`, as an operator would call it.
+//! Applies upgrades that the cluster orders, by running `agent upgrade` as an operator would.
 
 use std::fs::File;
 use std::os::unix::process::CommandExt as _;
@@ -9,7 +9,7 @@ use runyard_daemon::{UpgradeBinary, UpgradeRecord};
 use runyard_transport::task;
 use tokio::sync::mpsc;
 
-/// Takes the programs for the agent in a folder.
+/// Starts the upgrade task for the agent in `dir`. Returns the channel that feeds it new binaries.
 pub(super) fn take(dir: PathBuf) -> mpsc::Sender<UpgradeBinary> {
     let (send, mut programs) = mpsc::channel::<UpgradeBinary>(1);
     drop(task::spawn("upgrades", async move {
@@ -28,12 +28,12 @@ pub(super) fn take(dir: PathBuf) -> mpsc::Sender<UpgradeBinary> {
     send
 }
 
-/// Has the upgrade done by a process that outlives this one. Nobody would bury it here once this process is another
-/// program; so it is started by a shell, which ends at once.
+/// Starts the upgrade in a process that outlives this one. Nothing would reap that process after
+/// the re-exec, so it is started through a shell that exits immediately.
 fn begin(dir: &Path, program: &UpgradeBinary) -> std::io::Result<()> {
     let mut shell = Command::new("/bin/sh");
-    // This very program, also when another one lies in its place by now. It is handed over, since nobody else may look for it
-    // where the kernel has it (`privacy`).
+    // Run the current binary even if its file has been replaced. It is passed as a file descriptor
+    // because other processes may not open this one's `/proc/PID/exe` (see `privacy`).
     shell.stdin(File::open("/proc/self/exe")?);
     shell.args(["-c", r#"exec 3<&0; "$@" </dev/null >/dev/null &"#, "runyard-upgrade"]);
     shell.arg("/proc/self/fd/3");

@@ -1,4 +1,4 @@
-//! What an agent's process says of itself in its folder, for `agent upgrade`.
+//! The status file that an agent writes to its directory, for `agent upgrade` to read.
 
 use std::path::{Path, PathBuf};
 
@@ -7,21 +7,22 @@ use runyard_devcluster::ProcessIdentity;
 use runyard_errors::{CliErrorKind, ErrorContext as _, Result};
 use serde::{Deserialize, Serialize};
 
-/// A process at work.
+/// The status of a running agent process.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct AgentProcessInfo {
     pub(super) process: ProcessIdentity,
-    /// The file that it is started from again.
+    /// The binary that the agent re-executes.
     pub(super) program: PathBuf,
     pub(super) version: String,
-    /// UTC in ms. One process may start several times, each time as another program.
+    /// Start time in Unix milliseconds. One process can start several times, by re-executing
+    /// different binaries.
     pub(super) started_ms: u64,
-    /// It has a session with a coordinator.
+    /// Whether the agent has a session with a coordinator.
     pub(super) connected: bool,
 }
 
 impl AgentProcessInfo {
-    /// This process; `None` where there is no `/proc` to tell it from others by.
+    /// Describes this process. Returns `None` if there is no `/proc` to identify it by.
     pub(super) fn now(program: &Path) -> Option<Self> {
         Some(Self {
             process: ProcessIdentity::of(std::process::id().cast_signed())?,
@@ -36,7 +37,8 @@ impl AgentProcessInfo {
         dir.join("running.json")
     }
 
-    /// What was last said in an agent's folder; who said it may have ended since.
+    /// Reads the status file in an agent's directory. The process may have exited since it wrote
+    /// the file.
     pub(super) fn read(dir: &Path) -> Result<Option<Self>> {
         let path = Self::file(dir);
         let text = match fs_err::read(&path) {
@@ -47,14 +49,14 @@ impl AgentProcessInfo {
         read.context(CliErrorKind::Failed, || format!("`{}` is damaged", path.display())).map(Some)
     }
 
-    /// Says how far it is.
+    /// Writes the status file for the given phase.
     pub(super) fn write(&mut self, dir: &Path, phase: AgentPhase) {
         self.connected = phase == AgentPhase::Connected;
         let (path, text) = (Self::file(dir), serde_json::to_vec(self).expect("plain data is JSON"));
         let aside = path.with_extension("new");
         let said = fs_err::write(&aside, text).and_then(|()| fs_err::rename(&aside, &path));
         if let Err(error) = said {
-            // It works all the same; only an upgrade would miss it.
+            // The agent still works; only an upgrade would fail to find it.
             tracing::warn!(%error, "the agent cannot say that it runs");
         }
     }

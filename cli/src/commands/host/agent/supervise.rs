@@ -1,8 +1,9 @@
-//! `runyard agent --supervise`: the first process of a pod or of a Slurm job, under which the agent may end and begin anew.
+//! `runyard agent --supervise`: a minimal init process for a pod or Slurm job, under which the
+//! agent can exit and restart.
 //!
-//! What is first in a namespace takes everything with it at its end, so that must not be the agent. This process does
-//! next to nothing: it starts the agent again, buries what nobody else waits for, and ends the workers when it is told to
-//! go, for after it nothing can run here.
+//! When the first process of a PID namespace exits, all others are killed, so it must not be the
+//! agent. The supervisor only restarts the agent and reaps orphans. On a termination signal it
+//! stops the workers, because nothing can outlive it.
 
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt as _;
@@ -24,31 +25,36 @@ use tokio_util::sync::CancellationToken;
 use super::reexec::current_binary;
 use super::status_file::AgentProcessInfo;
 
-/// Between the start of an agent and that of the next.
+/// Minimum interval between agent starts.
 const RESTART_DELAY: Duration = Duration::from_secs(1);
-/// Of the grace, what is kept for those who have not left when they were asked to; of a short one, a quarter.
+/// The part of the grace period reserved for stopping workers that did not drain in time. At most a
+/// quarter of the period is reserved.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
-/// What the agent has after the grace to bring the last outputs and ends to the group.
+/// How long the agent gets after the grace period to send its final outputs and results to the
+/// cluster.
 const FINAL_REPORT_TIMEOUT: Duration = Duration::from_secs(15);
-/// After these ends of the first agent another try would be the same: wrong flags, a refused token.
+/// Exit kinds of the first agent that a restart cannot fix: invalid flags or a rejected token.
 const FINAL: [CliErrorKind; 2] = [CliErrorKind::Usage, CliErrorKind::Auth];
 
-/// Runs agents, one after the other, until a signal; then their workers leave, and have `grace` to do so in order.
+/// Runs and restarts the agent until SIGTERM or SIGINT, then drains the workers, giving them
+/// `grace` to shut down.
 pub(super) async fn run(dir: PathBuf, grace: Duration) -> Result<ExitOutcome> {
-    // Into the agent's leaf of the control group, before there are others who would have to move.
+    // Move into the agent's leaf cgroup before spawning children, which would otherwise have to
+    // move too.
     runyard_daemon::join_agent_cgroup();
-    // What a worker leaves comes here, to be buried.
+    // Become the reaper of the workers' orphaned processes.
     let _ = nix::sys::prctl::set_child_subreaper(true);
     let (mut ended, mut anew) =
         (listen(SignalKind::child())?, listen(SignalKind::user_defined2())?);
     let (mut terminate, mut interrupt) =
         (listen(SignalKind::terminate())?, listen(SignalKind::interrupt())?);
     let program = current_binary()?;
-    // Of an agent before this process, if there was one.
+    // The status file may be left over from an earlier agent.
     let before = AgentProcessInfo::read(&dir).ok().flatten();
     let (mut agent, mut next) = (Some(start(&program)?), Instant::now() + RESTART_DELAY);
     loop {
-        // Cancel-safe: a signal that was not received yet stays pending in its stream, and the other is a clock.
+        // Cancel-safe: an unreceived signal stays pending in its stream, and the other branch is a
+        // timer.
         tokio::select! {
             _ = ended.recv() => {
                 let Some(code) = bury(agent) else { continue };
@@ -61,7 +67,7 @@ pub(super) async fn run(dir: PathBuf, grace: Duration) -> Result<ExitOutcome> {
             }
             () = tokio::time::sleep_until(next), if agent.is_none() => {
                 next = Instant::now() + RESTART_DELAY;
-                // An upgrade may be about to put a better program there.
+                // Keep retrying, because an upgrade may be about to install a working binary.
                 match start(&program) {
                     Ok(started) => agent = Some(started),
                     Err(error) => {
@@ -77,15 +83,17 @@ pub(super) async fn run(dir: PathBuf, grace: Duration) -> Result<ExitOutcome> {
             _ = interrupt.recv() => break,
         }
     }
-    // The agent has the group ask its workers to leave, and ends when they have, with all that they left in the store.
+    // SIGUSR1 makes the agent ask the cluster to drain its workers. It exits once they have ended
+    // and their outputs are stored.
     let begun = Instant::now();
     tell(agent, Signal::SIGUSR1);
     let asked = grace.saturating_sub(STOP_TIMEOUT.min(grace / 4));
     let _ = tokio::time::timeout(asked, gone(&mut agent, &mut ended)).await;
-    // Who is here still takes too long, or was asked by nobody, as when no coordinator answers.
+    // Stop the remaining workers: they are too slow, or were never asked to leave, for example
+    // because no coordinator responds.
     let (roots, left) = (vec![dir.join("workers")], grace.saturating_sub(begun.elapsed()));
     let stopped = tokio::task::spawn_blocking(move || workers::stop_all(&roots, left)).await;
-    // It tells the group what became of them.
+    // Let the agent report their results to the cluster.
     let _ = tokio::time::timeout(FINAL_REPORT_TIMEOUT, gone(&mut agent, &mut ended)).await;
     tell(agent, Signal::SIGTERM);
     gone(&mut agent, &mut ended).await;
@@ -93,7 +101,8 @@ pub(super) async fn run(dir: PathBuf, grace: Duration) -> Result<ExitOutcome> {
     Ok(ExitOutcome::OK)
 }
 
-/// The agent's part of it: cancelled when the first process says that this host is about to go.
+/// Called in the agent. Returns a token that is cancelled on SIGUSR1, the supervisor's signal that
+/// this host is going away.
 pub(super) fn leave_on_signal() -> Result<CancellationToken> {
     let mut told = listen(SignalKind::user_defined1())?;
     let leave = CancellationToken::new();
@@ -106,16 +115,18 @@ pub(super) fn leave_on_signal() -> Result<CancellationToken> {
     Ok(leave)
 }
 
-/// The kind of an end after which no other agent is to begin. Once one has worked there may be workers, which would end
-/// with this process: then it is a new program that does not come up, and the old one may return.
+/// Returns the error kind if an exit with `code` is fatal, so that the agent must not be restarted.
+///
+/// No exit is fatal once an agent has run, because its workers would die with the supervisor. The
+/// failure then comes from a new binary, and the old one may be restored.
 fn last_word(code: i32, has_worked: bool) -> Option<CliErrorKind> {
     FINAL.into_iter().find(|kind| !has_worked && i32::from(kind.code()) == code)
 }
 
-/// Until the agent, if there is one, has ended.
+/// Waits until the agent, if any, has exited.
 ///
 /// # Cancel safety
-/// It forgets the agent in the moment in which it buries it.
+/// `agent` is cleared as soon as the process is reaped, with no await in between.
 async fn gone(agent: &mut Option<Pid>, ended: &mut Signals) {
     while agent.is_some() {
         match bury(*agent) {
@@ -129,11 +140,12 @@ fn listen(kind: SignalKind) -> Result<Signals> {
     signal(kind).context(CliErrorKind::Failed, || "cannot listen for signals".into())
 }
 
-/// The same call without the flag that led here.
+/// Spawns the agent with this process's arguments, minus `--supervise`.
 fn start(program: &Path) -> Result<Pid> {
     let words: Vec<OsString> =
         std::env::args_os().skip(1).filter(|word| word != "--supervise").collect();
-    // What ends this process may be told to its whole group, as by Ctrl-C or `scancel`: the agent has to be there until the end.
+    // Use a separate process group: Ctrl-C or `scancel` may signal the supervisor's whole group,
+    // and the agent must survive until shutdown is complete.
     let started = Command::new(program).args(words).process_group(0).spawn();
     let child = started
         .context(CliErrorKind::Failed, || format!("cannot start `{}`", program.display()))?;
@@ -142,12 +154,13 @@ fn start(program: &Path) -> Result<Pid> {
 
 fn tell(agent: Option<Pid>, signal: Signal) {
     if let Some(agent) = agent {
-        // It is not buried yet, so the number is its own.
+        // The agent has not been reaped, so its PID cannot have been reused.
         let _ = kill(agent, signal);
     }
 }
 
-/// Buries all that has ended; the exit code if the agent is among them, as a shell would say it.
+/// Reaps all exited children. If the agent is among them, returns its exit code as a shell would
+/// report it.
 fn bury(agent: Option<Pid>) -> Option<i32> {
     let mut code = None;
     loop {

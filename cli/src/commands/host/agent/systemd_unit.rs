@@ -1,28 +1,29 @@
-//! The unit of systemd that has a process, if one has.
+//! Finds and starts the systemd unit that runs an agent.
 //!
-//! It is told not to start an agent again that ends as after wrong flags or a refused token. A new version that ends so
-//! would be the last one on its host.
+//! The unit does not restart an agent that exits with a usage or authentication error. If a new
+//! version exits that way, the rollback must start the unit, or the host would be left without an
+//! agent.
 
 use std::path::Path;
 
-/// A service of systemd.
+/// A systemd service.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct SystemdUnit {
     name: String,
-    /// It is one of a user's own manager.
+    /// Whether the unit belongs to a user's service manager (`systemctl --user`).
     is_users: bool,
 }
 
 impl SystemdUnit {
-    /// That of a process that lives.
+    /// Returns the unit of a running process, if it has one.
     pub(super) fn of(pid: i32) -> Option<Self> {
-        // What looks after services has this folder, and nobody else.
+        // This directory exists only if systemd is the service manager.
         let is_there = Path::new("/run/systemd/system").exists();
         let groups = fs_err::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
         Self::in_groups(&groups).filter(|_| is_there)
     }
 
-    /// From the lines of `/proc/PID/cgroup`: that of version 2, or the one that systemd has of version 1.
+    /// Parses `/proc/PID/cgroup`, using the cgroup v2 line or systemd's v1 hierarchy.
     fn in_groups(text: &str) -> Option<Self> {
         text.lines().find_map(|line| {
             let named = || line.split_once(":name=systemd:").map(|(_, path)| path);
@@ -31,14 +32,14 @@ impl SystemdUnit {
     }
 
     fn in_group(path: &str) -> Option<Self> {
-        // An agent may be in a leaf of its unit's group.
+        // The agent may be in a leaf below its unit's cgroup.
         let name = path.rsplit('/').find(|part| part.ends_with(".service"))?;
-        // A user's manager is a service as well, and no agent is its main process.
+        // A user's service manager is also a service, but never the agent's own.
         let is_manager = name.starts_with("user@");
         (!is_manager).then(|| Self { name: name.to_owned(), is_users: path.contains("/user@") })
     }
 
-    /// Starts it, if it is down.
+    /// Starts the unit if it is not running.
     pub(super) async fn start(&self) {
         let mut command = tokio::process::Command::new("systemctl");
         if self.is_users {
@@ -65,7 +66,7 @@ mod tests {
         let unit = |text: &str| SystemdUnit::in_groups(text).map(|unit| (unit.name, unit.is_users));
         let agent = "runyard-agent.service".to_owned();
         assert_eq!(unit("0::/system.slice/runyard-agent.service\n"), Some((agent.clone(), false)));
-        // As on a host that has both kinds, and uses one.
+        // A hybrid host has both cgroup versions but uses only one.
         let hybrid =
             "4:memory:/x\n1:name=systemd:/\n0::/system.slice/runyard-agent.service/agent\n";
         assert_eq!(unit(hybrid), Some((agent.clone(), false)));

@@ -1,4 +1,5 @@
-//! `runyard agent upgrade`: another version of the program under the agent of this host.
+//! `runyard agent upgrade`: replaces the binary of this host's agent, and rolls back if the new
+//! version fails.
 
 use std::fs::File;
 use std::os::unix::fs::PermissionsExt as _;
@@ -22,23 +23,24 @@ use super::systemd_unit::SystemdUnit;
 pub(super) struct Args {
     #[command(flatten)]
     dir: AgentDirArgs,
-    /// The new `runyard`, as a file of this host [default: this program itself]
+    /// Path of the new `runyard` binary [default: this binary]
     #[arg(value_name = "FILE")]
     file: Option<PathBuf>,
-    /// How many seconds the new one may take to be where the old one was
+    /// Seconds that the new version may take to start, and to reconnect if the old one was
+    /// connected
     #[arg(long, value_name = "SECONDS", default_value_t = 60)]
     within: u64,
-    /// Only if the new one says that it is this version
+    /// Upgrade only if the new binary reports this version
     #[arg(long, value_name = "VERSION")]
     expect: Option<String>,
-    /// The order of the group that this carries out, whose outcome is noted for it
+    /// The number of the cluster's upgrade order, under which the outcome is recorded
     #[arg(long, value_name = "NUMBER", hide = true)]
     order: Option<u64>,
 }
 
-/// How often a look is taken at the agent.
+/// How often the agent's status file is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// A program that can run here says its version within this.
+/// Timeout for a binary to report its version.
 const VERSION_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(super) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
@@ -96,7 +98,8 @@ async fn upgrade(
         );
     }
     program.put()?;
-    // Asked while the old one lives: a service manager does not always start again what has ended.
+    // Look up the unit while the old process is alive. The rollback needs it, because systemd does
+    // not always restart an agent that exited.
     let unit = SystemdUnit::of(old.process.pid);
     let came = match ask(&old) {
         Ok(()) => wait(dir, &old, &version, within).await,
@@ -109,7 +112,8 @@ async fn upgrade(
     Ok(UpgradeSummary { from: old.version, to: version, program: old.program })
 }
 
-/// Keeps a second upgrade of the same agent away: each would take the other's program for the old one.
+/// Locks out concurrent upgrades of the same agent, which would each mistake the other's binary for
+/// the old one.
 fn alone(dir: &Path) -> Result<Flock<File>> {
     let file = File::options().create(true).append(true).open(dir.join("upgrade.lock"));
     let file = file.context(CliErrorKind::Failed, || {
@@ -122,7 +126,8 @@ fn alone(dir: &Path) -> Result<Flock<File>> {
     })
 }
 
-/// What a copy of `original` says of itself, which also shows that it can run here.
+/// Runs `copy`, a copy of `original`, and returns its version. This also proves that it can run on
+/// this host.
 pub(crate) async fn version_of(copy: &Path, original: &Path) -> Result<String> {
     let failed = || format!("`{}` does not run on this host", original.display());
     let help = "is it a `runyard` for this kind of machine, and this system not too old for it?";
@@ -138,7 +143,7 @@ pub(crate) async fn version_of(copy: &Path, original: &Path) -> Result<String> {
     version.map(ToOwned::to_owned).ok_or_else(|| CliError::failed(failed()).help(help))
 }
 
-/// Has an agent begin anew as what lies in its program's place.
+/// Sends SIGUSR2 to make an agent re-execute its binary.
 fn ask(agent: &AgentProcessInfo) -> Result<(), String> {
     let pid = agent.process.pid;
     if !agent.process.is_alive() {
@@ -148,7 +153,7 @@ fn ask(agent: &AgentProcessInfo) -> Result<(), String> {
         .map_err(|errno| format!("process {pid} can't be told: {}", errno.desc()))
 }
 
-/// Waits until another start than `old` has come as far, as this version.
+/// Waits until the agent has restarted as `version`, and has reconnected if `old` was connected.
 async fn wait(
     dir: &Path,
     old: &AgentProcessInfo,
@@ -170,7 +175,7 @@ async fn wait(
     }
 }
 
-/// Puts the old program back, and has it start.
+/// Rolls back: restores the old binary and restarts the agent.
 async fn go_back(
     dir: &Path,
     old: &AgentProcessInfo,
@@ -188,7 +193,7 @@ async fn go_back(
         ));
     }
     let now = AgentProcessInfo::read(dir).ok().flatten().unwrap_or_else(|| old.clone());
-    // Where the new one has ended, its service manager may take that for the last word.
+    // If the new version has exited, the service manager may have given up on it.
     if ask(&now).is_err()
         && let Some(unit) = unit
     {
@@ -203,7 +208,7 @@ async fn go_back(
     }
 }
 
-/// The file of an agent's program, with the one that was there before and the one that is to come.
+/// The path of an agent's binary, and the paths of its backup and its staged replacement.
 #[derive(Debug)]
 struct BinaryPaths {
     path: PathBuf,
@@ -213,12 +218,13 @@ struct BinaryPaths {
 
 impl BinaryPaths {
     fn new(path: &Path) -> Self {
-        // What a link names is replaced, not the link.
+        // Replace a symlink's target, not the symlink.
         let path = path.canonicalize().unwrap_or_else(|_| path.to_path_buf());
         Self { old: path.with_extension("old"), new: path.with_extension("new"), path }
     }
 
-    /// Puts a copy of `file` beside it, where programs can be run, and asks that for its version.
+    /// Stages a copy of `file` next to the binary, where execution is allowed, and returns its
+    /// version.
     async fn bring(&self, file: &Path) -> Result<String> {
         let copy = || {
             fs_err::copy(file, &self.new)?;
@@ -232,7 +238,7 @@ impl BinaryPaths {
         version.inspect_err(|_| self.forget_new())
     }
 
-    /// Puts what was brought in its place, at once and whole.
+    /// Atomically replaces the binary with the staged copy, keeping a backup.
     fn put(&self) -> Result<()> {
         let put = || {
             let _ = fs_err::remove_file(&self.old);

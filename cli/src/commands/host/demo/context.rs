@@ -1,4 +1,4 @@
-//! What all steps share: submitting, asking what became of it, insisting on what was promised.
+//! Helpers shared by the demo's steps: submitting runs, querying results and checking expectations.
 
 use std::path::PathBuf;
 
@@ -13,10 +13,10 @@ use super::traffic::{PredictionClient, TrafficStats};
 use crate::commands::host::dev::handle::DevClusterHandle;
 use crate::commands::runs::run::{RunSourceArgs, submission};
 
-/// The model, and the deployment, of the example.
+/// The name of the example's model and deployment.
 pub(super) const MODEL: &str = "digits";
 
-/// A running demo.
+/// The state of a running demo.
 pub(super) struct DemoContext<'a> {
     pub(super) env: &'a CommandContext,
     pub(super) handle: DevClusterHandle,
@@ -27,7 +27,7 @@ pub(super) struct DemoContext<'a> {
     pub(super) file: PathBuf,
 }
 
-/// `run`'s own flags, so that the demo submits by the path that people use.
+/// The flags of `runyard run`, so that the demo submits through the same code path as users.
 #[derive(Debug, Parser)]
 struct DemoSubmitArgs {
     #[command(flatten)]
@@ -35,7 +35,7 @@ struct DemoSubmitArgs {
 }
 
 impl DemoContext<'_> {
-    /// Submits the example with these parameters; returns the run's name.
+    /// Submits the example with these parameters and returns the run's name.
     pub(super) async fn submit(&self, params: &[&str]) -> Result<String> {
         let file = self.file.display().to_string();
         let mut flags = vec!["demo", "-f", &file];
@@ -68,7 +68,7 @@ impl DemoContext<'_> {
         .await
     }
 
-    /// The version that `champion` points at.
+    /// Returns the version that the `champion` alias points to.
     pub(super) async fn champion(&self) -> Result<u64> {
         let model = self.model().await?;
         let alias = model.aliases.iter().find(|alias| alias.name == "champion");
@@ -89,7 +89,7 @@ impl DemoContext<'_> {
         .await
     }
 
-    /// The version that serves.
+    /// Returns the model version that is being served.
     pub(super) async fn serving(&self) -> Result<u64> {
         let deployment = self.deployment().await?;
         let serving = deployment.revisions.iter().find(|r| r.number == deployment.serving_revision);
@@ -98,7 +98,7 @@ impl DemoContext<'_> {
             .ok_or_else(|| failed_expectation("nothing serves"))
     }
 
-    /// Prints a gate's own words.
+    /// Prints the decision and the report of a run's gate.
     pub(super) async fn show_gate(&self, run: &str) -> Result<v1::GateView> {
         let gate = self.client.gate(&format!("{run}/gate")).await?;
         self.narrator.event(&gate.decision, &format!("the gate: {}", plain(&gate.decision)))?;
@@ -106,7 +106,7 @@ impl DemoContext<'_> {
         Ok(gate)
     }
 
-    /// Tells what came of the requests.
+    /// Prints the request statistics.
     pub(super) fn show_tally(&self, tally: &TrafficStats) -> Result<()> {
         let versions: Vec<String> =
             tally.versions.iter().map(|(version, n)| format!("{n} by version {version}")).collect();
@@ -118,12 +118,12 @@ impl DemoContext<'_> {
     }
 }
 
-/// The story did not go as it was told.
+/// Builds the error for a demo step with an unexpected outcome.
 pub(super) fn failed_expectation(what: impl Into<String>) -> CliError {
     CliError::failed(format!("the demo did not end as described: {}", what.into()))
 }
 
-/// Holds the story to its promise.
+/// Fails the demo unless `holds` is true.
 pub(super) fn ensure(holds: bool, what: impl FnOnce() -> String) -> Result<()> {
     if holds { Ok(()) } else { Err(failed_expectation(what())) }
 }

@@ -1,4 +1,4 @@
-//! Killing the coordinator in the middle of a search, and proving that nothing was lost.
+//! Kills the coordinator during a hyperparameter search, and checks that nothing was lost.
 
 use std::time::{Duration, Instant};
 
@@ -12,25 +12,25 @@ use super::run_follower::{RunFollower, stage_of};
 /// How long the coordinator stays down.
 const DOWNTIME: Duration = Duration::from_millis(1_500);
 
-/// What the crash was.
+/// The outcome of the injected crash.
 pub(super) struct CrashReport {
-    /// From the kill until it served again.
+    /// Time from the kill until the coordinator served again.
     pub(super) away: Duration,
 }
 
-/// `candidate 9/36: …` → (9, 36).
+/// Parses `candidate 9/36: …` into (9, 36).
 fn candidate(line: &str) -> Option<(u32, u32)> {
     let (number, rest) = line.strip_prefix("candidate ")?.split_once('/')?;
     let (of, _) = rest.split_once(':')?;
     Some((number.parse().ok()?, of.parse().ok()?))
 }
 
-/// Whether a line of the search is a third of the way through.
+/// Returns whether a log line shows that the search is at least a third complete.
 pub(super) fn is_in_the_middle(line: &str) -> bool {
     candidate(line).is_some_and(|(number, of)| number * 3 >= of)
 }
 
-/// Kills it, waits, starts it again.
+/// Kills the coordinator, waits, and restarts it.
 pub(super) async fn crash(scene: &DemoContext<'_>, line: &str) -> Result<CrashReport> {
     let begun = Instant::now();
     let pid = scene.handle.try_with(|cluster| cluster.kill(COORDINATOR)).await?;
@@ -47,8 +47,8 @@ pub(super) async fn crash(scene: &DemoContext<'_>, line: &str) -> Result<CrashRe
     Ok(CrashReport { away })
 }
 
-/// Holds the log that was followed through the crash, and the one that is stored, to what the search
-/// must have written. Returns the number of its lines.
+/// Checks that the log followed through the crash equals the stored log and contains every
+/// candidate in order. Returns its number of lines.
 pub(super) async fn check_log(scene: &DemoContext<'_>, follower: &RunFollower) -> Result<usize> {
     let train = follower.stage("train").and_then(|stage| stage.tasks.first());
     let attempts = train.map_or(0, |task| task.attempts.len());

@@ -1,4 +1,4 @@
-//! The example, carried in the binary, so that an installed one can show it.
+//! The example project, embedded in the binary so that the demo needs no source checkout.
 
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -23,7 +23,7 @@ const FILES: &[(&str, &str)] = example![
     "serve.py",
     "warmup.jsonl",
 ];
-/// The digits that the pixels of the warm-up show.
+/// The digits shown by the images in the warm-up request.
 pub(super) const DIGITS: [u64; 3] = [4, 2, 7];
 
 #[derive(Deserialize)]
@@ -31,7 +31,7 @@ struct WarmUpSample {
     body: serde_json::Value,
 }
 
-/// The body of a real request: the pixels of the warm-up.
+/// Returns the body of a prediction request, taken from the warm-up file.
 pub(super) fn request() -> Result<String> {
     let (_, lines) = FILES
         .iter()
@@ -42,8 +42,8 @@ pub(super) fn request() -> Result<String> {
     Ok(warm_up.body.to_string())
 }
 
-/// Writes the example into `dir/digits`, as a git repository where git is there, so that the lineage
-/// names a commit. Returns its pipeline file.
+/// Writes the example to `dir/digits` and returns the path of its pipeline file. If git is
+/// installed, commits the files so that the lineage shows a commit.
 pub(super) async fn write(dir: &Path) -> Result<PathBuf> {
     let folder = dir.join("digits");
     fs_err::create_dir_all(&folder)
@@ -64,10 +64,10 @@ pub(super) async fn write(dir: &Path) -> Result<PathBuf> {
     Ok(folder.join("runyard.yaml"))
 }
 
-/// Without git's help the demo works as well, so a failure is no error.
+/// Runs a git command. Failures are only logged, because the demo works without git.
 async fn git(folder: &Path, step: &[&str]) {
     let mut command = tokio::process::Command::new("git");
-    // Whatever a person's own configuration asks for (signing, hooks, templates) is not for this folder.
+    // Ignore the user's git configuration, such as signing, hooks and templates.
     command
         .current_dir(folder)
         .env("GIT_CONFIG_GLOBAL", "/dev/null")

@@ -1,4 +1,4 @@
-//! The demo's own voice: sentences and lines with the time since it began.
+//! Prints the demo's narration: explanations, and events stamped with the elapsed time.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -7,7 +7,7 @@ use anstyle::{AnsiColor, Style};
 use runyard_errors::Result;
 use runyard_output::{Printer, glyph, plain, tone};
 
-/// Prints on stdout, for it is what was asked for.
+/// Prints the narration. It goes to stdout because it is the command's main output.
 #[derive(Debug, Clone)]
 pub(super) struct Narrator {
     printer: Printer,
@@ -24,7 +24,7 @@ impl Narrator {
         }
     }
 
-    /// Seconds since the beginning.
+    /// Returns the seconds since the demo started.
     pub(super) fn seconds(&self) -> f64 {
         self.begun.elapsed().as_secs_f64()
     }
@@ -33,26 +33,26 @@ impl Narrator {
         self.raw(&format!("\n{}\n", self.styled(text, Style::new().bold())))
     }
 
-    /// A sentence of the story.
+    /// Prints explanatory text.
     pub(super) fn say(&self, text: &str) -> Result<()> {
         let lines = text.lines().map(|line| format!("  {line}\n"));
         self.raw(&lines.collect::<String>())
     }
 
-    /// Something that happened.
+    /// Prints an event with the elapsed time and the glyph for `state`.
     pub(super) fn event(&self, state: &str, text: &str) -> Result<()> {
         let style = if self.color { tone(state).style() } else { Style::new() };
         let at = self.dim(&format!("{:6.1} s", self.seconds()));
         self.raw(&format!("{at}  {style}{}{style:#} {text}\n", glyph(state)))
     }
 
-    /// What somebody else wrote.
+    /// Prints a line of output from a stage or a node.
     pub(super) fn quote(&self, who: &str, line: &str) -> Result<()> {
         let at = format!("{:6.1} s", self.seconds());
         self.raw(&format!("{}\n", self.dim(&format!("{at}    {who} │ {}", plain(line)))))
     }
 
-    /// A block of text, indented.
+    /// Prints an indented block of text.
     pub(super) fn block(&self, text: &str) -> Result<()> {
         let lines = text.trim_end().lines().map(|line| format!("      {}\n", plain(line)));
         self.raw(&lines.collect::<String>())

@@ -1,16 +1,16 @@
-//! What the demo needs of this host, checked before anything starts and told in one message.
+//! Checks the demo's prerequisites before anything starts, and reports all problems in one message.
 
 use std::path::Path;
 use std::process::Stdio;
 
 use runyard_errors::{CliError, Result};
 
-/// Bytes that the Python environment, the logs and the blobs take, generously.
+/// Free space required, in bytes. A generous estimate for the Python environment, logs and blobs.
 const SPACE: u64 = 1 << 30;
 const PYTHON: &str = "import sys, venv, ensurepip; print('%d.%d' % sys.version_info[:2]); \
                       sys.exit(0 if sys.version_info >= (3, 9) else 9)";
 
-/// Checks everything; the error names all that is missing, each with its remedy.
+/// Checks all prerequisites. The error lists each missing one with its fix.
 pub(super) async fn check(dir: &Path, cache: &Path) -> Result<()> {
     let mut missing = Vec::new();
     if !answers("uv", &["--version"]).await
@@ -61,14 +61,14 @@ async fn python() -> Result<(), String> {
     }
 }
 
-/// Whether a program is there and runs.
+/// Returns whether `program` exists and exits successfully.
 pub(super) async fn answers(program: &str, args: &[&str]) -> bool {
     let mut command = tokio::process::Command::new(program);
     command.args(args).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
     command.status().await.is_ok_and(|status| status.success())
 }
 
-/// Whether a folder can be written to and has space.
+/// Checks that a directory is writable and has enough free space.
 fn room(folder: &Path) -> Result<(), String> {
     let probe = folder.join(format!(".runyard-{}", std::process::id()));
     std::fs::create_dir_all(folder)

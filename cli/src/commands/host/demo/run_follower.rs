@@ -1,4 +1,4 @@
-//! A run told while it goes: its stages, their logs, the devices that they use.
+//! Follows a run and narrates its stages, their logs and their GPU usage.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -11,40 +11,40 @@ use runyard_proto::v1;
 use super::narrator::Narrator;
 use crate::commands::host::dev::handle::nodes;
 
-/// How often devices are told about.
+/// How often GPU telemetry is printed.
 const TELEMETRY_INTERVAL: Duration = Duration::from_millis(2_500);
-/// How often the same stage's preparation is told about.
+/// Minimum interval between preparation details of one stage.
 const DETAIL_INTERVAL: Duration = Duration::from_millis(1_500);
-/// Before following anew.
+/// Delay before reconnecting.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
-/// A run that takes longer is not what was described.
+/// A run that takes longer than this fails the demo.
 const RUN_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Follows one run.
+/// Follows and narrates one run.
 pub(super) struct RunFollower {
     client: Client,
     narrator: Narrator,
     follow: RunUpdateStream,
     run: v1::Run,
-    /// The words last told of each stage.
+    /// The summary last printed for each stage.
     told: BTreeMap<String, String>,
     details: BTreeMap<String, (Instant, String)>,
-    /// What was read of each worker's log.
+    /// The log received so far from each worker.
     logs: BTreeMap<String, WorkerLogBuffer>,
     telemetry: tokio::time::Interval,
     give_up: tokio::time::Instant,
 }
 
-/// The log of one worker, as it came.
+/// One worker's log as received.
 #[derive(Debug, Default, Clone)]
 pub(super) struct WorkerLogBuffer {
     pub(super) bytes: Vec<u8>,
-    /// Records that left a gap, or said something else at an offset than before.
+    /// Number of records that left a gap or contradicted earlier data at the same offset.
     pub(super) breaks: u32,
     shown: usize,
 }
 
-/// What was told.
+/// An event that the follower has just printed.
 pub(super) enum FollowerEvent {
     /// The run's state has changed.
     Run,
@@ -53,7 +53,7 @@ pub(super) enum FollowerEvent {
 }
 
 impl WorkerLogBuffer {
-    /// Takes what is new of a record: who follows anew begins at the front.
+    /// Appends the new part of a record. After a reconnect, the stream restarts from the beginning.
     fn take(&mut self, record: &v1::LogRecord) {
         let reached = self.bytes.len() as u64;
         if record.offset > reached || record.cut_bytes > 0 {
@@ -84,35 +84,36 @@ impl RunFollower {
         }
     }
 
-    /// The run as last seen.
+    /// Returns the run's latest state.
     pub(super) fn run(&self) -> &v1::Run {
         &self.run
     }
 
-    /// Whether a stage has come to a result; a skipped one has none.
+    /// Returns whether a stage has a result. A skipped stage has none.
     pub(super) fn is_decided(&self, stage: &str) -> bool {
         self.stage(stage)
             .is_some_and(|stage| matches!(stage.state.as_str(), "succeeded" | "failed" | "error"))
     }
 
-    /// What was read of the logs.
+    /// Returns the logs received so far, by worker.
     pub(super) fn logs(&self) -> &BTreeMap<String, WorkerLogBuffer> {
         &self.logs
     }
 
-    /// A stage as last seen.
+    /// Returns a stage's latest state.
     pub(super) fn stage(&self, name: &str) -> Option<&v1::Stage> {
         self.run.stages.iter().find(|stage| stage.name == name)
     }
 
-    /// Tells the next thing; `None` when the run is over and its logs are complete.
+    /// Prints and returns the next event. Returns `None` once the run has finished and its logs are
+    /// complete.
     pub(super) async fn next(&mut self) -> Result<Option<FollowerEvent>> {
         loop {
             if let Some(told) = self.next_line()? {
                 return Ok(Some(told));
             }
             tokio::select! {
-                // Cancel-safe: a happening that is not taken stays in the channel.
+                // Cancel-safe: an unreceived update stays in the channel.
                 next = self.follow.next() => match next {
                     None => return Ok(None),
                     Some(Ok(RunUpdate::Run(run))) => {
@@ -124,7 +125,7 @@ impl RunFollower {
                     Some(Ok(RunUpdate::Waits(_))) => {}
                     Some(Err(error)) => self.reconnect(error).await?,
                 },
-                // Cancel-safe: a beat that is not taken comes again.
+                // Cancel-safe: a tick that is not consumed fires again.
                 _ = self.telemetry.tick() => self.report_devices().await?,
                 () = tokio::time::sleep_until(self.give_up) => {
                     let told = format!("{} is not over after {} s", self.run.name, RUN_TIMEOUT.as_secs());
@@ -134,7 +135,8 @@ impl RunFollower {
         }
     }
 
-    /// Follows anew when the stream broke off because the coordinator went away.
+    /// Resumes following if `error` means that the coordinator was unreachable. Returns any other
+    /// error.
     async fn reconnect(&mut self, error: CliError) -> Result<()> {
         if error.kind != CliErrorKind::Unreachable {
             return Err(error);
@@ -149,7 +151,7 @@ impl RunFollower {
         self.logs.entry(record.worker.clone()).or_default().take(record);
     }
 
-    /// The next whole line that was not told yet.
+    /// Prints and returns the next complete log line not yet shown.
     fn next_line(&mut self) -> Result<Option<FollowerEvent>> {
         for (worker, log) in &mut self.logs {
             let rest = &log.bytes[log.shown..];
@@ -187,13 +189,13 @@ impl RunFollower {
         Ok(())
     }
 
-    /// The devices that this run's stages hold now.
+    /// Prints telemetry for the GPUs that this run currently holds.
     async fn report_devices(&mut self) -> Result<()> {
         let tasks = self.run.stages.iter().flat_map(|stage| &stage.tasks);
         if !tasks.clone().any(|task| task.state == "running") {
             return Ok(());
         }
-        // Without a coordinator there is nothing to tell, and the story goes on.
+        // Skip the telemetry while the coordinator is down.
         let Ok(Ok(nodes)) = tokio::time::timeout(Duration::from_secs(1), nodes(&self.client)).await
         else {
             return Ok(());
@@ -222,7 +224,7 @@ impl RunFollower {
     }
 }
 
-/// A stage in a line, without the time that passes.
+/// Summarizes a stage in one line, without a running timer.
 fn words(stage: &v1::Stage, task: &v1::Task) -> String {
     let mut words = plain(&stage.state);
     if task.cached {
@@ -244,7 +246,7 @@ fn words(stage: &v1::Stage, task: &v1::Task) -> String {
     words
 }
 
-/// `digits-2/train.1:0` → `train`.
+/// Returns the stage in a worker key: `digits-2/train.1:0` → `train`.
 pub(super) fn stage_of(worker: &str) -> String {
     let task = worker.split_once('/').map_or(worker, |(_, rest)| rest);
     task.split(['.', '[', ':']).next().unwrap_or(task).to_owned()

@@ -1,4 +1,5 @@
-//! The four steps. Each ends with what it promised, or with an error that says what was otherwise.
+//! The demo's four steps. Each verifies its expected outcome, and otherwise fails with an error
+//! that describes the difference.
 
 use std::time::{Duration, Instant};
 
@@ -11,21 +12,21 @@ use super::crash;
 use super::run_follower::{FollowerEvent, RunFollower};
 use super::traffic::{RATE, TrafficGenerator, TrafficStats};
 
-/// How long a rollback may take to be known everywhere after the run is over.
+/// How long a rollback may take to become visible after the run has finished.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(20);
-/// What the issue promises of a rollback, in traffic to the bad version.
+/// Maximum time that the bad version may return errors before it is rolled back.
 const ROLLBACK_MAX: Duration = Duration::from_secs(5);
-/// Traffic goes on for so long after the thing that it is to prove.
+/// How long traffic continues after a rollout or rollback.
 const TRAILING_TRAFFIC: Duration = Duration::from_millis(1_500);
 
-/// What the last table shows of a step.
+/// A step's row in the final summary table.
 #[derive(Debug)]
 pub(super) struct StepSummary {
     pub(super) what: &'static str,
     pub(super) came: String,
 }
 
-/// A first model.
+/// Step 1: trains, gates and deploys a first model.
 pub(super) async fn first(scene: &DemoContext<'_>) -> Result<StepSummary> {
     scene.narrator.heading("1 of 4  A first model")?;
     scene.narrator.say(
@@ -69,7 +70,7 @@ pub(super) async fn first(scene: &DemoContext<'_>) -> Result<StepSummary> {
     })
 }
 
-/// A better one, and a coordinator killed in its middle.
+/// Step 2: trains and rolls out a better model, killing the coordinator during training.
 pub(super) async fn better(scene: &DemoContext<'_>) -> Result<StepSummary> {
     scene.narrator.heading("2 of 4  A better model, and a crash in the middle")?;
     scene.narrator.say(&format!(
@@ -131,7 +132,7 @@ pub(super) async fn better(scene: &DemoContext<'_>) -> Result<StepSummary> {
     })
 }
 
-/// A worse one.
+/// Step 3: trains a worse model, which the gate rejects.
 pub(super) async fn worse(scene: &DemoContext<'_>) -> Result<StepSummary> {
     scene.narrator.heading("3 of 4  A worse model")?;
     scene
@@ -158,7 +159,7 @@ pub(super) async fn worse(scene: &DemoContext<'_>) -> Result<StepSummary> {
     Ok(StepSummary { what: "a worse model", came: "rejected by the gate; nothing moved".into() })
 }
 
-/// One that is broken once it is live.
+/// Step 4: deploys a model that fails under live traffic and is rolled back.
 pub(super) async fn broken(scene: &DemoContext<'_>) -> Result<StepSummary> {
     scene.narrator.heading("4 of 4  A model that is fine offline, and broken once it is live")?;
     scene.narrator.say(
@@ -216,7 +217,8 @@ pub(super) async fn broken(scene: &DemoContext<'_>) -> Result<StepSummary> {
     })
 }
 
-/// The revision that was rolled back, once that and the alias's way back are known.
+/// Waits until the latest revision is rolled back and the `champion` alias is restored, and returns
+/// that revision.
 async fn rolled_back(scene: &DemoContext<'_>) -> Result<v1::Revision> {
     let give_up = Instant::now() + SETTLE_TIMEOUT;
     loop {
@@ -237,7 +239,7 @@ async fn rolled_back(scene: &DemoContext<'_>) -> Result<v1::Revision> {
     }
 }
 
-/// Shows the gate's words once it has decided.
+/// Prints the gate's report once, after it has decided.
 async fn show_gate(
     scene: &DemoContext<'_>,
     follower: &RunFollower,

@@ -1,4 +1,4 @@
-//! Requests to the deployed model: single ones, and a steady stream that is counted.
+//! Sends requests to the deployed model, singly or as a steady stream with statistics.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -16,20 +16,20 @@ use serde::Deserialize;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-/// Requests a second.
+/// Requests per second.
 pub(super) const RATE: u32 = 50;
-/// A request that takes longer counts as not answered.
+/// A request that takes longer counts as lost.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What the server of the example says.
+/// A response from the example's model server.
 #[derive(Debug, Clone, Deserialize)]
 pub(super) struct Prediction {
     pub(super) digits: Vec<u64>,
-    /// Of the model.
+    /// The model version that responded.
     pub(super) version: String,
 }
 
-/// Asks one deployment.
+/// An HTTP client for one deployment.
 #[derive(Debug, Clone)]
 pub(super) struct PredictionClient {
     client: Client<HttpConnector, Full<Bytes>>,
@@ -37,26 +37,26 @@ pub(super) struct PredictionClient {
     body: Bytes,
 }
 
-/// What came of a stream of requests.
+/// Statistics of a stream of requests.
 #[derive(Debug, Clone, Default)]
 pub(super) struct TrafficStats {
     pub(super) sent: u64,
-    /// Answered with 200 and the right digits.
+    /// Successful responses with the correct digits.
     pub(super) answered: u64,
-    /// Answered with an error status.
+    /// Responses with an error status.
     pub(super) errors: u64,
-    /// No answer, or a wrong one.
+    /// Requests with no response or a wrong one.
     pub(super) lost: u64,
-    /// Answers by version of the model.
+    /// Correct responses by model version.
     pub(super) versions: BTreeMap<String, u64>,
-    /// When the first and the last error status came.
+    /// When the first error status arrived. `error_last` is the latest.
     pub(super) error_first: Option<Instant>,
     pub(super) error_last: Option<Instant>,
-    /// The latest word of something lost.
+    /// A description of the most recent lost request.
     pub(super) note: String,
 }
 
-/// A stream of requests that goes on until it is finished.
+/// Sends a steady stream of requests until it is finished or dropped.
 #[derive(Debug)]
 pub(super) struct TrafficGenerator {
     stop: CancellationToken,
@@ -64,7 +64,6 @@ pub(super) struct TrafficGenerator {
     tally: Arc<Mutex<TrafficStats>>,
 }
 
-/// What came of one request.
 enum RequestOutcome {
     Good(Prediction),
     Status(u16),
@@ -84,7 +83,7 @@ impl PredictionClient {
         &self.uri
     }
 
-    /// One prediction.
+    /// Requests one prediction.
     pub(super) async fn ask(&self) -> Result<Prediction> {
         match self.outcome().await {
             RequestOutcome::Good(prediction) => Ok(prediction),
@@ -121,7 +120,7 @@ impl PredictionClient {
         }
     }
 
-    /// Begins a steady stream.
+    /// Starts sending `RATE` requests per second.
     pub(super) fn stream(&self) -> TrafficGenerator {
         let traffic = TrafficGenerator {
             stop: CancellationToken::new(),
@@ -133,7 +132,8 @@ impl PredictionClient {
         let stream = async move {
             let mut beat = tokio::time::interval(Duration::from_secs(1) / RATE);
             loop {
-                // Cancel-safe: a beat that is not taken is not lost, and after the stop not wanted.
+                // Cancel-safe: a tick that is not consumed is not lost, and none is needed after
+                // the stop.
                 tokio::select! {
                     _ = beat.tick() => {}
                     () = stop.cancelled() => return,
@@ -155,12 +155,12 @@ impl PredictionClient {
 }
 
 impl TrafficGenerator {
-    /// What came of it so far.
+    /// Returns the statistics so far.
     pub(super) fn now(&self) -> TrafficStats {
         lock(&self.tally).clone()
     }
 
-    /// Ends it and waits for the last answers.
+    /// Stops sending, waits for the outstanding responses and returns the statistics.
     pub(super) async fn finish(self) -> TrafficStats {
         self.stop.cancel();
         self.tracker.close();

@@ -1,4 +1,4 @@
-//! The cluster from async code: its calls block, so each runs on a thread for that.
+//! An async wrapper around `Cluster`. Its methods block, so each call runs on a blocking thread.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -8,7 +8,7 @@ use runyard_errors::{CliError, CliErrorKind, Result};
 use runyard_proto::v1;
 use runyard_transport::CredentialsFile;
 
-/// A cluster that several tasks use in turn.
+/// A shared handle that serializes access to a local cluster.
 #[derive(Debug, Clone)]
 pub(crate) struct DevClusterHandle(Arc<Mutex<Cluster>>);
 
@@ -19,14 +19,15 @@ impl DevClusterHandle {
         Ok(Self(Arc::new(Mutex::new(opened.map_err(lost)?.map_err(cluster_error)?))))
     }
 
-    /// Works with it on a thread that may block. Calls are one after another.
+    /// Runs `work` on a blocking thread. Calls are serialized.
     pub(crate) async fn with<T: Send + 'static>(
         &self,
         work: impl FnOnce(&mut Cluster) -> T + Send + 'static,
     ) -> Result<T> {
         let cluster = Arc::clone(&self.0);
         tokio::task::spawn_blocking(move || {
-            // A panic in an earlier call left processes as they are, which is all that counts.
+            // Ignore poisoning: an earlier panic does not affect the processes, which are the only
+            // state that matters.
             work(&mut cluster.lock().unwrap_or_else(PoisonError::into_inner))
         })
         .await
@@ -41,7 +42,7 @@ impl DevClusterHandle {
         self.with(work).await?.map_err(cluster_error)
     }
 
-    /// A client with the admin's token.
+    /// Connects a client with the admin token.
     pub(crate) async fn client(&self, env: &CommandContext) -> Result<Client> {
         let path = self.with(|cluster| cluster.layout().credentials()).await?;
         let credentials = CredentialsFile::load(&path)?;
@@ -58,7 +59,7 @@ impl DevClusterHandle {
     }
 }
 
-/// All nodes.
+/// Lists all nodes.
 pub(crate) async fn nodes(client: &Client) -> Result<Vec<v1::Node>> {
     let answer = retry(|| {
         let mut fleet = client.fleet();
@@ -67,7 +68,7 @@ pub(crate) async fn nodes(client: &Client) -> Result<Vec<v1::Node>> {
     Ok(answer.await?.items)
 }
 
-/// Waits until so many nodes are ready; their names are those that are.
+/// Waits until `wanted` nodes are ready, and returns all nodes. Fails after the timeout `patience`.
 pub(crate) async fn nodes_ready(
     client: &Client,
     wanted: usize,

@@ -1,4 +1,5 @@
-//! How the command line finds the cluster: `.runyard/config.toml` here, and a context `dev` anywhere.
+//! Points the CLI at the dev cluster: through `.runyard/config.toml` in this directory, and through
+//! the `dev` context anywhere else.
 
 use std::path::Path;
 
@@ -9,16 +10,17 @@ use runyard_types::Name;
 
 use super::handle::DevClusterHandle;
 
-/// The first line of a file that is ours to replace.
+/// The first line of a config file that `runyard dev` wrote and may therefore replace.
 const OURS: &str = "# Written by `runyard dev`.";
 
-/// Points verbs that are run below the working directory at the cluster.
+/// Writes the configuration that makes commands in and below the working directory use the dev
+/// cluster.
 pub(super) async fn write(handle: &DevClusterHandle, env: &CommandContext) -> Result<()> {
     let credentials = handle.with(|cluster| cluster.layout().credentials()).await?;
     let folder = Path::new(".runyard");
     let failed = || "cannot write `.runyard/config.toml`".to_owned();
     fs_err::create_dir_all(folder).context(CliErrorKind::Failed, failed)?;
-    // Nothing below belongs into a repository.
+    // Nothing under `.runyard` should be committed.
     let ignore = folder.join(".gitignore");
     if !ignore.exists() {
         fs_err::write(&ignore, "*\n").context(CliErrorKind::Failed, failed)?;
@@ -43,7 +45,7 @@ pub(super) async fn write(handle: &DevClusterHandle, env: &CommandContext) -> Re
     let context =
         ContextStore::at(&env.paths.config).save(&name, &CredentialsFile::load(&credentials)?);
     if let Err(error) = context {
-        // A read-only home takes nothing from those who work here.
+        // Not fatal: with a read-only home directory, the local config file still works.
         env.printer.warn(&format!("warning: no context `dev` could be written: {error}"));
     }
     Ok(())

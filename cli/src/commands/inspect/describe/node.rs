@@ -1,4 +1,4 @@
-//! A node.
+//! Detail view of a node, for `describe` and `nodes get`.
 
 use runyard_errors::Result;
 use runyard_output::{
@@ -12,11 +12,11 @@ use serde_json::Value;
 use super::fields;
 use crate::commands::admin::nodes::known_by;
 
-/// One node.
+/// Printable details of one node.
 #[derive(Debug)]
 pub(crate) struct NodeView(pub(crate) v1::Node);
 
-/// When programs last ran on a device to see whether it is well, and what they showed.
+/// Formats the age and result of a device's last self-test.
 fn checked(check: &v1::DeviceCheck, look: &RenderOptions) -> String {
     let ago = age(look.now_ms, check.at_ms);
     match (check.passed, check.copied_bytes_per_second) {
@@ -25,13 +25,13 @@ fn checked(check: &v1::DeviceCheck, look: &RenderOptions) -> String {
     }
 }
 
-/// The model of a device; a simulated one says so.
+/// Returns a device's model name, marked if the device is simulated.
 fn model(device: &v1::Device) -> String {
     let is_plain = device.simulated && !device.model.contains("simulated");
     format!("{}{}", device.model, if is_plain { " (simulated)" } else { "" })
 }
 
-/// What all devices are, if they are alike.
+/// Summarizes the devices as count, model and memory if they are all identical.
 fn alike(devices: &[v1::Device]) -> Option<String> {
     let first = devices.first()?;
     let is_same = |other: &v1::Device| {
@@ -42,7 +42,8 @@ fn alike(devices: &[v1::Device]) -> Option<String> {
     is_alike.then(|| format!("{} × {}{memory}", devices.len(), model(first)))
 }
 
-/// The way from a device to each other one, as `nvidia-smi topo` has it; `NV`: by NVLink, be it through a switch.
+/// Formats the link from a device to each other device, as `nvidia-smi topo` does. `NV` means
+/// NVLink, directly or through a switch.
 fn ways(device: &v1::Device, all: &[v1::Device]) -> String {
     let is_switch = |peer: &String| all.iter().all(|one| one.pci != *peer);
     let links = |other: &v1::Device| {
@@ -57,7 +58,7 @@ fn ways(device: &v1::Device, all: &[v1::Device]) -> String {
     device.topology.iter().map(way).collect::<Vec<_>>().join(" ")
 }
 
-/// How much memory a device has, if its driver tells.
+/// Formats a device's total memory, if its driver reports it.
 fn memory(device: &v1::Device) -> Option<String> {
     (device.memory_bytes > 0).then(|| bytes(device.memory_bytes))
 }
@@ -74,7 +75,7 @@ impl Printable for NodeView {
     fn table(&self, look: &RenderOptions) -> Table {
         let columns = [
             Column::new("GPU"),
-            // Of devices that are all alike the head says it once.
+            // If all devices are identical, the header shows the model once.
             Column::wide_if("MODEL", alike(&self.0.devices).is_some()),
             Column::new("MEMORY"),
             Column::new("BUSY"),
@@ -100,7 +101,7 @@ impl Printable for NodeView {
                     last.temperature_celsius.map(|t| format!("{t:.0} °C")).unwrap_or_default(),
                 ),
                 Cell::new(last.power_watts.map(|p| format!("{p:.0} W")).unwrap_or_default()),
-                // Why, and what helps, stands below.
+                // The cause and the remedy are listed below the table.
                 match (device.health.as_str(), device.warning.as_str()) {
                     ("" | "ok", "") => Cell::state("ok"),
                     ("" | "ok", warning) => Cell::with_raw("! warn", warning).toned(Tone::Waiting),
@@ -153,7 +154,7 @@ impl Printable for NodeView {
             ),
             (
                 "maintenance",
-                // Of what is under way the node's eligibility says until when.
+                // For a window in progress, the node's eligibility shows the end time.
                 match node.maintenance_ms {
                     at if at > look.now_ms => {
                         format!("in {}, {}", DurationMs(at - look.now_ms), minute(at))
@@ -198,7 +199,7 @@ impl Printable for NodeView {
                 format!("\n{title}\n{lines}")
             }
         };
-        // One that can't be ended says so, and while the node is drained, each why it is still there.
+        // Explain why a worker is still present: it cannot be killed, or a drain is waiting for it.
         let why = |key: &String| {
             let wedged = node.wedged.iter().find(|one| one.key == *key);
             let wedged = wedged

@@ -1,4 +1,4 @@
-//! A run, or a part of it.
+//! Detail view of a run, or of one of its stages or tasks.
 
 use runyard_client::RunTarget;
 use runyard_errors::{CliError, Result};
@@ -11,30 +11,30 @@ use serde_json::{Value, json};
 
 use super::{fields, git_line};
 
-/// Tasks of a stage of which all is told.
+/// Maximum number of tasks per stage that are shown in detail.
 const TOLD_MAX: usize = 8;
 
-/// A run, cut down to the part that is looked at.
+/// Printable details of a run, filtered to the selected stage or task.
 #[derive(Debug)]
 pub(crate) struct RunView {
     run: v1::Run,
-    /// Empty for the whole.
+    /// The selected stage or task; empty for the whole run.
     part: String,
 }
 
-/// A commit's short name, with `+` where the working tree had changes.
+/// Returns the abbreviated commit hash, followed by `+` if the working tree was dirty.
 pub(crate) fn commit(git: &v1::Git) -> String {
     let short: String = git.commit.chars().take(8).collect();
     if git.dirty && !short.is_empty() { format!("{short}+") } else { short }
 }
 
 impl RunView {
-    /// The whole run.
+    /// Creates a view of the whole run.
     pub(crate) fn new(run: v1::Run) -> Self {
         Self { run, part: String::new() }
     }
 
-    /// The stage or task that a target names.
+    /// Creates a view of the stage or task that `target` names. Fails if the run has no such task.
     pub(crate) fn part(mut run: v1::Run, target: &RunTarget) -> Result<Self> {
         if target.rest.is_empty() {
             return Ok(Self::new(run));
@@ -83,19 +83,22 @@ impl RunView {
         ])
     }
 
-    /// What its GPU time costs, and that of each stage; `None` where no node says what an hour costs.
+    /// Formats the cost of the run's GPU time, in total and per stage. Returns `None` if no node
+    /// has an hourly price.
     fn price(&self) -> Option<String> {
         let all = money(&self.run.cost_micros)?;
         let stage = |stage: &v1::Stage| {
             Some(format!("{} {}", plain(&stage.name), money(&stage.cost_micros)?))
         };
         let stages: Vec<String> = self.run.stages.iter().filter_map(stage).collect();
-        // Of a run whose only stage it is, that would be said twice.
+        // Omit the breakdown if it would only repeat the total of a whole run with one priced
+        // stage.
         let is_news = stages.len() > 1 || !(stages.is_empty() || self.part.is_empty());
         Some(if is_news { format!("{all} ({})", stages.join(", ")) } else { all })
     }
 
-    /// More of each task; of many that are alike only of those that ask for somebody.
+    /// Formats the details of each task. In a stage with more than `TOLD_MAX` tasks, only failed
+    /// tasks and those with warnings are shown.
     fn detail(&self, look: &RenderOptions) -> String {
         let mut out = String::new();
         for stage in &self.run.stages {
@@ -212,7 +215,8 @@ fn attempt(attempt: &v1::Attempt, look: &RenderOptions) -> String {
     out
 }
 
-/// What an attempt went on from, what it saved last, and how much of its work is lost.
+/// Describes the checkpoint that an attempt resumed from, its last checkpoint, and how much work
+/// was lost.
 fn checkpoints(attempt: &v1::Attempt) -> String {
     let mut said = Vec::new();
     if let Some(from) = &attempt.from {
@@ -229,7 +233,7 @@ fn checkpoints(attempt: &v1::Attempt) -> String {
         None if attempt.lost_ms.is_some() => said.push("saved no checkpoint".into()),
         None => {}
     }
-    // A duration of 0 is no time at all, and one from 0 is not known.
+    // `duration` treats a start time of 0 as unknown, so shift both ends by 1 ms.
     said.extend(attempt.lost_ms.map(|ms| format!("{} of work lost", duration(0, 1, ms + 1))));
     said.join(", ")
 }

@@ -1,3 +1,5 @@
+//! Tests for the detail view of runs, tasks and attempts.
+
 use super::*;
 
 fn run() -> v1::Run {

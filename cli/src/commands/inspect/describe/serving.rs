@@ -1,4 +1,4 @@
-//! A model and a deployment.
+//! Detail views of a model and of a deployment.
 
 use runyard_errors::Result;
 use runyard_output::{Cell, Column, Printable, RenderOptions, Table, age, glyph, json_of, plain};
@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::fields;
 
-/// One model with its versions.
+/// Printable details of a model and its versions.
 #[derive(Debug)]
 pub(crate) struct ModelView(pub(crate) v1::Model);
 
@@ -74,7 +74,8 @@ impl Printable for ModelView {
     }
 }
 
-/// How the last revision that a run made has ended, if not well: what serves may be one that was started anew since.
+/// Describes the latest revision created by a run, if it failed or was rolled back. The serving
+/// revision does not show this, because it may have been restarted since.
 pub(crate) fn last_rollout(deployment: &v1::Deployment) -> Option<String> {
     let mut newest_first = deployment.revisions.iter().rev();
     let newest = newest_first.find(|revision| !revision.run.is_empty())?;
@@ -86,7 +87,7 @@ pub(crate) fn last_rollout(deployment: &v1::Deployment) -> Option<String> {
     Some(format!("revision {} {word}", newest.number))
 }
 
-/// One deployment with its revisions.
+/// Printable details of a deployment and its revisions.
 #[derive(Debug)]
 pub(crate) struct DeploymentView(pub(crate) v1::Deployment);
 

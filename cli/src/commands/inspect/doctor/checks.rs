@@ -1,4 +1,4 @@
-//! The checks themselves.
+//! The `runyard doctor` checks of the local host, the connection and the cluster.
 
 use std::time::{Duration, Instant};
 
@@ -10,14 +10,14 @@ use runyard_proto::v1::{self, HostCheck};
 
 use crate::commands::admin::cluster::{ends, troubles};
 
-/// The clock offset beyond which times mislead, in milliseconds.
+/// Clock offset in milliseconds above which displayed times become misleading.
 const CLOCK_MS_MAX: u64 = 2_000;
-/// The answer time beyond which work feels slow.
+/// Response time above which the coordinator is reported as slow.
 const SLOW: Duration = Duration::from_millis(500);
 
-/// All checks, in order: those that need a cluster only where one answers.
+/// Runs all checks in order. Cluster checks are skipped if no coordinator responds.
 pub(super) async fn all(env: &CommandContext) -> Vec<HostCheck> {
-    // Python matters here for `dev` and `demo`.
+    // `dev` and `demo` need Python on this host.
     let mut checks = vec![git().await, diagnostics::python().await, diagnostics::open_files()];
     if let Some(dir) = crate::commands::host::agent::own_dir() {
         checks.extend(diagnostics::look(&dir).await);
@@ -59,7 +59,8 @@ async fn coordinator(env: &CommandContext, client: &Client, checks: &mut Vec<Hos
     let mut begun = Instant::now();
     let mut asked = once(client.fleet().status(v1::StatusRequest {})).await;
     if asked.as_ref().is_err_and(|error| error.kind == CliErrorKind::Unreachable) {
-        // Where nobody leads, one of them still knows how the others are. That it first waited for a leader makes it not slow.
+        // Without a leader, a stale read still reports the coordinators' status. Restart the timer
+        // so that the wait for a leader does not count as latency.
         let again = Instant::now();
         let old = once(client.clone().stale().fleet().status(v1::StatusRequest {})).await;
         if old.is_ok() {
@@ -101,7 +102,7 @@ async fn coordinator(env: &CommandContext, client: &Client, checks: &mut Vec<Hos
             "one version apart works; install the same for all",
         ),
     });
-    // Half the answer time lies on the way back.
+    // Assume that the response took half of the round-trip time to arrive.
     let offset = now_ms.abs_diff(status.now_ms + u64::try_from(took.as_millis() / 2).unwrap_or(0));
     checks.push(match offset > CLOCK_MS_MAX {
         true => HostCheck::warn(
@@ -141,7 +142,7 @@ async fn coordinator(env: &CommandContext, client: &Client, checks: &mut Vec<Hos
     nodes(client, checks).await;
 }
 
-/// Whether all coordinators of the group are there and well.
+/// Checks that all of the cluster's coordinators are reachable and healthy.
 fn group(status: &v1::StatusResponse) -> HostCheck {
     let staying = status.peers.iter().filter(|peer| peer.role != "removed").count();
     match troubles(status).as_slice() {
@@ -155,7 +156,7 @@ fn group(status: &v1::StatusResponse) -> HostCheck {
     }
 }
 
-/// Certificates that end soon, and are not renewed by themselves.
+/// Warns about certificates that expire soon and are not renewed automatically.
 fn certificates(ending: &[v1::EndingCertificate], now_ms: u64) -> HostCheck {
     let remedies: Vec<&str> = ending.iter().map(|one| one.remedy.as_str()).collect();
     match ending {
@@ -168,7 +169,7 @@ fn certificates(ending: &[v1::EndingCertificate], now_ms: u64) -> HostCheck {
     }
 }
 
-/// Whether the group saves its state, as far as its schedule goes.
+/// Checks that backups are scheduled and that nothing is blocking them.
 fn backups(backups: &v1::BackupSchedule, now_ms: u64) -> HostCheck {
     let newest = match backups.saved_ms {
         0 => "none yet".to_owned(),

@@ -1,11 +1,13 @@
-//! The checks of one node: what the coordinator knows of it, and what its agent finds on its host.
+//! The checks of `runyard doctor --node`: the coordinator's view of the node, and the agent's
+//! checks of its host.
 
 use runyard_client::{Client, once};
 use runyard_errors::{CliErrorKind, Result};
 use runyard_output::{age, bytes};
 use runyard_proto::v1::{self, HostCheck};
 
-/// What the agent finds on its host now; of one that can't be asked, what it has told before.
+/// Asks the node's agent to run its host checks. If the agent is unavailable, falls back to its
+/// last report.
 pub(super) async fn host(client: &Client, node: &v1::Node) -> Result<Vec<HostCheck>> {
     let request = v1::CheckNodeRequest { name: node.name.clone() };
     match once(client.fleet().check_node(request)).await {
@@ -21,7 +23,7 @@ pub(super) async fn host(client: &Client, node: &v1::Node) -> Result<Vec<HostChe
     }
 }
 
-/// What the coordinator knows of a node.
+/// Returns the checks that need only the coordinator's view of the node.
 pub(super) fn checks(node: &v1::Node, coordinator: &str, now_ms: u64) -> Vec<HostCheck> {
     let name = &node.name;
     let mut checks = vec![liveness(node, now_ms), eligibility(node)];
@@ -61,7 +63,8 @@ pub(super) fn checks(node: &v1::Node, coordinator: &str, now_ms: u64) -> Vec<Hos
     checks
 }
 
-/// Whether gangs can span it, as far as agents have tried.
+/// Checks whether gangs can span this node and others, based on the agents' connectivity probes.
+/// Returns `None` if there is no result yet.
 fn neighbours(node: &v1::Node) -> Option<HostCheck> {
     const NAME: &str = "other nodes";
     let speed = node.link_bytes_per_second;
@@ -108,7 +111,7 @@ fn eligibility(node: &v1::Node) -> HostCheck {
 }
 
 fn isolation(node: &v1::Node) -> HostCheck {
-    // The agent says itself where its promise is a weaker one.
+    // The agent includes `WEAKER` in its report when its isolation guarantees are reduced.
     match (node.isolation.is_empty(), !node.isolation.contains("WEAKER")) {
         (true, _) => {
             HostCheck::warn("isolation", "not told yet", "look again once the agent is ready")

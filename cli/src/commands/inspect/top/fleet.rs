@@ -1,4 +1,4 @@
-//! Nodes and their devices, what works there, and what waits.
+//! The tables of `runyard top`: nodes and their devices, running work, and waiting work.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,33 +14,33 @@ use serde_json::{Value, json};
 
 use crate::commands::models::deploy;
 
-/// Devices of a node that stand in one row; the others come below.
+/// Number of devices per table row; a node with more continues on the next row.
 const DEVICES_A_ROW: usize = 8;
-/// A device that is held and less busy than this looks idle.
+/// Utilization ratio below which an allocated device is shown as idle.
 const IDLE: f64 = 0.05;
-/// Columns from which on a terminal has room for the hosts' own resources.
+/// Minimum terminal width, in columns, at which host CPU and memory are shown.
 const WIDE: u16 = 110;
 
-/// The cluster at one moment.
+/// The cluster's nodes, runs and deployments at one point in time.
 #[derive(Debug)]
 pub(super) struct FleetSnapshot {
     index: u64,
     pub(super) read_ms: u64,
-    /// Those that ask for somebody first.
+    /// Sorted so that nodes that need attention come first.
     nodes: Vec<v1::Node>,
-    /// That are not over.
+    /// Unfinished runs.
     runs: Vec<v1::Run>,
-    /// Where some of them work.
+    /// Fetched only if some node runs a replica.
     deployments: Vec<v1::Deployment>,
 }
 
-/// What a stage, or a revision of a deployment, has on the nodes.
+/// The resources that a stage or a deployment revision is using on the nodes.
 #[derive(Debug, Default)]
 struct WorkloadUsage<'a> {
     workers: usize,
     nodes: BTreeSet<&'a str>,
     devices: usize,
-    /// Of the devices that tell it.
+    /// Utilization ratios of the devices that report one.
     busy: Vec<f64>,
 }
 
@@ -62,7 +62,7 @@ impl FleetSnapshot {
         Self { index, read_ms, nodes, runs, deployments: Vec::new() }
     }
 
-    /// All of it in one line.
+    /// Summarizes nodes, GPUs and runs in one line.
     fn summary(&self) -> String {
         let devices = || self.nodes.iter().flat_map(|node| &node.devices);
         let held = devices().filter(|device| !device.held_by.is_empty()).count();
@@ -127,7 +127,7 @@ impl FleetSnapshot {
         works
     }
 
-    /// What `churn@3/replica` is a replica of.
+    /// Returns the revision that a name such as `churn@3/replica` belongs to.
     fn revision(&self, work: &str) -> Option<&v1::Revision> {
         let (name, rest) = work.split_once('@')?;
         let number = rest.split('/').next()?.parse::<u32>().ok()?;
@@ -153,7 +153,7 @@ impl FleetSnapshot {
             let run = name.rsplit_once('/').map(|(run, _)| run);
             let run = self.runs.iter().find(|one| run == Some(name_of(one).as_str()));
             let busy = work.busy.iter().sum::<f64>() / work.busy.len().max(1) as f64;
-            // A replica serves on behalf of the run that had it deployed.
+            // A replica is attributed to the run that deployed it.
             let (since, by) = match (run, self.revision(name)) {
                 (Some(run), _) => (run.started_ms, run.principal.as_str()),
                 (None, Some(revision)) => (revision.created_ms, revision.run.as_str()),
@@ -181,9 +181,9 @@ impl FleetSnapshot {
         let columns =
             [Column::new("WAITS"), Column::new("TASKS"), Column::new("FOR"), Column::new("BY")];
         let mut table = Table::new(columns, "");
-        // Who came first is next, as a rule.
+        // List the oldest run first, since it is usually scheduled next.
         for run in self.runs.iter().rev() {
-            // Of a stage that runs some tasks may wait, too: then its reason says how many.
+            // A running stage may also have waiting tasks; its reason then gives their number.
             let waits = |stage: &&v1::Stage| stage.state == "queued" || !stage.reason.is_empty();
             for stage in run.stages.iter().filter(waits) {
                 table.row([
@@ -197,11 +197,11 @@ impl FleetSnapshot {
         table
     }
 
-    /// The screen of a terminal with so many rows.
+    /// Renders the snapshot for a terminal with `rows` lines.
     pub(super) fn screen(&self, look: &RenderOptions, rows: usize, note: &str) -> String {
         let parts = [self.fleet(look), self.working(look), self.waiting(look)];
         let parts = parts.map(|part| part.render(look));
-        // The summary, and a line before each part.
+        // Reserve one line for the summary and a blank line before each table.
         let room = rows.saturating_sub(1 + parts.len());
         let shares = share(parts.each_ref().map(|part| part.lines().count()), room);
         let parts = parts.iter().zip(shares).map(|(part, share)| cut(part, share));
@@ -212,7 +212,8 @@ impl FleetSnapshot {
     }
 }
 
-/// How many lines each part gets of those that there are: what it wants, if the others leave that much.
+/// Divides `room` lines fairly among the parts. Each gets the number it wants if the others leave
+/// enough.
 fn share<const N: usize>(wanted: [usize; N], room: usize) -> [usize; N] {
     let mut given = [0; N];
     for _ in 0..room {
@@ -223,11 +224,12 @@ fn share<const N: usize>(wanted: [usize; N], room: usize) -> [usize; N] {
     given
 }
 
-/// A part behind an empty line, in so many lines; the last one says how many are left out.
+/// Returns a blank line followed by `part`, truncated to `lines` lines. If it is truncated, the
+/// last line gives the number of omitted rows.
 fn cut(part: &str, lines: usize) -> String {
     let all = part.lines().count();
     let shown = if all > lines { lines.saturating_sub(1) } else { all };
-    // A heading alone says nothing.
+    // Do not show a header without rows.
     if shown < 2 {
         return String::new();
     }
@@ -236,7 +238,8 @@ fn cut(part: &str, lines: usize) -> String {
     format!("\n{rows}{more}")
 }
 
-/// A run as nodes name it: behind its project, where that is not the usual one.
+/// Returns a run's name as it appears in worker keys: prefixed with its project, unless that is the
+/// default project.
 fn name_of(run: &v1::Run) -> String {
     in_project(&run.project, &run.name)
 }
@@ -248,7 +251,7 @@ fn in_project(project: &str, name: &str) -> String {
     }
 }
 
-/// `digits-42/train` of `digits-42/train[3].2:0`.
+/// Returns the stage part of a worker key: `digits-42/train` for `digits-42/train[3].2:0`.
 fn stage_of(worker: &str) -> &str {
     let task = worker.rsplit_once('.').map_or(worker, |(task, _)| task);
     task.split_once('[').map_or(task, |(stage, _)| stage)
@@ -263,12 +266,12 @@ fn is_well(node: &v1::Node) -> bool {
     matches!(state, ("ready", "open", "" | "ok"))
 }
 
-/// Whether it is well and there for everybody, and nothing else is to be known of it.
+/// Returns `true` if the node is healthy and schedulable, with no taints or warnings.
 fn takes_all(node: &v1::Node) -> bool {
     is_well(node) && node.taints.is_empty() && node.warning.is_empty()
 }
 
-/// What is to be known of a node first.
+/// Returns a cell with the node's most important status.
 fn state(node: &v1::Node) -> Cell {
     match (node.liveness.as_str(), node.eligibility.as_str(), node.health.as_str()) {
         ("ready", "open", "" | "ok") if !node.warning.is_empty() => {
@@ -284,20 +287,21 @@ fn state(node: &v1::Node) -> Cell {
     }
 }
 
-/// A device in a word: how busy it is for who has it, or why nobody does.
+/// Returns a one-word cell for a device: its utilization if it is allocated, or otherwise its
+/// status.
 fn device(node: &v1::Node, device: &v1::Device) -> Cell {
     let busy = device.last.as_ref().and_then(|last| last.utilization_ratio);
     if is_ill(device) {
         return Cell::new("✗ ill").toned(Tone::Bad);
     }
-    // What a node last said that is away says nothing of now.
+    // The last sample of an unreachable node is stale.
     let busy = busy.filter(|_| node.liveness == "ready");
     match (device.held_by.is_empty(), device.busy.is_empty(), busy) {
         (false, _, Some(busy)) if busy < IDLE => Cell::new(percent(busy)).toned(Tone::Waiting),
         (false, _, Some(busy)) => Cell::new(percent(busy)).toned(Tone::Active),
         (false, _, None) => Cell::new("held").toned(Tone::Muted),
         (true, false, _) => Cell::new("other").toned(Tone::Held),
-        // What else keeps work away stands beside it.
+        // Other reasons that keep work off the node appear in the `STATE` column.
         (true, true, _) if node.liveness == "ready" && node.eligibility == "open" => {
             Cell::new("free").toned(Tone::Good)
         }

@@ -1,10 +1,13 @@
+//! Tests for the layout and content of the `runyard top` screen.
+
 use super::*;
 
 fn look(width: Option<u16>) -> RenderOptions {
     RenderOptions { now_ms: 10_000_000, wide: false, width, color: false }
 }
 
-/// A node whose devices are held by these workers, so busy; free where there is none.
+/// Builds a node with one device per entry: allocated to the given worker at the given utilization,
+/// or free for `None`.
 fn node(name: &str, devices: &[Option<(&str, f64)>]) -> v1::Node {
     let device = |(index, held): (usize, &Option<(&str, f64)>)| v1::Device {
         index: index as u32,
@@ -134,7 +137,7 @@ fn a_large_cluster_fits_a_small_terminal_and_says_what_is_left_out() {
         text.contains(" more\n") && text.contains("AT WORK") && text.contains("WAITS"),
         "{text}"
     );
-    // Who asks for somebody is in sight.
+    // Nodes that need attention stay visible.
     assert!(text.contains("gpu-02") && text.contains("gpu-03"), "{text}");
     for rows in 0..30 {
         let text = large.screen(&look(Some(40)), rows, "");

@@ -1,4 +1,4 @@
-//! How a model version came to be, and what became of it.
+//! Renders a model version's lineage: how it was produced, and its history since.
 
 use runyard_errors::Result;
 use runyard_evaluation::gate::DecisionRecord;
@@ -82,12 +82,13 @@ impl Printable for LineageView {
     }
 }
 
-/// Twelve digits of a digest.
+/// Abbreviates a digest to 12 characters.
 fn short(digest: &str) -> String {
     plain(&digest.chars().take(12).collect::<String>())
 }
 
-/// Names and figures of a decision record's checks, whatever else its version holds.
+/// Formats the names and figures of the checks in a gate's decision record. Falls back to generic
+/// JSON for other versions of the record.
 fn checks(record: &str) -> String {
     if let Ok(record) = DecisionRecord::from_bytes(record.as_bytes()) {
         let lines = record.checks.iter().flat_map(|check| {
@@ -114,7 +115,7 @@ fn checks(record: &str) -> String {
         .collect()
 }
 
-/// Plain values of a check: words and numbers, without what is nested or absent.
+/// Formats a check's scalar values and numeric intervals, skipping nested and missing values.
 fn figures(check: &Value) -> String {
     let Some(map) = check.as_object() else { return String::new() };
     let shown = map.iter().filter(|(key, _)| *key != "name").filter_map(|(key, value)| {

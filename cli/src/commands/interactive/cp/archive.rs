@@ -1,4 +1,5 @@
-//! Archives of one file or folder: written as a worker takes them, and read with care, for a worker may send what it likes.
+//! Packs and unpacks tar archives of one file or directory for `runyard cp`. Archives from a worker
+//! are untrusted and are validated while unpacking.
 
 use std::io::{Read, Write};
 use std::path::{Component, Path, PathBuf};
@@ -6,10 +7,10 @@ use std::path::{Component, Path, PathBuf};
 use runyard_errors::{CliError, CliErrorKind, ErrorContext, Result};
 use tar::{Archive, Builder, EntryType};
 
-/// The name of what is sent; the worker gives it another.
+/// Name of the top-level entry in an archive sent to a worker, which renames it.
 const SENT: &str = "x";
 
-/// Writes a file or folder with all that is in it; links stay links.
+/// Writes an archive of a file or a directory tree. Symlinks are not followed.
 pub(super) fn write(to: impl Write, from: &Path) -> Result<()> {
     let mut archive = Builder::new(to);
     archive.follow_symlinks(false);
@@ -22,16 +23,18 @@ pub(super) fn write(to: impl Write, from: &Path) -> Result<()> {
         .context(CliErrorKind::Failed, || format!("cannot send all of {}", from.display()))
 }
 
-/// What has come, beside the place where it is to be; removed with this unless it is put there.
+/// An archive unpacked into a temporary directory next to its destination. The directory is removed
+/// on drop, along with anything that `place` has not moved out.
 #[derive(Debug)]
 pub(super) struct UnpackedArchive {
     folder: PathBuf,
-    /// What was asked for.
+    /// Path of the requested file or directory within `folder`.
     top: PathBuf,
 }
 
 impl UnpackedArchive {
-    /// Reads an archive of `name`, for the place `copy`.
+    /// Unpacks an archive of `name` next to the destination `copy`. Fails if any entry lies outside
+    /// `name`.
     pub(super) fn read(from: impl Read, name: &str, copy: &Path) -> Result<Self> {
         let beside = copy.parent().filter(|parent| !parent.as_os_str().is_empty());
         let folder = beside
@@ -51,7 +54,7 @@ impl UnpackedArchive {
                     "the worker sent {path:?}, which is not in what was asked for; nothing was copied"
                 )));
             }
-            // Of devices, pipes and the like there is nothing to copy.
+            // Skip devices, FIFOs and other special files.
             let is_copied = matches!(
                 kind,
                 EntryType::Regular
@@ -62,7 +65,7 @@ impl UnpackedArchive {
                     | EntryType::Link
             );
             if is_copied {
-                // Through no link that leads out of it, either.
+                // `unpack_in` also refuses to write through a link that leads out of the directory.
                 entry
                     .unpack_in(&folder)
                     .context(CliErrorKind::Failed, || format!("cannot copy {path:?}"))?;
@@ -71,12 +74,12 @@ impl UnpackedArchive {
         Ok(unpacked)
     }
 
-    /// Something of that name has come.
+    /// Returns `true` if the archive contained the requested name.
     pub(super) fn is_there(&self) -> bool {
         self.top.symlink_metadata().is_ok()
     }
 
-    /// Puts it where it is to be.
+    /// Moves the unpacked file or directory to `copy`.
     pub(super) fn place(self, copy: &Path) -> Result<()> {
         fs_err::rename(&self.top, copy)
             .context(CliErrorKind::Failed, || "cannot keep what was copied".into())
@@ -85,12 +88,12 @@ impl UnpackedArchive {
 
 impl Drop for UnpackedArchive {
     fn drop(&mut self) {
-        // What stays has a name that says whose it is.
+        // Best effort: a leftover directory is recognizable by its `.runyard-cp-` prefix.
         let _ = fs_err::remove_dir_all(&self.folder);
     }
 }
 
-/// Whether a path is `name` or in it, and climbs nowhere.
+/// Returns `true` if `path` is `name` or lies inside it, and is relative with no `..` components.
 fn is_below(path: &Path, name: &str) -> bool {
     let parts = path.components().filter(|part| *part != Component::CurDir);
     let plain: Option<Vec<_>> = parts
@@ -106,15 +109,15 @@ fn is_below(path: &Path, name: &str) -> bool {
 mod tests {
     use super::*;
 
-    /// An archive as nobody's `tar` writes it.
+    /// Builds an archive from raw entries, including ones that no ordinary `tar` would write.
     fn archive(entries: &[(&str, EntryType, &str)]) -> Vec<u8> {
         let mut archive = Builder::new(Vec::new());
         for (path, kind, content) in entries {
             let mut header = tar::Header::new_gnu();
             header.set_entry_type(*kind);
-            // Whoever starts it would be the owner.
+            // Set the setuid and setgid bits, which would run the file as its owner.
             header.set_mode(0o6755);
-            // `set_path` refuses what climbs.
+            // Write the name directly, because `set_path` rejects `..`.
             header.as_mut_bytes()[..path.len()].copy_from_slice(path.as_bytes());
             let data = match kind {
                 EntryType::Symlink | EntryType::Link => {
@@ -172,7 +175,7 @@ mod tests {
             assert_eq!(fs_err::metadata(&path).expect("there").mode() & 0o7000, 0, "{path:?}");
         }
 
-        // What is outside can neither be linked to nor be changed by a link.
+        // A link can neither expose nor modify anything outside the destination.
         let outside = here.path().join("outside");
         fs_err::create_dir(&outside).expect("made");
         fs_err::set_permissions(&outside, std::fs::Permissions::from_mode(0o700)).expect("set");
@@ -193,8 +196,8 @@ mod tests {
         assert_eq!(key.expect("there").nlink(), 1);
     }
 
-    /// Where a header says one size and the extension before it another, who goes by the wrong one takes what is in a file
-    /// for further files.
+    /// If a header and its PAX extension give different sizes, a reader that uses the wrong one
+    /// parses the file's content as further entries.
     #[test]
     fn a11_an_archive_within_an_archive_is_one_file() {
         let inner = archive(&[("out/evil", EntryType::Regular, "x")]);

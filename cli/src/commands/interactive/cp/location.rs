@@ -1,8 +1,8 @@
-//! What is meant by the paths of `cp`.
+//! Parses the local and remote paths of `runyard cp`.
 
 use std::path::PathBuf;
 
-/// A path here, or in a worker.
+/// A local path, or a path in a worker.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum CopyEndpoint {
     Here(PathBuf),
@@ -10,7 +10,8 @@ pub(super) enum CopyEndpoint {
 }
 
 impl CopyEndpoint {
-    /// `digits-42/train:out` is in a worker, and so is `digits-42/train.2:0:out`, which names the worker; `./a:b` is not.
+    /// Parses a `cp` argument. `digits-42/train:out` is remote, as is `digits-42/train.2:0:out`,
+    /// which names a specific worker. `./a:b` is local.
     pub(super) fn parse(text: &str) -> Self {
         let split = match text.starts_with(['/', '.']) {
             true => None,
@@ -28,7 +29,7 @@ impl CopyEndpoint {
     }
 }
 
-/// The folder in which a path lies, and its name there; `.` where it has none.
+/// Splits a path into its parent directory and file name. The name is `.` if the path has none.
 pub(super) fn split(path: &str) -> (&str, &str) {
     let trimmed = path.trim_end_matches('/');
     let (folder, name) = match trimmed.rsplit_once('/') {

@@ -1,25 +1,25 @@
-//! Long lines of a source cut around the places that are spoken of, so that they fit a terminal.
+//! Clips long source lines around a diagnostic's spans so that they fit the terminal.
 
 use std::ops::Range;
 
 use miette::{MietteError, MietteSpanContents, SourceCode, SourceSpan, SpanContents};
 
-/// Columns shown before the place in a line that is cut at its beginning.
+/// Columns of context kept before the span when the start of a line is clipped.
 const LEAD: usize = 16;
 
-/// A source as it is shown.
+/// Source text with its long lines clipped for display.
 #[derive(Debug)]
 pub(super) struct ClippedSource {
     name: String,
     text: String,
-    /// The places asked for, where they are now.
+    /// The requested spans, as offsets into the clipped text.
     pub(super) spans: Vec<Range<usize>>,
-    /// The first place's column in the source itself, from 0.
+    /// Zero-based column of the first span in the original source.
     column: usize,
 }
 
 impl ClippedSource {
-    /// `text` with lines of at most `columns` characters, of which the first place is kept in sight.
+    /// Clips each line of `text` to at most `columns` characters, keeping its first span visible.
     pub(super) fn new(name: &str, text: &str, spans: &[Range<usize>], columns: usize) -> Self {
         let mut out = String::with_capacity(text.len().min(1 << 20));
         let mut moved = spans.to_vec();
@@ -33,12 +33,12 @@ impl ClippedSource {
             let window = window(body, first, columns);
             let lead = if window.start > 0 { "…" } else { "" };
             let base = out.len() + lead.len();
-            // What lies outside is shown at the edge that it lies beyond.
+            // Clamp offsets outside the visible window to its nearest edge.
             let place = |at: usize| base + at.clamp(window.start, window.end) - window.start;
             for n in own {
                 let (from, to) = (spans[n].start - start, spans[n].end.max(spans[n].start) - start);
-                // A place of several lines keeps its end only if no line in between is cut: its first
-                // line says enough.
+                // A multi-line span is shortened to its first line, which is enough to locate it;
+                // later lines may be clipped.
                 moved[n] = place(from)..place(to.min(body.len()));
             }
             out.push_str(lead);
@@ -50,7 +50,7 @@ impl ClippedSource {
             start += line.len();
         }
         for (n, span) in spans.iter().enumerate() {
-            // Behind the last line end.
+            // The span starts after the last newline.
             if span.start >= text.len() {
                 moved[n] = out.len()..out.len();
             }
@@ -63,7 +63,8 @@ impl ClippedSource {
     }
 }
 
-/// The bytes of a line that are shown: all, or about `columns` characters with `at` among them.
+/// Returns the byte range of `line` to show: all of it, or about `columns` characters that include
+/// offset `at`.
 fn window(line: &str, at: usize, columns: usize) -> Range<usize> {
     let ends: Vec<usize> = line.char_indices().map(|(n, _)| n).chain([line.len()]).collect();
     let count = ends.len() - 1;
@@ -71,7 +72,8 @@ fn window(line: &str, at: usize, columns: usize) -> Range<usize> {
         return 0..line.len();
     }
     let place = ends.partition_point(|&end| end < at).min(count);
-    // From the beginning if the place and a bit behind it fit, else from a little before it.
+    // Start at the beginning of the line if the span and some context after it fit, and otherwise
+    // shortly before the span.
     let shown = columns.saturating_sub(2).max(1);
     let first = if place + LEAD < shown { 0 } else { place.saturating_sub(LEAD) };
     let first = first.min(count.saturating_sub(shown));
@@ -87,7 +89,8 @@ impl SourceCode for ClippedSource {
     ) -> Result<Box<dyn SpanContents<'a> + 'a>, MietteError> {
         let found = self.text.read_span(span, before, after)?;
         let first = self.spans.first().is_some_and(|first| first.start == span.offset());
-        // Asked for without the lines around, the place is only named: by its column in the file.
+        // A request without context lines is only used to print the location, so report the column
+        // in the original file.
         let column = match first && before == 0 && after == 0 {
             true => self.column,
             false => found.column(),

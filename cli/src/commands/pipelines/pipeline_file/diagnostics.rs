@@ -1,4 +1,4 @@
-//! Diagnostics of a pipeline file: for people, programs and forges.
+//! Renders a pipeline file's diagnostics as annotated source, JSON, GitHub annotations or SARIF.
 
 use miette::{GraphicalReportHandler, GraphicalTheme, LabeledSpan, MietteDiagnostic, Report};
 use runyard_client::CommandContext;
@@ -9,21 +9,21 @@ use serde_json::{Value, json};
 
 use super::clip::ClippedSource;
 
-/// `--format`.
+/// Output format for diagnostics, selected with `--format`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum DiagnosticFormat {
-    /// With the source underlined, on stderr
+    /// Annotated source, on stderr
     #[default]
     Human,
-    /// A list on stdout
+    /// A JSON list, on stdout
     Json,
-    /// Workflow commands that annotate a pull request
+    /// GitHub Actions workflow commands that annotate a pull request
     Github,
     /// SARIF 2.1.0
     Sarif,
 }
 
-/// Prints them.
+/// Prints diagnostics in the given format.
 pub(super) fn print(
     env: &CommandContext,
     format: DiagnosticFormat,
@@ -55,15 +55,15 @@ pub(super) fn print(
     }
 }
 
-/// Columns where there is no terminal, and the fewest that a report is drawn for.
+/// Report width in columns when stderr is not a terminal. `WIDTH_MIN` is the minimum width.
 const WIDTH: u16 = 100;
 const WIDTH_MIN: usize = 40;
 
-/// The source with the place underlined, in so many columns.
+/// Renders a diagnostic with its source location underlined, `width` columns wide.
 fn human(name: &str, text: &str, diagnostic: &Diagnostic, color: bool, width: usize) -> String {
     let spans: Vec<_> = diagnostic.labels.iter().map(|label| label.span.clone()).collect();
     let lines = diagnostic.labels.iter().map(|label| label.line + 1).max().unwrap_or(1);
-    // Beside the source stand the line's number, a rule and blanks.
+    // Leave space for the gutter: the line number, a vertical rule and padding.
     let columns = width.saturating_sub(lines.to_string().len() + 6);
     let source = ClippedSource::new(&plain(name), &harmless(text), &spans, columns);
     let labels: Vec<LabeledSpan> = diagnostic
@@ -98,12 +98,13 @@ fn human(name: &str, text: &str, diagnostic: &Diagnostic, color: bool, width: us
         .without_syntax_highlighting();
     match handler.render_report(&mut out, report.as_ref()) {
         Ok(()) => out,
-        // A report that can't be drawn is told plainly.
+        // Fall back to plain text if the graphical report cannot be rendered.
         Err(_) => diagnostic.render(text),
     }
 }
 
-/// The source without what drives a terminal; each byte keeps its place, so that spans still fit.
+/// Replaces terminal control characters in the source with `?`. Byte offsets are preserved, so
+/// spans stay valid.
 fn harmless(text: &str) -> String {
     text.chars()
         .flat_map(|c| {
@@ -115,6 +116,7 @@ fn harmless(text: &str) -> String {
         .collect()
 }
 
+/// Formats a diagnostic as a GitHub workflow command:
 /// `::error file=…,line=…,col=…,title=…::message`.
 fn github(name: &str, diagnostic: &Diagnostic) -> String {
     let level = match diagnostic.severity {

@@ -1,3 +1,5 @@
+//! Tests for the human-readable, GitHub and SARIF diagnostic formats.
+
 use super::*;
 
 const SOURCE: &str =
@@ -23,7 +25,7 @@ fn a_long_line_is_cut_around_the_place_to_the_terminals_width() {
         let shown = human("runyard.yaml", &text, &found[0], false, width);
         let widest = shown.lines().map(|line| line.chars().count()).max().unwrap_or(0);
         assert!(widest <= width, "{widest} columns of {width}:\n{shown}");
-        // The place is in sight, underlined, and named by its column in the file.
+        // The span is visible and underlined, and its location has the column in the original file.
         assert!(shown.contains("gpu: 4") && shown.contains("─┬─"), "{shown}");
         let column = text.lines().nth(3).expect("line 4").find("gpu").expect("is there") + 1;
         assert!(shown.contains(&format!("[runyard.yaml:4:{column}]")), "{shown}");

@@ -1,4 +1,4 @@
-//! The files that a pipeline names: whether they lie beside it.
+//! Checks that the files referenced by a pipeline exist.
 
 use std::path::Path;
 
@@ -6,8 +6,9 @@ use runyard_pipeline::{Code, Diagnostic, PythonSource, Severity, Source, Stage, 
 
 use super::PipelineFile;
 
-/// What the stages named in `only` (all, where it is empty) need and is not there. Absent data is as grave as
-/// `data` says: a fresh clone has none, and its pipeline may be right.
+/// Returns a diagnostic for each missing file that the stages in `only` need (all stages if it is
+/// empty). `data` is the severity of a missing input file: a fresh clone has no data, yet its
+/// pipeline may be valid.
 pub(super) fn missing(file: &PipelineFile, only: &[String], data: Severity) -> Vec<Diagnostic> {
     let folder = file.folder();
     let mut found: Vec<Diagnostic> = Vec::new();
@@ -37,7 +38,7 @@ pub(super) fn missing(file: &PipelineFile, only: &[String], data: Severity) -> V
     found
 }
 
-/// The files that a stage names, and what for.
+/// Returns the files that a stage references, each with its purpose and its severity if missing.
 fn named(stage: &Stage, data: Severity) -> Vec<(&str, String, Severity)> {
     let mut named = Vec::new();
     for (name, input) in &stage.inputs {
@@ -64,7 +65,8 @@ fn is_absent(folder: &Path, path: &str) -> bool {
     !folder.join(path).exists()
 }
 
-/// Whether a finding is of the same place: what stands in `defaults:` is told once.
+/// Returns `true` if `known` already points at the reference to `path`, so that a file named in
+/// `defaults:` is reported only once.
 fn is_at(known: &Diagnostic, file: &PipelineFile, path: &str) -> bool {
     known.labels.first().is_some_and(|label| file.files.get(path) == Some(label))
 }

@@ -1,4 +1,5 @@
-//! Records of several workers made lines that never mix, harmless on a terminal.
+//! Formats log records from several workers as lines that never interleave, and sanitizes them for
+//! the terminal.
 
 use std::collections::BTreeMap;
 
@@ -6,18 +7,18 @@ use runyard_client::RunTarget;
 use runyard_output::{Printer, Sanitiser, bytes, plain, time};
 use runyard_proto::v1;
 
-/// When lines begin with the name of their task.
+/// When to prefix lines with their task's name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum PrefixMode {
-    /// As soon as a second worker is seen.
+    /// Once a second worker has been seen.
     WhenSeveral,
     Always,
 }
 
-/// The longest line that waits for its end, in bytes; a longer one is printed in parts.
+/// Maximum bytes buffered while waiting for a newline. A longer line is printed in parts.
 const LINE_MAX: usize = 64 << 10;
 
-/// Makes the bytes to print of records.
+/// Converts log records into the bytes to print.
 #[derive(Debug)]
 pub(crate) struct LogFormatter {
     prefix: PrefixMode,
@@ -25,17 +26,18 @@ pub(crate) struct LogFormatter {
     needle: Option<String>,
     sanitise: bool,
     workers: BTreeMap<String, PartialLine>,
-    /// Bytes were printed as they came, and the last was no line end.
+    /// Whether unbuffered output has been printed and did not end in a newline.
     mid_line: bool,
-    /// Columns of the longest label that is known; shorter ones are filled up.
+    /// Width in columns of the longest known label. Shorter labels are padded to it.
     width: usize,
-    /// Something live is drawn below: half a line would be drawn over.
+    /// Print only complete lines, because a live display below would overwrite a partial one.
     whole: bool,
-    /// The terminal gets the colours of the stages themselves: none of them may reach a prefix.
+    /// Reset colours before each prefix. Set when the stages' own escape sequences reach the
+    /// terminal.
     reset: bool,
 }
 
-/// The unfinished line of one worker.
+/// One worker's buffered, incomplete line.
 #[derive(Debug, Default)]
 struct PartialLine {
     sanitiser: Sanitiser,
@@ -44,7 +46,7 @@ struct PartialLine {
 }
 
 impl LogFormatter {
-    /// For stdout as it is.
+    /// Creates a formatter suited to the printer's stdout.
     pub(crate) fn new(printer: &Printer) -> Self {
         Self {
             prefix: PrefixMode::WhenSeveral,
@@ -58,8 +60,8 @@ impl LogFormatter {
             reset: printer.stdout_tty && printer.raw,
         }
     }
-    /// Prepares for the logs of a run or of a part of it: names and their width are settled before the
-    /// first line. To be called again as more of the run is known; the width only grows.
+    /// Chooses the prefix mode and label width for a run or a part of it, before the first line is
+    /// printed. Call it again as more of the run becomes known; the width only grows.
     pub(crate) fn expect(&mut self, run: &v1::Run, part: Option<&RunTarget>) {
         let whole = part.is_none_or(|target| target.rest.is_empty());
         let tasks = run
@@ -79,34 +81,34 @@ impl LogFormatter {
                 self.prefix = PrefixMode::Always;
             }
         }
-        // Stages that have no tasks yet will have some.
+        // Count stages too: those without tasks will get some later.
         if count > 1 || whole && run.stages.len() > 1 {
             self.prefix = PrefixMode::Always;
         }
     }
-    /// Whether to print times.
+    /// Sets whether each line starts with a timestamp.
     pub(crate) fn timestamps(self, timestamps: bool) -> Self {
         Self { timestamps, ..self }
     }
-    /// Whether lines wait for their ends.
+    /// Sets whether output is buffered until a line is complete.
     pub(crate) fn whole(self, whole: bool) -> Self {
         Self { whole, ..self }
     }
-    /// Each line names its worker, from now on.
+    /// Prefixes every line with its worker from now on.
     pub(crate) fn named(&mut self) {
         self.prefix = PrefixMode::Always;
     }
-    /// Only lines with this text.
+    /// Keeps only lines that contain `needle`, if it is given.
     pub(crate) fn containing(self, needle: Option<String>) -> Self {
         Self { needle, ..self }
     }
 
-    /// What to print of a record.
+    /// Processes a record and returns the bytes that are ready to print.
     pub(crate) fn push(&mut self, record: &v1::LogRecord) -> Vec<u8> {
         let mut out = Vec::new();
         let new = !self.workers.contains_key(&record.worker);
         if new && self.workers.len() == 1 && !self.framed() {
-            // Lines get a prefix from here on: the first worker's unfinished one ends first.
+            // Lines are prefixed from here on, so first end the first worker's partial line.
             self.end_mid_line(&mut out);
         }
         let sanitise = self.sanitise;
@@ -137,14 +139,14 @@ impl LogFormatter {
         out
     }
 
-    /// What is left at the end.
+    /// Returns the remaining buffered output at the end of the log.
     pub(crate) fn finish(&mut self) -> Vec<u8> {
         let mut out = Vec::new();
         self.flush(&mut out);
         out
     }
 
-    /// Whether lines must be whole before they are printed.
+    /// Returns `true` if lines must be complete before they are printed.
     fn framed(&self) -> bool {
         self.whole
             || self.prefix == PrefixMode::Always
@@ -160,14 +162,14 @@ impl LogFormatter {
         }
     }
 
-    /// Ends the line that was printed as it came.
+    /// Ends a partial line that was printed unbuffered.
     fn end_mid_line(&mut self, out: &mut Vec<u8>) {
         if std::mem::take(&mut self.mid_line) {
             out.push(b'\n');
         }
     }
 
-    /// Prints an unfinished line; its end is added where others may follow.
+    /// Prints a worker's buffered partial line, adding a newline because other lines may follow.
     fn end_line(&mut self, worker: &str, out: &mut Vec<u8>) {
         let Some(line) = self.workers.get_mut(worker) else { return };
         let (mut rest, at_ms) = (std::mem::take(&mut line.pending), line.at_ms);
@@ -181,7 +183,7 @@ impl LogFormatter {
         let framed = self.framed();
         let Some(line) = self.workers.get_mut(worker) else { return };
         if !framed {
-            // One worker, nothing to add: bytes go out as they come.
+            // With a single worker and no prefix, pass bytes through unbuffered.
             if let Some(last) = line.pending.last() {
                 self.mid_line = *last != b'\n';
             }
@@ -225,8 +227,8 @@ impl LogFormatter {
     }
 }
 
-/// `digits-42/train[3].2:1` → `train[3].2:1`. The first attempt and the first worker go without their
-/// number, so that a label never depends on what else was seen.
+/// Returns a worker's line prefix: `train[3].2:1` for `digits-42/train[3].2:1`. Attempt 1 and rank
+/// 0 are always omitted, so a label never depends on which other workers were seen.
 fn label(worker: &str) -> String {
     let number = |text: &str| !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit());
     let (head, rank) = match worker.rsplit_once(':') {
@@ -234,7 +236,7 @@ fn label(worker: &str) -> String {
         _ => (worker, ""),
     };
     let (task, attempt) = match head.rsplit_once('.') {
-        // A stage's own name may have a dot in it; a worker's key always has an attempt.
+        // A stage name may contain a dot, but a worker key always has an attempt number.
         Some((task, attempt)) if number(attempt) && !rank.is_empty() => (task, attempt),
         _ => (head, ""),
     };

@@ -1,3 +1,5 @@
+//! Tests for `LogFormatter`: buffering, prefixes, filtering and sanitizing.
+
 use super::*;
 
 fn lines() -> LogFormatter {
@@ -40,7 +42,7 @@ fn one_worker_passes_byte_by_byte() {
 #[test]
 fn above_what_is_live_only_whole_lines_are_printed() {
     let mut lines = lines().whole(true);
-    // As Python writes them where its output is not buffered.
+    // Unbuffered Python writes the text and its newline separately.
     assert_eq!(lines.push(&record("d-1/a.1:0", b"epoch 1")), b"");
     assert_eq!(lines.push(&record("d-1/a.1:0", b"\n")), b"epoch 1\n");
     assert_eq!(lines.push(&record("d-1/a.1:0", b"the end")), b"");
@@ -88,7 +90,7 @@ fn lines_look_the_same_from_the_first_to_the_last() {
         all(several, &records),
         "a         │ first\ntrain[0]  │ x\ntrain[11].2:1 │ y\na         │ last\n"
     );
-    // One task needs no name, unless a later stage will bring more.
+    // A single task needs no prefix, unless a later stage will add more tasks.
     let mut one = lines();
     one.expect(&run_of(&[("a", &["a"])]), None);
     assert_eq!(all(one, &records[..1]), "first\n");

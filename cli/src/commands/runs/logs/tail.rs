@@ -1,41 +1,43 @@
-//! The last lines of each worker's log: the coordinator sends at least as many, the reader cuts the rest.
+//! Implements `--tail`. The coordinator sends at least the requested number of lines per worker,
+//! and the client trims the excess.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use runyard_proto::v1::LogRecord;
 
-/// Keeps back what there is until the present is reached, then only as many lines of it.
+/// Buffers the log's backlog and keeps only the last lines of each worker.
 #[derive(Debug)]
 pub(crate) struct TailFilter {
     lines: usize,
     kept: BTreeMap<String, WorkerTail>,
 }
 
-/// The end of one worker's log so far.
+/// The buffered tail of one worker's log.
 #[derive(Debug, Default)]
 struct WorkerTail {
     records: VecDeque<LogRecord>,
-    /// Line ends in `records`.
+    /// Number of newlines in `records`.
     ends: usize,
 }
 
 impl TailFilter {
-    /// So many lines of each worker.
+    /// Creates a filter that keeps the last `lines` lines of each worker.
     pub(crate) fn new(lines: u64) -> Self {
         Self { lines: usize::try_from(lines).unwrap_or(usize::MAX), kept: BTreeMap::new() }
     }
 
-    /// Whether nothing has come yet.
+    /// Returns `true` if no record has been buffered.
     pub(crate) fn is_empty(&self) -> bool {
         self.kept.is_empty()
     }
 
-    /// Takes a record of the past.
+    /// Buffers a backlog record.
     pub(crate) fn push(&mut self, record: LogRecord) {
         let kept = self.kept.entry(record.worker.clone()).or_default();
         kept.ends += ends(&record);
         kept.records.push_back(record);
-        // A record may go when what follows it has lines enough, the unfinished one not counted.
+        // Drop the oldest record once the later ones hold enough lines, not counting a partial
+        // line.
         while let Some(first) = kept.records.front()
             && kept.records.len() > 1
             && kept.ends - ends(first) > self.lines
@@ -45,7 +47,7 @@ impl TailFilter {
         }
     }
 
-    /// The last lines of all workers, in their order.
+    /// Removes and returns the last lines of every worker, ordered by worker key.
     pub(crate) fn take(&mut self) -> Vec<LogRecord> {
         let lines = self.lines;
         std::mem::take(&mut self.kept).into_values().flat_map(|kept| kept.cut(lines)).collect()
@@ -54,7 +56,7 @@ impl TailFilter {
 
 impl WorkerTail {
     fn cut(mut self, lines: usize) -> VecDeque<LogRecord> {
-        // A line without its end counts as one.
+        // A final line without a newline counts as a line.
         let last = self.records.iter().rev().find_map(|record| record.data.last());
         let unfinished = usize::from(last.is_some_and(|last| *last != b'\n'));
         let mut surplus = (self.ends + unfinished).saturating_sub(lines);
@@ -66,7 +68,8 @@ impl WorkerTail {
                     first.offset += at as u64 + 1;
                     surplus -= 1;
                 }
-                // The rest of a line that began here is cut with it.
+                // A record without a newline is dropped along with the rest of its line, unless it
+                // ends the log.
                 None if first.end => break,
                 None => drop(self.records.pop_front()),
             }

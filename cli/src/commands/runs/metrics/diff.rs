@@ -1,4 +1,4 @@
-//! `runyard metrics diff A B`: the last value of each metric in two runs, side by side.
+//! `runyard metrics diff A B`: compares the last value of each metric in two runs.
 
 use std::collections::BTreeMap;
 
@@ -10,19 +10,19 @@ use serde_json::{Value, json};
 
 use super::asked;
 
-/// Only the last point of a series is looked at; the coordinator keeps it when it thins the others out.
+/// Points requested per series. Only the last is used, and downsampling always keeps it.
 const POINTS: u32 = 2;
 
-/// Flags of `metrics diff`.
+/// Arguments of `runyard metrics diff`.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
     /// Run, stage or task
     #[arg(value_name = "A")]
     a: String,
-    /// What it is compared with
+    /// Run, stage or task to compare with
     #[arg(value_name = "B")]
     b: String,
-    /// Only these metrics
+    /// Compare only these metrics
     #[arg(value_name = "METRIC")]
     names: Vec<String>,
 }
@@ -47,11 +47,11 @@ pub(super) async fn run(args: &Args, client: &Client, env: &CommandContext) -> R
     Ok(ExitOutcome::OK)
 }
 
-/// A series by its task, without the run's name, and by its own.
+/// Identifies a series by its task, without the run's name, and its metric name.
 type SeriesKey = (String, String);
 
 fn last(series: &[v1::Series], target: &RunTarget) -> BTreeMap<SeriesKey, f64> {
-    // Two stages or tasks are compared whatever they are called.
+    // Strip the target's key, so that stages or tasks with different names can be compared.
     let named = target.key();
     let place = |task: &str| match task.strip_prefix(&named) {
         Some(rest) => rest.trim_start_matches('/').to_owned(),
@@ -71,7 +71,7 @@ struct DiffRow {
 }
 
 impl DiffRow {
-    /// From A to B.
+    /// Returns B minus A, if both have a value.
     fn change(&self) -> Option<f64> {
         Some(self.b? - self.a?)
     }
@@ -85,7 +85,7 @@ fn rows(a: BTreeMap<SeriesKey, f64>, mut b: BTreeMap<SeriesKey, f64>) -> Vec<Dif
     rows
 }
 
-/// As the messages of the API have it.
+/// Encodes a float as the API's JSON does, with strings for infinities and NaN.
 fn json_number(value: f64) -> Value {
     match value {
         f64::INFINITY => json!("Infinity"),

@@ -1,11 +1,11 @@
-//! Sparklines.
+//! Renders a series of values as a Unicode sparkline.
 
-/// The widest line, in characters.
+/// Maximum width of a sparkline, in characters.
 const WIDTH: usize = 24;
 const STEPS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
 
-/// Values as a line: each character the mean of its part, scaled between least and greatest; what is
-/// not finite is a gap.
+/// Renders `values` as a sparkline. Each character shows the mean of its bucket, scaled between the
+/// minimum and the maximum. A bucket without finite values is a gap.
 pub(super) fn line(values: &[f64]) -> String {
     let finite = || values.iter().copied().filter(|value| value.is_finite());
     let (Some(low), Some(high)) = (finite().reduce(f64::min), finite().reduce(f64::max)) else {
@@ -22,7 +22,7 @@ pub(super) fn line(values: &[f64]) -> String {
             if count == 0.0 {
                 return ' ';
             }
-            // Halves, so that the span of two extremes does not overflow.
+            // Halve the values so that the range between two extremes does not overflow.
             let span = high / 2.0 - low / 2.0;
             let ratio = if span > 0.0 { (sum / count / 2.0 - low / 2.0) / span } else { 0.5 };
             STEPS[((ratio * 8.0) as usize).min(7)]

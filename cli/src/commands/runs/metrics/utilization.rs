@@ -1,4 +1,4 @@
-//! What attempts that have ended made of their devices.
+//! GPU utilization table for finished attempts.
 
 use runyard_output::{Cell, Column, Table, bytes, energy, percent};
 use runyard_proto::v1;
@@ -6,7 +6,7 @@ use runyard_types::DurationMs;
 
 use super::sparkline;
 
-/// A row a device of each worker.
+/// Builds a table with one row for each device of each worker.
 pub(super) fn table(used: &[v1::DeviceUse]) -> Table {
     let columns = [
         Column::new("WORKER"),

@@ -1,4 +1,4 @@
-//! A pipeline of one stage for a command.
+//! Generates a single-stage pipeline for an ad hoc command.
 
 use std::path::Path;
 
@@ -7,7 +7,8 @@ use serde_json::{Value, json};
 
 use super::RunSourceArgs;
 
-/// The file's text. JSON is YAML, so nothing that is written here can be taken for something else.
+/// Returns the text of the pipeline file. It is written as JSON, a subset of YAML, so that no value
+/// can be misinterpreted.
 pub(super) fn pipeline(source: &RunSourceArgs, folder: &Path) -> Result<String> {
     let name = match &source.name {
         Some(name) => name.clone(),
@@ -43,13 +44,13 @@ pub(super) fn pipeline(source: &RunSourceArgs, folder: &Path) -> Result<String> 
     if !outputs.is_empty() {
         stage.insert("outputs".into(), Value::Object(outputs));
     }
-    // A command that somebody types is meant to run.
+    // An ad hoc command should always run, so disable the cache.
     stage.insert("cache".into(), json!(false));
     let file = json!({ "version": 1, "name": name, "stages": { "main": stage } });
     Ok(format!("{file:#}\n"))
 }
 
-/// A number where it is one: `2` and `"2"` differ in YAML.
+/// Returns `text` as a number if it is an unsigned integer, because `2` and `"2"` differ in YAML.
 fn scalar(text: &str) -> Value {
     match text.parse::<u64>() {
         Ok(number) => json!(number),
@@ -57,7 +58,7 @@ fn scalar(text: &str) -> Value {
     }
 }
 
-/// The folder's name made a pipeline's name.
+/// Derives a valid pipeline name from a directory's name.
 pub(crate) fn folder_name(folder: &Path) -> String {
     let name = folder.file_name().unwrap_or_default().to_string_lossy().to_ascii_lowercase();
     let tame: String = name
@@ -69,9 +70,9 @@ pub(crate) fn folder_name(folder: &Path) -> String {
     if tame.is_empty() { "run".into() } else { tame.to_owned() }
 }
 
-/// Arguments as one line for `sh`, each reaching the command as it was typed.
+/// Joins arguments into an `sh` command line, quoted so that each reaches the command unchanged.
 pub(crate) fn shell_line(arguments: &[String]) -> String {
-    // One argument is a line of shell already: `-- 'a | b'`.
+    // A single argument is already a shell command line, as in `-- 'a | b'`.
     if let [line] = arguments {
         return line.clone();
     }

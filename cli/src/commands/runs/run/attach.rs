@@ -1,4 +1,4 @@
-//! Staying with a run: its stages on stderr, its log on stdout.
+//! Attaches to a run: shows stage progress on stderr and logs on stdout.
 
 use std::time::Duration;
 
@@ -9,15 +9,15 @@ use runyard_proto::v1;
 
 use crate::commands::runs::logs::LogFormatter;
 
-/// How staying with a run ended.
+/// How an attachment to a run ended.
 pub(crate) enum AttachOutcome {
-    /// What was waited for is there.
+    /// The run finished, or reached the awaited state.
     Over(Box<v1::Run>),
-    /// By Ctrl-C.
+    /// The user detached with Ctrl-C.
     Detached(ExitOutcome),
 }
 
-/// Stays until the run is over, Ctrl-C, or the limit.
+/// Follows a run until it finishes, the user presses Ctrl-C, or the timeout `limit` expires.
 pub(super) async fn attach(
     client: &Client,
     env: &CommandContext,
@@ -29,7 +29,8 @@ pub(super) async fn attach(
     attached(env, progress, run, limit, stay(client, env, progress, run, logs)).await
 }
 
-/// Waits for what follows a run, for Ctrl-C, or for the limit; the run itself goes on whatever comes first.
+/// Awaits `following`, Ctrl-C or the timeout `limit`, whichever comes first. None of them stops the
+/// run.
 pub(crate) async fn attached(
     env: &CommandContext,
     progress: &Progress,
@@ -37,10 +38,10 @@ pub(crate) async fn attached(
     limit: Option<Duration>,
     following: impl Future<Output = Result<v1::Run>>,
 ) -> Result<AttachOutcome> {
-    // A deadline that far is none.
+    // A timeout of one year is effectively none.
     let limit = limit.unwrap_or(Duration::MAX).min(Duration::from_secs(86_400 * 365));
     let ended = tokio::select! {
-        // All arms may be dropped at any point: staying changes nothing.
+        // All branches are cancel-safe: following a run is read-only.
         over = following => over.map(|run| AttachOutcome::Over(Box::new(run))),
         _ = tokio::signal::ctrl_c() => Ok(AttachOutcome::Detached(ExitOutcome::of(CliErrorKind::Interrupted))),
         () = tokio::time::sleep(limit) => {
@@ -65,7 +66,7 @@ async fn stay(
 ) -> Result<v1::Run> {
     let mut stages = progress.stages();
     let mut lines = LogFormatter::new(&env.printer).whole(progress.is_live());
-    // Before the first line is printed, so that all lines look alike.
+    // Settle the prefixes before the first line, so that all lines have the same layout.
     lines.expect(&client.run(run).await?, None);
     let mut last = None;
     let mut follow = if logs { client.follow(run) } else { client.follow_state(run) };
@@ -92,19 +93,20 @@ async fn stay(
     }
 }
 
-/// What to say after Ctrl-C.
+/// Returns the message printed after detaching with Ctrl-C.
 fn detached(run: &str) -> String {
     format!(
         "\ndetached: {run} goes on\n→ runyard logs {run}     to come back\n→ runyard cancel {run}   to stop it"
     )
 }
 
-/// When the run's work began; one that was restored as a whole began when it was submitted.
+/// Returns the run's start time. For a run restored entirely from the cache, this is its submission
+/// time.
 pub(super) fn began(run: &v1::Run) -> u64 {
     if run.started_ms > 0 { run.started_ms } else { run.created_ms.max(1) }
 }
 
-/// One line about the end.
+/// Summarizes a finished run in one line: its state, duration and reason.
 pub(super) fn ended(run: &v1::Run) -> String {
     let reason =
         if run.reason.is_empty() { String::new() } else { format!(": {}", plain(&run.reason)) };

@@ -1,4 +1,5 @@
-//! The last lines of what went wrong: mostly they say why, and nobody has to ask for them.
+//! Fetches the last log lines of failed tasks for the run report, since they usually show the
+//! cause.
 
 use std::time::Duration;
 
@@ -8,30 +9,30 @@ use runyard_proto::v1;
 
 use crate::commands::runs::logs::TailFilter;
 
-/// Lines of each log.
+/// Number of lines shown per log.
 const LINES: u64 = 10;
-/// Logs that are shown; where more went wrong, the first ones are enough to begin with.
+/// Maximum number of logs shown. If more tasks failed, the first few are enough to start with.
 const TASKS_MAX: usize = 5;
-/// Bytes of a log that are shown, however long its lines are.
+/// Maximum bytes shown per log, however long its lines are.
 const BYTES_MAX: usize = 4 << 10;
-/// A report does not wait longer for a log.
+/// Timeout for fetching each log.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The end of the log of a task that went wrong.
+/// The last lines of a failed task's log.
 #[derive(Debug, Clone)]
 pub(super) struct FailureLogTail {
     pub(super) task: String,
-    /// Harmless for a terminal, without a line end at its end; never empty.
+    /// Sanitized for the terminal, with no trailing newline. Never empty.
     pub(super) text: String,
 }
 
-/// The ends of the logs of what failed, in the order of the run's stages. A log that can't be read is
-/// left out: the run's result does not hang on it.
+/// Fetches the log tails of failed tasks, in stage order. A log that cannot be read is skipped,
+/// because the run's result does not depend on it.
 pub(super) async fn collect(client: &Client, run: &v1::Run) -> Vec<FailureLogTail> {
     let tasks =
         run.stages.iter().flat_map(|stage| stage.tasks.iter().map(move |task| (stage, task)));
     let wrong = tasks.filter(|(stage, task)| {
-        // A deploy stage has no attempts: its log is that of the servers that it started.
+        // A deploy stage has no attempts; its log is that of the replicas it started.
         matches!(task.state.as_str(), "failed" | "error")
             && (!task.attempts.is_empty() || stage.kind == "deploy")
     });
@@ -59,7 +60,8 @@ async fn end_of(client: &Client, task: &str) -> Option<String> {
     shortened(text.trim_end())
 }
 
-/// Its last bytes, from a character's beginning; `None` of nothing.
+/// Truncates `text` to its last `BYTES_MAX` bytes, at a character boundary. Returns `None` if it is
+/// empty.
 fn shortened(text: &str) -> Option<String> {
     if text.len() <= BYTES_MAX {
         return (!text.is_empty()).then(|| text.to_owned());
@@ -70,13 +72,14 @@ fn shortened(text: &str) -> Option<String> {
 }
 
 impl FailureLogTail {
-    /// For a terminal: a heading and the lines, indented.
+    /// Formats the tail for a terminal: a heading followed by indented lines.
     pub(super) fn text(&self) -> String {
         let lines: String = self.text.lines().map(|line| format!("  {line}\n")).collect();
         format!("\nthe end of {}'s log:\n{lines}", self.task)
     }
 
-    /// As a block below an item of a list. Nothing in it ends the block.
+    /// Formats the tail as a fenced code block inside a list item. The fence is long enough that
+    /// the log cannot close it.
     pub(super) fn markdown(&self) -> String {
         let mut fence = "```".to_owned();
         while self.text.contains(&fence) {

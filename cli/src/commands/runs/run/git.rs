@@ -1,4 +1,5 @@
-//! What git knows of a folder. Outside git, or without it, all is empty.
+//! Collects Git metadata for a directory. All fields are empty outside a repository or if Git is
+//! not installed.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -7,10 +8,10 @@ use std::time::Duration;
 use runyard_proto::v1;
 use tokio::process::Command;
 
-/// How long git may take for each question (a huge working tree on a slow disk).
+/// Timeout for each Git command. Allows for a huge working tree on a slow disk.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Asks git.
+/// Returns the commit, branch, tag, remote and dirty flag of the repository that contains `folder`.
 pub(super) async fn state(folder: &Path) -> v1::Git {
     let Some(log) = git(folder, &["log", "-1", "--format=%H%x00%an <%ae>%x00%s"]).await else {
         return v1::Git::default();
@@ -20,7 +21,7 @@ pub(super) async fn state(folder: &Path) -> v1::Git {
     let (commit, author, subject) = (part(), part(), part());
     let branch = match git(folder, &["symbolic-ref", "--short", "-q", "HEAD"]).await {
         Some(branch) => branch,
-        // A detached head, as forges check out: they say the branch in the environment.
+        // CI runners check out a detached HEAD and provide the branch in the environment.
         None => ["GITHUB_HEAD_REF", "GITHUB_REF_NAME", "CI_COMMIT_REF_NAME"]
             .iter()
             .find_map(|name| std::env::var(name).ok().filter(|value| !value.is_empty()))
@@ -34,13 +35,14 @@ pub(super) async fn state(folder: &Path) -> v1::Git {
     v1::Git { commit, branch, author, subject, dirty, remote: without_credentials(&remote), tag }
 }
 
-/// The tag of the commit that is checked out; of several the newest, versions in their order.
+/// Returns the tag of the checked-out commit. If there are several, returns the newest, with ties
+/// broken by version order.
 async fn tag(folder: &Path) -> String {
     let sorted = ["tag", "--points-at", "HEAD", "--sort=-version:refname", "--sort=-creatordate"];
     let found = git(folder, &sorted).await.unwrap_or_default();
     match found.lines().next() {
         Some(tag) => tag.to_owned(),
-        // A shallow clone of a forge's runner has the commit without its tags.
+        // A CI runner's shallow clone has the commit but not its tags.
         None => match std::env::var("GITHUB_REF_TYPE").as_deref() {
             Ok("tag") => std::env::var("GITHUB_REF_NAME").unwrap_or_default(),
             _ => std::env::var("CI_COMMIT_TAG").unwrap_or_default(),
@@ -52,7 +54,8 @@ async fn git(folder: &Path, arguments: &[&str]) -> Option<String> {
     let child = Command::new("git")
         .arg("-C")
         .arg(folder)
-        // No helper of a repository that is not ours to trust, and no lock for a mere look.
+        // Do not run an untrusted repository's fsmonitor hook, and take no locks for a read-only
+        // query.
         .args(["-c", "core.fsmonitor=false"])
         .args(arguments)
         .env("GIT_OPTIONAL_LOCKS", "0")
@@ -66,10 +69,11 @@ async fn git(folder: &Path, arguments: &[&str]) -> Option<String> {
     output.status.success().then(|| text.trim_end_matches('\n').to_owned())
 }
 
-/// A remote's URL without user name, password and query.
+/// Strips the user name, password and query from a remote's URL.
 pub(super) fn without_credentials(url: &str) -> String {
     let Some((scheme, rest)) = url.split_once("://") else {
-        // `git@host:path` names a user, no secret; a password has no place there.
+        // In scp-style `git@host:path` the user name is not a secret, but strip it if it includes a
+        // password.
         return match url.split_once('@') {
             Some((user, rest)) if user.contains(':') => rest.to_owned(),
             _ => url.to_owned(),

@@ -1,4 +1,4 @@
-//! Whether what a submission sends fits into its project's quota: asked before the first byte goes up.
+//! Checks that a submission fits the project's storage quota before anything is uploaded.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -8,7 +8,8 @@ use runyard_errors::{CliError, Result};
 use runyard_output::{Progress, bytes};
 use runyard_proto::v1;
 
-/// Refuses what the project's quota has no room for: the code in `folder`, and the `file:` inputs beside it.
+/// Fails if the code in `folder`, or one of the `file:` inputs, would exceed the project's storage
+/// quota.
 pub(super) async fn check(
     client: &Client,
     env: &CommandContext,
@@ -26,12 +27,14 @@ pub(super) async fn check(
     else {
         return Ok(());
     };
-    // Of a project that has its quota the coordinator takes nothing at all, and says whom to ask.
+    // If the quota is already used up, let the coordinator reject the upload: its error says whom
+    // to ask.
     if has >= most || source_size(folder, inputs)? <= most - has {
         return Ok(());
     }
-    // Only what is new counts, and what that takes when it is compressed: it has to be read to know. What code and inputs
-    // share is sent once, so the largest of them is what is certain; the store itself refuses what is beyond.
+    // Only the compressed size of new data counts, and measuring it requires reading the files.
+    // Data shared by code and inputs is uploaded once, so only the largest part is a certain lower
+    // bound. The store itself rejects any excess.
     let mut new = client.measure_code(folder, &env.paths, progress).await?.packed_bytes;
     for path in inputs {
         let input = client.measure_input(folder, path, &env.paths, progress).await?;

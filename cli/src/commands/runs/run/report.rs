@@ -1,4 +1,5 @@
-//! A finished run as a pull request wants it: verdicts, cost, what was cached, lineage.
+//! The report on a finished run, suitable for a pull request: gate verdicts, cost, cache hits and
+//! lineage.
 
 use runyard_client::Client;
 use runyard_errors::{CliErrorKind, Result};
@@ -12,23 +13,23 @@ use serde_json::{Value, json};
 use super::failure_logs::{self, FailureLogTail};
 use crate::commands::inspect::describe::{RunView, commit};
 
-/// The run and its gates.
+/// A finished run with its gate decisions and failure logs.
 pub(super) struct RunReport {
     run: v1::Run,
     gates: Vec<v1::GateView>,
-    /// What the logs of failed tasks ended with.
+    /// The last log lines of failed tasks.
     ends: Vec<FailureLogTail>,
 }
 
 impl RunReport {
-    /// Asks for the gates' decisions, and for the last lines of what went wrong.
+    /// Fetches the gates' decisions and the last log lines of failed tasks.
     pub(super) async fn collect(client: &Client, run: v1::Run) -> Result<Self> {
         let mut gates = Vec::new();
         let stages = run.stages.iter().filter(|stage| stage.kind == "gate");
         for stage in stages.filter(|stage| stage.state != "skipped") {
             match client.gate(&format!("{}/{}", run.name, stage.name)).await {
                 Ok(gate) => gates.push(gate),
-                // A gate that was never reached has decided nothing.
+                // A gate that was never reached has no decision.
                 Err(error) if error.kind == CliErrorKind::NotFound => {}
                 Err(error) => return Err(error),
             }
@@ -52,7 +53,7 @@ impl RunReport {
                 escape(decision)
             ));
             if !gate.markdown.is_empty() {
-                // Written by the coordinator's own renderer, escaped there.
+                // The coordinator rendered and escaped this Markdown.
                 out.push_str(&format!("\n{}\n", gate.markdown.trim()));
             }
         }

@@ -1,3 +1,5 @@
+//! Tests for the Markdown and JSON run reports.
+
 use super::*;
 
 fn run() -> v1::Run {

@@ -1,4 +1,4 @@
-//! What is run: a file, or one command.
+//! Arguments that select what to run: a pipeline file or an ad hoc command.
 
 use std::path::PathBuf;
 
@@ -9,51 +9,52 @@ use runyard_pipeline::Severity;
 use super::{adhoc, submission};
 use crate::commands::pipelines::pipeline_file::{self, DiagnosticFormat, PipelineFile};
 
-/// What a stage of a command is given.
+/// Resources and limits for an ad hoc stage.
 #[derive(Debug, clap::Args)]
 pub(crate) struct AdhocResourceArgs {
-    /// Its GPUs, e.g. 1, H100:2, 24GB:1
+    /// GPUs for the stage, such as 1, H100:2 or 24GB:1
     #[arg(long, value_name = "GPUS")]
     gpus: Option<String>,
-    /// Its CPUs
+    /// CPUs for the stage
     #[arg(long, value_name = "N")]
     cpus: Option<String>,
-    /// Its memory, e.g. 32GB
+    /// Memory for the stage, such as 32GB
     #[arg(long, value_name = "SIZE")]
     memory: Option<String>,
-    /// Requirements file of its Python environment
+    /// Requirements file for the stage's Python environment
     #[arg(long, value_name = "FILE")]
     python: Option<PathBuf>,
-    /// It ends after so long, e.g. 2h; only then it can be on a node that leaves, as by Slurm
+    /// Stop the stage after this long, such as 2h; required to run on a node with an end time, such
+    /// as a Slurm allocation
     #[arg(long, value_name = "DURATION")]
     timeout: Option<String>,
 }
 
-/// Flags that say what to run, and which part of it.
+/// Arguments that select what to run, and which of its stages.
 #[derive(Debug, Default, clap::Args)]
 pub(crate) struct RunSourceArgs {
-    /// The pipeline file; `-` is stdin [default: runyard.yaml]
+    /// Pipeline file; `-` reads from stdin [default: runyard.yaml]
     #[arg(short, long, value_name = "FILE", conflicts_with = "command")]
     pub(super) file: Option<PathBuf>,
-    /// A parameter's value
+    /// Set a pipeline parameter
     #[arg(short, long = "param", value_name = "KEY=VALUE")]
     pub(super) params: Vec<String>,
-    /// Only this stage and what it needs
+    /// Run only this stage and the stages it depends on
     #[arg(long, value_name = "STAGE", conflicts_with = "only")]
     pub(super) stage: Vec<String>,
-    /// Only this stage and what follows from it
+    /// Run only this stage and the stages that depend on it
     #[arg(long, value_name = "STAGE", conflicts_with = "only")]
     pub(super) from: Vec<String>,
-    /// Only this stage
+    /// Run only this stage
     #[arg(long, value_name = "STAGE")]
     pub(super) only: Vec<String>,
-    /// Run everything, whatever the cache has
+    /// Run every stage, ignoring cached results
     #[arg(long)]
     pub(super) no_cache: bool,
-    /// Refuse what no node of the cluster could run
+    /// Reject the run if it has a stage that no node in the cluster could run
     #[arg(long)]
     pub(super) strict: bool,
-    /// Above (or below) others of the project; 0 is usual
+    /// Priority relative to the project's other runs; may be negative, and defaults to 0
     #[arg(
         long,
         value_name = "N",
@@ -62,44 +63,47 @@ pub(crate) struct RunSourceArgs {
         allow_negative_numbers = true
     )]
     pub(super) priority: i32,
-    /// Name of the ad hoc pipeline [default: the folder's]
+    /// Name of the ad hoc pipeline [default: the directory's name]
     #[arg(long, value_name = "NAME", requires = "command")]
     pub(super) name: Option<String>,
-    /// GPUs for the command, e.g. 1, H100:2, 24GB:1
+    /// GPUs for the command, such as 1, H100:2 or 24GB:1
     #[arg(long, value_name = "GPUS", requires = "command")]
     pub(super) gpus: Option<String>,
     /// CPUs for the command
     #[arg(long, value_name = "N", requires = "command")]
     pub(super) cpus: Option<String>,
-    /// Memory for the command, e.g. 32GB
+    /// Memory for the command, such as 32GB
     #[arg(long, value_name = "SIZE", requires = "command")]
     pub(super) memory: Option<String>,
-    /// Nodes for the command
+    /// Number of nodes for the command
     #[arg(long, value_name = "N", requires = "command")]
     pub(super) nodes: Option<u32>,
-    /// Requirements file of the command's Python environment
+    /// Requirements file for the command's Python environment
     #[arg(long, value_name = "FILE", requires = "command")]
     pub(super) python: Option<PathBuf>,
-    /// The time limit of a script's stage. The flag of this name is for how long somebody waits.
+    /// Timeout of a script's stage. Not a flag, because `run --timeout` limits how long the client
+    /// waits.
     #[arg(skip)]
     pub(super) limit: Option<String>,
-    /// A file or folder that the command writes and that is kept, NAME=PATH
+    /// Keep a file or directory that the command writes, as an output named NAME
     #[arg(long = "out", value_name = "NAME=PATH", requires = "command")]
     pub(super) outputs: Vec<String>,
-    /// A command in place of a file
+    /// Command to run instead of a pipeline file
     #[arg(last = true, value_name = "COMMAND")]
     pub(super) command: Vec<String>,
 }
 
 impl RunSourceArgs {
-    /// A script in a room of its own, with the code of this folder.
+    /// Creates a source that runs `script` in its own stage with the given resources and the
+    /// current directory's code.
     pub(crate) fn of_script(name: &str, room: AdhocResourceArgs, script: String) -> Self {
         let AdhocResourceArgs { gpus, cpus, memory, python, timeout: limit } = room;
         let (name, command) = (Some(name.to_owned()), vec![script]);
         Self { name, gpus, cpus, memory, python, limit, command, ..Self::default() }
     }
 
-    /// Reads the file, or writes one for the command, parses it, and looks for the files that it names.
+    /// Reads and parses the pipeline file, or generates one for the command, and checks that the
+    /// files it references exist.
     pub(crate) fn load(&self, env: &CommandContext) -> Result<PipelineFile> {
         let human = DiagnosticFormat::Human;
         let file = match self.command.is_empty() {

@@ -1,4 +1,5 @@
-//! From a pipeline file to the message that submits it: parameters, code, inputs, git.
+//! Builds the submit request for a pipeline file, including its parameters, code, inputs and Git
+//! metadata.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +13,7 @@ use runyard_proto::{MESSAGE_BYTES_MAX, v1};
 use super::{RunSourceArgs, git, quota_check};
 use crate::commands::pipelines::pipeline_file::PipelineFile;
 
-/// Uploads what the run needs and makes the message.
+/// Uploads the code and inputs that the run needs, and returns the submit request.
 pub(crate) async fn submission(
     client: &Client,
     env: &CommandContext,
@@ -40,14 +41,15 @@ pub(crate) async fn submission(
     Ok(request)
 }
 
-/// What would be sent with a submission.
+/// How much data a submission would upload.
 #[derive(Debug, Default)]
 pub(crate) struct UploadEstimate {
-    /// Of the code and of each `file:` input: path, bytes, bytes that the store lacks.
+    /// For the code and each `file:` input: its name, total bytes, and bytes missing from the
+    /// store.
     pub(crate) parts: Vec<(String, u64, u64)>,
 }
 
-/// Makes the message that asks for a plan: everything is hashed here, nothing is sent.
+/// Builds the request for a plan. Everything is hashed locally; nothing is uploaded.
 pub(crate) async fn planned(
     client: &Client,
     env: &CommandContext,
@@ -76,7 +78,8 @@ pub(crate) async fn planned(
         })
         .collect();
     if request.encoded_len() > MESSAGE_BYTES_MAX {
-        // The pipeline itself is far smaller: the list of files is what does not fit.
+        // The pipeline itself is far smaller than the limit, so it is the file list that does not
+        // fit.
         request.code_files.clear();
         let files = code.files.len();
         env.printer.warn(&format!(
@@ -87,7 +90,8 @@ pub(crate) async fn planned(
     Ok((request, estimate))
 }
 
-/// The message as far as it is known without a look at any file, and the `file:` inputs that it needs.
+/// Builds the parts of the request that need no code or input files, and returns them with the
+/// paths of the required `file:` inputs.
 async fn without_bytes(
     client: &Client,
     file: &PipelineFile,
@@ -113,7 +117,8 @@ async fn without_bytes(
     Ok((request, wanted))
 }
 
-/// The `file:` inputs as the file writes them; those of stages that do not run are left out.
+/// Returns the paths of the `file:` inputs as written in the pipeline, for the stages in `only`
+/// (all stages if it is empty).
 fn inputs(pipeline: &Pipeline, only: &[String]) -> BTreeSet<String> {
     let chosen = |name: &str| only.is_empty() || only.iter().any(|stage| stage == name);
     let stages = pipeline.stages.iter().filter(|stage| chosen(stage.name.as_str()));
@@ -125,7 +130,8 @@ fn inputs(pipeline: &Pipeline, only: &[String]) -> BTreeSet<String> {
     files.collect()
 }
 
-/// The chosen stages, and those whose results they take: to find these in the cache takes their inputs.
+/// Returns the selected stages plus the upstream stages whose cached results they use. Looking up
+/// those results requires the upstream stages' inputs.
 fn with_lenders(pipeline: &Pipeline, only: &[String]) -> Vec<String> {
     let chosen = pipeline.stages.iter().map(|stage| &stage.name);
     let chosen = chosen.filter(|name| only.iter().any(|stage| stage == name.as_str())).cloned();
@@ -133,7 +139,7 @@ fn with_lenders(pipeline: &Pipeline, only: &[String]) -> Vec<String> {
     only.iter().cloned().chain(lenders.iter().map(ToString::to_string)).collect()
 }
 
-/// `-p k=v`, checked against the file's declarations.
+/// Parses `-p NAME=VALUE` arguments and validates them against the pipeline's declarations.
 fn params(pipeline: &Pipeline, given: &[String]) -> Result<BTreeMap<String, String>> {
     let mut pairs = Vec::new();
     for text in given {
@@ -154,7 +160,7 @@ fn params(pipeline: &Pipeline, given: &[String]) -> Result<BTreeMap<String, Stri
     Ok(pairs.into_iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
 }
 
-/// The stages of `--stage`, `--from`, `--only`; empty for all.
+/// Returns the stages selected by `--stage`, `--from` and `--only`. An empty list means all stages.
 pub(super) fn select(pipeline: &Pipeline, source: &RunSourceArgs) -> Result<Vec<String>> {
     let selection = Selection {
         stages: source.stage.clone(),
