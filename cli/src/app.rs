@@ -2,12 +2,12 @@
 
 use std::ffi::OsString;
 
-use clap::{CommandFactory, Parser};
+use clap::{CommandFactory, FromArgMatches};
 use runyard_client::CommandContext;
 use runyard_errors::{CliErrorKind, ExitOutcome};
 use runyard_output::report;
 
-use crate::commands::{App, Command};
+use crate::commands::{App, Command, HELP_GROUPS};
 use crate::logging::start_logging;
 
 /// Parses the arguments. For help or a usage error, prints the text and returns the exit code as
@@ -19,7 +19,8 @@ pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<App, Exi
         args.remove(1);
         args.push("--help".into());
     }
-    App::try_parse_from(&args).map_err(|mut error| {
+    let matches = command().try_get_matches_from(&args);
+    matches.and_then(|mut matches| App::from_arg_matches_mut(&mut matches)).map_err(|mut error| {
         use clap::error::ErrorKind;
         hint(&mut error, &args);
         let _ = error.print();
@@ -28,6 +29,45 @@ pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<App, Exi
             _ => ExitOutcome::of(CliErrorKind::Usage),
         }
     })
+}
+
+/// Returns the command tree, with a top-level help page that groups the subcommands under headings.
+/// clap itself supports only one heading for subcommands.
+fn command() -> clap::Command {
+    let command = App::command();
+    let (header, literal) =
+        (*command.get_styles().get_header(), *command.get_styles().get_literal());
+    let width = command.get_subcommands().map(|verb| verb.get_name().len()).max().unwrap_or(0);
+    let mut template = String::from("{about-with-newline}\n{usage-heading} {usage}\n");
+    for &(heading, variants) in HELP_GROUPS {
+        template += &format!("\n{header}{heading}:{header:#}\n");
+        for verb in verbs_of(&command, variants) {
+            let name = verb.get_name();
+            template += &format!("  {literal}{name:width$}{literal:#}  {}\n", summary(verb));
+        }
+    }
+    template += &format!("\n{header}Options:{header:#}\n{{options}}{{after-help}}");
+    command.help_template(template)
+}
+
+/// Returns the subcommands that clap derived from these variants of [`Command`].
+fn verbs_of<'a>(command: &'a clap::Command, variants: &[&str]) -> Vec<&'a clap::Command> {
+    let is_listed = |name: &str| {
+        let name = name.replace('-', "");
+        variants.iter().any(|variant| variant.eq_ignore_ascii_case(&name))
+    };
+    command.get_subcommands().filter(|verb| is_listed(verb.get_name())).collect()
+}
+
+/// Returns a subcommand's one-line help, followed by its aliases.
+fn summary(verb: &clap::Command) -> String {
+    let about = verb.get_about().map(ToString::to_string).unwrap_or_default();
+    let aliases: Vec<&str> = verb.get_visible_aliases().collect();
+    match aliases.as_slice() {
+        [] => about,
+        [alias] => format!("{about} [alias: {alias}]"),
+        _ => format!("{about} [aliases: {}]", aliases.join(", ")),
+    }
 }
 
 /// Commands from other tools, and Runyard subcommands typed at the top level, each with a hint at
@@ -126,6 +166,12 @@ pub(crate) async fn run(app: App) -> ExitOutcome {
     outcome.unwrap_or_else(|error| report(&error, global.wants_json()))
 }
 
+#[cfg(test)]
+#[path = "app_examples_tests.rs"]
+mod examples_tests;
+#[cfg(test)]
+#[path = "app_reference_tests.rs"]
+mod reference_tests;
 #[cfg(test)]
 #[path = "app_tests.rs"]
 mod tests;

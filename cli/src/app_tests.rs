@@ -1,6 +1,6 @@
 //! Tests of the command-line interface: help, usage errors, hints and documented variables.
 
-use clap::CommandFactory;
+use clap::{CommandFactory, Parser};
 
 use super::*;
 
@@ -9,33 +9,22 @@ fn the_tree_of_commands_is_sound() {
     App::command().debug_assert();
 }
 
-/// Collects the help pages of a command and all its subcommands.
-fn help(command: &mut clap::Command, path: &str, out: &mut Vec<(String, String)>) {
-    let path = format!("{path} {}", command.get_name()).trim().to_owned();
-    out.push((path.clone(), command.render_long_help().to_string()));
-    for sub in command.get_subcommands_mut() {
-        help(sub, &path, out);
-    }
-}
-
 #[test]
-fn the_help_of_each_verb() {
-    let mut pages = Vec::new();
-    let mut command = App::command().term_width(100);
-    command.build();
-    help(&mut command, "", &mut pages);
-    // Keep the global options only on the top-level page.
-    for (path, page) in &mut pages {
-        if path != "runyard"
-            && let Some(global) = page.find("\nGlobal options:")
-        {
-            page.truncate(global);
+fn top_level_help_lists_every_verb_once_under_a_heading() {
+    let mut command = command();
+    for page in [command.render_help().to_string(), command.render_long_help().to_string()] {
+        let (verbs, options) = page.split_once("\nOptions:\n").expect("the options' heading");
+        for (heading, _) in HELP_GROUPS {
+            assert!(verbs.contains(&format!("\n\n{heading}:\n  ")), "{page}");
         }
+        let rows = verbs.lines().filter_map(|line| line.strip_prefix("  "));
+        let listed: Vec<&str> = rows.filter_map(|row| row.split(' ').next()).collect();
+        let all: Vec<&str> = command.get_subcommands().map(clap::Command::get_name).collect();
+        assert_eq!(listed, all);
+        assert!(verbs.contains("[aliases: up, submit]"), "{page}");
+        assert!(verbs.lines().all(|line| line.chars().count() <= 100), "{page}");
+        assert!(options.contains("--address") && options.contains("`runyard demo`"), "{page}");
     }
-    let all: String =
-        pages.iter().map(|(path, page)| format!("==== {path}\n{}\n\n", page.trim_end())).collect();
-    let tidy: String = all.lines().map(|line| format!("{}\n", line.trim_end())).collect();
-    insta::assert_snapshot!(tidy);
 }
 
 #[test]
@@ -182,7 +171,7 @@ fn the_manual_lists_the_variables_that_the_code_reads_and_no_others() {
     // Used only by tests, to fix the clock.
     code.remove("RUNYARD_NOW_MS");
     code.retain(|name| !of_stages.contains(name));
-    let table = read("reference/cli.md");
+    let table = read("reference/cli-conventions.md");
     let table = table.split("## Environment").nth(1).expect("the heading");
     assert_eq!(words(table.split("\n## ").next().unwrap_or_default()), code);
 }

@@ -346,7 +346,9 @@ def record_verbs(cluster: Cluster, verb: str = "") -> list[dict[str, Any]]:
     ]
     usage = page.split("Usage: ")[1].splitlines()[0]
     verbs = [{"verb": verb, "required_flags": re.findall(r" (--[\w-]+)", usage), "arguments": arguments}]
-    for name, summary in re.findall(r"^  (\S+)(.*(?:\n   .*)*)", sections.get("Commands", ""), re.MULTILINE):
+    # The top-level page groups its verbs under several headings.
+    listed = sections.get("Commands", "") if verb else "".join(sections.values())
+    for name, summary in re.findall(r"^  ([a-z]\S*)(.*(?:\n   .*)*)", listed, re.MULTILINE):
         below = record_verbs(cluster, f"{verb} {name}".strip())
         if aliases := re.search(r"\[alias(?:es)?: ([^\]]+)\]", " ".join(summary.split())):
             below[0]["aliases"] = aliases[1].split(", ")

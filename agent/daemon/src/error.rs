@@ -87,6 +87,9 @@ pub enum AgentError {
     /// The cluster already has a node with this name, so a different token would not help.
     #[error("the group did not let this agent in: {0}")]
     NameTaken(String),
+    /// A blocking startup task was cancelled, for example because the runtime is shutting down.
+    #[error("a startup task of the agent did not finish")]
+    StartupTask(#[source] tokio::task::JoinError),
     /// The cluster is unreachable.
     #[error(transparent)]
     Dial(#[from] runyard_transport::DialError),

@@ -148,7 +148,8 @@ async fn fetch(ctx: &UpgradeContext, order: &UpgradeOrder) -> Result<PathBuf, St
         downloader.fetch_tree(&tree, &RelPath::default(), &to).await?;
         Ok::<_, TransferError>(tree.files.first().map(|file| to.join(file.path.as_str())))
     });
-    let fetched = fetched.await.ok_or("fetching it was cut off")?;
+    let fetched =
+        fetched.await.map_err(|error| format!("failed to download the binary: {error}"))?;
     let file = fetched.map_err(|error| chain(&error))?;
     file.ok_or_else(|| "there is no file in it".to_owned())
 }

@@ -116,9 +116,11 @@ use runyard_errors::{CliError, ExitOutcome};
     subcommand_required = true,
     arg_required_else_help = true,
     max_term_width = 100,
-    after_help = "Names: digits-42 (run), digits-42/train (stage), digits-42/train[3] (task), \
-                  digits-42/train[3].2 (attempt), a unique prefix of a uid, or @last.\n\
-                  First steps: `runyard demo`, then `runyard init` in a repository of your own."
+    after_help = "Refer to work by name: digits-42 (run), digits-42/train (stage), \
+                  digits-42/train[3] (task), digits-42/train[3].2 (attempt), a unique UID \
+                  prefix, or @last.\n\n\
+                  To get started, run `runyard demo`, then `runyard init` in your own \
+                  repository."
 )]
 pub(crate) struct App {
     #[command(flatten)]
@@ -128,11 +130,17 @@ pub(crate) struct App {
 }
 
 macro_rules! verbs {
-    ($($(#[$meta:meta])* $variant:ident => $subject:ident::$module:ident),* $(,)?) => {
+    ($($heading:literal {
+        $($(#[$meta:meta])* $variant:ident => $subject:ident::$module:ident,)*
+    })*) => {
+        /// The headings of `runyard --help`, each with the names of its [`Command`] variants.
+        pub(crate) const HELP_GROUPS: &[(&str, &[&str])] =
+            &[$(($heading, &[$(stringify!($variant)),*])),*];
+
         /// The subcommands of `runyard`.
         #[derive(Debug, Subcommand)]
         pub(crate) enum Command {
-            $($(#[$meta])* $variant($subject::$module::Args),)*
+            $($($(#[$meta])* $variant($subject::$module::Args),)*)*
         }
 
         impl Command {
@@ -140,125 +148,143 @@ macro_rules! verbs {
             pub(crate) async fn run(self, env: &CommandContext) -> Result<ExitOutcome, CliError> {
                 match self {
                     // Boxed, because some commands hold large messages across await points.
-                    $(Self::$variant(args) => Box::pin($subject::$module::run(args, env)).await,)*
+                    $($(Self::$variant(args) => {
+                        Box::pin($subject::$module::run(args, env)).await
+                    })*)*
                 }
             }
         }
     };
 }
 
-// `--help` lists the commands in this order.
+// `--help` lists the headings and commands in this order.
 verbs! {
-    /// Run an end-to-end demo on a temporary local cluster
-    Demo => host::demo,
-    /// Run a small development cluster on this host
-    Dev => host::dev,
-    /// Generate a runyard.yaml for this repository
-    Init => pipelines::init,
-    /// Check a pipeline file without a cluster
-    #[command(visible_alias = "lint")]
-    Validate => pipelines::validate,
-    /// Preview a run: stage graph, cache hits and nodes
-    Plan => runs::plan,
-    /// Run a pipeline, or one command (`run -- CMD`)
-    #[command(visible_aliases = ["up", "submit"])]
-    Run => runs::run,
-    /// List runs
-    #[command(visible_alias = "ls")]
-    Ps => runs::ps,
-    /// Print the log of a run, stage, task or attempt
-    Logs => runs::logs,
-    /// Stream a stage's new output and exit with its status
-    Attach => interactive::attach,
-    /// Run a command in a running stage
-    Exec => interactive::exec,
-    /// Open a shell in a running stage or in a new one
-    Shell => interactive::shell,
-    /// Copy files to or from a running stage
-    Cp => interactive::cp,
-    /// Forward local ports to a running stage
-    PortForward => interactive::port_forward,
-    /// Print an SSH configuration for connecting to running stages
-    SshConfig => interactive::ssh_config,
-    /// Show details of a run, stage, task, node, model or deployment
-    #[command(visible_alias = "show")]
-    Describe => inspect::describe,
-    /// Explain why a task is not running, or show the lineage of NAME@ALIAS
-    Why => inspect::why,
-    /// Watch a run until it finishes
-    Watch => runs::watch,
-    /// Cancel runs
-    #[command(visible_alias = "stop")]
-    Cancel => runs::cancel,
-    /// Retry the parts of a run that did not succeed
-    ///
-    /// The code and parameters stay the same. If the code has changed, use `runyard run`: it starts
-    /// a new run, which takes unchanged stages from the cache.
-    #[command(visible_alias = "rerun")]
-    Retry => runs::retry,
-    /// Permanently delete finished runs
-    #[command(visible_alias = "delete")]
-    Rm => runs::rm,
-    /// List and download stage outputs
-    Artifacts => runs::artifacts,
-    /// Show the metrics of a run
-    Metrics => runs::metrics,
-    /// Check the results files of an evaluation
-    Results => models::results,
-    /// Manage registered models
-    Models => models::registry,
-    /// Show, approve or reject gates
-    Gate => models::gate,
-    /// Manage deployments
-    Deploy => models::deploy,
-    /// Roll a deployment back to the previous or a given revision
-    Rollback => models::rollback,
-    /// Manage the cluster's nodes
-    Nodes => admin::nodes,
-    /// Show nodes, GPUs, and running and queued work on one screen
-    Top => inspect::top,
-    /// Manage the nodes' caches of code, inputs and environments
-    Cache => admin::cache,
-    /// Show cluster events
-    Events => inspect::events,
-    /// Check this installation and its connection to the cluster
-    Doctor => inspect::doctor,
-    /// Explain a diagnostic code, e.g. RY0101
-    Explain => pipelines::explain,
-    /// Print the JSON Schema of runyard.yaml
-    Schema => pipelines::schema,
-    /// Print a shell completion script
-    Completions => setup::completions,
-    /// Show the client and coordinator versions
-    Version => setup::version,
-    /// Log in to a cluster
-    Login => setup::login,
-    /// Remove a context and its token
-    Logout => setup::logout,
-    /// Show which user you are logged in as
-    Whoami => setup::whoami,
-    /// Manage contexts, the saved connections to clusters
-    Context => setup::context,
-    /// Show the effective settings and their sources
-    Config => setup::config,
-    /// Manage users and their roles
-    User => admin::user,
-    /// Manage tokens of users, agents and coordinators
-    Token => admin::token,
-    /// Manage secrets for stages
-    Secrets => admin::secrets,
-    /// Manage the resource quotas of projects
-    Quota => admin::quota,
-    /// Manage the cluster's certificates
-    Cert => admin::cert,
-    /// Show the audit log of requests and their outcomes
-    Audit => admin::audit,
-    /// Manage the cluster's coordinators
-    Cluster => admin::cluster,
-    /// Save, check and restore backups of the cluster's state
-    Backup => admin::backup,
-    /// Run a coordinator
-    Server => host::server,
-    /// Run an agent on this host
-    Agent => host::agent,
+    "Run pipelines" {
+        /// Run a pipeline, or one command (`run -- CMD`)
+        #[command(visible_aliases = ["up", "submit"])]
+        Run => runs::run,
+        /// List runs
+        #[command(visible_alias = "ls")]
+        Ps => runs::ps,
+        /// Print the log of a run, stage, task or attempt
+        Logs => runs::logs,
+        /// Show details of a run, stage, task, node, model or deployment
+        #[command(visible_alias = "show")]
+        Describe => inspect::describe,
+        /// Explain why a task is not running, or show the lineage of NAME@ALIAS
+        Why => inspect::why,
+        /// Watch a run until it finishes
+        Watch => runs::watch,
+        /// Cancel runs
+        #[command(visible_alias = "stop")]
+        Cancel => runs::cancel,
+        /// Retry the parts of a run that did not succeed
+        ///
+        /// The code and parameters stay the same. If the code has changed, use `runyard run`: it
+        /// starts a new run, which takes unchanged stages from the cache.
+        #[command(visible_alias = "rerun")]
+        Retry => runs::retry,
+        /// Permanently delete finished runs
+        #[command(visible_alias = "delete")]
+        Rm => runs::rm,
+        /// List and download stage outputs
+        Artifacts => runs::artifacts,
+        /// Show the metrics of a run
+        Metrics => runs::metrics,
+    }
+    "Get started and write pipelines" {
+        /// Run an end-to-end demo on a temporary local cluster
+        Demo => host::demo,
+        /// Run a small development cluster on this host
+        Dev => host::dev,
+        /// Generate a runyard.yaml for this repository
+        Init => pipelines::init,
+        /// Check a pipeline file without a cluster
+        #[command(visible_alias = "lint")]
+        Validate => pipelines::validate,
+        /// Preview a run: stage graph, cache hits and nodes
+        Plan => runs::plan,
+        /// Explain a diagnostic code, e.g. RY0101
+        Explain => pipelines::explain,
+        /// Print the JSON Schema of runyard.yaml
+        Schema => pipelines::schema,
+    }
+    "Work inside a running stage" {
+        /// Stream a stage's new output and exit with its status
+        Attach => interactive::attach,
+        /// Run a command in a running stage
+        Exec => interactive::exec,
+        /// Open a shell in a running stage or in a new one
+        Shell => interactive::shell,
+        /// Copy files to or from a running stage
+        Cp => interactive::cp,
+        /// Forward local ports to a running stage
+        PortForward => interactive::port_forward,
+        /// Print an SSH configuration for connecting to running stages
+        SshConfig => interactive::ssh_config,
+    }
+    "Evaluate and deploy models" {
+        /// Check the results files of an evaluation
+        Results => models::results,
+        /// Manage registered models
+        Models => models::registry,
+        /// Show, approve or reject gates
+        Gate => models::gate,
+        /// Manage deployments
+        Deploy => models::deploy,
+        /// Roll a deployment back to the previous or a given revision
+        Rollback => models::rollback,
+    }
+    "Inspect the cluster" {
+        /// Show nodes, GPUs, and running and queued work on one screen
+        Top => inspect::top,
+        /// Show cluster events
+        Events => inspect::events,
+        /// Check this installation and its connection to the cluster
+        Doctor => inspect::doctor,
+    }
+    "Set up this client" {
+        /// Log in to a cluster
+        Login => setup::login,
+        /// Remove a context and its token
+        Logout => setup::logout,
+        /// Show which user you are logged in as
+        Whoami => setup::whoami,
+        /// Manage contexts, the saved connections to clusters
+        Context => setup::context,
+        /// Show the effective settings and their sources
+        Config => setup::config,
+        /// Print a shell completion script
+        Completions => setup::completions,
+        /// Show the client and coordinator versions
+        Version => setup::version,
+    }
+    "Manage access" {
+        /// Manage users and their roles
+        User => admin::user,
+        /// Manage tokens of users, agents and coordinators
+        Token => admin::token,
+        /// Manage secrets for stages
+        Secrets => admin::secrets,
+        /// Manage the resource quotas of projects
+        Quota => admin::quota,
+        /// Show the audit log of requests and their outcomes
+        Audit => admin::audit,
+    }
+    "Operate the cluster" {
+        /// Manage the cluster's nodes
+        Nodes => admin::nodes,
+        /// Manage the nodes' caches of code, inputs and environments
+        Cache => admin::cache,
+        /// Manage the cluster's coordinators
+        Cluster => admin::cluster,
+        /// Manage the cluster's certificates
+        Cert => admin::cert,
+        /// Save, check and restore backups of the cluster's state
+        Backup => admin::backup,
+        /// Run a coordinator
+        Server => host::server,
+        /// Run an agent on this host
+        Agent => host::agent,
+    }
 }

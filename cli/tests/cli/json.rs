@@ -52,11 +52,13 @@ fn verbs(cluster: &Cluster) -> BTreeSet<String> {
         let mut args = path.to_vec();
         args.push("--help");
         let help = cluster.cli(cluster.root(), &args).exits(0).stdout;
-        let list = help.split("Commands:\n").nth(1).unwrap_or_default();
+        // The top-level page has several headings between the usage line and the options.
+        let (_, list) = help.split_once("Usage: ").expect("a usage line");
         list.lines()
-            .take_while(|line| !line.is_empty())
+            .take_while(|line| !matches!(*line, "Arguments:" | "Options:"))
             // Skip the continuation lines of long descriptions, which are indented further.
-            .filter(|line| line.starts_with("  ") && !line.starts_with("   "))
+            .filter_map(|line| line.strip_prefix("  "))
+            .filter(|row| row.starts_with(|c: char| c.is_ascii_lowercase()))
             .filter_map(|line| line.split_whitespace().next().map(str::to_owned))
             .collect()
     };

@@ -233,5 +233,5 @@ async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Status> {
     let done = tokio::task::spawn_blocking(work).await;
-    done.map_err(|_| Status::internal("looking into the archive was cut off"))
+    done.map_err(|error| Status::internal(format!("failed to read the archive: {error}")))
 }

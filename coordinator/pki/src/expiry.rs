@@ -26,7 +26,7 @@ pub fn of_group(group: &ClusterIdentity, now_ms: u64) -> Vec<EndingCertificate> 
         kind: "authority".into(),
         name,
         until_ms,
-        remedy: "`runyard cert rotate --authority` begins with another one: docs/guide/recover.md, \"Another authority\"".into(),
+        remedy: "`runyard cert rotate --authority` begins with another one: docs/guide/recover.md, \"Rotate the CA\"".into(),
     });
     let own = group.certificates.all().into_iter().filter_map(|(kind, held)| {
         Some(EndingCertificate {

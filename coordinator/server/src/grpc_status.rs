@@ -4,9 +4,10 @@ use runyard_blobs::StoreError;
 use runyard_blobs::segment::ManifestChainError;
 use runyard_consensus::{ProposeError, ReadError};
 use runyard_replication::ProposalError;
-use runyard_state::CommandError;
+use runyard_state::{CommandError, CommandReply};
 use runyard_support::error_chain;
 use runyard_transport::retry::busy;
+use tokio::task::JoinError;
 use tonic::Status;
 
 const BUSY: &str = "the coordinator's log has too much to do at the moment; try again in a moment";
@@ -33,6 +34,25 @@ pub(crate) fn status(denied: ProposalError) -> Status {
         ProposalError::WrongClock { .. } => Status::unavailable(denied.to_string()),
         ProposalError::Stopping => Status::unavailable("the coordinator is stopping; try again"),
     }
+}
+
+/// Describes a blocking task that panicked or was cancelled, including the panic message.
+/// `operation` completes the phrase "failed to".
+pub(crate) fn task_failure(operation: &str, error: &JoinError) -> String {
+    format!("failed to {operation}: {error}")
+}
+
+/// Returns a function that maps the failure of a blocking task to an `Internal` status.
+pub(crate) fn task_failed(operation: &'static str) -> impl FnOnce(JoinError) -> Status {
+    move |error| Status::internal(task_failure(operation, &error))
+}
+
+/// Maps a reply of the wrong kind to an `Internal` status. The reply is safe to show: replies hold
+/// names, numbers and errors, never tokens or the values of secrets.
+pub(crate) fn unexpected_reply(operation: &str, reply: &CommandReply) -> Status {
+    Status::internal(format!(
+        "failed to {operation}: unexpected reply from the state machine: {reply:?}"
+    ))
 }
 
 /// Maps a command that the state machine rejected to a status.
@@ -182,5 +202,23 @@ mod tests {
         disk.set_capacity(None);
         until(&replicated, DiskState::Ready).await;
         replicated.propose(create(made)).await.expect("there is room again");
+    }
+
+    #[tokio::test]
+    async fn panic_in_blocking_task_keeps_its_message() {
+        let joined: Result<(), JoinError> =
+            tokio::task::spawn_blocking(|| panic!("index out of range")).await;
+        let status = joined.map_err(task_failed("plan the run")).expect_err("the task panicked");
+        assert_eq!(status.code(), tonic::Code::Internal);
+        assert!(status.message().starts_with("failed to plan the run: "), "{status}");
+        assert!(status.message().contains("index out of range"), "{status}");
+    }
+
+    #[test]
+    fn unexpected_reply_is_named_in_the_status() {
+        let status = unexpected_reply("submit the run", &CommandReply::Version(7));
+        assert_eq!(status.code(), tonic::Code::Internal);
+        assert!(status.message().starts_with("failed to submit the run: "), "{status}");
+        assert!(status.message().ends_with("Version(7)"), "{status}");
     }
 }

@@ -21,6 +21,17 @@ const DATA_MAX: usize = 64;
 /// large datasets.
 const LOGS_MAX: usize = 32;
 
+/// Why a transfer ended without a result.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum TransferInterrupted {
+    /// The cancellation token fired.
+    #[error("the transfer was cancelled")]
+    Cancelled,
+    /// The transfer's task panicked or was aborted. Holds the cause, including any panic message.
+    #[error("{0}")]
+    TaskFailed(String),
+}
+
 /// Limits the number of concurrent data and log transfers.
 #[derive(Debug)]
 pub(crate) struct TransferPool {
@@ -36,13 +47,17 @@ impl TransferPool {
         Self { runtime, data: places(DATA_MAX), logs: places(LOGS_MAX) }
     }
 
-    /// Runs a transfer of code, inputs, outputs or similar data once a permit is free. Returns
-    /// `None` if `cancel` fires first or the transfer panics; a panic is logged.
+    /// Runs a transfer of code, inputs, outputs or similar data once a permit is free. Fails if
+    /// `cancel` fires first or the transfer panics; a panic is logged.
     ///
     /// # Cancel safety
     /// If this future is dropped, the transfer continues until `cancel` fires. Whatever it has
     /// stored is either complete or invisible.
-    pub(crate) async fn data<T, F, W>(&self, cancel: &CancellationToken, work: W) -> Option<T>
+    pub(crate) async fn data<T, F, W>(
+        &self,
+        cancel: &CancellationToken,
+        work: W,
+    ) -> Result<T, TransferInterrupted>
     where
         T: Send + 'static,
         F: Future<Output = T>,
@@ -52,7 +67,11 @@ impl TransferPool {
     }
 
     /// Like `data`, but for a log segment, using the log permits.
-    pub(crate) async fn log<T, F, W>(&self, cancel: &CancellationToken, work: W) -> Option<T>
+    pub(crate) async fn log<T, F, W>(
+        &self,
+        cancel: &CancellationToken,
+        work: W,
+    ) -> Result<T, TransferInterrupted>
     where
         T: Send + 'static,
         F: Future<Output = T>,
@@ -66,7 +85,7 @@ impl TransferPool {
         places: &Arc<Semaphore>,
         cancel: &CancellationToken,
         work: W,
-    ) -> Option<T>
+    ) -> Result<T, TransferInterrupted>
     where
         T: Send + 'static,
         F: Future<Output = T>,
@@ -74,8 +93,8 @@ impl TransferPool {
     {
         // Cancel-safe: a permit that has not been acquired goes to the next waiter.
         let place = tokio::select! {
-            place = Arc::clone(places).acquire_owned() => place.ok()?,
-            () = cancel.cancelled() => return None,
+            place = Arc::clone(places).acquire_owned() => place.map_err(|_| TransferInterrupted::Cancelled)?,
+            () = cancel.cancelled() => return Err(TransferInterrupted::Cancelled),
         };
         let (handle, cancel) = (self.runtime.clone(), cancel.clone());
         let moved = self.runtime.spawn_blocking(move || {
@@ -83,8 +102,8 @@ impl TransferPool {
             let _place = place;
             handle.block_on(async move {
                 tokio::select! {
-                    done = work() => Some(done),
-                    () = cancel.cancelled() => None,
+                    done = work() => Ok(done),
+                    () = cancel.cancelled() => Err(TransferInterrupted::Cancelled),
                 }
             })
         });
@@ -92,7 +111,7 @@ impl TransferPool {
             Ok(done) => done,
             Err(error) => {
                 tracing::error!(%error, "a transfer ended badly");
-                None
+                Err(TransferInterrupted::TaskFailed(error.to_string()))
             }
         }
     }
@@ -141,7 +160,19 @@ mod tests {
         // Deadlocked transfers would block a normal shutdown.
         runtime.shutdown_background();
         let done = done.expect("they all wait for a thread");
-        assert!(done.iter().all(|said| *said == Some("read")));
+        assert!(done.iter().all(|said| *said == Ok("read")));
+    }
+
+    #[test]
+    fn panic_in_transfer_keeps_its_message() {
+        async fn work() {
+            panic!("index out of range");
+        }
+        let runtime = runtime();
+        let transfers = TransferPool::new(runtime.handle().clone());
+        let cancel = CancellationToken::new();
+        let error = runtime.block_on(transfers.data(&cancel, work)).expect_err("it panicked");
+        assert!(error.to_string().contains("index out of range"), "{error}");
     }
 
     #[test]
@@ -155,9 +186,12 @@ mod tests {
                 while transfers.data.available_permits() > 0 {
                     tokio::task::yield_now().await;
                 }
-                assert_eq!(transfers.log(&stop, || async { "sealed" }).await, Some("sealed"));
+                assert_eq!(transfers.log(&stop, || async { "sealed" }).await, Ok("sealed"));
                 leave.cancel();
-                assert_eq!(transfers.data(&leave, || async {}).await, None);
+                assert_eq!(
+                    transfers.data(&leave, || async {}).await,
+                    Err(TransferInterrupted::Cancelled)
+                );
                 stop.cancel();
             };
             tokio::join!(futures::future::join_all(held), others)

@@ -95,9 +95,13 @@ pub(super) async fn ship(
         let (remote, bytes) = (remote.clone(), part.bytes.clone());
         let put = move || async move { remote.put_blob(bytes).await };
         match ctx.client.transfers.log(&ctx.stop, put).await {
-            Some(Ok(digest)) => break digest,
-            Some(Err(error)) => pause(key, &mut failed, &status(&error)).await,
-            None => pause(key, &mut failed, &Status::cancelled("the upload was cut off")).await,
+            Ok(Ok(digest)) => break digest,
+            Ok(Err(error)) => pause(key, &mut failed, &status(&error)).await,
+            Err(error) => {
+                let cancelled =
+                    Status::cancelled(format!("failed to upload the log segment: {error}"));
+                pause(key, &mut failed, &cancelled).await;
+            }
         }
     };
     let request = SealRequest {

@@ -307,6 +307,6 @@ async fn blocking<T: Send + 'static>(
     match tokio::task::spawn_blocking(work).await {
         Ok(result) => result,
         Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
-        Err(error) => Err(AgentError::Refused(error.to_string())),
+        Err(error) => Err(AgentError::StartupTask(error)),
     }
 }

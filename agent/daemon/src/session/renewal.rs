@@ -183,7 +183,10 @@ async fn renew_once(
     let saved = tokio::task::spawn_blocking(move || kept.save(&path)).await;
     match saved {
         Ok(saved) => saved.map_err(RenewalError::NotKept)?,
-        Err(_) => return Err(RenewalError::Unreached(Status::cancelled("keeping it was cut off"))),
+        Err(error) => {
+            let message = format!("failed to save the renewed certificate: {error}");
+            return Err(RenewalError::Unreached(Status::cancelled(message)));
+        }
     }
     target.show(&renewed).map_err(|error| RenewalError::Refused(chain(&error)))?;
     ctx.client.channels.renew(target);

@@ -125,8 +125,9 @@ async fn materialise(
         true => {
             let (agent, one, own) = (ctx.clone(), job.clone(), space.clone());
             let fetched = move || async move { fetch_all(&agent, &one, &own).await };
-            let cut = || WorkerFailure::error("fetching its code and inputs was cut off");
-            ctx.client.transfers.data(&job.cancel, fetched).await.ok_or_else(cut)??
+            ctx.client.transfers.data(&job.cancel, fetched).await.map_err(|error| {
+                WorkerFailure::error(format!("failed to fetch the code and inputs: {error}"))
+            })??
         }
         false => PreparedWorker::default(),
     };

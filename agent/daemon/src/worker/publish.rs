@@ -389,12 +389,10 @@ where
         let one = publish.clone();
         let tried = ctx.client.transfers.data(&ctx.tasks.stop, move || one(uploader)).await;
         let error = match tried {
-            Some(Ok(published)) => return Ok(published),
-            Some(Err(error)) => error,
-            None => {
-                return Err(WorkerFailure::error(format!(
-                    "{what} could not be stored: it was cut off"
-                )));
+            Ok(Ok(published)) => return Ok(published),
+            Ok(Err(error)) => error,
+            Err(error) => {
+                return Err(WorkerFailure::error(format!("{what} could not be stored: {error}")));
             }
         };
         if let Some(fault) = users(what, &error) {

@@ -205,7 +205,7 @@ fn unknown(pin: &str, is_open: bool) -> String {
         if is_open { "" } else { "\n  projects set their secrets anew: runyard secrets set NAME" };
     format!(
         "Nobody knows its new authority yet. Once it runs:\n  users log in anew: runyard login HOST:7443 --pin {pin}\n  nodes join anew: runyard \
-         nodes rm NODE --force, runyard token create agent{secrets}\ndocs/guide/recover.md says how, under `The sealing key`."
+         nodes rm NODE --force, runyard token create agent{secrets}\ndocs/guide/recover.md says how, under `Restore without the sealing key`."
     )
 }
 

@@ -36,11 +36,12 @@ enum ClusterCommand {
     /// Show the cluster's coordinators and its leader
     Status,
     /// Add a coordinator; prints the commands to run on its host
-    #[command(
-        long_about = "Let one more coordinator in: prints the two commands to run on its host.\n\nThe first has a token that is \
-                      good once, for an hour. Asked again for the same host, it makes another, and the one before is worthless.\n\nA \
-                      second coordinator follows, and votes together with a third: of two that vote, neither can be lost."
-    )]
+    #[command(long_about = "Add a coordinator. Prints the two commands to run on its host.\n\n\
+                      The first command contains a single-use token that expires after one hour. \
+                      Adding the same host again creates a new token and revokes the previous \
+                      one.\n\n\
+                      A second coordinator does not vote until a third joins, because a cluster \
+                      with two voters cannot tolerate the loss of either.")]
     Add {
         /// Name or address at which the new host is reachable
         #[arg(default_value = "", hide_default_value = true)]
@@ -51,9 +52,11 @@ enum ClusterCommand {
     },
     /// Move a single coordinator's blobs to a shared directory, so that other coordinators can join
     #[command(
-        long_about = "Move the blobs of a single coordinator to a folder that others will see, so that they can join.\n\nIt works on \
-                      while they are copied, and begins anew for a moment at the end. From then on it finds them there by itself. \
-                      Ctrl-C leaves it going; asked again, it says how far that is."
+        long_about = "Move a single coordinator's blobs to a shared directory, so that other \
+                      coordinators can join.\n\n\
+                      The coordinator keeps serving during the copy and restarts briefly at the \
+                      end. It then uses the new directory automatically. Ctrl-C does not stop \
+                      the move; run the command again to see its progress."
     )]
     MoveBlobs {
         /// Path of the shared directory (on NFS, for example) on the coordinator's host; must be
@@ -62,9 +65,11 @@ enum ClusterCommand {
     },
     /// Replace a coordinator with a new one; prints the commands to run on the new host
     #[command(
-        long_about = "Let a coordinator in that takes the place of one that is lost, or is to be retired: prints the two commands \
-                      to run on the new host.\n\nThe old one stays until the new one has caught up and votes, and leaves by itself \
-                      then, for ever. `runyard cluster status` shows how far that is."
+        long_about = "Replace a lost or retiring coordinator. Prints the two commands to run on \
+                      the new host.\n\n\
+                      The old coordinator remains a member until the new one has caught up and \
+                      votes, and is then removed automatically and permanently. `runyard cluster \
+                      status` shows the progress."
     )]
     Replace {
         /// ID of the coordinator to replace, from `cluster status`
@@ -74,10 +79,9 @@ enum ClusterCommand {
         host: String,
     },
     /// Remove a coordinator from the cluster permanently
-    #[command(
-        long_about = "Take a coordinator out of the group, for ever.\n\nOf the two that three leave behind only the one that leads \
-                      votes, so that the other one can be lost, too."
-    )]
+    #[command(long_about = "Remove a coordinator from the cluster permanently.\n\n\
+                      If two coordinators remain, only the leader votes, so that the cluster \
+                      tolerates the loss of the other one.")]
     Remove {
         /// Coordinator ID, from `cluster status`
         id: String,
@@ -94,9 +98,11 @@ enum ClusterCommand {
     },
     /// Finalize an upgrade: enable the new version's features and rule out a downgrade
     #[command(
-        long_about = "End an upgrade: what only the new version can do begins, and the way back to the old one ends.\n\nUntil \
-                      then coordinators of both versions work together, and each can be started with the old one again. It \
-                      is refused while a coordinator runs the old one, and says which."
+        long_about = "Finalize an upgrade: enable the new version's features and rule out a \
+                      downgrade.\n\n\
+                      Until then, coordinators of both versions work together, and each can be \
+                      restarted with the old version. The command fails while a coordinator \
+                      still runs the old version, and names that coordinator."
     )]
     Finalize {
         /// Give no new work to agents older than this version; their running work finishes
@@ -105,10 +111,12 @@ enum ClusterCommand {
     },
     /// Recover the cluster from one coordinator after a majority is permanently lost
     #[command(
-        long_about = "Go on with one coordinator, when most of a group are lost for good.\n\nRun it on the host \
-                      of the one that is left, with that one stopped. It says what may be lost before it asks; \
-                      where there is no terminal to ask at, --yes says that you know. The others are given up for \
-                      ever; new ones can join."
+        long_about = "Recover the cluster from one coordinator after a majority is permanently \
+                      lost.\n\n\
+                      Stop the surviving coordinator and run this command on its host. It \
+                      reports what may be lost and asks for confirmation; without a terminal, \
+                      confirm with --yes. The other coordinators are removed permanently; new \
+                      ones can join."
     )]
     Recover {
         #[command(flatten)]

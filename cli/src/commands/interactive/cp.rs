@@ -17,10 +17,9 @@ use location::CopyEndpoint;
 
 /// Arguments of `runyard cp`.
 #[derive(Debug, clap::Args)]
-#[command(
-    after_help = "A path in a worker is relative to where its stage began. A folder that is there takes what is \
-                  copied into it; else the copy has the name that is given."
-)]
+#[command(after_help = "A path in a worker is relative to the stage's initial working directory. \
+                  If the destination is an existing directory, the source is copied into it; \
+                  otherwise the copy gets the destination's name.")]
 pub(crate) struct Args {
     /// Source: NAME:PATH in a running worker, or a local path
     #[arg(value_name = "FROM")]
@@ -108,7 +107,7 @@ async fn fetch(
     let argv = ["tar", "-C", folder, "-cf", "-", "--", name].map(str::to_owned).to_vec();
     let ended = remote_command::through(client, place, argv, empty(), there).await;
     let unpacked =
-        unpacking.await.context(CliErrorKind::Internal, || "unpacking was cut off".into())?;
+        unpacking.await.context(CliErrorKind::Internal, || "failed to unpack the files".into())?;
     let (unpacked, warning) = whole(unpacked, ended)?;
     unpacked.place(&copy).map(|()| (copy, warning))
 }
@@ -142,7 +141,8 @@ async fn send(client: &Client, place: &WorkerTargetArgs, from: &Path, path: &str
     let path = if path.is_empty() { "." } else { path };
     let argv = ["/bin/sh", "-c", TAKE, "cp", path, &name].map(str::to_owned).to_vec();
     let told = remote_command::through(client, place, argv, there, sink()).await;
-    let packed = packing.await.context(CliErrorKind::Internal, || "packing was cut off".into())?;
+    let packed =
+        packing.await.context(CliErrorKind::Internal, || "failed to pack the files".into())?;
     // Report the worker's error first: if it stops reading, packing fails as a consequence.
     told.and_then(ExecOutcome::well).and(packed)
 }

@@ -9,11 +9,10 @@ use super::remote_command::{self, StdioOptions, WorkerTargetArgs};
 
 /// Arguments of `runyard exec`.
 #[derive(Debug, clap::Args)]
-#[command(
-    after_help = "It runs where the stage runs: same files, variables, user and limits, and it ends with \
-                  the stage.\nThe exit code is the command's; 125: it could not get there, 127: there is no \
-                  such command."
-)]
+#[command(after_help = "The command runs with the stage's files, environment variables, user and \
+                  limits, and ends when the stage ends.\n\n\
+                  Exits with the command's exit code, with 125 if the stage could not be \
+                  reached, or with 127 if the command was not found.")]
 pub(crate) struct Args {
     #[command(flatten)]
     place: WorkerTargetArgs,

@@ -37,10 +37,8 @@ echo 'nobody has been here for IDLE s'"#;
 
 /// Arguments of `runyard shell`.
 #[derive(Debug, clap::Args)]
-#[command(
-    after_help = "Without a NAME a stage of its own is started, with the code of this folder, and ends when the \
-                  shell is left."
-)]
+#[command(after_help = "Without NAME, starts a new stage with the code in the current directory. \
+                  The stage ends when you exit the shell.")]
 pub(crate) struct Args {
     /// Run, stage, task, attempt or worker; must match one running worker
     #[arg(value_name = "NAME", conflicts_with_all = ["gpus", "cpus", "memory", "python", "timeout", "idle", "keep"])]

@@ -19,8 +19,9 @@ use crate::commands::runs::run::shell_line;
 
 /// Arguments of `runyard ssh-config`.
 #[derive(Debug, clap::Args)]
-#[command(after_help = "As in: runyard ssh-config digits-42/train >> ~/.ssh/config\n\
-                  The node, or the stage's image, needs OpenSSH's sshd; it need not run there.")]
+#[command(after_help = "Example: `runyard ssh-config digits-42/train >> ~/.ssh/config`\n\n\
+                  OpenSSH's sshd must be installed on the node or in the stage's image; it \
+                  does not have to be running.")]
 pub(crate) struct Args {
     #[command(flatten)]
     place: WorkerTargetArgs,

@@ -66,7 +66,7 @@ pub(super) async fn seal(
         let store = ctx.store.clone();
         let digest = tokio::task::spawn_blocking(move || store.put_blob(&project, bytes))
             .await
-            .map_err(|_| Status::internal("storing the manifest was cut off"))?
+            .map_err(grpc_status::task_failed("store the log manifest"))?
             .map_err(grpc_status::shared_store)?;
         Some(digest)
     } else {

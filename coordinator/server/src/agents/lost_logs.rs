@@ -117,7 +117,7 @@ async fn close(
     let (store, project) = (ctx.store.clone(), key.attempt.task.project.clone());
     let digest = tokio::task::spawn_blocking(move || store.put_blob(&project, bytes))
         .await
-        .map_err(|_| Status::internal("storing the cut was cut off"))?
+        .map_err(grpc_status::task_failed("store the log segment that marks the gap"))?
         .map_err(grpc_status::shared_store)?;
     let segment = Bytes::copy_from_slice(digest.as_bytes());
     let cut_bytes = record.cut_bytes;

@@ -210,7 +210,7 @@ fn lost(silence_ms: u64, place: &str) -> String {
 /// period. The peer may be healthy, so this advises against replacing it right away.
 fn untimely(silence_ms: u64) -> String {
     format!(
-        "it has not been heard for {} s, because a certificate is not good at this time: compare its clock with the others' before you replace it, see docs/guide/recover.md, \"One with a wrong clock\"",
+        "it has not been heard for {} s, because a certificate is not good at this time: compare its clock with the others' before you replace it, see docs/guide/recover.md, \"Fix clock skew\"",
         silence_ms / 1_000
     )
 }

@@ -22,6 +22,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 use super::context::ClusterContext;
+use crate::grpc_status;
 
 /// Maximum number of bytes left to copy while the coordinator is down.
 const REST_MAX: u64 = 256 << 20;
@@ -197,7 +198,8 @@ async fn ask(ctx: &ClusterContext, dir: &str) -> Result<MoveBlobsResponse, Statu
 async fn carry(moving: Arc<BlobMigration>, from: PathBuf, to: PathBuf) {
     let carrying = Arc::clone(&moving);
     let carried = spawn_blocking(move || carrying.carry(&from, &to)).await;
-    let carried = carried.unwrap_or_else(|_| Err("copying them was cut off".to_owned()));
+    let carried =
+        carried.unwrap_or_else(|error| Err(grpc_status::task_failure("copy the blobs", &error)));
     if let Err(why) = carried {
         tracing::warn!(%why, "the blobs could not be moved");
         if let Some(way) = moving.way().as_mut() {
@@ -231,7 +233,9 @@ async fn check(ctx: &ClusterContext, to: &Path) -> Result<(), Status> {
         prepare(home, &to).map_err(|error| error_chain(&error))?;
         sharer.claim(&to).map_err(|error| error_chain(&error))
     });
-    let checked = checked.await.map_err(|_| Status::aborted("it was cut off"))?;
+    let checked = checked.await.map_err(|error| {
+        Status::aborted(grpc_status::task_failure("check the new blob directory", &error))
+    })?;
     checked.map_err(Status::failed_precondition)
 }
 

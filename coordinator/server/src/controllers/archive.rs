@@ -49,7 +49,7 @@ async fn move_out(ctx: &ControllerContext, leaving: ArchiveBatch) -> Result<bool
         let at_ms = wall_ms();
         append(&store, &part.project, &part.archive, part.parts(), at_ms)
     });
-    let written = written.await.map_err(|_| Status::internal("archiving was cut off"))?;
+    let written = written.await.map_err(grpc_status::task_failed("archive runs"))?;
     let (project, runs) = (&leaving.project, leaving.runs.len());
     let written = match written {
         Ok(written) => written,

@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 use super::context::ControllerContext;
-use crate::grpc_status::status;
+use crate::grpc_status::{self, status};
 
 /// Delay before a new leader's first backup, so that more urgent work comes first. Capped at the
 /// backup interval.
@@ -107,7 +107,9 @@ async fn save(ctx: &ControllerContext, due: TimestampMs) -> Result<(), Status> {
     let made =
         tokio::task::spawn_blocking(move || create_scheduled(&own.store, &own.group, &view, due))
             .await;
-    let (note, failed) = match made.map_err(|_| Status::aborted("it was cut off"))? {
+    let (note, failed) = match made.map_err(|error| {
+        Status::aborted(grpc_status::task_failure("create the scheduled backup", &error))
+    })? {
         Ok(made) => (RecordBackup::Made(made), None),
         Err(error) => {
             let dir = ctx.store.dir().display();

@@ -115,7 +115,7 @@ async fn advance(
         let (ctx, run, gate, task) = (ctx.clone(), run.clone(), gate.clone(), Task::clone(task));
         tokio::task::spawn_blocking(move || prepare(&ctx, &known.state, &run, &gate, &task))
             .await
-            .map_err(|_| Status::internal("preparing a gate was cut off"))?
+            .map_err(grpc_status::task_failed("prepare the gate"))?
     };
     let command = match prepared {
         Ok(GateStep::Wait) => return Ok(Requeue::OnChange),
@@ -455,7 +455,7 @@ async fn decide(
     let project = key.project.clone();
     let record = tokio::task::spawn_blocking(move || store.put_blob(&project, answer.record))
         .await
-        .map_err(|_| Status::internal("storing the decision record was cut off"))?
+        .map_err(grpc_status::task_failed("store the decision record"))?
         .map_err(grpc_status::shared_store)?;
     let verdict = match answer.verdict.as_str() {
         "pass" => GateVerdict::Pass,

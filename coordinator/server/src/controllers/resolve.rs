@@ -22,7 +22,7 @@ use tonic::Status;
 use self::mounts::{FingerprintStatus, MountPolicy};
 use self::previous_inputs::CacheKeyHistory;
 use super::context::ControllerContext;
-use crate::grpc_status::status;
+use crate::grpc_status::{self, status};
 use crate::stage_cache;
 
 /// Maximum number of tasks resolved per log entry.
@@ -41,7 +41,7 @@ pub(super) async fn pass(ctx: ControllerContext) -> Result<Requeue, Status> {
     // Tasks that are waiting for a fingerprint lookup are revisited when it completes.
     let items = tokio::task::spawn_blocking(move || resolve_all(&worker, &state))
         .await
-        .map_err(|_| Status::internal("resolving was cut off"))?;
+        .map_err(grpc_status::task_failed("resolve tasks"))?;
     for items in batches(items).into_iter().filter(|items| !items.is_empty()) {
         ctx.replicated
             .propose(Command::ResolveTasks(ResolveTasks { items }))

@@ -91,7 +91,7 @@ async fn search(ctx: &ServerContext, filter: RunFilter) -> JsonResult {
     let (model, asked) = (std::sync::Arc::clone(&ctx.read_model), own.clone());
     let (rows, more) = tokio::task::spawn_blocking(move || model.runs(&asked, &query))
         .await
-        .map_err(|_| Status::internal("the search was cut off"))?
+        .map_err(grpc_status::task_failed("search runs"))?
         .map_err(read_model)?;
     let known = |name: &str| view.state.run(&own, &name.parse().ok()?);
     let items = rows.iter().filter_map(|row| match known(&row.name) {

@@ -6,4 +6,5 @@ mod example_files;
 mod expressions;
 mod gates_and_deployments;
 mod malicious_files;
+mod reference_page;
 mod rules;

@@ -138,7 +138,7 @@ async fn read_sealed(
         let (project, digest) = (project.clone(), reference.digest);
         let bytes = tokio::task::spawn_blocking(move || store.get_blob(&project, &digest))
             .await
-            .map_err(|_| Status::internal("reading a log segment was cut off"))?
+            .map_err(grpc_status::task_failed("read a log segment"))?
             .map_err(grpc_status::store)?;
         let segment = Segment::open(bytes).map_err(|error| Status::data_loss(error.to_string()))?;
         for record in segment.records_from(reading.at) {

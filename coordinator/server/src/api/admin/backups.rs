@@ -16,7 +16,7 @@ use super::backup_stream;
 use crate::auth::authentication::{self, Principal};
 use crate::cluster::follower_reads::STALE;
 use crate::context::ServerContext;
-use crate::grpc_status::status;
+use crate::grpc_status::{self, status};
 use crate::proposals::propose_idempotent;
 
 /// Returns the backup schedule and the outcome of the last scheduled backup.
@@ -40,7 +40,8 @@ pub(crate) async fn list(ctx: &ServerContext) -> Result<ListBackupsResponse, Sta
     let store = ctx.store.dir().to_owned();
     let list = move || runyard_backup::list_in_store(&store).map_err(Box::new);
     let found = tokio::task::spawn_blocking(list).await;
-    let found = found.map_err(|_| Status::aborted("looking for backups was cut off"))?;
+    let found = found
+        .map_err(|error| Status::aborted(grpc_status::task_failure("list the backups", &error)))?;
     let found = found.map_err(|error| Status::internal(error.to_string()))?;
     Ok(ListBackupsResponse {
         index: view.index,

@@ -8,7 +8,7 @@ use tonic::Status;
 
 use crate::auth::authentication::Principal;
 use crate::context::ServerContext;
-use crate::grpc_status::status;
+use crate::grpc_status::{self, status};
 use crate::proposals::propose_idempotent;
 
 pub(crate) async fn list(ctx: &ServerContext) -> Result<ListMaintenanceResponse, Status> {
@@ -45,10 +45,9 @@ pub(crate) async fn plan(
         principal: principal.name,
         every: (every_ms > 0).then_some(DurationMs(every_ms)),
     });
-    let CommandReply::Maintenance(number) =
-        propose_idempotent(&ctx.replicated, principal.key, command).await?
-    else {
-        return Err(Status::internal("the plan was answered oddly"));
+    let number = match propose_idempotent(&ctx.replicated, principal.key, command).await? {
+        CommandReply::Maintenance(number) => number,
+        reply => return Err(grpc_status::unexpected_reply("schedule maintenance", &reply)),
     };
     let view = ctx.replicated.local_view();
     let planned = view.state.maintenance.get(&number);

@@ -14,7 +14,7 @@ use tonic::Status;
 use super::{no_node, node_name};
 use crate::auth::authentication::Principal;
 use crate::context::ServerContext;
-use crate::grpc_status::status;
+use crate::grpc_status::{self, status};
 use crate::proposals::propose_idempotent;
 
 /// Default percentage of the selected nodes that are upgraded at once.
@@ -99,7 +99,7 @@ async fn programs(
     };
     tokio::task::spawn_blocking(look)
         .await
-        .map_err(|_| Status::internal("looking for the programs was cut off"))?
+        .map_err(grpc_status::task_failed("look up the agent binaries"))?
 }
 
 /// Returns the nodes that the request selects by name and label.

@@ -11,6 +11,7 @@ use runyard_types::{ProjectName, Uid};
 use tonic::Status;
 
 use crate::context::ServerContext;
+use crate::grpc_status;
 
 /// Maximum number of runs per page.
 const PAGE: usize = 1_000;
@@ -42,7 +43,7 @@ pub(super) async fn page(
         // Fetch extra rows, because the read model may still have recently deleted runs.
         let count = limit + 1 + archive.deleted.map_or(0, |deleted| deleted.runs as usize);
         let rows = tokio::task::spawn_blocking(move || model.archived_runs(&own, behind, count));
-        let rows = rows.await.map_err(|_| Status::internal("the list was cut off"))?;
+        let rows = rows.await.map_err(grpc_status::task_failed("list archived runs"))?;
         let rows = rows.map_err(|error| {
             Status::unavailable(format!("archived runs are found by the read model: {error}"))
         })?;

@@ -29,7 +29,7 @@ pub(super) async fn metrics(
     let ctx = ctx.clone();
     tokio::task::spawn_blocking(move || read(&ctx, &request))
         .await
-        .map_err(|_| Status::internal("reading metrics was cut off"))?
+        .map_err(grpc_status::task_failed("read metrics"))?
 }
 
 fn read(ctx: &ServerContext, request: &MetricsRequest) -> Result<MetricsResponse, Status> {

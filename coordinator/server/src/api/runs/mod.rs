@@ -38,7 +38,7 @@ use super::names;
 use crate::auth::{authentication, authorization};
 use crate::cluster::follower_reads::STALE;
 use crate::context::ServerContext;
-use crate::grpc_status::status;
+use crate::grpc_status::{self, status};
 use crate::proposals::{already_applied, propose_idempotent};
 
 /// Implements the `Runs` gRPC service.
@@ -221,7 +221,7 @@ impl Runs for RunsService {
         // Building the lineage reads the archive, which blocks.
         let told =
             tokio::task::spawn_blocking(move || lineage::lineage(&ctx, &view.state, &request));
-        told.await.map_err(|_| Status::internal("the lineage was cut off"))?.map(Response::new)
+        told.await.map_err(grpc_status::task_failed("build the lineage"))?.map(Response::new)
     }
 
     async fn events(

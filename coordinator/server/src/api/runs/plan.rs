@@ -13,7 +13,7 @@ use tonic::Status;
 use self::predict::predict;
 use super::submit::{self, BlobRequirement};
 use crate::context::ServerContext;
-use crate::grpc_status::status;
+use crate::grpc_status::{self, status};
 
 pub(super) async fn plan(
     ctx: &ServerContext,
@@ -23,7 +23,7 @@ pub(super) async fn plan(
     let ctx = ctx.clone();
     tokio::task::spawn_blocking(move || answer(&ctx, &request))
         .await
-        .map_err(|_| Status::internal("planning was cut off"))?
+        .map_err(grpc_status::task_failed("plan the run"))?
 }
 
 fn answer(ctx: &ServerContext, request: &SubmitRequest) -> Result<PlanResponse, Status> {

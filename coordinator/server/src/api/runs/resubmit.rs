@@ -14,6 +14,7 @@ use super::submit::{self, ValidatedSubmission};
 use crate::admission::storage_quota;
 use crate::auth::authentication::Principal;
 use crate::context::ServerContext;
+use crate::grpc_status;
 use crate::proposals::propose_idempotent;
 
 /// Resubmits an archived run and returns the new run's name. The caller must have checked that
@@ -39,7 +40,7 @@ pub(super) async fn resubmit(
         None => Ok(whole(&old)),
         Some(stage) => from(&worker, &old, &stage),
     });
-    let checked = checked.await.map_err(|_| Status::internal("reading the run was cut off"))??;
+    let checked = checked.await.map_err(grpc_status::task_failed("read the run"))??;
     let idempotency = IdempotencyKey {
         principal: principal.name,
         key: Uid(ulid::Ulid::generate()),
@@ -52,7 +53,7 @@ pub(super) async fn resubmit(
     let command = Command::SubmitRun(Box::new(command));
     match propose_idempotent(&ctx.replicated, principal.key, command).await? {
         CommandReply::Run { name, .. } => Ok(name),
-        _ => Err(Status::internal("the submission was answered oddly")),
+        reply => Err(grpc_status::unexpected_reply("resubmit the run", &reply)),
     }
 }
 

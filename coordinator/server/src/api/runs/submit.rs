@@ -21,7 +21,7 @@ use crate::api::{names, secrets};
 use crate::auth::authentication::Principal;
 use crate::auth::authorization;
 use crate::context::ServerContext;
-use crate::grpc_status::{refused, status};
+use crate::grpc_status::{self, refused, status};
 
 /// Maximum absolute value of a submission's priority.
 const PRIORITY_MAX: u32 = 1_000;
@@ -70,7 +70,7 @@ pub(super) async fn submit(
     };
     let checked = tokio::task::spawn_blocking(look)
         .await
-        .map_err(|_| Status::internal("checking the pipeline was cut off"))??;
+        .map_err(grpc_status::task_failed("validate the pipeline"))??;
     authorization::may_run(
         &ctx.replicated.local_view().state,
         &principal,
@@ -96,7 +96,7 @@ pub(super) async fn submit(
                 existed,
             })
         }
-        _ => Err(Status::internal("the submission was answered oddly")),
+        reply => Err(grpc_status::unexpected_reply("submit the run", &reply)),
     }
 }
 

@@ -51,7 +51,10 @@ async fn drop_from(
     let written = tokio::task::spawn_blocking(move || {
         rewrite(&store, &own, &archive, &deleted, |run| known.is_deleted(&own, run))
     });
-    let to = match written.await.map_err(|_| Status::internal("it was cut off"))? {
+    let to = match written
+        .await
+        .map_err(grpc_status::task_failed("remove deleted runs from the archive"))?
+    {
         Ok(Some(to)) => to,
         Ok(None) => return Ok(None),
         Err(error) => {

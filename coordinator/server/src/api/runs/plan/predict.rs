@@ -17,7 +17,7 @@ use tonic::Status;
 use crate::api::runs::submit::ValidatedSubmission;
 use crate::context::ServerContext;
 use crate::controllers::resolve::dry_run;
-use crate::grpc_status::refused;
+use crate::grpc_status::{self, refused};
 
 /// The predicted cache results of a submission.
 #[derive(Debug, Default)]
@@ -63,7 +63,7 @@ pub(crate) fn predict(
         checked.clone().into_command(idempotency, git, request.no_cache, request.priority);
     let name = match dry.apply(&mut state, Command::SubmitRun(Box::new(command))) {
         Ok(CommandReply::Run { name, .. }) => name,
-        Ok(_) => return Err(Status::internal("the plan was answered oddly")),
+        Ok(reply) => return Err(grpc_status::unexpected_reply("plan the run", &reply)),
         Err(refusal) => {
             // The pipeline file is not at fault, so warn and continue the plan without cache
             // predictions.
