@@ -1,4 +1,4 @@
-//! A finished run that left the state is told of as before, also by a read model that was deleted.
+//! Tests that an archived run is reported as before, even after the read model is deleted.
 
 use std::path::Path;
 use std::time::Duration;
@@ -24,7 +24,8 @@ stages:
     run: echo "not so" && exit 3
 "#;
 
-/// Tasks that are over at once: more than stay in the state.
+/// Returns a pipeline of tasks that finish immediately, more of them than the replicated state
+/// retains.
 fn filler() -> String {
     let numbers: Vec<String> = (0..2_700).map(|n| n.to_string()).collect();
     let stage = |name: &str| {
@@ -47,7 +48,7 @@ fn submit(group: &HaCluster, folder: &Path, state: &str) -> String {
     run
 }
 
-/// All that is told of a run, each by its call.
+/// Returns the output of each command that reports on `run`, paired with the command line.
 fn told(group: &HaCluster, run: &str) -> Vec<(String, String)> {
     let (work, output) = (format!("{run}/work"), format!("{run}/work:told"));
     let calls: [&[&str]; 8] = [
@@ -62,7 +63,7 @@ fn told(group: &HaCluster, run: &str) -> Vec<(String, String)> {
     ];
     let mut all = Vec::new();
     for call in calls {
-        // `why` of one that failed says so by its exit code.
+        // Any exit code is accepted: `why` exits nonzero for a failed run.
         let said = wait_for(&format!("{call:?}"), OVER, || {
             let said = group.cli(group.root(), call);
             if said.stderr.contains("read model") { Err(said.to_string()) } else { Ok(said) }
@@ -90,14 +91,15 @@ fn a_run_that_left_the_state_is_told_of_as_before() {
     assert!(live.iter().any(|(_, said)| said.contains("0.25")), "{live:#?}");
 
     submit(&group, &filled, "succeeded");
-    // The last run of a project stays.
+    // A project's latest run is never archived, so submit another.
     submit(&group, &story, "failed");
     wait_for("the run to leave the state", OVER, || {
         let said = group.cli(group.root(), &["backup", "save", "state", "-o", "json"]).exits(0);
         if said.json()["runs"] == 1 { Ok(()) } else { Err(said.to_string()) }
     });
     assert_eq!(told(&group, &run), live);
-    // Nothing changes there: another run does it again, and not what had succeeded.
+    // An archived run is immutable: a retry creates a new run and does not repeat the stages that
+    // succeeded.
     let again = group.cli(group.root(), &["retry", &run]).exits(0).stdout.trim().to_owned();
     assert_ne!(again, run);
     let anew = group.wait_state(&again, "failed");
@@ -105,7 +107,8 @@ fn a_run_that_left_the_state_is_told_of_as_before() {
     let cached = |stage: usize| anew["stages"][stage]["tasks"][0]["cached"].clone();
     assert_eq!((cached(0), cached(1)), (true.into(), false.into()), "{anew:#}");
 
-    // A stage of it, and what needs that, are a run by themselves: what it takes of others is in the cache.
+    // Retrying one stage creates a run of that stage and its dependents. Upstream results come from
+    // the cache.
     let stage = format!("{run}/check");
     let part = group.cli(group.root(), &["retry", &stage]).exits(0).stdout.trim().to_owned();
     assert!(part != run && part != again, "{part}");
@@ -115,7 +118,7 @@ fn a_run_that_left_the_state_is_told_of_as_before() {
     assert!(stages == ["check"] && anew["again"] == *run, "{anew:#}");
     group.cli(group.root(), &["retry", &format!("{run}/nothing")]).exits(5);
 
-    // Nothing but time is lost with the read model.
+    // Deleting the read model loses no data; it only has to be rebuilt.
     group.kill("c1");
     fs_err::remove_dir_all(group.root().join("home/c1/read-model")).expect("deleted");
     group.begin("c1");
@@ -130,7 +133,7 @@ fn a_run_that_left_the_state_is_told_of_as_before() {
     let all = group.cli(group.root(), &["ps", "--all"]).exits(0);
     assert!(all.stdout.contains(&run), "{all}");
 
-    // What is deleted is found nowhere, whoever reads the archive anew.
+    // A deleted run stays deleted, even after the read model is rebuilt from the archive.
     group.cli(group.root(), &["rm", &run]).exits(0);
     for is_anew in [false, true] {
         if is_anew {

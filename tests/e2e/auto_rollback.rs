@@ -1,5 +1,5 @@
-//! A model that was fine while it was judged and fails once it serves alone: the gateway goes back to the one
-//! before, with and without a coordinator.
+//! Tests automatic rollback of a model that passes evaluation but fails once it serves all traffic.
+//! The gateway returns to the previous revision, with or without a coordinator.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -11,7 +11,7 @@ use runyard_harness::{
 
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
 const PATIENCE: Duration = Duration::from_secs(120);
-/// Longer than a loaded host needs from a promotion to the errors that end it.
+/// Longer than a loaded host takes from a promotion to the errors that trigger the rollback.
 const KEEP_WARM: Duration = Duration::from_secs(20);
 
 const SERVED: &str = r#"  serve:
@@ -26,7 +26,7 @@ const SERVED: &str = r#"  serve:
       keep-warm: 20s
 "#;
 
-/// Answers with the model's kind; a bad one with 500 from its tenth request on.
+/// A server that responds with the model's kind. A bad model returns 500 from its tenth request on.
 const SERVE: &str = r#"import itertools, os
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
@@ -55,12 +55,12 @@ fn ask(gateway: SocketAddr) -> (u16, String) {
     http_get(gateway, "/alone/")
 }
 
-/// Deploys a model of this kind.
+/// Deploys a model of the given kind.
 fn deploy(cluster: &Cluster, folder: &Path, kind: &str) {
     cluster.cli(folder, &["run", "--wait", "-p", &format!("kind={kind}")]).exits(0);
 }
 
-/// Asks until the gateway has gone back; how many got an error.
+/// Sends requests until the gateway has rolled back. Returns the number that failed.
 fn asks_until_back(gateway: SocketAddr, kind: &str) -> u64 {
     let mut errors = 0;
     for _ in 0..2_000 {
@@ -74,7 +74,8 @@ fn asks_until_back(gateway: SocketAddr, kind: &str) -> u64 {
     panic!("never rolled back: {errors} of 2000 requests failed");
 }
 
-/// Waits until the coordinator has the rollback of a revision, and holds its account of it to ours.
+/// Waits until the coordinator has recorded the rollback of `revision`, and checks its report
+/// against what the test saw.
 fn taken_in(cluster: &Cluster, folder: &Path, revision: usize, errors: u64) {
     let shown = wait_for("the rollback", PATIENCE, || {
         let said = cluster.cli(folder, &["deploy", "get", "alone", "-o", "json"]);
@@ -120,7 +121,8 @@ fn what_fails_once_it_serves_alone_is_rolled_back_with_and_without_a_coordinator
     taken_in(&cluster, &folder, 2, errors);
     assert_eq!(ask(gateway), (200, "good".to_owned()));
 
-    // Once more, and nobody there to be told: the old one outlives the time for which it is kept warm.
+    // Repeat with the coordinator down. The previous revision must keep serving past its keep-warm
+    // period.
     deploy(&cluster, &folder, "worse");
     let promoted = Instant::now();
     cluster.kill(COORDINATOR);

@@ -1,4 +1,5 @@
-//! Groups that lost their coordinators, or most of them: work on the nodes goes on, and its results arrive.
+//! Tests restore and recovery after losing all or most coordinators: work on the nodes continues
+//! and its results arrive.
 
 mod scheduled;
 
@@ -11,7 +12,7 @@ use runyard_harness::{HaCluster, wait_for, write_files};
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
 const OVER: Duration = Duration::from_secs(120);
 
-/// Works until it is let go, and leaves its count of starts.
+/// A pipeline that runs until the test releases it, then writes an output.
 const PIPELINE: &str = r#"version: 1
 name: long
 defaults: { resources: { cpu: 0.5 } }
@@ -68,11 +69,11 @@ fn a44_work_outlives_a_destroyed_coordinator_and_ends_under_the_restored_one() {
     let root = group.root().to_owned();
     let cli = |group: &HaCluster, args: &[&str]| group.cli(&root, args);
     cli(&group, &["backup", "save", "copy"]).exits(0);
-    // What is begun after it, no backup knows.
+    // A run submitted after the backup is not in it.
     let unknown = group.submit(&folder);
     group.wait_state(&unknown, "running");
 
-    // The disk is gone, the key was kept elsewhere.
+    // Lose the disk, with the encryption key saved elsewhere.
     let (dir, key) = (shown(&home(&group, "c1")), shown(&root.join("kept.key")));
     let refused =
         cli(&group, &["backup", "restore", "copy", "--dir", &dir, "--key", &key]).exits(6);
@@ -110,7 +111,7 @@ fn a44_work_outlives_a_destroyed_coordinator_and_ends_under_the_restored_one() {
         listed if listed == [first.clone()] => Ok(()),
         other => Err(format!("{other:?}")),
     });
-    // Its name is not given again: the node would take the one for the other.
+    // The lost run's name is not reused, or the node would confuse the two runs.
     let next = group.submit(&folder);
     assert_ne!(next, unknown);
     group.wait_state(&next, "running");
@@ -133,7 +134,7 @@ fn one_of_three_goes_on_alone_after_the_other_two_are_lost() {
     let names = ["c1", "c2", "c3"];
     let last = names.into_iter().find(|name| *name != leader).expect("two follow");
     let lost: Vec<&str> = names.into_iter().filter(|name| *name != last).collect();
-    // Any of them gives the latest state, also one that does not lead.
+    // Any coordinator, including a follower, saves the latest state.
     let saved = group.cli_at(last, &["backup", "save", "latest", "-o", "json"]).exits(0).json();
     assert!(saved["age_ms"] == 0 && saved["runs"] == 1, "{saved}");
 
@@ -142,7 +143,7 @@ fn one_of_three_goes_on_alone_after_the_other_two_are_lost() {
     let recover = ["cluster", "recover", "--dir", &dir, "--yes", "-o", "json"];
     let refused = group.cli(group.root(), &recover).exits(6);
     assert!(refused.stderr.contains("in use by process"), "{refused}");
-    // Without a leader there is an old one.
+    // Without a leader, a stale backup can still be saved.
     let old = wait_for("an old backup", OVER, || {
         let said = group.cli_at(last, &["backup", "save", "old", "--stale", "-o", "json"]);
         if said.code == Some(0) { Ok(said) } else { Err(said.to_string()) }
@@ -161,7 +162,7 @@ fn one_of_three_goes_on_alone_after_the_other_two_are_lost() {
     group.begin(last);
     group.wait_voters(1);
 
-    // One that was given up and comes back is not listened to.
+    // A coordinator dropped by the recovery is rejected when it returns.
     let log = home(&group, last).with_extension("log");
     group.begin(lost[0]);
     let said = wait_for("the other to be refused", OVER, || {

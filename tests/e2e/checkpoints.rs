@@ -1,5 +1,5 @@
-//! Training that goes on where it was: after its host died, when its place is wanted, at its time limit, from a store
-//! that has lost the newest checkpoint, and with several workers.
+//! Tests resuming training from a checkpoint: after a host failure, on preemption, at the timeout,
+//! when the newest checkpoint is corrupt, and with several workers.
 
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
@@ -11,8 +11,9 @@ use serde_json::Value;
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
 const OVER: Duration = Duration::from_secs(120);
 
-/// Counts to 12, and saves every so often. At the seventh step (the second worker of a gang at the fourth) it waits for a
-/// word of the test, or until it is asked to leave. Its first attempt also leaves something half written.
+/// A script that counts to 12 and saves checkpoints periodically. At step 7 (step 4 for a gang's
+/// second worker) it waits until the test releases it or it is asked to stop. Its first attempt
+/// also leaves a half-written checkpoint.
 const TRAIN: &str = r#"dir=$RUNYARD_CHECKPOINT_DIR
 step=0
 for one in "$dir"/step-*/step; do
@@ -50,7 +51,7 @@ stages:
     outputs: { model: out }
 "#;
 
-/// Submits the training, with `more` keys for its stage.
+/// Submits the training pipeline, appending the keys in `more` to its stage.
 fn submit(cluster: &Cluster, more: &str) -> (String, StageBarrier) {
     let (folder, hold) = (cluster.folder("count"), cluster.hold());
     let pipeline = hold.named_in(PIPELINE) + more;
@@ -85,7 +86,7 @@ fn log(cluster: &Cluster, target: &str) -> String {
     cluster.cli(cluster.root(), &["logs", target, "--no-follow"]).exits(0).stdout
 }
 
-/// Ends all processes of a host at once.
+/// Kills a node's agent and all its shims, as a host crash would.
 fn kill_host(cluster: &mut Cluster, node: &str) {
     cluster.kill(node);
     while cluster.kill_shim(node).is_some() {
@@ -195,7 +196,8 @@ fn f41_a_checkpoint_that_rots_in_the_store_gives_way_to_the_one_before() {
     assert_eq!(log(&cluster, &run), "from 3 with 1 parts\n");
 }
 
-/// Changes a byte wherever the files below a folder have these; answers how often.
+/// Corrupts one byte of every occurrence of `bytes` in the files under `folder`. Returns the number
+/// of occurrences.
 fn rot(folder: &Path, bytes: &[u8]) -> usize {
     let mut rotten = 0;
     for entry in fs_err::read_dir(folder).expect("a folder").flatten() {
@@ -220,7 +222,7 @@ fn f43_a_gang_goes_on_from_a_step_that_all_its_workers_have_saved() {
     let cluster = Cluster::builder(BINARY).start();
     let (run, hold) = submit(&cluster, "    nodes: 2\n    env: { EVERY: 3 }\n");
     let node = wait_saved(&cluster, &run, 1, "step-3");
-    // The first worker is further, and its part of that is in the store.
+    // The first worker is ahead, and its part of the later checkpoint is in the store.
     wait_for("its first worker to be further", OVER, || {
         let said = cluster.cli(cluster.root(), &["logs", "--system", &node, "--no-follow"]);
         if said.stdout.contains("step-6") { Ok(()) } else { Err(said.to_string()) }
@@ -231,7 +233,7 @@ fn f43_a_gang_goes_on_from_a_step_that_all_its_workers_have_saved() {
     assert_eq!(over["state"], "succeeded", "{over}");
     let [_, second] = attempts(&over) else { panic!("{over}") };
     assert_eq!(second["from"]["step"], "step-3", "{over}");
-    // Each finds what all had saved, as on a shared file system.
+    // Each worker sees the parts saved by all workers, as on a shared file system.
     let said = log(&cluster, &run);
     assert_eq!(said.matches("from 3 with 2 parts").count(), 2, "{said}");
 }

@@ -1,4 +1,4 @@
-//! Three coordinators: what is acknowledged stays, whoever is killed.
+//! Tests clusters of three coordinators: acknowledged writes survive the loss of any one.
 
 mod addresses;
 mod blob_migration;
@@ -21,7 +21,8 @@ use runyard_harness::{HaCluster, exclusive_host, wait_for, write_files};
 
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
 const OVER: Duration = Duration::from_secs(120);
-/// Lines that the stage writes, one in 50 ms; the last one when another leads.
+/// The number of lines that the stage writes, one every 50 ms. It writes the last after the leader
+/// has changed.
 const LINES: usize = 240;
 
 const PIPELINE: &str = r#"version: 1
@@ -39,7 +40,8 @@ stages:
     outputs: { made: out }
 "#;
 
-/// What it makes is its own code, so that every byte of that has to come back.
+/// A pipeline that outputs a file from its own code snapshot, so every uploaded byte must come
+/// back.
 const COPY: &str = r#"version: 1
 name: copy
 stages:
@@ -71,7 +73,7 @@ fn f12_f17_a_run_its_log_and_all_submissions_outlive_the_leader() {
     }
     let killed = group.leader();
     group.kill(&killed);
-    // Whoever submits now waits for the next leader, and gets an answer.
+    // A submission now waits for the next leader and succeeds.
     for _ in 0..3 {
         acknowledged.push(group.submit(&short));
     }
@@ -97,14 +99,14 @@ fn f12_f17_a_run_its_log_and_all_submissions_outlive_the_leader() {
     let attempts = described["stages"][0]["tasks"][0]["attempts"].as_array().map(Vec::len);
     assert_eq!(attempts, Some(1), "nothing was started again: {described}");
 
-    // Whoever looks is told which one is lost, and what helps.
+    // `cluster status` names the lost coordinator and the remedy.
     let lost = format!("{}: it has not been heard for", group.id(&killed));
     wait_for("the lost coordinator to be named", OVER, || {
         let said = group.cli(group.root(), &["cluster", "status"]);
         if said.stderr.contains(&lost) { Ok(()) } else { Err(said.to_string()) }
     });
 
-    // It comes back, and each coordinator answers everything.
+    // The killed coordinator returns, and every coordinator lists every run.
     group.begin(&killed);
     for name in ["c1", "c2", "c3"] {
         wait_for(&format!("{name} to answer"), OVER, || {
@@ -114,7 +116,7 @@ fn f12_f17_a_run_its_log_and_all_submissions_outlive_the_leader() {
         });
     }
 
-    // One that is asked to stop lets another lead first.
+    // A leader that is asked to stop transfers leadership first.
     let leader = group.leader();
     let log = group.home(&leader).with_extension("log");
     let said_before = fs_err::read_to_string(&log).expect("its log").len();
@@ -127,7 +129,7 @@ fn f12_f17_a_run_its_log_and_all_submissions_outlive_the_leader() {
     assert_ne!(next, leader);
     group.submit(&short);
 
-    // The last one of three changes nothing, but tells what it knows, and how old that is.
+    // The last of three coordinators cannot write, but serves stale reads and reports their age.
     group.kill(&next);
     let last = ["c1", "c2", "c3"].into_iter().find(|name| **name != leader && **name != next);
     let last = last.expect("one of three is left");
@@ -137,7 +139,7 @@ fn f12_f17_a_run_its_log_and_all_submissions_outlive_the_leader() {
         let all = acknowledged.iter().all(|run| said.stdout.contains(run.as_str()));
         if said.code == Some(0) && is_old && all { Ok(()) } else { Err(said.to_string()) }
     });
-    // Whoever only reads need not know of `--stale`; a program that wants no old answer says so.
+    // Reads fall back to stale data without `--stale`. Scripts opt out with `--stale=never`.
     let said = group.cli_at(last, &["ps", "--all", "-o", "json"]).exits(0);
     assert!(said.stderr.contains("no coordinator leads now: what follows may be up to"), "{said}");
     assert!(said.json()["age_ms"].as_u64().is_some_and(|ms| ms > 0), "{said}");
@@ -145,7 +147,7 @@ fn f12_f17_a_run_its_log_and_all_submissions_outlive_the_leader() {
     assert!(said.code != Some(0) && said.stdout.is_empty(), "{said}");
 }
 
-/// Bytes that cannot be made smaller, and that no other test has sent.
+/// Returns incompressible random bytes that no other test has uploaded.
 fn noise(len: u64) -> Vec<u8> {
     let (mut noise, source) =
         (Vec::new(), fs_err::File::open("/dev/urandom").expect("it is there"));
@@ -153,7 +155,7 @@ fn noise(len: u64) -> Vec<u8> {
     noise
 }
 
-/// The bytes of packs that arrive, or have arrived, in the shared folder.
+/// Returns the total size of the complete and partial packs in the shared directory.
 fn arrived(folder: &Path) -> u64 {
     let Ok(entries) = fs_err::read_dir(folder) else { return 0 };
     let paths = entries.filter_map(|entry| Some(entry.ok()?.path()));
@@ -161,7 +163,7 @@ fn arrived(folder: &Path) -> u64 {
     paths.map(|path| if path.is_dir() { arrived(&path) } else { of(&path) }).sum()
 }
 
-/// The file of that name, wherever it lies below a folder.
+/// Finds a file by name anywhere under `folder`.
 fn find(folder: &Path, name: &str) -> Option<PathBuf> {
     let mut paths = fs_err::read_dir(folder).ok()?.filter_map(|entry| Some(entry.ok()?.path()));
     paths.find_map(|path| match path.is_dir() {
@@ -170,7 +172,7 @@ fn find(folder: &Path, name: &str) -> Option<PathBuf> {
     })
 }
 
-/// It holds no lock that others wait for, and acknowledges nothing when it wakes up.
+/// A frozen leader holds no lock that blocks the others, and acknowledges nothing when it resumes.
 #[test]
 #[ignore = "long: uploads 160 MiB across a failover"]
 fn f12_f17_a_leader_that_stands_still_is_overtaken_and_steps_down_when_it_wakes_up() {
@@ -188,10 +190,10 @@ fn f12_f17_a_leader_that_stands_still_is_overtaken_and_steps_down_when_it_wakes_
         fs_err::write(folder.join("data"), data).expect("written");
     }
 
-    // One run works, and the code of another is on its way.
+    // One run is running while another's code is being uploaded.
     let works = group.submit(&small);
     group.wait_state(&works, "running");
-    // Beside them lies what coordinators copy.
+    // Count only project blobs: the coordinators' own copies are stored next to them.
     let blobs = group.root().join("blobs/projects");
     let before = arrived(&blobs);
     let sending = group.cli_begun(&large, &["run", "-d"]);
@@ -232,18 +234,19 @@ fn f12_f17_a_leader_that_stands_still_is_overtaken_and_steps_down_when_it_wakes_
     }
 }
 
-/// Of two, both must agree that one leaves: who is told too early that it may be stopped has no majority ever again.
+/// With two voters, both must commit a removal. If the command returned too early, stopping the
+/// removed coordinator would lose the quorum permanently.
 #[test]
 fn f18_one_of_two_may_be_stopped_at_once_when_its_removal_has_answered() {
     let mut group = HaCluster::start(BINARY, 2, 0);
     let short = group.folder("short");
     write_files(&short, &[("runyard.yaml", SHORT)]);
-    // Whoever leads: that may have changed by itself on a host that was busy.
+    // Either may be the leader: leadership can change by itself on a busy host.
     group.cli(group.root(), &["cluster", "remove", &group.id("c2")]).exits(0);
     group.kill("c2");
     group.submit(&short);
 
-    // The one that leads, asked by itself alone.
+    // Remove the leader through a client that knows only the leader's address.
     group.add_second("c3");
     group.wait_voters(2);
     let leader = group.leader();
@@ -253,8 +256,8 @@ fn f18_one_of_two_may_be_stopped_at_once_when_its_removal_has_answered() {
     group.submit(&short);
 }
 
-/// A removal is for ever, so whoever knows of one can say so. The one that is out may be the last to know: nobody sends it
-/// anything any more, and it learns of it when it knocks.
+/// Removal is permanent, so any coordinator that knows of it can report it. The removed coordinator
+/// may be the last to know: it receives no more messages, and finds out when it contacts a peer.
 #[test]
 fn f18_one_that_was_removed_while_it_stood_still_says_so_itself() {
     let mut group = HaCluster::start(BINARY, 3, 0);
@@ -267,7 +270,7 @@ fn f18_one_that_was_removed_while_it_stood_still_says_so_itself() {
     group.signal(removed, Signal::SIGCONT);
     group.cli_at(removed, &["cluster", "remove", &id]).exits(0);
 
-    // What it knows never gets newer, so it gives no old answer either.
+    // Its state will never be updated, so it refuses stale reads too.
     let old = group.cli_at(removed, &["ps", "--stale"]);
     let said = group.cli_at(removed, &["ps"]);
     for said in [&old, &said] {

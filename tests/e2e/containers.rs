@@ -1,4 +1,4 @@
-//! Stages in containers, by a real podman.
+//! Tests stages in containers, using a real Podman.
 
 mod agent;
 mod docker;
@@ -21,7 +21,7 @@ use serde_json::Value;
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
 const OVER: Duration = Duration::from_secs(120);
 
-/// Submits a pipeline, in which IMAGE and HOLD are filled in.
+/// Submits a pipeline after substituting `IMAGE` and `HOLD`.
 #[track_caller]
 fn submit(cluster: &Cluster, name: &str, stages: &str) -> String {
     let folder = cluster.folder(&format!("repository-{name}"));
@@ -31,13 +31,13 @@ fn submit(cluster: &Cluster, name: &str, stages: &str) -> String {
     cluster.cli(&folder, &["run", "-d"]).exits(0).stdout.trim().to_owned()
 }
 
-/// The first task of a stage.
+/// Returns the first task of a stage.
 fn task<'r>(run: &'r Value, stage: &str) -> &'r Value {
     let stages = run["stages"].as_array().expect("stages");
     &stages.iter().find(|one| one["name"] == stage).expect("the stage")["tasks"][0]
 }
 
-/// Waits until the log of a run has these words.
+/// Waits until the run's log contains `words`.
 #[track_caller]
 fn wait_said(cluster: &Cluster, run: &str, words: &str) {
     wait_for(&format!("`{words}` in the log of {run}"), OVER, || {

@@ -1,5 +1,5 @@
-//! What the contracts with a user's code promise and refuse, seen by the person who wrote that code: the words,
-//! the place, the exit code.
+//! Tests the contracts between Runyard and user code, as its author sees them: messages, source
+//! locations and exit codes.
 
 use std::path::{Path, PathBuf};
 
@@ -39,7 +39,7 @@ fn a_stage_larger_than_any_node_is_warned_of_and_strictly_refused() {
     assert_eq!(none["items"], serde_json::json!([]), "a refused one leaves nothing behind");
     let taken = cluster.cli(&folder, &["run", "-d"]).exits(0);
     assert!(taken.stderr.contains("warning: stage a: no node has 3"), "{taken}");
-    // What the coordinator reads in the file as well is said once, with its place.
+    // A warning that the coordinator also finds in the file is printed once, with its location.
     let idle = "no stage is given the secret `IDLE`";
     for said in [&taken, &cluster.cli(&folder, &["plan"]).exits(0)] {
         assert_eq!(said.stderr.matches(idle).count(), 1, "{said}");
@@ -156,7 +156,7 @@ stages:
       promote: { model: train.model, to: judged@champion }
 "#;
 
-/// One row per example, from one id up to, not with, another.
+/// Returns a CSV file with one row for each example ID in `from..to`.
 fn rows(from: u32, to: u32, score: impl Fn(u32) -> &'static str) -> String {
     let lines = (from..to).map(|id| format!("{id},{}\n", score(id)));
     std::iter::once("example_id,score\n".to_owned()).chain(lines).collect()
@@ -214,7 +214,7 @@ fn stored_results_of_an_older_test_are_used_where_the_gate_allows_it_and_said() 
         ],
     );
     cluster.cli(&folder, &["run", "--wait"]).exits(0);
-    // Another test: the champion would be judged anew by it.
+    // Change the evaluation, which would normally re-evaluate the champion.
     let changed = allowed.replace("rows.csv\" rows.csv", "rows.csv\" rows.csv && true");
     write_files(&folder, &[("runyard.yaml", &changed)]);
     let said = cluster.cli(&folder, &["run", "--wait", "-o", "json", "-p", "rows=better"]).exits(0);
@@ -226,7 +226,7 @@ fn stored_results_of_an_older_test_are_used_where_the_gate_allows_it_and_said() 
     let shown = shown.exits(0);
     let told = "compared with stored results of an older test of judged@1";
     assert!(shown.stdout.contains(told), "{shown}");
-    // The join must be total all the same.
+    // The two result sets must still join completely.
     let said = cluster.cli(&folder, &["run", "--wait", "-o", "json", "-p", "rows=other"]).exits(7);
     assert_eq!(said.json()["gates"][0]["verdict"], "cannot_test", "{said}");
 }

@@ -1,4 +1,4 @@
-//! The demo is a test: it holds itself to its own story and exits 0 only if every step ended as told.
+//! Tests the demo, which checks itself and exits 0 only if every step ends as described.
 
 use std::net::TcpStream;
 use std::path::Path;
@@ -12,7 +12,8 @@ use runyard_harness::{
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
 const PATIENCE: Duration = Duration::from_secs(120);
 
-/// A demo with a cache that outlives the test, so that only the first ever builds the environment.
+/// Returns a demo command whose cache outlives the test, so that the environment is built only
+/// once.
 fn demo(dir: &Path) -> Command {
     let mut command = Command::new(BINARY);
     for (name, _) in std::env::vars_os() {
@@ -36,7 +37,7 @@ fn folder(prefix: &str) -> tempfile::TempDir {
     tempfile::Builder::new().prefix(prefix).tempdir_in(crate::target_tmpdir()).expect("a folder")
 }
 
-/// The ports of this host that the demo named.
+/// Returns the local ports that the demo's output mentions.
 fn ports(said: &str) -> Vec<u16> {
     let parts = said.split("127.0.0.1:").skip(1);
     let mut ports: Vec<u16> = parts
@@ -84,7 +85,7 @@ fn the_demo_ends_as_it_is_described() {
     let named = ports(&said);
     assert!(named.len() >= 2, "a coordinator and a gateway: {named:?}");
     for port in named {
-        // Asked again: who connects from the very port that it asks for reaches itself.
+        // Retry: a client whose ephemeral port equals the target port connects to itself.
         wait_for(&format!("port {port} to be closed"), PATIENCE, || {
             match TcpStream::connect(("127.0.0.1", port)) {
                 Ok(_) => Err("it is open".to_owned()),

@@ -1,4 +1,5 @@
-//! `dev`: adopts what a killed one left, restarts what dies, and leaves nothing behind.
+//! Tests that `dev` adopts the processes of a killed `dev`, restarts those that die, and leaves
+//! nothing behind.
 
 use std::io::{BufRead, BufReader, Write as _};
 use std::net::TcpStream;
@@ -17,12 +18,12 @@ const PATIENCE: Duration = Duration::from_secs(120);
 
 struct Dev {
     child: Child,
-    /// What it said until it was ready.
+    /// Its stderr output up to the point where it was ready.
     said: String,
 }
 
 impl Drop for Dev {
-    /// Of a test that failed, nothing stays behind.
+    /// Stops `dev`, so that a failed test leaves nothing behind.
     fn drop(&mut self) {
         if matches!(self.child.try_wait(), Ok(None)) {
             let _ = kill(Pid::from_raw(self.child.id().cast_signed()), Signal::SIGINT);
@@ -31,7 +32,7 @@ impl Drop for Dev {
     }
 }
 
-/// Starts `dev` in a folder and waits until it is ready.
+/// Starts `dev` in `folder` and waits until it is ready.
 fn dev(folder: &Path) -> Dev {
     let mut child = bare(folder)
         .args(["dev", "--port", "0", "--gateway-port", "0"])
@@ -45,7 +46,7 @@ fn dev(folder: &Path) -> Dev {
         let read = lines.read_line(&mut said).expect("text");
         assert!(read > 0, "dev ended: {said}");
     }
-    // What it says later must not fill the pipe.
+    // Drain later output so that the pipe does not fill up.
     std::thread::spawn(move || std::io::copy(&mut lines, &mut std::io::sink()));
     Dev { child, said }
 }
@@ -86,7 +87,7 @@ fn dev_adopts_restarts_and_leaves_nothing() {
     let mut first = dev(&folder);
     let before: Vec<i32> =
         ["coordinator", "node-1", "node-2"].iter().map(|n| pid_of(&folder, n)).collect();
-    // The command line finds it without being told.
+    // The CLI finds the dev cluster without configuration.
     let submitted = bare(&folder).args(["run", "-d"]).output().expect("the binary starts");
     assert!(submitted.status.success(), "{}", String::from_utf8_lossy(&submitted.stderr));
     wait_for("the stage to run", PATIENCE, || {
@@ -119,7 +120,7 @@ fn dev_adopts_restarts_and_leaves_nothing() {
     wait_none_left(&folder);
 }
 
-/// The status line that the gateway answers with.
+/// Sends a request to the gateway and returns the status line, as an error unless it is 200.
 fn asked(gateway: &str) -> Result<String, String> {
     let (address, _) = gateway.trim_start_matches("http://").split_once('/').expect("a path");
     let mut stream = TcpStream::connect(address).map_err(|error| error.to_string())?;

@@ -1,4 +1,5 @@
-//! The demo's pipeline under kills: of the coordinator, of the agent and of a shim, at random moments.
+//! Tests the demo's pipeline while the coordinator, the agent and a shim are killed at random
+//! moments.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -10,7 +11,7 @@ use runyard_harness::{COORDINATOR, Cluster, SeededRng, exclusive_host, skip, wai
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
 const OVER: Duration = Duration::from_secs(300);
 
-/// The status and the body of a prediction.
+/// Requests a prediction and returns the raw HTTP response.
 fn predict(gateway: SocketAddr, body: &str) -> std::io::Result<String> {
     let mut stream = TcpStream::connect(gateway)?;
     stream.set_read_timeout(Some(Duration::from_secs(60)))?;
@@ -58,7 +59,7 @@ fn digits_is_served_after_kills_of_everything() {
         }
         began => began.expect("the search runs"),
     }
-    // The search takes some seconds, on a fast host as well. A living shim may answer late.
+    // The search takes several seconds even on a fast host. A live shim may be slow to respond.
     std::thread::sleep(Duration::from_millis(dice.between(0, 1_500)));
     wait_for("a shim to kill", OVER, || cluster.kill_shim("node-1").ok_or("none answers".into()));
     for victim in [COORDINATOR, "node-1", COORDINATOR] {

@@ -1,4 +1,4 @@
-//! Into running workers: commands, terminals, ports, files, ssh; and who gets there.
+//! Tests access to running workers: commands, terminals, ports, files, SSH and authorization.
 
 mod access;
 mod files;
@@ -14,7 +14,7 @@ use runyard_harness::{CliOutput, Cluster, processes_of, scaled_timeout, wait_for
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
 const OVER: Duration = Duration::from_secs(120);
 
-/// A stage that stays until the test lets it go.
+/// A stage that runs until the test releases it.
 const PIPELINE: &str = r#"version: 1
 name: long
 defaults: { resources: { cpu: 0.5 }, cache: false, retry: 0 }
@@ -27,7 +27,8 @@ stages:
     inputs: { hold: { from: "mount:HOLD", at: hold } }
 "#;
 
-/// A cluster of one node, and the name of a run of `pipeline` that runs.
+/// Starts a one-node cluster and a run of `pipeline`. Returns the cluster and the run's name once
+/// it is running.
 fn running(pipeline: &str) -> (Cluster, String) {
     let cluster = Cluster::builder(BINARY).agents(1).start();
     let run = begin(&cluster, pipeline);
@@ -41,13 +42,13 @@ fn begin(cluster: &Cluster, pipeline: &str) -> String {
     said.stdout.trim().to_owned()
 }
 
-/// Calls the command line with bytes at its stdin.
+/// Runs `command` with `input` on its stdin.
 fn fed(mut command: Command, input: &[u8]) -> Output {
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().expect("the binary starts");
     let mut stdin = child.stdin.take().expect("piped");
     let input = input.to_vec();
-    // One that has read enough reads no more.
+    // Ignore write errors: the command may stop reading early.
     let feeding = std::thread::spawn(move || drop(stdin.write_all(&input)));
     let output = child.wait_with_output().expect("it ends");
     feeding.join().expect("no panic");
@@ -66,12 +67,12 @@ fn a_command_runs_where_the_stage_runs() {
     assert!(lines[2].parse::<u32>().is_ok_and(|count| count < 12), "it sees the host's: {said}");
     assert_eq!(said.stderr, "no\n", "{said}");
 
-    // By its own name, and without a shell; what is no command is told.
+    // Commands run directly, without a shell. An unknown command is reported.
     exec(&["true"]).exits(0);
     let missing = exec(&["no-such-command"]).exits(127);
     assert!(missing.stderr.contains("command not found: no-such-command"), "{missing}");
 
-    // More than all buffers on the way hold, there and back.
+    // Echo more data than all the buffers along the path can hold.
     let bytes: Vec<u8> = (0..8 << 20_u32).map(|n| (n / 253) as u8).collect();
     let command = cluster.command(cluster.root(), &["exec", "-i", &run, "cat"]);
     let echoed = fed(command, &bytes);
@@ -102,7 +103,7 @@ fn a_command_ends_with_its_stage_and_with_whoever_asked_for_it() {
     killed.wait().expect("it ends");
     wait_sleeps("4711", 0);
 
-    // The stage outlives its agent; what came by that does not.
+    // The stage outlives its agent, but an `exec` session through that agent does not.
     let lost = begin(&cluster, "4712");
     cluster.kill("node-1");
     let said = lost.wait_with_output();
@@ -134,7 +135,7 @@ fn who_looks_in_sees_what_comes_and_how_it_ends() {
     let (cluster, run) = running(&format!("{head}{script}{inputs}"));
     let mut looks = cluster.cli_begun(cluster.root(), &["attach", &run]);
     let mut shown = BufReader::new(looks.stdout.take().expect("it is kept"));
-    // What was written before is there as well, whenever it begins to look.
+    // Earlier output is shown too, no matter when the client attaches.
     let mut stdout = String::new();
     shown.read_line(&mut stdout).expect("a line");
     cluster.hold().release();

@@ -1,5 +1,5 @@
-//! Faults of whole machines through the whole product: full disks, a reboot, damaged files, output without
-//! end, an agent that keeps dying under twenty workers. What becomes of each run is told truthfully.
+//! End-to-end tests of machine faults: full disks, a reboot, corrupt files, unbounded output, and
+//! an agent that keeps dying under twenty workers. Each run's outcome must be reported accurately.
 
 mod agent_dies;
 mod caches;
@@ -27,14 +27,14 @@ use serde_json::Value;
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
 const OVER: Duration = Duration::from_secs(120);
 
-/// A folder with this pipeline file.
+/// Creates a directory that contains the given pipeline file.
 fn repository(cluster: &Cluster, name: &str, pipeline: &str) -> PathBuf {
     let folder = cluster.folder(name);
     write_files(&folder, &[("runyard.yaml", pipeline)]);
     folder
 }
 
-/// Submits, and returns the run's name.
+/// Submits the pipeline in `folder` and returns the run's name.
 #[track_caller]
 fn submit(cluster: &Cluster, folder: &Path) -> String {
     cluster.cli(folder, &["run", "-d"]).exits(0).stdout.trim().to_owned()
@@ -46,7 +46,7 @@ fn tasks<'a>(run: &'a Value, stage: &str) -> &'a [Value] {
     found.and_then(|stage| stage["tasks"].as_array()).map_or(&[], Vec::as_slice)
 }
 
-/// Waits until so many tasks of a stage run.
+/// Waits until `count` tasks of a stage are running.
 #[track_caller]
 fn wait_running(cluster: &Cluster, run: &str, stage: &str, count: usize) {
     wait_for(&format!("{count} tasks of {run}/{stage} to run"), OVER, || {
@@ -56,7 +56,7 @@ fn wait_running(cluster: &Cluster, run: &str, stage: &str, count: usize) {
     });
 }
 
-/// The stored log of a task.
+/// Returns the stored log of a task.
 #[track_caller]
 fn log(cluster: &Cluster, target: &str) -> String {
     cluster.cli(cluster.root(), &["logs", target, "--no-follow"]).exits(0).stdout

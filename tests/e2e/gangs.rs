@@ -1,4 +1,5 @@
-//! Stages with several workers: what these know of each other, what they leave, and how they end together.
+//! Tests stages with several workers: what they know of each other, their outputs, and how they end
+//! together.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
@@ -67,7 +68,7 @@ fn what_the_workers_of_a_gang_leave_becomes_one_and_a_file_of_two_is_named() {
     assert!(reason.contains("output shards: workers 0 and 1 both left `same`"), "{over}");
 }
 
-/// Does what torchrun does with these flags, and knows no others.
+/// A fake `torchrun` that implements these flags and rejects all others.
 const TORCHRUN: &str = r#"#!/bin/sh
 while :; do
   case $1 in
@@ -110,12 +111,12 @@ fn torchrun_is_told_the_gang_and_each_process_the_interface_of_its_address() {
     let said = log(&cluster, &over);
     assert_eq!(over["state"], "succeeded", "{said}");
     for rank in 0..4 {
-        // All nodes of the test are on this host, and reach each other by its loopback.
+        // All test nodes are on this host and reach each other over loopback.
         assert!(said.contains(&format!("rank {rank} by lo lo")), "{said}");
     }
 }
 
-/// One fails, the other hears no TERM, and both tell the time in milliseconds.
+/// One worker fails and the other ignores SIGTERM. Both print the time in milliseconds.
 const DEAF: &str = r#"version: 1
 name: deaf
 stages:
@@ -140,6 +141,7 @@ fn f43_the_rest_of_a_gang_that_failed_is_gone_in_seconds_though_it_hears_no_term
     };
     let [alive, failed] = ["alive ", "failed "].map(|word| last(word).expect("a time"));
     let outlived = alive.checked_sub(failed).expect("the deaf one ends last");
-    // Five seconds, and some for a machine that is busy with other tests; a stage that is cancelled has ten.
+    // Five seconds of grace, plus slack for a machine busy with other tests. A cancelled stage gets
+    // ten.
     assert!(outlived < scaled_timeout(Duration::from_secs(8)), "{outlived:?}: {over}");
 }

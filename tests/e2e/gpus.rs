@@ -1,5 +1,5 @@
-//! GPUs through the whole product, by a driver that does what a test scripts: faults and what follows from them for
-//! devices, nodes and work.
+//! End-to-end GPU tests with a scripted fake driver: faults and their effects on devices, nodes and
+//! work.
 
 mod checks;
 mod doctor;
@@ -22,7 +22,7 @@ use serde_json::Value;
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
 const OVER: Duration = Duration::from_secs(120);
 
-/// A node whose driver plays scenes.
+/// A node with a scripted fake driver.
 struct Host {
     name: String,
     dir: PathBuf,
@@ -32,13 +32,14 @@ struct Host {
 }
 
 impl Host {
-    /// Joins a cluster with devices whose uuids differ from those of other hosts.
+    /// Joins a cluster with devices whose UUIDs differ from those of other hosts.
     fn join(cluster: &Cluster, number: u32, gpus: u32) -> Self {
         let name = format!("gpu-{number}");
         let said = cluster.cli(cluster.root(), &["token", "create", "agent", &name, "-o", "json"]);
         let token = said.exits(0).json()["token"].as_str().expect("a token").to_owned();
         let dir = cluster.folder(&name);
-        // By a name of its own, so that the process that opens it is known as this host's.
+        // Use a per-host path, so that the process that loads the library can be attributed to this
+        // host.
         let own = dir.join("libnvidia-ml.so.1");
         std::os::unix::fs::symlink(library(), own).expect("a link");
         let scene = DriverScenario::of((0..gpus).map(|index| FakeGpu::new(100 * number + index)));
@@ -49,7 +50,7 @@ impl Host {
     }
 
     fn start(&mut self, cluster: &Cluster, more: &[&str]) {
-        // Where `Hold` has its files.
+        // The directory of the `StageBarrier` files.
         let held = cluster.root().join("hold");
         let mut command = Command::new(BINARY);
         command.args(["agent", "--node", &self.name, "--cpus", "4"]).args(more);
@@ -66,14 +67,14 @@ impl Host {
         command.env(SCENE_VARIABLE, self.dir.join("scene.json"));
     }
 
-    /// Kills the agent with -9, and waits until it is gone.
+    /// Kills the agent with SIGKILL and waits for it to exit.
     fn kill(&mut self) {
         let mut agent = self.agent.take().expect("it runs");
         agent.kill().expect("it lives");
         agent.wait().expect("it ends");
     }
 
-    /// Changes driver and devices.
+    /// Applies `change` to the fake driver and its devices.
     fn play(&mut self, change: impl FnOnce(&mut DriverScenario)) {
         change(&mut self.scene);
         self.scene.write(&self.dir.join("scene.json"));
@@ -91,7 +92,7 @@ impl Host {
         said.exits(0).json()
     }
 
-    /// Waits until the group sees the node so.
+    /// Waits until the cluster's view of the node satisfies `is_so`.
     #[track_caller]
     fn until(&self, cluster: &Cluster, what: &str, is_so: impl Fn(&Value) -> bool) -> Value {
         wait_for(what, OVER, || {
@@ -110,7 +111,7 @@ impl Drop for Host {
     }
 }
 
-/// A group with so many hosts of so many devices.
+/// Starts a cluster of `hosts` nodes with `gpus` devices each.
 fn cluster(hosts: u32, gpus: u32) -> (Cluster, Vec<Host>) {
     let cluster = Cluster::builder(BINARY).agents(0).start();
     let hosts: Vec<Host> = (1..=hosts).map(|number| Host::join(&cluster, number, gpus)).collect();
@@ -118,13 +119,13 @@ fn cluster(hosts: u32, gpus: u32) -> (Cluster, Vec<Host>) {
     (cluster, hosts)
 }
 
-/// Submits a pipeline of one stage `train` with a GPU that does this; returns the run's name.
+/// Submits a pipeline with one GPU stage, `train`, that runs `script`. Returns the run's name.
 #[track_caller]
 fn submit(cluster: &Cluster, name: &str, script: &str) -> String {
     submit_with(cluster, name, script, "")
 }
 
-/// The same of a stage with one more line in the file.
+/// Like `submit`, but adds `line` to the stage.
 #[track_caller]
 fn submit_with(cluster: &Cluster, name: &str, script: &str, line: &str) -> String {
     let folder = cluster.folder(&format!("repository-{name}"));
@@ -137,12 +138,12 @@ fn submit_with(cluster: &Cluster, name: &str, script: &str, line: &str) -> Strin
     cluster.cli(&folder, &["run", "-d"]).exits(0).stdout.trim().to_owned()
 }
 
-/// The attempts of its only task.
+/// Returns the attempts of the run's only task.
 fn attempts(run: &Value) -> &[Value] {
     run["stages"][0]["tasks"][0]["attempts"].as_array().map_or(&[], Vec::as_slice)
 }
 
-/// Waits until an attempt of it runs, and returns the node that has it.
+/// Waits until attempt `number` is running, and returns its node.
 #[track_caller]
 fn wait_attempt(cluster: &Cluster, run: &str, number: usize) -> String {
     wait_for(&format!("attempt {number} of {run}"), OVER, || {

@@ -1,4 +1,5 @@
-//! Getting on a host, and off: the install script, the package and the units, as people use them.
+//! Tests installing and uninstalling as users do: the install script, the package and the systemd
+//! units.
 
 pub(crate) mod debian;
 mod kubernetes;

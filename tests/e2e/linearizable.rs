@@ -1,8 +1,9 @@
-//! What many clients at once are told by any coordinator can have happened in one order, whatever goes wrong meanwhile.
+//! Tests that the responses to concurrent clients of any coordinator are linearizable under faults.
 //!
-//! Each fault has a history of its own, of some seconds. For more and longer ones, half of them in each test:
-//! `RUNYARD_TEST_HISTORIES=100 RUNYARD_TEST_SECONDS=30 cargo test -p runyard --test e2e linearizable -- --ignored --nocapture`,
-//! and with `RUNYARD_TEST_PROGRAM=…/release/runyard` an optimised one is what they call.
+//! Each fault gets its own history, a few seconds long. For more and longer histories, split evenly
+//! between the two tests, run
+//! `RUNYARD_TEST_HISTORIES=100 RUNYARD_TEST_SECONDS=30 cargo test -p runyard --test e2e linearizable -- --ignored --nocapture`.
+//! Set `RUNYARD_TEST_PROGRAM=…/release/runyard` to test an optimized binary.
 
 mod clients;
 mod faults;
@@ -26,18 +27,18 @@ use tokio::runtime::Runtime;
 const PATIENCE: Duration = Duration::from_secs(120);
 const COORDINATORS: u32 = 3;
 const CLIENTS: u32 = 40;
-/// Calls per second of each client, as long as it is answered at once.
+/// Calls per second for each client, as long as responses are immediate.
 const CALLS_PER_SECOND: u32 = 10;
 /// The share of the healthy cluster's throughput that must remain during a fault. With less, the history proves little.
 const THROUGHPUT_SHARE_MIN: f64 = 0.25;
-/// Of the model whose aliases are moved.
+/// The number of versions of the model whose aliases are moved.
 const VERSIONS: u64 = 3;
-/// Nothing goes wrong for so long, again and again.
+/// The duration of each healthy phase.
 const CALM: Duration = Duration::from_millis(1_500);
-/// Then something does, for so long.
+/// The duration of each faulty phase.
 const SICK: Duration = Duration::from_secs(4);
 
-/// Histories after which a group has so many runs that another takes its place.
+/// The number of histories after which a cluster has so many runs that it is replaced.
 const PER_GROUP: usize = 12;
 
 fn register_versions(group: &HaCluster) {
@@ -51,7 +52,7 @@ fn register_versions(group: &HaCluster) {
     }
 }
 
-/// What is tested.
+/// Returns the path of the binary under test.
 fn program() -> String {
     given("RUNYARD_TEST_PROGRAM").unwrap_or_else(|| env!("CARGO_BIN_EXE_runyard").to_owned())
 }
@@ -60,20 +61,20 @@ fn given<T: FromStr>(variable: &str) -> Option<T> {
     std::env::var(variable).ok()?.parse().ok()
 }
 
-/// A fault, and the seed of the history in which it comes and goes.
+/// A fault, and the seed of the history in which it is injected and healed.
 type Turn = (Fault, u64);
 
-/// The turns that these faults have.
+/// Returns the histories to run for `faults`, cycling through them with a new seed each time.
 fn turns(faults: &[Fault]) -> Vec<Turn> {
     let count = given("RUNYARD_TEST_HISTORIES").map_or(faults.len(), |all: usize| all.div_ceil(2));
     let mut dice = SeededRng::new();
     faults.iter().cycle().take(count).map(|fault| (*fault, dice.between(0, u64::MAX))).collect()
 }
 
-/// Plays a history for each turn, and holds the group to it.
+/// Records a history for each turn and checks it.
 fn play_all(mut group: HaCluster, disks: &SmallDisks, turns: &[Turn], clients: u32) {
     register_versions(&group);
-    // Its threads are where this one is.
+    // Create the runtime here, so that its threads share this thread's namespaces.
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
     let runtime = runtime.expect("a runtime");
@@ -92,8 +93,8 @@ struct Phases {
     faulty: Vec<Range<Duration>>,
 }
 
-/// Lets clients call while a fault comes and goes. Says when it was there, by the history's time, and how many repeated
-/// changes were confirmed.
+/// Runs clients while a fault is injected and healed. Returns the phases, by the history's clock,
+/// and the number of writes confirmed on retry.
 fn play(
     group: &mut HaCluster,
     disks: &SmallDisks,
@@ -113,7 +114,7 @@ fn play(
             let client = |(number, seed)| clients.client(number, SeededRng::of(seed), pause);
             runtime.block_on(join_all((0..client_count).zip(seeds).map(client)));
         });
-        // However the fault ends, the clients do.
+        // Stop the clients even if fault injection panics.
         let stop = Stop(&clients);
         let begun = Instant::now();
         while begun.elapsed() < length {
@@ -140,7 +141,8 @@ fn play(
     (phases, repeats)
 }
 
-/// Holds what clients were told to have an order, and to be enough also at the times when a fault was present.
+/// Asserts that the history is linearizable, and that enough calls were answered while a fault was
+/// present.
 #[track_caller]
 fn judge(path: &Path, phases: &Phases, clients: u32) {
     let history = History::read(path).expect("a history");
@@ -224,7 +226,7 @@ fn f8_f13_f21_what_clients_are_told_has_an_order_while_networks_disks_and_clocks
     }
 }
 
-/// Stops the clients when it goes.
+/// Stops the clients on drop.
 struct Stop<'a>(&'a Clients);
 
 impl Drop for Stop<'_> {

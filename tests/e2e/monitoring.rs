@@ -1,4 +1,4 @@
-//! What Prometheus and Grafana are given with the product, beside a cluster that runs.
+//! Tests the bundled Prometheus and Grafana configuration against a running cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::TcpListener;
@@ -14,7 +14,7 @@ const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
 const PATIENCE: Duration = Duration::from_secs(60);
 const DEPLOY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy");
 
-/// One works, one has failed twice, and one waits for a GPU.
+/// One stage runs, one fails twice, and one waits for a GPU.
 const PIPELINE: &str = "version: 1
 name: work
 stages:
@@ -29,23 +29,24 @@ stages:
 /// Series by name, with their labels.
 type Series = BTreeMap<String, BTreeSet<String>>;
 
-/// What a coordinator has no series of while it is alone, nothing waits, and nothing went wrong; or not at once.
+/// Series that a coordinator lacks, at least initially, while it is alone, nothing is queued and
+/// nothing has failed.
 const RARE: [(&str, &[&str]); 4] = [
     ("runyard_clock_offset_seconds", &["peer"]),
     ("runyard_backup_age_seconds", &[]),
     ("runyard_queue_oldest_timestamp_seconds", &["queue"]),
     ("runyard_read_model_rebuilt_timestamp_seconds", &[]),
 ];
-/// Labels that Prometheus gives.
+/// Labels that Prometheus adds.
 const GIVEN: [&str; 2] = ["instance", "job"];
 
-/// The series that a coordinator told of.
+/// Parses the series in a coordinator's metrics output.
 fn told_of(text: &str) -> Series {
     let mut all = Series::new();
     for line in text.lines().filter(|line| !line.starts_with('#')) {
         let (name, rest) = line.split_at(line.find(['{', ' ']).expect("a value"));
         let mut parts: Vec<&str> = rest.split("=\"").collect();
-        // The last value, and what follows.
+        // Drop the last label value and the rest of the line.
         parts.pop();
         let labels = parts.iter().filter_map(|part| part.rsplit(['{', ',']).next());
         all.entry(name.to_owned()).or_default().extend(labels.map(str::to_owned));
@@ -53,7 +54,8 @@ fn told_of(text: &str) -> Series {
     all
 }
 
-/// The series that an expression goes by, with the labels by which it filters, groups or joins.
+/// Returns the series that an expression uses, with the labels by which it filters, groups or
+/// joins.
 fn wanted(expression: &str) -> Series {
     let mut all = Series::new();
     for (at, _) in expression.match_indices("runyard_") {
@@ -70,7 +72,7 @@ fn wanted(expression: &str) -> Series {
     all
 }
 
-/// The labels by which an expression groups what stands at a place in it, or joins it to others.
+/// Returns the labels by which an expression groups or joins the series at offset `at`.
 fn groups(expression: &str, at: usize) -> Vec<&str> {
     let mut labels = Vec::new();
     for (word, is_by) in [(" by (", true), (" on (", false)] {
@@ -82,7 +84,7 @@ fn groups(expression: &str, at: usize) -> Vec<&str> {
                 depth += i32::from(c == '(') - i32::from(c == ')');
                 c == ')' && depth == 0
             };
-            // What is grouped stands in the parentheses behind the list.
+            // The grouped expression is in the parentheses after the label list.
             let from = expression.len() - rest.len();
             let to = from + rest.find(ends).unwrap_or(rest.len());
             if !is_by || (from..to).contains(&at) {
@@ -93,7 +95,7 @@ fn groups(expression: &str, at: usize) -> Vec<&str> {
     labels
 }
 
-/// All expressions in a file of rules, or in a dashboard.
+/// Returns all expressions in a rules file or a dashboard.
 fn expressions(of: &Value) -> Vec<String> {
     match of {
         Value::Object(map) => {
@@ -131,13 +133,13 @@ fn shipped(file: &str) -> String {
     std::fs::read_to_string(Path::new(DEPLOY).join(file)).expect("it is shipped")
 }
 
-/// A port that nobody has now.
+/// Returns a local address whose port is currently free.
 fn free_address() -> String {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     listener.local_addr().expect("it has one").to_string()
 }
 
-/// Ends with the test.
+/// A child process that is killed on drop.
 struct Running(Child);
 
 impl Drop for Running {
@@ -147,19 +149,19 @@ impl Drop for Running {
     }
 }
 
-/// A node whose GPU is held back and has met an error.
+/// A node whose GPU is throttled and has reported an error.
 struct Ailing {
-    /// Where its agent tells its metrics.
+    /// The address of its agent's metrics endpoint.
     metrics: String,
     scene: DriverScenario,
     scene_file: PathBuf,
     _agent: Running,
-    /// What it runs outlives its agent, and ends with this.
+    /// Kills the node's workers on drop, since they outlive the agent.
     _sweep: ProcessSweeper,
 }
 
 impl Ailing {
-    /// Its GPU meets an error.
+    /// Injects an XID error into the GPU.
     fn xid(&mut self, number: u64) {
         self.scene.xids.push(XidEvent { uuid: self.scene.gpus[0].uuid.clone(), number });
         self.scene.write(&self.scene_file);
@@ -184,7 +186,7 @@ fn ailing_node(cluster: &Cluster) -> Ailing {
     let agent = Running(agent.stdin(Stdio::null()).stderr(log).spawn().expect("it starts"));
     cluster.wait_nodes("ready", 2);
     let mut node = Ailing { metrics, scene, scene_file, _agent: agent, _sweep: sweep };
-    // Who listens hears what comes from now on.
+    // The agent only sees XID events raised after it has subscribed.
     node.xid(31);
     node
 }
@@ -204,7 +206,8 @@ fn promtool(args: &[&str], input: Option<&str>) -> Option<Output> {
     command.output().ok()
 }
 
-/// What `promtool check metrics` finds fault with in a text, line by line; `None` without promtool.
+/// Returns the lines that `promtool check metrics` reports for `text`, or `None` if promtool is not
+/// installed.
 fn lints(text: &str) -> Option<Vec<String>> {
     let checked = promtool(&["check", "metrics"], Some(text))?;
     let said = String::from_utf8_lossy(&checked.stderr);
@@ -212,8 +215,9 @@ fn lints(text: &str) -> Option<Vec<String>> {
     Some(said.lines().map(str::to_owned).collect())
 }
 
-/// Whether a lint is one that dcgm-exporter's own names earn, which dashboards go by letter for letter: its counters do not end in
-/// a small `_total`, one of them ends in `_COUNTER`, and its label `modelName` is in camel case.
+/// Returns whether a lint is caused by dcgm-exporter's own names, which dashboards match exactly:
+/// its counters lack a lowercase `_total` suffix, one ends in `_COUNTER`, and the label `modelName`
+/// is camel case.
 fn is_dcgms_own(lint: &str) -> bool {
     match lint.strip_prefix("DCGM_FI_DEV_").and_then(|rest| rest.split_once(' ')) {
         Some((name, "metric name should not include type 'counter'")) => {
@@ -237,7 +241,7 @@ fn dashboard_and_alerts_go_by_what_a_real_prometheus_finds_in_a_cluster() {
     let mut ailing = ailing_node(&cluster);
     let said = cluster.cli(&folder, &["run", "-d", "-q"]).exits(0);
 
-    // As the shipped configuration says.
+    // Follow the instructions in the bundled configuration.
     let cli = |args: &[&str]| cluster.cli(&folder, args).exits(0).stdout;
     std::fs::write(folder.join("runyard-ca.pem"), cli(&["cert", "ca"])).expect("it is written");
     cli(&["user", "set", "prometheus", "--role", "viewer", "--all-projects"]);
@@ -294,7 +298,8 @@ fn dashboard_and_alerts_go_by_what_a_real_prometheus_finds_in_a_cluster() {
         return skip("no promtool (Debian's `prometheus`)");
     };
     assert_eq!(faults, [""; 0], "of the coordinator");
-    // A driver tells more than is simulated, and only what has a value is looked at.
+    // Check both agents: a driver reports more than a simulated GPU, and only series with a value
+    // are linted.
     for agent in [&agent, &ailing.metrics] {
         let faults = |query: &str| {
             lints(&scrape(&format!("http://{agent}/metrics{query}"))).expect("it was there")

@@ -1,4 +1,4 @@
-//! Networks that fail between coordinators and agents, each on a host of its own (F13 to F16, F27).
+//! Tests network faults between coordinators and agents, each on its own host (F13 to F16, F27).
 
 mod absent_nodes;
 mod asymmetric;
@@ -20,7 +20,7 @@ const OVER: Duration = Duration::from_secs(120);
 
 const SHORT: &str = "version: 1\nname: short\nstages:\n  say: { run: echo hello }\n";
 
-/// It takes the GPU of a node until the test releases it.
+/// A pipeline that holds a node's GPU until the test releases it.
 const LONG: &str = r#"version: 1
 name: long
 stages:
@@ -35,7 +35,7 @@ stages:
     resources: { gpu: 1 }
 "#;
 
-/// Three coordinators.
+/// Starts a cluster of three coordinators on `network`.
 fn start(network: TestNetwork, agents: u32) -> HaCluster {
     let surroundings = HaClusterOptions { network: Some(network), ..HaClusterOptions::default() };
     HaCluster::start_in(surroundings, BINARY, 3, agents)
@@ -47,17 +47,17 @@ fn repository(group: &HaCluster, name: &str, pipeline: &str) -> PathBuf {
     folder
 }
 
-/// The coordinators but one.
+/// Returns all coordinators except `but`.
 fn others(group: &HaCluster, but: &str) -> Vec<String> {
     group.names().into_iter().filter(|name| name != but).collect()
 }
 
-/// All coordinators, and the one agent.
+/// Returns all coordinators and the single agent.
 fn hosts(group: &HaCluster) -> Vec<String> {
     group.names().into_iter().chain(["node-1".to_owned()]).collect()
 }
 
-/// Holds a run of one task to have been done in one go: one attempt, and a log without a gap.
+/// Asserts that a single-task run succeeded in one attempt, with no gap in its log.
 #[track_caller]
 fn done_in_one_go(group: &HaCluster, run: &str) {
     let done = group.wait_state(run, "succeeded");
@@ -66,7 +66,7 @@ fn done_in_one_go(group: &HaCluster, run: &str) {
     no_gap(&group.cli(group.root(), &["logs", run, "--no-follow"]).exits(0).stdout);
 }
 
-/// Holds the log of [`LONG`] to have each line, once.
+/// Asserts that the log of [`LONG`] contains each line exactly once.
 #[track_caller]
 fn no_gap(text: &str) {
     assert!(!text.is_empty());
@@ -75,7 +75,7 @@ fn no_gap(text: &str) {
     }
 }
 
-/// The nodes' states, by name.
+/// Returns each node's name and liveness.
 fn nodes(group: &HaCluster) -> Result<Vec<(String, String)>, String> {
     let said = group.cli(group.root(), &["nodes", "ls", "-o", "json"]);
     if said.code != Some(0) {
@@ -86,7 +86,7 @@ fn nodes(group: &HaCluster) -> Result<Vec<(String, String)>, String> {
     Ok(items.iter().map(|node| (text(node, "name"), text(node, "liveness"))).collect())
 }
 
-/// Holds the one node never to have been taken for lost.
+/// Asserts that the single node was never declared lost.
 #[track_caller]
 fn never_lost(group: &HaCluster) {
     let events = group.cli(group.root(), &["events", "node-1", "-o", "json"]).exits(0);

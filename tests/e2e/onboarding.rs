@@ -1,5 +1,6 @@
-//! A repository that knows nothing of Runyard, adopted: another data set than the examples', a large
-//! file that git ignores, a mount; a failing stage, a retry, a cancelled run, a changed evaluation.
+//! Tests adopting an existing repository: a data set other than the examples', a large git-ignored
+//! file and a mount, followed by a failing stage, a retry, a cancelled run and a changed
+//! evaluation.
 
 use std::io::{BufWriter, Write};
 use std::path::{Path, PathBuf};
@@ -15,24 +16,24 @@ use serde_json::Value;
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
 const OVER: Duration = Duration::from_secs(300);
 
-/// The three lines that an evaluation needs, as `init` and the contract have them.
+/// The three lines that an evaluation needs, as given by `init` and the contract.
 const THREE_LINES: &str = r#"    import csv, os
     rows = csv.writer(open(os.path.join(os.environ["RUNYARD_RESULTS"], "rows.csv"), "w", newline=""))
     rows.writerows([("example_id", "y_true", "y_pred"), *zip(ids, y[ids], predicted)])
 "#;
-/// What the evaluation says at its end, before which the three lines go.
+/// The evaluation's final print statement, before which `THREE_LINES` is inserted.
 const LAST_LINE: &str = "    print(f\"accuracy";
 
-/// How many bytes the ignored file has: 50 MB, or as many MB as `RUNYARD_TEST_DATA_MB` says (500 is
-/// the full form).
+/// Returns the size of the ignored file in bytes: 50 MB, or `RUNYARD_TEST_DATA_MB` MB (500 for the
+/// full test).
 fn data_bytes() -> u64 {
     let given = std::env::var("RUNYARD_TEST_DATA_MB").ok().and_then(|text| text.parse().ok());
     given.unwrap_or(50) * 1_000_000
 }
 
-/// Writes numbers that do not repeat, so that no chunk of the file is like another.
+/// Writes non-repeating numbers, so that no two chunks of the file are identical.
 fn write_readings(path: &Path, bytes: u64) -> std::io::Result<()> {
-    // The same in each run: what a model makes of them must not be a matter of luck.
+    // Use a fixed seed, so that the model's results do not depend on luck.
     let mut dice = SeededRng::of(1);
     let mut file = BufWriter::new(std::fs::File::create(path)?);
     let mut written = 0;
@@ -61,7 +62,7 @@ fn git(folder: &Path, args: &[&str]) {
     assert!(done.status.success(), "git {args:?}: {}", String::from_utf8_lossy(&done.stderr));
 }
 
-/// Changes one place of a file.
+/// Replaces the only occurrence of `from` in a file with `to`.
 #[track_caller]
 fn change(path: &Path, from: &str, to: &str) {
     let text = fs_err::read_to_string(path).expect("it is there");
@@ -75,7 +76,7 @@ fn repository(root: &Path) -> PathBuf {
         &folder,
         &[
             (".gitignore", "data/\n.config/\n"),
-            // The digits example's, so that one environment serves both.
+            // Reuse the digits example's requirements, so that both share one environment.
             ("requirements.txt", include_str!("../../examples/digits/requirements.txt")),
             ("train.py", include_str!("onboarding/train.py")),
             ("eval.py", include_str!("onboarding/eval.py")),
@@ -100,7 +101,8 @@ struct Adopted {
 }
 
 impl Adopted {
-    /// Submits, waits, and returns the run as JSON; its exit code is part of the contract.
+    /// Submits, waits, and returns the run as JSON. Checks the exit code, which is part of the
+    /// contract.
     #[track_caller]
     fn run(&self, flags: &[&str], code: i32) -> Value {
         let args = [&["run", "--wait", "-o", "json"], flags].concat();
@@ -145,7 +147,7 @@ fn an_own_repository_is_adopted_judged_retried_and_cancelled() {
     change(&folder.join("runyard.yaml"), "stages:", &mount);
     home.cli(&["validate"]).exits(0);
 
-    // The first run: a champion, and the report that a pull request wants.
+    // The first run produces a champion and a report for a pull request.
     let said = home.cli(&["run", "--wait", "-o", "markdown"]);
     if said.to_string().contains("cannot build the Python environment") {
         return skip("no package index can be reached");
@@ -168,7 +170,7 @@ fn an_own_repository_is_adopted_judged_retried_and_cancelled() {
     let rows = rows.iter().filter(|byte| **byte == b'\n').count() - 1;
     assert!(log.contains(&format!("readings: {rows} rows")), "all of the file arrived: {log}");
 
-    // The same again: nothing is sent, and nothing runs, for the mount holds what it held.
+    // An identical run uploads nothing and executes nothing, since the mount is unchanged.
     let said = home.cli(&["run", "--wait", "-o", "json"]).exits(0);
     assert!(said.stderr.contains(" 0 B sent"), "{said}");
     let again = said.json();
@@ -176,7 +178,8 @@ fn an_own_repository_is_adopted_judged_retried_and_cancelled() {
         assert_eq!(task(&again, stage)["cached"], true, "{stage}: {again}");
     }
 
-    // A failing stage: its exit status is the reason, its last line is at hand, what needs it is skipped.
+    // A failing stage: the reason is its exit status, its last log line is shown, and its
+    // dependents are skipped.
     let failed = mine.run(&["-p", "trees=0"], 1);
     let name = failed["name"].as_str().expect("a name");
     assert_eq!(task(&failed, "train")["attempts"][0]["outcome"], "failure", "{failed}");
@@ -189,7 +192,7 @@ fn an_own_repository_is_adopted_judged_retried_and_cancelled() {
         assert!(said.stdout.contains(part), "`{part}` is missing in {said}");
     }
 
-    // A retry that succeeds, once what was missing on the share is there.
+    // A retry succeeds once the missing file is back on the share.
     let (list, aside) = (share.join("sites.txt"), share.join("aside"));
     fs_err::rename(&list, &aside).expect("renamed");
     let failed = mine.run(&["-p", "trees=30"], 1);
@@ -204,7 +207,7 @@ fn an_own_repository_is_adopted_judged_retried_and_cancelled() {
     let log = home.cli(&["logs", &format!("{name}/sites"), "--no-follow"]).exits(0).stdout;
     assert_eq!(log, "Vienna\nGraz\nLinz\n");
 
-    // A cancelled run: the forest grows on no longer.
+    // Cancelling a run stops the training process.
     let said = home.cli(&["run", "-d", "-p", "trees=5000000"]).exits(0);
     let name = said.stdout.trim().to_owned();
     mine.wait(&name, "the large forest to grow", |run| task(run, "train")["state"] == "running");
@@ -219,14 +222,14 @@ fn an_own_repository_is_adopted_judged_retried_and_cancelled() {
         processes_of(&root).into_iter().filter(|line| line.contains("5000000")).collect();
     assert_eq!(left, Vec::<String>::new(), "the forest grows on");
 
-    // A changed evaluation judges both models anew, by the same test.
+    // A changed evaluation re-evaluates both models with the same test.
     change(&folder.join("eval.py"), "% 2 == 1)", "% 4 == 1)");
     let said = home.cli(&["run", "--wait", "-o", "json", "-p", "trees=60"]);
     let judged = said.json();
     let champion = task(&judged, "eval.champion");
     assert_eq!(champion["state"], "succeeded", "{judged}");
     assert_eq!(champion["cached"], false, "its rows of the other test do not count: {judged}");
-    // What a hundred examples can show is theirs to say; each verdict has its exit code.
+    // With so few examples any verdict is possible. Each has its own exit code.
     let (verdict, name) = (judged["gates"][0]["verdict"].as_str(), judged["name"].as_str());
     let code = match verdict {
         Some("pass") => 0,

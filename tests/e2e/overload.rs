@@ -1,5 +1,6 @@
-//! F23, F45: a coordinator with more callers than it can serve, without a descriptor left, or short of memory. It sends
-//! users away for a moment, keeps its nodes and their work, and is itself again without a restart.
+//! F23, F45: tests a coordinator that has too many clients, no file descriptors left, or too little
+//! memory. It temporarily sheds user requests (backpressure), keeps its nodes and their work, and
+//! recovers without a restart.
 
 mod cluster;
 mod flood;
@@ -33,11 +34,11 @@ use tonic::{Code, Status};
 
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
 const OVER: Duration = Duration::from_secs(120);
-/// A node that is not heard for ten seconds is taken for unreachable.
+/// A node is declared unreachable after ten seconds without a heartbeat.
 const LONGER_THAN_SILENCE: Duration = Duration::from_secs(13);
 const HELD: &str = "version: 1\nname: held\nstages:\n  a:\n    run: while [ ! -e hold/go ]; do sleep 0.05; done\n    inputs: { hold: { from: \"mount:HOLD\", at: hold } }\n";
 
-/// The program, whose coordinators have as much as this says.
+/// A wrapper binary that applies descriptor and memory limits to coordinators.
 struct Poor {
     dir: tempfile::TempDir,
 }
@@ -66,7 +67,7 @@ impl Poor {
 
 type Fleet = FleetClient<InterceptedService<Channel, AuthInterceptor>>;
 
-/// An admin of the cluster who connects by himself.
+/// A cluster admin that connects directly over gRPC.
 struct Admin {
     target: ClusterTarget,
     token: UserToken,
@@ -82,14 +83,14 @@ impl Admin {
         Self { target, token: read(dir.join("admin.token")).trim().parse().expect("a token") }
     }
 
-    /// By a connection of its own.
+    /// Opens a new connection.
     async fn connect(&self) -> Fleet {
         let channel = self.target.connect().await.expect("connected");
         FleetClient::with_interceptor(channel, AuthInterceptor::new(&self.token))
     }
 }
 
-/// A run whose stage goes on until it is let go.
+/// Starts a run whose stage continues until it is released.
 fn hold(cluster: &Cluster) -> String {
     let folder = cluster.folder("held");
     write_files(&folder, &[("runyard.yaml", &cluster.hold().named_in(HELD))]);
@@ -105,7 +106,7 @@ fn hold(cluster: &Cluster) -> String {
     run
 }
 
-/// Its stage noticed nothing, and no node was taken for silent or lost.
+/// Asserts that the run succeeds in one attempt and that no node was declared unreachable or lost.
 #[track_caller]
 fn check_undisturbed(cluster: &Cluster, run: &str, nodes: u32) {
     cluster.hold().release();
@@ -128,7 +129,7 @@ fn sent_away(status: &Status) {
     assert!(status.metadata().contains_key(RETRY_AFTER_MS), "{status:?}");
 }
 
-/// How long the process has worked so far.
+/// Returns the CPU time that the process has used.
 fn worked(pid: i32) -> Duration {
     let stat = fs_err::read_to_string(format!("/proc/{pid}/stat")).expect("it lives");
     let fields = stat.rsplit(") ").next().expect("there is more").split(' ');
@@ -136,10 +137,11 @@ fn worked(pid: i32) -> Duration {
     Duration::from_millis(ticks * 10)
 }
 
-/// The standard streams have these, so that none of them is free.
+/// A descriptor limit that the standard streams use up, leaving none free.
 const NONE_LEFT: u64 = 3;
 
-/// Lets a process have so many descriptors of those that it may have at most. It keeps what is open.
+/// Sets a process's soft descriptor limit to `count` and its hard limit to `most`. Open descriptors
+/// stay open.
 fn leave_descriptors(pid: i32, count: u64, most: u64) {
     let limit = format!("--nofile={count}:{most}");
     let done = Command::new("prlimit").args(["--pid", &pid.to_string(), &limit]).output();
@@ -158,7 +160,8 @@ fn f45_without_a_descriptor_left_users_wait_nodes_do_not_and_it_heals() {
     let pid = cluster.pid(COORDINATOR).expect("it runs");
     let runtime = Runtime::new().expect("a runtime");
 
-    // One address gets a part of what strangers get, and is told when there is no more.
+    // One address gets only a share of the connections allowed to unknown clients, and is rejected
+    // beyond that.
     let mut crowd = Vec::new();
     let refused = runtime.block_on(async {
         loop {
@@ -177,11 +180,11 @@ fn f45_without_a_descriptor_left_users_wait_nodes_do_not_and_it_heals() {
     let served = waiting.wait_with_output();
     assert!(served.status.success(), "{}", String::from_utf8_lossy(&served.stderr));
 
-    // And now there is none for anybody.
+    // Now exhaust the descriptors for all clients.
     leave_descriptors(pid, NONE_LEFT, 256);
     let (begun, before) = (Instant::now(), worked(pid));
     while begun.elapsed() < LONGER_THAN_SILENCE {
-        // Who is connected is served, also with what the log has to keep.
+        // Connected clients are still served, including writes to the WAL.
         let quota = SetQuotaRequest { name: "some".into(), runs: Some(7), ..Default::default() };
         runtime.block_on(known.set_quota(quota)).expect("served");
         std::thread::sleep(Duration::from_millis(500));
@@ -199,14 +202,14 @@ fn f45_without_a_descriptor_left_users_wait_nodes_do_not_and_it_heals() {
     check_undisturbed(&cluster, &run, 2);
 }
 
-/// What a process has of its own, in bytes.
+/// Returns a process's private resident memory in bytes.
 fn memory(pid: i32) -> u64 {
     let text = fs_err::read_to_string(format!("/proc/{pid}/statm")).expect("it lives");
     let pages: Vec<u64> = text.split(' ').filter_map(|word| word.parse().ok()).collect();
     (pages[1] - pages[2]) * 4_096
 }
 
-/// Begins calls whose messages are nearly there, on a connection of their own, and keeps them so.
+/// Starts `calls` requests on a new connection and leaves each with an almost complete message.
 async fn fill(admin: &Admin, calls: usize) -> Vec<tokio::task::JoinHandle<()>> {
     const MESSAGE: u32 = 4 << 20;
     let stream = admin.target.dial().await.expect("connected");
@@ -250,7 +253,8 @@ fn f45_short_of_memory_nothing_new_is_taken_on_until_there_is_some() {
     let mut fleet = runtime.block_on(admin.connect());
     runtime.block_on(fleet.list_nodes(ListNodesRequest {})).expect("there is memory");
 
-    // Twice what there is to spare and more: a coordinator that has just started needs less than it did.
+    // Hold more than twice the spare memory: a freshly started coordinator needs less than was
+    // measured earlier.
     let held: Vec<_> = (0..4).flat_map(|_| runtime.block_on(fill(&admin, 6))).collect();
     let refused = wait_for("the memory to be used up", OVER, || {
         match runtime.block_on(fleet.list_nodes(ListNodesRequest {})) {
@@ -260,7 +264,7 @@ fn f45_short_of_memory_nothing_new_is_taken_on_until_there_is_some() {
     });
     sent_away(&refused);
     assert!(refused.message().contains("MiB of memory in use"), "{refused:?}");
-    // How things are can be asked, and what gives something back can be done.
+    // Status requests and requests that free resources are still served.
     runtime.block_on(fleet.status(StatusRequest {})).expect("it says how it is");
     held.iter().for_each(tokio::task::JoinHandle::abort);
     wait_for("memory", OVER, || {
@@ -272,19 +276,19 @@ fn f45_short_of_memory_nothing_new_is_taken_on_until_there_is_some() {
     assert_eq!(cluster.wait_over(&run, OVER)["state"], "succeeded");
 }
 
-/// How the calls of a storm ended.
+/// Outcome counts for the calls of a request storm.
 #[derive(Debug, Default)]
 struct Ends {
     served: AtomicUsize,
     sent_away: AtomicUsize,
-    /// Sent away without a time to come back, or failed otherwise.
+    /// Calls that were rejected without a retry delay, or failed in another way.
     wrong: AtomicUsize,
 }
 
-/// Calls again and again, and comes back far too soon when it is sent away.
+/// Sends requests continuously, and retries much too soon when one is shed.
 async fn storm(mut fleet: Fleet, until: Instant, ends: Arc<Ends>) {
     while Instant::now() < until {
-        // The log has to keep it.
+        // This request needs a WAL write.
         let quota = SetQuotaRequest { name: "some".into(), runs: Some(7), ..Default::default() };
         let end = match fleet.set_quota(quota).await {
             Ok(_) => &ends.served,
@@ -305,7 +309,7 @@ async fn storm(mut fleet: Fleet, until: Instant, ends: Arc<Ends>) {
 #[ignore = "long: overloads a coordinator"]
 fn f23_of_ten_times_too_many_callers_some_are_sent_away_and_no_node_is_missed() {
     let _host = exclusive_host();
-    // With so little memory 16 calls are worked on at once, and of one address 16 wait.
+    // With this little memory, 16 requests run concurrently and 16 per address are queued.
     const CALLERS: usize = 320;
     const CONNECTIONS: usize = 8;
     let poor = Poor::new();
@@ -330,7 +334,7 @@ fn f23_of_ten_times_too_many_callers_some_are_sent_away_and_no_node_is_missed() 
     let (served, shed) = (counted(&ends.served), counted(&ends.sent_away));
     eprintln!("{served} calls were served, {shed} sent away");
     assert!(served > 0 && shed > 0 && counted(&ends.wrong) == 0, "{ends:?}");
-    // As if nothing had been.
+    // The coordinator has fully recovered.
     cluster.cli(cluster.root(), &["nodes", "ls"]).exits(0);
     check_undisturbed(&cluster, &run, 2);
 }

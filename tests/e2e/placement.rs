@@ -1,4 +1,4 @@
-//! Where work may go: nodes that are kept for some, and nodes that will be away.
+//! Tests placement constraints: nodes reserved for certain work, and nodes with planned downtime.
 
 mod drains;
 
@@ -11,7 +11,7 @@ use serde_json::Value;
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
 const OVER: Duration = Duration::from_secs(120);
 
-/// A pipeline of one stage that takes a whole node, with `more` keys.
+/// Creates a pipeline with one stage that takes a whole node, appending the keys in `more`.
 fn pipeline(cluster: &Cluster, name: &str, more: &str) -> PathBuf {
     let folder = cluster.folder(name);
     let text = format!(
@@ -72,7 +72,7 @@ fn a_stage_goes_where_its_labels_are_whoever_gave_them() {
     let waits = submit(&cluster, &folder);
     wait_why(&cluster, &waits, "2 nodes: no label disk=nvme or ssd");
 
-    // It goes before what the agent says, also when that says it anew.
+    // An operator's label overrides the agent's, even after the agent restarts.
     label("disk=nvme").exits(0);
     let over = cluster.wait_over(&waits, OVER);
     assert_eq!((&over["state"], node_of(&over)), (&"succeeded".into(), "node-2"), "{over}");

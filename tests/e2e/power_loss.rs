@@ -1,5 +1,5 @@
-//! F1: the power of all coordinators' disks is cut while runs are submitted. Each submission that was acknowledged is
-//! there when they come back.
+//! F1: cuts power to all coordinators' disks while runs are being submitted. Every acknowledged
+//! submission must survive.
 
 use std::path::Path;
 use std::time::Duration;
@@ -11,13 +11,13 @@ use runyard_harness::{
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
 const OVER: Duration = Duration::from_secs(120);
 const MIB: u64 = 1_024;
-/// Calls at once.
+/// The number of concurrent submissions.
 const CALLS: usize = 4;
 const ROUNDS: usize = 4;
 
 const PIPELINE: &str = "version: 1\nname: short\nstages:\n  say: { run: echo hello }\n";
 
-/// The name of the run, once its call has ended, or what was wrong.
+/// Waits for a submission and returns the run's name, or the error output.
 fn ended(call: BackgroundCommand) -> Result<String, String> {
     let output = call.wait_with_output();
     match output.status.success() {
@@ -35,7 +35,7 @@ fn submit(group: &HaCluster, folder: &Path) -> Vec<BackgroundCommand> {
     (0..CALLS).map(|_| group.cli_begun(folder, &["run", "-d"])).collect()
 }
 
-/// Waits for the first of several calls; the others are under way.
+/// Waits for the first of several calls to finish, leaving the others in flight.
 fn first(calls: &mut Vec<BackgroundCommand>) -> String {
     let first = wait_for("an acknowledgement", OVER, || {
         let is_over =
@@ -52,7 +52,7 @@ fn nothing_acknowledged_is_lost(coordinators: u32) {
         let folder = group.folder("short");
         write_files(&folder, &[("runyard.yaml", PIPELINE)]);
         names.iter().for_each(|name| group.kill(name));
-        // Their logs and keys, and the blobs that they share.
+        // The coordinators' WALs and keys, and their shared blobs.
         let places = [group.folder("home"), group.folder("blobs")];
         let on_mains: Result<Vec<_>, _> =
             places.iter().map(|place| disks.put_on_mains(place, MIB)).collect();
@@ -79,7 +79,7 @@ fn nothing_acknowledged_is_lost(coordinators: u32) {
         assert!(left.is_empty(), "nothing was cut off, so this test shows nothing");
         names.iter().for_each(|name| group.begin(name));
         group.wait_voters(coordinators as usize);
-        // Some callers still try, and are acknowledged now; others were told that it failed.
+        // Some clients are still retrying and succeed now; others have reported a failure.
         runs.extend(under_way.into_iter().filter_map(|call| ended(call).ok()));
 
         let count = runs.len();
@@ -95,7 +95,7 @@ fn nothing_acknowledged_is_lost(coordinators: u32) {
     });
 }
 
-/// The lines of all audit files in a folder.
+/// Returns the lines of all audit files in a directory.
 fn noted(folder: &Path) -> Vec<String> {
     let files = fs_err::read_dir(folder).into_iter().flatten().flatten();
     let mut files: Vec<_> = files.map(|file| file.path()).collect();
@@ -104,7 +104,8 @@ fn noted(folder: &Path) -> Vec<String> {
     texts.flat_map(|text| text.lines().map(str::to_owned).collect::<Vec<_>>()).collect()
 }
 
-/// What a coordinator has noted is beside the blobs as well, and nothing twice: what it had copied before the cut it has still.
+/// Checks that a coordinator's audit log is copied to the blob directory without duplicates:
+/// records copied before the power loss must still be in its own log.
 fn check_copy(group: &HaCluster, name: &str) {
     let copy = group.folder("blobs").join("audit").join(group.id(name));
     let own = group.home(name).join("audit");

@@ -1,5 +1,5 @@
-//! One device, and so room for one revision: rollouts that replace what serves, that fail and are tried again, and the
-//! way back when nothing is warm.
+//! Tests rollouts on a single device, which fits only one revision: replacing the serving revision,
+//! failing and retrying, and rolling back with no warm revision.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -12,7 +12,7 @@ use serde_json::Value;
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
 const PATIENCE: Duration = Duration::from_secs(180);
 
-/// The server of the second version that is registered never starts.
+/// The server of the second registered version never starts.
 const SERVED: &str = r#"  serve:
     needs: gate
     resources: { gpu: 1 }
@@ -34,7 +34,7 @@ impl Shop {
         self.cluster.cli(&self.folder, args)
     }
 
-    /// Waits until this version serves; the deployment then.
+    /// Waits until `version` is serving, and returns the deployment.
     fn serves(&self, version: u64) -> Value {
         wait_for("the version that serves", PATIENCE, || {
             let said = self.says(&["deploy", "get", "shop", "-o", "json"]);
@@ -71,7 +71,7 @@ fn with_room_for_one_revision_rollouts_replace_fail_come_back_and_are_tried_agai
     shop.says(&["run", "--wait"]).exits(0);
     shop.serves(1);
 
-    // The next one is announced as what it is, and its server does not start.
+    // The next rollout warns that it stops the current revision, and its server fails to start.
     let told = "there is no room for two revisions of shop: revision 1 is stopped";
     let plan = shop.says(&["plan", "-p", "kind=two"]).exits(0);
     assert!(format!("{}{}", plan.stdout, plan.stderr).contains(told), "{plan}");
@@ -95,7 +95,7 @@ fn with_room_for_one_revision_rollouts_replace_fail_come_back_and_are_tried_agai
     let events = shop.says(&["events", "shop"]).exits(0);
     assert!(events.stdout.contains("shop revision 2"), "{events}");
 
-    // Again: the gate promotes the same model anew, and that is what is deployed.
+    // On retry, the gate promotes the same model again, and that version is deployed.
     shop.says(&["retry", "shop-2"]).exits(0);
     let run = shop.cluster.wait_over("shop-2", PATIENCE);
     assert_eq!(run["state"], "succeeded", "{run}");
@@ -103,13 +103,13 @@ fn with_room_for_one_revision_rollouts_replace_fail_come_back_and_are_tried_agai
     let why = shop.says(&["why", "shop@champion"]).exits(0);
     assert!(why.stdout.contains("kind=two"), "{why}");
 
-    // A part of the pipeline takes the rest from the cache, or is refused.
+    // A partial run takes its upstream results from the cache, or is refused.
     shop.says(&["run", "--wait", "--from", "gate", "-p", "kind=two"]).exits(0);
     let refused = shop.says(&["run", "--wait", "--from", "gate", "-p", "kind=new"]);
     assert_ne!(refused.code, Some(0), "{refused}");
     assert!(refused.stderr.contains("results of stage train"), "{refused}");
 
-    // Nothing is warm: the first version is started anew.
+    // No revision is warm, so the first version is restarted.
     let told = shop.says(&["rollback", "shop", "--reason", "it is dull"]).exits(0);
     assert!(told.stderr.contains("so it is started anew as revision"), "{told}");
     shop.serves(1);

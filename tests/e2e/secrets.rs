@@ -1,4 +1,5 @@
-//! A15, A16, A26, A27: a secret reaches the stage that names it, and nothing else: no file, log, event or answer.
+//! A15, A16, A26, A27: tests that a secret reaches only the stage that names it, and no file, log,
+//! event or response.
 
 use std::io::{Read as _, Write as _};
 use std::path::Path;
@@ -18,7 +19,7 @@ use tonic::{Code, Status};
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
 const OVER: Duration = Duration::from_secs(120);
 
-/// Assembled here, so that this file has none of them either.
+/// Returns a secret value. It is assembled at run time so that this file does not contain it.
 fn token() -> String {
     ["hf", "kestrel", "4711", "umbra"].join("_")
 }
@@ -26,7 +27,7 @@ fn pem() -> String {
     format!("-----BEGIN {}-----\n{}\n", "OWL KEY", ["MIIowl", "feather", "0815"].join("+"))
 }
 
-/// The digests are checked by the stage, so that no value stands in the file.
+/// The stage outputs digests of the secrets, so that no value appears in the file.
 const PIPELINE: &str = r#"version: 1
 name: told
 secrets: [HF_TOKEN, PEM]
@@ -54,7 +55,7 @@ stages:
     inputs: { hold: { from: "mount:HOLD", at: hold } }
 "#;
 
-/// `secrets set` with the cluster's own settings; what it reads and where it writes is the caller's to say.
+/// Returns a `secrets set` command for the cluster. The caller sets up its stdin and output.
 fn setting(cluster: &Cluster, name: &str) -> Command {
     let layout = cluster.coordinator_dir();
     let token = fs_err::read_to_string(layout.join("admin.token")).expect("a token");
@@ -69,17 +70,17 @@ fn setting(cluster: &Cluster, name: &str) -> Command {
     command
 }
 
-/// Sets a secret as a person does, who waits for the question. Answers with what the terminal showed.
+/// Sets a secret interactively, typing it after the prompt. Returns the terminal's output.
 fn set_at_a_terminal(cluster: &Cluster, name: &str, value: &str) -> String {
     let OpenptyResult { master, slave } = openpty(None, None).expect("a terminal");
     let mut command = setting(cluster, name);
     command.stdin(slave.try_clone().expect("a descriptor")).stderr(slave).stdout(Stdio::null());
     let mut child = command.spawn().expect("the binary starts");
-    // It holds the terminal open, too.
+    // The `Command` also holds the terminal open.
     drop(command);
     let (mut terminal, mut shown) = (std::fs::File::from(master), Vec::new());
     let (mut buffer, mut is_typed) = ([0; 1024], false);
-    // A terminal that nobody has open any more ends in an error.
+    // Reading fails once no process has the terminal open.
     while let Ok(read) = terminal.read(&mut buffer)
         && read > 0
     {
@@ -94,13 +95,13 @@ fn set_at_a_terminal(cluster: &Cluster, name: &str, value: &str) -> String {
     shown
 }
 
-/// Sets a secret as a script does: by stdin. Answers with the exit code and all that it said.
+/// Sets a secret through stdin, as a script does. Returns the exit code and the combined output.
 fn set(cluster: &Cluster, name: &str, value: &str) -> (Option<i32>, String) {
     let mut command = setting(cluster, name);
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().expect("the binary starts");
     let mut stdin = child.stdin.take().expect("piped");
-    // One that refuses the name does not read.
+    // Ignore write errors: the CLI does not read stdin if it rejects the name.
     let _ = stdin.write_all(value.as_bytes());
     drop(stdin);
     let output = child.wait_with_output().expect("it ends");
@@ -108,7 +109,7 @@ fn set(cluster: &Cluster, name: &str, value: &str) -> (Option<i32>, String) {
     (output.status.code(), String::from_utf8_lossy(&said).into_owned())
 }
 
-/// Asks for a worker's secrets as the agent of `node` does.
+/// Requests a worker's secrets with the identity of `node`'s agent.
 fn ask(cluster: &Cluster, node: &str, worker: &str) -> Result<SecretsResponse, Status> {
     let identity = cluster.agent_dir(node).join("identity.pem");
     let identity = AgentIdentity::load(&identity).expect("an identity");
@@ -133,7 +134,7 @@ fn sha256(text: &str) -> String {
     said.split_whitespace().next().expect("a digest").to_owned()
 }
 
-/// The files below a folder that have one of the texts.
+/// Returns the files under `folder` that contain any of `texts`.
 fn holders(folder: &Path, texts: &[String]) -> Vec<String> {
     let mut found = Vec::new();
     for entry in fs_err::read_dir(folder).into_iter().flatten().flatten() {
@@ -142,7 +143,7 @@ fn holders(folder: &Path, texts: &[String]) -> Vec<String> {
         if kind.is_dir() {
             found.extend(holders(&path, texts));
         } else if kind.is_file() {
-            // What is gone meanwhile is looked for elsewhere.
+            // Ignore a file that has disappeared in the meantime; the search continues elsewhere.
             let bytes = fs_err::read(&path).unwrap_or_default();
             let has = |text: &String| bytes.windows(text.len()).any(|part| part == text.as_bytes());
             found.extend(texts.iter().any(has).then(|| path.display().to_string()));
@@ -151,7 +152,7 @@ fn holders(folder: &Path, texts: &[String]) -> Vec<String> {
     found
 }
 
-/// The first worker of a stage, and its node, once the stage is in a state.
+/// Waits until a stage is in `state`, and returns its first worker and that worker's node.
 #[track_caller]
 fn worker(cluster: &Cluster, run: &str, stage: &str, state: &str) -> (String, String) {
     wait_for(&format!("{run}/{stage} to be {state}"), OVER, || {
@@ -176,7 +177,7 @@ fn a26_a27_a_secret_reaches_the_stage_that_names_it_and_nothing_else() {
     };
     let folder = cluster.folder("told");
     write_files(&folder, &[("runyard.yaml", &cluster.hold().named_in(PIPELINE))]);
-    // Named, and not there: said with the place, and nothing is begun.
+    // A missing secret is reported with its source location, and no run starts.
     let refused = cluster.cli(&folder, &["run", "-d"]).exits(3);
     for part in ["no secret `HF_TOKEN`", "runyard.yaml:3:11", "runyard secrets set HF_TOKEN"] {
         assert!(refused.stderr.contains(part), "`{part}` is missing in {refused}");
@@ -206,7 +207,7 @@ fn a26_a27_a_secret_reaches_the_stage_that_names_it_and_nothing_else() {
     fs_err::write(&planted, format!("x{token}")).expect("written");
     assert_eq!(holders(cluster.root(), &texts).len(), 1, "the search finds what is there");
     fs_err::remove_file(&planted).expect("removed");
-    // While a stage has it, and what it ran with lies on the disk.
+    // Search while a stage holds the secret and its worker files are still on disk.
     assert_eq!(holders(cluster.root(), &texts), [""; 0]);
     cluster.hold().release();
     let whole = cluster.wait_over(&run, OVER);
@@ -243,7 +244,7 @@ fn a26_a27_a_secret_reaches_the_stage_that_names_it_and_nothing_else() {
     assert_eq!(holders(cluster.root(), &texts), [""; 0]);
 }
 
-/// The second stage is not to begin while he is disabled who submitted the run.
+/// The second stage must not start while the user who submitted the run is disabled.
 const OUTLIVES: &str = r#"version: 1
 name: outlives
 secrets: KEY
@@ -270,7 +271,7 @@ fn a24_what_a_disabled_user_has_submitted_waits_and_says_who_helps() {
     let run = run.trim();
     worker(&cluster, run, "a", "running");
     cli(&["user", "set", "bob", "--disable"]);
-    // What runs goes on, and its results are kept.
+    // The running stage continues, and its results are kept.
     cluster.hold().release();
     worker(&cluster, run, "a", "succeeded");
     let why = wait_for("the next stage to say why it waits", OVER, || {
@@ -314,7 +315,7 @@ fn another_value_is_no_other_work_and_what_was_removed_is_missed() {
     let (is_cached, why) = cached();
     assert!(!is_cached && why.contains("secret KEY"), "{why}");
 
-    // A person types it, and sees nothing of it.
+    // A value typed at a terminal is not echoed.
     let shown = set_at_a_terminal(&cluster, "KEY", "third value");
     assert!(!shown.contains("third"), "{shown}");
     let listed = cluster.cli(&folder, &["secrets", "ls", "-o", "json"]).exits(0).json();
@@ -341,7 +342,7 @@ fn a39_a_project_over_its_quota_is_refused_with_whom_to_ask() {
     for part in ["has 1 live runs", "quota is 1", "ask admin", "runyard quota set default"] {
         assert!(refused.stderr.contains(part), "`{part}` is missing in {refused}");
     }
-    // Another project has its own, and what ends always may.
+    // Another project has its own quota, and cancelling is always allowed.
     let other = cli(&["run", "-d", "--project", "other"]).exits(0).stdout.trim().to_owned();
     cli(&["cancel", &other, "--project", "other"]).exits(0);
     cli(&["cancel", &run]).exits(0);
@@ -397,7 +398,7 @@ fn a39_a_submission_beyond_the_quota_is_refused_before_anything_is_sent() {
     let run = cli(&["run", "-d"]).exits(0).stdout.trim().to_owned();
     cluster.wait_over(&run, OVER);
     let before = stored();
-    // Several packs, of which the first would fit.
+    // The data spans several packs, of which the first would fit.
     noise(150 << 20);
     let refused = cli(&["run", "-d"]).exits(1);
     for part in [
@@ -409,7 +410,7 @@ fn a39_a_submission_beyond_the_quota_is_refused_before_anything_is_sent() {
         assert!(refused.stderr.contains(part), "`{part}` is missing in {refused}");
     }
     assert_eq!(stored(), before, "nothing is half done");
-    // As many bytes that take little room may come.
+    // An equally large file is accepted if it takes little storage.
     fs_err::write(folder.join("data"), vec![7; 150 << 20]).expect("written");
     cli(&["run", "-d"]).exits(0);
 }
@@ -485,7 +486,7 @@ fn a26_a_served_model_has_its_secrets_and_another_value_makes_another_revision()
         let told = format!("plain ***, digest {}", sha256(value));
         assert!(log.stdout.contains(&told), "`{told}` is missing in {log}");
     }
-    // Nothing is new, and so nothing is begun.
+    // Nothing has changed, so no new revision starts.
     cluster.cli(&serve, &["run", "--wait"]).exits(0);
     assert_eq!(serving(), 2);
     let values = ["the first value", "the second value"].map(str::to_owned);

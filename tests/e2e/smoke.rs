@@ -1,4 +1,5 @@
-//! The thinnest true path: two stages, their logs, an artifact, and kill -9 of everything in between.
+//! A minimal end-to-end test: two stages, their logs, an artifact, and `kill -9` of every process
+//! involved.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -7,7 +8,7 @@ use runyard_harness::{COORDINATOR, Cluster, SeededRng, StageBarrier, wait_for, w
 
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
 const OVER: Duration = Duration::from_secs(120);
-/// Lines that the slow stage writes, one in 40 ms.
+/// The number of lines that the slow stage writes, one every 40 ms.
 const LINES: usize = 75;
 
 const PIPELINE: &str = r#"version: 1
@@ -32,7 +33,7 @@ fn repository(cluster: &Cluster) -> PathBuf {
     folder
 }
 
-/// The same, but the first stage does not end before the test lets it.
+/// Like `repository`, but the first stage does not finish until the test releases it.
 fn held(cluster: &Cluster) -> (PathBuf, StageBarrier) {
     let waits = "      while [ ! -e hold/go ]; do sleep 0.05; done\n      echo made > out/word\n    \
                  inputs: { hold: { from: \"mount:HOLD\", at: hold } }\n";
@@ -43,13 +44,13 @@ fn held(cluster: &Cluster) -> (PathBuf, StageBarrier) {
     (folder, hold)
 }
 
-/// Submits, and returns the run's name.
+/// Submits the pipeline in `folder` and returns the run's name.
 fn submit(cluster: &Cluster, folder: &Path) -> String {
     let said = cluster.cli(folder, &["run", "-d"]).exits(0);
     said.stdout.trim().to_owned()
 }
 
-/// The stored log of a stage.
+/// Returns the stored log of a stage.
 fn log(cluster: &Cluster, target: &str) -> String {
     cluster.cli(cluster.root(), &["logs", target, "--no-follow"]).exits(0).stdout
 }
@@ -60,7 +61,7 @@ fn assert_whole(text: &str) {
     assert_eq!(seen, wanted, "the log is not whole");
 }
 
-/// Waits until the first stage runs, which must be one that does not end by itself.
+/// Waits until the first stage is running. That stage must not finish by itself.
 fn wait_running(cluster: &Cluster, run: &str) {
     wait_for("the first stage to run", OVER, || {
         let now = cluster.run(run)?;
@@ -69,7 +70,7 @@ fn wait_running(cluster: &Cluster, run: &str) {
     });
 }
 
-/// Fetches the last stage's output, and looks into it.
+/// Downloads the last stage's output and checks its content.
 fn assert_artifact(cluster: &Cluster, run: &str) {
     let place = cluster.folder("fetched");
     cluster.cli(&place, &["artifacts", "get", &format!("{run}/use"), "used"]).exits(0);
@@ -97,7 +98,7 @@ fn two_stages_run_and_their_logs_and_artifacts_are_there() {
     assert_eq!(run["state"], "succeeded");
     assert_whole(&log(&cluster, "thin-1/make"));
     assert_artifact(&cluster, "thin-1");
-    // The same again is restored.
+    // An identical run is restored from the cache.
     cluster.cli(&folder, &["run", "--wait"]).exits(0);
     let run = cluster.wait_over("thin-2", OVER);
     for stage in run["stages"].as_array().expect("stages") {
@@ -113,7 +114,7 @@ fn f24_f1_a_run_survives_kills_of_the_coordinator_and_of_its_agent() {
     let run = submit(&cluster, &folder);
     wait_running(&cluster, &run);
     for (number, victim) in [COORDINATOR, "node-1", COORDINATOR, "node-1"].iter().enumerate() {
-        // The first two die while it runs, the others perhaps while it ends.
+        // The first two kills happen while the stage runs; the others may happen while it finishes.
         if number == 2 {
             hold.release();
         }
@@ -138,7 +139,7 @@ fn f25_a_killed_shim_is_an_error_of_ours_and_tried_again() {
     let run = submit(&cluster, &folder);
     wait_running(&cluster, &run);
     std::thread::sleep(Duration::from_millis(dice.between(0, 1_000)));
-    // A stage runs, so its shim does; it may answer late.
+    // A running stage has a live shim, but the shim may be slow to respond.
     wait_for("a shim to kill", OVER, || cluster.kill_shim("node-1").ok_or("none answers".into()));
     hold.release();
     let over = cluster.wait_over(&run, OVER);
@@ -174,7 +175,7 @@ fn the_cluster_goes_on_after_all_of_it_was_killed_at_once() {
 fn whoever_does_not_follow_a_log_reads_to_the_present_and_no_further() {
     let cluster = Cluster::builder(BINARY).agents(1).start();
     let folder = cluster.folder("busy");
-    // It never pauses for as long as a reader might wait between two looks.
+    // The stage never pauses for as long as a reader's poll interval.
     let busy = "version: 1\nname: busy\nstages:\n  a: { run: \"while true; do date; sleep 0.02; done\" }\n";
     write_files(&folder, &[("runyard.yaml", busy)]);
     let run = submit(&cluster, &folder);

@@ -1,4 +1,4 @@
-//! What is refused at the start, with the thing named and the remedy; and who is let in.
+//! Tests startup errors, which must name the cause and the remedy, and agents joining a cluster.
 
 mod external_ca;
 
@@ -86,7 +86,7 @@ fn a_second_agent_on_a_directory_is_refused() {
 
 #[test]
 fn a_directory_that_cannot_be_written_is_named() {
-    // Nobody, not even root, makes a folder below a file.
+    // Not even root can create a directory under a file.
     let file = tempfile::NamedTempFile::new().expect("a file");
     let below = file.path().join("server").display().to_string();
     refused(&runyard(&["server", "init", "--dir", &below]), 1, &[&below, "--dir"]);
@@ -106,13 +106,13 @@ fn a_server_without_a_group_and_an_agent_without_a_token_say_what_to_do() {
     refused(&runyard(&["agent", "--dir", &path, "--node", "n"]), 4, &["runyard token create"]);
 }
 
-/// An empty directory would have forgotten what the coordinator acknowledged.
+/// Restarting with an empty directory would lose what the coordinator has acknowledged.
 #[test]
 fn f7_a_coordinator_whose_data_is_gone_is_told_how_another_one_takes_its_place() {
     let (_dir, path) = initialised();
     let remedies = ["runyard cluster replace", "runyard server join", "runyard backup restore"];
     let start = || runyard(&["server", "--dir", &path, "--listen", "127.0.0.1:0"]);
-    // Its log alone, as where that is on a disk of its own; then all of it.
+    // First remove only the WAL, as if it were on its own disk; then remove everything.
     fs_err::remove_dir_all(format!("{path}/raft")).expect("removed");
     refused(&start(), 1, &[&[path.as_str()], remedies.as_slice()].concat());
     fs_err::remove_dir_all(&path).expect("removed");
@@ -126,7 +126,8 @@ fn a_second_dev_on_a_directory_is_refused() {
     refused(&runyard(&["dev", "--dir", &dir]), 6, &[&dir, "another `runyard dev`"]);
 }
 
-/// The simulation puts bugs into code of the product on purpose. The program has the code, and nothing that could do that.
+/// The simulation deliberately injects bugs into product code. The binary contains that code, but
+/// nothing that can inject a bug.
 #[test]
 fn a43_the_program_has_no_way_to_put_a_bug_in() {
     let Ok(listed) = Command::new("nm").arg(BINARY).output() else {
@@ -134,7 +135,7 @@ fn a43_the_program_has_no_way_to_put_a_bug_in() {
     };
     let symbols = String::from_utf8_lossy(&listed.stdout);
     assert!(symbols.contains("runyard_consensus"), "the program has its symbols");
-    // As compilers write `runyard_planted::plant`.
+    // The mangled form of `runyard_planted::plant`.
     let ways = symbols.lines().filter(|line| line.contains("runyard_planted5plant"));
     assert_eq!(ways.collect::<Vec<_>>(), Vec::<&str>::new());
 }
@@ -142,7 +143,7 @@ fn a43_the_program_has_no_way_to_put_a_bug_in() {
 #[test]
 fn a18_a_join_token_is_good_once() {
     let cluster = Cluster::builder(BINARY).agents(0).start();
-    // And of the later one.
+    // The path prefix also matches the `later` agent's directory.
     let _sweep = ProcessSweeper::of(cluster.root().join("late"));
     let said =
         cluster.cli(cluster.root(), &["token", "create", "agent", "late", "-o", "json"]).exits(0);
@@ -170,10 +171,10 @@ fn a18_a_join_token_is_good_once() {
     assert!(!outcome.contains(&token), "the token is shown: {outcome}");
 }
 
-/// A network namespace joined to the host's by a pair of virtual interfaces.
+/// A network namespace connected to the host's by a veth pair.
 struct Namespace {
     name: String,
-    /// The host's address in the network of the two, and the other one's.
+    /// The host's address on the shared subnet. `inner` is the namespace's.
     host: String,
     inner: String,
 }
@@ -181,7 +182,8 @@ struct Namespace {
 impl Namespace {
     fn make() -> Result<Self, String> {
         let id = std::process::id();
-        // A network of its own: two tests, or what a killed one left, would answer for each other.
+        // Use a unique subnet. Otherwise another test, or the leftovers of a killed one, could
+        // answer for this one.
         let network = format!("10.213.{}.", (id >> 6) & 0xff);
         let address = |last: u32| format!("{network}{}", ((id & 0x3f) << 2) + last);
         let made = Self { name: format!("ry{id}"), host: address(1), inner: address(2) };

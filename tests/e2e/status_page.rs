@@ -1,4 +1,5 @@
-//! The status page in a real browser, with everything on it that an attacker can name or print.
+//! Tests the status page in a real browser, with hostile text in every field that an attacker can
+//! control.
 
 use std::time::Duration;
 
@@ -8,7 +9,7 @@ use serde_json::{Value, json};
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
 const OVER: Duration = Duration::from_secs(120);
 
-/// Texts that would run if a page took them for markup, and that would hide or colour others.
+/// Text that would execute, or alter other content, if the page treated it as markup.
 const EVIL: &str = "<img src=x onerror=window.owned=1><script>window.owned=2</script>\
     <svg onload=window.owned=3>'\"><a href=javascript:window.owned=4>";
 
@@ -24,7 +25,8 @@ stages:
     run: sh say.sh; echo '{"<img src=x onerror=window.owned=6>":1}' > "$RUNYARD_METRICS"; exit 3
 "#;
 
-/// Markup, a title that would be set, a clipboard that would be written, a link and cleared lines.
+/// A script that prints markup, and escape sequences that set the title, write the clipboard,
+/// create a link and clear lines.
 const SAY: &str = r#"printf '<script>window.owned=7</script><img src=x onerror=window.owned=8>\n'
 printf '\033]0;owned\007\033]52;c;b3duZWQ=\007\033[31mred\033[0m\033[2J\033[1;1H\n'
 printf '\033]8;;javascript:window.owned=9\033\\click\033]8;;\033\\\n'
@@ -32,7 +34,7 @@ printf '%s\n' "$RUNYARD_PARAM_WORD"
 printf 'the end\n'
 "#;
 
-/// Logs in as a person does: the token into the form, and a press of the button.
+/// Logs in as a user does, by entering the token and clicking the button.
 fn log_in(browser: &mut Browser, token: &str) {
     browser.wait_until("document.getElementById('login').hidden === false");
     browser.value(&format!("document.getElementById('token').value = {}", json!(token)));
@@ -40,7 +42,7 @@ fn log_in(browser: &mut Browser, token: &str) {
     browser.wait_until("document.getElementById('login').hidden");
 }
 
-/// Nothing of what was named or printed has run, and the page has asked nobody else for anything.
+/// Asserts that no injected text has executed and that the page made no request to another origin.
 #[track_caller]
 fn assert_harmless(browser: &mut Browser, address: &str) {
     assert_eq!(browser.value("String(window.owned)"), "undefined", "a script ran");
@@ -64,7 +66,7 @@ fn a33_hostile_names_and_logs_run_nothing_in_a_browser() {
         Ok(browser) => browser,
         Err(lacks) => return skip(lacks),
     };
-    // Without the page's care, this browser does run such a text.
+    // Control check: this browser does execute such text when it is not escaped.
     browser.visit("data:text/html,<img src=x onerror=window.owned=1>");
     browser.wait_until("window.owned === 1");
     browser.visit("about:blank");
@@ -91,15 +93,16 @@ fn a33_hostile_names_and_logs_run_nothing_in_a_browser() {
     let token = fs_err::read_to_string(cluster.coordinator_dir().join("admin.token"));
     log_in(&mut browser, token.expect("a token").trim());
 
-    // The list: the commit's subject is text.
+    // The run list shows the commit subject as text.
     browser.wait_until("document.body.innerText.includes('window.owned=2')");
     assert_harmless(&mut browser, &address);
-    // The run: parameters, labels, metrics' names, events.
+    // The run page: parameters, labels, metric names and events.
     browser.value(&format!("location.hash = '#/runs/{run}'"));
     browser.wait_until("document.body.innerText.includes('window.owned=5')");
     browser.wait_until("document.body.innerText.includes('exit status 3')");
     assert_harmless(&mut browser, &address);
-    // The log: markup is text, escapes are gone, and the title is the page's own.
+    // The log page: markup is shown as text, escape sequences are stripped, and the title is
+    // unchanged.
     browser.value(&format!("location.hash = '#/logs/{run}/fail.1:0'"));
     browser.wait_until("document.body.innerText.includes('the end')");
     let text = browser.text();
@@ -108,7 +111,7 @@ fn a33_hostile_names_and_logs_run_nothing_in_a_browser() {
     assert!(!text.contains('\u{1b}') && !text.contains("b3duZWQ"), "{text}");
     browser.wait_until("document.title.endsWith('· Runyard')");
     assert_harmless(&mut browser, &address);
-    // Places that are named by an attacker's link, too.
+    // URL fragments from an attacker's link are harmless too.
     for place in [EVIL, "logs/<img src=x onerror=window.owned=10>", "runs/..%2F..%2Fnodes"] {
         browser.value(&format!("location.hash = '#/' + {}", json!(place)));
         browser.wait_until("!document.body.innerText.includes('Loading')");
@@ -130,7 +133,7 @@ fn a33_the_pages_policy_stops_what_slipped_through() {
          document.addEventListener('securitypolicyviolation', (event) => refused.push(event.effectiveDirective));
          0",
     );
-    // Were there a mistake in the page's own script, the browser would refuse it all the same.
+    // Even if the page's own script had a bug, the browser would block the injection.
     let thrown = |code: &str| {
         format!("(() => {{ try {{ {code}; return 'done' }} catch (e) {{ return e.name }} }})()")
     };

@@ -1,4 +1,5 @@
-//! F20, G12: a group of three goes from one version to the next while it is used, and back, until `cluster finalize`.
+//! F20, G12: tests upgrading a cluster of three while it is in use, and downgrading it before
+//! `cluster finalize`.
 
 mod agents;
 
@@ -21,8 +22,8 @@ stages:
 const SHORT: &str =
     "version: 1\nname: short\nstages:\n  say: { run: echo hello, resources: { cpu: 0.5 } }\n";
 
-/// Returns the build of this program that claims to be the next version, or skips. To make one:
-/// `cargo build -p runyard --bin runyard-next --features next-version`.
+/// Returns the build of this binary that claims to be the next version, or reports a skip. To build
+/// it, run `cargo build -p runyard --bin runyard-next --features next-version`.
 fn next_version() -> Option<PathBuf> {
     let Some(path) = std::env::var_os("RUNYARD_TEST_NEXT_BINARY") else {
         skip("RUNYARD_TEST_NEXT_BINARY does not name a build with the feature `next-version`");
@@ -34,7 +35,8 @@ fn next_version() -> Option<PathBuf> {
     )
 }
 
-/// How the state says that a run was cancelled: the next version says it otherwise.
+/// Submits and cancels a run, and returns the recorded reason. The next version words it
+/// differently.
 #[track_caller]
 fn cancelled(group: &HaCluster, folder: &Path) -> String {
     let run = group.submit(folder);
@@ -43,7 +45,8 @@ fn cancelled(group: &HaCluster, folder: &Path) -> String {
     reason.as_str().expect("a reason").to_owned()
 }
 
-/// Stops a coordinator and starts it with another program, while somebody submits.
+/// Restarts a coordinator with `binary` while a submission is in flight. Returns the submitted
+/// run's name.
 fn replace(group: &mut HaCluster, name: &str, binary: &Path, folder: &Path) -> String {
     let submitted = group.cli_begun(folder, &["run", "-d"]);
     group.signal(name, Signal::SIGTERM);
@@ -56,7 +59,8 @@ fn replace(group: &mut HaCluster, name: &str, binary: &Path, folder: &Path) -> S
     String::from_utf8_lossy(&said.stdout).trim().to_owned()
 }
 
-/// Waits until each coordinator has said which state version it knows; the group's own comes first.
+/// Waits until the state versions equal `wanted`: first the cluster's, then each coordinator's in
+/// ascending order.
 fn wait_known(group: &HaCluster, wanted: &[u64]) {
     wait_for(&format!("state versions {wanted:?}"), OVER, || {
         let said = group.cli(group.root(), &["cluster", "status", "-o", "json"]);
@@ -90,11 +94,12 @@ fn f20_a_group_is_upgraded_under_work_goes_back_and_is_finalized() {
     group.wait_state(&worked, "running");
     let finalize = ["cluster", "finalize", "-o", "json"];
     let said = group.cli(group.root(), &finalize).exits(0).json();
-    // There is nothing to end yet.
+    // There is nothing to finalize yet.
     let old = said["state_version"].as_u64().expect("a version");
     let new = old + 1;
 
-    // Both ways: each is replaced, the one that leads too, and with two of three the group is mixed.
+    // Upgrade and downgrade. Every coordinator is replaced, including the leader, and the cluster
+    // runs with mixed versions.
     let mut acknowledged = vec![replace(&mut group, "c1", &next, &short)];
     wait_known(&group, &[old, old, old, new]);
     let refused = group.cli(group.root(), &finalize).exits(6);
@@ -107,7 +112,7 @@ fn f20_a_group_is_upgraded_under_work_goes_back_and_is_finalized() {
     acknowledged.push(replace(&mut group, "c3", &next, &short));
     acknowledged.push(replace(&mut group, "c1", &next, &short));
     wait_known(&group, &[old, new, new, new]);
-    // An agent of the old version goes on with them; a newer one takes over its worker.
+    // The old agent keeps working with the new coordinators, and a new agent adopts its worker.
     group.signal("node-1", Signal::SIGTERM);
     group.wait_end("node-1", OVER);
     group.begin_agent("node-1");
@@ -119,7 +124,7 @@ fn f20_a_group_is_upgraded_under_work_goes_back_and_is_finalized() {
     assert_eq!(said["state_version"], new, "{said}");
     assert!(cancelled(&group, &long).starts_with("called off by"), "the new version's way");
 
-    // The way back has ended, and whoever tries it is told so.
+    // Downgrading is no longer possible, and an attempt is refused with an explanation.
     group.signal("c2", Signal::SIGTERM);
     group.wait_end("c2", OVER);
     let root = group.root().to_owned();
@@ -134,7 +139,7 @@ fn f20_a_group_is_upgraded_under_work_goes_back_and_is_finalized() {
     for part in [&needed, &known, "runyard backup restore", "Nothing is lost"] {
         assert!(refused.stderr.contains(part), "`{part}` is missing in {refused}");
     }
-    // What was kept before the first start of the next version is for the old one.
+    // The backup taken before the next version's first start is usable by the old version.
     let kept: Vec<_> = fs_err::read_dir(home("c2").join("kept")).expect("kept").collect();
     assert_eq!(kept.len(), 1, "{kept:?}");
     let kept = kept[0].as_ref().expect("a file").path().display().to_string();

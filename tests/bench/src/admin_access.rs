@@ -1,4 +1,4 @@
-//! What clients need to call the coordinators of a [`HaCluster`].
+//! Addresses and credentials for connecting to the coordinators of a [`HaCluster`].
 
 use runyard_harness::HaCluster;
 use runyard_transport::token::UserToken;
@@ -8,10 +8,10 @@ use crate::BenchError;
 use crate::client::BenchClient;
 use crate::processes;
 
-/// An admin's way in.
+/// Addresses and credentials for connecting as the admin.
 #[derive(Debug, Clone)]
 pub(crate) struct AdminAccess {
-    /// Of all coordinators.
+    /// Addresses of all coordinators.
     pub(crate) addresses: Vec<String>,
     pub(crate) trust: TrustAnchor,
     pub(crate) token: UserToken,
@@ -28,19 +28,19 @@ impl AdminAccess {
         })
     }
 
-    /// A client of the group: of whichever coordinator answers.
+    /// Connects a client that uses any coordinator that responds.
     pub(crate) async fn any(&self) -> Result<BenchClient, BenchError> {
         BenchClient::connect(&self.addresses, self.trust.clone(), &self.token).await
     }
 
-    /// A client of the one coordinator with this number; they are counted round.
+    /// Connects a client to coordinator `number` only, modulo the cluster size.
     pub(crate) async fn one(&self, number: usize) -> Result<BenchClient, BenchError> {
         let address = self.addresses[number % self.addresses.len()].clone();
         BenchClient::connect(&[address], self.trust.clone(), &self.token).await
     }
 }
 
-/// The process of a coordinator.
+/// Returns the process ID of the coordinator `name`.
 pub(crate) fn pid(group: &HaCluster, name: &str) -> Result<u32, BenchError> {
     let home = group.root().join("home").join(name).display().to_string();
     let found = processes::with_argument(&home).into_iter().next();

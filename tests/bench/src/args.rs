@@ -1,26 +1,27 @@
-//! What is measured, with what.
+//! Command-line arguments of the benchmark runner.
 
 use std::path::PathBuf;
 
 use clap::ValueEnum;
 
-/// Figures of Runyard beside those of peers and limits.
+/// Benchmarks Runyard against comparable systems and hardware limits
 #[derive(Debug, clap::Parser)]
 #[command(name = "runyard-bench")]
 pub(crate) struct Args {
-    /// What to measure
+    /// Benchmarks to run
     #[arg(value_enum, default_value = "all")]
     pub(crate) rows: Vec<Benchmark>,
-    /// The program to measure, built with --release
+    /// The binary to measure, built with --release
     #[arg(long, value_name = "PATH", default_value = "target/release/runyard")]
     pub(crate) runyard: PathBuf,
-    /// A Python that has `hyperqueue`
+    /// A Python interpreter with `hyperqueue` installed
     #[arg(long, value_name = "PATH", default_value = "python3", env = "RUNYARD_BENCH_HQ")]
     pub(crate) hq: PathBuf,
-    /// Where clusters and files lie, not below /tmp or /var/tmp [default: beside the measured program]
+    /// Directory for clusters and files, not under /tmp or /var/tmp [default: beside the measured
+    /// binary]
     #[arg(long, value_name = "DIR")]
     pub(crate) dir: Option<PathBuf>,
-    /// Repetitions of each pair
+    /// Repetitions of each comparison
     #[arg(long, value_name = "N", default_value_t = 3)]
     pub(crate) rounds: usize,
     /// Tasks in one matrix, for `tasks`; may be repeated
@@ -35,85 +36,85 @@ pub(crate) struct Args {
     /// Bytes published and fetched, in MiB, for `blobs`
     #[arg(long, value_name = "MIB", default_value_t = 4_096)]
     pub(crate) blob_mib: u64,
-    /// Seconds of idleness for `idle`, and of work for `overhead`
+    /// Seconds to stay idle for `idle`, and to work for `overhead`
     #[arg(long, value_name = "SECONDS", default_value_t = 60)]
     pub(crate) idle: u64,
-    /// Finished tasks after which memory is looked at, for `memory`; may be repeated
+    /// Number of finished tasks after which to measure memory, for `memory`; may be repeated
     #[arg(long, value_name = "N", default_values_t = [5_000, 500_000])]
     pub(crate) finished: Vec<usize>,
-    /// Losses of each kind, for `failover` and `stall`
+    /// Leader failures of each kind, for `failover` and `stall`
     #[arg(long, value_name = "N", default_value_t = 20)]
     pub(crate) losses: usize,
-    /// Tasks that wait when a coordinator starts again, for `restart`
+    /// Pending tasks when a coordinator restarts, for `restart`
     #[arg(long, value_name = "N", default_value_t = 100_000)]
     pub(crate) waiting: usize,
     /// The size of the state, in MiB, for `replace`
     #[arg(long, value_name = "MIB", default_value_t = 1_100)]
     pub(crate) state_mib: usize,
-    /// Events a second, for `watch`
+    /// Events per second, for `watch`
     #[arg(long, value_name = "N", default_value_t = 2_000)]
     pub(crate) events: usize,
-    /// The server of etcd, for `group`, `restart` and `failover`
+    /// The etcd server binary, for `group`, `restart` and `failover`
     #[arg(long, value_name = "PATH", default_value = "etcd")]
     pub(crate) etcd: PathBuf,
-    /// Let etcd and its clients speak TLS in `group`, as coordinators always do
+    /// Use TLS for etcd and its clients in `group`, as coordinators always do
     #[arg(long)]
     pub(crate) etcd_tls: bool,
-    /// Agents, for `fleet`
+    /// Number of agents, for `fleet`
     #[arg(long, value_name = "N", default_value_t = 500)]
     pub(crate) agents: usize,
     /// An image with /bin/sh, for `container`
     #[arg(long, value_name = "NAME", default_value = "localhost/busy:latest")]
     pub(crate) image: String,
-    /// Keep the cluster's directory, for looking at it
+    /// Keep the cluster's directory for inspection
     #[arg(long)]
     pub(crate) keep: bool,
 }
 
-/// One row of the table.
+/// A benchmark; each is one row of the results table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Benchmark {
     All,
     /// Many tasks of /bin/true in one matrix
     Tasks,
-    /// Submission to process started, on an idle cluster
+    /// Latency from submission to process start, on an idle cluster
     Latency,
-    /// Where the time of one task goes
+    /// Time breakdown of one task
     Profile,
     /// 100-byte lines through shim, spool, seal and a following reader
     Logs,
-    /// A line written to the same line read
+    /// Latency from writing a log line to reading it
     Line,
-    /// Publish and fetch
+    /// Blob upload and download
     Blobs,
-    /// Memory and CPU with nothing to do
+    /// Memory and CPU usage when idle
     Idle,
     /// Memory of a coordinator after few and after many finished tasks
     Memory,
-    /// Started to serving
+    /// Time from start to serving
     Start,
-    /// Commits of a group of one
+    /// Commit throughput of a single-node cluster
     Commit,
-    /// Changes that clients of a group of three make
+    /// Write throughput of a three-node cluster
     Group,
-    /// Started to serving, of one of three, with many tasks that wait
+    /// Restart time of one of three coordinators, with many pending tasks
     Restart,
-    /// One of two coordinators replaced while the state is large
+    /// Replacing one of two coordinators while the state is large
     Replace,
-    /// Events to those who watch
+    /// Event delivery to watchers
     Watch,
-    /// A stage in a container beside the engine's own run of it
+    /// A stage in a container, compared with running the engine directly
     Container,
     /// Write outage when the leader of three is lost
     Failover,
-    /// Write outage when the disk of the leader of three stands still
+    /// Write outage when the disk of the leader of three stalls
     Stall,
-    /// Changes while the disk of one who follows stands still
+    /// Write latency while a follower's disk stalls
     Follower,
-    /// A calm project's transfers beside two that flood
+    /// A quiet project's transfers while other projects flood the coordinator
     Fair,
-    /// Many agents: what each takes in a coordinator, and how soon a dead one is noticed
+    /// Many agents: coordinator resources per agent, and time to detect a dead one
     Fleet,
-    /// Processor time of agent and shim beside that of their stage
+    /// CPU time of the agent and shim, compared with that of their stage
     Overhead,
 }

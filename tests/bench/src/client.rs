@@ -1,4 +1,4 @@
-//! The calls that the rows make, over one channel.
+//! The API client that the benchmarks use, over a single channel.
 
 use std::time::Duration;
 
@@ -15,9 +15,9 @@ use tonic::transport::Channel;
 
 use crate::BenchError;
 
-/// The project that everything runs in.
+/// The project in which all benchmarks run.
 pub(crate) const PROJECT: &str = "default";
-/// How often a wait for one task looks.
+/// Poll interval when waiting for a single task.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// A channel that sends the token.
@@ -31,7 +31,8 @@ pub(crate) struct BenchClient {
 }
 
 impl BenchClient {
-    /// Connects to the first of these coordinators that answers, and to another one when that is lost.
+    /// Connects to the first coordinator that responds, and fails over to another if the connection
+    /// is lost.
     pub(crate) async fn connect(
         addresses: &[String],
         trust: TrustAnchor,
@@ -41,12 +42,13 @@ impl BenchClient {
         Ok(Self { channel, auth: AuthInterceptor::new(token) })
     }
 
-    /// The same for one change, which is made once however often it is asked for.
+    /// Returns a client with a new idempotency key, for one write that is applied once however
+    /// often it is retried.
     pub(crate) fn keyed(&self) -> Self {
         Self { channel: self.channel.clone(), auth: self.auth.clone().keyed() }
     }
 
-    /// What each call carries beside its message.
+    /// Returns the metadata sent with each request.
     pub(crate) fn metadata(&self) -> MetadataMap {
         let mut auth = self.auth.clone();
         auth.call(tonic::Request::new(()))
@@ -67,13 +69,13 @@ impl BenchClient {
         BlobsClient::new(InterceptedService::new(self.channel.clone(), self.auth.clone()))
     }
 
-    /// Nodes that can be given work.
+    /// Returns the number of ready nodes.
     pub(crate) async fn ready_nodes(&self) -> Result<usize, BenchError> {
         let answer = self.fleet().list_nodes(v1::ListNodesRequest::default()).await?;
         Ok(answer.into_inner().items.iter().filter(|node| node.liveness == "ready").count())
     }
 
-    /// Submits a pipeline; nothing of it is taken from the cache.
+    /// Submits a pipeline with caching disabled.
     pub(crate) async fn submit(&self, pipeline: String) -> Result<String, BenchError> {
         let request = v1::SubmitRequest {
             project: PROJECT.into(),
@@ -87,8 +89,8 @@ impl BenchClient {
         Ok(self.runs().submit(request).await?.into_inner().run)
     }
 
-    /// Waits until nothing runs, looking each `every`: the coordinator goes through all tasks of a live run
-    /// for a look.
+    /// Waits until no run is active, polling at interval `every`. Each poll makes the coordinator
+    /// visit all tasks of an active run.
     pub(crate) async fn quiet(&self, every: Duration) -> Result<(), BenchError> {
         loop {
             let request =
@@ -100,13 +102,13 @@ impl BenchClient {
         }
     }
 
-    /// A run, whole.
+    /// Fetches a run with all its details.
     pub(crate) async fn run(&self, run: &str) -> Result<v1::Run, BenchError> {
         let request = v1::GetRunRequest { project: PROJECT.into(), run: run.into() };
         Ok(self.runs().get(request).await?.into_inner())
     }
 
-    /// Waits until nothing runs, and fails unless the run and all its tasks succeeded.
+    /// Waits until no run is active, and fails unless `run` and all its tasks succeeded.
     pub(crate) async fn succeeded(&self, run: &str) -> Result<v1::Run, BenchError> {
         self.quiet(POLL_INTERVAL).await?;
         let run = self.run(run).await?;
@@ -119,7 +121,7 @@ impl BenchClient {
         }
     }
 
-    /// A log from its beginning, followed to its end.
+    /// Follows a run's log from start to end.
     pub(crate) async fn follow(
         &self,
         run: &str,
@@ -133,7 +135,7 @@ impl BenchClient {
         Ok(self.runs().logs(request).await?.into_inner())
     }
 
-    /// Stops a run.
+    /// Cancels a run and waits until no run is active.
     pub(crate) async fn cancel(&self, run: &str) -> Result<(), BenchError> {
         let request = v1::CancelRequest {
             project: PROJECT.into(),
@@ -145,7 +147,7 @@ impl BenchClient {
     }
 }
 
-/// A pipeline of one stage with `tasks` tasks, each of one CPU.
+/// Returns a single-stage pipeline with `tasks` tasks of one CPU each.
 pub(crate) fn pipeline(command: &str, tasks: usize) -> String {
     let mut text = format!(
         "version: 1\nname: bench\nstages:\n  t:\n    run: {}\n    resources: {{ cpu: 1 }}\n",
@@ -158,7 +160,7 @@ pub(crate) fn pipeline(command: &str, tasks: usize) -> String {
     text
 }
 
-/// This program as a payload, for a shell.
+/// Returns a shell command that runs this binary as a payload.
 pub(crate) fn payload(args: &[&str]) -> Result<String, BenchError> {
     let own = std::env::current_exe()?;
     let quoted = |text: &str| format!("'{}'", text.replace('\'', r"'\''"));

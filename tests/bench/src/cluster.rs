@@ -1,4 +1,4 @@
-//! A real cluster: a coordinator and agents, each a process of the program that is measured.
+//! A real cluster for benchmarks: a coordinator and agents, each a process of the measured binary.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -13,13 +13,13 @@ use crate::args::Args;
 use crate::client::BenchClient;
 use crate::processes;
 
-/// How long a process may take until it serves.
+/// Timeout for a process to become ready.
 const READY: Duration = Duration::from_secs(30);
 
-/// A running cluster; it is killed, with all that it started, when dropped.
+/// A running cluster. Dropping it kills its processes and everything they started.
 #[derive(Debug)]
 pub(crate) struct BenchCluster {
-    /// Removed last, unless it is to be kept.
+    /// Removed last; `None` with `--keep`.
     dir: Option<tempfile::TempDir>,
     root: PathBuf,
     runyard: PathBuf,
@@ -30,7 +30,8 @@ pub(crate) struct BenchCluster {
 }
 
 impl BenchCluster {
-    /// A cluster with `agents` nodes, each offering `cpus`; `log` is the filter of the programs' own logs.
+    /// Starts a cluster with `agents` nodes of `cpus` CPUs each. `log` is the log filter for its
+    /// processes.
     pub(crate) async fn start(
         args: &Args,
         agents: usize,
@@ -40,7 +41,7 @@ impl BenchCluster {
         Self::start_with(args, agents, (cpus, 0), log).await
     }
 
-    /// The same with simulated GPUs on each node.
+    /// Starts a cluster whose nodes each have the CPUs and simulated GPUs in `offer`.
     pub(crate) async fn start_with(
         args: &Args,
         agents: usize,
@@ -66,7 +67,7 @@ impl BenchCluster {
         Ok(cluster)
     }
 
-    /// A client that has connected.
+    /// Connects a client.
     pub(crate) async fn client(&self) -> Result<BenchClient, BenchError> {
         let ca = certificate_from_pem(&std::fs::read_to_string(self.root.join("ca.pem"))?)?;
         let token: UserToken =
@@ -74,17 +75,17 @@ impl BenchCluster {
         BenchClient::connect(std::slice::from_ref(&self.address), TrustAnchor::Ca(ca), &token).await
     }
 
-    /// The folder of an agent.
+    /// Returns the directory of agent `n`.
     pub(crate) fn agent_dir(&self, n: usize) -> PathBuf {
         self.root.join(format!("node-{n}"))
     }
 
-    /// What a process of the cluster said: `server`, `node-0`, ….
+    /// Returns the log of the process `name`, such as `server` or `node-0`.
     pub(crate) fn log(&self, name: &str) -> Result<String, BenchError> {
         Ok(std::fs::read_to_string(self.root.join(format!("{name}.log")))?)
     }
 
-    /// A folder for the files that payloads leave.
+    /// Returns the directory for the payloads' marker files.
     pub(crate) fn marks(&self) -> Result<PathBuf, BenchError> {
         let marks = self.root.join("marks");
         std::fs::create_dir_all(&marks)?;
@@ -135,11 +136,11 @@ impl BenchCluster {
 impl Drop for BenchCluster {
     fn drop(&mut self) {
         for child in self.agents.iter_mut().chain([&mut self.server]) {
-            // One that has ended already is as it should be.
+            // The process may have exited already.
             let _ = child.kill();
             let _ = child.wait();
         }
-        // Workers outlive their agents by design. A path that only this cluster has names them.
+        // Workers outlive their agents by design. Find them by a path unique to this cluster.
         let mut left = processes::shims(&self.root);
         left.extend(processes::with_argument(&self.root.display().to_string()));
         for pid in left.into_iter().filter(|pid| *pid != std::process::id()) {
@@ -154,7 +155,7 @@ impl Drop for BenchCluster {
     }
 }
 
-/// The program to measure, whole and from its root.
+/// Returns the canonical path of the binary to measure.
 pub(crate) fn program(args: &Args) -> Result<PathBuf, BenchError> {
     args.runyard.canonicalize().map_err(|error| {
         let path = args.runyard.display();
@@ -162,9 +163,10 @@ pub(crate) fn program(args: &Args) -> Result<PathBuf, BenchError> {
     })
 }
 
-/// A fresh folder on the disk that is measured.
+/// Creates a temporary directory on the measured disk.
 ///
-/// Not below /tmp unless it was named: a stage has a /tmp of its own, and would not see its mark there.
+/// The default is not under `/tmp`, because a stage has a private `/tmp` and would not see its
+/// marker file there.
 pub(crate) fn folder(args: &Args) -> Result<tempfile::TempDir, BenchError> {
     let beside =
         || program(args)?.parent().map(Path::to_path_buf).ok_or_else(|| "no folder".into());
@@ -172,7 +174,7 @@ pub(crate) fn folder(args: &Args) -> Result<tempfile::TempDir, BenchError> {
     Ok(tempfile::Builder::new().prefix("runyard-bench-").tempdir_in(base.canonicalize()?)?)
 }
 
-/// Makes a group in `root/server`, and writes its CA beside it.
+/// Initializes a cluster in `root/server` and writes its CA certificate to `root/ca.pem`.
 pub(crate) fn init(runyard: &Path, root: &Path) -> Result<(), BenchError> {
     let said = Command::new(runyard)
         .args(["server", "init", "-o", "json", "--dir"])
@@ -183,7 +185,7 @@ pub(crate) fn init(runyard: &Path, root: &Path) -> Result<(), BenchError> {
     Ok(std::fs::write(root.join("ca.pem"), ca)?)
 }
 
-/// Starts the coordinator of `root/server`, and waits until it says where it listens.
+/// Starts the coordinator in `root/server` and waits until it announces its address.
 pub(crate) fn serve(runyard: &Path, root: &Path, log: &str) -> Result<(Child, String), BenchError> {
     let announced = root.join("server/address.json");
     let _ = std::fs::remove_file(&announced);

@@ -1,4 +1,5 @@
-//! Clients that write as fast as they are answered.
+//! Closed-loop load generator: each client sends its next write as soon as the last is
+//! acknowledged.
 
 use std::time::{Duration, Instant};
 
@@ -7,14 +8,14 @@ use runyard_transport::task;
 use crate::BenchError;
 use crate::stats::Samples;
 
-/// Clients share so many connections at most.
+/// Maximum number of connections that the clients share.
 pub(crate) const CONNECTIONS_MAX: usize = 8;
-/// Of each round this much is not counted.
+/// Warm-up period of each round, which is not measured.
 const WARM: Duration = Duration::from_millis(500);
 
 /// One connection to a store.
 pub(crate) trait StoreWriter: Clone + Send + 'static {
-    /// Puts a value under a key. It is durable on a majority when this returns.
+    /// Writes a value under a key. The write is durable on a majority when this returns.
     fn put(
         &mut self,
         key: &str,
@@ -22,16 +23,16 @@ pub(crate) trait StoreWriter: Clone + Send + 'static {
     ) -> impl Future<Output = Result<(), tonic::Status>> + Send;
 }
 
-/// What came of it.
+/// The result of one round of load.
 #[derive(Debug)]
 pub(crate) struct LoadResult {
     pub(crate) per_second: f64,
-    /// How long each write took.
+    /// Latency of each write.
     pub(crate) ms: Samples,
 }
 
-/// So many clients, each with a key of its own, write for `span`, one value after the other, each by another connection
-/// than the one before.
+/// Runs `clients` writers for `span`. Each writes sequentially to its own key, rotating through
+/// `connections`.
 pub(crate) async fn write<W: StoreWriter>(
     connections: &[W],
     clients: usize,

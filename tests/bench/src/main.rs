@@ -1,8 +1,8 @@
-//! Figures of a real cluster beside those of peers and limits, taken in one run:
+//! Benchmarks a real cluster against comparable systems and hardware limits:
 //! `cargo run --release -p runyard-bench -- [ROW]…`.
 //!
-//! Invariant: a figure is only ever compared with one that was taken in the same run, in turns with
-//! it, on the same machine; what could not be taken is said loudly and never assumed.
+//! Invariant: a result is only compared with one measured in the same run, interleaved with it, on
+//! the same machine. Anything that could not be measured is reported prominently, never assumed.
 #![allow(clippy::print_stdout, reason = "printing is what it is for")]
 
 mod admin_access;
@@ -18,12 +18,12 @@ mod stats;
 
 use std::process::ExitCode;
 
-/// Whatever went wrong, in words: nothing here can be mended by the program.
+/// Any error. The benchmarks only report errors and never recover from them.
 type BenchError = Box<dyn std::error::Error + Send + Sync>;
 
 fn main() -> ExitCode {
     let mut args = std::env::args().skip(1);
-    // Stages and peers run this very program as their payload.
+    // Stages and baselines run this same binary as their payload.
     if let Some(name) = args.next().filter(|name| name.starts_with("__")) {
         return payload::main(&name, &args.collect::<Vec<_>>());
     }

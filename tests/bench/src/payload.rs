@@ -1,20 +1,21 @@
-//! What stages and peers run: this program under another name, so that both run the very same.
+//! Payloads that stages and baselines run. They are hidden subcommands of this binary, so that both
+//! run identical code.
 
 use std::io::Write as _;
 use std::process::ExitCode;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-/// The length of a line of a log, its end included.
+/// Length of a log line, including the newline.
 pub(crate) const LINE_BYTES: usize = 100;
-/// What one write of `__lines … block` and of `__paced` holds, in whole lines.
+/// Size of one write by `__lines … block` and `__paced`; a whole number of lines.
 pub(crate) const BLOCK_BYTES: usize = 65_500;
 
-/// Nanoseconds since 1970: the one clock that two processes share and write down.
+/// Returns nanoseconds since the Unix epoch, a clock that can be compared across processes.
 pub(crate) fn now_ns() -> u128 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_nanos())
 }
 
-/// Runs a payload; what it cannot do fails the stage.
+/// Runs a payload. Any error fails the stage.
 pub(crate) fn main(name: &str, args: &[String]) -> ExitCode {
     let started = now_ns();
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
@@ -50,19 +51,20 @@ pub(crate) fn main(name: &str, args: &[String]) -> ExitCode {
     }
 }
 
-/// So many bytes of lines.
+/// Returns `bytes` bytes of log lines.
 fn block(bytes: usize) -> Vec<u8> {
     let mut line = [b'x'; LINE_BYTES];
     line[LINE_BYTES - 1] = b'\n';
     line.iter().copied().cycle().take(bytes).collect()
 }
 
-/// Standard output, not buffered by lines as std's own handle is.
+/// Returns stdout without the standard library's line buffering.
 fn plain_output() -> std::io::Result<std::fs::File> {
     Ok(nix::unistd::dup(std::io::stdout())?.into())
 }
 
-/// Writes a block in each `every`. By how much a write takes longer, all take longer: nothing is caught up.
+/// Writes one block per interval `every`. A write that overruns delays all later ones; there is no
+/// catching up.
 fn paced(blocks: u64, every: Duration) -> std::io::Result<()> {
     let (block, mut out) = (block(BLOCK_BYTES), plain_output()?);
     let mut due = Instant::now();
@@ -74,7 +76,7 @@ fn paced(blocks: u64, every: Duration) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Writes lines as fast as they are taken: in blocks, or one write for each.
+/// Writes lines as fast as they are consumed, either in blocks or with one write per line.
 fn lines(bytes: u64, in_blocks: bool) -> std::io::Result<()> {
     let block = block(if in_blocks { BLOCK_BYTES } else { LINE_BYTES });
     let mut out = plain_output()?;
@@ -87,7 +89,7 @@ fn lines(bytes: u64, in_blocks: bool) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Writes lines that tell when they were written.
+/// Writes lines that contain their own timestamp.
 fn stamps(count: u64, every: Duration) -> std::io::Result<()> {
     let mut out = std::io::stdout();
     for _ in 0..count {
@@ -98,7 +100,7 @@ fn stamps(count: u64, every: Duration) -> std::io::Result<()> {
     Ok(())
 }
 
-/// The ages in milliseconds of the stamps in `text`, as of `at_ns`.
+/// Returns the age in milliseconds of each timestamp in `text`, as of `at_ns`.
 pub(crate) fn ages(text: &str, at_ns: u128) -> Vec<f64> {
     text.lines()
         .filter_map(|line| line.strip_prefix("T ")?.trim().parse::<u128>().ok())

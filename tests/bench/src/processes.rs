@@ -1,4 +1,4 @@
-//! What the kernel says of processes.
+//! Process information from `/proc`.
 
 use std::path::Path;
 
@@ -7,17 +7,17 @@ use nix::unistd::{SysconfVar, sysconf};
 /// Memory of a process, in KiB.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct MemoryUsage {
-    /// Resident, pages shared with others included.
+    /// Resident set size (RSS), including shared pages.
     pub(crate) resident_kib: u64,
-    /// Resident, shared pages divided among their users; 0 where it cannot be read.
+    /// Proportional set size (PSS), with shared pages divided among their users; 0 if unreadable.
     pub(crate) proportional_kib: u64,
-    /// Resident and backed by no file: what it has allocated.
+    /// Anonymous resident memory: the process's own allocations.
     pub(crate) own_kib: u64,
-    /// The most that was ever resident.
+    /// Peak resident set size.
     pub(crate) peak_kib: u64,
 }
 
-/// Memory of a process; zero once it is gone.
+/// Returns the memory usage of a process; zero once it has exited.
 pub(crate) fn memory(pid: u32) -> MemoryUsage {
     let field = |file: &str, name: &str| {
         let text = std::fs::read_to_string(format!("/proc/{pid}/{file}")).unwrap_or_default();
@@ -34,17 +34,17 @@ pub(crate) fn memory(pid: u32) -> MemoryUsage {
     }
 }
 
-/// CPU-seconds that a process and the children it has waited for have used; zero once it is gone.
+/// Returns the CPU seconds used by a process and its reaped children; zero once it has exited.
 pub(crate) fn cpu_seconds(pid: u32) -> f64 {
     seconds(pid, 4)
 }
 
-/// CPU-seconds that a process alone has used; zero once it is gone.
+/// Returns the CPU seconds used by a process alone; zero once it has exited.
 pub(crate) fn own_cpu_seconds(pid: u32) -> f64 {
     seconds(pid, 2)
 }
 
-/// User, system, and, with four, the same of the children that were waited for.
+/// Sums user and system time. With `fields` = 4, includes that of reaped children.
 fn seconds(pid: u32, fields: usize) -> f64 {
     let ticks: f64 =
         stat(pid).iter().skip(11).take(fields).filter_map(|text| text.parse::<f64>().ok()).sum();
@@ -52,15 +52,15 @@ fn seconds(pid: u32, fields: usize) -> f64 {
     ticks / per_second
 }
 
-/// The fields of `/proc/PID/stat` behind the name: the first is the state.
+/// Returns the fields of `/proc/PID/stat` after the name, starting with the state.
 fn stat(pid: u32) -> Vec<String> {
     let text = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    // The name may hold spaces and parentheses.
+    // The name may contain spaces and parentheses.
     let behind = text.rsplit_once(')').map_or("", |(_, behind)| behind);
     behind.split_whitespace().map(str::to_owned).collect()
 }
 
-/// All processes whose command line has `text`.
+/// Returns all processes whose command line contains `text`.
 pub(crate) fn with_argument(text: &str) -> Vec<u32> {
     let pids = std::fs::read_dir("/proc").into_iter().flatten().flatten();
     pids.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
@@ -71,7 +71,7 @@ pub(crate) fn with_argument(text: &str) -> Vec<u32> {
         .collect()
 }
 
-/// A process and all that it has started, as far as they live; without those whose command line has `text`.
+/// Returns `head` and its live descendants, excluding those whose command line contains `but`.
 pub(crate) fn family(head: u32, but: &str) -> Vec<u32> {
     let all: Vec<(u32, u32)> = with_argument("")
         .into_iter()
@@ -88,7 +88,8 @@ pub(crate) fn family(head: u32, but: &str) -> Vec<u32> {
     family
 }
 
-/// The shims that live below a folder, by their locks (`pid boot-id started`).
+/// Returns the live shims under a directory, found through their lock files
+/// (`pid boot-id started`).
 pub(crate) fn shims(below: &Path) -> Vec<u32> {
     let mut found = Vec::new();
     let mut folders = vec![(below.to_path_buf(), 0)];

@@ -1,6 +1,6 @@
-//! Sorting, picking and printing.
+//! Sample statistics and result printing.
 
-/// Values of one figure, one from each round.
+/// Sorted samples of one metric.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Samples(Vec<f64>);
 
@@ -10,7 +10,7 @@ impl Samples {
         self.0.sort_by(f64::total_cmp);
     }
 
-    /// The value below which `percent` of all lie (nearest rank); `NaN` of nothing.
+    /// Returns the nearest-rank percentile, or `NaN` if there are no samples.
     pub(crate) fn percentile(&self, percent: f64) -> f64 {
         if self.0.is_empty() {
             return f64::NAN;
@@ -27,7 +27,7 @@ impl Samples {
         self.percentile(50.0)
     }
 
-    /// From the lowest to the highest.
+    /// Iterates in ascending order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = f64> {
         self.0.iter().copied()
     }
@@ -36,13 +36,13 @@ impl Samples {
         self.0.is_empty()
     }
 
-    /// `median (lowest to highest)`.
+    /// Formats the samples as `median (lowest to highest)`.
     pub(crate) fn spread(&self, digits: usize) -> String {
         let (low, high) = (self.percentile(0.0), self.percentile(100.0));
         format!("{:.digits$} ({low:.digits$} to {high:.digits$})", self.median())
     }
 
-    /// `p50 …, p99 …, most …`.
+    /// Formats the samples as `p50 …, p99 …, most …`.
     pub(crate) fn percentiles(&self, unit: &str) -> String {
         let of = |percent| self.percentile(percent);
         format!(
@@ -62,22 +62,22 @@ impl FromIterator<f64> for Samples {
     }
 }
 
-/// A heading of a row.
+/// Prints a benchmark's heading.
 pub(crate) fn heading(text: &str) {
     println!("\n== {text}");
 }
 
-/// One line: a name and what it is.
+/// Prints one named result.
 pub(crate) fn line(name: &str, text: &str) {
     println!("   {name:<34} {text}");
 }
 
-/// What was not measured, and how it could be.
+/// Prints that a measurement was skipped, and why.
 pub(crate) fn skipped(what: &str, why: &str) {
     println!("!! skipped: {what}: {why}");
 }
 
-/// Whether a goal is met, beside the figure.
+/// Prints a result and whether it meets its goal.
 pub(crate) fn goal(name: &str, is: f64, wanted: Threshold, digits: usize) {
     let (met, text) = match wanted {
         Threshold::AtLeast(limit) => (is >= limit, format!("at least {limit}")),
@@ -87,7 +87,7 @@ pub(crate) fn goal(name: &str, is: f64, wanted: Threshold, digits: usize) {
     println!("   goal {mark:<7} {name}: {is:.digits$} ({text})");
 }
 
-/// What the table of goals asks for.
+/// The threshold that a performance goal sets.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Threshold {
     AtLeast(f64),

@@ -1,5 +1,5 @@
-//! The same library as CUDA's driver: what a program does on the device that the environment shows. It is done here, and
-//! comes out as the scene says.
+//! Fake CUDA driver API. Emulates computation on the device named by `CUDA_VISIBLE_DEVICES` on the
+//! CPU, with the outcome that the scenario specifies.
 
 use std::ffi::{CStr, c_char, c_int, c_uint, c_void};
 use std::sync::{Mutex, OnceLock};
@@ -8,29 +8,29 @@ use std::time::Duration;
 use crate::ptx::PtxProgram;
 use crate::{ComputeBehavior, DriverScenario};
 
-// By `cuda.h`.
+// Result codes from `cuda.h`.
 const SUCCESS: c_int = 0;
 const INVALID_VALUE: c_int = 1;
 const NO_DEVICE: c_int = 100;
 const SYSTEM_NOT_READY: c_int = 802;
 
-/// Threads whose words differ, as a program says by what it does with their numbers.
+/// Number of threads with distinct results, which follows from how the kernel uses thread indexes.
 const LANES: usize = 1_024;
 
 static PROGRAM: OnceLock<PtxProgram> = OnceLock::new();
 static WORDS: OnceLock<Vec<u32>> = OnceLock::new();
-/// The last copy to the device: where to, where from, how many bytes.
+/// The last host-to-device copy: destination, source and byte count.
 static COPIED: Mutex<Option<(u64, usize, usize)>> = Mutex::new(None);
 
-/// What the shown device does.
+/// Returns the behavior of the visible device.
 fn device() -> Option<ComputeBehavior> {
     let shown = std::env::var("CUDA_VISIBLE_DEVICES").ok()?;
     DriverScenario::read().gpus.iter().find(|gpu| gpu.uuid == shown).map(|gpu| gpu.compute)
 }
 
-/// Writes an address where the caller wants it.
+/// Writes `value` to the caller's out-parameter.
 fn put<T>(to: *mut T, value: T) -> c_int {
-    // SAFETY: by the header it points to room for one.
+    // SAFETY: the C API requires `to` to be valid for writing one `T`.
     unsafe { to.write(value) };
     SUCCESS
 }
@@ -78,16 +78,17 @@ extern "C" fn cuMemAllocHost_v2(to: *mut *mut c_void, bytes: usize) -> c_int {
 #[unsafe(no_mangle)]
 extern "C" fn cuMemcpyHtoD_v2(to: u64, from: *const c_void, bytes: usize) -> c_int {
     if device() == Some(ComputeBehavior::CopiesSlowly) {
-        // Half a gigabyte a second.
+        // Simulate 0.5 GB/s.
         std::thread::sleep(Duration::from_nanos(2 * bytes as u64));
     }
-    // A device fetches by itself, however busy the host is: what it has already takes no time.
+    // A real device uses DMA regardless of host load, so a repeated copy must take no host time.
     let copy = (to, from.addr(), bytes);
     if COPIED.lock().is_ok_and(|mut last| last.replace(copy) == Some(copy)) {
         return SUCCESS;
     }
     let to = std::ptr::with_exposed_provenance_mut::<u8>(to as usize);
-    // SAFETY: the device's memory is ours, and by the header both sides have so many bytes.
+    // SAFETY: this library allocated the device memory, and the C API requires both buffers to hold
+    // `bytes` bytes.
     unsafe { std::ptr::copy_nonoverlapping(from.cast(), to, bytes) };
     SUCCESS
 }
@@ -95,14 +96,15 @@ extern "C" fn cuMemcpyHtoD_v2(to: u64, from: *const c_void, bytes: usize) -> c_i
 #[unsafe(no_mangle)]
 extern "C" fn cuMemcpyDtoH_v2(to: *mut c_void, from: u64, bytes: usize) -> c_int {
     let from = std::ptr::with_exposed_provenance::<u8>(from as usize);
-    // SAFETY: as above.
+    // SAFETY: this library allocated the device memory, and the C API requires both buffers to hold
+    // `bytes` bytes.
     unsafe { std::ptr::copy_nonoverlapping(from, to.cast(), bytes) };
     SUCCESS
 }
 
 #[unsafe(no_mangle)]
 extern "C" fn cuModuleLoadData(to: *mut *mut c_void, text: *const c_void) -> c_int {
-    // SAFETY: by the header it is a text that ends in a zero.
+    // SAFETY: the C API requires a NUL-terminated string.
     let text = unsafe { CStr::from_ptr(text.cast()) };
     PROGRAM.get_or_init(|| PtxProgram::read(text.to_str().expect("a program's text")));
     put(to, memory(8))
@@ -128,11 +130,12 @@ extern "C" fn cuLaunchKernel(
     _: *mut *mut c_void,
 ) -> c_int {
     let Some(program) = PROGRAM.get() else { return INVALID_VALUE };
-    // SAFETY: the program has two parameters, an address and a word, and by the header there is a pointer to each.
+    // SAFETY: the kernel has two parameters, an address and a 32-bit word, and the C API requires a
+    // pointer to each.
     let (into, rounds) =
         unsafe { (*(*arguments).cast::<u64>(), *(*arguments.add(1)).cast::<u32>()) };
     let all = blocks as usize * threads as usize;
-    // It is slow here. All others have the words of these.
+    // Emulation is slow, so run only the first `LANES` threads. The others repeat their results.
     let words = WORDS.get_or_init(|| {
         let thread = |number: usize| {
             let parameters = [into, rounds.into()];
@@ -143,7 +146,7 @@ extern "C" fn cuLaunchKernel(
         (0..LANES).map(thread).collect()
     });
     let first = std::ptr::with_exposed_provenance_mut::<u32>(into as usize);
-    // SAFETY: the device's memory is ours, and has room for a word of each thread.
+    // SAFETY: this library allocated the device memory, which holds one word per thread.
     let memory = unsafe { std::slice::from_raw_parts_mut(first, all) };
     for part in memory.chunks_mut(LANES) {
         part.copy_from_slice(&words[..part.len()]);

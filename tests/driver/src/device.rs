@@ -1,4 +1,4 @@
-//! The calls that are about one device.
+//! Fake NVML functions that query a single device.
 
 use std::ffi::{c_char, c_int, c_uint, c_ulonglong};
 
@@ -18,12 +18,13 @@ use nvml_wrapper_sys::bindings::{
 use crate::FakeGpu;
 use crate::response::{NvmlFailure, code, device, handle, newer, put, put_text, supported};
 
-/// NVML's number of the clock of the memory; the others are those of the chip.
+/// NVML's clock type for memory; the other types are clocks of the chip.
 const MEMORY_CLOCK: nvmlClockType_t = 2;
-/// NVML's number of errors that were corrected.
+/// NVML's error type for corrected errors.
 const CORRECTED: nvmlMemoryErrorType_t = 0;
 
-/// Answers with a value of the device, if it supports that. Slices support none of these.
+/// Writes a device property to `to` if the device supports it. MIG instances support none of these
+/// properties.
 fn tell<T>(
     handle: nvmlDevice_t,
     to: *mut T,
@@ -66,7 +67,7 @@ extern "C" fn nvmlDeviceGetVbiosVersion(
     code(device(handle).and_then(|_| put_text(version, length, "96.00.74.00.01")))
 }
 
-/// All memory, and what is used of it.
+/// Returns the total, free and used memory of a device or MIG instance.
 fn memory_of(handle: nvmlDevice_t) -> Result<nvmlMemory_t, NvmlFailure> {
     let (gpu, slice) = device(handle)?;
     let (total, used) = match slice {
@@ -119,7 +120,7 @@ fn pci_info(bus: u32) -> nvmlPciInfo_t {
     }
 }
 
-/// Each two neighbours on the bus share a switch.
+/// Simulates a topology in which each pair of adjacent buses shares a PCIe switch.
 #[unsafe(no_mangle)]
 extern "C" fn nvmlDeviceGetTopologyCommonAncestor(
     handle: nvmlDevice_t,
@@ -244,14 +245,14 @@ extern "C" fn nvmlDeviceGetComputeRunningProcesses_v2(
         if count.is_null() {
             return Err(NvmlFailure(INVALID_ARGUMENT));
         }
-        // SAFETY: by the header the caller has put there for how many there is room.
+        // SAFETY: the C API requires the caller to store the buffer's capacity in `count`.
         let room = unsafe { count.read() } as usize;
         put(count, processes.len() as c_uint)?;
         if processes.len() > room {
             return Err(NvmlFailure(INSUFFICIENT_SIZE));
         }
         for (at, process) in processes.iter().enumerate() {
-            // SAFETY: there is room for more than `at` of them.
+            // SAFETY: the buffer's capacity is greater than `at`.
             let to = unsafe { infos.add(at) };
             let info = nvmlProcessInfo_t {
                 pid: process.pid,
@@ -277,7 +278,7 @@ extern "C" fn nvmlDeviceGetGraphicsRunningProcesses_v3(
     }
 }
 
-/// Nobody draws.
+/// Reports no graphics processes.
 #[unsafe(no_mangle)]
 extern "C" fn nvmlDeviceGetGraphicsRunningProcesses_v2(
     handle: nvmlDevice_t,
@@ -295,7 +296,7 @@ extern "C" fn nvmlDeviceGetFieldValues(
 ) -> nvmlReturn_t {
     code(device(handle).map(|(gpu, _)| {
         for at in 0..usize::try_from(count).unwrap_or(0) {
-            // SAFETY: by the header there are `count` of them, with their fields named.
+            // SAFETY: the C API requires `count` values with their field IDs set.
             let value = unsafe { &mut *values.add(at) };
             let rows = |pick: fn(&crate::RemappedRows) -> u32| gpu.remapped.as_ref().map(pick);
             let found = match value.fieldId {
@@ -306,7 +307,7 @@ extern "C" fn nvmlDeviceGetFieldValues(
                 _ => None,
             };
             let sent = gpu.pcie_bytes;
-            // Of one link alone it is not scripted.
+            // Scenarios specify only totals, not per-link values.
             let linked = gpu.nvlink_kib.filter(|_| value.scopeId == c_uint::MAX);
             let found = match value.fieldId {
                 field_id::NVML_FI_DEV_PCIE_COUNT_TX_BYTES => sent.map(|[sent, _]| sent),

@@ -1,4 +1,5 @@
-//! Events: XIDs, to whoever registered for them before they happened.
+//! Fake NVML events. Delivers XID errors to event sets that were registered before the error
+//! occurred.
 
 use std::ffi::{c_uint, c_ulonglong};
 use std::sync::Mutex;
@@ -13,17 +14,17 @@ use nvml_wrapper_sys::bindings::{
 
 use crate::response::{NvmlFailure, code, device, put, scene};
 
-/// NVML's type of an event that tells of an XID.
+/// NVML's event type for XID errors.
 const XID: c_ulonglong = 8;
 
-/// What a set listens to: devices, and how many of the scene's XIDs it has passed by.
+/// The devices that an event set watches, and how many of the scenario's XIDs it has consumed.
 #[derive(Default)]
 struct EventSet {
     devices: Vec<(usize, String)>,
     passed: usize,
 }
 
-/// The number of a set, plus one, is its handle.
+/// All event sets. A set's handle is its index plus one.
 static SETS: Mutex<Vec<EventSet>> = Mutex::new(Vec::new());
 
 fn with<T>(handle: nvmlEventSet_t, act: impl FnOnce(&mut EventSet) -> T) -> Result<T, NvmlFailure> {

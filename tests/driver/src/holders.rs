@@ -1,21 +1,23 @@
-//! Processes that hold memory of a device for as long as they live, as real ones do: by a file that they have open.
+//! Simulates GPU processes. As with a real GPU, a process holds device memory for as long as it has
+//! the device's file open.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use crate::{FakeGpu, GpuProcess};
 
-/// What each of them has of the device's memory.
+/// Device memory attributed to each process.
 const MEMORY_BYTES: u64 = 1 << 30;
-/// One reading asks for each device several times, and a look at all processes is dear.
+/// How long a scan of all processes is cached. Scans are expensive, and one reading queries each
+/// device several times.
 const FRESH: Duration = Duration::from_millis(500);
 
-/// Numbers of processes with the names of the devices' files that they have open.
+/// Process IDs, each with the name of a device file that it has open.
 type OpenDeviceFiles = Vec<(u32, String)>;
 
 static LAST: Mutex<Option<(Instant, OpenDeviceFiles)>> = Mutex::new(None);
 
-/// Adds to a device whoever has its file open, and what that takes of its memory.
+/// Adds the processes that have the device's file open, and their memory usage, to `gpu`.
 pub(crate) fn add(gpu: &mut FakeGpu) {
     let mut last = LAST.lock().unwrap_or_else(PoisonError::into_inner);
     if last.as_ref().is_none_or(|(at, _)| at.elapsed() > FRESH) {

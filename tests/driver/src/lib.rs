@@ -1,10 +1,11 @@
-//! Stands in for the driver's library, so that all that is done with GPUs can be tested without one.
+//! A fake NVIDIA driver library, for testing GPU support without a GPU.
 //!
-//! A test writes a [`DriverScenario`] to a file and names it by [`SCENE_VARIABLE`] in the environment of whoever opens
-//! [`library`], be it as NVML or as CUDA. The file is read anew with each call, so that devices come, go and fail while they are looked at.
+//! A test writes a [`DriverScenario`] to a file and sets [`SCENE_VARIABLE`] to its path in the
+//! process that loads [`library`], as either NVML or CUDA. Each call rereads the file, so devices
+//! can appear, disappear and fail while they are monitored.
 //!
-//! Invariant: layouts and error codes are those of NVIDIA's header, and what a scene does not give is
-//! "not supported", as with real devices.
+//! Invariant: struct layouts and error codes match NVIDIA's header, and any value that the scenario
+//! omits is "not supported", as on real devices.
 #![expect(unsafe_code, reason = "it is a C library")]
 
 mod cuda;
@@ -23,10 +24,11 @@ pub use scenario::{
     SCENE_VARIABLE, XidEvent,
 };
 
-/// Where cargo has put the library: beside the test that asks, or in the folder `deps` beside a program.
+/// Returns the path of the built library: beside the calling test, or in the `deps` directory
+/// beside a binary.
 ///
 /// # Panics
-/// Where it is not, as when the caller was copied.
+/// Panics if the library is in neither place, for example because the calling binary was copied.
 pub fn library() -> PathBuf {
     const NAME: &str = "librunyard_fake_driver.so";
     let own = std::env::current_exe().expect("the test's own path");

@@ -1,20 +1,21 @@
-//! Runs a program that is meant for a GPU, thread after thread: the few instructions that such a program needs.
+//! A minimal PTX interpreter that runs a GPU kernel one thread at a time. It supports only the few
+//! instructions needed.
 
 use std::collections::HashMap;
 
-/// Registers of a kind at most.
+/// Maximum number of registers of each type.
 const REGISTERS: usize = 16;
 
-/// A program of one entry, read from its text.
+/// A parsed PTX program with a single entry point.
 pub(crate) struct PtxProgram {
     steps: Vec<Instruction>,
 }
 
 struct Instruction {
-    /// The predicate under which it is done.
+    /// The predicate that guards the instruction.
     only_if: Option<Operand>,
     what: Opcode,
-    /// Where its result goes, or what it is about.
+    /// The destination register, jump target or store address.
     to: Operand,
     from: [Operand; 3],
 }
@@ -23,17 +24,19 @@ enum Opcode {
     End,
     Jump,
     Store,
-    /// Of the values of its operands.
+    /// Computes a result from the operand values.
     Compute(fn([u64; 3]) -> u64),
 }
 
 #[derive(Clone, Copy)]
 enum Operand {
-    /// Of words, fractions, addresses or predicates, one kind after the other.
+    /// Index into the register file, which holds integer, float, address and predicate registers in
+    /// that order.
     Register(usize),
     Number(u64),
     Parameter(usize),
-    /// The number of the block, threads of a block, the number of the thread in its block.
+    /// `Block`, `Threads` and `Thread` are the block index, the block size and the thread's index
+    /// in its block.
     Block,
     Threads,
     Thread,
@@ -80,8 +83,10 @@ fn register(name: &str) -> Option<Operand> {
 }
 
 impl PtxProgram {
+    /// Parses PTX source.
+    ///
     /// # Panics
-    /// It has something that is not known here.
+    /// Panics on an unsupported instruction or operand.
     pub(crate) fn read(text: &str) -> Self {
         let (head, body) = text.split_once('{').expect("a body");
         let parameters = head.split(".param").skip(1);
@@ -123,7 +128,7 @@ impl PtxProgram {
         Self { steps: steps.iter().map(step).collect() }
     }
 
-    /// Runs one thread; answers the address and the word that it writes.
+    /// Runs one thread and returns the address and word that it stores.
     pub(crate) fn thread(&self, number: u64, threads: u64, parameters: &[u64]) -> (u64, u32) {
         let mut registers = [0; 4 * REGISTERS];
         let (mut at, mut written) = (0, None);

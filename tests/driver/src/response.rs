@@ -1,4 +1,4 @@
-//! How each call is answered: from the scene as it is now, by the header's codes.
+//! Helpers that answer NVML calls from the current scenario, using the header's return codes.
 
 use std::ffi::{c_char, c_uint};
 use std::sync::Arc;
@@ -16,13 +16,13 @@ use nvml_wrapper_sys::bindings::{
 
 use crate::{DriverFault, DriverScenario, FakeGpu, MigInstance, holders};
 
-/// Handles of slices begin behind those of devices.
+/// Offset that places MIG instance handles after device handles.
 const SLICES: usize = 1_000;
 
-/// Refused, with NVML's code.
+/// An NVML error code.
 pub(crate) struct NvmlFailure(pub(crate) nvmlReturn_t);
 
-/// The scene, for a call that needs the driver.
+/// Returns the current scenario, first simulating any driver fault that it specifies.
 pub(crate) fn scene() -> Result<Arc<DriverScenario>, NvmlFailure> {
     loop {
         let scene = DriverScenario::read();
@@ -35,18 +35,18 @@ pub(crate) fn scene() -> Result<Arc<DriverScenario>, NvmlFailure> {
     }
 }
 
-/// Refuses a call that came with driver 510 where an older one is played.
+/// Fails a call introduced in driver 510 if the scenario simulates an older driver.
 pub(crate) fn newer() -> Result<(), NvmlFailure> {
     if scene()?.older { Err(NvmlFailure(FUNCTION_NOT_FOUND)) } else { Ok(()) }
 }
 
-/// The handle of a device, or of one of its slices.
+/// Returns the handle of a device or of one of its MIG instances.
 pub(crate) fn handle(gpu: usize, slice: Option<usize>) -> nvmlDevice_t {
     let number = gpu + 1 + slice.map_or(0, |slice| (slice + 1) * SLICES);
     std::ptr::without_provenance_mut(number)
 }
 
-/// The device of a handle, and the slice if it is one's.
+/// Resolves a handle to its device and, if it names one, its MIG instance.
 pub(crate) fn device(handle: nvmlDevice_t) -> Result<(FakeGpu, Option<MigInstance>), NvmlFailure> {
     let number = handle.addr().checked_sub(1).ok_or(NvmlFailure(INVALID_ARGUMENT))?;
     let (gpu, slice) = (number % SLICES, number / SLICES);
@@ -67,27 +67,27 @@ pub(crate) fn device(handle: nvmlDevice_t) -> Result<(FakeGpu, Option<MigInstanc
     Ok((gpu, slice))
 }
 
-/// What a device has of something, or that it does not support it.
+/// Maps a missing value to `NOT_SUPPORTED`.
 pub(crate) fn supported<T>(value: Option<T>) -> Result<T, NvmlFailure> {
     value.ok_or(NvmlFailure(NOT_SUPPORTED))
 }
 
-/// The code for what was done.
+/// Converts a result to an NVML return code.
 pub(crate) fn code(done: Result<(), NvmlFailure>) -> nvmlReturn_t {
     done.map_or_else(|NvmlFailure(code)| code, |()| SUCCESS)
 }
 
-/// Writes a value where the caller wants it.
+/// Writes `value` to the caller's out-parameter.
 pub(crate) fn put<T>(to: *mut T, value: T) -> Result<(), NvmlFailure> {
     if to.is_null() {
         return Err(NvmlFailure(INVALID_ARGUMENT));
     }
-    // SAFETY: by the header it points to room for one `T`.
+    // SAFETY: the C API requires `to` to be valid for writing one `T`.
     unsafe { to.write(value) };
     Ok(())
 }
 
-/// Writes text with its zero into room for `length` bytes.
+/// Writes `text`, NUL-terminated, to a buffer of `length` bytes.
 pub(crate) fn put_text(to: *mut c_char, length: c_uint, text: &str) -> Result<(), NvmlFailure> {
     if to.is_null() {
         return Err(NvmlFailure(INVALID_ARGUMENT));
@@ -95,7 +95,7 @@ pub(crate) fn put_text(to: *mut c_char, length: c_uint, text: &str) -> Result<()
     if text.len() >= length as usize {
         return Err(NvmlFailure(INSUFFICIENT_SIZE));
     }
-    // SAFETY: by the header there is room for `length` bytes, which is more than the text has.
+    // SAFETY: the C API requires a buffer of `length` bytes, and the text is shorter than that.
     unsafe {
         std::ptr::copy_nonoverlapping(text.as_ptr().cast(), to, text.len());
         to.add(text.len()).write(0);

@@ -1,4 +1,4 @@
-//! What a test says of devices and driver.
+//! Scenarios, in which a test describes the fake driver and its devices.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
@@ -6,97 +6,98 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use serde::{Deserialize, Serialize};
 
-/// Names the file that a [`DriverScenario`] was written to.
+/// Environment variable that holds the path of a [`DriverScenario`] file.
 pub const SCENE_VARIABLE: &str = "RUNYARD_FAKE_DRIVER";
 
-/// By which a file is known that was put in the place of another: its inode, and when it was written.
+/// Inode and modification time, used to detect that a file was replaced.
 type FileStamp = (u64, i64, i64);
 
-/// Driver and devices as they are from now on.
+/// The current state of the driver and its devices.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct DriverScenario {
-    /// The kernel's part is not there.
+    /// The kernel module is not loaded.
     pub unloaded: bool,
-    /// It is older than 510, and knows some calls in their older form alone.
+    /// The driver is older than 510 and supports only the older versions of some calls.
     pub older: bool,
-    /// What becomes of every call.
+    /// A fault that affects every call.
     pub trouble: Option<DriverFault>,
     pub gpus: Vec<FakeGpu>,
-    /// In the order in which they happened. Who begins to listen hears those that are added later.
+    /// XID errors in chronological order. A listener receives only those added after it registers.
     pub xids: Vec<XidEvent>,
 }
 
-/// What becomes of a call.
+/// A fault in a driver call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DriverFault {
-    /// It does not return.
+    /// The call does not return.
     Hangs,
-    /// The process that made it dies.
+    /// The calling process aborts.
     Crashes,
 }
 
-/// A device. What is `None` it does not support.
+/// A fake GPU. Properties that are `None` are reported as unsupported.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct FakeGpu {
     pub uuid: String,
     pub name: String,
-    /// Of its file, `/dev/nvidiaN`.
+    /// The `N` in `/dev/nvidiaN`.
     pub minor: u32,
-    /// Of its PCI address.
+    /// PCI bus number.
     pub bus: u32,
     pub memory_bytes: Option<u64>,
     pub memory_used_bytes: u64,
-    /// It has fallen off the bus: whoever asks for it, or waits for its events, is told that it is lost.
+    /// The GPU has fallen off the bus: queries and event waits report it as lost.
     pub lost: bool,
-    /// Major and minor.
+    /// Major and minor version.
     pub compute_capability: Option<[i32; 2]>,
     pub utilization_percent: Option<u32>,
     pub celsius: Option<u32>,
     pub memory_celsius: Option<u32>,
     pub milliwatts: Option<u32>,
-    /// What it may draw.
+    /// Power limit.
     pub milliwatts_max: Option<u32>,
-    /// Since the driver was loaded.
+    /// Energy used since the driver was loaded.
     pub millijoules: Option<u64>,
     pub sm_mhz: Option<u32>,
     pub memory_mhz: Option<u32>,
-    /// NVML's bits of why it is slowed down.
+    /// NVML's bitmask of throttle reasons.
     pub slowed: Option<u64>,
     /// Bytes sent to the host and received from it.
     pub pcie_bytes: Option<[u64; 2]>,
     /// Corrected and uncorrected memory errors since the driver was loaded.
     pub ecc_errors: Option<[u64; 2]>,
     pub remapped: Option<RemappedRows>,
-    /// PCI buses of those at the other ends of its NVLinks, one a link.
+    /// PCI bus of the peer on each NVLink.
     pub nvlinks: Vec<u32>,
-    /// KiB sent and received over all of them.
+    /// KiB sent and received over all NVLinks.
     pub nvlink_kib: Option<[u64; 2]>,
-    /// How often one of them has sent something again.
+    /// Total NVLink replays (retransmissions).
     pub nvlink_replays: Option<u64>,
-    /// Instances, where it is in MIG mode.
+    /// MIG instances, if the GPU is in MIG mode.
     pub slices: Option<Vec<MigInstance>>,
     pub processes: Vec<GpuProcess>,
-    /// Whoever has a file open that bears the uuid as its name computes here as well, with a gigabyte of its memory.
+    /// Also report each process that has a file named after `uuid` open as a compute process using
+    /// 1 GiB.
     pub by_file: bool,
     pub compute: ComputeBehavior,
 }
 
-/// What becomes of programs on a device.
+/// How a device behaves when it runs CUDA kernels.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ComputeBehavior {
     #[default]
     Rightly,
-    /// One word of many is wrong.
+    /// One word of the result is wrong.
     Wrongly,
-    /// What is copied to it takes long.
+    /// Copies to the device are slow.
     CopiesSlowly,
-    /// They do not begin, and do not end.
+    /// Context creation hangs.
     Hangs,
-    /// They do not begin, with this error of CUDA.
+    /// Context creation fails with this CUDA error.
     Fails(i32),
-    /// CUDA does not start.
+    /// CUDA fails to initialize.
     NoCuda,
 }
 
@@ -107,7 +108,7 @@ impl Default for FakeGpu {
 }
 
 impl FakeGpu {
-    /// An idle H100 that tells all.
+    /// Returns an idle, healthy H100 with full telemetry.
     pub fn new(number: u32) -> Self {
         Self {
             uuid: format!("GPU-00000000-0000-0000-0000-{number:012}"),
@@ -141,15 +142,15 @@ impl FakeGpu {
     }
 }
 
-/// Rows of memory that were, or are to be, replaced by spare ones.
+/// Memory rows that were, or will be, remapped to spare rows.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct RemappedRows {
     pub after_corrected: u32,
     pub after_uncorrected: u32,
-    /// One is replaced with the next reset.
+    /// A remapping takes effect at the next reset.
     pub pending: bool,
-    /// One could not be replaced.
+    /// A remapping failed.
     pub failed: bool,
 }
 
@@ -162,41 +163,43 @@ pub struct MigInstance {
     pub memory_used_bytes: u64,
 }
 
-/// A process that computes on a device.
+/// A compute process on a device.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GpuProcess {
     pub pid: u32,
-    /// `None` where the driver does not tell.
+    /// `None` if the driver does not report it.
     pub memory_bytes: Option<u64>,
 }
 
-/// An error that the driver tells of.
+/// An XID error reported by the driver.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct XidEvent {
-    /// Of its device.
+    /// UUID of the affected device.
     pub uuid: String,
     pub number: u64,
 }
 
 impl DriverScenario {
-    /// Devices that are idle and well.
+    /// Returns a scenario with a healthy driver and these devices.
     pub fn of(gpus: impl IntoIterator<Item = FakeGpu>) -> Self {
         Self { gpus: gpus.into_iter().collect(), ..Self::default() }
     }
 
-    /// Makes it so: whoever reads the file meanwhile finds the old scene or this one.
+    /// Writes the scenario to `file` atomically: a concurrent reader sees either the old or the new
+    /// one.
     ///
     /// # Panics
-    /// When it can't be written.
+    /// Panics if the file cannot be written.
     pub fn write(&self, file: &Path) {
         let new = file.with_extension("new");
         std::fs::write(&new, serde_json::to_vec(self).expect("it is plain data")).expect("written");
         std::fs::rename(new, file).expect("moved into place");
     }
 
-    /// The scene that the environment names.
+    /// Reads the scenario from the file named in the environment.
     pub(crate) fn read() -> Arc<Self> {
-        // A reading asks hundreds of times, and a busy host must not make it look like a driver that hangs.
+        // Cache the parsed file: one reading makes hundreds of calls, which on a busy host must not
+        // look like a hung driver.
         static LAST: Mutex<Option<(FileStamp, Arc<DriverScenario>)>> = Mutex::new(None);
         let read = || {
             let path = std::env::var_os(SCENE_VARIABLE)?;
@@ -209,7 +212,7 @@ impl DriverScenario {
             }
             last.as_ref().map(|(_, scene)| scene.clone())
         };
-        // Without a scene there is no driver.
+        // Without a scenario, behave as if no driver were loaded.
         read().unwrap_or_else(|| Arc::new(Self { unloaded: true, ..Self::default() }))
     }
 }

@@ -1,4 +1,4 @@
-//! The calls that are about the driver and its list of devices.
+//! Fake NVML functions for initialization, versions and device enumeration.
 
 use std::ffi::{c_char, c_int, c_uint};
 

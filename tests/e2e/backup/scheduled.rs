@@ -1,4 +1,4 @@
-//! Groups that save themselves.
+//! Tests scheduled backups.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,7 @@ use super::*;
 
 const SHORT: &str = "version: 1\nname: short\nstages:\n  say: { run: echo hello }\n";
 
-/// The newest backup that holds so many runs, once there is one.
+/// Waits until the newest backup contains `runs` runs, and returns it.
 fn newest(group: &HaCluster, runs: u64, verb: &[&str]) -> Value {
     wait_for(&format!("a backup with {runs} runs"), OVER, || {
         let said = group.cli(group.root(), verb);
@@ -49,7 +49,7 @@ fn a_group_saves_itself_whoever_leads_and_any_of_its_backups_will_do_to_go_on() 
     let files: BTreeSet<String> = made.iter().map(|event| file(event)).collect();
     assert!(made.len() > 1 && files.len() == made.len(), "each was made once: {made:#?}");
 
-    // Nobody answers any more, and nobody has to.
+    // Listing and restoring backups needs no running coordinator.
     let names = group.names();
     let key = root.join("kept.key");
     fs_err::copy(home(&group, &killed).join("sealing.key"), &key).expect("copied");
@@ -65,7 +65,7 @@ fn a_group_saves_itself_whoever_leads_and_any_of_its_backups_will_do_to_go_on() 
     for run in [&first, &second] {
         group.wait_state(run, "succeeded");
     }
-    // The new group goes on with it, and what it came from was not in its way.
+    // The restored cluster continues the schedule, unhindered by the previous generation's backups.
     wait_for("a backup of the new group", OVER, || {
         let said = group.cli(&root, &listed);
         let generation = |value: &Value| value["generation"].as_u64();

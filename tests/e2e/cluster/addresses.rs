@@ -1,4 +1,4 @@
-//! Addresses that do not answer, or not yet.
+//! Tests coordinator addresses that are unresponsive or not yet listening.
 
 use std::io;
 use std::net::{TcpListener, TcpStream};
@@ -7,22 +7,22 @@ use runyard_harness::{HaCluster, wait_for, with_hosts};
 
 use super::{BINARY, OVER};
 
-/// Carries connections on to another address, for as long as the test runs.
+/// Proxies connections to `to` for as long as the test runs.
 fn carry(from: TcpListener, to: String) {
     std::thread::spawn(move || {
         for taken in from.incoming().flatten() {
             let onward = TcpStream::connect(&to).expect("the coordinator listens");
             let clone = |stream: &TcpStream| stream.try_clone().expect("a descriptor");
             for (mut source, mut sink) in [(clone(&taken), clone(&onward)), (onward, taken)] {
-                // An error is an end, too.
+                // An error just ends the copy.
                 std::thread::spawn(move || io::copy(&mut source, &mut sink));
             }
         }
     });
 }
 
-/// The first host of the two takes connections, and says nothing, as one does that stands still. Whoever stayed with it
-/// would give up.
+/// The first of the two hosts accepts connections but never responds, like a frozen host. A client
+/// that stayed with it would time out.
 #[test]
 fn f12_a_name_with_a_dead_host_behind_it_leads_to_the_other_one() {
     // The resolver puts the host's own address first.
@@ -36,13 +36,14 @@ fn f12_a_name_with_a_dead_host_behind_it_leads_to_the_other_one() {
         let named = format!("runyard.test:{port}");
         let said = group.caller().at(&named).cli(group.root(), &["nodes", "ls"]).exits(0);
         assert!(!said.stderr.contains("trying again"), "at once: {said}");
-        // An agent joins by the name as well.
+        // An agent can also join by host name.
         group.begin_agent_by("node-1", &named);
         group.wait_nodes(1);
     });
 }
 
-/// Whoever knows several coordinators waits for them as he would in the middle of a command.
+/// A client that knows several coordinators waits for one to start, as it would in the middle of a
+/// command.
 #[test]
 fn f12_a_call_that_finds_nobody_waits_for_the_first_coordinator_that_starts() {
     let mut group = HaCluster::start(BINARY, 1, 0);
@@ -54,7 +55,8 @@ fn f12_a_call_that_finds_nobody_waits_for_the_first_coordinator_that_starts() {
     assert!(said.status.success(), "{}", String::from_utf8_lossy(&said.stderr));
 }
 
-/// A group that has grown since somebody logged in, or an agent joined, and has lost the coordinator that both knew.
+/// The cluster grows after a user logs in and an agent joins, then loses the only coordinator that
+/// they were given.
 #[test]
 fn f12_whoever_knew_one_coordinator_has_learned_of_those_that_came_later() {
     let mut group = HaCluster::start(BINARY, 1, 1);
@@ -68,7 +70,7 @@ fn f12_whoever_knew_one_coordinator_has_learned_of_those_that_came_later() {
     group.add("c2");
     group.add("c3");
     group.wait_voters(3);
-    // Nothing is noted by who was told where to go.
+    // A call with an explicit `--address` does not save discovered addresses.
     person.cli(&root, &["ps", "--address", &first]).exits(0);
     assert_eq!(known(), Some(1));
     std::thread::scope(|scope| {

@@ -1,10 +1,11 @@
-//! A coordinator that began alone, as `server init` and `server` do, with its blobs to itself.
+//! Tests growing a single coordinator with a private blob directory, as created by `server init`
+//! and `server`, into a cluster.
 
 use runyard_harness::{HaCluster, HaClusterOptions, wait_for, write_files};
 
 use super::{BINARY, OVER, find};
 
-/// It ends when the test lets it, with an output and a log.
+/// A pipeline that finishes when the test releases it, leaving an output and a log.
 const MAKES: &str = r#"version: 1
 name: makes
 stages:
@@ -18,12 +19,12 @@ stages:
     outputs: { made: out }
 "#;
 
-/// As in the guide: nothing is stopped for it, and nothing is moved by hand.
+/// Follows the guide: nothing is stopped and nothing is moved by hand.
 #[test]
 fn a_coordinator_with_its_blobs_to_itself_becomes_one_of_three_and_all_is_read_without_it() {
     let surroundings = HaClusterOptions { own_blobs: true, ..HaClusterOptions::default() };
     let mut group = HaCluster::start_in(surroundings, BINARY, 1, 1);
-    // Ports that it was given stay when it begins anew.
+    // Explicitly assigned ports stay the same when the coordinator restarts itself.
     group.kill("c1");
     group.begin("c1");
     let (hold, root) = (group.hold(), group.root().to_owned());
@@ -71,7 +72,7 @@ fn a_coordinator_with_its_blobs_to_itself_becomes_one_of_three_and_all_is_read_w
         assert_eq!(fs_err::read_to_string(word).expect("read"), "it was made\n");
     }
 
-    // Nobody has told it, and it finds the blobs all the same.
+    // The first coordinator finds the moved blobs without being reconfigured.
     group.begin("c1");
     group.wait_in_step();
 }

@@ -1,4 +1,4 @@
-//! Another certificate authority in the place of that of a group at work.
+//! Tests rotating the CA of a running cluster.
 
 use std::collections::BTreeSet;
 use std::time::SystemTime;
@@ -15,7 +15,7 @@ use super::{BINARY, OVER};
 const HELD: &str = "version: 1\nname: held\nstages:\n  a:\n    run: while [ ! -e hold/go ]; do sleep 0.05; done\n    inputs: { hold: { from: \"mount:HOLD\", at: hold } }\n";
 const FINISH: [&str; 4] = ["cert", "rotate", "--authority", "--finish"];
 
-/// The authority that lies in a coordinator's directory, as whoever stole that has it.
+/// Loads the CA from a coordinator's directory, as someone who stole that directory could.
 fn stolen(group: &HaCluster, name: &str) -> Ca {
     let read = |file: &str| std::fs::read_to_string(group.home(name).join(file)).expect("read");
     let known: Value = serde_json::from_str(&read("group.json")).expect("JSON");
@@ -31,14 +31,15 @@ fn listed(group: &HaCluster, kind: &str) -> Vec<Value> {
     all.into_iter().filter(|one| one["kind"] == kind).collect()
 }
 
-/// Takes the authorities of now where the test's own calls look for them, as an operator does for CI jobs.
+/// Writes the current CA certificates where the test's clients read them, as an operator does for
+/// CI jobs.
 fn take_authorities(group: &HaCluster) -> String {
     let pem = group.cli(group.root(), &["cert", "ca"]).exits(0).stdout;
     std::fs::write(group.root().join("ca.pem"), &pem).expect("written");
     pem
 }
 
-/// How many coordinators take somebody for another one of them whose certificate is of this authority.
+/// Returns how many coordinators accept a peer certificate issued by `ca`.
 fn fooled(group: &HaCluster, ca: &Ca) -> usize {
     let pem = std::fs::read_to_string(group.root().join("ca.pem")).expect("read");
     let client_roots = authorities_from_pem(&pem).expect("certificates");
@@ -69,7 +70,7 @@ fn f42_another_authority_takes_over_while_a_group_works() {
     let thief = stolen(&group, "c1");
     assert_eq!(fooled(&group, &thief), 3);
 
-    // One is away while it begins.
+    // One coordinator is down when the rotation starts.
     let leader = group.leader();
     let away = group.names().into_iter().find(|name| *name != leader).expect("a follower");
     let id = group.id(&away);
@@ -81,7 +82,7 @@ fn f42_another_authority_takes_over_while_a_group_works() {
     let refused = group.cli(group.root(), &FINISH).exits(6);
     assert!(refused.stderr.contains(&id), "{refused}");
     group.begin(&away);
-    // Another one leads in the middle of it.
+    // The leader changes during the rotation.
     group.kill(&leader);
     group.begin(&leader);
     group.wait_voters(3);
@@ -112,13 +113,13 @@ fn f42_another_authority_takes_over_while_a_group_works() {
     person.cli(group.root(), &["nodes", "ls"]).exits(0);
     group.cli(group.root(), &FINISH).exits(0);
 
-    // And another sealing key, which comes to one that was away as well.
+    // Rotate the encryption key too. It must also reach a coordinator that was down.
     group.kill(&away);
     group.cli(group.root(), &["secrets", "rotate-key"]).exits(0);
     group.begin(&away);
     group.wait_voters(3);
 
-    // All come back with what they have, and others join.
+    // Every member restarts from its own files, and new members can join.
     for name in group.names().into_iter().chain(["node-1".to_owned()]) {
         group.kill(&name);
         match name.as_str() {

@@ -6,7 +6,8 @@ use runyard_harness::{FakeClocks, HaCluster, HaClusterOptions, skip, wait_for, w
 
 use super::{BINARY, OVER, SHORT};
 
-/// The state's time may be so far from the true one, in ms. A jump is an hour at least.
+/// The maximum difference between the replicated state's time and real time, in ms. Each jump is at
+/// least an hour.
 const NEAR_MS: u64 = 600_000;
 
 fn now_ms() -> u64 {
@@ -23,7 +24,7 @@ fn f21_a_leader_whose_clock_jumps_lets_another_lead_and_the_states_time_stays_ri
     let group = HaCluster::start_in(surroundings, BINARY, 3, 1);
     let short = group.folder("short");
     write_files(&short, &[("runyard.yaml", SHORT)]);
-    // The others have heard it for long enough to judge.
+    // Waits until the peers have observed each clock long enough to judge it.
     let heard = |group: &HaCluster| {
         wait_for("all clocks to be heard, and right", OVER, || {
             let said = group.cli(group.root(), &["cluster", "status", "-o", "json"]);
@@ -63,7 +64,8 @@ fn f21_a_leader_whose_clock_jumps_lets_another_lead_and_the_states_time_stays_ri
 
 const DAY_MS: u64 = 86_400_000;
 
-/// When the certificate ends with which the node has its session; 0 while it has none.
+/// Returns the expiry time of the certificate used by the node's session, or 0 if it has no
+/// session.
 fn nodes_end_ms(group: &HaCluster) -> Result<u64, String> {
     let said = group.cli(group.root(), &["cert", "ls", "-o", "json"]);
     if said.code != Some(0) {
@@ -88,12 +90,13 @@ fn f21_a_clock_that_was_ahead_at_the_start_shuts_nobody_out_for_long() {
             _ => Ok(()),
         });
     };
-    // A hardware clock that has the local time: nobody notices.
+    // A hardware clock set to local time causes no trouble.
     group.kill("c1");
     group.set_clock("c1", "+13h");
     group.begin("c1");
     wait_session(&group);
-    // One that is wrong by days: callers are told what is the matter, and it passes with that.
+    // With a clock that is off by days, clients get an explanation, and the error clears once the
+    // clock is fixed.
     group.kill("c1");
     group.set_clock("c1", "+3d");
     group.begin("c1");
@@ -104,7 +107,7 @@ fn f21_a_clock_that_was_ahead_at_the_start_shuts_nobody_out_for_long() {
     group.set_clock("c1", "+0");
     wait_session(&group);
 
-    // A node that has its certificate from such a time gets another.
+    // A node whose certificate was issued while the clock was ahead gets a new one.
     group.set_clock("c1", "+3d");
     wait_for("a certificate of that time", OVER, || {
         let said = group.cli(group.root(), &["cert", "rotate", "node-1"]);

@@ -1,4 +1,5 @@
-//! A coordinator whose disk was put back to an older state lacks what it has acknowledged, and looks whole to itself.
+//! Tests disk rollback detection. A coordinator restored to an older disk state lacks entries that
+//! it acknowledged, and cannot tell by itself.
 
 use std::path::Path;
 use std::process::Command;
@@ -8,13 +9,14 @@ use serde_json::Value;
 
 use super::{BINARY, OVER, SHORT};
 
-/// As `cp -a` does, which is how operators make such copies.
+/// Copies a directory with `cp -a`, as operators do.
 fn copy(from: &Path, to: &Path) {
     let copied = Command::new("cp").arg("-a").args([from, to]).status().expect("cp");
     assert!(copied.success(), "{} is copied to {}", from.display(), to.display());
 }
 
-/// Up to which entry a coordinator will know, after its next start, that another one had the log.
+/// Returns the log index that the coordinator in `home` has persisted for peer `id`, and so will
+/// know after a restart.
 fn heard(home: &Path, id: &str) -> Result<u64, String> {
     let text = fs_err::read(home.join("heard.json")).map_err(|error| error.to_string())?;
     let heard: Value = serde_json::from_slice(&text).map_err(|error| error.to_string())?;
@@ -22,7 +24,8 @@ fn heard(home: &Path, id: &str) -> Result<u64, String> {
     Ok(heard["peers"][&number]["kept_index"].as_u64().unwrap_or_default())
 }
 
-/// Waits until a coordinator has ended by itself, and holds it to what it says.
+/// Starts a coordinator, waits for it to exit, and checks that it reports the disk rollback and
+/// `remedy`.
 fn wait_put_back(group: &mut HaCluster, name: &str, remedy: &str) {
     let log = group.home(name).with_extension("log");
     let said_before = fs_err::read_to_string(&log).expect("its log").len();
@@ -50,7 +53,7 @@ fn f6_one_whose_disk_was_put_back_never_votes_again_and_nothing_is_lost() {
     let status = group.cli(group.root(), &["cluster", "status", "-o", "json"]).exits(0).json();
     let reached = status["index"].as_u64().expect("an index");
 
-    // Only c2 and c3 have it.
+    // Only c2 and c3 will have the next submission.
     group.kill("c1");
     let acknowledged = group.submit(&short);
     wait_for("c2 to keep what it has heard of c3", OVER, || {
@@ -64,7 +67,8 @@ fn f6_one_whose_disk_was_put_back_never_votes_again_and_nothing_is_lost() {
     group.begin("c2");
     wait_put_back(&mut group, "c3", &remedy);
 
-    // Without c2 nobody is left who could tell: c1 and c3 would be a majority that knows nothing of it.
+    // Without c2, no peer can detect the rollback: c1 and c3 would form a majority that lacks the
+    // submission.
     group.kill("c2");
     group.begin("c1");
     wait_put_back(&mut group, "c3", &remedy);
@@ -75,7 +79,7 @@ fn f6_one_whose_disk_was_put_back_never_votes_again_and_nothing_is_lost() {
     });
     group.submit(&short);
 
-    // Another one takes its place.
+    // Replace the rolled-back coordinator.
     let status = group.cli(group.root(), &["cluster", "status"]).exits(0);
     assert!(status.stderr.contains(&format!("{id}: its disk was put back")), "{status}");
     let made = group.cli(group.root(), &["cluster", "replace", &id, "-o", "json"]).exits(0);

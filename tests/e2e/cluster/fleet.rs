@@ -1,11 +1,12 @@
-//! F12: many agents at a group whose leader dies. None that lives is taken for lost; those that are dead are missed.
+//! F12: tests a leader failure with many agents. No live agent is declared lost, and dead agents
+//! are detected.
 
 use runyard_harness::{FakeFleet, HaClusterOptions, exclusive_host};
 
 use super::*;
 
 const AGENTS: usize = 60;
-/// A GPU is read each second.
+/// The maximum age of a fresh reading. GPUs are sampled every second.
 const FRESH: Duration = Duration::from_secs(3);
 
 #[test]
@@ -30,10 +31,10 @@ fn change_leader_under(agents: usize, unreachable_after: Duration) {
     fleet.join(&group, agents);
     let leader = group.leader();
     group.kill(&leader);
-    // Longer than a silence may last.
+    // Wait longer than the unreachable timeout.
     std::thread::sleep(unreachable_after + Duration::from_secs(3));
     group.begin(&leader);
-    // On a busy machine some may have been unheard for a while.
+    // On a busy machine, some agents may have been unreachable for a while.
     group.wait_nodes(agents);
     let events = group.cli(group.root(), &["events", "-o", "json"]).exits(0);
     assert!(!events.stdout.contains("\"lost\""), "all of them live: {events}");

@@ -1,4 +1,4 @@
-//! A gang that one leader has placed, and the next one lets begin.
+//! Tests a gang that one leader places and the next leader starts.
 
 use std::os::unix::fs::PermissionsExt as _;
 
@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::*;
 
-/// A worker fails that begins while the other is held.
+/// A gang whose worker fails if it starts while the other worker is still held.
 const GANG: &str = r#"version: 1
 name: gang
 stages:
@@ -19,7 +19,8 @@ stages:
     inputs: { hold: { from: "mount:HOLD", at: hold } }
 "#;
 
-/// No environment is prepared before its interpreter has said what it is. This one waits for the test, or for its end.
+/// A `python3` wrapper that blocks until the test releases it or ends. This stalls preparation,
+/// because an environment is only prepared after its interpreter has been probed.
 const HELD_PYTHON: &str = r#"#!/bin/sh
 while [ -e "$0" ] && [ ! -e "HOLD/go" ]; do sleep 0.1; done
 PATH=${PATH#*:}
@@ -45,7 +46,7 @@ fn wait_half_prepared(group: &HaCluster, run: &str) {
     });
 }
 
-/// What is taken of each node: thousandths of a CPU, GPUs, and places of workers.
+/// Returns what is reserved on each node: milli-CPUs, GPUs and worker slots.
 fn reserved(group: &HaCluster) -> [(u64, usize, usize); 2] {
     ["node-1", "node-2"].map(|name| {
         let node = group.cli(group.root(), &["nodes", "get", name, "-o", "json"]).exits(0).json();
@@ -75,7 +76,7 @@ fn f43_a_gang_whose_leader_dies_before_all_are_prepared_runs_whole_and_once() {
 
     let killed = group.leader();
     group.kill(&killed);
-    // Only agents know what they keep.
+    // Only agents know their cache contents, so `cache ls` needs their sessions.
     wait_for("both agents to answer the next leader", OVER, || {
         let said = group.cli(group.root(), &["cache", "ls"]);
         if said.code == Some(0) { Ok(()) } else { Err(said.to_string()) }

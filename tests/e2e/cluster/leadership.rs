@@ -1,4 +1,4 @@
-//! What operators ask of coordinators that are well: that one leads, that all show new certificates.
+//! Tests operator commands on healthy coordinators: leadership transfer and certificate rotation.
 
 use std::collections::BTreeMap;
 
@@ -44,12 +44,12 @@ fn f18_nobody_leaves_without_whom_the_others_could_agree_on_nothing() {
     });
     assert_eq!(refused.code, Some(6), "{refused}");
     assert!(refused.stderr.contains(&format!("start {away} first")), "{refused}");
-    // The one that leads votes alone then, and needs neither.
+    // Without `--two`, the leader becomes the only voter and needs neither of the others.
     leave(&well, &[]).exits(0);
     leave(&away, &[]).exits(0);
 }
 
-/// The fingerprints of what coordinators show to users, by their address.
+/// Returns the fingerprints of the coordinators' client-facing certificates, by address.
 fn shown(group: &HaCluster) -> BTreeMap<String, String> {
     let listed = group.cli(group.root(), &["cert", "ls", "-o", "json"]).exits(0).json();
     let items = listed["items"].as_array().expect("a list").iter();
@@ -77,7 +77,7 @@ fn f42_coordinators_make_new_certificates_when_they_are_asked_and_go_on() {
     assert_eq!(all["items"].as_array().map(Vec::len), Some(7), "two of each, and a node's: {all}");
     let last = shown(&group);
     assert!(last.iter().all(|(at, fingerprint)| first[at] != *fingerprint));
-    // Whoever comes back has to make new connections, and is believed.
+    // A restarted coordinator opens new connections, and its certificate is accepted.
     for name in [&other, &leader] {
         group.kill(name);
         group.begin(name);

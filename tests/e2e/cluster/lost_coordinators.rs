@@ -1,4 +1,4 @@
-//! One coordinator is lost, or most of them: what that is like for who works with the group, and for who looks after it.
+//! Tests what users and operators see when one coordinator, or a majority, is lost.
 
 use std::io::{BufRead as _, BufReader, Read as _};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -19,7 +19,7 @@ stages:
     inputs: { hold: { from: "mount:HOLD", at: hold } }
 "#;
 
-/// It leaves a file.
+/// A pipeline that outputs a file.
 const MAKES: &str = r#"version: 1
 name: makes
 stages:
@@ -28,7 +28,7 @@ stages:
     outputs: { said: said }
 "#;
 
-/// As in CI: one address, by the environment, and nothing that is kept from one call to the next.
+/// As in CI: one address from the environment, and no state saved between calls.
 #[test]
 fn f12_whoever_was_given_one_address_goes_on_when_that_coordinator_is_killed() {
     let mut group = HaCluster::start(BINARY, 3, 1);
@@ -61,7 +61,8 @@ fn f12_whoever_was_given_one_address_goes_on_when_that_coordinator_is_killed() {
     assert_eq!(lines.matches("first").count(), 1, "{lines}");
     assert!(lines.contains("last"), "{lines}");
 
-    // Who can't know whether his submission arrived tries again with its key.
+    // A client that cannot tell whether its submission arrived retries with the same idempotency
+    // key.
     let now = SystemTime::now().duration_since(UNIX_EPOCH).expect("it is later").as_millis();
     let key = format!("{now:012x}{:020x}", 7);
     let submit = |folder| group.cli(folder, &["run", "-d", "--idempotency-key", &key]);
@@ -87,7 +88,8 @@ fn f13_f18_what_coordinators_noted_outlives_them_and_the_last_one_says_what_it_c
     let run = group.submit(&folder);
     group.wait_state(&run, "succeeded");
 
-    // The one that has noted it leaves, as the guide says: it is stopped, and its files are removed.
+    // Remove the coordinator that wrote the audit record, following the guide: stop it and delete
+    // its files.
     let removed = group.leader();
     group.cli(&root, &["user", "set", "eve", "--role", "viewer", "--all-projects"]).exits(0);
     group.cli(&root, &["cluster", "remove", &group.id(&removed), "--two"]).exits(0);
@@ -97,7 +99,7 @@ fn f13_f18_what_coordinators_noted_outlives_them_and_the_last_one_says_what_it_c
     let said = group.cli(&root, &["audit", "--call", "SetUser", "-o", "json"]).exits(0);
     assert!(said.json()["items"][0]["subject"] == "eve" && said.stderr.is_empty(), "{said}");
 
-    // Of the two that are left, one is lost.
+    // Lose one of the two remaining coordinators.
     let lost = group.leader();
     let left = group.names().into_iter().find(|name| ![&removed, &lost].contains(&name));
     let left = left.expect("one of three");
@@ -115,14 +117,15 @@ fn f13_f18_what_coordinators_noted_outlives_them_and_the_last_one_says_what_it_c
     let found = ask(&["doctor"]).exits(1);
     assert!(found.stdout.contains("no majority"), "{found}");
 
-    // It tells what it knows, or refuses: nothing is promised that does not come.
+    // The survivor either serves a stale read or refuses. It never announces output that it cannot
+    // deliver.
     let promise = "what follows may be up to";
     wait_for("the log of a run that is over", OVER, || {
         let said = ask(&["logs", &run, "--stale"]);
         let is_whole = said.stdout.contains("hello") && said.stderr.contains(promise);
         if said.code == Some(0) && is_whole { Ok(()) } else { Err(said.to_string()) }
     });
-    // Whoever only reads need not know of `--stale`.
+    // Reads fall back to stale data without `--stale`.
     let place = group.folder("place");
     let reads: [&[&str]; 4] =
         [&["logs", &run], &["artifacts", "get", &run], &["cert", "ls"], &["whoami"]];

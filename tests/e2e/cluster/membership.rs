@@ -1,4 +1,5 @@
-//! A group that grows from one to five, loses two for a time, and shrinks to one again, while its clients go on.
+//! Tests a cluster that grows from one coordinator to five, temporarily loses two, and shrinks to
+//! one, all under client load.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -11,26 +12,26 @@ use serde_json::Value;
 
 use super::{BINARY, OVER, SHORT};
 
-/// It asks for more than any node has: such a run does nothing by itself.
+/// A pipeline that requests more than any node has, so its runs stay pending.
 const WAITS: &str =
     "version: 1\nname: waits\nstages:\n  never: { run: \"true\", resources: { gpu: 64 } }\n";
 const PAUSE: Duration = Duration::from_millis(200);
-/// The longest that a call may take: a few elections, and no more.
+/// The maximum duration of a call: enough for a few elections.
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 
-/// Who submits and reads all the time, each call by a program of its own.
+/// A client that submits and reads continuously, with a new process for each call.
 struct Client {
-    /// He knew the first coordinator, and has learned of the others by himself.
+    /// Starts with the first coordinator's address and discovers the others.
     caller: CliRunner,
-    /// What was acknowledged.
+    /// Names of the runs whose submission was acknowledged.
     runs: Mutex<BTreeSet<String>>,
-    /// The longest that a call took.
+    /// Duration of the slowest call.
     longest: Mutex<Duration>,
     is_over: AtomicBool,
 }
 
 impl Client {
-    /// A failover is a pause, and no error: none is given up, and none is refused.
+    /// Runs a command that must succeed: a failover may delay it but not fail it.
     fn call(&self, folder: &Path, args: &[&str]) -> CliOutput {
         let begun = Instant::now();
         let said = self.caller.cli(folder, args).exits(0);
@@ -47,7 +48,8 @@ impl Client {
         }
     }
 
-    /// Each answer has all that was acknowledged before it was asked for.
+    /// Lists runs repeatedly, checking that each response includes every run acknowledged before
+    /// the request.
     fn read(&self, folder: &Path) {
         while !self.is_over.load(Ordering::Relaxed) {
             let known = self.runs.lock().expect("no panic").clone();
@@ -62,7 +64,7 @@ fn names(said: &CliOutput) -> BTreeSet<String> {
     said.stdout.lines().map(str::to_owned).collect()
 }
 
-/// What the group says of the coordinator with an id.
+/// Returns the `cluster status` entry of the coordinator `id`.
 fn peer(group: &HaCluster, id: &str) -> Result<Value, String> {
     let said = group.cli(group.root(), &["cluster", "status", "-o", "json"]);
     if said.code != Some(0) {
@@ -73,7 +75,8 @@ fn peer(group: &HaCluster, id: &str) -> Result<Value, String> {
     peers.into_iter().find(|peer| peer["id"] == id).ok_or_else(|| status.to_string())
 }
 
-/// Of five, the leader and one more are killed: the others take a run and see it through. Then both come back. The run's name.
+/// Kills the leader and one follower out of five, completes a run on the rest, then restarts both.
+/// Returns the run's name.
 fn lose_two(group: &mut HaCluster) -> String {
     group.begin_agent("node-1");
     group.wait_nodes(1);
@@ -102,7 +105,7 @@ fn change(group: &mut HaCluster, client: &Client) {
         group.cli(&root, &[&["cluster"], args, &["-o", "json"]].concat()).exits(0).json()
     };
 
-    // Asked again for the same host, there is one way in, and not two.
+    // Adding the same host twice leaves only one pending invitation.
     let first = made(group, &["add", "c2"]);
     let second = made(group, &["add", "c2"]);
     assert_ne!(first["token"], second["token"]);
@@ -122,7 +125,7 @@ fn change(group: &mut HaCluster, client: &Client) {
     let run = lose_two(group);
     client.runs.lock().expect("no panic").insert(run);
 
-    // The one that leads is to be retired.
+    // Replace the leader.
     let old = group.leader();
     let id = group.id(&old);
     let replaced = made(group, &["replace", &id]);

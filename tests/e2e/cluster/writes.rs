@@ -1,4 +1,5 @@
-//! Commands that change something, called while nobody leads or while the leader dies: none fails, and none acts twice.
+//! Tests write commands issued without a leader or while the leader dies: none fails and none is
+//! applied twice.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +20,7 @@ const SERVED: &str = r#"  serve:
       drain: 1s
 "#;
 
-/// One half of its examples speaks for it, so that a person has to decide.
+/// A pipeline whose model passes half of its examples, so the gate needs manual approval.
 const ASKS: &str = r#"version: 1
 name: asks
 defaults: { resources: { cpu: 0.1 } }
@@ -44,7 +45,7 @@ const FAILS: &str = "version: 1\nname: fails\nstages:\n  fail: { run: exit 3 }\n
 const WAITS: &str =
     "version: 1\nname: waits\nstages:\n  never: { run: \"true\", resources: { gpu: 64 } }\n";
 
-/// The head of a program for machines that are not here: no agent becomes it.
+/// Returns an ELF header for another architecture, so that no agent upgrades to it.
 fn program() -> Vec<u8> {
     let machine = if cfg!(target_arch = "x86_64") { 183 } else { 62 };
     let mut head = b"\x7fELF\x02\x01\x01".to_vec();
@@ -53,7 +54,7 @@ fn program() -> Vec<u8> {
     head
 }
 
-/// Each call, and the event that it makes, with a part of its message.
+/// Each command, with the kind of event that it emits and part of that event's message.
 const CALLS: [(&[&str], &str, &str); 11] = [
     (&["rollback", "shop"], "deployment.rolled_back", ""),
     (&["gate", "approve", "asks-1", "--reason", "why not"], "gate.approved", ""),
@@ -68,7 +69,7 @@ const CALLS: [(&[&str], &str, &str); 11] = [
     (&["nodes", "upgrade", "-d", "--to", "program", "--as", "9"], "upgrade.moved", "is running"),
 ];
 
-/// How often each of these events has happened.
+/// Counts the occurrences of each event in `CALLS`.
 fn happened(group: &HaCluster) -> BTreeMap<&'static str, usize> {
     let told = group.cli(group.root(), &["events", "-o", "json"]).exits(0).json();
     let events = told["items"].as_array().expect("events");
@@ -127,7 +128,7 @@ fn f12_f17_commands_that_change_something_outlive_the_leader_and_act_once() {
         assert_eq!(*count, before[kind] + 1, "{kind}");
     }
 
-    // Now the leader dies while it works for them: some of their answers are lost.
+    // Now kill the leader while it handles requests, so that some responses are lost.
     group.begin(&killed);
     group.wait_voters(3);
     let leader = group.leader();

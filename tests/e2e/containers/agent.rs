@@ -1,4 +1,5 @@
-//! An agent that is in a container itself, by the image that `deploy/docker` makes of a release.
+//! Tests an agent that itself runs in a container, using the image that `deploy/docker` builds from
+//! a release.
 
 use std::path::Path;
 
@@ -11,7 +12,8 @@ use crate::install::release::{release, repository};
 const BASE: &str = "docker.io/library/debian:12-slim";
 const IMAGE: &str = "localhost/runyard:latest";
 
-/// Builds the image from a Debian of our own in place of the registry's. `None`, said loudly: something lacks.
+/// Builds the image on a locally built Debian base instead of the registry's. Reports a skip and
+/// returns `None` if a prerequisite is missing.
 fn build(podman: &Podman) -> Option<()> {
     let (release, debian) = match release().and_then(|release| Ok((release, packed()?))) {
         Ok(made) => made,
@@ -23,9 +25,9 @@ fn build(podman: &Podman) -> Option<()> {
     let text = |path: &Path| path.to_str().expect("text").to_owned();
     podman.run(&["import", &text(&debian), BASE]);
     let file = text(&repository().join("deploy/docker/Dockerfile"));
-    // Packages come the way in which this machine gets them.
+    // Use the host's APT configuration to fetch packages.
     let way = "--volume=/etc/apt/apt.conf.d:/etc/apt/apt.conf.d:ro";
-    // Each step would be written to the disk for itself.
+    // Avoid writing a separate layer to disk for each step.
     let once = "--layers=false";
     podman.run(&["build", "--network=host", way, once, "-f", &file, "-t", IMAGE, &text(release)]);
     Some(())
@@ -52,7 +54,7 @@ fn an_agent_in_a_container_joins_works_and_hands_its_work_back() {
         podman.run(&[&name[..], &[&join, &data, &hold, IMAGE], &agent].concat());
         cluster.wait_nodes("ready", 1);
     };
-    // It is asked to end, and removed then.
+    // Stops the container gracefully, then removes it.
     let end = || podman.run(&["rm", "--force", "--time=60", "agent"]);
     begin();
     let stage = |name: &str| {
@@ -65,7 +67,8 @@ fn an_agent_in_a_container_joins_works_and_hands_its_work_back() {
     let run = submit(&cluster, "podded", &stage("one"));
     wait_said(&cluster, &run, "by python 42");
 
-    // With the container go its stages: not as failures, and the next one does them.
+    // Stages end with the agent's container. They do not count as failures, and the next agent
+    // reruns them.
     end();
     begin();
     wait_said(&cluster, &run, &format!("runyard-stage as attempt {run}/one.2"));

@@ -1,4 +1,4 @@
-//! Stages by docker, where there is no podman: with an engine of the test's own.
+//! Tests stages under Docker on a node without Podman, using a private Docker daemon.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::symlink;
@@ -14,10 +14,11 @@ use super::images::Registry;
 use super::podman::found;
 use super::*;
 
-/// Where docker's programs are that were not installed, since they would start by themselves (`.ci/run`).
+/// The variable that locates Docker's binaries. `.ci/run` unpacks them instead of installing them,
+/// which would start the daemon.
 const UNPACKED: &str = "RUNYARD_TEST_DOCKER";
 
-/// An engine, which ends with the test.
+/// A Docker daemon that stops when the test ends.
 struct Docker {
     dir: PathBuf,
     path: String,
@@ -25,7 +26,7 @@ struct Docker {
 }
 
 impl Docker {
-    /// `None`, said loudly: this machine has none.
+    /// Starts the daemon. Reports a skip and returns `None` if Docker is not available.
     fn start(dir: &Path) -> Option<Self> {
         let path = path_without_podman(&dir.join("bin"));
         let runs = |program: &str| {
@@ -40,7 +41,7 @@ impl Docker {
         fs_err::create_dir(&own).expect("made");
         let option = |name: &str, file: &str| format!("--{name}={}", own.join(file).display());
         let mut daemon = Command::new(dir.join("bin/dockerd"));
-        // Nothing of the host's network is touched.
+        // Leave the host's network configuration untouched.
         daemon.args(["--iptables=false", "--ip-forward=false", "--bridge=none"]);
         daemon.arg(format!("--host=unix://{}", own.join("sock").display()));
         daemon.arg(option("data-root", "data")).arg(option("exec-root", "exec"));
@@ -77,19 +78,19 @@ impl Docker {
 
 impl Drop for Docker {
     fn drop(&mut self) {
-        // In order, for it has mounted its containers' files.
+        // Stop the daemon gracefully, because it has mounted its containers' file systems.
         let _ = kill(Pid::from_raw(self.daemon.id().cast_signed()), Signal::SIGTERM);
         let give_up = Instant::now() + OVER;
         while matches!(self.daemon.try_wait(), Ok(None)) && Instant::now() < give_up {
             std::thread::sleep(Duration::from_millis(50));
         }
-        // If it hangs, or had crashed, it and the daemons that it has started are killed.
+        // If it hangs or has crashed, kill it and the daemons that it started.
         drop(ProcessSweeper::of(&self.dir));
         let _ = self.daemon.wait();
     }
 }
 
-/// A folder with links to all programs but podman, as a `PATH`.
+/// Fills `folder` with symlinks to every binary except `podman`, and returns it as a `PATH`.
 fn path_without_podman(folder: &Path) -> String {
     fs_err::create_dir(folder).expect("made");
     let unpacked = std::env::var_os(UNPACKED).map(PathBuf::from).into_iter();
@@ -128,7 +129,7 @@ fn a_stage_works_by_docker_and_says_that_its_memory_ran_out() {
     wait_said(&cluster, &format!("{name}/works"), "up");
     let reason = eats["attempts"][0]["reason"].as_str().expect("a reason");
     assert!(reason.starts_with("out of memory: it used all the 61.0 MiB"), "{reason}");
-    // What its client took is not told for the stage's.
+    // The Docker client's memory use is not reported as the stage's.
     assert_eq!(eats["attempts"][0]["workers"][0]["memory_peak_bytes"], 0, "{eats}");
     assert_eq!(docker.containers(), "", "they are removed");
 }

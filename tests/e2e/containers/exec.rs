@@ -1,4 +1,4 @@
-//! Commands that users run in a stage's container.
+//! Tests `exec` and SSH into a stage's container.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -35,7 +35,7 @@ fn a_command_goes_into_the_container_and_not_to_the_host() {
     assert_eq!(cluster.wait_over(&name, OVER)["state"], "succeeded");
 }
 
-/// Adds the host's `sshd` and its libraries to what the first image was made of.
+/// A script that adds the host's `sshd` and its libraries to the first image's root file system.
 const WITH_SSHD: &str = r#"set -e
 cd "$1"
 # Since 9.8 it has parts of its own.

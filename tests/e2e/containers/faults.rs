@@ -1,8 +1,8 @@
-//! Ends that nobody asked for, and some that somebody did.
+//! Tests containers that crash, run out of memory or are stopped.
 
 use super::*;
 
-/// Waits until nothing of a container is left.
+/// Waits until no container is left.
 #[track_caller]
 fn wait_none(podman: &Podman) {
     wait_for("no container", OVER, || match podman.containers() {
@@ -104,7 +104,7 @@ fn f24_a_container_outlives_its_agent_and_strays_go_at_the_next_start() {
     wait_said(&cluster, &name, "ready");
     let label = podman.run(&["ps", "--format", "{{index .Labels \"runyard.agent\"}}"]);
     cluster.kill("node-1");
-    // As one that an agent had begun to start, and never knew of.
+    // Simulate a container that an agent began to start but never recorded.
     let label = format!("--label=runyard.agent={}", label.trim());
     podman.run(&[
         "run",

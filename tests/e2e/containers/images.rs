@@ -1,4 +1,4 @@
-//! Which image a stage gets, and how it comes to the node.
+//! Tests image resolution and pulling.
 
 use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt as _;
@@ -7,14 +7,15 @@ use std::process::{Child, Command, Stdio};
 use super::podman::found;
 use super::*;
 
-/// A registry on a port of its own.
+/// A local image registry on its own port.
 pub(super) struct Registry {
     address: String,
     child: Child,
 }
 
 impl Registry {
-    /// `None`, said loudly: this machine has none.
+    /// Starts the registry. Reports a skip and returns `None` if `docker-registry` is not
+    /// installed.
     pub(super) fn start(podman: &Podman) -> Option<Self> {
         let Some(program) = found("docker-registry") else {
             runyard_harness::skip("no docker-registry");
@@ -41,7 +42,8 @@ impl Registry {
         Some(Self { address, child })
     }
 
-    /// Has an image at this tag that says this in its file `/which`.
+    /// Pushes an image to `tag` whose file `/which` contains `which`. Returns the image's full
+    /// name.
     pub(super) fn push(&self, podman: &Podman, tag: &str, which: &str) -> String {
         let name = format!("{}/{tag}", self.address);
         podman.import("localhost/pushed:latest", which);
@@ -89,7 +91,8 @@ fn a_tag_that_moves_is_another_image_for_the_next_run_only() {
     wait_said(&cluster, &second, "two new");
 }
 
-/// A podman that notes each pull, and waits for the test before it and behind it: beside itself lie the files.
+/// A `podman` wrapper that records each pull and waits for the test before and after it. Its
+/// control files are next to the script.
 const HELD_PODMAN: &str = r#"#!/bin/sh
 [ "$1" = pull ] || exec REAL "$@"
 wait_for() { while [ -e "$0" ] && [ ! -e "$0.$1" ]; do sleep 0.1; done; }
@@ -113,7 +116,8 @@ fn stages_that_want_one_image_wait_for_one_pull_which_says_how_far_it_is() {
     let stage = |name: &str| format!("  {name}: {{ run: 'echo {name}', image: \"{image}\" }}\n");
     let name = submit(&cluster, "pulls", &(stage("one") + &stage("two")));
 
-    // Either may be the first. Answers what that one says behind its first words.
+    // Either stage may be the one that pulls. Returns the rest of that stage's status after the
+    // common prefix.
     let one_gets_and_one_waits = || {
         let run = cluster.run(&name)?;
         let mut told = ["one", "two"].map(|stage| {

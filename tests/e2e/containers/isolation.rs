@@ -1,4 +1,4 @@
-//! What a container sees, and what it does not.
+//! Tests container isolation.
 
 use std::io::Write as _;
 use std::process::{Command, Stdio};
@@ -31,7 +31,7 @@ fn a29_a30_a_container_has_no_descriptor_device_or_power_that_it_was_not_given()
     let of = |word: &str| log.lines().filter(|line| line.contains(word)).collect::<Vec<_>>();
     for line in [of("fd 1 "), of("fd self ")].concat() {
         let target = line.rsplit(' ').next().unwrap_or_default();
-        // The last is the init's own.
+        // The last entry belongs to the init process.
         let known =
             ["pipe:", "/dev/null", "/memfd:", "(deleted)", "/proc/", "anon_inode:[signalfd]"];
         assert!(
@@ -45,7 +45,7 @@ fn a29_a30_a_container_has_no_descriptor_device_or_power_that_it_was_not_given()
         "{log}"
     );
     assert!(of("mknod ")[0].contains("not permitted"), "{log}");
-    // Files, users, signals and `chroot`; nothing of the machine.
+    // Only capabilities for files, users, signals and `chroot`; none that affect the host.
     assert!(of("CapEff:")[0].ends_with("\t00000000000400fb"), "{log}");
     assert!(of("NoNewPrivs:")[0].ends_with('1'), "{log}");
     for device in ["kmsg", "mem", "vda", "sda", "kvm"] {
@@ -69,7 +69,7 @@ fn a14_hostile_names_of_images_are_refused_at_the_door() {
     }
 }
 
-/// What a test has put among the host's devices; it goes with the test.
+/// Files that a test added to the host's devices. They are removed on drop.
 struct Planted(Vec<std::path::PathBuf>);
 
 impl Drop for Planted {
@@ -84,7 +84,7 @@ fn a_container_gets_the_gpus_of_its_stage_by_cdi() {
         return;
     };
     let cluster = podman.cluster(0);
-    // By a number that no other test has, since the specification is the host's.
+    // Use GPU numbers that no other test uses, because the CDI specification is host-wide.
     let scene = DriverScenario::of([FakeGpu::new(900), FakeGpu::new(901)]);
     scene.write(&cluster.root().join("scene.json"));
     let node = format!("/dev/runyard-test-{}", std::process::id());
@@ -123,7 +123,7 @@ fn a_container_gets_the_gpus_of_its_stage_by_cdi() {
             if is_so { Ok(()) } else { Err(said.to_string()) }
         });
     };
-    // The host may have one of its own.
+    // The host may have its own CDI specification.
     if ["/etc/cdi", "/var/run/cdi"].into_iter().flat_map(std::fs::read_dir).flatten().count() == 0 {
         doctor_misses_it(true);
     }

@@ -1,4 +1,4 @@
-//! A podman with images and containers of the test's own.
+//! A Podman instance with images and containers private to one test.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
@@ -8,16 +8,17 @@ use tempfile::TempDir;
 
 use super::BINARY;
 
-/// An image that is a busybox and nothing else.
+/// An image that contains only BusyBox.
 pub(crate) const IMAGE: &str = "localhost/busy:latest";
 
-/// Nothing of it is shared with the host's own.
+/// A Podman instance that shares nothing with the host's.
 pub(crate) struct Podman {
     dir: TempDir,
 }
 
 impl Podman {
-    /// `None`, said loudly: this machine has none, or the test may not use it.
+    /// Sets up the instance. Reports a skip and returns `None` if a required tool is missing or the
+    /// test is not root.
     pub(crate) fn here() -> Option<Self> {
         let lacks = if !nix::unistd::geteuid().is_root() {
             "it needs root"
@@ -54,12 +55,12 @@ impl Podman {
         self.dir.path().join("containers.conf")
     }
 
-    /// Its registries beside those of the host.
+    /// Returns the path of this instance's `registries.conf`.
     pub(crate) fn registries(&self) -> PathBuf {
         self.dir.path().join("registries.conf")
     }
 
-    /// Where all of it lies.
+    /// Returns the directory that holds all of this instance's files.
     pub(crate) fn dir(&self) -> &Path {
         self.dir.path()
     }
@@ -68,12 +69,12 @@ impl Podman {
         self.dir.path().join("storage.conf")
     }
 
-    /// Makes an image of this name, with a file `/which` that says this.
+    /// Creates `image`, with a file `/which` that contains `which`.
     pub(crate) fn import(&self, image: &str, which: &str) {
         self.import_with(image, which, &[]);
     }
 
-    /// The same, with these lines of a Dockerfile.
+    /// Like `import`, but also applies the Dockerfile instructions in `changes`.
     pub(crate) fn import_with(&self, image: &str, which: &str, changes: &[&str]) {
         let root = self.dir.path().join("root");
         let _ = fs_err::remove_dir_all(&root);
@@ -83,7 +84,7 @@ impl Podman {
         fs_err::write(root.join("which"), which).expect("written");
         fs_err::copy(found("busybox").expect("it is there"), root.join("bin/busybox"))
             .expect("copied");
-        // It may not be the static one.
+        // BusyBox may be dynamically linked.
         let libraries =
             Command::new("ldd").arg(root.join("bin/busybox")).output().expect("it runs").stdout;
         let libraries = String::from_utf8_lossy(&libraries).into_owned();
@@ -111,7 +112,7 @@ impl Podman {
         command
     }
 
-    /// A command that finds this podman's settings.
+    /// Points `command` at this instance's configuration.
     pub(crate) fn told(&self, mut command: Command) -> Command {
         command.env("CONTAINERS_CONF", self.conf());
         command.env("CONTAINERS_STORAGE_CONF", self.storage());
@@ -119,7 +120,7 @@ impl Podman {
         command
     }
 
-    /// What it says to a command that must succeed.
+    /// Runs a `podman` command that must succeed, and returns its stdout.
     #[track_caller]
     pub(crate) fn run(&self, args: &[&str]) -> String {
         let Output { status, stdout, stderr } =
@@ -129,18 +130,18 @@ impl Podman {
         String::from_utf8_lossy(&stdout).into_owned()
     }
 
-    /// The names of all its containers.
+    /// Returns the names of all containers.
     pub(crate) fn containers(&self) -> Vec<String> {
         let said = self.run(&["ps", "--all", "--format", "{{.Names}}"]);
         said.lines().map(str::to_owned).collect()
     }
 
-    /// A cluster whose agents use it.
+    /// Starts a cluster whose agents use this instance.
     pub(crate) fn cluster(&self, agents: u32) -> Cluster {
         self.builder(agents).start()
     }
 
-    /// The same, not started yet.
+    /// Returns a builder for a cluster whose agents use this instance.
     pub(crate) fn builder(&self, agents: u32) -> ClusterBuilder {
         let text = |path: PathBuf| path.to_str().expect("text").to_owned();
         Cluster::builder(BINARY)
@@ -153,7 +154,7 @@ impl Podman {
 
 impl Drop for Podman {
     fn drop(&mut self) {
-        // Its storage holds mounts, of which no folder can be removed.
+        // The storage contains mounts, which would prevent removing the directory.
         let _ = self.command().args(["rm", "--all", "--force", "--time", "0"]).output();
         let _ = self.command().args(["system", "reset", "--force"]).output();
         for mounted in ["graph/overlay", "graph", "docker/exec/netns/default"] {
@@ -166,7 +167,7 @@ fn has(program: &str) -> bool {
     found(program).is_some()
 }
 
-/// Where a program lies.
+/// Finds a binary on `PATH`.
 pub(crate) fn found(program: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH")?;
     std::env::split_paths(&path)

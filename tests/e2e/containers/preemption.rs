@@ -1,4 +1,4 @@
-//! A stage in a container that has to make room.
+//! Tests evicting a stage that runs in a container.
 
 use super::*;
 

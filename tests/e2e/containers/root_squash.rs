@@ -1,4 +1,4 @@
-//! A file server that refuses root.
+//! Tests containers that read from a file server with root squashing.
 
 use std::os::unix::fs::{PermissionsExt, chown};
 use std::process::Command;
@@ -8,7 +8,7 @@ use runyard_harness::skip;
 use super::*;
 
 const NOBODY: u32 = 65_534;
-/// Makes a mount in which root is nobody.
+/// A script that creates a mount in which root maps to `nobody`.
 const SQUASHED: &str = include_str!("../faults/idmap.py");
 
 #[test]
@@ -44,7 +44,7 @@ fn a_container_reads_what_refuses_root_as_the_user_of_other_stages() {
     );
     let name = submit(&cluster, "squashed", &stages);
     wait_said(&cluster, &format!("{name}/reads"), "as 65534, nobody at /tmp");
-    // Who enters is the same, with the stage's variables.
+    // `exec` runs as the same user, with the stage's environment variables.
     let own = [
         "exec",
         &format!("{name}/reads"),
@@ -62,7 +62,7 @@ fn a_container_reads_what_refuses_root_as_the_user_of_other_stages() {
     wait_said(&cluster, &format!("{name}/installs"), "as 0");
 }
 
-/// Unmounted when it is dropped.
+/// A mount that is unmounted on drop.
 struct Mounted<'a>(&'a std::path::Path);
 
 impl Drop for Mounted<'_> {

@@ -1,4 +1,4 @@
-//! An agent that is not root, with containers of a podman that is not either.
+//! Tests a non-root agent with rootless Podman.
 
 use std::os::unix::fs::chown;
 use std::path::{Path, PathBuf};
@@ -14,7 +14,8 @@ const NOBODY: u32 = 65_534;
 const SETTINGS: &str = "[containers]\ndefault_ulimits = []\n[engine]\nruntime = \"runc\"\n\
                         cgroup_manager = \"cgroupfs\"\nevents_logger = \"none\"\n";
 
-/// A user who has a folder and nothing else. His podman leaves a process that holds its namespaces, which goes with the test.
+/// An unprivileged user with only a home directory. Rootless Podman leaves a process that holds its
+/// namespaces, which is stopped on drop.
 struct Nobody(PathBuf);
 
 impl Nobody {
@@ -41,7 +42,7 @@ impl Nobody {
         command
     }
 
-    /// Gives him an image.
+    /// Imports an image as this user. Returns whether that succeeded.
     fn imports(&self, tar: &Path) -> bool {
         let tar = fs_err::File::open(tar).expect("it is there").into_parts().0;
         let made = self.calls("podman", &["import", "-", IMAGE]).stdin(tar).output();
@@ -85,13 +86,13 @@ fn a_stage_works_in_a_container_of_a_plain_user() {
     let log = fs_err::File::create(cluster.root().join("agent.log")).expect("a log");
     let mut agent = agent.stderr(log.into_parts().0).spawn().expect("it starts");
     cluster.wait_nodes("ready", 1);
-    // A slow one is told of when it has answered.
+    // A slow container engine is only reported once it has responded.
     wait_for("his podman", OVER, || {
         let node = cluster.cli(cluster.root(), &["nodes", "get", "own"]).exits(0).stdout;
         if node.contains("rootless") { Ok(()) } else { Err(node) }
     });
 
-    // What it leaves is the agent's to collect, though it is root where it works.
+    // The agent can collect the outputs, although the stage is root inside its container.
     let works = "  one:
     run: |
       mkdir out; cat /which > out/which; echo \"as $(id -u)\"

@@ -1,4 +1,4 @@
-//! Models served in containers, by servers that listen where they like.
+//! Tests serving models in containers whose servers listen on a fixed port.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;
@@ -8,7 +8,7 @@ use runyard_harness::{scored_model_pipeline, scored_model_rows};
 
 use super::*;
 
-/// Both revisions listen on port 80. The first has a command of its own, the second that of its image.
+/// Both revisions listen on port 80. The first sets its own command; the second uses its image's.
 const SERVE: &str = r#"version: 1
 name: serve
 secrets: KEY
@@ -32,7 +32,7 @@ const RUN: &str = r#"
 const OWN_IMAGE: &str = "localhost/served:latest";
 const OWN_COMMAND: &str = r#"CMD ["/bin/sh", "-c", "cp /which $RUNYARD_MODEL; pwd; exec httpd -f -p 80 -h $RUNYARD_MODEL"]"#;
 
-/// The body of an answer from this address; empty if there is none.
+/// Returns the body of the response to a GET request, or an empty string if there is no response.
 fn ask(address: &str, path: &str) -> String {
     let ask = || -> std::io::Result<String> {
         let mut stream = TcpStream::connect(address)?;
@@ -46,7 +46,7 @@ fn ask(address: &str, path: &str) -> String {
     answer.split_once("\r\n\r\n").map(|(_, body)| body.to_owned()).unwrap_or_default()
 }
 
-/// Waits until the gateway's answers come from the container that says this.
+/// Waits until the gateway's responses come from the container whose `/which` contains `which`.
 #[track_caller]
 fn serves(cluster: &Cluster, which: &str) {
     let gateway = cluster.gateway().expect("it has one").to_string();
@@ -88,7 +88,7 @@ fn revisions_whose_servers_want_one_port_run_side_by_side_in_containers() {
     assert!(log.stdout.contains("/etc"), "its image has a folder of its own: {log}");
     assert_eq!(podman.containers().len(), 2, "the first is kept warm");
 
-    // Where they are reached is known to the next agent, too.
+    // A restarted agent still knows the replicas' addresses.
     cluster.kill("node-1");
     cluster.start("node-1");
     cluster.wait_nodes("ready", 1);

@@ -1,4 +1,4 @@
-//! Who gets into a worker, for how long, and what is left of it in the audit.
+//! Tests who may enter a worker, for how long, and what the audit log records.
 
 use std::path::PathBuf;
 
@@ -7,7 +7,8 @@ use serde_json::Value;
 
 use super::*;
 
-/// A token of somebody with a role in the project, in the variable that the command line reads.
+/// Creates a user with `role` in the default project. Returns a token for `RUNYARD_TOKEN`, and the
+/// token's ID.
 fn user(cluster: &Cluster, name: &str, role: &str) -> (String, String) {
     let cli = |args: &[&str]| cluster.cli(cluster.root(), args).exits(0);
     cli(&["user", "set", name, "--role", role, "--project", "default"]);
@@ -49,7 +50,7 @@ fn a21_others_workers_are_for_operators_and_each_visit_is_noted() {
 
     let noted = wait_for("the lines", OVER, || {
         let noted = audit(&cluster);
-        // One when it begins, one when it ends; of a refusal, one.
+        // A session writes one record when it starts and one when it ends. A refusal writes one.
         if noted.len() >= 6 { Ok(noted) } else { Err(format!("{noted:#?}")) }
     });
     let of = |user: &str| {
@@ -112,7 +113,7 @@ fn f12_a_way_goes_by_any_coordinator_and_ends_in_words_with_the_leader() {
         OVER,
         || if is_there(&group) { Err(String::new()) } else { Ok(()) },
     );
-    // Whoever wants another way waits for the next leader, and for the node to come to that one.
+    // A new session waits for the next leader, and for the node to reconnect to it.
     group.cli(group.root(), &["exec", &run, "cat", "mark"]).exits(0);
     group.hold().release();
     group.wait_state(&run, "succeeded");

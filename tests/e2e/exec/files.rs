@@ -1,4 +1,4 @@
-//! Files to and from workers, by `cp` and by ssh.
+//! Tests copying files to and from workers with `cp` and SSH.
 
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::Path;
@@ -39,7 +39,7 @@ fn a_folder_is_copied_there_and_back() {
     cp(&there("mark"), "in").exits(0);
     assert_eq!(text(&desk.join("in/mark")), "here\n");
 
-    // What is there stays; what is not is told.
+    // Existing directories are not overwritten, and a missing source is reported.
     let taken = cp(&there("sent"), "back/").exits(0);
     assert!(desk.join("back/sent/tool").exists(), "{taken}");
     let taken = cp(&there("sent"), "back").exits(6);

@@ -1,4 +1,4 @@
-//! Ports of workers on the machine of who looks.
+//! Tests forwarding workers' ports to the client's machine.
 
 use std::io::{BufRead as _, BufReader, Read as _};
 use std::net::{Shutdown, TcpStream};
@@ -27,7 +27,7 @@ stages:
 "#;
 const BYTES: usize = 100 << 20;
 
-/// The byte at a place, which differs from that at any border of a buffer.
+/// Returns the byte at offset `at` of a pattern that does not repeat at buffer boundaries.
 fn byte(at: usize) -> u8 {
     (at / 251) as u8 ^ at as u8
 }
@@ -67,7 +67,7 @@ fn echo_through_forwarded_port(length: usize) {
         to.write_all(&bytes).expect("it is taken");
         to.shutdown(Shutdown::Write).expect("it ends");
     });
-    // Another one meanwhile, which waits for none.
+    // A second connection is not blocked by the first.
     let mut small = TcpStream::connect(&here).expect("connected");
     small.write_all(b"ping").expect("it is taken");
     let mut pong = [0; 4];
@@ -87,7 +87,7 @@ fn echo_through_forwarded_port(length: usize) {
     assert_eq!(at, length);
     writing.join().expect("no panic");
 
-    // With the worker the way to it ends, and says so.
+    // When the worker ends, port forwarding stops and reports why.
     cluster.cli(cluster.root(), &["cancel", &run]).exits(0);
     let ended = forward.wait_with_output();
     let said = String::from_utf8_lossy(&ended.stderr);

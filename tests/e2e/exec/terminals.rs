@@ -1,4 +1,4 @@
-//! Shells as people have them.
+//! Tests interactive shells.
 
 use std::fs::File;
 use std::io::{Read as _, Write as _};
@@ -13,10 +13,10 @@ use nix::unistd::ttyname;
 
 use super::*;
 
-/// Somebody at a terminal of his own, who has called the command line.
+/// A simulated user who runs the CLI in a pseudo-terminal.
 struct Person {
     terminal: File,
-    /// The other side's path.
+    /// The path of the terminal's slave side.
     path: String,
     call: Child,
     shown: String,
@@ -28,7 +28,7 @@ impl Person {
         let OpenptyResult { master, slave } = openpty(Some(&size), None).expect("a terminal");
         let path = ttyname(&slave).expect("a path").display().to_string();
         let called = cluster.command(&cluster.folder("desk"), args);
-        // Signals of a terminal go to those whom it controls.
+        // Terminal signals only reach processes that have it as their controlling terminal.
         let mut command = Command::new("setsid");
         command.args(["--ctty", "--wait"]).arg(called.get_program()).args(called.get_args());
         for (name, value) in called.get_envs() {
@@ -48,7 +48,7 @@ impl Person {
         self.terminal.write_all(text.as_bytes()).expect("it is typed");
     }
 
-    /// Waits until a text is shown, and forgets all up to it.
+    /// Waits until `text` appears, and discards the output up to and including it.
     #[track_caller]
     fn sees(&mut self, text: &str) {
         let give_up = Instant::now() + scaled_timeout(OVER);
@@ -70,7 +70,7 @@ impl Person {
         }
     }
 
-    /// The exit code of the call.
+    /// Waits for the CLI to exit, checks that it restored the terminal, and returns its exit code.
     fn ends(mut self) -> Option<i32> {
         let status = self.call.wait().expect("it ends");
         let now = tcgetattr(&self.terminal).expect("a terminal");
@@ -115,7 +115,7 @@ fn a_stage_for_a_shell_stays_while_somebody_is_in_it() {
     person.types("cat notes; echo \"on ${RUNYARD_DEVICES:+a GPU}\"\n");
     person.sees("mine");
     person.sees("on a GPU");
-    // For longer than it may be idle.
+    // Stay longer than the idle timeout.
     person.types("sleep 8; echo \"still $((1 + 1))\"\n");
     person.sees("still 2");
     person.types("exit\n");
@@ -124,7 +124,7 @@ fn a_stage_for_a_shell_stays_while_somebody_is_in_it() {
     let log = cluster.cli(cluster.root(), &["logs", "shell-1"]).exits(0);
     assert!(log.stdout.contains("nobody has been here for 6 s"), "{log}");
 
-    // Without --keep it ends with the shell.
+    // Without `--keep`, the stage ends with the shell.
     let mut person = Person::calls(&cluster, &["shell", "--cpus", "0.5"]);
     person.types("echo \"in $((2 + 1))\"\n");
     person.sees("in 3");

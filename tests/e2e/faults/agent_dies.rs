@@ -1,4 +1,4 @@
-//! The agent dies again and again; its workers, their output and their exit status don't notice.
+//! Tests that repeated agent crashes do not affect workers, their output or their exit status.
 
 use std::path::Path;
 use std::process::Command;
@@ -11,12 +11,12 @@ use super::{BINARY, OVER, log, repository, submit, tasks, wait_running};
 
 const WORKERS: usize = 20;
 const LINES: usize = 60;
-/// The one that fails, and how.
+/// The index and exit code of the worker that fails.
 const BAD: (usize, i32) = (13, 7);
-/// How often the agent dies under all of them; in between it goes on as another program once.
+/// How many times the agent is killed while all workers run. It is also upgraded once in between.
 const KILLS: usize = 8;
-/// So long after an agent's start its group has heard of all that run there, more often than not: a machine has other things
-/// to do.
+/// The limit on the median time from an agent's start until the cluster knows of its workers. A
+/// busy machine may exceed it occasionally.
 const ADOPTED: Duration = Duration::from_secs(2);
 
 const PIPELINE: &str = r#"version: 1
@@ -37,13 +37,14 @@ stages:
     resources: { cpu: 0.1 }
 "#;
 
-/// How many sessions the coordinator has seen begin: each with a hello that names the living workers.
+/// Returns how many sessions the coordinator has opened. Each starts with a hello that lists the
+/// live workers.
 fn sessions(cluster: &Cluster) -> usize {
     let log = cluster.root().join("cluster/logs/coordinator.log");
     fs_err::read_to_string(log).expect("a log").matches("session opened").count()
 }
 
-/// Starts the agent that was killed, and waits for its next session.
+/// Restarts the killed agent and waits for its next session. Returns how long that took.
 fn start_again(cluster: &mut Cluster) -> Duration {
     let (begun, before) = (Instant::now(), sessions(cluster));
     cluster.start("node-1");
@@ -54,7 +55,7 @@ fn start_again(cluster: &mut Cluster) -> Duration {
     begun.elapsed()
 }
 
-/// Has the agent go on as another program.
+/// Upgrades the agent in place to the binary `program`.
 fn upgrade(cluster: &Cluster, program: &Path) {
     let (dir, before) = (cluster.agent_dir("node-1").display().to_string(), sessions(cluster));
     let program = program.display().to_string();
@@ -82,8 +83,8 @@ fn f24_twenty_workers_do_not_notice_an_agent_that_keeps_dying() {
         }
         cluster.kill("node-1");
         std::thread::sleep(Duration::from_millis(dice.between(0, 400)));
-        // None ends before it is told to, and without an agent nobody starts another in its place. It is asked
-        // again only because a living shim may answer late.
+        // No worker ends before it is released, and none is replaced while the agent is down. Poll
+        // only because a live shim may be slow to respond.
         wait_for("all workers to outlive their agent", OVER, || match cluster.shims("node-1") {
             WORKERS => Ok(()),
             alive => Err(format!("{alive} of {WORKERS} live")),
@@ -91,7 +92,8 @@ fn f24_twenty_workers_do_not_notice_an_agent_that_keeps_dying() {
         took.push(start_again(&mut cluster));
         std::thread::sleep(Duration::from_millis(dice.between(0, 600)));
     }
-    // Once more while they end: before the kill, without an agent, or after its return.
+    // Kill the agent again while the workers finish: before the kill, while it is down, or after it
+    // returns.
     hold.release();
     std::thread::sleep(Duration::from_millis(dice.between(0, 1_000)));
     cluster.kill("node-1");

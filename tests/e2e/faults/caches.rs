@@ -1,4 +1,4 @@
-//! What a node keeps for the next stages: seen and pruned from afar, and gone with its age.
+//! Tests a node's cache: remote listing and pruning, and expiry by age.
 
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::{BINARY, OVER, repository, submit, wait_running};
 
-/// Two runs with an environment each: one goes on for as long as the test wants.
+/// The first of two pipelines with separate environments. This one runs until the test releases it.
 const HOLDS: &str = r#"version: 1
 name: holds
 stages:
@@ -17,7 +17,8 @@ stages:
     python: requirements.txt
     inputs: { hold: { from: "mount:HOLD", at: hold } }
 "#;
-/// The index is a part of what an environment is, and nobody asks it for nothing.
+/// The index URL makes this a different environment. It is never contacted, because there are no
+/// requirements.
 const ENDS: &str = r#"version: 1
 name: ends
 stages:
@@ -27,14 +28,15 @@ stages:
     python: { requirements: requirements.txt, index: "https://127.0.0.1:9/simple" }
 "#;
 
-/// What the only node keeps of a kind, with what went of it.
+/// Runs a `cache` subcommand and returns the only node's entries of `kind`, including what was
+/// pruned.
 fn kept(cluster: &Cluster, verb: &[&str], kind: &str) -> Vec<Value> {
     let said = cluster.cli(cluster.root(), &[&["cache"], verb, &["-o", "json"]].concat()).exits(0);
     let items = said.json()["items"][0]["items"].as_array().cloned().unwrap_or_default();
     items.into_iter().filter(|item| item["kind"] == kind).collect()
 }
 
-/// Starts the agent that was killed, and waits until it answers.
+/// Restarts the killed agent and waits until it responds.
 fn start_again(cluster: &mut Cluster) {
     cluster.start("node-1");
     wait_for("the next agent to answer", OVER, || {
@@ -43,12 +45,12 @@ fn start_again(cluster: &mut Cluster) {
     });
 }
 
-/// What lies in a folder.
+/// Returns the paths of a directory's entries.
 fn entries(folder: PathBuf) -> impl Iterator<Item = PathBuf> {
     fs_err::read_dir(folder).expect("a folder").map(|entry| entry.expect("an entry").path())
 }
 
-/// Makes a file one that was last used so many days ago.
+/// Backdates a file so that it appears last used `days` days ago.
 fn age(file: PathBuf, days: u64) {
     let then = SystemTime::now() - Duration::from_secs(days * 24 * 3_600);
     fs_err::File::open(file).expect("it is there").file().set_modified(then).expect("it is ours");
@@ -67,7 +69,7 @@ fn a_cache_is_pruned_from_afar_and_by_its_age_and_what_a_worker_needs_stays() {
     let over = submit(&cluster, &ends);
     assert_eq!(cluster.wait_over(&over, OVER * 4)["state"], "succeeded");
 
-    // The next agent knows what those need that it finds.
+    // A restarted agent knows which entries its adopted workers need.
     cluster.kill("node-1");
     start_again(&mut cluster);
     let needed = |item: &Value| item["held_by"].as_str().unwrap_or_default().contains(&held);
@@ -86,7 +88,7 @@ fn a_cache_is_pruned_from_afar_and_by_its_age_and_what_a_worker_needs_stays() {
     let left = kept(&cluster, &["ls"], "environment");
     assert!(left.len() == 1 && needed(&left[0]), "{left:?}");
 
-    // What is older than it may be goes by itself, for which an agent looks when it starts.
+    // Entries past the age limit are evicted automatically. The agent checks at startup.
     let over = submit(&cluster, &ends);
     assert_eq!(cluster.wait_over(&over, OVER * 4)["state"], "succeeded");
     let all = wait_for("its worker to be gone", OVER, || {
@@ -98,7 +100,7 @@ fn a_cache_is_pruned_from_afar_and_by_its_age_and_what_a_worker_needs_stays() {
     cluster.kill("node-1");
     for item in &all {
         let folder = cluster.root().join("envs").join(item["name"].as_str().expect("a name"));
-        // The one that is needed would be the first to go.
+        // Make the entry in use the oldest, so that it would be evicted first.
         age(folder.join(".complete"), if needed(item) { 3 } else { 2 });
     }
     let objects =

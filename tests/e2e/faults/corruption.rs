@@ -1,4 +1,5 @@
-//! Bytes that rot at rest: a stage never sees them, and the error names what is damaged.
+//! Tests data corruption at rest: a stage never sees corrupt bytes, and the error names what is
+//! damaged.
 
 use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::{Path, PathBuf};
@@ -14,10 +15,10 @@ stages:
     run: sha256sum < data/numbers.bin; echo WORD
     inputs: { data: { from: "file:data", at: data } }
 "#;
-/// Above what is kept in line, below a pack.
+/// Too large to be stored inline, but smaller than a pack.
 const BYTES: usize = 3_000_000;
 
-/// All files below a folder.
+/// Returns all files under `folder`.
 fn files(folder: &Path) -> Vec<PathBuf> {
     let (mut found, mut open) = (Vec::new(), vec![folder.to_path_buf()]);
     while let Some(folder) = open.pop() {
@@ -29,7 +30,8 @@ fn files(folder: &Path) -> Vec<PathBuf> {
     found
 }
 
-/// Flips a bit in the middle of each large file below a folder; returns how many there were.
+/// Flips a bit in the middle of each large file under `folder`. Returns the number of files
+/// changed.
 fn rot(folder: &Path) -> usize {
     let mut rotten = 0;
     for path in files(folder) {
@@ -68,14 +70,14 @@ fn prepared(cluster: &Cluster) -> (PathBuf, String) {
     (folder, sum)
 }
 
-/// The same stage over the same data, that must run again.
+/// Changes the stage's command so that it runs again on the same data.
 fn changed(folder: &Path, word: &str) {
     let text = PIPELINE.replace("WORD", word);
     fs_err::write(folder.join("runyard.yaml"), text).expect("written");
 }
 
-/// The binary, whose agents do not see the coordinator's folder, as on another host: what they read there they
-/// would not keep.
+/// Returns a wrapper binary that hides the coordinator's directory from agents, as if they were on
+/// other hosts. Agents do not cache what they can read directly from that directory.
 fn binary_of_other_hosts(folder: &Path) -> PathBuf {
     let script = format!(
         r#"#!/bin/sh
@@ -112,7 +114,7 @@ fn f41_rot_in_an_agents_cache_is_fetched_again() {
 fn f41_rot_in_the_store_is_a_named_error_until_its_source_is_sent_again() {
     let mut cluster = Cluster::builder(BINARY).agents(1).start();
     let (folder, sum) = prepared(&cluster);
-    // The agent has no copy, the coordinator a damaged one.
+    // The agent has no copy, and the coordinator's copy is corrupt.
     cluster.kill("node-1");
     fs_err::remove_dir_all(cluster.agent_dir("node-1").join("cache")).expect("removed");
     cluster.kill(COORDINATOR);
@@ -131,7 +133,7 @@ fn f41_rot_in_the_store_is_a_named_error_until_its_source_is_sent_again() {
         assert_eq!(attempt["outcome"], "error", "not the stage's failure: {text}");
     }
     assert_eq!(log(&cluster, &run), "", "the stage was never begun over bad bytes");
-    // The remedy that the error names.
+    // Apply the remedy that the error suggests.
     changed(&folder, "healed");
     let run = submit(&cluster, &folder);
     let over = cluster.wait_over(&run, OVER);

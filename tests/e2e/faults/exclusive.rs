@@ -1,4 +1,5 @@
-//! Exclusive stages, seen from outside: somebody to whom each attempt writes never hears two at a time.
+//! Tests exclusive stages from outside: an observer that every attempt writes to never sees two
+//! attempts overlap.
 
 use std::collections::BTreeMap;
 use std::net::UdpSocket;
@@ -13,7 +14,7 @@ use super::{BINARY, OVER, submit, tasks, wait_running};
 /// Shorter than the lease, so that only the lease holds the successor back. Long enough to see the node as unreachable.
 const LOST_AFTER: &str = "30s";
 
-/// The shortest lease that a file may ask for.
+/// Uses the shortest lease that a pipeline file may request.
 const PIPELINE: &str = "version: 1
 name: release
 stages:
@@ -25,7 +26,7 @@ stages:
     resources: { cpu: 2 }
 ";
 
-/// The first attempt would go on for ever; a later one ends after a while.
+/// The first attempt would run forever; later attempts finish after a while.
 const PUBLISH: &str = r#"left=30
 while [ $left -gt 0 ]; do
   echo "$RUNYARD_MATRIX_N $RUNYARD_FENCING_TOKEN" >/dev/udp/127.0.0.1/PORT
@@ -34,10 +35,10 @@ while [ $left -gt 0 ]; do
 done
 "#;
 
-/// By task and token, when the first and the last word came.
+/// Arrival times of the first and last message, by task and fencing token.
 type Heard = BTreeMap<(u32, u64), (Instant, Instant)>;
 
-/// Takes in what has come.
+/// Records all pending messages in `heard`.
 fn listen(outside: &UdpSocket, heard: &mut Heard) {
     let mut word = [0; 64];
     while let Ok(bytes) = outside.recv(&mut word) {
@@ -73,7 +74,7 @@ fn f22_an_exclusive_stage_stops_by_itself_before_its_successor_starts() {
     let (stopped, killed) = (node(0), node(1));
     assert_ne!(stopped, killed, "each takes a node for itself");
 
-    // One agent stands still, its connections stay; the other is gone.
+    // Freeze one agent, leaving its connections open, and kill the other.
     let agent = Pid::from_raw(cluster.pid(&stopped).expect("it lives"));
     kill(agent, Signal::SIGSTOP).expect("it is there");
     cluster.kill(&killed);

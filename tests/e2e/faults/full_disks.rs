@@ -1,4 +1,4 @@
-//! Disks that are full, and then are not: the coordinator's and an agent's.
+//! Tests full disks on a coordinator and an agent, and recovery once space is freed.
 
 use std::path::Path;
 use std::time::{Duration, SystemTime};
@@ -40,7 +40,7 @@ fn f8_a_coordinators_full_disk_refuses_by_name_reads_cancels_and_heals() {
         write_numbers(&short);
 
         disk.fill();
-        // What needs room is refused, with the place and the remedy.
+        // Requests that need disk space are refused with the location and the remedy.
         let refused = cluster.cli(&short, &["run", "-d"]).exits(1);
         assert!(refused.stderr.contains("blob store is full; make room there"), "{refused}");
         wait_for("the doctor to find it", OVER, || {
@@ -48,7 +48,7 @@ fn f8_a_coordinators_full_disk_refuses_by_name_reads_cancels_and_heals() {
             let is_found = said.stdout.contains("free: new code and results wait");
             if is_found { Ok(()) } else { Err(said.to_string()) }
         });
-        // What needs none goes on: reads, heartbeats, the live log, the end of a run.
+        // Everything else continues: reads, heartbeats, the live log and ending a run.
         cluster.wait_nodes("ready", 1);
         wait_for("the log to grow", OVER, || {
             let text = log(&cluster, &run);
@@ -65,7 +65,7 @@ fn f8_a_coordinators_full_disk_refuses_by_name_reads_cancels_and_heals() {
         });
 
         disk.free();
-        // By itself: what waited is sealed, what is new is taken.
+        // Recovery is automatic: pending logs are sealed and new work is accepted.
         let next = wait_for("new work to be taken", OVER, || {
             let said = cluster.cli(&short, &["run", "-d"]);
             let name = said.stdout.trim().to_owned();
@@ -91,11 +91,11 @@ fn f8_a_coordinators_full_disk_refuses_by_name_reads_cancels_and_heals() {
     });
 }
 
-/// Its log would not take what a leader may have to write, and another one's would.
+/// The leader's WAL cannot hold what a leader may need to write, but another coordinator's can.
 #[test]
 fn f8_a_leader_whose_log_has_no_room_lets_one_that_has_some_lead() {
     with_disks(|disks| {
-        // Of two, it is certain who leads next.
+        // With two coordinators, the next leader is known.
         let mut group = HaCluster::start(BINARY, 2, 0);
         group.kill("c1");
         let disk = disks.put(&group.home("c1"), MIB);
@@ -108,7 +108,8 @@ fn f8_a_leader_whose_log_has_no_room_lets_one_that_has_some_lead() {
         });
 
         disk.fill();
-        // The segment in use and the one in reserve are there still: these fill them.
+        // The active and the reserve WAL segments still have space, so fill them with large
+        // submissions.
         let (folder, log) = (group.folder("large"), group.home("c1").with_extension("log"));
         let script = "x".repeat(230_000);
         let mut number = 0;
@@ -126,13 +127,13 @@ fn f8_a_leader_whose_log_has_no_room_lets_one_that_has_some_lead() {
                 leader => Err(format!("{leader} leads; {said}")),
             }
         });
-        // New work is taken again, though nobody made room.
+        // New work is accepted again, although no space was freed.
         group.submit(&folder);
         disk.free();
     });
 }
 
-/// Code that does not fit into the rest of a page.
+/// Adds a file to the code that is too large for the remainder of a page.
 fn write_numbers(folder: &Path) {
     let mut dice = SeededRng::new();
     let numbers: Vec<u8> = (0..300_000).map(|_| dice.between(0, 256) as u8).collect();
@@ -156,7 +157,8 @@ fn f34_an_agents_full_disk_stops_no_stage_and_heals() {
         let mut cluster = Cluster::builder(BINARY).agents(1).start();
         cluster.kill("node-1");
         let disk = disks.put(&cluster.agent_dir("node-1"), MIB);
-        // It was moved, and no agent runs in the old place: what an agent asks for before it believes that.
+        // Confirm that the directory was moved and that no agent runs at the old location, as the
+        // agent requires.
         let _ = fs_err::remove_file(cluster.agent_dir("node-1").join("place"));
         cluster.start("node-1");
         cluster.wait_nodes("ready", 1);
@@ -169,19 +171,20 @@ fn f34_an_agents_full_disk_stops_no_stage_and_heals() {
         write_files(&space, &[("go.soon", "")]);
 
         disk.fill();
-        // A rename needs no room.
+        // A rename needs no free space.
         fs_err::rename(space.join("go.soon"), space.join("go")).expect("renamed");
-        // The stage does not wait for room: it ends, and how is known at once.
+        // The stage does not wait for free space: it finishes, and its outcome is reported
+        // immediately.
         let over = cluster.wait_over(&run, OVER);
         let attempt = tasks(&over, "shout")[0]["attempts"][0].clone();
         assert_eq!(attempt["workers"][0]["exit_code"], 0, "{over}");
         assert_eq!(over["state"], "succeeded", "{over}");
-        // Nothing new is placed there, and whoever asks is told why.
+        // No new work is placed on the node, and the reason is reported.
         wait_for("the node to say that its disk is full", OVER, || {
             let node = cluster.cli(&short, &["nodes", "get", "node-1", "-o", "json"]).exits(0);
             let node = node.json();
             let health = node["health"].as_str().unwrap_or_default();
-            // With who has it: what fills it here is none of ours.
+            // The message says what uses the space; here it is not Runyard.
             let told = health.starts_with("its disk is full") && health.contains("not Runyard's");
             if told { Ok(()) } else { Err(node.to_string()) }
         });
@@ -194,14 +197,14 @@ fn f34_an_agents_full_disk_stops_no_stage_and_heals() {
         });
 
         disk.free();
-        // By itself.
+        // The node recovers automatically.
         let over = cluster.wait_over(&next, OVER);
         assert_eq!(over["state"], "succeeded", "{over}");
         assert_eq!(tasks(&over, "make")[0]["attempts"].as_array().map(Vec::len), Some(1), "{over}");
         let third = cluster.cli(&short, &["run", "--wait", "--no-cache"]).exits(0);
         assert!(third.stderr.contains("succeeded"), "{third}");
         assert_eq!(cluster.pid("node-1"), pid, "the agent was never restarted");
-        // What the disk could not take is told where it is missing.
+        // Output that did not fit on the disk is marked in the log where it is missing.
         let text = wait_for("the log", OVER, || {
             let over = cluster.run(&run)?;
             let task = &tasks(&over, "shout")[0];
@@ -215,7 +218,8 @@ fn f34_an_agents_full_disk_stops_no_stage_and_heals() {
     });
 }
 
-/// Whatever it is: here the disk is full but for an environment that nobody needs, and the node takes work all the same.
+/// Eviction applies to any kind of cache entry. Here the only reclaimable space is an unused
+/// environment, and the node still accepts work.
 #[test]
 fn f34_what_nobody_has_used_for_longest_gives_way_to_a_full_disk() {
     with_disks(|disks| {
@@ -223,7 +227,7 @@ fn f34_what_nobody_has_used_for_longest_gives_way_to_a_full_disk() {
         cluster.kill("node-1");
         let _disk = disks.put(&cluster.agent_dir("node-1"), MIB);
         let _ = fs_err::remove_file(cluster.agent_dir("node-1").join("place"));
-        // The agent's environments are on that disk, too.
+        // Put the agent's environments on that disk too.
         let kept = cluster.agent_dir("node-1").join("envs");
         let named = cluster.root().join("envs");
         fs_err::remove_dir_all(&named).expect("nobody has asked for one");
@@ -239,7 +243,8 @@ fn f34_what_nobody_has_used_for_longest_gives_way_to_a_full_disk() {
         cluster.start("node-1");
         cluster.wait_nodes("ready", 1);
 
-        // So much that what is won is not taken again at once.
+        // Write the ballast with a fixed size, so that it does not immediately consume the
+        // reclaimed space.
         let free = statvfs(&kept).expect("a disk");
         let free = free.blocks_available() * free.fragment_size();
         let ballast = vec![0; free.saturating_sub(1 << 20) as usize];
@@ -256,7 +261,7 @@ fn f34_what_nobody_has_used_for_longest_gives_way_to_a_full_disk() {
     });
 }
 
-/// The working directory of the only stage that runs.
+/// Returns the working directory of the only running stage.
 fn working_directory(cluster: &Cluster) -> Result<std::path::PathBuf, String> {
     let spaces = cluster.agent_dir("node-1").join("spaces");
     let mut open = vec![spaces.clone()];

@@ -1,4 +1,4 @@
-//! Hundreds of kills at any moment, of all that a stage and an agent consist of.
+//! Tests hundreds of randomly timed kills of every process that makes up a stage or an agent.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,8 @@ use runyard_harness::{exclusive_host, skip_without};
 use super::BINARY;
 use crate::containers::podman::{IMAGE, Podman};
 
-/// Attempts to be killed, times RUNYARD_TEST_SCALE. `cargo run -p runyard-soak -- --kills 10000` kills more.
+/// The number of attempts to kill, multiplied by `RUNYARD_TEST_SCALE`. For more, run
+/// `cargo run -p runyard-soak -- --kills 10000`.
 const KILLS: u64 = 200;
 
 #[test]

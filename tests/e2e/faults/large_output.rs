@@ -1,4 +1,4 @@
-//! Hundreds of megabytes of anything but lines, from a stage to its reader.
+//! Tests hundreds of megabytes of binary output without newlines, from a stage to its reader.
 
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -12,14 +12,15 @@ use runyard_harness::{COORDINATOR, Cluster, exclusive_host};
 
 use super::{BINARY, OVER, submit};
 
-/// What the stage writes again and again, a number behind each.
+/// The size of the block that the stage writes repeatedly, each time followed by a number.
 const BLOCK: usize = 1 << 20;
-/// 300 MiB, times RUNYARD_TEST_SCALE; all of a log is kept up to 1 GiB.
+/// 300 MiB, multiplied by `RUNYARD_TEST_SCALE`. Logs are kept in full up to 1 GiB.
 const BLOCKS: usize = 300;
 const BLOCKS_MAX: usize = 1_000;
-/// How much private memory each process may take for it, however much it is: three times what is in use. That is 13 MiB: in an
-/// agent a segment of 8 MiB, and what is read and compressed for it at a time; in a coordinator a segment that is read, and its
-/// records on their way. What was freed is given back after a second, and each thread that has compressed keeps a mebibyte.
+/// The allowed growth in each process's private memory, regardless of output size: three times the
+/// 13 MiB in use. An agent holds an 8 MiB segment plus its read and compression buffers; a
+/// coordinator holds the segment being read and its records in transit. Freed memory is released
+/// after a second, and each thread that has compressed data keeps 1 MiB.
 const GROWTH_KIB: u64 = 40 << 10;
 
 const PIPELINE: &str = r#"version: 1
@@ -29,7 +30,8 @@ stages:
     run: i=0; while [ $i -lt BLOCKS ]; do cat block; printf %s, $i; i=$((i+1)); done; echo
 "#;
 
-/// All bytes but the newline, in no order: NUL, escapes, halves of characters.
+/// Returns a block of pseudo-random bytes without newlines, including NULs, escapes and partial
+/// characters.
 fn noise() -> Vec<u8> {
     let mut x = 0x2545_F491_4F6C_DD1D_u64;
     let mut next = || {
@@ -42,14 +44,14 @@ fn noise() -> Vec<u8> {
     bytes.filter(|byte| *byte != b'\n').take(BLOCK).collect()
 }
 
-/// Memory of a process that no file stands behind, in KiB; zero once it is gone.
+/// Returns a process's anonymous resident memory in KiB, or zero if it has exited.
 fn private_kib(pid: i32) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
     let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:"));
     line.and_then(|line| line.split_whitespace().next()?.parse().ok()).unwrap_or(0)
 }
 
-/// Looks at processes until it is asked for their peaks.
+/// Samples the memory of processes in the background and records their peaks.
 struct Peaks {
     over: Arc<AtomicBool>,
     looking: Option<JoinHandle<BTreeMap<i32, u64>>>,
@@ -104,7 +106,8 @@ fn write_and_read_blocks(blocks: usize) {
     let folder = cluster.folder("large");
     let noise = noise();
     fs_err::write(folder.join("block"), &noise).expect("written");
-    // What is made once for all, as threads and caches are, is there after a small one.
+    // Warm up with a small run, so that one-time allocations such as threads and caches already
+    // exist.
     through(&cluster, &folder, &noise, 4);
     let names = [COORDINATOR, "node-1"];
     let pids = names.map(|name| cluster.pid(name).expect("it lives"));
@@ -119,7 +122,7 @@ fn write_and_read_blocks(blocks: usize) {
     }
 }
 
-/// Has a stage write so many blocks, and reads them back.
+/// Runs a stage that writes `blocks` blocks, and reads them back.
 #[track_caller]
 fn through(cluster: &Cluster, folder: &Path, noise: &[u8], blocks: usize) {
     let pipeline = PIPELINE.replace("BLOCKS", &blocks.to_string());
@@ -130,7 +133,7 @@ fn through(cluster: &Cluster, folder: &Path, noise: &[u8], blocks: usize) {
     read(cluster, &format!("{run}/work"), noise, blocks);
 }
 
-/// Reads a log as a person does who keeps it in a file.
+/// Reads a log through a pipe, like a user who saves it to a file, and checks every byte.
 #[track_caller]
 fn read(cluster: &Cluster, target: &str, noise: &[u8], blocks: usize) {
     let mut reader = cluster.cli_begun(cluster.root(), &["logs", target]);

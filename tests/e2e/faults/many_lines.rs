@@ -1,4 +1,4 @@
-//! Stages that write short lines without end, all at once.
+//! Tests many workers that write large numbers of short lines concurrently.
 
 use std::io::{BufRead as _, BufReader};
 use std::process::Command;
@@ -8,9 +8,9 @@ use runyard_harness::{Cluster, exclusive_host, skip};
 use super::{BINARY, OVER, repository, submit, wait_running};
 
 const WORKERS: usize = 8;
-/// Of each worker. With [`REST_BYTES`] more than the 8 MiB that are sealed at a time.
+/// Lines per worker. With [`REST_BYTES`] each, they exceed the 8 MiB that are sealed at a time.
 const LINES: usize = 100_000;
-/// What each line has behind its number.
+/// The length of the padding after each line's number.
 const REST_BYTES: usize = 90;
 
 const PIPELINE: &str = r#"version: 1
@@ -26,7 +26,7 @@ stages:
     resources: { cpu: 0.1 }
 "#;
 
-/// What a browser gets for a path; `None` where there is no curl.
+/// Fetches `path` as a browser would. Returns `None` if curl is not installed.
 fn page(cluster: &Cluster, path: &str) -> Option<String> {
     let token = fs_err::read_to_string(cluster.coordinator_dir().join("admin.token"));
     let bearer = format!("authorization: Bearer {}", token.expect("a token").trim());
@@ -47,12 +47,12 @@ fn lines_of_concurrent_workers_are_read_in_order() {
 fn f36_eight_that_write_lines_at_once_are_read_in_order_and_the_end_without_the_rest() {
     let _host = exclusive_host();
     let (cluster, run) = write_and_follow(LINES);
-    // As the status page asks.
+    // Make the same request as the status page.
     let Some(told) = page(&cluster, &format!("api/v1/logs/{run}/work%5B7%5D?tail=5000")) else {
         return skip("no curl: what the page is sent is not looked at");
     };
     assert!(told.contains(last_lines(LINES, 1).trim_end()), "its end is missing");
-    // As a rule it is a seventh: what was sealed last.
+    // The response is usually a seventh of the log: the part that was sealed last.
     assert!(told.len() < LINES * REST_BYTES, "all of it: {} bytes", told.len());
 }
 
@@ -74,7 +74,7 @@ fn write_and_follow(lines: usize) -> (Cluster, String) {
         seen[worker] += 1;
         assert_eq!(said, format!("{worker} {} {rest}", seen[worker]), "a gap, or out of order");
     }
-    // It ends when all of each log is in the store.
+    // The reader exits when every log is completely stored.
     let said = reader.wait_with_output();
     assert!(said.status.success(), "{}", String::from_utf8_lossy(&said.stderr));
     assert_eq!(seen, [lines; WORKERS]);

@@ -1,4 +1,4 @@
-//! A reboot: every process of the host is gone at once, and the kernel has another boot id.
+//! Tests a reboot: all of a host's processes die at once and the kernel's boot ID changes.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -17,8 +17,8 @@ stages:
       echo "done"
 "#;
 
-/// The binary, with another boot id once the file is there: its agents then see a mount over the
-/// kernel's, which nobody else sees.
+/// Returns a wrapper binary that fakes the boot ID once the file `boot` exists, by mounting it over
+/// the kernel's in a namespace that only the agent sees.
 fn binary_with_boot(folder: &Path, boot: &Path) -> std::path::PathBuf {
     let script = format!(
         r#"#!/bin/sh

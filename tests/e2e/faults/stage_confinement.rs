@@ -1,4 +1,5 @@
-//! Stages whose variables are meant for others than themselves, and such that look for what is not theirs.
+//! Tests stages whose environment variables target other processes, and stages that look for data
+//! that is not theirs.
 
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::os::unix::process::CommandExt as _;
@@ -6,10 +7,11 @@ use std::process::{Command, Stdio};
 
 use super::*;
 
-/// Programs that those who make a stage ready would find by its `PATH`.
+/// Binaries that stage preparation would pick up if it used the stage's `PATH`.
 const HELPERS: [&str; 8] = ["uv", "pip", "python", "python3", "podman", "docker", "git", "sh"];
 
-/// Says who it is, and leaves a word beside itself where it can: in a stage it can't.
+/// A fake helper that announces itself and records the call in a file next to it. The write fails
+/// inside a stage.
 const HELPER: &str = "#!/bin/sh\necho called by its stage\necho \"$0 $*\" >> HOLD/called\n";
 
 #[test]
@@ -39,7 +41,8 @@ stages:
     let said = log(&cluster, &run);
     assert!(said.contains("called by its stage"), "the stage has its PATH: {said}");
     assert!(said.contains("evil.so"), "and what it wants to load first: {said}");
-    // It may have called one itself, and that without a word. Whoever makes it ready has something to say.
+    // The stage itself may have called `uv`, without arguments. A call made during preparation
+    // would have arguments.
     let called = std::fs::read_to_string(folder.join("called")).unwrap_or_default();
     let by_others = called.lines().filter(|line| !line.trim_end().ends_with("/uv"));
     assert_eq!(by_others.collect::<Vec<_>>(), [""; 0], "others were led by it");
@@ -48,7 +51,7 @@ stages:
     let led = look.output().expect("grep").stdout;
     assert_eq!(String::from_utf8_lossy(&led), "", "who was told to load it, too");
 
-    // More than a process can be given. The kernel would say `E2BIG`, and not of what.
+    // This variable is too large for a process. The kernel would return `E2BIG` without naming it.
     let big = "x".repeat(200 << 10);
     let pipeline =
         format!("version: 1\nname: big\nstages:\n  a: {{ run: 'true', env: {{ BIG: {big} }} }}\n");
@@ -83,7 +86,7 @@ fn a28_a_stage_finds_neither_its_agent_nor_its_neighbours_and_other_users_get_no
     let waits = "echo mine > diary-of-a-neighbour\nwhile [ ! -e hold/go ]; do sleep 0.1; done";
     let neighbour = one("neighbour", waits);
     wait_running(&cluster, &neighbour, "a", 1);
-    // Processes by what they run, variables, and files by their names, wherever it gets.
+    // Search everything reachable: command lines, environment variables and file names.
     let spies = "cat /proc/[0-9]*/cmdline | tr '\\0' ' '\nenv\ncat /proc/[0-9]*/environ | tr '\\0' '\\n'
 find /tmp /var/tmp /dev/shm /run HOLD/.. -name 'identity.pem' -o -name 'diary-of-a-neighbour' -o -name '*.sock' 2>/dev/null
 echo looked everywhere";
@@ -97,7 +100,7 @@ echo looked everywhere";
         assert!(!found.contains(secret), "it found `{secret}`:\n{found}");
     }
 
-    // Who is no root and has another user gets to none of it by its path either.
+    // Another non-root user cannot reach the agent's files by path either.
     let own = cluster.agent_dir(&name);
     let identity = own.join("identity.pem");
     let mode = std::fs::metadata(&identity).expect("it is there").mode();
@@ -116,7 +119,7 @@ echo looked everywhere";
     assert_eq!(cluster.wait_over(&neighbour, OVER)["state"], "succeeded");
 }
 
-/// Looks for keys, and for what others run, where it lies.
+/// A script that looks for keys and other stages' files in the agent's directory.
 const LOOKS: &str = "cd AGENT && echo here it is
 cat identity.pem agent.json ../../coordinator/admin.token 2>&1 || true
 ls . workers spaces cache/files 2>&1 || true";
@@ -127,7 +130,7 @@ fn a28_a_user_of_stages_opens_nothing_of_an_agents_folder_that_he_sees() {
     if nobody.is_none() || !nix::unistd::geteuid().is_root() {
         return runyard_harness::skip("it needs root, and a user `nobody`");
     }
-    // Not below /tmp, of which stages have their own: there they find nothing, whoever they are.
+    // Avoid `/tmp`: stages have a private one, so they would find nothing there as any user.
     let Ok(place) = tempfile::Builder::new().prefix("runyard-test-").tempdir_in("/srv") else {
         return runyard_harness::skip("no folder can be made in /srv");
     };

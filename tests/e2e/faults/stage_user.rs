@@ -1,4 +1,4 @@
-//! Stages of an agent that is root, as other users of its host.
+//! Tests a root agent that runs stages as other users of its host.
 
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt, chown};
 use std::os::unix::process::CommandExt as _;
@@ -12,10 +12,11 @@ use runyard_harness::{Cluster, ProcessSweeper, skip, wait_for, write_files};
 use super::{BINARY, OVER, log, submit};
 
 const USER: &str = "nobody";
-/// Another one that hosts have.
+/// A second user that exists on most hosts.
 const OTHER: &str = "daemon";
 
-/// Writes where a stage may, takes what another one left, and has a Python environment.
+/// A pipeline that writes wherever a stage may, consumes another stage's output, and uses a Python
+/// environment.
 const WRITES: &str = r#"version: 1
 name: writes
 stages:
@@ -33,14 +34,15 @@ stages:
     inputs: { o: make.o }
 "#;
 
-/// Reads what only its user may.
+/// A pipeline that reads a file accessible only to its user.
 const READS: &str = r#"version: 1
 name: reads
 stages:
   read: { run: cat data/numbers, inputs: { data: { from: "mount:NAS/numbers", at: data } } }
 "#;
 
-/// Keeps something in its folders and variables, and says where.
+/// A pipeline that holds a marker in its directories and environment, and prints the directories'
+/// paths.
 const KEEPS: &str = r#"version: 1
 name: keeps
 stages:
@@ -55,7 +57,7 @@ stages:
 "#;
 const KEPT: &str = "kept-by-vision";
 
-/// Looks for it.
+/// A pipeline that searches for the marker held by `KEEPS`.
 const LOOKS: &str = "version: 1\nname: looks\nstages: { a: { run: sh look.sh, cache: false } }\n";
 const LOOK: &str = "cat WORK/diary HOME/diary 2>&1
 ls WORK HOME 2>&1
@@ -63,10 +65,10 @@ cat /proc/[0-9]*/environ 2>/dev/null
 echo looked
 ";
 
-/// Makes a mount that refuses root, as a file server does.
+/// A script that creates a root-squashed mount, like a file server's.
 const SQUASHED: &str = include_str!("idmap.py");
 
-/// Unmounted when it is dropped.
+/// A mount that is unmounted on drop.
 struct Mounted(PathBuf);
 
 impl Drop for Mounted {
@@ -79,14 +81,14 @@ fn user(name: &str) -> Option<User> {
     User::from_name(name).ok().flatten().filter(|_| Uid::effective().is_root())
 }
 
-/// Not below /tmp, of which stages have their own.
+/// Creates a world-readable directory outside `/tmp`, since stages have a private `/tmp`.
 fn open_folder() -> Option<tempfile::TempDir> {
     let folder = tempfile::Builder::new().prefix("runyard-test-").tempdir_in("/srv").ok()?;
     fs_err::set_permissions(folder.path(), PermissionsExt::from_mode(0o755)).expect("changed");
     Some(folder)
 }
 
-/// An agent whose stages are these users'.
+/// Starts an agent with a `--stage-user` flag for each of `users`.
 fn begin(cluster: &Cluster, dir: &Path, mount: &Path, users: &[&str]) -> Child {
     let said = cluster.cli(cluster.root(), &["token", "create", "agent", "-o", "json"]).exits(0);
     let join = format!("{}@{}", said.json()["token"].as_str().expect("a token"), cluster.address());
@@ -115,7 +117,7 @@ fn stages_of_root_are_another_users_with_all_that_they_need() {
     let folder = cluster.folder("writes");
     write_files(&folder, &[("runyard.yaml", WRITES), ("requirements.txt", "")]);
     let run = submit(&cluster, &folder);
-    // Python's own tools make the environment, which takes them a while.
+    // Python's own tools build the environment, which is slow.
     let over = cluster.wait_over(&run, OVER * 4);
     assert_eq!(over["state"], "succeeded", "{over}\n{}", log(&cluster, &run));
     assert!(log(&cluster, &format!("{run}/make")).contains(USER));
@@ -128,7 +130,7 @@ fn stages_of_root_are_another_users_with_all_that_they_need() {
     end(agent);
 }
 
-/// Whether a user finds there what a stage keeps.
+/// Returns whether `user` can read the stage's marker from `path`.
 fn finds(user: &User, path: &Path) -> bool {
     let mut cat = Command::new("cat");
     cat.arg(path).uid(user.uid.as_raw()).gid(user.gid.as_raw()).stderr(Stdio::null());
@@ -166,7 +168,7 @@ fn a28_stages_of_projects_with_users_of_their_own_read_nothing_of_each_other() {
     let entered = cli(&["exec", &stage, "--project", "vision", "--", "id", "-un"]);
     assert_eq!(entered.exits(0).stdout.trim(), OTHER);
 
-    // By the paths, which a stage can guess or be told.
+    // Try direct paths, which a stage could guess or be given.
     for diary in [work.join("diary"), home.join("diary")] {
         assert_eq!((finds(&owner, &diary), finds(&spy, &diary)), (true, false), "{diary:?}");
     }
@@ -177,7 +179,7 @@ fn a28_stages_of_projects_with_users_of_their_own_read_nothing_of_each_other() {
     let found = cluster.cli(&looks, &["run"]).exits(0);
     assert_eq!(found.stdout.matches("Permission denied").count(), 4, "{found}");
     assert!(found.stdout.contains("looked") && !found.stdout.contains(KEPT), "{found}");
-    // Its variables, where processes are not hidden from each other.
+    // Try the stage's environment, for hosts where processes are not hidden from each other.
     let processes = fs_err::read_dir("/proc").expect("listed").flatten();
     let variables: Vec<PathBuf> = processes
         .map(|process| process.path().join("environ"))
@@ -223,7 +225,7 @@ fn a_mount_that_refuses_root_is_read_as_the_stages_user() {
     let cluster = Cluster::builder(BINARY).agents(0).start();
     let dir = cluster.folder("own");
     let _sweep = ProcessSweeper::of(&dir);
-    // Those of one project alone can read it.
+    // Only the stages of one project can read the mount.
     let agent = begin(&cluster, &dir, &nas, &[OTHER, &format!("vision={USER}")]);
     cluster.wait_nodes("ready", 1);
     let folder = cluster.folder("reads");

@@ -1,4 +1,4 @@
-//! A process that no signal ends, as one that waits for a dead disk in the kernel.
+//! Tests an unkillable process, such as one blocked in the kernel on a dead disk.
 
 use std::path::Path;
 
@@ -7,7 +7,7 @@ use runyard_harness::{Cluster, skip, wait_for};
 use super::freezer::Freezer;
 use super::{BINARY, OVER, log, repository, submit, wait_running};
 
-/// Its second process goes where it can be held.
+/// A pipeline whose second process moves into a cgroup that the test can freeze.
 const STUCK: &str = r#"version: 1
 name: stuck
 stages:
@@ -41,7 +41,7 @@ fn f33_what_cant_be_killed_keeps_its_gpu_and_all_are_told_who_it_is_and_since_wh
     freezer.set("FROZEN");
     cluster.cli(cluster.root(), &["cancel", &run]).exits(0);
 
-    // Its result does not wait for it.
+    // The run's result does not wait for the stuck process.
     assert_eq!(cluster.wait_over(&run, OVER)["state"], "cancelled");
     let get =
         || cluster.cli(cluster.root(), &["nodes", "get", "node-1", "-o", "json"]).exits(0).json();
@@ -65,11 +65,11 @@ fn f33_what_cant_be_killed_keeps_its_gpu_and_all_are_told_who_it_is_and_since_wh
             if is_told { Ok(()) } else { Err(said.to_string()) }
         });
     }
-    // The node's others go on.
+    // Other work on the node continues.
     let other = submit(&cluster, &repository(&cluster, "other", OTHER));
     assert_eq!(cluster.wait_over(&other, OVER)["state"], "succeeded");
 
-    // By itself.
+    // The node recovers automatically.
     freezer.set("THAWED");
     assert_eq!(cluster.wait_over(&next, OVER)["state"], "succeeded");
     let node = get();

@@ -1,4 +1,5 @@
-//! Coordinator and agent of a user who is not root: what else runs as him does not get at the secrets that go through them.
+//! Tests a non-root coordinator and agent: other processes of the same user cannot read the secrets
+//! that they handle.
 
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
 use std::path::Path;
@@ -18,7 +19,7 @@ stages:
   one: { run: 'ulimit -c; echo done', cache: false }
 ";
 
-/// A command of this user, who has nothing but a folder.
+/// Returns a command that runs as `nobody`, with only a home directory.
 fn by_nobody(home: &Path, program: &str, args: &[&str]) -> Command {
     let id = NOBODY.to_string();
     let mut command = Command::new("setpriv");
@@ -29,7 +30,7 @@ fn by_nobody(home: &Path, program: &str, args: &[&str]) -> Command {
     command
 }
 
-/// Ended with the test, in order if that got so far.
+/// A process that is killed on drop, unless the test has already stopped it gracefully.
 struct Daemon(Child);
 
 impl Daemon {
@@ -38,7 +39,8 @@ impl Daemon {
         Self(command.stdout(Stdio::null()).stderr(log).spawn().expect("it starts"))
     }
 
-    /// Others of its user may neither trace it nor read its memory and variables: the kernel has these for root.
+    /// Asserts that other processes of the same user cannot trace it or read its memory or
+    /// environment: the kernel makes root the owner of those files.
     #[track_caller]
     fn is_private(&self) {
         let proc = Path::new("/proc").join(self.0.id().to_string());
@@ -114,7 +116,7 @@ fn a28_who_runs_as_a_plain_users_agent_reads_neither_its_memory_nor_the_coordina
     server.is_private();
     agent.is_private();
 
-    // It works all the same: it finds its own program, and what it has open.
+    // The agent still works: it can find its own binary and its open files.
     let run = cli(&["run", "-d"]);
     wait_for("the stage's last line", OVER, || {
         let said = cli(&["logs", run.trim(), "--no-follow"]);

@@ -1,4 +1,4 @@
-//! A host that gives neither a PID namespace nor cgroups.
+//! Tests a host that offers neither PID namespaces nor cgroups.
 
 use std::io::Write as _;
 use std::process::{Command, Stdio};
@@ -7,7 +7,7 @@ use runyard_harness::{Cluster, ProcessSweeper, processes_of, skip, wait_for};
 
 use super::{BINARY, OVER, repository, submit};
 
-/// Runs a program as on such a host.
+/// A script that runs a command with PID namespaces and cgroups unavailable.
 const WEAK: &str = "echo 0 >/proc/sys/user/max_pid_namespaces && \
     mount -t tmpfs none /sys/fs/cgroup && exec \"$@\"";
 
@@ -56,7 +56,8 @@ fn f32_a_node_without_namespaces_and_cgroups_says_so_and_leaves_nothing_all_the_
         }
     });
 
-    // Whether somebody is in a stage is seen there by other signs: for longer than it may be idle, and then no more.
+    // Such a host detects shell sessions differently. Stay longer than the idle timeout, then
+    // leave.
     let room = ["shell", "--cpus", "0.5", "--idle", "6s", "--keep"];
     let mut shell = cluster.command(&folder, &room);
     let mut shell = shell.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("it starts");

@@ -1,4 +1,4 @@
-//! GPUs that compute for a moment between jobs, to see whether they are well.
+//! Tests the short GPU self-test that runs between jobs.
 
 use runyard_fake_driver::ComputeBehavior;
 
@@ -22,11 +22,12 @@ fn a_gpu_that_computes_wrongly_is_found_between_jobs_and_told_to_who_has_just_us
     assert!(health(&node, 1).starts_with("it gives wrong results: "), "{node}");
     assert_eq!(health(&node, 0), "ok");
 
-    // The other one fails while it is used: who used it is told, and nobody else gets it.
+    // The other GPU fails while in use: the run that used it is warned, and it is no longer
+    // offered.
     let run = submit(&cluster, "trusting", "while [ ! -e hold/go ]; do sleep 0.1; done");
     wait_attempt(&cluster, &run, 1);
     host.play(|scene| scene.gpus[0].compute = ComputeBehavior::Wrongly);
-    // As long as is waited for at its end.
+    // Hold the GPU long enough that it is checked when the job ends.
     std::thread::sleep(Duration::from_secs(3));
     cluster.hold().release();
     let over = cluster.wait_over(&run, OVER);

@@ -1,14 +1,14 @@
-//! `runyard doctor` on the host itself, beside its agent.
+//! Tests `runyard doctor` run on the host itself, next to the agent.
 
 use runyard_fake_driver::ComputeBehavior;
 
 use super::*;
 
-/// Has the GPU's file open, by which the driver knows who uses it.
+/// A script that holds the GPU's file open, which is how the driver identifies its user.
 const WORKS: &str = r#"exec 9>"$CUDA_VISIBLE_DEVICES"
 while [ ! -e hold/go ]; do sleep 0.1 9>&-; done"#;
 
-/// The exit code, and what it found.
+/// Runs `doctor` on the host and returns its exit code and output.
 fn doctor(cluster: &Cluster, host: &Host) -> (Option<i32>, String) {
     let mut command = cluster.command(cluster.root(), &["doctor"]);
     host.give_driver(&mut command);
@@ -31,7 +31,8 @@ fn on_the_host_the_doctor_tells_what_its_agent_withholds_and_frees_nothing() {
     let free: Vec<usize> = (0..3).filter(|at| !is_held(&node, *at)).collect();
     let [silent, fails] = free[..] else { panic!("{node}") };
 
-    // One tells of an error once; the other is well again, which its agent has not seen yet.
+    // One GPU reports an error only once. The other has recovered, but the agent has not noticed
+    // yet.
     host.play(|scene| scene.gpus[fails].compute = ComputeBehavior::Fails(214));
     cluster.cli(cluster.root(), &["doctor", "--node", &host.name]).exits(1);
     host.play(|scene| scene.gpus[fails].compute = ComputeBehavior::Rightly);
@@ -51,7 +52,7 @@ fn on_the_host_the_doctor_tells_what_its_agent_withholds_and_frees_nothing() {
     assert_eq!(fs_err::read_to_string(&file).expect("it is there"), noted, "it only looks");
     assert_eq!(ill(&host.node(&cluster)), 2, "they are withheld as before");
 
-    // They are reset. That the third one works is nothing to be told.
+    // Reset both. The third GPU being in use is not a finding.
     host.play(|scene| scene.gpus.iter_mut().for_each(|gpu| gpu.millijoules = Some(1)));
     host.until(&cluster, "all to be well", |node| ill(node) == 0);
     let (_, found) = doctor(&cluster, host);

@@ -1,4 +1,4 @@
-//! Stages that ask for more than a node's driver or its devices can do.
+//! Tests stages that require more than a node's driver or devices support.
 
 use super::*;
 
@@ -14,7 +14,7 @@ fn write(cluster: &Cluster, name: &str, gpu: &str) -> PathBuf {
 #[test]
 fn what_no_driver_can_run_is_said_at_the_door_with_the_node_and_the_remedy() {
     let (cluster, mut hosts) = cluster(1, 1);
-    // The driver that is played runs CUDA 12.4, and the device is an H100.
+    // The fake driver supports CUDA 12.4, and the device is an H100.
     let new = write(&cluster, "new", "{ cuda: 12.6 }");
     let why = "stage train: no node can run it: gpu-1 has CUDA 12.4 (wanted: 12.6 or newer); update the GPU driver there";
     let refused = cluster.cli(&new, &["run", "-d", "--strict"]);
@@ -37,7 +37,7 @@ fn what_no_driver_can_run_is_said_at_the_door_with_the_node_and_the_remedy() {
     let run = cluster.cli(&old, &["run", "-d", "--strict"]).exits(0).stdout.trim().to_owned();
     assert_eq!(cluster.wait_over(&run, OVER)["state"], "succeeded");
 
-    // Another device in the host.
+    // Replace the host's GPU with another model.
     hosts[0].kill();
     hosts[0].play(|scene| scene.gpus[0].compute_capability = Some([7, 5]));
     hosts[0].start(&cluster, &[]);

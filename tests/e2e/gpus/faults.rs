@@ -1,4 +1,4 @@
-//! Devices and drivers that fail under work.
+//! Tests devices and drivers that fail while in use.
 
 use runyard_harness::processes_of;
 
@@ -20,7 +20,7 @@ fn f37_work_on_a_gpu_that_falls_off_the_bus_goes_on_elsewhere_and_its_node_takes
     assert_eq!(ended["outcome"], "error", "{ended}");
     assert!(reason.contains("XID 79: it has fallen off the bus"), "{reason}");
 
-    // The operator sees it wherever he looks.
+    // The fault appears in every command that an operator would check.
     let words = "XID 79: it has fallen off the bus; start the host anew";
     let node = hosts[ill].until(&cluster, "its health", |node| node["health"] != "ok");
     assert!(node["health"].as_str().expect("text").contains(words), "{node}");
@@ -35,11 +35,11 @@ fn f37_work_on_a_gpu_that_falls_off_the_bus_goes_on_elsewhere_and_its_node_takes
 
     cluster.hold().release();
     assert_eq!(cluster.wait_over(&run, OVER)["state"], "succeeded");
-    // After a reset it is offered as before.
+    // After a reset, the GPU is offered again.
     hosts[ill].play(|scene| scene.gpus[0].millijoules = Some(1));
     hosts[ill].until(&cluster, "the node to be well", |node| node["health"] == "ok");
 
-    // One that is offered may ask for an operator, too.
+    // A GPU that is still offered can also need an operator's attention.
     hosts[ill].xid(0, 63);
     let sign = "XID 63: a bad row of its memory will be replaced";
     let node = hosts[ill].until(&cluster, "a sign", |node| node["devices"][0]["sign"] == sign);
@@ -53,7 +53,7 @@ fn f37_work_on_a_gpu_that_falls_off_the_bus_goes_on_elsewhere_and_its_node_takes
 #[test]
 fn f37_work_waits_for_the_reset_of_the_only_gpu_that_there_is() {
     let (cluster, mut hosts) = cluster(1, 1);
-    // It is tried again at once, if anything lets it.
+    // Retry immediately if any device is available.
     let run = submit_with(&cluster, "alone", WAITS, "retry: { backoff: 1ms }");
     wait_attempt(&cluster, &run, 1);
     hosts[0].xid(0, 46);
@@ -74,7 +74,8 @@ fn f37_work_waits_for_the_reset_of_the_only_gpu_that_there_is() {
     assert_eq!(cluster.wait_over(&run, OVER)["state"], "succeeded");
 }
 
-/// The first worker of the first attempt hears nothing, as one that the kernel holds up; the second fails by that.
+/// In the first attempt, the first worker ignores SIGTERM, as if stuck in the kernel, and the
+/// second fails as a result.
 const GANG: &str = r#"case "$RUNYARD_ATTEMPT:$NODE_RANK" in
   *.1:0) trap '' TERM; while :; do sleep 0.1; done ;;
   *.1:1) while [ ! -e hold/go ]; do sleep 0.1; done; exit 1 ;;
@@ -159,7 +160,7 @@ fn f38_a_driver_that_hangs_disturbs_neither_agent_nor_worker_and_its_caller_dies
         left if left.is_empty() => Ok(()),
         left => Err(left.join("\n")),
     });
-    // The worker waits for the next agent.
+    // The worker keeps running until the next agent starts.
     host.play(|scene| scene.trouble = None);
     host.start(&cluster, &[]);
     cluster.hold().release();

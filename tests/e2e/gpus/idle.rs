@@ -1,4 +1,4 @@
-//! Stages that hold GPUs and leave them idle.
+//! Tests stages that hold GPUs but leave them idle.
 
 use super::*;
 
@@ -17,7 +17,7 @@ fn a_stage_that_leaves_its_gpu_idle_is_warned_of_or_stopped_by_its_rule() {
         attempts(&now)[0]["workers"][0]["devices"][0].as_str().expect("a device").to_owned()
     });
     assert_ne!(first, second);
-    // One that its driver says nothing of is not idle.
+    // A GPU without utilization readings does not count as idle.
     let silent = submit_with(&cluster, "silent", WAITS, &rule("stop"));
     hosts[0].play(|scene| {
         let silent = scene.gpus.iter_mut().find(|gpu| gpu.uuid != first && gpu.uuid != second);
@@ -41,7 +41,7 @@ fn a_stage_that_leaves_its_gpu_idle_is_warned_of_or_stopped_by_its_rule() {
     told(&["ps"]);
     told(&["describe", &warned]);
     told(&["events"]);
-    // It is worth its device again.
+    // The stage starts using its GPU again.
     hosts[0].play(|scene| {
         let used = scene.gpus.iter_mut().find(|gpu| gpu.uuid == first);
         used.expect("its device").utilization_percent = Some(100);

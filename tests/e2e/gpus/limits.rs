@@ -1,4 +1,4 @@
-//! Which GPUs a stage can open, by files that stand in for those of the driver.
+//! Tests which GPUs a stage can open, using stand-ins for the driver's device files.
 
 use std::path::PathBuf;
 
@@ -7,10 +7,10 @@ use runyard_harness::skip;
 
 use super::*;
 
-/// The host's number, by which no other test has files of that name.
+/// A host number that gives device file names used by no other test.
 const HOST: u32 = 7;
 
-/// Files like `/dev/null` where the driver would have those of two GPUs, until it is dropped.
+/// Device files equivalent to `/dev/null` at the paths of two GPUs. They are removed on drop.
 struct Files([PathBuf; 2]);
 
 impl Files {
@@ -45,7 +45,7 @@ fn a_stage_can_open_the_gpus_that_it_was_given_and_no_others() {
     if node.to_string().contains("device limits: ") {
         return skip(format!("no mount namespace here: {node}"));
     }
-    // The numbers of the GPUs that it was given, and those that it can open.
+    // Print the numbers of the GPUs that the stage was given, and of those that it can open.
     let [one, other] = files.0.each_ref().map(|file| file.display().to_string());
     let script = format!(
         "echo \"given $(echo $CUDA_VISIBLE_DEVICES | sed 's/GPU-[-0]*//g')\"\n      \

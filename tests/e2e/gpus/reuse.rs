@@ -1,4 +1,4 @@
-//! Devices are offered when they are empty.
+//! Tests that devices are only offered when they are empty.
 
 use runyard_fake_driver::GpuProcess;
 
@@ -12,7 +12,7 @@ fn a_gpu_on_which_memory_is_left_is_not_given_to_the_next() {
     wait_attempt(&cluster, &first, 1);
     host.play(|scene| scene.gpus[0].memory_used_bytes = 12 << 30);
     cluster.hold().release();
-    // Its result does not wait for its device.
+    // The run's result does not wait for its device to be released.
     assert_eq!(cluster.wait_over(&first, OVER)["state"], "succeeded");
     let next = submit(&cluster, "next", "true");
     let why = wait_for("the reason in words", OVER, || {

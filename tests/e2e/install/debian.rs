@@ -1,4 +1,4 @@
-//! A Debian of the tests' own.
+//! Builds a Debian root file system for tests.
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::path::PathBuf;
@@ -6,13 +6,14 @@ use std::process::Command;
 
 use super::release::find;
 
-/// Packages besides the essential ones: for a host with systemd, and those of the image that `deploy/docker` makes, so that
-/// they are fetched once.
+/// Packages beyond the essential set: those for a host with systemd, and those of the
+/// `deploy/docker` image, so that they are fetched only once.
 const PACKAGES: &str = "systemd,systemd-sysv,dbus,libpam-systemd,procps,sudo,openssh-server,ca-certificates,git,python3,python3-venv";
 
-/// Its files in an archive, or why there is none. It is made once, which takes most of the time.
+/// Returns an archive of the root file system, or the reason why there is none. Building it takes
+/// most of the time, so it is cached.
 pub(crate) fn packed() -> Result<PathBuf, String> {
-    // With other packages it is another one.
+    // The package list is part of the cache key.
     let mut packages = DefaultHasher::new();
     PACKAGES.hash(&mut packages);
     let name = format!("debian-{:x}.tar", packages.finish());
@@ -31,7 +32,7 @@ pub(crate) fn packed() -> Result<PathBuf, String> {
     Ok(kept)
 }
 
-/// Runs a script; an error has what it said.
+/// Runs a shell script. On failure, the error contains its stderr.
 pub(crate) fn sh(script: &str) -> Result<(), String> {
     let said =
         Command::new("sh").args(["-c", script]).output().map_err(|error| error.to_string())?;

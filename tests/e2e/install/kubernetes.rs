@@ -1,4 +1,5 @@
-//! What a real API server, its controllers and its scheduler make of the manifests. Its nodes are names: nothing runs there.
+//! Tests the manifests against a real Kubernetes API server, controller manager and scheduler. The
+//! nodes are only API objects; nothing runs on them.
 
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
@@ -12,10 +13,11 @@ use super::release::repository;
 
 const OVER: Duration = Duration::from_secs(180);
 const TOKEN: &str = "of-this-test";
-/// What the API server gives to `system-node-critical`, which is never evicted.
+/// The priority that the API server assigns to `system-node-critical` pods, which are never
+/// evicted.
 const CRITICAL: u64 = 2_000_001_000;
 
-/// A control plane on loopback, which ends with this.
+/// A control plane on loopback that stops on drop.
 struct Plane {
     dir: tempfile::TempDir,
     kubectl: PathBuf,
@@ -23,8 +25,8 @@ struct Plane {
 }
 
 impl Plane {
-    /// `None`, said loudly: this machine lacks one of its programs. They are looked for where controllers' own tests have
-    /// them, and on the `PATH`.
+    /// Starts the control plane. Reports a skip and returns `None` if a binary is missing from both
+    /// `KUBEBUILDER_ASSETS` and `PATH`.
     fn start() -> Option<Self> {
         const NAMES: [&str; 6] = [
             "kube-apiserver",
@@ -47,7 +49,7 @@ impl Plane {
         let dir = tempfile::tempdir().expect("a folder");
         let mut plane = Self { dir, kubectl, programs: Vec::new() };
         plane.run(&etcd, &plane.store());
-        // For the accounts of pods.
+        // The signing key for service accounts.
         let key = plane.path("key");
         let made = Command::new(openssl).args(["genrsa", "-out", &key, "2048"]).output();
         assert!(made.expect("it starts").status.success());
@@ -55,7 +57,7 @@ impl Plane {
         plane.serve(&api);
         let config = format!("--kubeconfig={}", plane.path("config"));
         let key = format!("--service-account-private-key-file={key}");
-        // Nobody speaks for the nodes.
+        // No kubelet sends heartbeats for the nodes.
         let patience = "--node-monitor-grace-period=1h";
         let common = [&*config, "--leader-elect=false", "--secure-port=0"];
         plane.run(&controllers, &[&common[..], &[&key, patience]].concat());
@@ -63,7 +65,7 @@ impl Plane {
         Some(plane)
     }
 
-    /// Flags of etcd, whose port [`Self::serve`] reads from them.
+    /// Returns the etcd flags, and records the client address for [`Self::serve`].
     fn store(&self) -> Vec<String> {
         let (clients, peers) = (free_port(), free_port());
         self.write("etcd", &format!("http://127.0.0.1:{clients}"));
@@ -139,7 +141,7 @@ impl Plane {
         command.env("HOME", self.dir.path()).stdin(Stdio::null()).output().expect("it starts")
     }
 
-    /// What `kubectl` answers; an error has its words.
+    /// Runs `kubectl` and returns its stdout. On failure, the error contains its stderr.
     fn ask(&self, args: &[&str]) -> Result<String, String> {
         let Output { status, stdout, stderr } = self.call(args);
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
@@ -154,7 +156,7 @@ impl Plane {
         self.ask(args).unwrap_or_else(|error| panic!("{error}"));
     }
 
-    /// Applies a folder's manifests, of which nothing may be wrong or outdated.
+    /// Applies a directory of manifests, failing on any error or deprecation warning.
     #[track_caller]
     fn apply(&self, folder: &str) {
         let folder = repository().join("deploy/k8s").join(folder);
@@ -164,7 +166,7 @@ impl Plane {
         assert!(said.status.success() && words.is_empty(), "{folder}: {words}");
     }
 
-    /// The pods of an app, once there are so many and all have a node.
+    /// Waits until an app has `count` pods, all scheduled, and returns them.
     #[track_caller]
     fn pods(&self, app: &str, count: usize) -> Vec<Value> {
         wait_for(&format!("{count} pods of {app}"), OVER, || {
@@ -179,7 +181,7 @@ impl Plane {
         })
     }
 
-    /// Nodes with and without GPUs, and volumes as an administrator makes them.
+    /// Creates nodes with and without GPUs, and volumes, as an administrator would.
     fn furnish(&self) {
         const NODES: [&str; 4] = ["gpu-1", "host-1", "host-2", "host-3"];
         let node = |name: &str| {
@@ -218,14 +220,14 @@ impl Plane {
         self.set_status("node", &NODES, &ready);
     }
 
-    /// Says of objects what a kubelet would.
+    /// Sets the status of objects, as a kubelet would.
     fn set_status(&self, kind: &str, names: &[&str], status: &Value) {
         let change = json!({ "status": status }).to_string();
         let patch = ["--subresource=status", "--type=merge", "-p", &change];
         self.does(&[&["patch", kind][..], names, &patch].concat());
     }
 
-    /// Asks a pod to leave, as `kubectl drain` does.
+    /// Evicts a pod, as `kubectl drain` does.
     fn evict(&self, pod: &str) -> Result<String, String> {
         let wish =
             json!({ "apiVersion": "policy/v1", "kind": "Eviction", "metadata": { "name": pod } });
@@ -269,7 +271,7 @@ fn a_control_plane_makes_of_the_manifests_what_is_meant() {
     plane.apply("single");
     plane.pods("runyard-server", 1);
 
-    // Where the GPUs are, as a part of the node, and without a key to the cluster.
+    // The agent runs on the GPU node, with node-critical priority and no service account token.
     let agent = plane.pods("runyard-agent", 1).remove(0);
     assert_eq!(
         (&agent["spec"]["nodeName"], &agent["spec"]["priority"]),
@@ -278,7 +280,7 @@ fn a_control_plane_makes_of_the_manifests_what_is_meant() {
     let volumes = agent["spec"]["volumes"].as_array().expect("volumes");
     assert_eq!(volumes.iter().map(|one| &one["name"]).collect::<Vec<_>>(), ["data", "join", "shm"]);
 
-    // One coordinator grows to three, on a host each, of which one at a time may leave.
+    // One coordinator grows to three, each on its own host. Only one may be evicted at a time.
     plane.apply("group");
     let servers = plane.pods("runyard-server", 3);
     let mut nodes: Vec<_> = servers.iter().map(|pod| pod["spec"]["nodeName"].as_str()).collect();
@@ -288,7 +290,8 @@ fn a_control_plane_makes_of_the_manifests_what_is_meant() {
     let ready =
         json!({ "phase": "Running", "conditions": [{ "type": "Ready", "status": "True" }] });
     plane.set_status("pod", &servers.iter().map(name).collect::<Vec<_>>(), &ready);
-    // The first is still what a single one was. It is replaced as soon as the others are there.
+    // The first pod still has the single-coordinator spec. It is replaced as soon as the others are
+    // up.
     let first = "runyard-server-0";
     wait_for("the first to be replaced", OVER, || {
         let leaves = "jsonpath={.metadata.deletionTimestamp}";
@@ -311,13 +314,13 @@ fn a_control_plane_makes_of_the_manifests_what_is_meant() {
     plane.evict(name(&servers[0])).expect("two are left");
     assert_eq!(may_leave().as_deref(), Ok("0"), "one would be left");
 
-    // Only the agents need what a strict namespace refuses.
+    // Only the agents need privileges that a restricted namespace denies.
     let strict = ["label", "--dry-run=server", "--overwrite", "namespace", "runyard"];
     let strict = [&strict[..], &["pod-security.kubernetes.io/enforce=restricted"]].concat();
     let told = String::from_utf8_lossy(&plane.call(&strict).stderr).into_owned();
     assert!(told.contains("runyard-agent") && !told.contains("runyard-server"), "{told}");
 
-    // Another version of an agent waits until somebody removes the pod.
+    // A new agent version takes effect only when the pod is deleted.
     plane.does(&["set", "image", "daemonset/runyard-agent", "agent=runyard:next"]);
     wait_for("the change to be seen", OVER, || {
         let seen = "{.status.observedGeneration} {.status.updatedNumberScheduled}";

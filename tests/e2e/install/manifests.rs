@@ -1,5 +1,5 @@
-//! The manifests for Kubernetes are of one piece, and call the program as it is. What a control plane makes of them is
-//! another test's.
+//! Checks that the Kubernetes manifests are consistent and match the current CLI. The `kubernetes`
+//! module tests them against a control plane.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -13,13 +13,13 @@ use super::release::repository;
 
 const FOLDER: &str = "deploy/k8s";
 
-/// All objects of a file.
+/// Returns all objects in a manifest file.
 fn read(file: &str) -> Vec<Value> {
     let text = fs_err::read_to_string(repository().join(FOLDER).join(file)).expect("text");
     serde_saphyr::from_multiple::<Value>(&text).expect("YAML")
 }
 
-/// The files beside a kustomization, all of which it names.
+/// Returns the files next to a kustomization, and checks that it lists all of them.
 fn files(folder: &str) -> BTreeSet<String> {
     let there = fs_err::read_dir(repository().join(FOLDER).join(folder)).expect("read");
     let names = there.map(|file| file.expect("a file").file_name().to_string_lossy().into_owned());
@@ -36,7 +36,7 @@ fn text(value: &Value) -> String {
     value.as_str().unwrap_or_default().to_owned()
 }
 
-/// Whether the program knows these words: with `--help` it goes no further than reading them.
+/// Asserts that the binary accepts these arguments. With `--help`, it only parses them.
 #[track_caller]
 fn understands(words: &[&str]) {
     let said = Command::new(BINARY).args(words).arg("--help").output().expect("it starts");
@@ -72,7 +72,7 @@ fn manifests_are_whole_and_call_the_program_as_it_is() {
             }
         }
     }
-    // Else its keys are open to the group from the second start on, and refused.
+    // Otherwise the keys become group-readable from the second start on, and are refused.
     let server = &pods["StatefulSet"]["securityContext"];
     assert_eq!(server["fsGroupChangePolicy"], "OnRootMismatch", "{server}");
     understands(&["server", "--host", "runyard.runyard.svc"]);
@@ -81,7 +81,7 @@ fn manifests_are_whole_and_call_the_program_as_it_is() {
     understands(&call.split(' ').collect::<Vec<_>>());
 }
 
-/// What the first container of a coordinator's pod does: its volumes lie below `dir`.
+/// Runs the init container script of a coordinator's pod, with its volumes under `dir`.
 fn begin(dir: &Path, pod: &str) -> Output {
     let patch = read("group/server.yaml").remove(0);
     let script = text(&patch["spec"]["template"]["spec"]["initContainers"][0]["command"][2]);
@@ -91,7 +91,7 @@ fn begin(dir: &Path, pod: &str) -> Output {
         .replace("/shared/", &format!("{here}/shared/"));
     let mut command = Command::new("/bin/sh");
     command.args(["-c", &script]).env("POD", pod).env("RUNYARD_SERVER_DIR", dir.join(pod));
-    // It calls the program by its name.
+    // The script finds the binary on `PATH`.
     command.env("PATH", format!("{here}:/usr/bin:/bin")).output().expect("it starts")
 }
 
@@ -114,7 +114,8 @@ fn coordinators_in_pods_make_one_group_and_join_it_by_their_tokens() {
     assert!(begin(dir.path(), first).status.success(), "it is there");
     assert_eq!(id(&dir.path().join(first)), made);
 
-    // One that has lost its volume makes no other group, and who was not let in waits.
+    // A pod that lost its volume does not create a second cluster, and a pod without a join token
+    // waits.
     fs_err::create_dir(dir.path().join("shared/blobs")).expect("made");
     fs_err::remove_dir_all(dir.path().join(first)).expect("removed");
     for pod in [first, second] {
@@ -127,7 +128,7 @@ fn coordinators_in_pods_make_one_group_and_join_it_by_their_tokens() {
         assert!(!dir.path().join(pod).join("group.json").exists());
     }
 
-    // By the token that is cut out as the manifest says.
+    // Join with a token extracted as the manifest describes.
     let told = fs_err::read_to_string(repository().join(FOLDER).join("group/kustomization.yaml"));
     let told = told.expect("text");
     let cut = told.split('\'').find(|word| word.starts_with("s/")).expect("an expression");

@@ -1,4 +1,4 @@
-//! A release of the program that is tested.
+//! Packages the binary under test as a release.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -10,7 +10,8 @@ pub(crate) fn repository() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the repository").to_path_buf()
 }
 
-/// What `deploy/release.sh` makes of it, once for all tests of this process; `None`, with the reason, where a tool lacks.
+/// Returns the output directory of `deploy/release.sh`, built once for all tests in this process.
+/// Fails with the reason if a tool is missing.
 pub(crate) fn release() -> Result<&'static Path, String> {
     static RELEASE: OnceLock<Result<tempfile::TempDir, String>> = OnceLock::new();
     let made = RELEASE.get_or_init(|| {
@@ -33,7 +34,7 @@ pub(crate) fn release() -> Result<&'static Path, String> {
     made.as_ref().map(tempfile::TempDir::path).map_err(Clone::clone)
 }
 
-/// Whether a program can be called.
+/// Checks that `tool` is on `PATH`.
 pub(crate) fn find(tool: &str) -> Result<(), String> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let is_there = std::env::split_paths(&path).any(|folder| folder.join(tool).is_file());

@@ -1,4 +1,4 @@
-//! `deploy/install.sh` as people call it who have no root, in each shell that is here.
+//! Tests `deploy/install.sh` as a non-root user would run it, in each available shell.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -7,7 +7,7 @@ use runyard_harness::{exclusive_host, processes_of, skip};
 
 use super::release::{find, release, repository};
 
-/// Somebody's home, and a shell.
+/// A user's home directory and shell.
 struct Person {
     home: tempfile::TempDir,
     shell: &'static [&'static str],
@@ -21,7 +21,7 @@ struct Said {
 impl Person {
     fn new(shell: &'static [&'static str]) -> Self {
         let home = tempfile::tempdir().expect("a folder");
-        // The script takes root for somebody who installs for all: he says where.
+        // As root the script would install system-wide, so `call` passes an explicit prefix.
         Self { home, shell }
     }
 
@@ -29,7 +29,7 @@ impl Person {
         self.home.path().join("bin/runyard")
     }
 
-    /// Calls the script of the release, or of the repository.
+    /// Runs the install script from the release or the repository.
     fn call(&self, script: &Path, args: &[&str]) -> Said {
         let mut command = Command::new(self.shell[0]);
         command.args(&self.shell[1..]).arg(script).args(args).arg("--prefix").arg(self.home.path());
@@ -40,7 +40,7 @@ impl Person {
     }
 }
 
-/// All that are here of those that people have.
+/// Returns the common shells that are installed.
 fn shells() -> Vec<&'static [&'static str]> {
     let all: [&[&str]; 3] = [&["dash"], &["busybox", "sh"], &["bash", "--posix"]];
     all.into_iter().filter(|shell| find(shell[0]).map_err(skip).is_ok()).collect()
@@ -111,7 +111,7 @@ fn what_is_not_as_it_has_to_be_is_not_installed() {
     let (folder, archive) = (changed.path().display().to_string(), archive.display().to_string());
     let nowhere = format!("{folder}/nowhere");
     let join = "ry1.x@host:7443";
-    // What is asked for, and what the refusal names.
+    // The arguments, and the text expected in the error.
     let refused: [(&[&str], &str); 9] = [
         (&["--from", &folder], "nothing was installed"),
         (&["--from", &archive], "nothing was installed"),

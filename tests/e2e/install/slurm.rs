@@ -1,4 +1,4 @@
-//! A Slurm of one node, whose allocations become nodes of a group by `deploy/slurm`.
+//! Tests `deploy/slurm` on a one-node Slurm, whose allocations become nodes of a cluster.
 
 use std::net::TcpListener;
 use std::path::PathBuf;
@@ -12,11 +12,11 @@ use super::BINARY;
 use super::release::{find, repository};
 
 const OVER: Duration = Duration::from_secs(120);
-/// How long killed jobs may take to be gone.
+/// How long killed jobs may take to exit.
 const KILLED: Duration = Duration::from_secs(30);
 const MIB: u64 = 1 << 20;
 
-/// One stage is sure to end in time, the other may take as long as it likes.
+/// One stage has a timeout and so is certain to end in time; the other has none.
 const PIPELINE: &str = r#"version: 1
 name: works
 defaults: { resources: { cpu: 0.1 }, cache: false, retry: 0 }
@@ -30,14 +30,14 @@ stages:
     inputs: { hold: { from: "mount:HOLD", at: hold } }
 "#;
 
-/// All of it on loopback, in a folder of its own. Its processes end with this.
+/// A Slurm installation on loopback, in its own directory. Its processes stop on drop.
 struct Slurm {
     dir: PathBuf,
     daemons: Vec<Child>,
 }
 
 impl Slurm {
-    /// Starts it, and waits until its node takes jobs.
+    /// Starts Slurm and waits until its node accepts jobs.
     fn start(dir: PathBuf) -> Self {
         let host = nix::unistd::gethostname().expect("a name").into_string().expect("text");
         let host = host.split('.').next().expect("a part");
@@ -102,7 +102,7 @@ impl Slurm {
         fs_err::read_to_string(self.dir.join(of)).unwrap_or_else(|error| error.to_string())
     }
 
-    /// What one of its commands says.
+    /// Runs a Slurm command and returns its output.
     fn says(&self, program: &str, args: &[&str]) -> Result<String, String> {
         let output =
             self.command(program).args(args).output().map_err(|error| error.to_string())?;
@@ -110,7 +110,7 @@ impl Slurm {
         if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
     }
 
-    /// Until its node is free.
+    /// Waits until the Slurm node is idle.
     #[track_caller]
     fn wait_idle(&self) {
         wait_for("a free node of Slurm", OVER, || {
@@ -121,7 +121,7 @@ impl Slurm {
         });
     }
 
-    /// Has the script of the repository make a node; answers the job's number.
+    /// Submits the repository's batch script, which starts an agent. Returns the job ID.
     fn submit(&self, cluster: &Cluster, limit: &str, join: Option<&str>) -> String {
         let hold = cluster.hold().named_in("HOLD");
         let mut command = self.command("sbatch");
@@ -140,14 +140,15 @@ impl Slurm {
 impl Drop for Slurm {
     fn drop(&mut self) {
         let _ = self.says("scancel", &["--signal=KILL", "--full", "--state=RUNNING"]);
-        // Who watches a job tells the controller of its end, and would try that for an hour if there was none.
+        // A job's supervisor reports its end to the controller, and would retry for an hour if the
+        // controller were gone.
         let give_up = Instant::now() + KILLED;
         while self.says("squeue", &["--noheader"]).is_ok_and(|jobs| !jobs.is_empty())
             && Instant::now() < give_up
         {
             std::thread::sleep(Duration::from_millis(100));
         }
-        // What was started last ends first.
+        // Stop the daemons in reverse start order.
         while let Some(mut daemon) = self.daemons.pop() {
             let _ = daemon.kill();
             let _ = daemon.wait();
@@ -161,7 +162,7 @@ fn attempts(run: &Value, stage: &str) -> Vec<Value> {
     found["tasks"][0]["attempts"].as_array().cloned().unwrap_or_default()
 }
 
-/// Waits until the newest of so many attempts is in a state.
+/// Waits until attempt number `count` is in `state`.
 #[track_caller]
 fn wait_attempt(cluster: &Cluster, run: &str, stage: &str, (count, state): (usize, &str)) -> Value {
     wait_for(&format!("attempt {count} of {stage} to be {state}"), OVER, || {
@@ -194,7 +195,7 @@ fn an_allocation_of_slurm_is_a_node_while_it_lasts_and_hands_its_work_back() {
     assert_eq!(node["memory_bytes"], 200 * MIB * cpus, "what the job has: {node}");
     assert_eq!(node["labels"]["slurm-job"], job.as_str(), "{node}");
 
-    // What may outlast it does not come.
+    // A stage that might outlast the allocation is not placed on it.
     let folder = cluster.folder("repository");
     write_files(&folder, &[("runyard.yaml", &cluster.hold().named_in(PIPELINE))]);
     let run = cluster.cli(&folder, &["run", "-d"]).exits(0).stdout.trim().to_owned();
@@ -202,7 +203,8 @@ fn an_allocation_of_slurm_is_a_node_while_it_lasts_and_hands_its_work_back() {
     let why = cluster.cli(cluster.root(), &["why", &format!("{run}/endless")]).exits(0);
     assert!(why.stdout.contains("`timeout:`"), "{why}");
 
-    // Its end comes near. It is left before: Slurm has nothing to kill, and what ran there waits for another place.
+    // The agent leaves before the allocation ends: Slurm has nothing to kill, and the work is
+    // requeued.
     slurm.says("scontrol", &["update", &format!("JobId={job}"), "TimeLimit=3"]).expect("shortened");
     slurm.wait_idle();
     let ended = slurm.says("scontrol", &["show", "job", &job]).expect("it is known");
@@ -211,7 +213,8 @@ fn an_allocation_of_slurm_is_a_node_while_it_lasts_and_hands_its_work_back() {
     assert!(left["reason"].as_str().is_some_and(|why| why.contains("told to end")), "{left}");
     wait_none_left(&cluster.folder("slurm"));
 
-    // One without an end takes both, and needs no token. Cancelled, it leaves nothing behind.
+    // An unlimited allocation takes both stages and needs no token. Cancelling it leaves nothing
+    // behind.
     let job = slurm.submit(&cluster, "--time=UNLIMITED", None);
     wait_attempt(&cluster, &run, "endless", (1, "running"));
     wait_attempt(&cluster, &run, "short", (2, "running"));

@@ -1,4 +1,4 @@
-//! `runyard agent --supervise`, as the first process of a pod or a Slurm job.
+//! Tests `runyard agent --supervise` as the first process of a pod or a Slurm job.
 
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
@@ -20,7 +20,8 @@ stages:
     inputs: { hold: { from: "mount:HOLD", at: hold } }
 "#;
 
-/// What the agent says of itself, once it has begun after `before` and has a session.
+/// Waits for an agent that started after `before` and has a session. Returns its PID and start
+/// time.
 fn agent(dir: &Path, before: u64) -> (i32, u64) {
     wait_for("an agent", OVER, || {
         let text = fs_err::read(dir.join("running.json")).map_err(|error| error.to_string())?;
@@ -54,7 +55,7 @@ fn f24_a_first_process_begins_the_agent_again_and_hands_its_work_back_at_the_end
     let (pid, begun) = agent(&dir, begun);
     assert_eq!(attempts().as_array().map(Vec::len), Some(1), "the work went on");
 
-    // Another version that refuses the flags, and the way back.
+    // Switch to a version that rejects the flags, then roll back.
     let (bad, old) = (group.root().join("bad"), group.root().join("old"));
     let tried = group.root().join("tried");
     fs_err::write(&bad, format!("#!/bin/sh\necho >>'{}'\nexit 3\n", tried.display()))
@@ -73,7 +74,7 @@ fn f24_a_first_process_begins_the_agent_again_and_hands_its_work_back_at_the_end
 
     kill(Pid::from_raw(first.id().cast_signed()), Signal::SIGTERM).expect("it lives");
     assert!(first.wait().expect("it ends").success());
-    // The host's end is no failure of the work: that waits for another host.
+    // A host shutdown is not a failure of the work, which waits for another host.
     let said = group.cli(group.root(), &["describe", &run]).exits(0).stdout;
     assert!(said.contains("its pod or job was told to end"), "{said}");
     let mut first = group.begin_host("pod", &program, &dir);

@@ -1,5 +1,5 @@
-//! A Debian of its own, with systemd and cgroup v2, in namespaces (`boot.sh`): what the package, the units and the script
-//! do there, step by step (`guest.sh`).
+//! Boots Debian with systemd and cgroup v2 in namespaces (`boot.sh`), and tests the package, units
+//! and install script there step by step (`guest.sh`).
 
 use std::os::unix::fs::symlink;
 use std::os::unix::process::CommandExt as _;
@@ -19,9 +19,9 @@ const STEPS: &str = include_str!("guest.sh");
 const UNIT: &str = "[Unit]\nDescription=The test\nAfter=multi-user.target\n\n[Service]\nType=oneshot\n\
     Environment=PATIENCE=TIMES\nExecStart=/bin/sh /release/guest.sh\nExecStopPost=/bin/systemctl poweroff -ff\n\
     StandardOutput=append:/said\nStandardError=inherit\n";
-/// What would only take time, or wants what is not there.
+/// Units that would only waste time or need something that is unavailable.
 const MASKED: [&str; 3] = ["console-getty", "e2scrub_reap", "systemd-networkd-wait-online"];
-/// For all steps.
+/// The timeout for all steps together.
 const OVER: Duration = Duration::from_secs(600);
 
 #[test]
@@ -40,7 +40,7 @@ fn f24_packages_units_and_upgrades_leave_the_work_alone_on_a_host_with_systemd()
             false => skip(reason),
         }
     }
-    // Its functions that the last loop calls.
+    // The steps are the functions that the script's last loop calls.
     let called = STEPS.rsplit("\nfor name in ").next().expect("a loop").split(';').next();
     let steps: Vec<&str> =
         called.expect("names").split_whitespace().filter(|w| *w != "\\").collect();
@@ -50,7 +50,7 @@ fn f24_packages_units_and_upgrades_leave_the_work_alone_on_a_host_with_systemd()
     }
 }
 
-/// A folder with the host's files and the release.
+/// Returns a directory with the guest's root file system and the release.
 fn debian() -> Result<tempfile::TempDir, String> {
     for tool in ["unshare", "pivot_root"] {
         find(tool)?;
@@ -60,7 +60,7 @@ fn debian() -> Result<tempfile::TempDir, String> {
     }
     let release = release()?;
     let packed = packed()?;
-    // Not below /tmp, where it has another one.
+    // Avoid `/tmp`: the guest has a separate one.
     let root = tempfile::tempdir_in(crate::target_tmpdir()).expect("a folder");
     sh(&format!("tar -xf '{}' -C '{}'", packed.display(), root.path().display()))?;
     let units = root.path().join("etc/systemd/system");
@@ -90,7 +90,7 @@ fn debian() -> Result<tempfile::TempDir, String> {
     Ok(root)
 }
 
-/// Starts it, and returns what its steps said until it was over.
+/// Boots the guest, waits for it to power off, and returns the output of its steps.
 fn run(root: &Path) -> String {
     let script = repository().join("tests/e2e/install/boot.sh");
     let mut boot = Command::new("sh");
@@ -104,7 +104,7 @@ fn run(root: &Path) -> String {
             _ => Err(said()),
         });
     }));
-    // Its first process ends with whoever started it, and everything there with that.
+    // The guest's init dies with its parent, and takes every other guest process with it.
     let _ = killpg(Pid::from_raw(host.id().cast_signed()), Signal::SIGKILL);
     let _ = host.wait();
     if let Err(panic) = ended {

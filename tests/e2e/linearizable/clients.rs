@@ -1,4 +1,4 @@
-//! Concurrent clients of a group, each call of which is written down.
+//! Concurrent clients of a cluster that record every call.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -23,53 +23,54 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-/// How long a client waits for an answer; then it does not know what came of its call.
+/// The request timeout. After it, the call's outcome is unknown.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// Who goes elsewhere asks so often for a change whose answer was lost, by one key: to the history that is one call.
+/// How many times a client that fails over tries a write whose response was lost. All tries share
+/// one idempotency key and count as one call in the history.
 const TRIES: usize = 3;
-/// Who stays with a coordinator that does not answer lets it rest for so long: each lost call makes the history harder to
-/// judge.
+/// The backoff of a client pinned to an unresponsive coordinator. Each lost call makes the history
+/// harder to check.
 const REST: Duration = Duration::from_secs(1);
-/// Of so many clients, one stays with its coordinator whatever happens. Others go elsewhere, as people's do.
+/// One in this many clients is pinned to its coordinator. The others fail over, as real clients do.
 const FAITHFUL: u32 = 4;
-/// One call in so many goes elsewhere all the same.
+/// One in this many successful calls is followed by a switch of coordinator anyway.
 const CURIOUS: u64 = 20;
-/// What a coordinator's log has room for when its disk is full: the segment in use, and one in reserve.
+/// The capacity of a coordinator's WAL on a full disk: the active segment and one in reserve.
 const LOG_BYTES_MAX: u64 = 32 << 20;
-/// The aliases that are moved.
+/// The number of aliases that are moved.
 const ALIASES: u64 = 5;
-/// Calls go to the runs that were submitted last.
+/// Calls target this many of the most recent runs.
 const RECENT: u64 = 12;
-/// Runs in a page of a list: as a rule it has those.
+/// The page size for listing runs. One page usually contains all the recent runs.
 const PAGE: u32 = 50;
 
-/// It asks for more than any node has: such a run does nothing by itself.
+/// A pipeline that requests more than any node has, so its runs stay pending.
 const WAITS: &str =
     "version: 1\nname: waits\nstages:\n  never: { run: \"true\", resources: { gpu: 64 } }\n";
 
-/// What a client learns of its call.
+/// The outcome of a call, as seen by the client.
 enum Told {
     Answer(CallResponse),
     Unknown(String),
-    /// It never left: nobody could be reached.
+    /// The call had no effect: no coordinator was reachable, or it was rejected before execution.
     Failed(String),
 }
 
 /// A connection to one coordinator.
 type Peer = InterceptedService<Channel, AuthInterceptor>;
 
-/// What all clients share.
+/// State shared by all clients.
 pub(super) struct Clients {
     runtime: Handle,
-    /// By address, one for each coordinator.
+    /// One connection for each coordinator, by address.
     peers: Mutex<BTreeMap<String, Peer>>,
     recorder: Recorder,
     model: String,
-    /// What the names of its aliases begin with.
+    /// The prefix of this history's alias names.
     slots: String,
     versions: u64,
     runs: Mutex<Vec<String>>,
-    /// Where each alias was last seen.
+    /// The last revision seen for each alias.
     revisions: Mutex<BTreeMap<String, u64>>,
     stopped: AtomicBool,
     answers: AtomicU64,
@@ -77,7 +78,8 @@ pub(super) struct Clients {
 }
 
 impl Clients {
-    /// Of a group that has so many versions of a model; their history goes to a new file.
+    /// Creates clients for a cluster that has `versions` versions of `model`. The history is
+    /// written to a new file.
     pub(super) fn new(
         group: &HaCluster,
         runtime: &Handle,
@@ -89,7 +91,7 @@ impl Clients {
             peers: Mutex::default(),
             recorder: Recorder::create(history).expect("a new file"),
             model: model.to_owned(),
-            // An alias that a history before this one had would not begin with nothing.
+            // Use fresh names: an alias from an earlier history would not start out unset.
             slots: ulid::Ulid::generate().to_string().to_lowercase(),
             versions,
             runs: Mutex::default(),
@@ -102,7 +104,7 @@ impl Clients {
         clients
     }
 
-    /// From now on all coordinators of the group are called, and no others.
+    /// Updates the connections to match the cluster's current coordinators.
     pub(super) fn meet(&self, group: &HaCluster) {
         let read = |path: &str| fs_err::read_to_string(group.root().join(path)).expect("a file");
         let token = read("home/c1/admin.token").parse().expect("a token");
@@ -125,39 +127,41 @@ impl Clients {
             .collect();
     }
 
-    /// The coordinator at this place, whoever is there.
+    /// Returns the coordinator at index `place`, modulo the number of coordinators.
     fn peer(&self, place: u64) -> Peer {
         let peers = locked(&self.peers);
         let place = place as usize % peers.len();
         peers.values().nth(place).cloned().expect("there is one in each place")
     }
 
-    /// The time by which the history goes.
+    /// Returns the time on the history's clock.
     pub(super) fn elapsed(&self) -> Duration {
         self.recorder.elapsed()
     }
 
-    /// How many calls were answered until now.
+    /// Returns the number of calls answered so far.
     pub(super) fn answers(&self) -> u64 {
         self.answers.load(Ordering::Relaxed)
     }
 
-    /// How many changes were known to be made only when they were asked for again, by their key.
+    /// Returns the number of writes that were confirmed only when retried with their idempotency
+    /// key.
     pub(super) fn repeats(&self) -> u64 {
         self.repeats.load(Ordering::Relaxed)
     }
 
-    /// Lets each client finish the call that it is in.
+    /// Stops each client after its current call.
     pub(super) fn stop(&self) {
         self.stopped.store(true, Ordering::Relaxed);
     }
 
-    /// Says whether the whole history was written.
+    /// Finishes the history. Fails if it was not written completely.
     pub(super) fn finish(self) -> std::io::Result<()> {
         self.recorder.finish()
     }
 
-    /// Calls anything, once in each `pause` or as often as answers come, until it is stopped.
+    /// Makes random calls until stopped: one per `pause`, or as fast as responses arrive if that is
+    /// slower.
     pub(super) async fn client(&self, number: u32, mut dice: SeededRng, pause: Duration) {
         let (mut again, mut place) = (None, u64::from(number / FAITHFUL));
         let is_faithful = number.is_multiple_of(FAITHFUL);
@@ -172,7 +176,8 @@ impl Clients {
                     break;
                 }
                 place += dice.between(1, 3);
-                // A refusal is not remembered: the try that was lost may yet arrive, and meet none.
+                // Only accept success: refusals are not recorded under the key, so the lost try may
+                // still arrive and succeed.
                 if let made @ Told::Answer(CallResponse::Moved { .. } | CallResponse::Cancelled) =
                     self.try_at(place, (&call, key), &mut dice).await
                 {
@@ -189,7 +194,8 @@ impl Clients {
                 }
                 Told::Unknown(why) => {
                     pending.unknown(why);
-                    // As people's clients do: the key makes one run of both.
+                    // Resubmit as real clients do: the idempotency key makes both submissions one
+                    // run.
                     again = Some(call).filter(|call| matches!(call, Call::Submit { .. }));
                 }
                 Told::Failed(why) => pending.failed(why),
@@ -204,8 +210,8 @@ impl Clients {
         }
     }
 
-    /// Writes until whoever leads has no room for more. In the state each value takes the place of the one before; the log
-    /// keeps them all.
+    /// Writes until the leader runs out of disk space. Each value overwrites the last in the
+    /// replicated state, but the WAL keeps them all.
     pub(super) fn fill_log(&self) {
         const VALUE_BYTES: usize = 64 << 10;
         const AT_ONCE: u64 = 8;
@@ -335,7 +341,8 @@ impl Clients {
     }
 }
 
-/// Whether it is a change that a [`RequestKey`] makes once. A submission has a key of its own.
+/// Returns whether `call` is a write made idempotent by a [`RequestKey`]. A submission carries its
+/// own key.
 fn has_key(call: &Call) -> bool {
     matches!(call, Call::SetAlias { .. } | Call::CompareAndSet { .. } | Call::Cancel { .. })
 }
@@ -346,7 +353,8 @@ fn keyed<T>(message: T, key: RequestKey) -> tonic::Request<T> {
     request
 }
 
-/// A run as lists show it. Whoever follows answers these itself, where it hands most other calls on to the leader.
+/// Finds a run by listing. Followers serve lists themselves, whereas they forward most other calls
+/// to the leader.
 async fn listed(mut runs: RunsClient<Peer>, run: &str) -> Result<v1::Run, Status> {
     let mut request = v1::ListRunsRequest { all: true, limit: PAGE, ..Default::default() };
     loop {
@@ -354,7 +362,8 @@ async fn listed(mut runs: RunsClient<Peer>, run: &str) -> Result<v1::Run, Status
         if let Some(found) = page.items.into_iter().find(|found| found.name == run) {
             return Ok(found);
         }
-        // The newest come first, so whatever was there when the first page was made is in one of them.
+        // Runs are listed newest first, so every run that existed at the first page appears on some
+        // page.
         if page.next_page_token.is_empty() {
             return Err(Status::not_found("no page has it"));
         }
@@ -366,12 +375,14 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// What a failed call says: a refusal is an answer, a lost one tells nothing.
+/// Classifies an error status: a refusal is a definite response, while a lost call has an unknown
+/// outcome.
 fn understood(call: &Call, status: &Status) -> Told {
     if is_unconnected(status) {
         return Told::Failed(status.to_string());
     }
-    // Said of the coordinator that was asked, whatever the leader made of the call.
+    // This describes the contacted coordinator, and says nothing about what the leader did with the
+    // call.
     if status.message().contains("removed from its group") {
         return Told::Unknown(status.to_string());
     }
@@ -385,7 +396,7 @@ fn understood(call: &Call, status: &Status) -> Told {
             Told::Answer(CallResponse::Conflict)
         }
         (Call::Submit { .. }, Code::AlreadyExists) => Told::Answer(CallResponse::Conflict),
-        // As on a full disk: it is refused before anything is done.
+        // For example, a full disk: the call is rejected before it has any effect.
         (_, Code::ResourceExhausted) => Told::Failed(status.to_string()),
         (
             _,

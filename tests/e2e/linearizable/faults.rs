@@ -1,4 +1,4 @@
-//! What goes wrong while clients call.
+//! Faults injected while the clients run.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,7 +9,7 @@ use runyard_harness::{HaCluster, MountNamespace, SeededRng, SmallDisk};
 
 use super::clients::Clients;
 
-/// Of one coordinator's log, keys and read model, in MiB.
+/// The disk size for one coordinator's WAL, keys and read model, in MiB.
 const DISK_MIB: u64 = 128;
 
 /// The disks of coordinators, by name.
@@ -27,14 +27,15 @@ pub(super) fn small_disks(group: &mut HaCluster, disks: &MountNamespace) -> Smal
     names.into_iter().map(&mut put).collect()
 }
 
-/// Each strikes whoever leads.
+/// A fault that is injected into the current leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fault {
     Killed,
     Stopped,
-    /// Another one enters, and the leader leaves for ever.
+    /// A new coordinator joins, and the leader is removed permanently.
     Members,
-    /// It does not hear the others, or they don't hear it, or both, or one of them hears all.
+    /// The leader is partitioned: inbound, outbound, in both directions, or partially, with one
+    /// peer still connected to all.
     Split,
     FullDisk,
     WrongClock,
@@ -53,16 +54,16 @@ impl fmt::Display for Fault {
     }
 }
 
-/// How it began.
+/// Where and when a fault was injected.
 pub(super) struct Struck {
-    /// Who led, and was struck.
+    /// The leader at that time, which was the target.
     pub(super) leader: String,
-    /// By the history's time.
+    /// The time on the history's clock.
     pub(super) at: Duration,
 }
 
 impl Fault {
-    /// Lets it happen.
+    /// Injects the fault.
     pub(super) fn strike(
         self,
         group: &mut HaCluster,
@@ -73,7 +74,7 @@ impl Fault {
         let leader = group.leader();
         if self == Self::FullDisk {
             disks[&leader].fill();
-            // Until its log is full as well, it goes on.
+            // The leader keeps working until its WAL is full too.
             clients.fill_log();
         }
         let at = clients.elapsed();
@@ -96,7 +97,7 @@ impl Fault {
         Struck { leader, at }
     }
 
-    /// Undoes it, as far as that is for an operator to do.
+    /// Heals the fault, to the extent that an operator would have to.
     pub(super) fn heal(self, group: &mut HaCluster, disks: &SmallDisks, struck: &str) {
         match self {
             Self::Killed => group.begin(struck),
@@ -117,7 +118,7 @@ impl Fault {
 fn split(group: &HaCluster, leader: &str, shape: u64) {
     let (network, names) = (group.network(), group.names());
     let others = names.iter().filter(|name| *name != leader);
-    // A bridge is left between the leader and the last one.
+    // In shape 3, one follower stays connected to both the leader and the other follower.
     let bridge = usize::from(shape == 3);
     for other in others.skip(bridge) {
         match shape {

@@ -1,4 +1,5 @@
-//! F26, F27: an agent that stands still for a minute, and nodes that are cut off until others have their work.
+//! F26, F27: tests an agent that is frozen for a minute, and nodes that are partitioned until their
+//! work has moved elsewhere.
 
 use std::time::{Duration, Instant};
 
@@ -10,10 +11,11 @@ use super::{BINARY, LONG, OVER, done_in_one_go, nodes, repository, wait_ready};
 
 /// How much longer than the agent's pause a node may be unreachable before it is lost.
 const LOST_MARGIN: Duration = Duration::from_secs(10);
-/// So long after that its work is known to go on. It is two seconds where nothing else is to be done.
+/// How soon after the agent resumes its work must be reported as running. This takes two seconds on
+/// an idle machine.
 const ADOPTED: Duration = Duration::from_secs(10);
 
-/// The first attempt of each task waits for a word of its own; the next one does not.
+/// The first attempt of each task waits for its own signal file; later attempts do not.
 const AWAY: &str = r#"version: 1
 name: away
 stages:
@@ -42,7 +44,7 @@ fn described(group: &HaCluster, run: &str) -> Result<Value, String> {
     if said.code == Some(0) { Ok(said.json()) } else { Err(said.to_string()) }
 }
 
-/// Waits until all tasks of a run are in a state, and describes it.
+/// Waits until all tasks of a run are in `state`, and returns the run's description.
 #[track_caller]
 fn wait_tasks(group: &HaCluster, run: &str, state: &str, patience: Duration) -> Value {
     wait_for(&format!("the tasks of {run} to be {state}"), patience, || {
@@ -52,7 +54,7 @@ fn wait_tasks(group: &HaCluster, run: &str, state: &str, patience: Duration) -> 
     })
 }
 
-/// Where the first attempt of a task is.
+/// Returns the node of a task's first attempt.
 fn node_of(task: &Value) -> String {
     task["attempts"][0]["workers"][0]["node"].as_str().expect("a node").to_owned()
 }
@@ -68,7 +70,8 @@ fn f26_f27_a_stopped_agent_keeps_its_work_and_a_lost_node_changes_nothing_any_mo
     pause_one_agent_and_cut_off_two(Duration::from_secs(60));
 }
 
-/// Stops one agent for at least `pause`, and cuts two nodes off until their work has been done elsewhere.
+/// Freezes one agent for at least `pause`, and partitions two nodes until their work has been done
+/// elsewhere.
 fn pause_one_agent_and_cut_off_two(pause: Duration) {
     with_network(|network| {
         let lost_after = format!("{}s", (pause + LOST_MARGIN).as_secs());
@@ -88,7 +91,8 @@ fn pause_one_agent_and_cut_off_two(pause: Duration) {
         let away = wait_tasks(&group, &leaves, "running", OVER);
         let [ends, runs] = [0, 1].map(|n| node_of(&tasks(&away)[n]));
 
-        // One agent stands still; of two nodes nobody hears, and the work of one of them ends meanwhile.
+        // Freeze one agent and partition two nodes. The work on one of the two finishes in the
+        // meantime.
         let begun = Instant::now();
         group.signal(&still, Signal::SIGSTOP);
         [&ends, &runs].into_iter().for_each(|node| group.network().cut("c1", node));
@@ -126,7 +130,7 @@ fn pause_one_agent_and_cut_off_two(pause: Duration) {
             assert!(why.contains("another attempt took its place"), "{over}");
             assert_eq!(task["outputs"][0]["bytes"], 2, "the second attempt's: {over}");
             assert_eq!(task["metrics"]["attempt"].as_f64(), Some(2.0), "{over}");
-            // Its log is its own, and tells what became of it.
+            // The first attempt keeps its own log, which shows how far it got.
             let log = ["logs", task["key"].as_str().expect("a name"), "--attempt=1", "--no-follow"];
             wait_for("the log of the first attempt", OVER, || {
                 let said = group.cli(group.root(), &log);

@@ -1,4 +1,4 @@
-//! F14: links that work in one direction, and two coordinators that hear each other only through a third.
+//! F14: tests one-way links, and two coordinators that are connected only through a third.
 
 use std::time::{Duration, Instant};
 
@@ -6,12 +6,12 @@ use runyard_harness::{HaCluster, wait_for, with_network};
 
 use super::{OVER, SHORT, others, repository, start};
 
-/// One for whoever can't lead any more, and one more.
+/// One election to replace a leader that can no longer lead, plus one to spare.
 const ELECTIONS_MAX: u64 = 2;
-/// A leader that stays so long is one that lasts.
+/// A leader that stays this long counts as stable.
 const LASTS: Duration = Duration::from_secs(8);
 
-/// Lets the links fail, and waits for a leader that lasts; new work is done meanwhile.
+/// Breaks links with `fail` and waits for a stable leader. New work must complete in the meantime.
 fn settles(group: &HaCluster, what: &str, fail: impl FnOnce()) {
     let short = repository(group, "short", SHORT);
     let before = group.term();
@@ -31,7 +31,7 @@ fn settles(group: &HaCluster, what: &str, fail: impl FnOnce()) {
     let elections = last.1 - before;
     assert!(elections <= ELECTIONS_MAX, "{what}: {elections} elections");
     group.wait_state(&run, "succeeded");
-    // Each coordinator that is asked finds its way, or sends its caller to another one.
+    // Each contacted coordinator either reached the leader or redirected its client.
     group.network().heal();
     group.wait_in_step();
 }

@@ -1,5 +1,5 @@
-//! F15: links that come and go, that lose half of what they carry, have packets come twice and in another order, and that are
-//! dead without saying so.
+//! F15: tests links that flap, lose half of their packets, duplicate and reorder packets, or die
+//! silently.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,20 +9,22 @@ use runyard_harness::{HaCluster, LinkConditions, scaled_timeout, skip, wait_for,
 
 use super::{LONG, SHORT, done_in_one_go, hosts, others, repository, start, wait_ready};
 
-/// Half a second without, half a second with the network.
+/// The number of flaps, each half a second down and half a second up.
 const FLAPS: usize = 10;
 const FLAP: Duration = Duration::from_millis(500);
 const LOSSY: Duration = Duration::from_secs(12);
-/// Of each link. Two lie between two hosts: there three packets of ten are lost, and a third comes twice.
+/// Conditions per link. Two links lie between any two hosts, so 30% of packets are lost and a third
+/// are duplicated.
 const BAD: LinkConditions =
     LinkConditions { delay: Duration::from_millis(5), overtaken: 25, doubled: 20, lost: 16 };
-/// The command line goes on for half a minute while nobody answers, and its last call may take 20 s; the rest is for a host
-/// that is busy.
+/// The CLI retries for 30 s without a response, and its last call may take 20 s. The rest is slack
+/// for a busy host.
 const ANSWERED: Duration = Duration::from_secs(90);
-/// Pings end a dead connection within 13 s, and where they cannot, the kernel does after 20.
+/// Pings close a dead connection within 13 s; where they cannot, the kernel does so after 20 s.
 const CUT: Duration = Duration::from_secs(30);
 
-/// Submits without a pause while something happens. Says what was acknowledged, and how many calls failed.
+/// Submits continuously while `happens` runs. Returns the acknowledged runs and the number of
+/// failed calls.
 fn submit_during(group: &HaCluster, folder: &Path, happens: impl FnOnce()) -> (Vec<String>, usize) {
     let is_over = AtomicBool::new(false);
     std::thread::scope(|scope| {
@@ -53,14 +55,15 @@ fn submit_during(group: &HaCluster, folder: &Path, happens: impl FnOnce()) -> (V
     })
 }
 
-/// The warnings of these coordinators that they do not reach another one.
+/// Returns the warnings about unreachable peers that these coordinators logged.
 fn cuts_told(group: &HaCluster, names: &[String]) -> Vec<String> {
     let log = |name: &String| fs_err::read_to_string(group.home(name).with_extension("log"));
     let logs: String = names.iter().map(|name| log(name).expect("its log")).collect();
     logs.lines().filter(|line| line.contains("a peer is cut")).map(str::to_owned).collect()
 }
 
-/// Nobody is told that a follower is gone; its connections end all the same, and each that misses another one says so once.
+/// Silently disconnects a follower. Its connections must still close, and each coordinator that
+/// loses a peer logs it once.
 fn a_follower_vanishes(group: &HaCluster) {
     let (network, leader) = (group.network(), group.leader());
     let gone = others(group, &leader).remove(0);
@@ -78,7 +81,7 @@ fn a_follower_vanishes(group: &HaCluster) {
         });
     }
     assert!(cuts_told(group, &group.names()).len() > told_before, "nobody says so");
-    // It has two ways to each of the others, and has dialled again and again.
+    // The follower has two connections to each peer, and has redialed many times.
     let mut vain = cuts_told(group, &[gone]);
     vain.retain(|line| line.contains("did not answer"));
     assert!(vain.len() <= 2 * rest.len(), "{vain:#?}");
@@ -95,7 +98,7 @@ fn f15_networks_that_flap_lose_and_die_give_an_answer_in_time_and_leave_nobody_b
         group.wait_state(&works, "running");
 
         let (mut acknowledged, failed) = submit_during(&group, &short, || {
-            // Whoever leads by then: each gets its turn.
+            // Flap each coordinator in turn, whichever is the leader by then.
             for flapping in group.names().iter().cycle().take(FLAPS) {
                 others(&group, flapping).iter().for_each(|other| network.cut(flapping, other));
                 std::thread::sleep(FLAP);
@@ -160,7 +163,7 @@ fn f15_packets_that_are_lost_doubled_and_overtaken_cost_no_work_and_double_none(
         group.wait_in_step();
         acknowledged.iter().for_each(|run| drop(group.wait_state(run, "succeeded")));
 
-        // A call that failed may have come to something; none has come to two runs.
+        // A failed call may still have created a run, but no call created two.
         let all = group.cli(group.root(), &["ps", "--all", "-q"]).exits(0).stdout;
         let made = all.lines().filter(|name| name.starts_with("short-")).count();
         let calls = acknowledged.len() + failed;

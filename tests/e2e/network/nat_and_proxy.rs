@@ -1,4 +1,5 @@
-//! Agents to whom nothing comes from outside: behind NAT, and where a proxy is the only way out.
+//! Tests agents that accept no inbound connections: behind NAT, or with a proxy as the only route
+//! out.
 
 use std::process::{Child, Command, Stdio};
 
@@ -6,7 +7,7 @@ use runyard_harness::{HaCluster, HaClusterOptions, TestNetwork, skip, wait_for, 
 
 use super::{BINARY, LONG, OVER, SHORT, done_in_one_go, repository};
 
-/// A stage's log is followed while it runs: for that the coordinator needs the agent, not the other way round.
+/// Runs a stage and follows its live log, for which the coordinator needs data from the agent.
 #[track_caller]
 fn works(group: &HaCluster) {
     let run = group.submit(&repository(group, "long", LONG));
@@ -36,7 +37,7 @@ fn an_agent_behind_nat_works_like_any_other() {
     });
 }
 
-/// Ends with the test.
+/// A proxy process that is killed on drop.
 struct Proxy(Child);
 
 impl Proxy {

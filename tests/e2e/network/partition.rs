@@ -1,4 +1,4 @@
-//! F13: a group falls into two parts.
+//! F13: tests a cluster that is partitioned in two.
 
 use runyard_harness::{wait_for, with_network};
 
@@ -9,7 +9,7 @@ fn f13_a_minority_shows_what_was_and_changes_nothing_while_work_goes_on_at_both_
     with_network(|network| {
         let group = start(network, 2);
         let (long, short) = (repository(&group, "long", LONG), repository(&group, "short", SHORT));
-        // One on each node, since each takes all that a node has.
+        // One run lands on each node, since each needs a node's only GPU.
         let works = [group.submit(&long), group.submit(&long)];
         works.iter().for_each(|run| drop(group.wait_state(run, "running")));
 
@@ -20,7 +20,8 @@ fn f13_a_minority_shows_what_was_and_changes_nothing_while_work_goes_on_at_both_
                 group.network().cut(here, there);
             }
         }
-        // Most go on. Whoever asks can reach all, and is sent to one that has a leader.
+        // The majority continues. The client can reach every coordinator, and is directed to one
+        // that has a leader.
         let submitted = group.submit(&short);
         assert_ne!(group.leader(), alone);
         group.wait_state(&submitted, "succeeded");
@@ -29,7 +30,8 @@ fn f13_a_minority_shows_what_was_and_changes_nothing_while_work_goes_on_at_both_
             assert!(said.stdout.contains(&submitted), "{said}");
         }
 
-        // The one that led neither takes anything nor gives an old answer for a new one, and says why in time.
+        // The old leader accepts no writes, never presents stale data as current, and promptly
+        // explains why.
         let ask = &|call: [&str; 2]| group.cli_at(&alone, &call);
         std::thread::scope(|scope| {
             for call in [["cancel", &works[0]], ["ps", "--stale=never"]] {

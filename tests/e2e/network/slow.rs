@@ -1,4 +1,4 @@
-//! F16: links of 1 Mbit/s, over which a snapshot and large entries have to go, and links that are long.
+//! F16: tests 1 Mbit/s links that must carry a snapshot and large entries, and high-latency links.
 
 use std::fmt::Write as _;
 use std::time::Duration;
@@ -13,19 +13,20 @@ use super::{
 };
 
 const KBIT: u32 = 1_000;
-/// Each pipeline's size: over such a link it takes a second and a half.
+/// The size of each pipeline, which takes 1.5 s over such a link.
 const BYTES: usize = 200_000;
-/// On a host that is busy besides, all answers to heartbeats may be late once. It would be one for each large entry.
+/// On a busy host, all heartbeat responses may be late once. A regression would cause one election
+/// per large entry.
 const ELECTIONS_MAX: u64 = 1;
-/// Of each link. Two lie between two hosts, so an answer takes 400 ms there.
+/// Conditions per link. Two links lie between any two hosts, so a round trip takes 400 ms.
 const FAR: LinkConditions =
     LinkConditions { delay: Duration::from_millis(100), overtaken: 0, doubled: 0, lost: 0 };
-/// Submitted one after another while hosts are far from each other.
+/// The number of runs submitted sequentially under high latency.
 const RUNS: usize = 5;
-/// In the snapshot, and again as entries.
+/// The number of large pipelines in the snapshot, and again as log entries.
 const LARGE: usize = 5;
 
-/// Submits a pipeline whose text can't be made smaller, of a run that asks for more than there is.
+/// Submits an incompressible pipeline that requests more than any node has.
 fn submit_large(group: &HaCluster, dice: &mut SeededRng) {
     let mut noise = String::new();
     while noise.len() < BYTES {
@@ -39,7 +40,7 @@ fn submit_large(group: &HaCluster, dice: &mut SeededRng) {
     group.submit(&folder);
 }
 
-/// Begins anew from a backup: whoever enters then gets a snapshot.
+/// Restores the cluster from a backup, so that coordinators that join later receive a snapshot.
 fn begin_from_snapshot(group: &mut HaCluster) {
     let (home, key) = (group.home("c1"), group.root().join("kept.key"));
     fs_err::copy(home.join("sealing.key"), &key).expect("copied");
@@ -72,7 +73,8 @@ fn f16_over_a_slow_link_neither_snapshots_nor_entries_cost_a_leader_or_a_node() 
             }
         }
 
-        // The second one has the whole state when it votes; the third gets it while the first two have to hear each other.
+        // The second coordinator has the whole state before it votes. The third receives it while
+        // the first two must keep exchanging heartbeats.
         group.add_second("c2");
         group.network().slow("c2", KBIT).expect("it was possible before");
         group.wait_voters(2);
@@ -93,7 +95,8 @@ fn f16_over_a_slow_link_neither_snapshots_nor_entries_cost_a_leader_or_a_node() 
         group.hold().release();
         done_in_one_go(&group, &works);
         never_lost(&group);
-        // Its megabyte takes nine seconds, and pings have to come through meanwhile.
+        // The run's 1 MB output takes nine seconds to upload, and pings must get through in the
+        // meantime.
         let said = fs_err::read_to_string(group.root().join("home/node-1.log")).expect("its log");
         assert!(!said.contains("not stored yet"), "the upload was cut off: {said}");
     });

@@ -1,4 +1,4 @@
-//! F12, F13: who uses what runs does not see that a leader is lost.
+//! F12, F13: tests that users of running work do not notice the loss of a leader.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -13,10 +13,10 @@ use tokio_util::sync::CancellationToken;
 use super::{BINARY, LONG, OVER, done_in_one_go, hosts, no_gap, repository, wait_ready};
 
 const PORT: u16 = 8_080;
-/// Of each agent; each is on a host of its own.
+/// Flags for each agent. Each runs on its own host.
 const OFFER: [&str; 6] = ["--simulate-gpus", "1", "--cpus", "2", "--gateway", "0.0.0.0:8080"];
 
-/// Loses the leader in one way, waits for another one, and has it back.
+/// Takes the leader down in the given way, waits for a new one, and restores the old one.
 fn lose_leader(group: &mut HaCluster, way: &str) {
     let lost = group.leader();
     match way {
@@ -28,7 +28,7 @@ fn lose_leader(group: &mut HaCluster, way: &str) {
         }
     }
     wait_for("another leader", OVER, || match group.leader() {
-        // What the others knew before, if they were asked in between.
+        // The other coordinators may still report the old leader.
         same if same == lost => Err(same),
         _ => Ok(()),
     });
@@ -67,7 +67,7 @@ fn f12_f13_served_models_and_followed_logs_do_not_see_that_a_leader_is_lost() {
                 }
                 asked
             });
-            // Also when the test fails: the scope waits for the one who asks.
+            // Stop the request thread even if the test fails, because the scope waits for it.
             let lasts = over.clone().drop_guard();
             ["kill", "stop", "cut"].into_iter().for_each(|way| lose_leader(&mut group, way));
             wait_ready(&group);

@@ -1,4 +1,5 @@
-//! Hosts that reach the coordinators and not each other: no gang spans them, and whoever looks is told why.
+//! Tests hosts that reach the coordinators but not each other: no gang spans them, and the reason
+//! is reported.
 
 use runyard_harness::{HaCluster, HaClusterOptions, wait_for, with_network};
 
@@ -26,7 +27,7 @@ fn a_gang_waits_while_a_firewall_stands_between_its_hosts_and_everybody_is_told(
         let run = group.submit(&repository(&group, "pair", PAIR));
         says(&["why", &run, "-o", "json"], &format!("in no gang, as {why}"));
 
-        // It is tried again by itself.
+        // Connectivity is probed again automatically.
         group.network().heal();
         group.wait_state(&run, "succeeded");
     });

@@ -1,4 +1,4 @@
-//! F45 in a group of three: the one that leads has no descriptor left, or may start no thread.
+//! F45 in a cluster of three: the leader has no file descriptors left, or cannot start threads.
 
 use std::path::Path;
 
@@ -6,17 +6,17 @@ use runyard_harness::{HaCluster, skip};
 
 use super::*;
 
-/// Of each coordinator.
+/// The descriptor limit of each coordinator.
 const DESCRIPTORS: u64 = 1_024;
 
-/// A cgroup that counts threads. It is gone when this is dropped, once its processes have ended.
+/// A cgroup that limits threads. It is removed on drop, once its processes have exited.
 struct Threads(PathBuf);
 
 impl Threads {
-    /// `None` where none can be made.
+    /// Creates the cgroup, or returns `None` if that is not possible.
     fn counted() -> Option<Self> {
         let name = format!("runyard-threads-{}", std::process::id());
-        // Of the first version, or of the second.
+        // Try cgroup v1, then v2.
         let all = ["/sys/fs/cgroup/pids", "/sys/fs/cgroup"];
         let mut all = all.into_iter().map(|below| Path::new(below).join(&name));
         let made = Self(all.find(|dir| std::fs::create_dir(dir).is_ok())?);
@@ -37,7 +37,8 @@ impl Drop for Threads {
     }
 }
 
-/// Those who ask another one than `poor` change things all the time, for longer than a node may be silent.
+/// Writes continuously through a coordinator other than `poor`, for longer than the node liveness
+/// timeout.
 fn check_served(group: &mut HaCluster, poor: &str) {
     let other = group.names().into_iter().find(|name| name != poor).expect("there are three");
     let (begun, mut changes) = (Instant::now(), 0);
@@ -56,7 +57,7 @@ fn check_served(group: &mut HaCluster, poor: &str) {
 #[test]
 #[ignore = "long: exhausts descriptors and threads for longer than the liveness timeout"]
 fn f45_a_group_goes_on_whose_leader_has_no_descriptor_or_thread_left() {
-    // Before the group, which ends first.
+    // Declared before the cluster, so that the cluster is dropped first.
     let threads = Threads::counted();
     let poor = Poor::new();
     poor.give("descriptors", DESCRIPTORS);
@@ -78,7 +79,7 @@ fn f45_a_group_goes_on_whose_leader_has_no_descriptor_or_thread_left() {
         Some(threads) => {
             let leader = group.leader();
             threads.set("cgroup.procs", &group.pid(&leader).to_string());
-            // It has more, and keeps them.
+            // The leader already has more threads than this, and keeps them.
             threads.set("pids.max", "1");
             check_served(&mut group, &leader);
             threads.set("pids.max", "max");

@@ -1,10 +1,11 @@
-//! A39: one project floods the group with logs, metrics and bytes.
+//! A39: tests one project flooding the cluster with logs, metrics and artifacts.
 
 use runyard_harness::exclusive_host;
 
 use super::*;
 
-/// Hundreds of megabytes of each; it ends when it is cancelled.
+/// A pipeline that produces hundreds of megabytes each of logs, metrics and artifacts until it is
+/// cancelled.
 const LOUD: &str = r#"version: 1
 name: loud
 defaults: { resources: { cpu: 0.5 } }
@@ -19,7 +20,7 @@ stages:
     outputs: { noise: out }
     matrix: { axes: { n: [1, 2] } }
 "#;
-/// Says something ten times a second until it is let go.
+/// A pipeline that prints ten lines a second until it is released.
 const CALM: &str = r#"version: 1
 name: calm
 defaults: { resources: { cpu: 0.5 } }
@@ -31,7 +32,7 @@ stages:
     inputs: { hold: { from: "mount:HOLD", at: hold } }
 "#;
 const SHORT: &str = "version: 1\nname: short\nstages:\n  say: { run: echo hello, cache: false }\n";
-/// Far more than a call takes while nothing floods, and less than anybody waits.
+/// Far longer than a call takes without a flood, but shorter than a user would wait.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(30);
 
 #[test]
@@ -72,7 +73,7 @@ fn a39_while_a_project_floods_with_logs_metrics_and_bytes_the_others_go_on() {
     };
     let mut lines = 0;
     while begun.elapsed() < Duration::from_secs(15) {
-        // What it says now is read soon.
+        // New output from the quiet project is readable promptly.
         lines = wait_for("its log to go on", ANSWERED_WITHIN, || {
             let now = call(&calm, &["logs", &run, "--no-follow"]).stdout.lines().count();
             if now > lines { Ok(now) } else { Err(format!("it stands still at {now} lines")) }
@@ -89,7 +90,7 @@ fn a39_while_a_project_floods_with_logs_metrics_and_bytes_the_others_go_on() {
     };
     assert!(used("loud") > 100 << 20 && used("default") < 10 << 20, "{told}");
 
-    // What it has runs on; it is given nothing new to store.
+    // Once the project is over its quota, its runs continue but it cannot store anything new.
     let sent = sending.wait_with_output();
     assert!(sent.status.success(), "{}", String::from_utf8_lossy(&sent.stderr));
     cluster.cli(&loud, &["quota", "set", "loud", "--stored", "50MB"]).exits(0);

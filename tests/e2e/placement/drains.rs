@@ -1,4 +1,4 @@
-//! Nodes that are emptied by `nodes drain`, under work that saves no checkpoints.
+//! Tests `nodes drain` with work that saves no checkpoints.
 
 use std::time::Instant;
 
@@ -16,7 +16,7 @@ stages:
     inputs: { hold: { from: "mount:HOLD", at: hold } }
 "#;
 
-/// Submits it, and waits until it runs; answers the run and its node.
+/// Submits the pipeline and waits until it is running. Returns the run and its node.
 fn begin(cluster: &Cluster) -> (String, String) {
     let folder = cluster.folder("long");
     write_files(&folder, &[("runyard.yaml", &cluster.hold().named_in(PIPELINE))]);

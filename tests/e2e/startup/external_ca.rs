@@ -1,4 +1,4 @@
-//! Groups under a certificate authority that their operator has already.
+//! Tests clusters that use the operator's existing CA.
 
 use std::path::{Path, PathBuf};
 
@@ -12,7 +12,7 @@ const OPENSSL: &str = "[req]\ndistinguished_name = name\n[name]\n\
     subjectKeyIdentifier = hash\nauthorityKeyIdentifier = keyid\n";
 const SHORT: &str = "version: 1\nname: short\nstages:\n  say: { run: echo hello }\n";
 
-/// Where an operator keeps his authorities.
+/// A directory that holds the operator's CAs.
 struct Office(tempfile::TempDir);
 
 impl Office {
@@ -34,14 +34,14 @@ impl Office {
         assert!(done.status.success(), "{line}: {}", String::from_utf8_lossy(&done.stderr));
     }
 
-    /// Makes `NAME.pem` and `NAME.key`.
+    /// Creates a root CA as `NAME.pem` and `NAME.key`.
     fn root(&self, name: &str, kind: &str) {
         self.openssl(&format!(
             "req -x509 -config conf -extensions root -newkey {kind} -nodes -keyout {name}.key -out {name}.pem -days 2000 -subj /O=Example/CN={name}"
         ));
     }
 
-    /// The same for one that another has signed.
+    /// Creates an intermediate CA signed by `above`, as `NAME.pem` and `NAME.key`.
     fn below(&self, name: &str, above: &str) {
         self.openssl(&format!(
             "req -new -config conf -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout {name}.key -out {name}.csr -subj /O=Example/CN={name}"
@@ -51,7 +51,7 @@ impl Office {
         ));
     }
 
-    /// A client that knows this authority and nothing of ours gets an answer.
+    /// Asserts that third-party clients that trust only `root` can connect to `address`.
     #[track_caller]
     fn visits(&self, root: &str, address: &str) {
         let page = format!("https://{address}/healthz");
@@ -85,7 +85,7 @@ fn a_group_goes_by_an_authority_that_another_one_signed() {
         .expect("written");
     let authority = Some((office.at("chain.pem"), office.at("gpus.key")));
     let surroundings = HaClusterOptions { authority, ..HaClusterOptions::default() };
-    // A further coordinator and an agent join by its pin.
+    // A second coordinator and an agent join using the CA's pin.
     let mut group = HaCluster::start_in(surroundings, BINARY, 2, 1);
     for name in ["c1", "c2"] {
         office.visits("root.pem", group.address(name));
@@ -98,7 +98,7 @@ fn a_group_goes_by_an_authority_that_another_one_signed() {
     let pin = known["items"][0]["fingerprint"].as_str().expect("the authority's").to_owned();
     group.cli(group.root(), &["cert", "rotate", "node-1"]).exits(0);
 
-    // It comes back with a backup.
+    // A backup restores the CA.
     let root = group.root().to_owned();
     let key = text(&group.home("c1").join("sealing.key"));
     group.cli(&root, &["backup", "save", "copy"]).exits(0);

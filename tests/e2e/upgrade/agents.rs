@@ -1,4 +1,4 @@
-//! Agents of many nodes go on as another version, under their workers.
+//! Tests upgrading the agents of several nodes while their workers keep running.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt;
@@ -16,7 +16,7 @@ use super::{BINARY, OVER, next_version};
 
 const NODES: [&str; 3] = ["gpu-1", "gpu-2", "gpu-3"];
 
-/// Each of its tasks has a node for itself, and counts until it is let go.
+/// Each task has its own node and counts until it is released.
 const COUNT: &str = r#"version: 1
 name: count
 stages:
@@ -29,10 +29,11 @@ stages:
     inputs: { hold: { from: "mount:HOLD", at: hold } }
 "#;
 
-/// It says a version, and is no agent: it ends as after wrong flags.
+/// A fake binary that reports a version but cannot run as an agent: it exits as if given invalid
+/// flags.
 const BAD: &str = "#!/bin/sh\n[ \"$1\" = version ] && exec echo '{\"client\": {\"version\": \"9.9.9\"}}'\nexit 3\n";
 
-/// The hosts of a test, each with a program of its own.
+/// The test's hosts, each with its own binary.
 struct Hosts {
     first: Vec<Child>,
     _sweeps: Vec<ProcessSweeper>,
@@ -68,7 +69,7 @@ fn program_of(group: &HaCluster, node: &str) -> PathBuf {
     group.root().join(format!("runyard-{node}"))
 }
 
-/// What the group says of nodes, by name.
+/// Returns the cluster's view of each node, by name.
 fn nodes(group: &HaCluster) -> BTreeMap<String, Value> {
     let said = group.cli(group.root(), &["nodes", "ls", "-o", "json"]).exits(0).json();
     let items = said["items"].as_array().expect("nodes").clone();
@@ -76,7 +77,7 @@ fn nodes(group: &HaCluster) -> BTreeMap<String, Value> {
     items.into_iter().map(|node| (name(&node), node)).collect()
 }
 
-/// How far each node is in the newest upgrade.
+/// Returns the state of the latest upgrade and each node's progress in it.
 fn steps(group: &HaCluster) -> (String, BTreeMap<String, String>) {
     let said = group.cli(group.root(), &["nodes", "upgrade", "status", "-o", "json"]).exits(0);
     let said = said.json();
@@ -103,7 +104,8 @@ fn f24_the_group_upgrades_its_agents_under_their_workers_and_halts_at_the_first_
         if running == NODES.len() { Ok(()) } else { Err(now.to_string()) }
     });
 
-    // One that does not come up. Its node goes back by itself, and the others are not asked.
+    // Upgrade to a binary that fails to start. The first node rolls back by itself, and the others
+    // are left alone.
     let bad = group.root().join("bad");
     fs_err::write(&bad, BAD).expect("written");
     fs_err::set_permissions(&bad, PermissionsExt::from_mode(0o755)).expect("changed");
@@ -126,7 +128,7 @@ fn f24_the_group_upgrades_its_agents_under_their_workers_and_halts_at_the_first_
     let version = |node: &Value| node["version"].as_str().unwrap_or_default().to_owned();
     assert!(nodes(&group).values().all(|node| version(node) == env!("CARGO_PKG_VERSION")));
 
-    // A better one, in two batches.
+    // Upgrade to a working binary, in two batches.
     let next = program_copy(&next, group.root().join("next")).display().to_string();
     let said = group.cli(group.root(), &[&upgrade[..], &[&next]].concat()).exits(0);
     assert!(said.stdout.contains("done"), "{said}");
@@ -136,7 +138,7 @@ fn f24_the_group_upgrades_its_agents_under_their_workers_and_halts_at_the_first_
     let next = format!("{}+next", env!("CARGO_PKG_VERSION"));
     assert!(nodes(&group).values().all(|node| version(node) == next), "{:?}", nodes(&group));
 
-    // Nobody lost anything by either.
+    // Neither upgrade lost any work or log lines.
     group.hold().release();
     let done = group.wait_state(&run, "succeeded");
     for (number, task) in tasks(&done).iter().enumerate() {

@@ -1,11 +1,11 @@
-//! Stages that wait for the test: what has to outlast something is given a word to go on, not a time.
+//! A barrier that lets stages wait for a signal from the test instead of for a fixed time.
 
 use std::path::{Path, PathBuf};
 
-/// What a cluster's nodes allow as a `mount:`, below the test's folder.
+/// The directory, under the test's root, that a cluster's nodes allow as a `mount:`.
 pub(crate) const FOLDER: &str = "hold";
 
-/// A file for which stages wait. A pipeline names its folder as HOLD:
+/// A file that stages wait for. A pipeline refers to its directory as `HOLD`:
 ///
 /// ```yaml
 /// run: while [ ! -e hold/go ]; do sleep 0.1; done
@@ -17,20 +17,20 @@ pub struct StageBarrier {
 }
 
 impl StageBarrier {
-    /// The one of a cluster whose files lie below `root`.
+    /// Returns the barrier of the cluster whose files are under `root`.
     pub(crate) fn below(root: &Path) -> Self {
         Self { folder: root.join(FOLDER) }
     }
 
-    /// The pipeline with this folder's path.
+    /// Returns `pipeline` with `HOLD` replaced by the barrier's directory.
     pub fn named_in(&self, pipeline: &str) -> String {
         pipeline.replace("HOLD", &self.folder.display().to_string())
     }
 
-    /// Lets all stages go on that wait, and those that will.
+    /// Releases all current and future waiting stages.
     ///
     /// # Panics
-    /// When the file can't be written.
+    /// Panics if the file cannot be written.
     pub fn release(&self) {
         fs_err::write(self.folder.join("go"), "").expect("a file");
     }

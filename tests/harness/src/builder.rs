@@ -1,4 +1,4 @@
-//! What kind of cluster a test wants.
+//! Configures and starts a test cluster.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -8,7 +8,7 @@ use crate::Cluster;
 use crate::barrier;
 use crate::cluster::{self, AgentOptions, ClusterOptions};
 
-/// A cluster that is not started yet.
+/// The configuration of a cluster that has not been started yet.
 #[derive(Debug, Clone)]
 pub struct ClusterBuilder {
     binary: PathBuf,
@@ -19,7 +19,7 @@ pub struct ClusterBuilder {
     mounts: Vec<PathBuf>,
     flags: Vec<String>,
     env: BTreeMap<String, String>,
-    /// Outside /tmp, and kept from test to test.
+    /// A directory outside `/tmp` that persists across tests.
     lasting: Option<PathBuf>,
 }
 
@@ -37,50 +37,51 @@ impl ClusterBuilder {
             lasting: None,
         }
     }
-    /// So many agents, `node-1` and on; two by default.
+    /// Sets the number of agents, named `node-1` onward. The default is two.
     pub fn agents(self, agents: u32) -> Self {
         Self { agents, ..self }
     }
-    /// So many simulated GPUs on each; two by default.
+    /// Sets the number of simulated GPUs per agent. The default is two.
     pub fn gpus(self, gpus: u32) -> Self {
         Self { gpus, ..self }
     }
-    /// So many thousandths of a CPU offered by each, whatever the host has; 2,000 by default.
+    /// Sets the milli-CPUs that each agent offers, regardless of the host's CPUs. The default is
+    /// 2,000.
     pub fn cpu_milli(self, cpu_milli: u64) -> Self {
         Self { cpu_milli, ..self }
     }
-    /// Lets the first agent run the gateway.
+    /// Runs the gateway on the first agent.
     pub fn gateway(self) -> Self {
         Self { gateway: true, ..self }
     }
-    /// Allows a folder of the host as a `mount:`.
+    /// Allows a host directory as a `mount:`.
     pub fn mount(mut self, folder: impl Into<PathBuf>) -> Self {
         self.mounts.push(folder.into());
         self
     }
 
-    /// Starts all agents with these flags, too.
+    /// Adds flags to every agent.
     pub fn agent_flags(mut self, flags: &[&str]) -> Self {
         self.flags.extend(flags.iter().map(|flag| (*flag).to_owned()));
         self
     }
 
-    /// Gives all of its processes a variable.
+    /// Sets an environment variable for all of the cluster's processes.
     pub fn env(mut self, name: &str, value: impl Into<String>) -> Self {
         self.env.insert(name.to_owned(), value.into());
         self
     }
 
-    /// Builds Python environments below a folder that outlives the test, so that the suite builds each
-    /// once; the cluster lies there, too.
+    /// Builds Python environments under a directory that outlives the test, so that the suite
+    /// builds each only once. The cluster's files are placed there too.
     pub fn environments_in(self, folder: impl Into<PathBuf>) -> Self {
         Self { lasting: Some(folder.into()), ..self }
     }
 
-    /// Starts it, and waits until all nodes are ready.
+    /// Starts the cluster and waits until all nodes are ready.
     ///
     /// # Panics
-    /// When it does not start; the end of the logs is in the message.
+    /// Panics if it does not start, with the end of the logs in the message.
     pub fn start(self) -> Cluster {
         let mut dir = tempfile::Builder::new();
         let dir = match &self.lasting {
@@ -88,7 +89,7 @@ impl ClusterBuilder {
             None => dir.prefix("runyard-test-").tempdir(),
         };
         let dir = dir.expect("a temporary folder");
-        // Stages may be another user's: he passes through to his own.
+        // Stages may run as another user, who must be able to traverse this directory.
         let passes = std::os::unix::fs::PermissionsExt::from_mode(0o711);
         std::fs::set_permissions(dir.path(), passes).expect("it is ours");
         let held = dir.path().join(barrier::FOLDER);
@@ -108,7 +109,7 @@ impl ClusterBuilder {
             dir: dir.path().join("cluster"),
             listen: any_port,
             agents: agents.collect(),
-            // Where the demo keeps them, too.
+            // The demo uses the same location.
             environments: match self.lasting {
                 Some(folder) => folder.join("cache/runyard/envs"),
                 None => dir.path().join("envs"),
@@ -125,7 +126,7 @@ impl ClusterBuilder {
     }
 }
 
-/// An error with its causes.
+/// Formats an error with its chain of causes.
 pub(crate) fn chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();

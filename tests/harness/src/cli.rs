@@ -1,18 +1,18 @@
-//! Calls of the command line.
+//! Helpers for CLI invocations and their results.
 
 use std::path::Path;
 use std::process::Output;
 
-/// What a call of the command line came to.
+/// The result of a CLI invocation.
 #[derive(Debug)]
 pub struct CliOutput {
-    /// The call, for messages.
+    /// The command line, for use in messages.
     pub call: String,
-    /// Its exit code; `None` if a signal ended it.
+    /// The exit code, or `None` if a signal ended the process.
     pub code: Option<i32>,
-    /// Its data.
+    /// The captured standard output, which carries the command's data.
     pub stdout: String,
-    /// All else that it said.
+    /// The captured standard error, which carries all other messages.
     pub stderr: String,
 }
 
@@ -26,20 +26,20 @@ impl CliOutput {
         }
     }
 
-    /// Holds it to an exit code.
+    /// Asserts that the exit code is `code`.
     ///
     /// # Panics
-    /// When it has another one; what it said is in the message.
+    /// Panics on any other exit code, with the output in the message.
     #[track_caller]
     pub fn exits(self, code: i32) -> Self {
         assert!(self.code == Some(code), "expected exit code {code} of {self}");
         self
     }
 
-    /// Its data as JSON.
+    /// Parses the standard output as JSON.
     ///
     /// # Panics
-    /// When it is none.
+    /// Panics if it is not valid JSON.
     #[track_caller]
     pub fn json(&self) -> serde_json::Value {
         serde_json::from_str(&self.stdout)
@@ -54,10 +54,10 @@ impl std::fmt::Display for CliOutput {
     }
 }
 
-/// Writes files below a folder.
+/// Writes files under `folder`.
 ///
 /// # Panics
-/// When one can't be written.
+/// Panics if a file cannot be written.
 pub fn write_files(folder: &Path, files: &[(&str, &str)]) {
     for (name, text) in files {
         let path = folder.join(name);

@@ -1,4 +1,5 @@
-//! `runyard dev` as a person starts it: one process in a folder, and verbs called beside it.
+//! Runs `runyard dev` as a user does: one process in a directory, with CLI commands run alongside
+//! it.
 
 use std::io::{BufRead, BufReader, Read};
 use std::path::{Path, PathBuf};
@@ -9,10 +10,10 @@ use nix::unistd::Pid;
 
 use crate::CliOutput;
 
-/// What `dev` says last when it is ready.
+/// The last message that `dev` prints when it is ready.
 const READY: &str = "Ctrl-C stops it all";
 
-/// A `runyard dev` that is ready. Dropped, it is stopped in order.
+/// A `runyard dev` process that is ready. It is stopped gracefully on drop.
 #[derive(Debug)]
 pub struct DevProcess {
     child: Child,
@@ -20,7 +21,7 @@ pub struct DevProcess {
     said: String,
 }
 
-/// A folder with a person's own settings and caches, from which the binary is called.
+/// A directory from which the binary is run, with its own user configuration and cache.
 #[derive(Debug, Clone)]
 pub struct UserHome {
     binary: PathBuf,
@@ -29,7 +30,8 @@ pub struct UserHome {
 }
 
 impl UserHome {
-    /// Verbs of `binary` are run in `folder`; settings lie there as well, caches below `cache`.
+    /// Creates a home that runs `binary` in `folder`, with configuration in `folder` and caches
+    /// under `cache`.
     pub fn new(
         binary: impl Into<PathBuf>,
         folder: impl Into<PathBuf>,
@@ -38,12 +40,12 @@ impl UserHome {
         Self { binary: binary.into(), folder: folder.into(), cache: cache.into() }
     }
 
-    /// The folder.
+    /// Returns the working directory.
     pub fn folder(&self) -> &Path {
         &self.folder
     }
 
-    /// A call of the binary, with nothing of the settings of whoever runs the tests.
+    /// Returns a command for the binary, isolated from the settings of the user running the tests.
     pub fn command(&self) -> Command {
         let mut command = Command::new(&self.binary);
         for (name, _) in std::env::vars_os() {
@@ -60,19 +62,19 @@ impl UserHome {
         command
     }
 
-    /// Runs a verb to its end.
+    /// Runs a CLI command to completion.
     ///
     /// # Panics
-    /// When the binary does not start.
+    /// Panics if the binary does not start.
     pub fn cli(&self, args: &[&str]) -> CliOutput {
         let output = self.command().args(args).output().expect("the binary starts");
         CliOutput::new(format!("runyard {}", args.join(" ")), output)
     }
 
-    /// Starts `dev` on free ports with further flags, and waits until it is ready.
+    /// Starts `dev` on free ports with extra `flags`, and waits until it is ready.
     ///
     /// # Panics
-    /// When it ends instead; what it said is in the message.
+    /// Panics if it exits instead, with its output in the message.
     #[track_caller]
     pub fn dev(&self, flags: &[&str]) -> DevProcess {
         let mut child = self
@@ -89,7 +91,8 @@ impl UserHome {
             let read = lines.read_line(&mut said).expect("text");
             assert!(read > 0, "dev ended: {said}");
         }
-        // What it says later must not fill the pipes; its data was written before it was ready.
+        // Drain later output so that the pipes do not fill up. Its stdout data was written before
+        // it became ready.
         let mut data = child.stdout.take().expect("piped");
         std::thread::spawn(move || std::io::copy(&mut lines, &mut std::io::sink()));
         let mut first = [0; 8 << 10];
@@ -101,15 +104,15 @@ impl UserHome {
 }
 
 impl DevProcess {
-    /// All that it said until it was ready.
+    /// Returns all of its output up to the point where it was ready.
     pub fn said(&self) -> &str {
         &self.said
     }
 
-    /// The word behind a label of what it said, such as `status page`.
+    /// Returns the value printed after `label`, such as `status page`.
     ///
     /// # Panics
-    /// When it said no such thing.
+    /// Panics if the label was not printed.
     #[track_caller]
     pub fn told(&self, label: &str) -> &str {
         let lines = self.said.lines();
@@ -117,10 +120,10 @@ impl DevProcess {
         found.next().unwrap_or_else(|| panic!("no `{label}` in {}", self.said)).trim()
     }
 
-    /// The number of one of its processes, as it wrote it down.
+    /// Returns the PID that `dev` recorded for one of its processes.
     ///
     /// # Panics
-    /// When there is none.
+    /// Panics if there is none.
     #[track_caller]
     pub fn pid_of(&self, name: &str) -> i32 {
         let path = self.home.folder.join(format!(".runyard/dev/pids/{name}.json"));
@@ -130,19 +133,19 @@ impl DevProcess {
         value["pid"].as_i64().and_then(|pid| i32::try_from(pid).ok()).expect("a number")
     }
 
-    /// Kills it with -9; its processes run on.
+    /// Kills `dev` with SIGKILL, leaving its processes running.
     ///
     /// # Panics
-    /// When it has ended already.
+    /// Panics if it cannot be killed or waited for.
     pub fn kill(mut self) {
         self.child.kill().expect("it lives");
         self.child.wait().expect("it ends");
     }
 
-    /// Stops it as Ctrl-C does.
+    /// Stops `dev` as Ctrl-C does.
     ///
     /// # Panics
-    /// When it can't be waited for.
+    /// Panics if waiting for it fails.
     pub fn stop(mut self) -> ExitStatus {
         self.interrupt();
         self.child.wait().expect("it ends")
@@ -154,7 +157,7 @@ impl DevProcess {
 }
 
 impl Drop for DevProcess {
-    /// Of a test that failed, nothing stays behind.
+    /// Stops `dev`, so that a failed test leaves nothing behind.
     fn drop(&mut self) {
         if matches!(self.child.try_wait(), Ok(None)) {
             self.interrupt();

@@ -1,4 +1,4 @@
-//! Small disks: file systems that a test fills, seen by nobody but the test and what it starts.
+//! Small file systems that a test can fill, visible only to the test and its child processes.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -12,18 +12,18 @@ use crate::isolated::run_isolated;
 use crate::{PowerCutDisk, wait_for};
 
 const NOTHING: Option<&str> = None;
-/// How long a folder that nobody uses any more may take to be at rest.
+/// How long a directory that is no longer in use may keep changing.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The right to mount, in this thread and in the processes that it starts.
+/// Proof that this thread and its child processes have a private mount namespace.
 #[derive(Debug)]
 pub struct MountNamespace(());
 
-/// Runs a test in a thread that has mounts of its own, which end with it and with what it started,
-/// however they end. Skipped, loudly, where the kernel does not allow that.
+/// Runs a test in a thread with private mounts, which disappear when the thread and its children
+/// end, however they end. Reports a skip if the kernel does not allow this.
 ///
 /// # Panics
-/// When the test does.
+/// Panics if the test does.
 pub fn with_disks(body: impl FnOnce(&MountNamespace) + Send) {
     let mounts = || match own_mounts() {
         Ok(()) => Ok(MountNamespace(())),
@@ -32,17 +32,17 @@ pub fn with_disks(body: impl FnOnce(&MountNamespace) + Send) {
     run_isolated(mounts, |disks| body(&disks));
 }
 
-/// Gives this thread, and what it starts, mounts that nobody else sees.
+/// Moves this thread and its future children into a private mount namespace.
 pub(crate) fn own_mounts() -> Result<(), Errno> {
     unshare(CloneFlags::CLONE_NEWNS)?;
     mount(NOTHING, "/", NOTHING, MsFlags::MS_REC | MsFlags::MS_PRIVATE, NOTHING)
 }
 
 impl MountNamespace {
-    /// Puts a disk of so many MiB over a folder, whose files are copied there.
+    /// Mounts a disk of `mib` MiB over a directory, and copies the directory's files onto it.
     ///
     /// # Panics
-    /// When it can't be mounted.
+    /// Panics if the disk cannot be mounted.
     pub fn put(&self, over: &Path, mib: u64) -> SmallDisk {
         let aside = set_aside(over);
         let data = format!("size={mib}m,mode=0755");
@@ -52,13 +52,14 @@ impl MountNamespace {
         SmallDisk { path: over.to_path_buf() }
     }
 
-    /// Puts a disk of so many MiB over a folder, whose power can be cut. The folder's files are on it, durably.
+    /// Mounts a disk of `mib` MiB, whose power can be cut, over a directory. The directory's files
+    /// are copied onto it and synced.
     ///
     /// # Errors
-    /// What this machine lacks for it.
+    /// Fails with the reason if this machine lacks a prerequisite.
     ///
     /// # Panics
-    /// When the folder can't be moved.
+    /// Panics if the directory cannot be moved.
     pub fn put_on_mains(&self, over: &Path, mib: u64) -> Result<PowerCutDisk, String> {
         let disk = PowerCutDisk::make(over, mib)?;
         let aside = set_aside(over);
@@ -69,7 +70,7 @@ impl MountNamespace {
     }
 }
 
-/// Moves a folder's files away, to make room for a disk.
+/// Moves a directory's files aside, leaving an empty mount point.
 fn set_aside(over: &Path) -> PathBuf {
     let aside = over.with_extension("aside");
     std::fs::rename(over, &aside).expect("a folder, and room beside it");
@@ -79,7 +80,7 @@ fn set_aside(over: &Path) -> PathBuf {
 
 fn copy(aside: &Path, over: &Path) {
     wait_for("a whole copy", RELEASE_TIMEOUT, || {
-        // What a killed process left may be put in order, and its files be gone while `cp` comes to them.
+        // Retry: cleanup after a killed process may remove files while `cp` is running.
         let copied =
             std::process::Command::new("cp").arg("-a").arg(aside.join(".")).arg(over).output();
         let copied = copied.expect("cp starts");
@@ -88,7 +89,7 @@ fn copy(aside: &Path, over: &Path) {
     });
 }
 
-/// A small disk. Dropped, it is gone from its folder, as soon as nobody uses it any more.
+/// A small disk. On drop it is detached from its directory, and freed once it is no longer in use.
 #[derive(Debug)]
 pub struct SmallDisk {
     path: PathBuf,
@@ -99,15 +100,15 @@ impl SmallDisk {
         self.path.join("ballast")
     }
 
-    /// Writes a file until nothing more fits.
+    /// Fills the disk with a ballast file.
     ///
     /// # Panics
-    /// When writing fails for another reason.
+    /// Panics if writing fails for a reason other than a full disk.
     pub fn fill(&self) {
         let path = self.ballast();
         let mut file = std::fs::File::options().create(true).append(true).open(&path);
         let file = file.as_mut().expect("a file");
-        // At last byte by byte, so that not even a small file fits.
+        // Finish byte by byte, so that not even a small file fits.
         for block in [1 << 20, 4 << 10, 1] {
             let zeros = vec![0; block];
             let full = loop {
@@ -120,10 +121,10 @@ impl SmallDisk {
         }
     }
 
-    /// Takes the file away again.
+    /// Removes the ballast file.
     ///
     /// # Panics
-    /// When it can't be removed.
+    /// Panics if the file cannot be removed.
     pub fn free(&self) {
         std::fs::remove_file(self.ballast()).expect("it was filled");
     }
@@ -131,8 +132,9 @@ impl SmallDisk {
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        // It goes with the thread's mounts in any case; the folder below can be removed now. Where the test has failed, what
-        // it started is yet to be ended, and workers are found by their files.
+        // The mount would disappear with the thread anyway; unmounting now lets the directory be
+        // removed. After a failure, keep it: the test's processes still have to be stopped, and
+        // workers are found through their files.
         if !std::thread::panicking() {
             let _ = umount2(&self.path, MntFlags::MNT_DETACH);
         }

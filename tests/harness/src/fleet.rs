@@ -1,5 +1,5 @@
-//! Agents without a host, many in this process: each has a certificate, a session, heartbeats and the telemetry of eight
-//! GPUs, and is given no work.
+//! Simulates many agents inside this process. Each has a certificate, a session, heartbeats and
+//! telemetry for eight GPUs, but is given no work.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,19 +29,19 @@ use tonic::transport::Channel;
 
 use crate::{HaCluster, wait_for};
 
-/// GPUs of each, with a reading a second.
+/// GPUs per agent, each with one reading per second.
 const GPUS: u32 = 8;
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
-/// So many join at a time.
+/// The number of agents that join concurrently.
 const JOINING: usize = 16;
-/// Between the end of a session and the next, as agents have it.
+/// The backoff between sessions, matching that of real agents.
 const RECONNECT_BACKOFF: Backoff =
     Backoff { base: Duration::from_millis(50), max: Duration::from_secs(3), budget: Duration::MAX };
-/// After one that was open for so long the next try comes soon.
+/// A session that stayed open this long resets the backoff.
 const GOOD_AFTER: Duration = Duration::from_secs(1);
 const READY_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Agents without a host. They end with this.
+/// A fleet of simulated agents, which stop on drop.
 #[derive(Debug)]
 pub struct FakeFleet {
     runtime: Option<Runtime>,
@@ -49,7 +49,7 @@ pub struct FakeFleet {
     agents: BTreeMap<String, FakeAgent>,
 }
 
-/// How the group is reached, and by whom.
+/// The addresses and credentials for reaching the cluster.
 #[derive(Debug, Clone)]
 struct FleetConnection {
     addresses: Vec<String>,
@@ -64,10 +64,10 @@ struct FakeAgent {
 }
 
 impl FakeFleet {
-    /// An empty one of a group.
+    /// Creates an empty fleet for a cluster.
     ///
     /// # Panics
-    /// When the group has no coordinator.
+    /// Panics if the cluster has no coordinator.
     pub fn of(group: &HaCluster) -> Self {
         let read = |path: &str| fs_err::read_to_string(group.root().join(path)).expect("a file");
         let way = FleetConnection {
@@ -80,10 +80,10 @@ impl FakeFleet {
         Self { runtime: Some(runtime.expect("a runtime")), way, agents: BTreeMap::new() }
     }
 
-    /// Lets so many more join, and waits until the group has heard of all.
+    /// Joins `count` more agents, and waits until the cluster reports all of them as ready.
     ///
     /// # Panics
-    /// When one is refused.
+    /// Panics if an agent is refused.
     pub fn join(&mut self, group: &HaCluster, count: usize) {
         let first = self.agents.len();
         let names = (first..first + count).map(|number| format!("sim-{number:04}"));
@@ -118,15 +118,16 @@ impl FakeFleet {
         });
     }
 
-    /// The names of all.
+    /// Returns the names of all agents.
     pub fn names(&self) -> Vec<String> {
         self.agents.keys().cloned().collect()
     }
 
-    /// How old the oldest of the readings was that the group had of their GPUs, when it was asked.
+    /// Returns the age, at the time of the request, of the cluster's oldest current reading of the
+    /// fleet's GPUs.
     ///
     /// # Errors
-    /// It does not answer, or has none of some GPU.
+    /// Fails if the cluster does not respond or lacks a reading for some GPU.
     pub fn oldest_reading(&self, group: &HaCluster) -> Result<Duration, String> {
         let asked_ms = now_ms();
         let said = group.cli(group.root(), &["nodes", "ls", "-o", "json"]);
@@ -141,12 +142,12 @@ impl FakeFleet {
         }
     }
 
-    /// This one says nothing more, though its connections stand: as a host does that hangs, or whose cable is cut.
+    /// Silences an agent but keeps its connections open, like a host that hangs or is unplugged.
     pub fn mute(&self, name: &str) {
         self.agents[name].is_mute.store(true, Ordering::Relaxed);
     }
 
-    /// This one ends, and its connections with it.
+    /// Stops an agent and closes its connections.
     pub fn end(&self, name: &str) {
         self.agents[name].life.abort();
     }
@@ -154,7 +155,7 @@ impl FakeFleet {
 
 impl Drop for FakeFleet {
     fn drop(&mut self) {
-        // Whoever drops it may be in a runtime of his own, where nothing may block.
+        // The caller may be inside another runtime, where blocking is not allowed.
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();
         }
@@ -168,7 +169,7 @@ impl FleetConnection {
     }
 }
 
-/// Lets an agent in, as an admin and the agent do it together.
+/// Enrolls an agent, performing both the admin's and the agent's steps.
 async fn enrol(
     way: &FleetConnection,
     channel: Channel,
@@ -199,7 +200,7 @@ async fn enrol(
     Ok((name, ClusterTarget::agent(&way.addresses, &identity).expect("an agent's")))
 }
 
-/// What an agent is about.
+/// The state of one simulated agent.
 struct FakeAgentContext {
     name: String,
     target: ClusterTarget,
@@ -211,7 +212,7 @@ impl FakeAgentContext {
         let mut failed = 0;
         loop {
             let mut opened = None;
-            // Its end is the group's affair: another coordinator may lead.
+            // Ignore why the session ended: the leader may have changed.
             let _ = Box::pin(self.session(&mut opened)).await;
             let was_good = opened.is_some_and(|at| at.elapsed() >= GOOD_AFTER);
             failed = if was_good { 0 } else { failed + 1 };
@@ -250,10 +251,10 @@ impl FakeAgentContext {
             }
         };
         let beat = async {
-            // What it points to must not be held for longer.
+            // Clone the value, so that the watch's borrow is released at once.
             let welcome = session.wait_for(Option::is_some).await.map(|welcome| welcome.clone());
             let welcome = welcome.ok().flatten().unwrap_or_default();
-            // On the session's connection, as agents send them.
+            // Send heartbeats on the session's connection, as real agents do.
             let mut client = heart;
             loop {
                 let beat = HeartbeatRequest {
@@ -263,7 +264,7 @@ impl FakeAgentContext {
                     clock_ahead_ms: 0,
                 };
                 let every = Duration::from_millis(welcome.heartbeat_ms);
-                // One that was not confirmed is followed by the next.
+                // A failed heartbeat is not retried; the next one follows on schedule.
                 if !self.is_mute.load(Ordering::Relaxed)
                     && let Ok(answer) = client.heartbeat(retry::request(beat, every)).await
                     && !answer.get_ref().known
@@ -273,7 +274,7 @@ impl FakeAgentContext {
                 sleep(every).await;
             }
         };
-        // Cancel-safe: whatever ends first ends the session.
+        // Cancel-safe: the first branch to finish ends the session.
         tokio::select! {
             ended = listen => ended,
             ended = tell => ended,
@@ -304,7 +305,7 @@ impl FakeAgentContext {
         }
     }
 
-    /// All that a driver tells, as of now.
+    /// Returns the agent's devices, with a full set of current readings.
     fn devices(&self) -> Vec<Device> {
         let at_ms = now_ms();
         let busy = |index: u32| f64::from((at_ms / 1_000 % 100) as u32 + index) / 108.0;
@@ -368,7 +369,8 @@ fn now_ms() -> u64 {
     u64::try_from(now.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// When each node was first taken for something else than ready, in UTC ms, by the group's own events.
+/// Returns when each node was first reported as not ready, in UTC ms, according to the cluster's
+/// events.
 pub fn first_not_ready_times(group: &HaCluster) -> BTreeMap<String, u64> {
     let said = group.cli(group.root(), &["events", "-o", "json"]).exits(0).json();
     let mut first = BTreeMap::new();

@@ -1,4 +1,4 @@
-//! Several coordinators of one group, with agents.
+//! A test cluster with several coordinators and agents.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -17,40 +17,43 @@ use crate::{
     BackgroundCommand, CliOutput, FakeClocks, StageBarrier, TestNetwork, barrier, clock, wait_for,
 };
 
-/// How long a process may take to serve, and a group to find together.
+/// How long a process may take to start serving, and a cluster to form.
 const READY_TIMEOUT: Duration = Duration::from_secs(120);
-/// How long a run may take to come to a state.
+/// How long a run may take to reach a state.
 const RUN_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long the kernel may take to end a killed process.
 const KILL_TIMEOUT: Duration = Duration::from_secs(30);
 const GRACE: Duration = Duration::from_secs(1);
 
-/// What the processes of a group have of their own; by default, nothing.
+/// Options for the environment of a cluster's processes. By default nothing is customized.
 #[derive(Debug, Default)]
 pub struct HaClusterOptions {
     /// Each coordinator has a wall clock that the test [sets](HaCluster::set_clock).
     pub clocks: Option<FakeClocks>,
-    /// Each process is on a host of its own, named like itself. Else all are on loopback.
+    /// Puts each process on its own host, named after the process. Otherwise all use loopback.
     pub network: Option<TestNetwork>,
-    /// Variables of the agents. In their values `{node}` stands for the node's name.
+    /// Environment variables of the agents. In their values, `{node}` is replaced with the node's
+    /// name.
     pub agents_env: BTreeMap<String, String>,
     /// Environment variables of the coordinators.
     pub coordinators_env: BTreeMap<String, String>,
-    /// What the agents offer, as flags. If empty: one simulated GPU and two CPUs.
+    /// Flags for the resources that agents offer. If empty, they offer one simulated GPU and two
+    /// CPUs.
     pub offer: Vec<String>,
-    /// The group's certificate authority and its key, as PEM files. Else it makes one.
+    /// PEM files of the cluster's CA and its key. If unset, the cluster generates a CA.
     pub authority: Option<(PathBuf, PathBuf)>,
-    /// No coordinator is told where the blobs lie: the first one begins with them to itself.
+    /// Omits `--blobs`, so that the first coordinator starts with a private blob directory.
     pub own_blobs: bool,
 }
 
-/// Coordinators `c1` and on, agents `node-1` and on; the blobs lie in one folder. All ends with this. Of a test that
-/// panics, the directory is kept.
+/// A cluster of coordinators (`c1` onward) and agents (`node-1` onward) with one shared blob
+/// directory. All processes stop on drop. If the test panics, the directory is kept.
 #[derive(Debug)]
 pub struct HaCluster {
     dir: Option<TempDir>,
     binary: PathBuf,
-    /// By name: where users and agents, and where other coordinators are answered. They stay.
+    /// Each coordinator's client address and peer address, by name. They stay the same across
+    /// restarts.
     coordinators: BTreeMap<String, (String, String)>,
     agents: Vec<String>,
     processes: BTreeMap<String, ManagedProcess>,
@@ -59,16 +62,16 @@ pub struct HaCluster {
 }
 
 impl HaCluster {
-    /// Starts one coordinator and so many agents with one simulated GPU each, then lets others join until
-    /// there are `coordinators` that vote.
+    /// Starts one coordinator and `agents` agents with one simulated GPU each, then adds
+    /// coordinators until there are `coordinators` voters.
     ///
     /// # Panics
-    /// When a part does not start; the end of its log is in the message.
+    /// Panics if a process does not start, with the end of its log in the message.
     pub fn start(binary: impl Into<PathBuf>, coordinators: u32, agents: u32) -> Self {
         Self::start_in(HaClusterOptions::default(), binary, coordinators, agents)
     }
 
-    /// The same as [`start`](Self::start) in [`HaClusterOptions`] of its own.
+    /// Like [`start`](Self::start), but with custom [`HaClusterOptions`].
     pub fn start_in(
         surroundings: HaClusterOptions,
         binary: impl Into<PathBuf>,
@@ -97,9 +100,9 @@ impl HaCluster {
         let pem = made["ca_pem"].as_str().expect("a CA");
         fs_err::write(group.root().join("ca.pem"), pem).expect("written");
         group.begin("c1");
-        // It answers, but has to take over yet.
+        // The coordinator is listening, but is not the leader yet.
         group.wait_voters(1);
-        // They know only this one, and have to learn of the others.
+        // The agents know only the first coordinator, and must discover the others.
         for number in 1..=agents {
             group.begin_agent(&format!("node-{number}"));
         }
@@ -112,7 +115,7 @@ impl HaCluster {
         group
     }
 
-    /// Waits until so many nodes are ready.
+    /// Waits until at least `count` nodes are ready.
     pub fn wait_nodes(&self, count: usize) {
         wait_for("the nodes", READY_TIMEOUT, || {
             let said = self.cli(self.root(), &["nodes", "ls", "-o", "json"]);
@@ -121,34 +124,35 @@ impl HaCluster {
         });
     }
 
-    /// Sets the wall clock of a coordinator while it runs: `+0` is right, `-1h` an hour behind.
+    /// Sets a running coordinator's wall clock: `+0` is the real time and `-1h` is an hour behind.
     pub fn set_clock(&self, name: &str, ahead: &str) {
         clock::set(&self.home(name), ahead);
     }
 
-    /// The network between the hosts.
+    /// Returns the network between the hosts.
     ///
     /// # Panics
-    /// When all are on loopback.
+    /// Panics if the cluster runs on loopback.
     pub fn network(&self) -> &TestNetwork {
         self.surroundings.network.as_ref().expect("the group was started on a network of its own")
     }
 
-    /// Lets a further coordinator join, and starts it.
+    /// Joins another coordinator to the cluster and starts it.
     pub fn add(&mut self, name: &str) {
         let said = self.cli(self.root(), &["token", "create", "peer", "-o", "json"]).exits(0);
         let token = said.json()["token"].as_str().expect("a token").to_owned();
         self.join(name, &format!("{token}@{}", self.addresses()));
     }
 
-    /// Lets a second coordinator join that votes though there is no third.
+    /// Joins a second coordinator that votes even though there is no third.
     pub fn add_second(&mut self, name: &str) {
         let add = ["cluster", "add", "--two", "-o", "json"];
         let made = self.cli(self.root(), &add).exits(0).json();
         self.add_by(name, &made);
     }
 
-    /// Lets a further coordinator join by what `cluster add` or `cluster replace` made, and starts it.
+    /// Joins and starts another coordinator, using the output of `cluster add` or
+    /// `cluster replace`.
     pub fn add_by(&mut self, name: &str, made: &Value) {
         let text = |value: &Value| value.as_str().expect("a text").to_owned();
         let addresses = made["addresses"].as_array().expect("addresses").iter().map(text);
@@ -160,14 +164,14 @@ impl HaCluster {
     fn join(&mut self, name: &str, by: &str) {
         let home = self.home(name).display().to_string();
         let mut join = self.command(self.root(), &["server", "join", "--dir", &home]);
-        // By a variable: a command line can be read by everybody on the host.
+        // Pass the token in the environment: any user on the host can read a command line.
         join.env("RUNYARD_JOIN", by);
         CliOutput::new("runyard server join".into(), join.output().expect("the binary starts"))
             .exits(0);
         self.begin(name);
     }
 
-    /// The same with the next name that nobody has had.
+    /// Adds a coordinator under the next unused name, and returns that name.
     pub fn add_another(&mut self) -> String {
         let mut names = (1..).map(|number| format!("c{number}"));
         let name = names.find(|name| !self.home(name).exists()).expect("they never end");
@@ -175,41 +179,41 @@ impl HaCluster {
         name
     }
 
-    /// Takes a coordinator out of the group for ever, and ends its process.
+    /// Removes a coordinator from the cluster permanently and kills its process.
     pub fn remove(&mut self, name: &str) {
         self.cli(self.root(), &["cluster", "remove", &self.id(name)]).exits(0);
         self.forget(name);
     }
 
-    /// Ends the process of a coordinator that has left the group.
+    /// Kills the process of a coordinator that has left the cluster, and stops tracking it.
     pub fn forget(&mut self, name: &str) {
         self.kill(name);
         self.coordinators.remove(name);
     }
 
-    /// The coordinators that are in the group, whether they run or not.
+    /// Returns the names of the cluster's coordinators, whether or not they are running.
     pub fn names(&self) -> Vec<String> {
         self.coordinators.keys().cloned().collect()
     }
 
-    /// Starts a coordinator that is down, and waits until it answers.
+    /// Starts a stopped coordinator and waits until it is listening.
     pub fn begin(&mut self, name: &str) {
         self.launch(name);
         self.meet(name);
     }
 
-    /// Waits until a coordinator that was started says where it answers.
+    /// Waits until a started coordinator announces its addresses, and records them.
     pub fn meet(&mut self, name: &str) {
         let announced = self.home(name).join("address.json");
         let said: Value = self
             .wait_process(name, || serde_json::from_slice(&fs_err::read(&announced).ok()?).ok());
-        // One that has its blobs to itself answers no others.
+        // A coordinator with a private blob directory has no peer address.
         let address = |key: &str| said[key].as_str().unwrap_or_default().to_owned();
         let addresses = (address("address"), address("peer_address"));
         self.coordinators.insert(name.to_owned(), addresses);
     }
 
-    /// Starts a coordinator that is down, whatever becomes of it.
+    /// Starts a stopped coordinator without waiting for it.
     pub fn launch(&mut self, name: &str) {
         let any = SocketAddr::new(self.host(name), 0).to_string();
         let (listen, peer_listen) =
@@ -217,7 +221,7 @@ impl HaCluster {
         let peer_listen = if peer_listen.is_empty() { any } else { peer_listen };
         let (home, blobs) = (self.home(name), self.root().join("blobs"));
         let announced = home.join("address.json");
-        // That of a killed one.
+        // Remove the file left by a killed process.
         let _ = fs_err::remove_file(&announced);
         let mut command = self.daemon("server", &home);
         command.envs(&self.surroundings.coordinators_env);
@@ -231,17 +235,17 @@ impl HaCluster {
         self.spawn(name, command);
     }
 
-    /// All that is started from now on is this program, the command line too.
+    /// Uses `binary` for all processes started from now on, including the CLI.
     pub fn switch_to(&mut self, binary: impl Into<PathBuf>) {
         self.binary = binary.into();
     }
 
-    /// Starts an agent, or one that is down: that goes by the certificate it has.
+    /// Starts a new agent, or restarts a stopped one with its existing certificate.
     pub fn begin_agent(&mut self, name: &str) {
         self.begin_agent_by(name, &self.addresses());
     }
 
-    /// The same for one that is told other `addresses` of the coordinators.
+    /// Like `begin_agent`, but gives the agent the specified coordinator `addresses`.
     pub fn begin_agent_by(&mut self, name: &str, addresses: &str) {
         let made = self.cli(self.root(), &["token", "create", "agent", name, "-o", "json"]);
         let token = made.exits(0).json()["token"].as_str().expect("a token").to_owned();
@@ -265,8 +269,9 @@ impl HaCluster {
         self.wait_process(name, || home.join("identity.pem").exists().then_some(()));
     }
 
-    /// Starts the first process of a host, as of a pod, that joins or has joined as `node` in `dir`. Its agents begin as
-    /// `program`, which an upgrade may replace. Whoever has it ends it.
+    /// Starts an agent supervisor, like a pod's first process, that joins or has joined as `node`
+    /// in `dir`. It runs agents from `program`, which an upgrade may replace. The caller must stop
+    /// it.
     pub fn begin_host(&self, node: &str, program: &Path, dir: &Path) -> Child {
         let mut command = Command::new(program);
         command.args(["agent", "--supervise", "--grace", "5", "--node", node, "--dir"]).arg(dir);
@@ -280,7 +285,7 @@ impl HaCluster {
         command.spawn().expect("it starts")
     }
 
-    /// The address of the host on which the process of that name is, or is to be.
+    /// Returns the address of the host for the named process, creating the host if needed.
     fn host(&mut self, name: &str) -> IpAddr {
         let network = self.surroundings.network.as_mut();
         network.map_or(Ipv4Addr::LOCALHOST.into(), |network| network.plug_in(name))
@@ -312,24 +317,24 @@ impl HaCluster {
         })
     }
 
-    /// Kills a process with -9; it stays down.
+    /// Kills a process with SIGKILL. It is not restarted.
     pub fn kill(&mut self, name: &str) {
         self.signal(name, Signal::SIGKILL);
         let process = self.processes.get_mut(name).expect("it was started");
         assert!(process.wait(KILL_TIMEOUT), "{name} does not end");
     }
 
-    /// The number of a process that was started.
+    /// Returns the PID of a started process.
     pub fn pid(&self, name: &str) -> i32 {
         self.processes[name].pid()
     }
 
-    /// Whether a process has ended by itself.
+    /// Returns whether a process has exited.
     pub fn has_ended(&mut self, name: &str) -> bool {
         self.processes.get_mut(name).expect("it was started").ended().is_some()
     }
 
-    /// How many shims live on a node.
+    /// Returns the number of live shims on a node.
     pub fn shims(&self, node: &str) -> usize {
         workers::living_shims(&self.home(node).join("workers")).len()
     }
@@ -339,24 +344,24 @@ impl HaCluster {
         self.processes.get_mut(name).expect("it was started").signal(signal);
     }
 
-    /// Waits until a process has ended, and says how.
+    /// Waits for a process to exit, and returns its exit status as text.
     pub fn wait_end(&mut self, name: &str, patience: Duration) -> String {
         let process = self.processes.get_mut(name).expect("it was started");
         assert!(process.wait(patience), "{name} does not end");
         process.ended().unwrap_or_default()
     }
 
-    /// The coordinators' roles by name, as the group itself says.
+    /// Returns the coordinators' roles by name, as reported by the cluster.
     pub fn roles(&self) -> Result<BTreeMap<String, String>, String> {
         let peers = self.peers()?;
         let role = |peer: &Value| peer["role"].as_str().unwrap_or_default().to_owned();
         Ok(peers.iter().map(|(name, peer)| (name.clone(), role(peer))).collect())
     }
 
-    /// The id of a coordinator, by which others name it.
+    /// Returns a coordinator's peer ID.
     ///
     /// # Panics
-    /// When the group does not know it.
+    /// Panics if the cluster does not know the coordinator.
     #[track_caller]
     pub fn id(&self, name: &str) -> String {
         let id = |peers: BTreeMap<String, Value>| Some(peers.get(name)?["id"].as_str()?.to_owned());
@@ -365,7 +370,7 @@ impl HaCluster {
         })
     }
 
-    /// How often a leader was elected, or nearly so often.
+    /// Returns the Raft term, which approximates the number of elections.
     pub fn term(&self) -> u64 {
         wait_for("raft's term", READY_TIMEOUT, || {
             let status = self.status()?;
@@ -378,7 +383,7 @@ impl HaCluster {
         if said.code == Some(0) { Ok(said.json()) } else { Err(said.to_string()) }
     }
 
-    /// What the group says of each coordinator, by name.
+    /// Returns each coordinator's `cluster status` entry, by name.
     fn peers(&self) -> Result<BTreeMap<String, Value>, String> {
         let status = self.status()?;
         let items = status["items"].as_array().cloned().unwrap_or_default();
@@ -389,7 +394,7 @@ impl HaCluster {
         Ok(items.into_iter().filter_map(|peer| Some((name_of(&peer)?, peer))).collect())
     }
 
-    /// Waits until one coordinator leads and `count` vote, the leader among them.
+    /// Waits until there is a leader and `count` voters, including the leader.
     pub fn wait_voters(&self, count: usize) {
         wait_for(&format!("{count} coordinators that vote"), READY_TIMEOUT, || {
             let roles = self.roles()?;
@@ -398,18 +403,19 @@ impl HaCluster {
         });
     }
 
-    /// Waits until each coordinator answers by itself with the latest state: nobody is behind.
+    /// Waits until every coordinator has caught up and serves the latest state itself.
     pub fn wait_in_step(&self) {
         for name in self.coordinators.keys() {
             wait_for(&format!("{name} to be in step"), READY_TIMEOUT, || {
-                // Each reads it from its own copy, once that is as new as the leader's.
+                // Each coordinator serves this from its own copy, once that is as recent as the
+                // leader's.
                 let said = self.cli_at(name, &["token", "ls", "-o", "json"]);
                 if said.code == Some(0) { Ok(()) } else { Err(said.to_string()) }
             });
         }
     }
 
-    /// The coordinator that leads.
+    /// Waits for a leader and returns its name.
     pub fn leader(&self) -> String {
         wait_for("a leader", READY_TIMEOUT, || {
             let roles = self.roles()?;
@@ -418,45 +424,46 @@ impl HaCluster {
         })
     }
 
-    /// Where a coordinator answers users and agents.
+    /// Returns the address at which a coordinator serves users and agents.
     pub fn address(&self, name: &str) -> &str {
         &self.coordinators[name].0
     }
 
-    /// All of them, as `RUNYARD_ADDRESS` has them.
+    /// Returns all coordinators' addresses in the format of `RUNYARD_ADDRESS`.
     pub fn addresses(&self) -> String {
         let all = self.coordinators.values().map(|(address, _)| address.as_str());
         all.collect::<Vec<_>>().join(",")
     }
 
-    /// What this group's stages can wait for.
+    /// Returns the barrier that this cluster's stages can wait on.
     pub fn hold(&self) -> StageBarrier {
         StageBarrier::below(self.root())
     }
 
-    /// The folder in which everything lies.
+    /// Returns the directory that holds all of the cluster's files.
     pub fn root(&self) -> &Path {
         self.dir.as_ref().expect("it is there until the drop").path()
     }
 
-    /// A folder of the test's own.
+    /// Creates a directory for the test's own use, and returns its path.
     pub fn folder(&self, name: &str) -> PathBuf {
         let folder = self.root().join(name);
         fs_err::create_dir_all(&folder).expect("a folder");
         folder
     }
 
-    /// The directory of a process.
+    /// Returns the data directory of a process.
     pub fn home(&self, name: &str) -> PathBuf {
         self.root().join("home").join(name)
     }
 
-    /// Calls the command line, which knows all coordinators.
+    /// Runs the CLI with the addresses of all coordinators.
     pub fn cli(&self, folder: &Path, args: &[&str]) -> CliOutput {
         self.caller().cli(folder, args)
     }
 
-    /// Whoever calls the command line while the group is worked on. He knows the coordinators of now.
+    /// Returns a CLI runner that can be used while the cluster is being changed. It knows the
+    /// current coordinators.
     pub fn caller(&self) -> CliRunner {
         let token = fs_err::read_to_string(self.home("c1").join("admin.token"));
         let token = token.ok().filter(|_| !self.coordinators.is_empty());
@@ -467,13 +474,13 @@ impl HaCluster {
         }
     }
 
-    /// Submits the folder's pipeline; the run's name.
+    /// Submits the pipeline in `folder` and returns the run's name.
     #[track_caller]
     pub fn submit(&self, folder: &Path) -> String {
         self.cli(folder, &["run", "-d"]).exits(0).stdout.trim().to_owned()
     }
 
-    /// Waits until a run is in this state, and describes it.
+    /// Waits until a run is in `state`, and returns its description.
     #[track_caller]
     pub fn wait_state(&self, run: &str, state: &str) -> Value {
         wait_for(&format!("{run} to be {state}"), RUN_TIMEOUT, || {
@@ -485,7 +492,7 @@ impl HaCluster {
         })
     }
 
-    /// Calls it with one coordinator only.
+    /// Runs the CLI with the address of only one coordinator.
     pub fn cli_at(&self, name: &str, args: &[&str]) -> CliOutput {
         let mut command = self.command(self.root(), args);
         command.env("RUNYARD_ADDRESS", self.address(name));
@@ -493,7 +500,8 @@ impl HaCluster {
         CliOutput::new(format!("runyard {} (at {name})", args.join(" ")), output)
     }
 
-    /// Calls it with its output kept for [`BackgroundCommand::wait_with_output`].
+    /// Starts the CLI in the background, capturing its output for
+    /// [`BackgroundCommand::wait_with_output`].
     pub fn cli_begun(&self, folder: &Path, args: &[&str]) -> BackgroundCommand {
         self.caller().cli_begun(folder, args)
     }
@@ -515,23 +523,23 @@ impl HaCluster {
     }
 }
 
-/// Calls the command line of a [`HaCluster`], from any thread.
+/// Runs the CLI against a [`HaCluster`] from any thread.
 #[derive(Debug, Clone)]
 pub struct CliRunner {
     binary: PathBuf,
     root: PathBuf,
-    /// Addresses and a token, once there is a coordinator.
+    /// The addresses and token, once a coordinator exists.
     login: Option<(String, String)>,
 }
 
 impl CliRunner {
-    /// The same by other addresses.
+    /// Returns a runner that uses `addresses` instead.
     pub fn at(self, addresses: &str) -> Self {
         let login = self.login.map(|(_, token)| (addresses.to_owned(), token));
         Self { login, ..self }
     }
 
-    /// Somebody who has logged in at `address`, and goes by what his own files know.
+    /// Logs in at `address`, and returns a runner that relies only on its saved context.
     #[track_caller]
     pub fn log_in(self, address: &str) -> Self {
         let (_, token) = self.login.clone().expect("there is a coordinator");
@@ -542,13 +550,14 @@ impl CliRunner {
         person
     }
 
-    /// Calls it in a folder and waits for it.
+    /// Runs the CLI in `folder` and waits for it to exit.
     pub fn cli(&self, folder: &Path, args: &[&str]) -> CliOutput {
         let output = self.command(folder, args).output().expect("the binary starts");
         CliOutput::new(format!("runyard {}", args.join(" ")), output)
     }
 
-    /// The same with its output kept for [`BackgroundCommand::wait_with_output`].
+    /// Starts the CLI in the background, capturing its output for
+    /// [`BackgroundCommand::wait_with_output`].
     pub fn cli_begun(&self, folder: &Path, args: &[&str]) -> BackgroundCommand {
         let mut command = self.command(folder, args);
         command.stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -563,7 +572,7 @@ impl CliRunner {
             }
         }
         command.args(args).current_dir(folder).stdin(Stdio::null()).env("NO_COLOR", "1");
-        // Nothing of the person who runs the tests is read or written.
+        // Do not read or write the files of the user running the tests.
         command.env("XDG_CONFIG_HOME", self.root.join("config"));
         command.env("XDG_CACHE_HOME", self.root.join("cache"));
         if let Some((addresses, token)) = &self.login {

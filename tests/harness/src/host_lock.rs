@@ -1,8 +1,9 @@
 //! Keeps tests that saturate the host apart from tests that depend on timing.
 //!
-//! Every [`Cluster`](crate::Cluster) and [`Group`](crate::HaCluster) holds a share of the host while it exists. A test that
-//! calls [`exclusive_host`] waits until no share is held, and other tests start no cluster until it ends. A waiting
-//! test does not block new shares, so a test can start a second cluster without a deadlock.
+//! Every [`Cluster`](crate::Cluster) and `HaCluster` holds a share of the host while it exists. A
+//! test that calls [`exclusive_host`] waits until no share is held, and other tests start no
+//! cluster until it ends. A waiting test does not block new shares, so a test can start a second
+//! cluster without a deadlock.
 
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 

@@ -1,4 +1,4 @@
-//! Names that only a test and what it starts can resolve.
+//! Host names that only a test and its child processes can resolve.
 
 use std::path::Path;
 
@@ -9,11 +9,11 @@ use crate::isolated::run_isolated;
 
 const HOSTS: &str = "/etc/hosts";
 
-/// Runs a test in a thread for which the hosts file has these lines instead. Skipped, loudly, where the kernel does not
-/// allow that.
+/// Runs a test in a thread whose hosts file is replaced with `lines`. Reports a skip if the kernel
+/// does not allow this.
 ///
 /// # Panics
-/// When the test does.
+/// Panics if the test does.
 pub fn with_hosts(lines: &[&str], body: impl FnOnce() + Send) {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let hosts = folder.path().join("hosts");

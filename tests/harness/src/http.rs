@@ -1,4 +1,4 @@
-//! Requests to models, as their users make them.
+//! A minimal HTTP client for sending requests to served models.
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -6,18 +6,19 @@ use std::time::Duration;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Asks for a path by a connection of its own: the answer's status, 0 if it has none, and its body.
+/// Sends a GET request on a new connection. Returns the response's status (0 if it has none) and
+/// body.
 ///
 /// # Panics
-/// When nobody listens there, or nothing comes for two minutes.
+/// Panics if the connection fails or nothing arrives for two minutes.
 pub fn http_get(at: SocketAddr, path: &str) -> (u16, String) {
     http_request(at, path).unwrap_or_else(|error| panic!("{at}{path} does not answer: {error}"))
 }
 
-/// The same for whoever counts what goes wrong.
+/// Like `http_get`, but returns errors, for callers that count failures.
 ///
 /// # Errors
-/// Nobody listens there, or nothing comes for two minutes.
+/// Fails if the connection fails or nothing arrives for two minutes.
 pub fn http_request(at: SocketAddr, path: &str) -> io::Result<(u16, String)> {
     let mut stream = TcpStream::connect(at)?;
     stream.set_read_timeout(Some(REQUEST_TIMEOUT))?;

@@ -1,12 +1,12 @@
-//! Tests in surroundings of their own: mounts, a network.
+//! Runs tests in their own mount or network namespaces.
 
 use crate::skip;
 
-/// Runs a test in a thread that `prepare` has put into other surroundings. What the thread starts is there, too, and
-/// nothing else is. Skipped, loudly, where that can't be had.
+/// Runs a test in a thread that `prepare` has moved into other namespaces. Only that thread and
+/// what it starts are affected. Reports a skip if `prepare` fails.
 ///
 /// # Panics
-/// When the test does.
+/// Panics if the test does.
 pub(crate) fn run_isolated<T>(
     prepare: impl FnOnce() -> Result<T, String> + Send,
     body: impl FnOnce(T) + Send,

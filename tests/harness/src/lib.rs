@@ -1,10 +1,10 @@
-//! Starts real clusters of processes for tests, on free ports, in a temporary directory.
+//! Starts real multi-process clusters for tests, on free ports and in a temporary directory.
 //!
-//! The supervisor is the one of `runyard dev` (`runyard-devcluster`), so that tests go through what
-//! people run. A test names the binary: `Cluster::builder(env!("CARGO_BIN_EXE_runyard"))`.
+//! The supervisor is the one that `runyard dev` uses (`runyard-devcluster`), so tests exercise what
+//! users run. A test names the binary: `Cluster::builder(env!("CARGO_BIN_EXE_runyard"))`.
 //!
-//! Invariant: nothing here knows the product but by its command line, its files and its services;
-//! and whatever becomes of a test, no process of it stays behind.
+//! Invariant: this crate interacts with the product only through its CLI, files and services, and
+//! no process outlives its test, however the test ends.
 
 mod barrier;
 mod browser;
@@ -52,5 +52,5 @@ pub use scored_model::{SERVED, scored_model_pipeline, scored_model_rows};
 pub use test_cluster::Cluster;
 pub use wait::{scaled_timeout, wait_for};
 
-/// The coordinator's name among the processes.
+/// The process name of the coordinator.
 pub const COORDINATOR: &str = cluster::COORDINATOR;

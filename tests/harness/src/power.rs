@@ -1,4 +1,4 @@
-//! Disks whose power can be cut: what nobody had made durable by then is gone.
+//! Disks that simulate power loss: data that has not been fsynced is lost.
 #![expect(unsafe_code, reason = "nix has no wrapper for the ioctls by which a file system stops")]
 
 use std::fs::File;
@@ -9,16 +9,16 @@ use std::process::Command;
 use nix::libc;
 use nix::mount::{MntFlags, umount2};
 
-/// `EXT4_IOC_SHUTDOWN`: from then on nothing is written, and whoever uses the disk gets errors.
+/// `EXT4_IOC_SHUTDOWN`: stops all writes, and makes further disk operations fail.
 const SHUT_DOWN: libc::c_ulong = 0x8004_587d;
-/// `EXT4_GOING_FLAGS_NOLOGFLUSH`: not even what the journal has waiting.
+/// `EXT4_GOING_FLAGS_NOLOGFLUSH`: does not even flush the journal.
 const AT_ONCE: u32 = 2;
 
-/// `FIFREEZE` and `FITHAW`: whoever writes meanwhile, or wants to know that it is durable, waits.
+/// `FIFREEZE` and `FITHAW`: writes and fsyncs block while the file system is frozen.
 const FREEZE: libc::c_ulong = 0xc004_5877;
 const THAW: libc::c_ulong = 0xc004_5878;
 
-/// An ext4 in a file beside its folder. It goes with the mounts of the test's thread.
+/// An ext4 image stored next to its mount point. It is unmounted with the test thread's mounts.
 #[derive(Debug)]
 pub struct PowerCutDisk {
     path: PathBuf,
@@ -46,10 +46,10 @@ impl PowerCutDisk {
         File::open(&self.path).expect("the folder")
     }
 
-    /// Cuts the power. Who used the disk must end before it comes [back](Self::back).
+    /// Cuts the power. Processes that used the disk must exit before it comes [back](Self::back).
     ///
     /// # Panics
-    /// When the file system does not know how.
+    /// Panics if the file system does not support shutdown.
     pub fn cut(&self) {
         let (folder, how) = (self.folder(), AT_ONCE);
         // SAFETY: the descriptor is open, and the call reads one u32 from the address.
@@ -57,33 +57,34 @@ impl PowerCutDisk {
         assert_eq!(done, 0, "no power cut: {}", std::io::Error::last_os_error());
     }
 
-    /// The disk stands still until it [goes on](Self::go_on).
+    /// Freezes the disk until it is [thawed](Self::go_on).
     ///
     /// # Panics
-    /// When it does already.
+    /// Panics if it is already frozen.
     pub fn stand_still(&self) {
         self.control(FREEZE);
     }
 
-    /// The disk does what it was asked for meanwhile.
+    /// Thaws the disk, so that blocked operations complete.
     ///
     /// # Panics
-    /// When it does not stand still.
+    /// Panics if it is not frozen.
     pub fn go_on(&self) {
         self.control(THAW);
     }
 
     fn control(&self, what: libc::c_ulong) {
         let folder = self.folder();
-        // SAFETY: the descriptor is open, and the call reads nothing else.
+        // SAFETY: the descriptor is open, and the ioctl reads nothing else.
         let done = unsafe { libc::ioctl(folder.as_raw_fd(), what as _, 0) };
         assert_eq!(done, 0, "{}: {}", self.path.display(), std::io::Error::last_os_error());
     }
 
-    /// Starts from what the disk had when its power was cut: from a copy, which no cache knows.
+    /// Remounts the disk as it was when the power was cut, from a copy of the image so that no
+    /// cached data is used.
     ///
     /// # Panics
-    /// When it can't be mounted any more.
+    /// Panics if it can no longer be mounted.
     pub fn back(&self) {
         let copy = self.image.with_extension("copy");
         call(Command::new("cp").arg("--sparse=always").arg(&self.image).arg(&copy))

@@ -1,4 +1,5 @@
-//! Processes that a test started, also those that outlive who started them.
+//! Finds and cleans up the processes that a test started, including those that outlive their
+//! parent.
 
 use std::ops::{Deref, DerefMut};
 use std::path::{Path, PathBuf};
@@ -10,12 +11,12 @@ use nix::unistd::Pid;
 
 use crate::wait_for;
 
-/// How long the kernel and a loaded host may take to end what was told to.
+/// How long a signalled process may take to exit on a loaded host.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(60);
-/// How often a look is taken.
+/// How often the process list is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(30);
 
-/// Number and command line of each process that belongs to a folder.
+/// Returns the PID and command line of each process that belongs to `folder`.
 fn of(folder: &Path) -> Vec<(i32, String)> {
     // The product resolves symlinks in the paths that it passes on, and `target` or TMPDIR may be one.
     let resolved = folder.canonicalize().unwrap_or_else(|_| folder.to_owned());
@@ -36,17 +37,17 @@ fn of(folder: &Path) -> Vec<(i32, String)> {
     found.collect()
 }
 
-/// The command lines of processes that belong to a folder: named in their arguments, or workers that
-/// name it in their environment.
+/// Returns the command lines of the processes that belong to `folder`: those that name it in their
+/// arguments, and workers that name it in their environment.
 pub fn processes_of(folder: &Path) -> Vec<String> {
     of(folder).into_iter().map(|(_, line)| line).collect()
 }
 
-/// A copy of a program that a test may have replaced. It is smaller: with all that a debugger wants to know it would be sent and
-/// kept many times over.
+/// Makes a copy of a binary that a test may replace. The copy is stripped, because debug
+/// information would be transferred and stored many times over.
 ///
 /// # Panics
-/// When there is no room for it.
+/// Panics if the copy cannot be written.
 pub fn program_copy(program: &Path, to: PathBuf) -> PathBuf {
     let stripped = Command::new("strip").arg("-o").arg(&to).arg(program).status();
     if !stripped.is_ok_and(|status| status.success()) {
@@ -55,10 +56,10 @@ pub fn program_copy(program: &Path, to: PathBuf) -> PathBuf {
     to
 }
 
-/// Waits until no process belongs to a folder: one that was killed may take a moment to be gone.
+/// Waits until no process belongs to `folder`. A killed process may take a moment to disappear.
 ///
 /// # Panics
-/// When some stay; they are in the message.
+/// Panics if any remain, listing them in the message.
 #[track_caller]
 pub fn wait_none_left(folder: &Path) {
     wait_for("nothing to be left behind", EXIT_TIMEOUT, || match processes_of(folder) {
@@ -67,13 +68,13 @@ pub fn wait_none_left(folder: &Path) {
     });
 }
 
-/// Kills, when it is dropped, what still belongs to a folder: a test that fails half-way leaves no daemon
-/// that disturbs the next one.
+/// Kills, on drop, every process that still belongs to a directory, so that a failed test leaves no
+/// daemon to disturb the next one.
 #[derive(Debug)]
 pub struct ProcessSweeper(PathBuf);
 
 impl ProcessSweeper {
-    /// Of this folder, which nobody but the test knows.
+    /// Creates a sweeper for `folder`, which must be private to the test.
     pub fn of(folder: impl Into<PathBuf>) -> Self {
         Self(folder.into())
     }
@@ -87,7 +88,7 @@ impl Drop for ProcessSweeper {
             if left.is_empty() || Instant::now() >= give_up {
                 return;
             }
-            // Again and again: those that live may start others until they are gone themselves.
+            // Repeat, because live processes may start others until they are killed.
             for (pid, _) in left {
                 let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
             }
@@ -96,7 +97,7 @@ impl Drop for ProcessSweeper {
     }
 }
 
-/// A call of the command line that goes on beside the test, and ends with it at the latest.
+/// A CLI process that runs in the background and is killed on drop.
 #[derive(Debug)]
 pub struct BackgroundCommand(Option<Child>);
 
@@ -105,10 +106,10 @@ impl BackgroundCommand {
         Self(Some(child))
     }
 
-    /// Waits for its end, and returns what it said.
+    /// Waits for the process to exit and returns its output.
     ///
     /// # Panics
-    /// When it can't be waited for.
+    /// Panics if waiting fails.
     pub fn wait_with_output(mut self) -> Output {
         let child = self.0.take().expect("it is there until it is dropped");
         child.wait_with_output().expect("it ends")
@@ -132,7 +133,7 @@ impl DerefMut for BackgroundCommand {
 impl Drop for BackgroundCommand {
     fn drop(&mut self) {
         if let Some(child) = &mut self.0 {
-            // One that has ended already is only waited for.
+            // A process that has already exited is just reaped.
             let _ = child.kill();
             let _ = child.wait();
         }

@@ -1,4 +1,4 @@
-//! Random moments that can be had again.
+//! Reproducible random numbers for tests.
 
 /// A generator (splitmix64) whose seed is printed, so that a failure can be replayed with
 /// `RUNYARD_TEST_SEED`.
@@ -6,7 +6,7 @@
 pub struct SeededRng(u64);
 
 impl SeededRng {
-    /// With the seed of `RUNYARD_TEST_SEED`, else of the clock.
+    /// Creates a generator seeded from `RUNYARD_TEST_SEED`, or else from the clock.
     pub fn new() -> Self {
         let given = std::env::var("RUNYARD_TEST_SEED").ok().and_then(|text| text.parse().ok());
         let seed = given.unwrap_or_else(|| {
@@ -17,12 +17,12 @@ impl SeededRng {
         Self(seed)
     }
 
-    /// With a seed of the test's own, where the numbers are data and no moments.
+    /// Creates a generator with a fixed seed, for numbers that are test data rather than timings.
     pub fn of(seed: u64) -> Self {
         Self(seed)
     }
 
-    /// A number from `low` up to, not with, `high`.
+    /// Returns a number in `low..high`.
     pub fn between(&mut self, low: u64, high: u64) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;

@@ -1,4 +1,4 @@
-//! A model whose versions are judged against each other, with nothing to learn.
+//! A trivial model pipeline whose versions are compared with each other, without any real training.
 
 const PIPELINE: &str = r#"version: 1
 name: NAMED
@@ -23,7 +23,8 @@ stages:
       promote: { model: train.model, to: NAMED@champion }
 "#;
 
-/// A further stage of such a pipeline for the model `served`: it is deployed under its name, by a server that has its files.
+/// An extra stage for the pipeline of the model `served`. It deploys the model under that name,
+/// with a server that serves its files.
 pub const SERVED: &str = r#"  serve:
     needs: gate
     deploy:
@@ -33,13 +34,14 @@ pub const SERVED: &str = r#"  serve:
       ready: { path: /rows.csv, within: 1m }
 "#;
 
-/// A pipeline whose run registers a version of `model`: a folder with its parameter in `kind`, and the repository's
-/// `rows.csv`, which is also what its examples scored. Other stages may follow, as they stand in the file.
+/// Returns a pipeline that registers a version of `model`, followed by the YAML in `stages`. The
+/// model is a directory with the run's parameter in `kind` and the repository's `rows.csv`, which
+/// doubles as its evaluation results.
 pub fn scored_model_pipeline(model: &str, stages: &str) -> String {
     PIPELINE.replace("NAMED", model) + stages
 }
 
-/// Such a `rows.csv`: what 200 examples scored, nine in ten of them 1.
+/// Returns a `rows.csv` with the scores of 200 examples, nine in ten of which are 1.
 pub fn scored_model_rows() -> String {
     let rows = (0..200).map(|id| format!("{id},{}\n", u32::from(id % 10 != 0)));
     std::iter::once("example_id,score\n".to_owned()).chain(rows).collect()

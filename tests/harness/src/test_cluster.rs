@@ -1,4 +1,4 @@
-//! A cluster that runs.
+//! A running test cluster with a single coordinator.
 
 use std::io::{Read as _, Write as _};
 use std::path::{Path, PathBuf};
@@ -14,12 +14,12 @@ use crate::builder::chain;
 use crate::host_lock::HostShare;
 use crate::{BackgroundCommand, CliOutput, ClusterBuilder, StageBarrier, cluster, wait_for};
 
-/// How long nodes may take to reach a state, on a host that has other things to do.
+/// How long nodes may take to reach a state on a busy host.
 const NODES_TIMEOUT: Duration = Duration::from_secs(120);
-/// What workers get between TERM and KILL when a test is over.
+/// The workers' grace period between SIGTERM and SIGKILL at the end of a test.
 const GRACE: Duration = Duration::from_secs(1);
 
-/// Real processes, stopped when this is dropped. Of a test that panics, the directory is kept.
+/// A cluster of real processes, which stop on drop. If the test panics, the directory is kept.
 #[derive(Debug)]
 pub struct Cluster {
     inner: cluster::Cluster,
@@ -29,7 +29,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// A cluster of this binary.
+    /// Returns a builder for a cluster that runs `binary`.
     pub fn builder(binary: impl Into<PathBuf>) -> ClusterBuilder {
         ClusterBuilder::new(binary.into())
     }
@@ -44,109 +44,111 @@ impl Cluster {
         }
     }
 
-    /// A folder of the test's own, which goes with the cluster.
+    /// Creates a directory for the test's own use. It is removed with the cluster.
     pub fn folder(&self, name: &str) -> PathBuf {
         let folder = self.root().join(name);
         fs_err::create_dir_all(&folder).expect("a folder");
         folder
     }
 
-    /// What this cluster's stages can wait for.
+    /// Returns the barrier that this cluster's stages can wait on.
     pub fn hold(&self) -> StageBarrier {
         StageBarrier::below(self.root())
     }
 
-    /// The folder in which everything of this cluster lies.
+    /// Returns the directory that holds all of the cluster's files.
     pub fn root(&self) -> &Path {
         self.dir.as_ref().expect("it is there until the drop").path()
     }
 
-    /// Where the coordinator answers, `host:port`.
+    /// Returns the coordinator's address as `host:port`.
     pub fn address(&self) -> String {
         self.inner.address()
     }
 
-    /// Where the gateway answers.
+    /// Returns the gateway's address, if there is a gateway.
     pub fn gateway(&self) -> Option<std::net::SocketAddr> {
         self.inner.gateway()
     }
 
-    /// The coordinator's own directory.
+    /// Returns the coordinator's data directory.
     pub fn coordinator_dir(&self) -> PathBuf {
         self.inner.layout().coordinator()
     }
 
-    /// A node's own directory.
+    /// Returns a node's data directory.
     pub fn agent_dir(&self, node: &str) -> PathBuf {
         self.inner.layout().agent(node)
     }
 
-    /// The number of a process that lives.
+    /// Returns the PID of a process, if it is running.
     pub fn pid(&mut self, name: &str) -> Option<i32> {
         self.inner.pid(name)
     }
 
-    /// Kills a process with -9; it stays down until [`Cluster::start`].
+    /// Kills a process with SIGKILL. It stays down until [`Cluster::start`].
     ///
     /// # Panics
-    /// When it does not end.
+    /// Panics if it does not exit.
     pub fn kill(&mut self, name: &str) {
         self.inner.kill(name).unwrap_or_else(|error| panic!("{}", chain(&error)));
     }
 
-    /// Starts a process that is down, and waits until it serves.
+    /// Starts a stopped process and waits until it is serving.
     ///
     /// # Panics
-    /// When it does not start; the end of its log is in the message.
+    /// Panics if it does not start, with the end of its log in the message.
     #[track_caller]
     pub fn start(&mut self, name: &str) {
         self.inner.start_one(name).unwrap_or_else(|error| panic!("{}", chain(&error)));
     }
 
-    /// Kills one shim of a node with -9, if any lives; returns its number.
+    /// Kills one of a node's shims with SIGKILL and returns its PID, or `None` if no shim is alive.
     pub fn kill_shim(&self, node: &str) -> Option<i32> {
         let shim = self.inner.shims(node).first().copied()?;
-        // It held its lock a moment ago.
+        // The shim was alive, holding its lock, a moment ago.
         let _ = kill(Pid::from_raw(shim), Signal::SIGKILL);
         Some(shim)
     }
 
-    /// How many shims live on a node.
+    /// Returns the number of live shims on a node.
     pub fn shims(&self, node: &str) -> usize {
         self.inner.shims(node).len()
     }
 
-    /// Calls the command line in a folder and waits for it.
+    /// Runs the CLI in `folder` and waits for it to exit.
     pub fn cli(&self, folder: &Path, args: &[&str]) -> CliOutput {
         let output = self.command(folder, args).output().expect("the binary starts");
         CliOutput::new(format!("runyard {}", args.join(" ")), output)
     }
 
-    /// Calls the command line in a folder, with its output kept for [`BackgroundCommand::wait_with_output`].
+    /// Starts the CLI in `folder` in the background, capturing its output for
+    /// [`BackgroundCommand::wait_with_output`].
     pub fn cli_begun(&self, folder: &Path, args: &[&str]) -> BackgroundCommand {
         let mut command = self.command(folder, args);
         command.stdout(Stdio::piped()).stderr(Stdio::piped());
         BackgroundCommand::new(command.spawn().expect("the binary starts"))
     }
 
-    /// Calls the command line as a person does who types `typed` at a terminal; `stderr` is what that shows.
+    /// Runs the CLI in a terminal and types `typed`. The result's `stderr` is the terminal's
+    /// output.
     pub fn cli_typed(&self, folder: &Path, args: &[&str], typed: &str) -> CliOutput {
         let OpenptyResult { master, slave } = openpty(None, None).expect("a terminal");
         let mut command = self.command(folder, args);
         command.stdin(slave.try_clone().expect("a descriptor")).stderr(slave);
         let child = command.stdout(Stdio::piped()).spawn().expect("the binary starts");
-        // It holds the terminal open, too.
+        // The `Command` also holds the terminal open.
         drop(command);
         let mut terminal = std::fs::File::from(master);
         terminal.write_all(typed.as_bytes()).expect("it is typed");
         let mut stderr = Vec::new();
-        // A terminal that nobody has open any more ends in an error.
+        // Reading fails once no process has the terminal open.
         let _ = terminal.read_to_end(&mut stderr);
         let output = child.wait_with_output().expect("it ends");
         CliOutput::new(format!("runyard {}", args.join(" ")), Output { stderr, ..output })
     }
 
-    /// The command line in a folder, as [`cli`](Self::cli) calls it, for a test that has to say more.
+    /// Returns the command that [`cli`](Self::cli) would run, for tests that need to customize it.
     pub fn command(&self, folder: &Path, args: &[&str]) -> Command {
         let mut command = Command::new(&self.binary);
         for (name, _) in std::env::vars_os() {
@@ -155,17 +157,17 @@ impl Cluster {
             }
         }
         command.args(args).current_dir(folder).stdin(Stdio::null()).envs(self.inner.client_env());
-        // Nothing of the person who runs the tests is read or written.
+        // Do not read or write the files of the user running the tests.
         command.env("XDG_CONFIG_HOME", self.root().join("config"));
         command.env("XDG_CACHE_HOME", self.root().join("cache"));
         command.env("NO_COLOR", "1");
         command
     }
 
-    /// Waits until so many nodes have a liveness.
+    /// Waits until exactly `count` nodes have the given liveness.
     ///
     /// # Panics
-    /// When that takes too long.
+    /// Panics on timeout.
     #[track_caller]
     pub fn wait_nodes(&self, liveness: &str, count: usize) {
         wait_for(&format!("{count} nodes that are {liveness}"), NODES_TIMEOUT, || {
@@ -182,16 +184,16 @@ impl Cluster {
         });
     }
 
-    /// A run, whole, as JSON; an error while no coordinator answers.
+    /// Returns a run's full description as JSON. Fails while no coordinator responds.
     pub fn run(&self, name: &str) -> Result<serde_json::Value, String> {
         let said = self.cli(self.root(), &["describe", name, "-o", "json"]);
         if said.code == Some(0) { Ok(said.json()) } else { Err(said.to_string()) }
     }
 
-    /// Waits until a run is over, and returns it.
+    /// Waits until a run has finished, and returns it.
     ///
     /// # Panics
-    /// When that takes too long.
+    /// Panics on timeout.
     #[track_caller]
     pub fn wait_over(&self, name: &str, patience: Duration) -> serde_json::Value {
         wait_for(&format!("the end of {name}"), patience, || {
@@ -203,10 +205,10 @@ impl Cluster {
         })
     }
 
-    /// Stops everything in order, as `dev` does.
+    /// Stops all processes gracefully, as `dev` does.
     ///
     /// # Panics
-    /// When something can't be stopped.
+    /// Panics if a process cannot be stopped.
     pub fn stop(&mut self) {
         self.inner.stop(GRACE).unwrap_or_else(|error| panic!("{}", chain(&error)));
     }

@@ -1,28 +1,29 @@
-//! Honest waiting: for a value, with the last status in the failure.
+//! Polls for a condition with a timeout, and reports the last status on failure.
 
 use std::time::{Duration, Instant};
 
-/// Between two looks at a condition, at first.
+/// The initial interval between polls.
 const POLL_INTERVAL: Duration = Duration::from_millis(30);
-/// The same where it takes seconds. A look is a call of the program, as a rule, and other tests want the processors, too.
+/// The poll interval for long waits. A poll usually runs the CLI, and other tests need the CPUs
+/// too.
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(400);
 
-/// How many times as long everything is waited for: `RUNYARD_TEST_PATIENCE`, for runs that get only what others leave of the
-/// machine.
+/// Returns the timeout multiplier `RUNYARD_TEST_PATIENCE`, for test runs that get only a machine's
+/// leftover capacity.
 fn times() -> u32 {
     let given = std::env::var("RUNYARD_TEST_PATIENCE").ok().and_then(|text| text.parse().ok());
     given.unwrap_or(1)
 }
 
-/// How long something may take that takes so long on a machine that has nothing else to do.
+/// Scales a timeout meant for an idle machine by `RUNYARD_TEST_PATIENCE`.
 pub fn scaled_timeout(with: Duration) -> Duration {
     with * times()
 }
 
-/// Waits until `look` gives a value; its error says how it stands.
+/// Polls `look` until it returns a value. Its error describes the current status.
 ///
 /// # Panics
-/// When the patience is over; what was waited for and the last status are in the message.
+/// Panics on timeout, with `what` and the last status in the message.
 #[track_caller]
 pub fn wait_for<T>(
     what: &str,

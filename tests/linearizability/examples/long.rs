@@ -1,4 +1,4 @@
-//! How long a check takes, and how much memory:
+//! Measures the time and memory that a check takes:
 //! `cargo run --release --example long -p runyard-linearizability -- [SECONDS [CALLS_PER_SECOND [CLIENTS]]]`.
 
 #[path = "../tests/linearizability/dice/mod.rs"]
@@ -23,7 +23,7 @@ fn main() {
             Workload { seed: 1, seconds, clients, calls_per_second, aliases: 4, tells_revisions };
         let mut history = workload.play();
         if is_spoilt {
-            // The last alias that was read is one that nobody set.
+            // Corrupt the last alias read so that it returns a version that was never set.
             let read = history.events.iter_mut().rev().find_map(|event| match &mut event.end {
                 CallOutcome::Answered { answer: CallResponse::Alias { version, .. }, .. } => {
                     Some(version)
@@ -44,7 +44,7 @@ fn main() {
     }
 }
 
-/// Of this process so far, as the kernel says it.
+/// Returns this process's peak resident memory, as reported by the kernel.
 fn peak_memory() -> String {
     let status = fs_err::read_to_string("/proc/self/status").unwrap_or_default();
     let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));

@@ -1,7 +1,7 @@
-//! Objects are checked each by itself, several at a time.
+//! Checks each object's history independently, in parallel.
 //!
-//! A history is linearizable exactly if its operations on each object are (Herlihy and Wing, 1990): what
-//! takes forever as a whole takes a moment in parts.
+//! A history is linearizable if and only if its operations on each object are (Herlihy and Wing,
+//! 1990). Partitioning by object makes an otherwise intractable search fast.
 
 use std::panic::resume_unwind;
 use std::sync::Mutex;
@@ -14,15 +14,15 @@ use crate::model::{Operation, SequentialModel};
 use crate::search::{Search, SearchBudget, SearchOutcome};
 use crate::table::OperationTable;
 
-/// What a check may take.
+/// Time and memory limits for a check.
 #[derive(Debug, Clone, Copy)]
 pub struct CheckLimits {
-    /// After this long, what has not been decided is [`Verdict::TimedOut`].
+    /// Objects that are undecided after this timeout are reported as [`Verdict::TimedOut`].
     pub time: Duration,
-    /// How much longer it may take to explain an object that has no order.
+    /// Additional time allowed for explaining an object that is not linearizable.
     pub explain: Duration,
-    /// For remembering what was looked at, all threads together. Beside it a check needs memory in
-    /// proportion to the history.
+    /// Memory for visited configurations, across all threads. A check also needs memory
+    /// proportional to the history.
     pub memory_bytes: usize,
 }
 
@@ -36,17 +36,17 @@ impl Default for CheckLimits {
     }
 }
 
-/// Whether the operations on one object can have taken effect one after another.
+/// Whether the operations on one object are linearizable.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Verdict<S> {
     Valid,
     Invalid(Counterexample<S>),
-    /// Neither was found within the limits.
+    /// The check reached no verdict within the limits.
     TimedOut,
 }
 
 impl<S> Verdict<S> {
-    /// The same with the state as `show` has it.
+    /// Converts the counterexample's state, if any, with `show`.
     pub fn map<T>(self, show: impl FnOnce(S) -> T) -> Verdict<T> {
         match self {
             Self::Valid => Verdict::Valid,
@@ -59,7 +59,7 @@ impl<S> Verdict<S> {
     }
 }
 
-/// Checks the operations on one object on this thread.
+/// Checks the operations on one object, on the calling thread.
 pub fn check<M: SequentialModel>(
     model: &M,
     operations: &[Operation<M::Call, M::Answer>],
@@ -82,14 +82,14 @@ pub(crate) fn check_until<M: SequentialModel>(
         SearchOutcome::TimedOut => return Verdict::TimedOut,
         SearchOutcome::Nothing => search.farthest,
     };
-    // Its memory is needed for the next.
+    // Free the search's memory for the explanation.
     drop(search);
     let deadline = Instant::now() + limits.explain;
     Verdict::Invalid(explain(model, operations, farthest, SearchBudget { deadline, ..budget }))
 }
 
-/// Does `work` for each item on as many threads as there are processors; the answers are in the items' order.
-/// Each is told what it may take, and until when.
+/// Runs `work` on each item, with one thread per CPU, and returns the results in item order. Each
+/// call receives its share of the limits and the deadline.
 pub(crate) fn in_parallel<T: Sync, R: Send>(
     items: &[T],
     limits: CheckLimits,

@@ -1,4 +1,5 @@
-//! Why there is no order: the shortest beginning of a history that has none, and what of it can't be reconciled.
+//! Builds a counterexample: the shortest prefix of a history that is not linearizable, and the
+//! operations in it that conflict.
 
 use std::collections::BTreeSet;
 use std::time::Instant;
@@ -7,29 +8,31 @@ use crate::model::{Operation, SequentialModel};
 use crate::search::{Search, SearchBudget, SearchOutcome};
 use crate::table::OperationTable;
 
-/// Why the operations on one object have no order. Operations are named by their ids.
+/// Explains why the operations on one object are not linearizable. Operations are identified by
+/// their IDs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Counterexample<S> {
-    /// So many answers, by their times, have an order.
+    /// Number of responses, in time order, that are still linearizable.
     pub fitting: usize,
-    /// With the answer of this one the history has no order; up to it, it has.
+    /// The operation whose response first makes the history non-linearizable.
     pub culprit: usize,
-    /// These, as they were answered and when, leave no place for the culprit; of all others that is true
-    /// whatever they did. By the time of their calls.
+    /// Operations whose responses and timing rule out the culprit, whatever the other operations
+    /// did. Sorted by invocation time.
     pub with: Vec<usize>,
-    /// Others that were under way with the culprit, or whose end is unknown. By the time of their calls.
+    /// Other operations that were concurrent with the culprit or have an unknown outcome. Sorted by
+    /// invocation time.
     pub around: Vec<usize>,
-    /// An order of all that had been answered before, with what else had to take effect for it: the culprit
-    /// may be among them. Empty if there was no time to find one.
+    /// A linearization of the operations completed before the culprit's response, with any pending
+    /// ones that it requires, possibly including the culprit. Empty if the search timed out.
     pub order: Vec<usize>,
-    /// The state after it.
+    /// The state after `order`.
     pub state: Option<S>,
 }
 
 type Operations<M> = Vec<Operation<<M as SequentialModel>::Call, <M as SequentialModel>::Answer>>;
 
-/// Explains why `operations` have no order. `farthest` of them, by the time of their answers, are known to have
-/// one. When the time is over it settles for a longer beginning, and for more operations than are needed.
+/// Explains why `operations` are not linearizable. The first `farthest` of them, in response order,
+/// are known to be. On timeout, the result has a longer prefix and more operations than necessary.
 pub(crate) fn explain<M: SequentialModel>(
     model: &M,
     operations: &[Operation<M::Call, M::Answer>],
@@ -45,7 +48,7 @@ pub(crate) fn explain<M: SequentialModel>(
     let mut answers: Vec<_> = operations.iter().filter_map(Operation::answered).collect();
     answers.sort_unstable();
 
-    // Some beginnings have an order, all longer ones have none.
+    // Prefixes are linearizable up to some length and never beyond it, so search for that length.
     let (mut low, mut high, mut stride) = (farthest, answers.len().saturating_sub(1), 0);
     while low < high {
         let middle = if stride < high - low { low + stride } else { low + (high - low) / 2 };
@@ -102,9 +105,11 @@ fn by_call<'a, C: 'a, A: 'a>(operations: impl Iterator<Item = &'a Operation<C, A
     sorted.into_iter().map(|(_, id)| id).collect()
 }
 
-/// The answered operations without which `culprit` would fit. Forgetting an answer only ever allows more
-/// orders, so what can be forgotten without allowing one has no part in the clash. Halves, quarters and so on
-/// are tried at once, since nearly all of a long history can go.
+/// Returns the completed operations that conflict with `culprit`.
+///
+/// Dropping a response can only allow more orders, so a response that can be dropped without
+/// allowing one is not part of the conflict. Responses are dropped in halves, quarters and so on,
+/// since nearly all of a long history is irrelevant.
 fn needed<M: SequentialModel>(
     operations: &[Operation<M::Call, M::Answer>],
     culprit: usize,

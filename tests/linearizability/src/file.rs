@@ -1,4 +1,4 @@
-//! Histories as files: JSON lines, written while things happen.
+//! The history file format: JSON lines, appended as events happen.
 //!
 //! ```text
 //! {"format":"runyard-history","version":1}
@@ -8,12 +8,15 @@
 //! {"end":1,"at_ns":5130100,"unknown":"deadline exceeded"}
 //! ```
 //!
-//! The first line names the format and its version; a reader refuses a version that it does not know. Each
-//! further line is the beginning or the end of a call, `call` and `end` being the call's number. Times are
-//! nanoseconds of one monotonic clock since the recording began; they tell the order, the lines need not be in
-//! it. `do` and `answer` are a [`Call`] and an [`CallResponse`]; instead of `answer` there may be `unknown` or
-//! `failed` with a reason, see [`CallOutcome`]. A call without an end is unknown. What follows the last line break is
-//! left by a recorder that was killed, and is passed over: at worst an answer becomes unknown.
+//! The first line gives the format and version; readers reject unknown versions. Each further line
+//! is the start or end of a call, and `call` or `end` holds the call's number. Times are
+//! nanoseconds since recording began, on one monotonic clock. They define the order, so the lines
+//! need not be sorted.
+//!
+//! `do` is a [`Call`] and `answer` is a [`CallResponse`]. Instead of `answer`, a line may have
+//! `unknown` or `failed` with a reason; see [`CallOutcome`]. A call with no end line has an unknown
+//! outcome. Text after the last newline comes from a killed recorder and is ignored; at worst, one
+//! response becomes unknown.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader};
@@ -24,7 +27,7 @@ use serde::{Deserialize, Serialize};
 use crate::history::{Call, CallOutcome, CallResponse, History, HistoryEvent};
 
 const FORMAT: &str = "runyard-history";
-/// The version that is written, and the newest that is read.
+/// The format version that is written, and the newest that can be read.
 const VERSION: u32 = 1;
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -33,7 +36,7 @@ struct HistoryHeader {
     version: u32,
 }
 
-/// A line after the first.
+/// A line after the header.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(untagged)]
 pub(crate) enum HistoryLine<'a> {
@@ -60,7 +63,7 @@ pub(crate) enum EndKind {
     Failed(String),
 }
 
-/// Why a history can't be read.
+/// An error from reading a history.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
     #[error("cannot read the history")]
@@ -75,24 +78,24 @@ pub enum ReadError {
     Order { line: usize, what: &'static str },
 }
 
-/// The first line of a history.
+/// Returns the header line of a history file.
 pub(crate) fn header() -> String {
     format!("{{\"format\":\"{FORMAT}\",\"version\":{VERSION}}}\n")
 }
 
 impl History {
-    /// Reads a file that a [`Recorder`](crate::Recorder) wrote.
+    /// Reads a file written by a [`Recorder`](crate::Recorder).
     ///
     /// # Errors
-    /// It can't be read, or is no history of a known version.
+    /// Fails if the file cannot be read or is not a history of a known version.
     pub fn read(path: &Path) -> Result<Self, ReadError> {
         Self::read_from(BufReader::new(fs_err::File::open(path)?))
     }
 
-    /// The same from anywhere.
+    /// Reads a history from any buffered reader.
     ///
     /// # Errors
-    /// As [`read`](Self::read).
+    /// Fails in the same cases as [`read`](Self::read).
     pub fn read_from(mut from: impl BufRead) -> Result<Self, ReadError> {
         let mut text = Vec::new();
         from.read_until(b'\n', &mut text)?;
@@ -103,7 +106,7 @@ impl History {
             HistoryHeader { version, .. } => return Err(ReadError::Version(version)),
         }
         let mut events: BTreeMap<u64, HistoryEvent> = BTreeMap::new();
-        // Threads may write an end before its call's line is out of another's hands, so ends wait.
+        // Lines from different threads may be out of order, so process the ends after all starts.
         let mut ends = Vec::new();
         for line in 2.. {
             text.clear();

@@ -1,4 +1,4 @@
-//! What clients asked Runyard for, when, and what they were told.
+//! A history of client requests to Runyard, with their timing and responses.
 
 use std::fmt;
 
@@ -6,17 +6,18 @@ use serde::{Deserialize, Serialize};
 
 use crate::runyard::RunState;
 
-/// What a client asks for. Aliases, keys and requests are named as the client likes, as long as one name stands
-/// for one thing; runs are named as the service names them, `digits-42`.
+/// A client request. The client may name aliases, keys and requests freely, as long as each name
+/// identifies one thing. Runs use the service's names, such as `digits-42`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Call {
-    /// Without a version the alias is removed.
+    /// Sets an alias, or removes it if `version` is `None`.
     SetAlias {
         alias: String,
         version: Option<u64>,
     },
-    /// Sets it only if it is at `expected_revision`; 0 is that of an alias that does not exist.
+    /// Sets an alias only if it is at `expected_revision`. An alias that does not exist has
+    /// revision 0.
     CompareAndSet {
         alias: String,
         expected_revision: u64,
@@ -25,7 +26,8 @@ pub enum Call {
     ReadAlias {
         alias: String,
     },
-    /// `request` stands for what is submitted: the same key with another request is a conflict.
+    /// Submits a run. `request` identifies the content; reusing a key with a different request is a
+    /// conflict.
     Submit {
         key: String,
         request: String,
@@ -38,25 +40,25 @@ pub enum Call {
     },
 }
 
-/// What a client was told.
+/// The response that a client received.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum CallResponse {
-    /// The alias was moved, or removed; with its new revision where the service tells it.
+    /// The alias was moved or removed. Includes the new revision if the service reports it.
     Moved { revision: Option<u64> },
     /// The alias is not at the expected revision, or the key was used for another request.
     Conflict,
-    /// There is no such alias to remove, or no such run.
+    /// The alias to remove, or the run, does not exist.
     NotFound,
-    /// Where the alias stands; no version if there is no such alias.
+    /// The alias's current value; `version` is `None` if it does not exist.
     Alias { version: Option<u64>, revision: Option<u64> },
-    /// The run that the key stands for.
+    /// The run that belongs to the idempotency key.
     Submitted { run: String },
     /// The run was cancelled.
     Cancelled,
-    /// The run can't be cancelled: it is at its end.
+    /// The run cannot be cancelled because it has already finished.
     Ended,
-    /// How the run stands, and the key that it was submitted with (its uid).
+    /// The run's state and the idempotency key it was submitted with (its uid).
     Run { key: String, state: RunState },
 }
 
@@ -67,17 +69,19 @@ pub enum CallOutcome {
         at_ns: u64,
         answer: CallResponse,
     },
-    /// It may have taken effect, may still do so, or never will: a deadline, a lost connection.
+    /// The call may have taken effect, may do so later, or may never do so, as after a timeout or a
+    /// lost connection.
     Unknown {
         why: String,
     },
-    /// It certainly had no effect and never will: it never left, or was refused before anything was done.
+    /// The call definitely had no effect and never will: it was never sent, or was rejected before
+    /// execution.
     Failed {
         why: String,
     },
 }
 
-/// One call of a client.
+/// One client call and its outcome.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HistoryEvent {
     pub client: u32,
@@ -86,7 +90,7 @@ pub struct HistoryEvent {
     pub end: CallOutcome,
 }
 
-/// All calls, by the time at which they were made. `src/file.rs` describes the files that hold it.
+/// All calls, sorted by invocation time. `src/file.rs` describes the file format.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct History {
     pub events: Vec<HistoryEvent>,

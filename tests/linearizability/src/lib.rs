@@ -1,13 +1,14 @@
-//! Checks whether what concurrent clients were told can have happened in one order.
+//! A linearizability checker for histories of concurrent clients.
 //!
-//! Clients write a [`History`] with a [`Recorder`] while they use a group; [`History::check`] then looks for an
-//! order of all operations, each at one moment between its call and its answer, in which one peer alone could
-//! have given the same answers. If there is none, the [`HistoryReport`] shows what can't be reconciled.
+//! Clients record a [`History`] with a [`Recorder`] while they use a cluster. [`History::check`]
+//! then searches for a sequential order of all operations, each taking effect between its
+//! invocation and its response, in which a single node could have given the same responses. If
+//! there is none, the [`HistoryReport`] shows the conflicting operations.
 //!
-//! Below that lies a checker for any [`SequentialModel`]: [`check`].
+//! The underlying checker, [`check`], works with any [`SequentialModel`].
 //!
-//! Invariant: nothing here knows the product but by the names of its operations, and no answer is a guess. What
-//! can't be decided in time is said to be so.
+//! Invariant: this crate knows the product only by the names of its operations, and never guesses a
+//! verdict. Anything undecided within the time limit is reported as such.
 
 mod check;
 mod explain;

@@ -1,4 +1,4 @@
-//! Reads a history and says whether it is linearizable.
+//! Command-line tool that reads a history and reports whether it is linearizable.
 
 use std::path::PathBuf;
 use std::process::ExitCode;

@@ -1,24 +1,27 @@
-//! What an object does when it is asked one thing at a time.
+//! Sequential specifications of objects, and the operations that are checked against them.
 
 use std::fmt::Debug;
 use std::hash::Hash;
 
-/// The sequential behaviour of an object, against which a concurrent history is held.
+/// The sequential specification of an object, against which a concurrent history is checked.
 ///
-/// A state may stand for several real ones ("at least this far"): then a step narrows it down.
+/// A model state may represent several real states ("at least this far"), in which case a step
+/// narrows it down.
 pub trait SequentialModel {
-    /// What a client asks for.
+    /// A client request.
     type Call: Debug + Clone + Eq + Hash;
-    /// What it is told.
+    /// The response to a request.
     type Answer: Debug + Clone + Eq + Hash;
     type State: Debug + Clone + Eq + Hash;
 
-    /// The state before the first operation.
+    /// Returns the initial state.
     fn start(&self) -> Self::State;
 
-    /// Pushes each state in which the object may be after it has carried out `call` and answered `answer`;
-    /// none if it can't have given that answer. Without an answer it may have given any: whatever could follow
-    /// one of them must be able to follow then.
+    /// Pushes onto `next` each state that the object may be in after executing `call` and
+    /// responding with `answer`, or nothing if that response is impossible.
+    ///
+    /// If `answer` is `None`, the response may have been anything, so the pushed states must allow
+    /// everything that could follow any response.
     fn step(
         &self,
         state: &Self::State,
@@ -27,14 +30,15 @@ pub trait SequentialModel {
         next: &mut Vec<Self::State>,
     );
 
-    /// Whether the operation only looks: whatever can happen with it in an order can also happen without it.
-    /// Such operations are put in place as soon as they fit, which spares most of the search.
+    /// Returns whether the operation is read-only: anything that can happen with it in an order can
+    /// also happen without it. Such operations are linearized as soon as they fit, which prunes
+    /// most of the search.
     fn only_looks(&self, _call: &Self::Call, _answer: &Self::Answer) -> bool {
         false
     }
 
-    /// Whether the operation can't fit any more, neither now nor after any others. Saying `false` is always
-    /// right, but may take longer.
+    /// Returns whether the operation can no longer be linearized, now or after any other
+    /// operations. Returning `false` is always correct but may slow the search.
     fn is_too_late(
         &self,
         _state: &Self::State,
@@ -45,29 +49,30 @@ pub trait SequentialModel {
     }
 }
 
-/// A call on an object and what came of it. It takes effect at one moment between the two times, both
-/// included.
+/// A call on an object and its outcome. It takes effect at one instant between invocation and
+/// response, inclusive.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Operation<C, A> {
-    /// The caller's own number for it, each used once.
+    /// A unique ID chosen by the caller.
     pub id: usize,
     pub call: C,
-    /// On the clock that all operations of the history share.
+    /// Invocation time, on the clock shared by all operations in the history.
     pub called_at: u64,
-    /// When the answer came, and which. Without one, the operation may take effect at any time after the call,
-    /// or never.
+    /// The response and its time. If `None`, the operation may take effect at any time after its
+    /// invocation, or never.
     pub answer: Option<(u64, A)>,
 }
 
 impl<C, A> Operation<C, A> {
-    /// The place of its answer among all.
+    /// Returns the key that orders this operation's response among all responses.
     pub(crate) fn answered(&self) -> Option<(u64, usize)> {
         Some((self.answer.as_ref()?.0, self.id))
     }
 }
 
 impl<C: Clone, A: Clone> Operation<C, A> {
-    /// What was known of it once the answer at that place had come; `None` if it had not been called.
+    /// Returns the operation as it was known when the response `last` arrived, or `None` if it had
+    /// not been invoked yet.
     pub(crate) fn until(&self, last: (u64, usize)) -> Option<Self> {
         let answer = self.answer.clone().filter(|(at, _)| (*at, self.id) <= last);
         (self.called_at <= last.0).then(|| Self { answer, ..self.clone() })

@@ -1,4 +1,4 @@
-//! Writes down what clients do, while they do it.
+//! Records client operations to a history file as they happen.
 
 use std::borrow::Cow;
 use std::fs::File;
@@ -11,10 +11,10 @@ use std::time::{Duration, Instant};
 use crate::file::{EndKind, HistoryLine, header};
 use crate::history::{Call, CallResponse};
 
-/// Appends calls and answers to a file; clones write to the same one, from any thread.
+/// Appends calls and responses to a file. Clones share the file and may be used from any thread.
 ///
-/// Each costs one small write, so that nothing is missing but what was under way when the process was killed.
-/// Should a write fail, the client is not bothered: [`finish`](Self::finish) tells.
+/// Each event is one small write, so killing the process loses only what was in flight. Write
+/// errors do not interrupt the client; [`finish`](Self::finish) reports them.
 #[derive(Debug, Clone)]
 pub struct Recorder {
     shared: Arc<RecorderState>,
@@ -27,7 +27,7 @@ struct RecorderState {
     file: Mutex<(File, io::Result<()>)>,
 }
 
-/// A call that has begun. Dropped without a word, its end stays unknown.
+/// A call in progress. If it is dropped without recording an outcome, the outcome is unknown.
 #[derive(Debug)]
 #[must_use = "the end of the call is to be told"]
 pub struct PendingCall {
@@ -36,10 +36,10 @@ pub struct PendingCall {
 }
 
 impl Recorder {
-    /// Begins a history in a new file.
+    /// Creates a new history file.
     ///
     /// # Errors
-    /// The file exists, or can't be written.
+    /// Fails if the file exists or cannot be written.
     pub fn create(path: &Path) -> io::Result<Self> {
         let mut file =
             fs_err::OpenOptions::new().append(true).create_new(true).open(path)?.into_parts().0;
@@ -52,7 +52,7 @@ impl Recorder {
         Ok(Self { shared: Arc::new(shared) })
     }
 
-    /// Notes that a client is about to ask for something; to be called before it does.
+    /// Records the start of a call. Must be called before the client sends the request.
     pub fn begin(&self, client: u32, call: &Call) -> PendingCall {
         let number = self.shared.next.fetch_add(1, Ordering::Relaxed);
         let at_ns = self.shared.now();
@@ -65,15 +65,15 @@ impl Recorder {
         PendingCall { shared: self.shared.clone(), call: number }
     }
 
-    /// The time by which the history goes.
+    /// Returns the current time on the history's clock.
     pub fn elapsed(&self) -> Duration {
         self.shared.began.elapsed()
     }
 
-    /// Says whether all was written.
+    /// Reports whether all events were written.
     ///
     /// # Errors
-    /// The first write that failed; the history is not to be trusted then.
+    /// Returns the first write error, in which case the history is unreliable.
     pub fn finish(self) -> io::Result<()> {
         let mut file = self.shared.file.lock().unwrap_or_else(PoisonError::into_inner);
         std::mem::replace(&mut file.1, Ok(()))
@@ -81,17 +81,18 @@ impl Recorder {
 }
 
 impl PendingCall {
-    /// The client was answered.
+    /// Records the response.
     pub fn answer(self, answer: CallResponse) {
         self.end(EndKind::Answer(answer));
     }
 
-    /// Nobody knows whether it took effect, or still will: a deadline passed, a connection was lost.
+    /// Records that the call may or may not take effect, as after a timeout or a lost connection.
     pub fn unknown(self, why: impl Into<String>) {
         self.end(EndKind::Unknown(why.into()));
     }
 
-    /// It certainly had no effect, and never will. When in doubt it is [`unknown`](Self::unknown).
+    /// Records that the call definitely had no effect and never will. When in doubt, use
+    /// [`unknown`](Self::unknown).
     pub fn failed(self, why: impl Into<String>) {
         self.end(EndKind::Failed(why.into()));
     }
@@ -114,7 +115,7 @@ impl RecorderState {
         });
         let mut file = self.file.lock().unwrap_or_else(PoisonError::into_inner);
         let (file, outcome) = &mut *file;
-        // After a failure half a line may stand there, which no other may be joined to.
+        // A failed write may have left a partial line, so append nothing after it.
         if outcome.is_ok() {
             *outcome = text.map_err(io::Error::from).and_then(|text| file.write_all(&text));
         }

@@ -1,4 +1,4 @@
-//! What a check found, for people.
+//! Human-readable reports of a check's results.
 
 use std::fmt;
 
@@ -7,25 +7,26 @@ use crate::explain::Counterexample;
 use crate::history::{CallOutcome, History, HistoryEvent};
 use crate::runyard::objects;
 
-/// Rows of a timeline: those that clash, which are few unless time was short, and others.
+/// Maximum timeline rows for conflicting operations (few, unless the explanation timed out) and for
+/// other operations.
 const WITH_MAX: usize = 20;
 const AROUND_MAX: usize = 10;
 
-/// What was found of a history.
+/// The result of checking a history.
 #[derive(Debug)]
 pub struct HistoryReport<'a> {
     history: &'a History,
-    /// How many aliases, runs and series of numbers were checked.
+    /// Number of aliases, runs and run number sequences that were checked.
     pub objects: usize,
-    /// Those whose operations have no order.
+    /// Objects that are not linearizable, with their counterexamples.
     pub invalid: Vec<(String, Counterexample<String>)>,
-    /// Those that could not be decided within the limits.
+    /// Objects that could not be decided within the limits.
     pub timed_out: Vec<String>,
 }
 
 impl History {
-    /// Checks whether all that clients were told can have happened in one order that respects real time: then
-    /// the history is linearizable.
+    /// Checks whether the history is linearizable: whether all responses fit one sequential order
+    /// that respects real time.
     pub fn check(&self, limits: CheckLimits) -> HistoryReport<'_> {
         let objects = objects(self);
         let verdicts = in_parallel(&objects, limits, |object, limits, deadline| {
@@ -49,7 +50,7 @@ impl History {
 }
 
 impl HistoryReport<'_> {
-    /// Whether everything was checked and has an order.
+    /// Returns whether every object was decided and is linearizable.
     pub fn is_valid(&self) -> bool {
         self.invalid.is_empty() && self.timed_out.is_empty()
     }
@@ -87,7 +88,7 @@ impl HistoryReport<'_> {
                 "  the next (!) fits nowhere beside these (*), whatever the others did:"
             )?,
         }
-        // Those that began last tell most.
+        // The operations that started last are the most informative.
         let last = |ids: &[usize], count| ids[ids.len().saturating_sub(count)..].to_vec();
         let mut rows = last(&clash.with, WITH_MAX);
         rows.extend(last(&clash.around, AROUND_MAX));
@@ -101,9 +102,9 @@ impl HistoryReport<'_> {
         }
     }
 
-    /// One row for each operation, with the time of its call: `[--]` from that to its answer, `[--?` if there
-    /// was none by the time of the culprit's. Each call and answer has a column, so that only their order
-    /// shows, not how long they took.
+    /// Writes one row per operation, with its invocation time and a bar: `[--]` from invocation to
+    /// response, or `[--?` if it was still pending at the culprit's response. Each invocation and
+    /// response has its own column, so the bars show order, not duration.
     fn timeline(
         &self,
         f: &mut fmt::Formatter<'_>,
@@ -113,7 +114,7 @@ impl HistoryReport<'_> {
         let events = &self.history.events;
         let last = answered_at(&events[clash.culprit]).unwrap_or(u64::MAX);
         let end = |event: &HistoryEvent| answered_at(event).filter(|at| *at <= last);
-        // Of what happened at once, calls come first: it counts as concurrent.
+        // At equal times, invocations sort first, so the operations count as concurrent.
         let mut moments: Vec<(u64, bool)> = Vec::new();
         for event in rows.iter().map(|row| &events[*row]) {
             moments.push((event.called_at_ns, false));

@@ -1,10 +1,11 @@
-//! The search for an order in which all operations can have taken effect.
+//! The search for a linearization.
 //!
-//! It is that of Wing and Gong, with the configurations of Lowe ("Testing for linearizability", 2017): a set
-//! of operations that took effect and the state after them are looked at once, whatever the order was. As in
-//! his just-in-time variant an operation takes effect only when an answer is due, its own or that of one
-//! which needs it before; so an operation without an answer costs nothing until somebody sees its effect.
-//! The search is a loop over a stack of its own: a long history needs no deep recursion.
+//! This is the algorithm of Wing and Gong, with Lowe's memoization of configurations ("Testing for
+//! linearizability", 2017): a set of linearized operations and the resulting state is explored
+//! once, regardless of order. As in Lowe's just-in-time variant, an operation is linearized only
+//! when a response is due, either its own or that of an operation that depends on it. An operation
+//! with no response therefore costs nothing until its effect is observed. The search uses an
+//! explicit stack, so long histories need no deep recursion.
 
 use std::time::Instant;
 
@@ -12,56 +13,58 @@ use crate::model::SequentialModel;
 use crate::table::OperationTable;
 use crate::visited::{VisitedSet, of_state};
 
-/// Steps between two looks at the clock.
+/// Number of steps between deadline checks.
 const STEPS_PER_LOOK: u32 = 256;
 
-/// What a search may use.
+/// The deadline and memory limit of a search.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct SearchBudget {
     pub(crate) deadline: Instant,
     pub(crate) memory_bytes: usize,
 }
 
-/// What came of a search.
+/// The result of a search.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SearchOutcome {
     Order,
-    /// There is none.
+    /// No linearization exists.
     Nothing,
     TimedOut,
 }
 
-/// A configuration whose ways on are being tried.
+/// A configuration whose successors are being explored.
 #[derive(Debug)]
 struct SearchFrame<S> {
-    /// The first answered operation that has not taken effect.
+    /// The first completed operation that is not linearized yet.
     due: usize,
     state: S,
-    /// How many had taken effect before the step that led here.
+    /// Number of operations linearized before the step that led here.
     order_len: usize,
-    /// The next way to try: which candidate, and which of the states that it can lead to.
+    /// The next successor to try: `position` selects the candidate, and `branch` one of its
+    /// resulting states.
     position: usize,
     branch: usize,
-    /// The state before that step, if it was an unanswered operation and nothing has seen its effect yet.
+    /// The state before the step that led here, if that operation has no response and its effect
+    /// has not been observed yet.
     unseen: Option<S>,
 }
 
-/// The search over one table.
+/// A linearization search over one operation table.
 #[derive(Debug)]
 pub(crate) struct Search<'a, M: SequentialModel> {
     model: &'a M,
     table: &'a OperationTable<'a, M>,
     budget: SearchBudget,
     frames: Vec<SearchFrame<M::State>>,
-    /// What took effect, in order, and the same by number.
+    /// The linearized operations, in order. `taken` holds the same set as a flag per operation.
     pub(crate) order: Vec<usize>,
     taken: Vec<bool>,
-    /// Of the set of what took effect.
+    /// Fingerprint of the set of linearized operations.
     fingerprint: u128,
     seen: VisitedSet,
-    /// So many operations, by the time of their answers, have an order; there may be more.
+    /// At least this many operations, in response order, are linearizable.
     pub(crate) farthest: usize,
-    /// The state after the order that was found.
+    /// The final state of the linearization that was found.
     pub(crate) end: Option<M::State>,
     next: Vec<M::State>,
 }
@@ -87,7 +90,7 @@ impl<'a, M: SequentialModel> Search<'a, M> {
         }
     }
 
-    /// Looks for an order.
+    /// Searches for a linearization.
     pub(crate) fn run(&mut self) -> SearchOutcome {
         if self.enter(0, 0, self.model.start(), None) {
             return SearchOutcome::Order;
@@ -117,8 +120,8 @@ impl<'a, M: SequentialModel> Search<'a, M> {
         SearchOutcome::Nothing
     }
 
-    /// The next operation that may take effect in the newest configuration, the state after it, and what
-    /// [`SearchFrame::unseen`] is to be.
+    /// Returns the next operation that can be linearized in the top configuration, the resulting
+    /// state, and the value for [`SearchFrame::unseen`].
     fn way_on(&mut self) -> Option<(usize, M::State, Option<M::State>)> {
         let Self { model, table, frames, taken, next, .. } = self;
         let frame = frames.last_mut()?;
@@ -136,11 +139,11 @@ impl<'a, M: SequentialModel> Search<'a, M> {
             let state = next.swap_remove(frame.branch);
             frame.branch += 1;
             let row = &table.rows[number];
-            // What has no answer need not take effect: not if nothing comes of it ...
+            // An operation with no response is optional. Skip it if it changes nothing ...
             if row.answer.is_none() && state == frame.state {
                 continue;
             }
-            // ... nor if this step would have led to the same state without it.
+            // ... or if this step would have reached the same state without it.
             if let Some(before) = &frame.unseen {
                 next.clear();
                 model.step(before, row.call, row.answer, next);
@@ -153,7 +156,8 @@ impl<'a, M: SequentialModel> Search<'a, M> {
         }
     }
 
-    /// Goes on to a configuration, unless it is known or leads nowhere. Says whether it is the last.
+    /// Enters a configuration unless it was visited before or is a dead end. Returns `true` if it
+    /// completes the linearization.
     fn enter(
         &mut self,
         due: usize,
@@ -179,8 +183,8 @@ impl<'a, M: SequentialModel> Search<'a, M> {
         false
     }
 
-    /// Lets all operations take effect that only look and fit now. Answers with the one that is due then;
-    /// `None` if one came too late.
+    /// Linearizes all read-only operations that fit now. Returns the operation that is due next, or
+    /// `None` if some operation can no longer fit.
     fn settle(&mut self, mut due: usize, state: &M::State) -> Option<usize> {
         let (model, table) = (self.model, self.table);
         loop {

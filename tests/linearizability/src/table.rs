@@ -1,4 +1,4 @@
-//! The operations of one object, laid out as the search asks for them.
+//! The operations on one object, indexed for the search.
 
 use std::collections::HashMap;
 
@@ -12,25 +12,27 @@ pub(crate) struct OperationRow<'a, M: SequentialModel> {
     pub(crate) call: &'a M::Call,
     pub(crate) answer: Option<&'a M::Answer>,
     pub(crate) only_looks: bool,
-    /// Operations with the same call and answer share it.
+    /// Equivalence class, shared by operations with the same call and response.
     pub(crate) class: u32,
     pub(crate) fingerprint: u128,
 }
 
-/// The answered operations by the time of their answers, then the unanswered ones by the time of their calls.
+/// Completed operations sorted by response time, followed by those with no response, sorted by
+/// invocation time.
 #[derive(Debug)]
 pub(crate) struct OperationTable<'a, M: SequentialModel> {
     pub(crate) rows: Vec<OperationRow<'a, M>>,
-    /// How many have an answer.
+    /// Number of completed operations.
     pub(crate) answered: usize,
-    /// For each answered operation a range of `open`, by its end.
+    /// For each completed operation, the end of its range in `open`.
     open_end: Vec<usize>,
-    /// Those that had been called when it was answered, and were answered later, in order. There are at most
-    /// as many for each as there were clients.
+    /// For each completed operation, the sorted operations that were in flight at its response and
+    /// completed later. Each range has at most one entry per client.
     open: Vec<u32>,
-    /// How many unanswered ones had been called by then.
+    /// For each completed operation, the number of operations with no response that were invoked by
+    /// the time it completed.
     unanswered: Vec<usize>,
-    /// For each unanswered one the last before it with the same call.
+    /// For each operation with no response, the previous such operation with the same call.
     twins: Vec<Option<usize>>,
 }
 
@@ -75,7 +77,8 @@ impl<'a, M: SequentialModel> OperationTable<'a, M> {
                 let place = now.partition_point(|other| *other < called);
                 now.insert(place, called);
             }
-            // All that were answered before are gone already, so this is the first.
+            // Operations that completed earlier are already removed, so this removes only the first
+            // entry.
             now.retain(|other| *other as usize > number);
             open.extend_from_slice(&now);
             open_end.push(open.len());
@@ -85,14 +88,15 @@ impl<'a, M: SequentialModel> OperationTable<'a, M> {
         Self { rows, answered, open_end, open, unanswered, twins }
     }
 
-    /// The answered operations that may take effect before `due` has: itself comes first.
+    /// Returns `due`, followed by the completed operations that may be linearized before it.
     pub(crate) fn answered_candidates(&self, due: usize) -> impl Iterator<Item = usize> {
         let begin = if due == 0 { 0 } else { self.open_end[due - 1] };
         let open = &self.open[begin..self.open_end[due]];
         std::iter::once(due).chain(open.iter().map(|number| *number as usize))
     }
 
-    /// One of all that may take effect before `due` has, itself included; the unanswered ones come last.
+    /// Returns the candidate at `position` among `due` and the operations that may be linearized
+    /// before it. Operations with no response come last.
     pub(crate) fn candidate(&self, due: usize, position: usize) -> Option<usize> {
         let begin = if due == 0 { 0 } else { self.open_end[due - 1] };
         let open = &self.open[begin..self.open_end[due]];
@@ -106,8 +110,9 @@ impl<'a, M: SequentialModel> OperationTable<'a, M> {
         }
     }
 
-    /// Whether an operation that is the same in all but its times is to take effect first. Where both may,
-    /// nothing is lost by trying only the one that is answered, or was called, first.
+    /// Returns whether an operation that is identical except for its times should be linearized
+    /// before `number`. If both are candidates, it suffices to try whichever completed, or was
+    /// invoked, first.
     pub(crate) fn yields(&self, due: usize, number: usize, taken: &[bool]) -> bool {
         if number >= self.answered {
             return self.twins[number - self.answered].is_some_and(|twin| !taken[twin]);

@@ -1,16 +1,16 @@
-//! Which configurations the search has been at, in bounded memory.
+//! A memory-bounded set of the configurations that the search has visited.
 
 use std::collections::HashSet;
 use std::hash::{BuildHasherDefault, DefaultHasher, Hash, Hasher};
 
-/// What a slot of the set takes: the fingerprint and a byte of control.
+/// Size of a hash table slot: the fingerprint and one control byte.
 const SLOT_BYTES: usize = size_of::<u128>() + 1;
 
-/// Fingerprints of configurations.
+/// Fingerprints of visited configurations.
 ///
-/// A configuration (which operations took effect, and the state after them) is kept as 128 bits: that two of
-/// 10^9 share them has a chance of 10^-21. Once the memory is used up nothing new is remembered; the search
-/// may then look at things twice, but its answer stays right.
+/// A configuration (the linearized operations and the resulting state) is stored as 128 bits; the
+/// probability of a collision among 10^9 is 10^-21. Once the memory limit is reached, nothing more
+/// is inserted. The search may then revisit configurations, but its result stays correct.
 #[derive(Debug)]
 pub(crate) struct VisitedSet {
     known: HashSet<u128, BuildHasherDefault<FingerprintHasher>>,
@@ -19,13 +19,14 @@ pub(crate) struct VisitedSet {
 
 impl VisitedSet {
     pub(crate) fn new(memory_bytes: usize) -> Self {
-        // While the set grows, the old slots and twice as many new ones exist; 7 of 8 slots are used.
+        // During a resize, the old slots and twice as many new ones coexist. The load factor is
+        // 7/8.
         let slots = memory_bytes / (3 * SLOT_BYTES);
         let table = if slots < 2 { 0 } else { 2 << slots.ilog2() };
         Self { known: HashSet::default(), limit: table / 8 * 7 }
     }
 
-    /// Notes a configuration; says whether it was new, as far as is remembered.
+    /// Records a configuration if there is capacity. Returns `true` if it was not in the set.
     pub(crate) fn is_new(&mut self, fingerprint: u128) -> bool {
         if self.known.len() < self.limit {
             self.known.insert(fingerprint)
@@ -46,12 +47,12 @@ pub(crate) fn of_state(state: &impl Hash) -> u128 {
     half(1) << 64 | half(2)
 }
 
-/// The fingerprint of one operation; that of a set of them is their exclusive or.
+/// Returns the fingerprint of one operation. The fingerprint of a set is the XOR of its members'.
 pub(crate) fn of_operation(number: usize) -> u128 {
     of_state(&(u64::MAX, number))
 }
 
-/// Fingerprints are random already.
+/// A pass-through hasher, since fingerprints are already uniformly distributed.
 #[derive(Debug, Default)]
 pub(crate) struct FingerprintHasher(u64);
 

@@ -1,7 +1,8 @@
-//! People who serve models and keep secrets: they deploy, override, roll back, and gain and lose their roles.
+//! Simulated operators who serve models and manage secrets: they deploy, override, roll back, and
+//! gain and lose roles.
 //!
-//! They are in a quarter of the histories, which take longer for it, and draw from a source of their own: the others are what they
-//! would be without them.
+//! They appear in a quarter of the histories, which they lengthen. They use their own RNG, so the
+//! other histories are the same as without them.
 
 use runyard_pipeline::SecretName;
 use runyard_state::entity::{Role, TokenKind};
@@ -22,27 +23,27 @@ use crate::world::{SimEvent, World, leads};
 use crate::{aliases, pipelines};
 
 const ADMIN: &str = "ops";
-/// Submits all other pipelines, and stays an operator.
+/// The user who submits all other pipelines and always remains an operator.
 const STEADY: &str = "ann";
-/// Submits these, whatever role he has by the time.
+/// The user who submits this module's pipelines, whatever their current role.
 const FICKLE: &str = "bob";
-/// Runs of his that may be live at one time.
+/// Maximum number of concurrent active runs of `FICKLE`.
 const LIVE_MAX: usize = 3;
 
-/// Their source of chance, if the history of that seed has them.
+/// Returns the operators' RNG if the history for `seed` includes them.
 pub(crate) fn draw(seed: u64) -> Option<SimRng> {
     let mut random = SimRng::new(!seed);
     random.chance(250).then_some(random)
 }
 
-/// Whether somebody has at least this role. Before there are users, everybody has all.
+/// Returns whether user `name` has at least `role`. Until users exist, every name has all roles.
 pub(crate) fn has_role(state: &State, name: &str, role: Role) -> bool {
     let user = state.users.get(name).filter(|user| !user.disabled);
     state.users.is_empty() || user.is_some_and(|user| user.grants.everywhere >= Some(role))
 }
 
 impl World {
-    /// One of them does something.
+    /// Performs one random operator action.
     pub(crate) fn let_people_act(&mut self) -> Result<(), String> {
         let Some(random) = &mut self.people else { return Ok(()) };
         let (state, wait) = (self.history.state(), random.between(100, 2_000));
@@ -60,7 +61,7 @@ impl World {
             });
         }
         if let Some(asked) = asked {
-            // No call of theirs is asked again, so none needs a number.
+            // These requests are never retried, so they need no number.
             let call = ToPeer::User(UserRequest { user: 0, number: 0, asked });
             self.send(
                 SimEndpoint::USERS,
@@ -140,7 +141,7 @@ fn wish(state: &State, now: u64, random: &mut SimRng) -> Option<UserOperation> {
     Some(change(command))
 }
 
-/// To the one before, or to any of the last revisions, whatever became of it.
+/// Builds a rollback to the previous revision or to any recent one, regardless of its state.
 fn rollback(state: &State, random: &mut SimRng) -> Option<Command> {
     let known = deployment(state)?;
     let last: Vec<u32> = known.revisions.iter().rev().take(6).map(|one| one.number).collect();
@@ -162,7 +163,8 @@ fn removal(state: &State) -> Option<Command> {
     }))
 }
 
-/// After the last fault all runs may go on, and all rollouts must end by themselves. Then nothing is served any more.
+/// Returns the next cleanup command after the last fault. Restores the role so that all runs can
+/// proceed, waits for all rollouts to finish by themselves, then removes the deployment.
 fn tidy(state: &State) -> Option<Command> {
     if !has_role(state, FICKLE, Role::Operator) {
         return Some(set_user(FICKLE, Role::Operator, false));
@@ -172,7 +174,8 @@ fn tidy(state: &State) -> Option<Command> {
     removal(state).filter(|_| is_over)
 }
 
-/// A worker for whose secrets some node asks, whoever has it and whatever became of its attempt.
+/// Picks a worker whose secrets an arbitrary node will request, regardless of where the worker is
+/// placed or whether its attempt is live.
 fn pry(state: &State, random: &mut SimRng) -> Option<WorkerKey> {
     let workers: Vec<&WorkerKey> = state.nodes.values().flat_map(|node| &node.workers).collect();
     let mut worker = (*random.pick(&workers)?).clone();

@@ -1,4 +1,4 @@
-//! A simulated agent: the product's core, with effects that take their time.
+//! A simulated agent: the real agent core, with effects that take simulated time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -18,46 +18,47 @@ use crate::random::SimRng;
 use crate::reports::outputs;
 use crate::wire::{ToAgent, ToServer};
 
-/// Between TERM and KILL.
+/// Grace period between SIGTERM and SIGKILL.
 const GRACE_MS: u64 = 10_000;
-/// After so many seconds more than its grace nothing is left of a worker that is to stop.
+/// A worker asked to stop must be gone this many seconds after its grace period.
 const STOP_SLACK_SECS: u64 = 3;
-/// What runs this has ended in a moment, as a rule.
+/// Workers that run this command usually finish almost immediately.
 const SHORT: &str = "true";
-/// Where replicas listen.
+/// The port on which replicas listen.
 const PORT: u16 = 8_000;
-/// For so many seconds a coordinator may be silent.
+/// Seconds of coordinator silence after which the agent fails over.
 const SILENT_MAX: u32 = 8;
 
-/// Something that happens on the host itself after a while.
+/// A delayed event that is local to the host.
 #[derive(Debug, Clone)]
 pub(crate) enum HostEvent {
     Input(CoreInput),
     Spawn(WorkerKey),
-    /// Not lost with the agent.
+    /// A worker's process exits. Survives an agent crash.
     End {
         key: WorkerKey,
         stopped: bool,
     },
     /// A heartbeat is due.
     Beat,
-    /// The shim of an exclusive stage hears until when that may run.
+    /// The shim of an exclusive stage receives a new lease deadline.
     Hold(WorkerKey, u64),
-    /// It looks at the clock. Not lost with the agent.
+    /// The shim checks its lease deadline. Survives an agent crash.
     Look(WorkerKey),
 }
 
-/// What an agent wants of the world.
+/// The effects of one agent step, for the simulation to carry out.
 #[derive(Debug, Default)]
 pub(crate) struct AgentOutput {
     pub(crate) later: Vec<(u64, HostEvent)>,
     pub(crate) send: Vec<ToServer>,
-    /// Workers whose process was started, and those that were asked to stop: for the witness.
+    /// Workers that were started (`started`) and asked to stop (`stopped`), for the invariant
+    /// checks.
     pub(crate) started: Vec<WorkerKey>,
     pub(crate) stopped: Vec<WorkerKey>,
-    /// How many exclusive stages stopped by themselves.
+    /// Number of exclusive stages that stopped because their lease expired.
     pub(crate) expired: u64,
-    /// Workers that run on though a tombstone has named them for longer than their grace.
+    /// Workers still running although their tombstone is older than their grace period.
     pub(crate) overdue: Vec<WorkerKey>,
 }
 
@@ -67,17 +68,17 @@ pub(crate) struct SimAgent {
     pub(crate) name: NodeName,
     pub(crate) devices: u32,
     clock: SimClock,
-    /// The coordinator that it talks to, of these.
+    /// The current coordinator, one of `servers`.
     pub(crate) server: usize,
     pub(crate) servers: Range<usize>,
-    /// Seconds since that one was heard.
+    /// Seconds since the last message from the current coordinator.
     silent: u32,
-    /// It was sent elsewhere since it last ticked.
+    /// Whether the agent was redirected since its last tick.
     is_redirected: bool,
     pub(crate) disk: HostDisk,
-    /// All that ever ran here.
+    /// Every process that ever ran on this host.
     pub(crate) processes: BTreeMap<WorkerKey, SimProcess>,
-    /// Counts the agent's lives: what a dead one had planned does not happen.
+    /// The agent's incarnation number. Events scheduled by an earlier incarnation are dropped.
     pub(crate) life: u64,
     pub(crate) gateway: Option<SimGateway>,
     memory: Option<AgentVolatileState>,
@@ -86,23 +87,23 @@ pub(crate) struct SimAgent {
 #[derive(Debug)]
 struct AgentVolatileState {
     core: AgentCore,
-    /// How far each log is known to be sealed.
+    /// The offset up to which each log is known to be sealed.
     sealed: BTreeMap<WorkerKey, u64>,
     closing: BTreeSet<WorkerKey>,
-    /// Until when exclusive workers may run.
+    /// Lease deadlines of exclusive workers.
     until: BTreeMap<WorkerKey, u64>,
-    /// Workers that the group does not name.
+    /// Workers that the cluster does not list.
     orphans: Vec<WorkerKey>,
-    /// What the group has told of its workers.
+    /// Worker specs received from the cluster.
     told: BTreeMap<WorkerKey, Arc<DesiredWorker>>,
-    /// Workers that run and are to stop, with the seconds that they have left.
+    /// Running workers that were asked to stop, with the seconds they have left.
     doomed: BTreeMap<WorkerKey, u64>,
-    /// Why some could not go on from a checkpoint.
+    /// Reasons why workers could not resume from a checkpoint.
     lost: BTreeMap<WorkerKey, String>,
 }
 
 impl SimAgent {
-    /// `servers`: the coordinators that there are.
+    /// Creates a stopped agent. `servers` is the range of existing coordinators.
     pub(crate) fn new(
         name: NodeName,
         devices: u32,
@@ -129,7 +130,7 @@ impl SimAgent {
         self.memory.is_some()
     }
 
-    /// Starts the agent: finds what is here, and opens a session.
+    /// Starts the agent: recovers existing workers and opens a session.
     pub(crate) fn start(&mut self, random: &mut SimRng) -> AgentOutput {
         let mut wishes = AgentOutput::default();
         self.life += 1;
@@ -143,7 +144,7 @@ impl SimAgent {
             doomed: BTreeMap::new(),
             lost: BTreeMap::new(),
         });
-        // What was only prepared is prepared anew, if it is still wanted.
+        // A worker that was prepared but never started is prepared again if it is still desired.
         let ran = |key: &WorkerKey| self.processes.get(key).is_some_and(|process| !process.wiped);
         self.disk.folders.retain(|key, _| ran(key));
         let found = self.disk.folders.iter().map(|(key, folder)| {
@@ -160,14 +161,14 @@ impl SimAgent {
         wishes
     }
 
-    /// The agent dies; its workers run on.
+    /// Crashes the agent; its workers keep running.
     pub(crate) fn crash(&mut self) {
         self.memory = None;
         self.gateway.iter_mut().for_each(|gateway| gateway.routes.clear());
         self.life += 1;
     }
 
-    /// The host loses its power.
+    /// Cuts the host's power, killing the agent and all workers.
     pub(crate) fn power_cut(&mut self, now: u64) {
         self.crash();
         for process in self.processes.values_mut().filter(|process| process.alive) {
@@ -175,7 +176,7 @@ impl SimAgent {
         }
     }
 
-    /// The workers' folders are gone, with what was not sealed of their logs.
+    /// Deletes the workers' directories, including the unsealed parts of their logs.
     pub(crate) fn wipe(&mut self) {
         for key in std::mem::take(&mut self.disk.folders).into_keys() {
             if let Some(process) = self.processes.get_mut(&key) {
@@ -190,23 +191,23 @@ impl SimAgent {
         wishes.send.push(ToServer::Hello(Box::new(self.hello())));
     }
 
-    /// The decisions of the agent that runs.
+    /// Returns the agent core, if the agent is running.
     pub(crate) fn core(&self) -> Option<&AgentCore> {
         self.memory.as_ref().map(|memory| &memory.core)
     }
 
-    /// Why a worker could not go on from a checkpoint; empty as a rule.
+    /// Returns why a worker could not resume from a checkpoint; normally empty.
     pub(crate) fn lost_checkpoint(&self, key: &WorkerKey) -> String {
         let lost = self.memory.as_ref().and_then(|memory| memory.lost.get(key));
         lost.cloned().unwrap_or_default()
     }
 
-    /// What the group has told of a worker.
+    /// Returns the spec that the cluster sent for a worker.
     fn spec(&self, key: &WorkerKey) -> Option<&WorkerSpec> {
         self.memory.as_ref()?.told.get(key)?.spec.as_ref()
     }
 
-    /// Notes which of the workers that run a set tells to stop.
+    /// Records stop deadlines for the running workers that have a tombstone in `set`.
     fn note_doomed(&mut self, set: &DesiredSet) {
         let Some(memory) = &mut self.memory else { return };
         let runs = |key: &WorkerKey| self.processes.get(key).is_some_and(|process| process.alive);
@@ -235,10 +236,10 @@ impl SimAgent {
                 self.server = peer.0 as usize - 1;
                 self.connect(random, &mut wishes);
             }
-            // Nobody leads, or those who are asked name each other: the next one is asked soon.
+            // There is no leader, or coordinators redirect to each other: try the next one soon.
             ToAgent::Elsewhere(_) => self.silent = self.silent.max(SILENT_MAX - 1),
             ToAgent::Reconnect => self.connect(random, &mut wishes),
-            // A session is a stream: nothing of it comes after the next one was opened.
+            // A session is a stream, so none of its messages arrive after the next session opens.
             ToAgent::Desired(session, _) if session != self.disk.session => {}
             ToAgent::Desired(_, mut set) => {
                 let routes = std::mem::take(&mut set.routes);
@@ -260,7 +261,7 @@ impl SimAgent {
             }
             ToAgent::Sealed { life, .. } if life != self.life => {}
             ToAgent::Sealed { worker, to, complete, .. } => {
-                // A group that began anew may know of less than the one before.
+                // A re-bootstrapped cluster may report a lower offset than its predecessor.
                 memory.sealed.insert(worker.clone(), to);
                 if complete && memory.core.status(&worker).is_some() {
                     memory.closing.remove(&worker);
@@ -306,7 +307,7 @@ impl SimAgent {
         self.memory.is_some().then_some(beat)
     }
 
-    /// A shim is given a later deadline. One that has passed is not undone.
+    /// Extends a shim's lease deadline, unless it has already passed.
     fn hold(&mut self, key: WorkerKey, until: u64, now: u64, wishes: &mut AgentOutput) {
         let ticks = self.clock.ticks(now);
         let process = self.processes.get_mut(&key).filter(|process| process.alive);
@@ -316,7 +317,8 @@ impl SimAgent {
         }
     }
 
-    /// A shim ends its stage if it is time, at once if the grace is over as well.
+    /// Stops the shim's stage if its lease has expired, immediately if the grace period has passed
+    /// too.
     fn look(&mut self, key: &WorkerKey, now: u64, random: &mut SimRng, wishes: &mut AgentOutput) {
         let ticks = self.clock.ticks(now);
         let Some(process) = self.processes.get_mut(key).filter(|process| process.alive) else {
@@ -401,7 +403,8 @@ impl SimAgent {
         match effect {
             CoreEffect::Persist(position) => self.disk.seen = position,
             CoreEffect::Prepare(key) => {
-                // What another life of the group had under this name has left nothing here.
+                // A worker of the same name from an earlier cluster generation has left no files
+                // here.
                 if let Some(before) = self.processes.get_mut(&key).filter(|one| !one.alive) {
                     before.wiped |= before.is_old;
                 }
@@ -432,7 +435,7 @@ impl SimAgent {
             CoreEffect::Start(key) => {
                 wishes.later.push((random.between(1, 50), HostEvent::Spawn(key)));
             }
-            // Here results are taken in a moment anyway.
+            // In the simulation, results are collected almost immediately anyway.
             CoreEffect::Follow(_) | CoreEffect::Hurry(_) => {}
             CoreEffect::Orphans(keys) => memory.orphans = keys,
             CoreEffect::Stop { key, grace_ms } => {
@@ -467,8 +470,8 @@ impl SimAgent {
         }
     }
 
-    /// What an agent does once a second: it says all it knows, and seals what there is of logs. If its coordinator is
-    /// silent, it tries the next.
+    /// Runs the agent's once-per-second work: sends a full report and seals pending log data. Fails
+    /// over to the next coordinator if the current one is silent.
     pub(crate) fn tick(&mut self, now: u64, random: &mut SimRng) -> AgentOutput {
         let mut wishes = AgentOutput::default();
         self.silent += 1;
@@ -514,7 +517,7 @@ impl SimAgent {
         wishes
     }
 
-    /// A second has passed for those that are to stop.
+    /// Advances the stop deadlines by one second and reports overdue workers.
     fn count_down(&mut self, wishes: &mut AgentOutput) {
         let Some(memory) = &mut self.memory else { return };
         memory.doomed.retain(|key, seconds| {
@@ -528,7 +531,7 @@ impl SimAgent {
     }
 }
 
-/// Whom somebody asks next who has no answer.
+/// Returns the coordinator to try after `at` fails to respond.
 pub(crate) fn next_of(all: &Range<usize>, at: usize) -> usize {
     if all.contains(&(at + 1)) { at + 1 } else { all.start }
 }

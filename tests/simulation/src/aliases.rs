@@ -1,4 +1,5 @@
-//! The alias that gates promote to: people move it, too, and a protected one moves only as DESIGN §6.10 allows.
+//! Simulates manual moves of the alias that gates promote to, and checks that a protected alias
+//! moves only as DESIGN §6.10 allows.
 
 use runyard_state::entity::{Alias, GateVerdict, Model};
 use runyard_state::{Command, DecideGate, SetAlias, State};
@@ -7,17 +8,17 @@ use runyard_types::{Digest, TaskKey};
 use crate::deployments::{ServingEligibility, deployment, goes_back};
 use crate::random::SimRng;
 
-/// Who moves it by hand.
+/// The user who moves the alias manually.
 pub(crate) const PERSON: &str = "ops";
 
-/// What the alias names.
+/// The model that the alias points to, and whether the alias is protected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct ChampionAlias {
     root: Digest,
     is_protected: bool,
 }
 
-/// The simulated pipelines have one model, and that one alias.
+/// Returns the only model of the simulated pipelines and its only alias.
 fn alias(state: &State) -> Option<(&Model, &Alias)> {
     let model = state.models.values().next()?;
     Some((model, model.aliases.values().next()?))
@@ -28,13 +29,14 @@ fn champion(state: &State) -> Option<ChampionAlias> {
     Some(ChampionAlias { root: model.version(alias.version)?.root, is_protected: alias.protected })
 }
 
-/// What it names, if a person has put it there.
+/// Returns the alias's target if it was last set manually.
 pub(crate) fn put_by_hand(state: &State) -> Option<Digest> {
     let is_by_hand = alias(state)?.1.moves.last()?.by.starts_with(PERSON);
     champion(state).filter(|_| is_by_hand).map(|champion| champion.root)
 }
 
-/// Somebody wants it at another version, or gone; with a reason, a blank one, or none.
+/// Builds a command that moves or removes the alias, with a valid, blank or missing override
+/// reason.
 pub(crate) fn by_hand(state: &State, random: &mut SimRng) -> Option<Command> {
     let (model, alias) = alias(state)?;
     let reason = random.pick(&[None, Some(" "), Some("it is urgent")]).copied()?;
@@ -49,12 +51,13 @@ pub(crate) fn by_hand(state: &State, random: &mut SimRng) -> Option<Command> {
     }))
 }
 
-/// Whether the command is one of those that may move it.
+/// Returns whether the command is a gate decision or manual update, which may move the alias.
 pub(crate) fn may_move(command: &Command) -> bool {
     matches!(command, Command::DecideGate(_) | Command::SetAlias(_))
 }
 
-/// From one entry to the next the alias went where these commands, which were `taken`, had a right to put it, and nowhere else.
+/// Checks that, across one log entry, the alias moved exactly as the accepted commands (`taken`)
+/// allow.
 pub(crate) fn check_moves(
     before: &State,
     taken: &[Command],
@@ -82,7 +85,8 @@ pub(crate) fn check_moves(
     }
 }
 
-/// A verdict counts against the champion that stands, and for the model that the gate's own run has trained.
+/// Checks that a passing verdict was made against the current champion, and returns the new
+/// champion: the model trained by the gate's own run.
 fn promoted(
     gate: &DecideGate,
     was: Option<ChampionAlias>,
@@ -97,13 +101,14 @@ fn promoted(
     Ok(ChampionAlias { root, is_protected: true })
 }
 
-/// The model that the run of a gate has trained.
+/// Returns the model trained by the gate's run.
 pub(crate) fn trained(gate: &TaskKey, state: &State) -> Option<Digest> {
     let run = state.run(&gate.project, gate.run()?)?;
     state.tasks_of(run).find_map(|task| task.result.outputs.get("model")).map(|model| model.root)
 }
 
-/// A rollback leaves it where it is, or takes it along to a model that has served.
+/// Returns the expected alias after a rollback: either unchanged, or moved to a model that has
+/// served before.
 fn gone_back(
     was: Option<ChampionAlias>,
     state: &State,

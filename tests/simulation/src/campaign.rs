@@ -1,4 +1,4 @@
-//! Many histories, on as many cores as there are, and what they held between them.
+//! Runs many seeds in parallel and aggregates their results.
 
 use std::num::NonZero;
 use std::sync::{Mutex, PoisonError};
@@ -6,43 +6,43 @@ use std::time::{Duration, Instant};
 
 use runyard_simulation::{InvariantViolation, SimOptions, SimSummary, run, shorten};
 
-/// Between two lines about how far it is.
+/// Interval between progress lines.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(60);
-/// Each summary is printed where there are fewer seeds.
+/// With fewer seeds than this, each seed's summary is printed.
 const LISTED_MAX: u64 = 1_000;
 
-/// What is to be played: seeds one after another, until one of these is reached.
+/// A run of consecutive seeds that ends when any of its limits is reached.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Campaign {
-    /// The first seed, and what is played of each.
+    /// The first seed, and the options for every seed.
     pub(crate) options: SimOptions,
     pub(crate) seeds: u64,
     pub(crate) time: Duration,
-    /// Steps of all seeds together.
+    /// Limit on the total steps of all seeds.
     pub(crate) steps: u64,
-    /// Histories that are played at one time.
+    /// Number of histories that run concurrently.
     pub(crate) jobs: usize,
 }
 
-/// What was played so far.
+/// Results so far.
 #[derive(Debug)]
 struct CampaignProgress {
     began: Instant,
     told: Instant,
-    /// Seeds that were begun, and that held.
+    /// Number of seeds started (`begun`) and passed (`held`).
     begun: u64,
     held: u64,
     total: SimSummary,
     broken: Vec<InvariantViolation>,
 }
 
-/// As many as this machine has cores.
+/// Returns the number of CPU cores.
 pub(crate) fn cores() -> usize {
     std::thread::available_parallelism().map_or(1, NonZero::get)
 }
 
 impl Campaign {
-    /// Plays it, and prints how far it is and what it held. `false` if a seed failed.
+    /// Runs the campaign, printing progress and results. Returns `false` if any seed failed.
     #[expect(clippy::print_stdout, reason = "this is a command line tool")]
     pub(crate) fn play(self) -> bool {
         println!("from seed {} on", self.options.seed);
@@ -66,7 +66,8 @@ impl Campaign {
         for broken in &played.broken {
             println!("FAILED: {broken}");
         }
-        // Each try plays a whole history, so only one is shortened: that which takes the least time.
+        // Each shrinking attempt replays a whole history, so shrink only the failure that occurs
+        // earliest.
         let shortest = played.broken.iter().min_by_key(|broken| broken.step);
         if let Some(broken) = shortest.filter(|_| !self.options.trace) {
             println!("shortened: {}", shorten(broken.clone()));
@@ -74,7 +75,7 @@ impl Campaign {
         played.broken.is_empty()
     }
 
-    /// One of the threads: it takes the next seed as long as there is one.
+    /// Worker thread: runs seeds until none are left.
     #[expect(clippy::print_stdout, reason = "this is a command line tool")]
     fn work(&self, played: &Mutex<CampaignProgress>) {
         let lock = || played.lock().unwrap_or_else(PoisonError::into_inner);

@@ -1,16 +1,16 @@
-//! Checkpoints that attempts have saved, as the state has them.
+//! Checks that the state records no checkpoint for an attempt after it has ended.
 
 use std::collections::BTreeMap;
 
 use runyard_state::State;
 use runyard_types::{AttemptKey, TaskKey, TimestampMs};
 
-/// What attempts had saved when they ended: step and time of each checkpoint.
+/// The step and time of each checkpoint that attempts had saved when they ended.
 #[derive(Debug, Default)]
 pub(crate) struct FinalCheckpoints(BTreeMap<AttemptKey, Vec<(String, TimestampMs)>>);
 
 impl FinalCheckpoints {
-    /// The attempt of that name has ended just now.
+    /// Records the checkpoints of `attempt`, which has just ended.
     pub(crate) fn note(&mut self, state: &State, task: &TaskKey, attempt: &str) {
         let attempts = state.tasks.get(task).into_iter().flat_map(|task| &task.attempts);
         let mut keys = attempts.map(|one| AttemptKey { task: task.clone(), number: one.number });
@@ -20,7 +20,7 @@ impl FinalCheckpoints {
         }
     }
 
-    /// Nothing was added to an attempt after its end.
+    /// Checks that no attempt gained a checkpoint after it ended.
     pub(crate) fn check(&self, state: &State) -> Result<(), String> {
         for (key, then) in &self.0 {
             if let Some(new) = saved(state, key).iter().find(|one| !then.contains(one)) {

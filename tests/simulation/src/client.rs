@@ -1,4 +1,5 @@
-//! Simulated users: they submit with a key until they have an answer, cancel, retry, and read.
+//! Simulated users. They retry submissions with an idempotency key until they get a response, and
+//! cancel, retry and read runs.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -12,28 +13,28 @@ use crate::pipelines;
 use crate::random::SimRng;
 use crate::wire::{UserOperation, UserRequest, UserResponse, UserResult};
 
-/// Users who each wait for one answer at a time.
+/// Number of users; each waits for one response at a time.
 const USERS: usize = 3;
-/// Who has no answer after this time asks again, elsewhere.
+/// After this timeout a user retries on another coordinator.
 const REQUEST_TIMEOUT_MS: u64 = 6_000;
-/// Whoever has tried for so long gives up: the key is too old by then.
+/// A user gives up after this long, since the idempotency key has expired by then.
 const RETRY_DEADLINE_MS: u64 = 900_000;
 
-/// All users.
+/// All simulated users.
 #[derive(Debug, Default)]
 pub(crate) struct SimClients {
     users: [SimUser; USERS],
     calls: u64,
-    /// What was acknowledged.
+    /// Acknowledged submissions, by idempotency key.
     pub(crate) acknowledged: BTreeMap<Uid, RunName>,
 }
 
 #[derive(Debug, Default)]
 struct SimUser {
-    /// The coordinator that it asks.
+    /// The coordinator that the user sends requests to.
     at: usize,
     pending: Option<PendingSubmission>,
-    /// The last change that it has asked for, with its key.
+    /// The user's last change request, with its idempotency key.
     change: Option<IdempotentCommand>,
 }
 
@@ -45,21 +46,21 @@ struct PendingSubmission {
     number: u64,
 }
 
-/// What users see of the world.
+/// The part of the simulation that users can see.
 #[derive(Debug, Clone)]
 pub(crate) struct ClientView {
     pub(crate) now: u64,
     pub(crate) peers: Range<usize>,
-    /// The newest index that was applied anywhere.
+    /// The highest index applied by any coordinator.
     pub(crate) known: u64,
-    /// A run that is over and did not succeed.
+    /// A finished run that did not succeed.
     pub(crate) failed: Option<RunName>,
-    /// Whether somebody wants something new.
+    /// Whether users may start new work.
     pub(crate) new_work: bool,
 }
 
 impl SimClients {
-    /// A user does something: the call, and whom it goes to.
+    /// Lets a random user act. Returns the target coordinator and the request.
     pub(crate) fn act(
         &mut self,
         sight: ClientView,
@@ -91,7 +92,7 @@ impl SimClients {
                 let once = IdempotentCommand { key: Digest::of(&number.to_le_bytes()), command };
                 UserOperation::Once(Box::new(self.users[who].change.insert(once).clone()))
             }
-            // As if its answer were lost.
+            // Repeat the last change, as if its response had been lost.
             4 => UserOperation::Once(Box::new(self.users[who].change.clone()?)),
             _ => {
                 let submission = submission(now, random);
@@ -104,7 +105,7 @@ impl SimClients {
         Some((self.users[who].at, UserRequest { user: who, number, asked }))
     }
 
-    /// Somebody wants to see how things are, whoever answers.
+    /// Builds a read request for a random coordinator.
     pub(crate) fn read(&mut self, sight: &ClientView, random: &mut SimRng) -> (usize, UserRequest) {
         self.calls += 1;
         let (number, asked) = (self.calls, UserOperation::Read { known: sight.known });
@@ -112,7 +113,7 @@ impl SimClients {
         (at, UserRequest { user: 0, number, asked })
     }
 
-    /// Somebody cancels a run, or wants it again.
+    /// Builds a command that cancels or retries a run.
     fn change(&self, failed: Option<RunName>, random: &mut SimRng) -> Option<Command> {
         let runs: Vec<&RunName> = self.acknowledged.values().rev().take(20).collect();
         let run = (*random.pick(&runs)?).clone();
@@ -128,7 +129,7 @@ impl SimClients {
         })
     }
 
-    /// An answer arrived, perhaps long after its user asked again.
+    /// Handles a response, which may arrive long after its user retried.
     pub(crate) fn hear(&mut self, answer: UserResponse) {
         let UserResponse { user, number, said } = answer;
         let user = &mut self.users[user];
@@ -143,15 +144,16 @@ impl SimClients {
                 if let Some(peer) = hint {
                     user.at = peer.0 as usize - 1;
                 }
-                // Asked again at the next occasion.
+                // Retry at the next opportunity.
                 user.pending = Some(PendingSubmission { asked_at: 0, ..pending });
             }
-            // One that is too old after a long outage is refused: the user gives it up.
+            // A submission whose key expired during a long outage is rejected, and the user gives
+            // up.
             UserResult::Done | UserResult::Refused => {}
         }
     }
 
-    /// Whether nobody waits for an answer.
+    /// Returns whether no user is waiting for a response.
     pub(crate) fn is_idle(&self) -> bool {
         self.users.iter().all(|user| user.pending.is_none())
     }
@@ -163,7 +165,7 @@ fn submission(now: u64, random: &mut SimRng) -> SubmitRun {
     submission_of(text, "ann", now, keys)
 }
 
-/// `keys`: what is random in its key.
+/// Builds a submission of the pipeline `text`. `keys` is the random part of its idempotency key.
 pub(crate) fn submission_of(text: &str, principal: &str, now: u64, keys: u64) -> SubmitRun {
     let parsed = runyard_pipeline::parse("runyard.yaml", text).expect("our own pipelines parse");
     SubmitRun {

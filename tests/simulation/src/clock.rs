@@ -1,17 +1,17 @@
-//! The clocks of a machine: one that only goes on, and one that people set.
+//! A simulated machine's clocks: a monotonic clock, and a wall clock that can jump.
 
 use crate::random::SimRng;
 
-/// 2026-01-01: the simulation's time 0.
+/// Unix time of simulation time 0: 2026-01-01.
 pub(crate) const START_MS: u64 = 1_767_225_600_000;
-/// Per mille of the true time that a clock is too fast or too slow at most.
+/// Maximum clock drift, in per mille of true time.
 pub(crate) const RATE_OFF_MAX: u64 = 100;
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct SimClock {
-    /// Per mille of the true time.
+    /// Clock rate, in per mille of true time.
     rate: u64,
-    /// What the wall clock is ahead, in ms.
+    /// How far the wall clock is ahead, in ms.
     ahead: i64,
 }
 
@@ -26,7 +26,7 @@ impl SimClock {
         now * self.rate / 1_000
     }
 
-    /// How long it takes until the monotonic clock shows `ticks`.
+    /// Returns the true time remaining until the monotonic clock reaches `ticks`.
     pub(crate) fn until(self, now: u64, ticks: u64) -> u64 {
         (ticks * 1_000).div_ceil(self.rate).saturating_sub(now)
     }
@@ -36,7 +36,7 @@ impl SimClock {
         (START_MS + now).saturating_add_signed(self.ahead)
     }
 
-    /// Somebody sets it, not always well.
+    /// Sets the wall clock to a random offset from true time.
     pub(crate) fn jump(&mut self, random: &mut SimRng) {
         let far = *random.pick(&[0, 2_000, 60_000, 3_600_000]).unwrap_or(&0);
         self.ahead = random.below(2 * far + 1) as i64 - far as i64;

@@ -1,4 +1,4 @@
-//! The place of one coordinator: its disk and clocks, which outlive each of its lives.
+//! A coordinator's host: the disk and clocks that survive restarts.
 
 use std::path::PathBuf;
 
@@ -16,39 +16,39 @@ pub(crate) struct CoordinatorHost {
     pub(crate) id: PeerId,
     pub(crate) disk: SimDisk,
     pub(crate) clock: SimClock,
-    /// Entries between two snapshots.
+    /// Log entries between snapshots.
     pub(crate) snapshot_every: u64,
-    /// `None` while it is down.
+    /// `None` while the coordinator is down.
     pub(crate) server: Option<SimServer>,
-    /// Counts its lives: what a dead one had planned does not happen.
+    /// Incarnation number. Events scheduled by an earlier incarnation are dropped.
     pub(crate) life: u64,
-    /// Its clock ticks for consensus, as it does where there are others.
+    /// Whether the Raft tick timer runs, as it does when there are other members.
     pub(crate) ticks: bool,
-    /// Its disk takes up to so many ms for what is written; `None`: no time.
+    /// Maximum disk write latency in ms; `None` makes writes instant.
     pub(crate) slow_ms: Option<u64>,
-    /// The disk is about to come to what waits.
+    /// Whether a disk write of the pending data is scheduled.
     pub(crate) is_writing: bool,
-    /// It is about to tell others what is committed.
+    /// Whether a commit notification to peers is scheduled.
     pub(crate) is_telling: bool,
-    /// Until then it stands still, and what comes waits.
+    /// The process is paused until this time; incoming events wait.
     pub(crate) paused_until: u64,
-    /// Its last start failed, and that after the last fault was planned.
+    /// Whether the last start failed, after the last fault was scheduled.
     pub(crate) start_failed: bool,
-    /// It has left the group.
+    /// Whether the coordinator has left the cluster.
     pub(crate) is_gone: bool,
-    /// Its program is the newest, not the one before.
+    /// Whether it runs the newest binary rather than the previous release.
     pub(crate) is_next: bool,
-    /// A file that has rotted on its disk, until it has started with it.
+    /// A corrupted file on its disk; cleared once it has started with that file.
     pub(crate) rot: Option<PathBuf>,
-    /// Its disk is damaged, so it does not start: a new one has to take its place.
+    /// Whether disk corruption prevents it from starting, so that it must be replaced.
     pub(crate) is_lost: bool,
-    /// In which it last began.
+    /// The cluster generation in which it last started.
     pub(crate) generation: u64,
     pub(crate) seen: ObservedLog,
 }
 
 impl CoordinatorHost {
-    /// `is_next`: whether its program is the newest.
+    /// Creates a host. `is_next` selects the newest binary.
     pub(crate) fn new(id: PeerId, is_next: bool, random: &mut SimRng) -> Self {
         Self {
             id,
@@ -72,17 +72,17 @@ impl CoordinatorHost {
         }
     }
 
-    /// The newest state version that its program knows.
+    /// Returns the newest state version that its binary supports.
     pub(crate) fn knows(&self) -> u32 {
         STATE_VERSION - u32::from(!self.is_next)
     }
 
-    /// Whether it will ever run again.
+    /// Returns whether the coordinator will never run again.
     pub(crate) fn is_over(&self) -> bool {
         self.is_gone || self.is_lost
     }
 
-    /// What its disk still has after the process ended, and perhaps the power with it.
+    /// Reduces the disk to what survives a process crash or power loss.
     pub(crate) fn crash(&mut self, random: &mut SimRng) {
         let plan = match random.below(4) {
             0 => CrashMode::KeepNothing,

@@ -1,5 +1,5 @@
-//! Bits that flip at rest on a coordinator's disk. What comes of it is nothing, or a start that is refused: never a loss
-//! that nobody hears of.
+//! Injects bit rot into a coordinator's disk. The result must be either harmless or a refusal to
+//! start, never silent data loss.
 
 use runyard_consensus::{MembershipChange, StartError};
 
@@ -7,19 +7,19 @@ use crate::coordinator_host::CoordinatorHost;
 use crate::operator::SEATS_MAX;
 use crate::world::World;
 
-/// Without one of them, the others still agree.
+/// The fewest voters that keep a quorum after losing one.
 const VOTERS_MIN: usize = 3;
 
 impl World {
-    /// A bit flips somewhere on the disk of a coordinator; `false` if there is nobody who could take its place, or another
-    /// one has to be replaced already.
+    /// Flips a random bit on a coordinator's disk. Returns `false` if the coordinator could not be
+    /// replaced, or another one already needs replacing.
     pub(crate) fn rot(&mut self, peer: usize) -> bool {
         let is_member = |seat: &&CoordinatorHost| !seat.is_gone && self.laws.has(seat.id);
         let members: Vec<&CoordinatorHost> = self.seats.iter().filter(is_member).collect();
         let is_well = |seat: &&CoordinatorHost| {
             !seat.is_lost && seat.rot.as_ref().is_none_or(|file| seat.disk.bytes(file).is_err())
         };
-        // Who is about to leave is no help.
+        // Do not count a voter that is about to leave.
         let leaving = usize::from(matches!(self.goal, Some(MembershipChange::Remove(_))));
         let is_possible = self.laws.voters() >= VOTERS_MIN + leaving
             && members.iter().all(is_well)
@@ -32,7 +32,8 @@ impl World {
         let files = seat.disk.files();
         let Some((file, _)) = self.random.pick(&files).cloned() else { return false };
         let written = seat.disk.bytes(&file).unwrap_or_default();
-        // Most of a segment is empty, and damage there does little harm.
+        // Target the written part: most of a segment is empty, and corruption there does little
+        // harm.
         let end = written.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 512);
         let byte = self.random.below(end.min(written.len()) as u64) as usize;
         if seat.disk.flip(&file, byte, self.random.below(8) as u8).is_err() {
@@ -40,14 +41,15 @@ impl World {
         }
         seat.rot = Some(file);
         self.summary.rotten += 1;
-        // Nobody reads it before the next start.
+        // The file is not read before the next start.
         if self.random.chance(500) {
             self.server_down(peer);
         }
         true
     }
 
-    /// A coordinator takes its disk for damaged: it must be, and where it says.
+    /// Checks that a coordinator that refused to start really has corruption, in the file that it
+    /// names.
     pub(crate) fn refused_to_start(
         &mut self,
         peer: usize,
@@ -55,7 +57,7 @@ impl World {
     ) -> Result<(), String> {
         let seat = &mut self.seats[peer];
         let is_right = match (&seat.rot, error) {
-            // The reserve becomes a segment under another name.
+            // The reserve file is renamed when it becomes a segment.
             (Some(rot), StartError::Corrupt { file, .. }) => {
                 rot == file || rot.ends_with("reserve.log")
             }
@@ -72,7 +74,7 @@ impl World {
         Ok(())
     }
 
-    /// A coordinator that has to be taken out, for it will not come back.
+    /// Returns the removal of a coordinator that will never come back, if there is one.
     pub(crate) fn lost_member(&self) -> Option<MembershipChange> {
         let is_replaced = |id| self.replacing.is_some_and(|replacing| replacing.old == id);
         let is_due =

@@ -1,5 +1,6 @@
-//! What serves changes only as DESIGN §6.10 allows: to a model that a gate has passed, for somebody who may deploy; after an
-//! alias that somebody has overridden; or back to what has served.
+//! Checks that the served model changes only as DESIGN §6.10 allows: to a model that passed a gate,
+//! for a user who may deploy; by following a manually overridden alias; or back to a revision that
+//! has served.
 
 use std::collections::BTreeSet;
 
@@ -12,31 +13,32 @@ use crate::admin_actions::has_role;
 use crate::aliases;
 use crate::summary::SimSummary;
 
-/// What gives a right to serve, as it was seen to happen.
+/// The observed events that make a model eligible to serve.
 #[derive(Debug, Default)]
 pub(crate) struct ServingEligibility {
-    /// Models that gates have passed.
+    /// Models that have passed a gate.
     passed: BTreeSet<Digest>,
-    /// All that has had the whole traffic, in the form in which it is started anew.
+    /// Every revision that has had all traffic, in the form in which it would be restarted.
     served: Vec<RevisionSpec>,
 }
 
-/// The simulated pipelines have one.
+/// Returns the only deployment of the simulated pipelines.
 pub(crate) fn deployment(state: &State) -> Option<&Deployment> {
     state.deployments.values().next().map(|deployment| &**deployment)
 }
 
-/// Whether the command is one of those that may change what serves.
+/// Returns whether the command may change which revision serves.
 pub(crate) fn may_move(command: &Command) -> bool {
     goes_back(command) || matches!(command, Command::Deploy(_) | Command::AdvanceRevision(_))
 }
 
-/// A person, a gateway's word or a failed start, or the end of the run that was rolling something out.
+/// Returns whether the command may cause a rollback: a manual rollback, a report from a gateway or
+/// of a failed start, or the cancellation of a run during its rollout.
 pub(crate) fn goes_back(command: &Command) -> bool {
     matches!(command, Command::Rollback(_) | Command::ReportRevision(_) | Command::CancelRun(_))
 }
 
-/// A leader that saw this state had a right to ask for the revision.
+/// Checks that a leader that saw `state` was allowed to propose `deploy`.
 pub(crate) fn check_asked(state: &State, deploy: &Deploy) -> Result<(), String> {
     let due = match &deploy.task {
         Some(task) => named_by(state, task)?,
@@ -48,7 +50,7 @@ pub(crate) fn check_asked(state: &State, deploy: &Deploy) -> Result<(), String> 
     }
 }
 
-/// The model that a deploy stage names.
+/// Returns the model that a deploy stage refers to, after checking that the run's owner may deploy.
 fn named_by(state: &State, task: &TaskKey) -> Result<Option<Digest>, String> {
     let run = task.run().and_then(|run| state.run(&task.project, run));
     let (Some(run), Some(StageKind::Deploy(stage))) = (run, state.kind_of(task)) else {
@@ -65,7 +67,7 @@ fn named_by(state: &State, task: &TaskKey) -> Result<Option<Digest>, String> {
     Ok(number.and_then(|number| model.version(number)).map(|version| version.root))
 }
 
-/// The model at which a person has put the alias that the deployment follows.
+/// Returns the model to which the deployment's alias was manually set.
 fn overridden(state: &State) -> Result<Option<Digest>, String> {
     let serving = deployment(state).and_then(|known| known.revision(known.serving?));
     if serving.is_none_or(|serving| serving.spec.alias.is_none()) {
@@ -79,7 +81,8 @@ fn has_traffic(revision: &Revision) -> bool {
 }
 
 impl ServingEligibility {
-    /// Of a group that begins anew: what it has forgotten never was.
+    /// Rebuilds eligibility from the state of a re-bootstrapped cluster, discarding anything that
+    /// the cluster lost.
     pub(crate) fn of(state: &State) -> Self {
         let versions = state.models.values().flat_map(|model| &model.versions);
         let revisions = deployment(state).map_or(&[][..], Deployment::current);
@@ -90,7 +93,7 @@ impl ServingEligibility {
         }
     }
 
-    /// Whether a revision with this model has served.
+    /// Returns whether a revision with this model has served.
     pub(crate) fn knows_served(&self, model: Digest) -> bool {
         self.served.iter().any(|spec| spec.model_root == model)
     }
@@ -99,7 +102,8 @@ impl ServingEligibility {
         self.served.contains(&revision.spec.anew())
     }
 
-    /// From one entry to the next the deployment changed as these commands, which were `taken`, had a right to change it.
+    /// Checks that, across one log entry, the deployment changed only as the accepted commands
+    /// (`taken`) allow.
     pub(crate) fn check_moves(
         &mut self,
         before: &State,
@@ -170,7 +174,8 @@ impl ServingEligibility {
         Ok(())
     }
 
-    /// A revision gets traffic, or more of it: as the next step of its rollout, or because it has served.
+    /// Checks that a revision gains traffic only as the next step of its rollout, or in a rollback
+    /// to something that has served.
     fn check_traffic(
         &self,
         deployment: &Deployment,
@@ -204,7 +209,8 @@ impl ServingEligibility {
         }
     }
 
-    /// Whoever names a revision names one that has served, and gets just that.
+    /// Checks that a rollback to a named revision targets a revision that has served, and results
+    /// in exactly that spec.
     fn check_rollback(
         &self,
         was: Option<&Deployment>,
@@ -223,7 +229,8 @@ impl ServingEligibility {
         }
     }
 
-    /// Gateways are told of one revision that serves, and it is the one that was checked.
+    /// Checks that the revision announced to gateways as serving is the only one in that state, and
+    /// records it as having served.
     fn note_serving(&mut self, is: &Deployment) -> Result<(), String> {
         let serving = is.revisions.iter().filter(|one| one.state == RevisionState::Serving);
         let numbers: Vec<u32> = serving.map(|revision| revision.number).collect();

@@ -1,4 +1,5 @@
-//! What coordinators and hosts do: checked at once, and carried out in the world.
+//! Checks the outputs of coordinators and hosts immediately, and applies them to the simulated
+//! world.
 
 use prost::Message as _;
 use runyard_consensus::{FatalError, PeerId, RaftInput, SnapshotMeta};
@@ -14,11 +15,12 @@ use crate::wire::{ToAgent, ToPeer, ToServer};
 use crate::world::{SimEvent, World, trace};
 use crate::{deployments, invariants, secrets};
 
-/// How long the product's leader waits for another change before it tells the others that the last one is committed.
+/// How long the real leader waits for another proposal before notifying followers that the last one
+/// is committed.
 const COMMIT_NOTIFY_DELAY_MS: u64 = 5;
 
 impl World {
-    /// A snapshot's file is here, if its source has it still and can be reached.
+    /// Completes a snapshot transfer if the source is reachable and still has the file.
     pub(crate) fn fetched(
         &mut self,
         to: usize,
@@ -46,14 +48,16 @@ impl World {
         Ok(())
     }
 
-    /// A coordinator can open the secrets as they were set. How many it has.
+    /// Checks that a coordinator can decrypt all secrets to the values that were set. Returns the
+    /// number of secrets.
     pub(crate) fn check_opens(&self, peer: usize) -> Result<u64, String> {
         let Some(server) = &self.seats[peer].server else { return Ok(0) };
         self.history.secrets.check_opens(server.index(), server.state())?;
         Ok(server.state().secrets.size() as u64)
     }
 
-    /// What a coordinator has decided of deployments and secrets, and that it sends no secret's value to anybody else.
+    /// Checks a coordinator's decisions on deployments and secrets, and that no secret value leaks
+    /// into other messages.
     fn check_out(&mut self, out: &ServerOutput) -> Result<(), String> {
         for (view, deploy) in &out.deploys {
             deployments::check_asked(&view.state, deploy)?;
@@ -74,7 +78,7 @@ impl World {
         Ok(())
     }
 
-    /// Lets a coordinator do something, checks what it did, and carries out what came of it.
+    /// Runs one step on a coordinator, checks the result, and carries out its effects.
     pub(crate) fn serve(
         &mut self,
         peer: usize,
@@ -184,7 +188,7 @@ impl World {
         let (life, server, seen) = (host.life, host.server, host.disk.seen);
         let state: &State = self.history.state();
         for key in wishes.started {
-            // As the group said before it began anew.
+            // The worker was started on the orders of an earlier cluster generation.
             let is_unknown =
                 seen.generation < self.anew || !invariants::is_known(state, name, &key);
             if self.anew > 0
@@ -221,7 +225,7 @@ impl World {
         Ok(())
     }
 
-    /// A host sends something to a coordinator.
+    /// Sends a message from a host to a coordinator.
     pub(crate) fn say(&mut self, name: &NodeName, server: usize, message: ToServer) {
         let at = self.hosts.keys().position(|known| known == name).unwrap_or(0);
         let message = ToPeer::Agent(name.clone(), message);

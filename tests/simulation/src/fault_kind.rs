@@ -1,46 +1,46 @@
-//! The kinds of faults, by name, so that a history can be played without some.
+//! Named fault kinds, so that a history can be replayed with some of them disabled.
 
 use std::fmt;
 use std::str::FromStr;
 
 use crate::random::SimRng;
 
-/// What can strike.
+/// A kind of injected fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FaultKind {
-    /// An operation of a coordinator's disk fails, or the power goes at it.
+    /// A coordinator's disk operation fails, or power is lost during it.
     Disk,
-    /// A coordinator's process ends.
+    /// A coordinator crashes.
     Crash,
-    /// An agent's process ends; its workers run on.
+    /// An agent crashes; its workers keep running.
     Agent,
-    /// A host loses its power, and perhaps its workers' folders.
+    /// A host loses power, and possibly its workers' directories.
     Power,
-    /// A host is not reached, or reaches nobody.
+    /// A host is cut off from the network in one or both directions.
     CutHost,
-    /// The same of a coordinator.
+    /// A coordinator is cut off from the network in one or both directions.
     CutPeer,
-    /// The network falls into two parts.
+    /// The network splits into two partitions.
     Part,
-    /// Somebody stands still for a while.
+    /// A coordinator or host is paused for a while.
     Pause,
-    /// Somebody sets a coordinator's clock.
+    /// A coordinator's wall clock jumps.
     Clock,
-    /// A coordinator's disk has hardly any room for a while.
+    /// A coordinator's disk has almost no free space for a while.
     Full,
-    /// A coordinator's disk is slow for a while, or stands still.
+    /// A coordinator's disk is slow or stalls for a while.
     Slow,
     /// A bit flips at rest on a coordinator's disk.
     Rot,
-    /// All coordinators go down, and begin another generation.
+    /// All coordinators go down and restart in a new generation.
     Outage,
-    /// All coordinators but one are lost for good.
+    /// All coordinators but one are lost permanently.
     Recover,
-    /// All are lost, and a backup is restored.
+    /// All coordinators are lost, and a backup is restored.
     Restore,
 }
 
-/// Each with its name, and how often it strikes in a thousand times.
+/// Each fault kind with its name and relative frequency.
 const ALL: [(FaultKind, &str, u64); 15] = [
     (FaultKind::Disk, "disk", 220),
     (FaultKind::Crash, "crash", 100),
@@ -71,7 +71,7 @@ impl FaultKind {
         Self::Disk
     }
 
-    /// All there are.
+    /// Returns all fault kinds.
     pub fn all() -> impl Iterator<Item = Self> {
         ALL.into_iter().map(|(kind, _, _)| kind)
     }
@@ -81,28 +81,28 @@ impl FaultKind {
     }
 }
 
-/// Some kinds of faults.
+/// A set of fault kinds.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct FaultKinds(u32);
 
 impl FaultKinds {
-    /// These and one more.
+    /// Returns the set with `kind` added.
     #[must_use]
     pub fn and(self, kind: FaultKind) -> Self {
         Self(self.0 | kind.bit())
     }
 
-    /// All but one.
+    /// Returns the set of all kinds except `kind`.
     pub fn all_but(kind: FaultKind) -> Self {
         FaultKind::all().filter(|other| *other != kind).fold(Self::default(), Self::and)
     }
 
-    /// Whether it is one of them.
+    /// Returns whether the set contains `kind`.
     pub fn has(self, kind: FaultKind) -> bool {
         self.0 & kind.bit() != 0
     }
 
-    /// Whether there are none.
+    /// Returns whether the set is empty.
     pub fn is_empty(self) -> bool {
         self.0 == 0
     }
@@ -118,7 +118,7 @@ impl fmt::Display for FaultKinds {
 impl FromStr for FaultKinds {
     type Err = String;
 
-    /// Reads names with commas between them.
+    /// Parses a comma-separated list of names.
     fn from_str(text: &str) -> Result<Self, String> {
         text.split(',').try_fold(Self::default(), |kinds, name| {
             let known = ALL.iter().find(|(_, known, _)| *known == name);

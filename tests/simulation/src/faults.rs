@@ -1,4 +1,4 @@
-//! What strikes, and how it passes.
+//! Fault injection, and recovery from the injected faults.
 
 use runyard_consensus::StartError;
 use runyard_consensus::sim::DiskFault;
@@ -10,11 +10,11 @@ use crate::server::SimServer;
 use crate::wire::ToServer;
 use crate::world::{SimEvent, World};
 
-/// A disk that stands still does so for up to this time.
+/// Maximum duration of a disk stall.
 const STANDSTILL_MS: u64 = 200_000;
 
 impl World {
-    /// One fault, anywhere.
+    /// Injects one random fault.
     pub(crate) fn strike(&mut self) -> Result<(), String> {
         let names: Vec<NodeName> = self.hosts.keys().cloned().collect();
         let host = self.random.below(names.len() as u64) as usize;
@@ -49,7 +49,7 @@ impl World {
         self.now + self.random.between(500, long_ms)
     }
 
-    /// At any of the next operations of the disk: a write, a sync, a rename.
+    /// Schedules a fault at one of the disk's next operations, such as a write, fsync or rename.
     fn disk_fault(&mut self, peer: usize) -> bool {
         let fault = match self.random.below(10) {
             0 => DiskFault::Io,
@@ -66,7 +66,7 @@ impl World {
         true
     }
 
-    /// Somebody else's files leave little room for a while.
+    /// Leaves the disk with little free space for a while, as if other files filled it.
     fn fill_disk(&mut self, peer: usize) -> bool {
         let disk = &self.seats[peer].disk;
         disk.set_capacity(Some(disk.used() + self.random.below(300_000)));
@@ -75,7 +75,7 @@ impl World {
         true
     }
 
-    /// Of one coordinator at a time, so that others can lead.
+    /// Slows down a disk. Only one coordinator is affected at a time, so that another can lead.
     fn slow_disk(&mut self, peer: usize) -> bool {
         if self.seats.iter().any(|seat| seat.slow_ms.is_some()) {
             return false;
@@ -107,7 +107,7 @@ impl World {
         true
     }
 
-    /// As a machine that swaps, or a stopped process: all that comes waits.
+    /// Pauses a coordinator or host, as swapping or SIGSTOP would. Incoming events wait.
     fn pause(&mut self, peer: usize, host: &NodeName) -> bool {
         let until = self.soon(30_000);
         match self.random.chance(700) {
@@ -118,7 +118,7 @@ impl World {
         true
     }
 
-    /// The whole group goes down, and begins another generation when it comes back, as after a recovery.
+    /// Takes the whole cluster down. It restarts in a new generation, as after a recovery.
     fn outage(&mut self) -> bool {
         self.generation += 1;
         for peer in 0..self.seats.len() {
@@ -127,7 +127,7 @@ impl World {
         true
     }
 
-    /// `false` if it was down already.
+    /// Crashes a coordinator and schedules its restart. Returns `false` if it was already down.
     pub(crate) fn server_down(&mut self, peer: usize) -> bool {
         let seat = &mut self.seats[peer];
         if seat.server.take().is_none() {
@@ -149,7 +149,7 @@ impl World {
         if seat.server.is_some() || seat.is_over() {
             return Ok(());
         }
-        // Somebody took the configuration of before the recovery.
+        // Sometimes simulate an operator using the configuration from before the recovery.
         let is_raised = self.generation > 1 && seat.generation == self.generation;
         let is_old = is_raised && self.random.chance(300);
         let generation = self.generation - u64::from(is_old);
@@ -162,13 +162,14 @@ impl World {
             Err(error @ (StartError::Corrupt { .. } | StartError::LostAcknowledged { .. })) => {
                 return self.refused_to_start(peer, &error);
             }
-            // An older program than the group's state needs.
+            // The binary is too old for the cluster's state.
             Err(StartError::Restore { .. }) if !seat.is_next => {
                 seat.is_next = true;
                 self.after(1_000, SimEvent::PeerUp(peer));
                 return Ok(());
             }
-            // A fault planned for the life before struck in the start of this one; the crash takes it away.
+            // A fault scheduled for the previous incarnation hit this start; crashing the disk
+            // clears it.
             Err(error) if self.faults || !seat.start_failed => {
                 seat.start_failed = !self.faults;
                 if self.options.trace {
@@ -180,7 +181,7 @@ impl World {
             }
             Err(error) => return Err(format!("coordinator {} does not start: {error}", seat.id)),
         };
-        // It was read, and no harm came of it; or what has rotted is in the way no more.
+        // Any corrupted file was either read without harm or is no longer used.
         (seat.start_failed, seat.rot) = (false, None);
         let begun = server.peer.identity().generation;
         if begun < seat.generation {
@@ -200,7 +201,8 @@ impl World {
         Ok(())
     }
 
-    /// A power cut may take the workers' folders with it, as if a disk was changed.
+    /// Crashes an agent or, with `power`, its whole host. A power cut may also lose the workers'
+    /// directories, as if the disk had been replaced.
     fn agent_down(&mut self, name: &NodeName, power: bool) -> bool {
         let now = self.now;
         let Some(host) = self.hosts.get_mut(name) else { return false };
@@ -216,7 +218,7 @@ impl World {
             host.wipe();
             self.summary.wiped += 1;
         }
-        // A process that ends closes its connections; a host without power does not.
+        // A crashed process closes its connections; a host without power does not.
         if was_up && !power {
             self.say(name, server, ToServer::Closed(session));
         }
@@ -226,7 +228,7 @@ impl World {
         true
     }
 
-    /// Nothing strikes any more, and what struck passes.
+    /// Stops injecting faults and clears those in effect.
     pub(crate) fn heal(&mut self) {
         self.faults = false;
         self.network.heal();

@@ -1,5 +1,5 @@
-//! What a host's gateway says of the routes that it is sent. The product's own has sockets, files and a clock, so this is drawn:
-//! it is the leader's answer to it that is played.
+//! A stand-in for a host's gateway that reports random results for its routes. The real gateway
+//! needs sockets, files and a clock, so only the leader's reaction is tested here.
 
 use runyard_proto::agent::{RevisionReport, Route};
 
@@ -7,15 +7,16 @@ use crate::random::SimRng;
 
 #[derive(Debug, Default)]
 pub(crate) struct SimGateway {
-    /// Lost with the agent.
+    /// Lost when the agent crashes.
     pub(crate) routes: Vec<Route>,
-    /// The last revision that it has gone back from, as its disk has it; and the last that did not become ready.
+    /// `latch` is the last revision rolled back from, as persisted on disk; `failed` is the last
+    /// revision that did not become ready.
     latch: u32,
     failed: u32,
 }
 
 impl SimGateway {
-    /// A second has passed. It goes back whether or not a coordinator hears of it.
+    /// Advances by one second. The gateway may roll back whether or not a coordinator learns of it.
     pub(crate) fn tick(&mut self, random: &mut SimRng) {
         for route in &self.routes {
             for revision in route.revisions.iter().filter(|one| one.number > route.serving) {

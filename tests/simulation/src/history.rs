@@ -1,4 +1,5 @@
-//! The one history that all peers apply: entry by entry the same answers, and the same state.
+//! Checks that all peers apply the same history, with identical results and state for each log
+//! entry.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,10 +17,10 @@ use crate::state_machine::{AppliedEntry, first_state};
 use crate::summary::SimSummary;
 use crate::{aliases, invariants};
 
-/// Of so many entries the state is kept, to compare those with who are behind.
+/// Number of recent states kept for comparison with lagging peers.
 const STATES: usize = 500;
 
-/// Whether the run is in the state that was submitted with this key, or in its archive.
+/// Returns whether the run submitted with key `uid` is in the state or its archive.
 pub(crate) fn has_run(state: &State, uid: Uid, name: &RunName) -> bool {
     let project = ProjectName::default_project();
     state.run(&project, name).is_some_and(|run| run.uid == uid) || state.is_archived(&project, name)
@@ -27,20 +28,20 @@ pub(crate) fn has_run(state: &State, uid: Uid, name: &RunName) -> bool {
 
 #[derive(Debug)]
 pub(crate) struct AppliedHistory {
-    /// The newest state that was applied anywhere, and its index.
+    /// The newest state applied by any peer, and its index.
     newest: (u64, State),
-    /// Some of the states before.
+    /// Recent states, by index.
     states: BTreeMap<u64, State>,
     applied: BTreeMap<u64, Vec<ApplyResult>>,
-    /// The run that each key has made.
+    /// The run created by each idempotency key.
     made: BTreeMap<Uid, RunName>,
-    /// Workers that nobody knows, and that an operator or the group itself has asked to stop.
+    /// Orphaned workers that an operator or the cluster has asked to stop.
     pub(crate) given_up: BTreeSet<(NodeName, String)>,
-    /// Coordinators that the leader has let go since somebody last looked, and who has their places.
+    /// Coordinators that the leader has removed since the last check, each with its replacement.
     pub(crate) relieved: Vec<(u64, Option<u64>)>,
-    /// What attempts had saved when they ended.
+    /// The checkpoints that attempts had saved when they ended.
     pub(crate) ended: FinalCheckpoints,
-    /// What changes that were made have been answered, by their keys.
+    /// Replies to applied commands, by idempotency key.
     answers: BTreeMap<Digest, CommandReply>,
     rights: ServingEligibility,
     pub(crate) secrets: SecretHistory,
@@ -67,7 +68,8 @@ impl AppliedHistory {
         &self.newest.1
     }
 
-    /// The group began anew with this state: what it has forgotten never was.
+    /// Resets the history to the state of a re-bootstrapped cluster, discarding anything that the
+    /// cluster lost.
     pub(crate) fn rebootstrap(&mut self, index: u64, state: State) {
         self.made.retain(|uid, run| has_run(&state, *uid, run));
         self.answers.retain(|key, _| state.has_answered(key));
@@ -80,7 +82,8 @@ impl AppliedHistory {
         self.newest = (index, state);
     }
 
-    /// A peer has applied an entry: as the first one, or as the others did.
+    /// Records an entry that a peer applied. If another peer applied it first, checks that the
+    /// results match.
     pub(crate) fn add(
         &mut self,
         record: AppliedEntry,
@@ -122,7 +125,7 @@ impl AppliedHistory {
         Ok(())
     }
 
-    /// A change that was made and comes again does nothing, and is answered as before.
+    /// Checks idempotency: a repeated command has no effect and gets the same reply.
     fn check_once(
         &mut self,
         key: Digest,
@@ -159,7 +162,8 @@ impl AppliedHistory {
                         return Err(format!("one key made two runs, {first} and {run}"));
                     }
                 }
-                // What a group begins with is raised to that of its first program.
+                // Do not count the raise from a new cluster's initial version to that of its first
+                // binary.
                 EventKind::VersionRaised { from, .. } if *from > 1 => summary.finalized += 1,
                 EventKind::OrphanStopping { node, worker, .. } => {
                     self.given_up.insert((node.clone(), worker.clone()));
@@ -198,7 +202,7 @@ impl AppliedHistory {
         Ok(())
     }
 
-    /// Whether a peer's state is what it was at that index elsewhere.
+    /// Checks that a peer's state equals the state of other peers at the same index.
     pub(crate) fn check_state(&self, id: PeerId, index: u64, state: &State) -> Result<(), String> {
         match self.states.get(&index) {
             Some(known) if known != state => {

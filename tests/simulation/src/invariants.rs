@@ -1,4 +1,5 @@
-//! What must hold in the simulated world, seen from outside: processes, devices, acknowledgements.
+//! Externally observable invariants of the simulated world: processes, devices and
+//! acknowledgements.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,20 +13,21 @@ use crate::node::{ProcessExit, SimProcess};
 
 type Hosts = BTreeMap<NodeName, SimAgent>;
 
-/// Whether the state has the worker on that node, and takes it for alive.
+/// Returns whether the state places the worker on `node` and has not released it.
 pub(crate) fn is_known(state: &State, node: &NodeName, key: &WorkerKey) -> bool {
     let worker = state.worker(key).map(|(_, worker)| worker);
     worker.is_some_and(|worker| worker.node == *node && worker.phase != WorkerPhase::Released)
 }
 
-/// Those for whose room an attempt waits, the one that has it last.
+/// Returns the chain of attempts whose allocation `attempt` is waiting for, ending with the current
+/// holder.
 fn before(state: &State, attempt: &Attempt) -> Vec<AttemptKey> {
     let earlier = |key: &AttemptKey| state.attempt(key)?.1.after.clone();
     std::iter::successors(attempt.after.clone(), earlier).collect()
 }
 
-/// The workers that live on a host. Where a group began anew it may not know of some: these keep what they have until an
-/// operator stops them.
+/// Returns the live workers on a host, excluding those unknown to a re-bootstrapped cluster, which
+/// keep their resources until an operator stops them.
 fn alive<'a>(
     state: &'a State,
     hosts: &'a Hosts,
@@ -37,7 +39,7 @@ fn alive<'a>(
     processes.filter(counts).map(|(key, _)| key)
 }
 
-/// A process was started just now on `node`.
+/// Checks the invariants for a process that has just started on `node`.
 pub(crate) fn check_started(
     state: &State,
     hosts: &Hosts,
@@ -49,7 +51,8 @@ pub(crate) fn check_started(
         .worker(key)
         .ok_or_else(|| format!("worker {key} was started and nobody placed it"))?;
     let again = hosts[node].processes.get(key).is_some_and(|process| process.cut);
-    // Where nobody heard that it ran, and the host has forgotten, nobody can know better.
+    // A second start is unavoidable if the first was never reported and the host lost its record of
+    // it.
     let forgotten = again && worker.phase < WorkerPhase::Running;
     if started.contains_key(key) && !forgotten {
         return Err(format!("worker {key} was started twice"));
@@ -73,8 +76,9 @@ pub(crate) fn check_started(
     Ok(())
 }
 
-/// Of an exclusive stage nothing else of the task runs anywhere, whatever a group that began anew knows of it. A host that
-/// `stands` still can't stop it, and it does nothing there meanwhile.
+/// Checks that no other worker of an exclusive stage's task runs anywhere, even one unknown to a
+/// re-bootstrapped cluster. Paused hosts (`stands`) are exempt: they cannot stop the worker, but it
+/// makes no progress there either.
 pub(crate) fn check_alone(
     state: &State,
     hosts: &Hosts,
@@ -99,7 +103,8 @@ pub(crate) fn check_alone(
     Ok(())
 }
 
-/// All that runs on the host fits it, and nobody runs any more for whose room this one waited.
+/// Checks that the running workers fit the host's capacity, and that none of the attempts this
+/// worker was queued behind is still running.
 fn check_room(
     state: &State,
     hosts: &Hosts,
@@ -126,7 +131,8 @@ fn check_room(
     Ok(())
 }
 
-/// A process was asked to stop just now: only a tombstone may do that, be it one for an orphan that was `given_up`.
+/// Checks that a process that was just asked to stop has a tombstone, possibly as an orphan in
+/// `given_up`.
 pub(crate) fn check_stopped(
     state: &State,
     given_up: &BTreeSet<(NodeName, String)>,
@@ -140,7 +146,7 @@ pub(crate) fn check_stopped(
     }
 }
 
-/// What the command has touched, as far as its events tell.
+/// Checks the invariants of the tasks that a command's events mention.
 pub(crate) fn check_touched(
     state: &State,
     hosts: &Hosts,
@@ -192,7 +198,7 @@ pub(crate) fn check_touched(
     Ok(())
 }
 
-/// What was cancelled ends as that, unless it had succeeded.
+/// Checks that a cancelled attempt ends as cancelled, unless it succeeded.
 fn check_wishes(task: &Task) -> Result<(), String> {
     for attempt in &task.attempts {
         let cancelled = attempt.stop.as_ref().is_some_and(|stop| stop.cause == Cause::Cancelled);
@@ -210,7 +216,8 @@ fn check_wishes(task: &Task) -> Result<(), String> {
     Ok(())
 }
 
-/// From one entry to the next: time goes on, and only what is over leaves.
+/// Checks that, across one log entry, time does not go backwards and only finished runs are
+/// archived.
 pub(crate) fn check_succession(before: &State, after: &State) -> Result<(), String> {
     let (was, is) = (before.clock, after.clock);
     if is.wall < was.wall || is.elapsed < was.elapsed || after.version < before.version {
@@ -232,7 +239,7 @@ pub(crate) fn check_succession(before: &State, after: &State) -> Result<(), Stri
     Ok(())
 }
 
-/// Before an attempt is placed, each earlier one is released, or fenced on a lost node.
+/// Checks that before an attempt is placed, each earlier one is released, or fenced on a lost node.
 fn check_let_go(state: &State, task: &Task) -> Result<(), String> {
     let Some((_, earlier)) = task.attempts.split_last() else { return Ok(()) };
     let workers = earlier.iter().flat_map(|a| a.workers.iter().map(move |worker| (a, worker)));
@@ -271,8 +278,8 @@ fn check_worker(
     }
     let bytes = process.map_or(0, |process| process.bytes);
     let cut = process.is_some_and(|process| process.wiped || process.cut || process.is_old);
-    // Before its node says that nothing is left of it, a log that was closed unstarted may yet be opened by another life of
-    // its agent.
+    // Until its node reports the worker released, a log that was closed before the worker started
+    // may still be reopened by a restarted agent.
     let may_go_on = outcome.is_none() || worker.phase != WorkerPhase::Released;
     let whole = worker.log.to == bytes || !worker.log.complete || may_go_on;
     if !cut && (worker.log.to > bytes || !whole) {
@@ -281,7 +288,7 @@ fn check_worker(
     Ok(())
 }
 
-/// Everything.
+/// Checks the invariants over the whole state.
 pub(crate) fn check_all(
     state: &State,
     hosts: &Hosts,
@@ -316,7 +323,7 @@ pub(crate) fn check_all(
     Ok(())
 }
 
-/// What still keeps the cluster from being at rest; `None` if it is.
+/// Returns why the cluster is not yet quiescent, or `None` if it is.
 pub(crate) fn unrest(state: &State, hosts: &Hosts) -> Option<String> {
     if let Some(run) = state.runs.values().find(|run| !run.state.is_final()) {
         return Some(format!("run {} is {}: {:?}", run.name, run.state.as_str(), run.stages));

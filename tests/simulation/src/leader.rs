@@ -1,5 +1,5 @@
-//! A leader's sessions with its agents. What it decides is the product's own, see [`runyard_leader`]; here it is told
-//! what arrives, and what follows is proposed or sent.
+//! A simulated leader's sessions with its agents. The real code in [`runyard_leader`] makes the
+//! decisions; this module feeds it incoming messages and proposes or sends the results.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -20,14 +20,16 @@ use tokio::sync::mpsc;
 use crate::server::{ProposalContinuation, SimServer, StepContext};
 use crate::wire::{ToAgent, ToServer};
 
-/// A set is sent again after this time, in case it was lost on the way: real sessions lose nothing without an end.
+/// Interval for resending desired sets, which the simulated network may drop. Real sessions lose no
+/// messages without ending.
 const RESEND_INTERVAL_MS: u64 = 3_000;
-/// What a hello does not name is taken for lost after so long in one session.
+/// A worker missing from the hello is considered lost after the session has lasted this long.
 const LOST_MS: u64 = 5_000;
-/// For so long the store can't tell of some trees.
+/// How long store lookups keep failing for a given subset of trees.
 const UNSURE_MS: u64 = 10_000;
 
-/// What only the leader knows, and only as long as it leads. Times are of its monotonic clock.
+/// State that exists only on the leader, for the duration of its term. Times are on its monotonic
+/// clock.
 #[derive(Debug)]
 pub(crate) struct SimLeader {
     pub(crate) term: u64,
@@ -35,26 +37,27 @@ pub(crate) struct SimLeader {
     pub(crate) last_entry: u64,
     pub(crate) live: LeaderSoftState,
     since: u64,
-    /// What `live` goes by: the time since then.
+    /// Time elapsed since `since`; the clock that `live` uses.
     age: Arc<AtomicU64>,
     sessions: BTreeMap<NodeName, SimSession>,
-    /// The newest session of which each node's hello was heard.
+    /// For each node, the newest session whose hello was received.
     greeted: BTreeMap<NodeName, u64>,
-    /// A segment with finished runs is being written.
+    /// Whether an archive segment of finished runs is being written.
     pub(crate) is_archiving: bool,
 }
 
 #[derive(Debug)]
 struct SimSession {
-    /// As the agent counts, and as the leader does.
+    /// `number` is the agent's session counter; `id` is the leader's session ID.
     number: u64,
     id: u64,
     pushed: PushState,
-    /// When all is sent again.
+    /// When the full desired set is next resent.
     again: u64,
-    /// The index of the state of which its set was last made.
+    /// Index of the state from which the desired set was last built.
     made_at: Option<u64>,
-    /// Workers that ended and whose logs are not whole, and that the hello has not named; and when it was heard.
+    /// Finished workers with incomplete logs that the hello did not list. `since` is when the hello
+    /// was received.
     lost: BTreeSet<WorkerKey>,
     since: u64,
 }
@@ -75,7 +78,7 @@ impl SimLeader {
         }
     }
 
-    /// It is that late by now.
+    /// Advances the leader's clock to `now`.
     pub(crate) fn set_clock(&self, now: u64) {
         self.age.store(now - self.since, Ordering::Relaxed);
     }
@@ -86,7 +89,7 @@ impl leader::LeaderContext for SimLeader {
         &self.live
     }
 
-    /// Some trees never came, and some can't be looked up for a while.
+    /// Simulates a store in which some trees are missing and some lookups fail temporarily.
     fn has_tree(&self, _: &ProjectName, root: Digest) -> Result<bool, StoreError> {
         let [first, second, ..] = root.as_bytes();
         let turn = self.age.load(Ordering::Relaxed) / UNSURE_MS;
@@ -104,7 +107,7 @@ impl leader::LeaderContext for SimLeader {
 }
 
 impl SimServer {
-    /// Takes in a message of a node.
+    /// Handles a message from a node.
     pub(crate) fn hear(
         &mut self,
         turn: &mut StepContext<'_>,
@@ -128,7 +131,7 @@ impl SimServer {
                 {
                     self.note(turn, from, report)?;
                 }
-                // Its hello is on its way into the log.
+                // The node's hello is proposed but not yet applied.
                 _ if leader.greeted.get(from) == Some(&number) => {}
                 _ => turn.out.agents.push((from.clone(), ToAgent::Reconnect)),
             },
@@ -153,7 +156,7 @@ impl SimServer {
         let (view, generation) = (self.view(), self.peer.identity().generation);
         let greeted = self.leader.as_ref().and_then(|leader| leader.greeted.get(node));
         let known = view.state.nodes.get(node).map(|known| known.session_counter);
-        // A session is opened once, and by one hello: also where its double comes in another term.
+        // Only one hello may open a session, even if a duplicate arrives in a later term.
         if greeted.is_some_and(|newest| *newest >= hello.session_counter)
             || known == Some(hello.session_counter)
         {
@@ -163,7 +166,8 @@ impl SimServer {
         let command =
             admitted.and_then(|()| leader::hello(&view.state, node.clone(), &hello, None));
         let Ok(command) = command else {
-            // One that was deposed and does not know it is behind what the node has obeyed.
+            // A deposed leader that does not know it yet is behind what the node has already
+            // applied.
             turn.out.agents.push((node.clone(), ToAgent::Elsewhere(None)));
             return Ok(());
         };
@@ -174,7 +178,7 @@ impl SimServer {
         self.propose(turn, vec![Command::NodeHello(Box::new(command))], after)
     }
 
-    /// The node's session is in the log: from now on it is this leader's.
+    /// Opens the node's session on this leader once its hello is committed.
     pub(crate) fn welcome(
         &mut self,
         turn: &mut StepContext<'_>,
@@ -187,7 +191,7 @@ impl SimServer {
         if leader.sessions.get(&node).is_some_and(|session| session.number > number) {
             return Ok(());
         }
-        // What is sent goes over the simulated network.
+        // The channel is unused: messages go over the simulated network.
         let id = leader.live.open_session(&node, mpsc::channel(1).0, AgentCapabilities::default());
         let known = |report: &WorkerReport| {
             WorkerKey::parse(&ProjectName::default_project(), &report.key).ok()
@@ -210,7 +214,8 @@ impl SimServer {
         Ok(())
     }
 
-    /// A quorum still follows: the heartbeat counts, unless the node is lost or has another session.
+    /// Confirms a heartbeat once a quorum has confirmed leadership, unless the node is lost or has
+    /// another session.
     pub(crate) fn confirm(
         &mut self,
         turn: &mut StepContext<'_>,
@@ -263,12 +268,13 @@ impl SimServer {
                 }
                 Ok(())
             }
-            // Nobody's, or another node's: the agent asks again.
+            // The worker is unknown or belongs to another node; the agent will retry.
             Err(_) => Ok(()),
         }
     }
 
-    /// `last`: what was sealed is said to be the end. An earlier life of the worker may have had another.
+    /// Reports to the agent how far a log is sealed. `last` means that the agent marked this
+    /// segment as final; an earlier incarnation of the worker may have ended the log elsewhere.
     pub(crate) fn say_sealed(
         &self,
         turn: &mut StepContext<'_>,
@@ -313,7 +319,7 @@ impl SimServer {
         self.propose(turn, commands, ProposalContinuation::Report { node: node.clone(), finished })
     }
 
-    /// What a node has and nobody knows is put into the state where it is another than what is there.
+    /// Proposes the node's set of orphaned workers if it differs from the one in the state.
     pub(crate) fn tell_orphans(
         &mut self,
         turn: &mut StepContext<'_>,
@@ -325,7 +331,7 @@ impl SimServer {
         self.propose(turn, news.into_iter().collect(), ProposalContinuation::Nothing)
     }
 
-    /// Sends each node its set, if it is another than the last or that one is old.
+    /// Sends each node its desired set if the set has changed or a resend is due.
     pub(crate) fn push_sets(&mut self, turn: &mut StepContext<'_>) {
         let (view, generation) = (self.view(), self.peer.identity().generation);
         let Some(leader) = &mut self.leader else { return };
@@ -345,7 +351,7 @@ impl SimServer {
         }
     }
 
-    /// Ends the logs of workers of which their agents have nothing any more.
+    /// Closes the logs of workers that their agents no longer have.
     pub(crate) fn close_lost_logs(&mut self, turn: &mut StepContext<'_>) -> Result<(), FatalError> {
         let view = self.view();
         let Some(leader) = &mut self.leader else { return Ok(()) };
@@ -374,8 +380,8 @@ impl SimServer {
     }
 }
 
-/// Whether deployments go into the node's set. Such a one is made anew each time that it is asked for, which the product does
-/// when the state has changed.
+/// Returns whether the node's desired set includes deployments. Such a set is rebuilt on every
+/// request, which the real leader makes only when the state has changed.
 fn serves(state: &State, name: &NodeName) -> bool {
     let is_replica = |key: &WorkerKey| key.attempt.task.run().is_none();
     let has_part =

@@ -1,9 +1,10 @@
 //! Deterministic simulation of a whole cluster on one thread.
 //!
-//! The product's own state machine, leader's loops, scheduler, consensus cores and agent cores run over simulated clocks, disks
-//! and processes, and a simulated network. One seed gives one history: the same on every machine, to the last step.
+//! The real state machine, leader loops, scheduler, consensus cores and agent cores run on
+//! simulated clocks, disks, processes and network. A seed determines one history, identical in
+//! every step on every machine.
 //!
-//! Invariant: nothing here reads a clock, a file or a random source but the seed's.
+//! Invariant: nothing here reads a real clock, a file, or any randomness other than the seed's.
 
 mod admin_actions;
 mod agent;

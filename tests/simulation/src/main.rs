@@ -1,4 +1,5 @@
-//! Replays a seed, plays new ones until time or steps are up, or shows that a planted bug is found.
+//! The simulation's command line: replays a seed, runs new seeds until a time or step limit, or
+//! verifies that a planted bug is found.
 
 mod campaign;
 
@@ -12,7 +13,7 @@ const USAGE: &str = "usage: runyard-simulation [--seed N | --new] [--steps M] [-
        how many seeds: --seeds COUNT, --seconds S, or --total STEPS; on all cores, or on --jobs J
        does it find a bug that is put in on purpose? --planted NAME, or --planted all";
 
-/// What is asked for.
+/// Parsed command-line arguments.
 #[derive(Debug)]
 struct Arguments {
     campaign: Campaign,
@@ -25,7 +26,7 @@ fn main() -> ExitCode {
         eprintln!("{USAGE}");
         return ExitCode::from(2);
     };
-    // What panics is told with its seed.
+    // Silence the default hook; panics are reported with their seed.
     std::panic::set_hook(Box::new(|_| {}));
     match bug {
         Some(name) => planted(&name, &campaign),
@@ -34,7 +35,8 @@ fn main() -> ExitCode {
     }
 }
 
-/// Looks for a seed that finds the bug, for ten minutes at most each. What fails without it as well finds nothing.
+/// Searches for a seed that detects each planted bug, for at most ten minutes per bug. A seed that
+/// also fails without the bug does not count.
 #[expect(clippy::print_stdout, reason = "this is a command line tool")]
 fn planted(name: &str, campaign: &Campaign) -> ExitCode {
     use std::time::Instant;
@@ -70,10 +72,10 @@ fn planted(name: &str, campaign: &Campaign) -> ExitCode {
     if missed > 0 { ExitCode::FAILURE } else { ExitCode::SUCCESS }
 }
 
-/// A seed that nobody has looked at, short enough to be typed.
+/// Returns a fresh seed that is short enough to type.
 fn new_seed() -> Option<u64> {
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).ok()?;
-    // Those of a minute are far from those of the next.
+    // Use milliseconds, so that campaigns started a minute apart get distant seeds.
     Some(now.as_secs() * 1_000 + u64::from(now.subsec_millis()))
 }
 

@@ -1,13 +1,13 @@
-//! Who reaches whom, how late, and how often.
+//! The simulated network: partitions, and message delay, loss and duplication.
 
 use crate::random::SimRng;
 
-/// Somebody on the network: coordinators first, then hosts, then the users.
+/// A network endpoint. Coordinators are numbered first, then hosts, then the users.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct SimEndpoint(u64);
 
 impl SimEndpoint {
-    /// Coordinators that left keep their places.
+    /// Number of coordinator endpoints. Those of removed coordinators are not reused.
     pub(crate) const PEERS: usize = 48;
     pub(crate) const USERS: Self = Self(63);
 
@@ -24,19 +24,21 @@ impl SimEndpoint {
     }
 }
 
-/// How bad things are; drawn once a history, so that some are long and calm and others wild.
+/// Network quality and fault rate. Drawn once per history, so that some histories are long and calm
+/// and others chaotic.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct NetworkConditions {
-    /// Of a thousand messages, so many are lost, doubled, late.
+    /// Per-mille probabilities that a message is lost (`loss`), duplicated (`doubled`) or delayed
+    /// (`late`).
     loss: u64,
     doubled: u64,
     late: u64,
     late_ms: u64,
-    /// The longest time between two faults.
+    /// Maximum time between two faults.
     pub(crate) fault_ms: u64,
 }
 
-/// The shortest.
+/// Minimum time between two faults.
 pub(crate) const FAULT_MS_MIN: u64 = 500;
 
 impl NetworkConditions {
@@ -52,7 +54,7 @@ impl NetworkConditions {
     }
 }
 
-/// Nothing passes from some to others.
+/// A one-way partition that drops messages from one set of endpoints to another.
 #[derive(Debug, Clone, Copy)]
 struct Partition {
     until: u64,
@@ -65,7 +67,7 @@ pub(crate) struct SimNetwork {
     pub(crate) weather: NetworkConditions,
     cuts: Vec<Partition>,
     calm: bool,
-    /// Messages that were lost, doubled or late.
+    /// Number of messages lost, duplicated or delayed.
     pub(crate) disturbed: u64,
 }
 
@@ -74,7 +76,7 @@ impl SimNetwork {
         Self { weather, cuts: Vec::new(), calm: false, disturbed: 0 }
     }
 
-    /// After how many ms a message arrives: not at all, once, or twice.
+    /// Returns the delay in ms of each delivery of a message, which arrives zero, one or two times.
     pub(crate) fn delays(
         &mut self,
         now: u64,
@@ -98,7 +100,7 @@ impl SimNetwork {
         [Some(delay), again]
     }
 
-    /// Somebody is not reached, or does not reach others.
+    /// Isolates an endpoint in one or both directions.
     pub(crate) fn cut_off(&mut self, until: u64, who: SimEndpoint, random: &mut SimRng) {
         let both = random.chance(600);
         let (own, others) = (who.bit(), !who.bit());
@@ -111,7 +113,8 @@ impl SimNetwork {
         }
     }
 
-    /// Two parts, which may both reach somebody between them; or one hears the other and is not heard.
+    /// Splits the network in two, possibly in one direction only, and possibly with one coordinator
+    /// that both sides can reach.
     pub(crate) fn part(&mut self, until: u64, random: &mut SimRng) {
         let some = random.below(u64::MAX);
         let between =
@@ -123,7 +126,7 @@ impl SimNetwork {
         }
     }
 
-    /// From now on everybody reaches everybody.
+    /// Removes all partitions and stops disturbing messages.
     pub(crate) fn heal(&mut self) {
         self.calm = true;
         self.cuts.clear();

@@ -1,4 +1,5 @@
-//! A simulated host: what survives its agent, and what survives its power.
+//! The state of a simulated host: processes, which survive an agent crash, and the disk, which
+//! survives a power cut.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +8,7 @@ use runyard_proto::agent::SavedCheckpoint;
 use runyard_proto::v1::Output;
 use runyard_types::WorkerKey;
 
-/// What is on the host's disk.
+/// The contents of the host's disk.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct HostDisk {
     pub(crate) seen: DesiredSetVersion,
@@ -15,46 +16,46 @@ pub(crate) struct HostDisk {
     pub(crate) folders: BTreeMap<WorkerKey, SimWorkerDir>,
 }
 
-/// A worker's folder.
+/// A worker's directory.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct SimWorkerDir {
-    /// Its outputs were published: that is kept, so that it is not done twice.
+    /// Whether the outputs were published; persisted so that they are not published twice.
     pub(crate) published: bool,
 }
 
-/// A stage's process, with the shim that belongs to it.
+/// A stage's process and its shim.
 #[derive(Debug, Clone)]
 pub(crate) struct SimProcess {
     pub(crate) alive: bool,
     pub(crate) end: ProcessExit,
     pub(crate) began_at: u64,
     pub(crate) ended_at: u64,
-    /// What it leaves, if it succeeds.
+    /// The outputs that it produces if it succeeds.
     pub(crate) outputs: Vec<Output>,
-    /// The newest of its checkpoints, and how many are kept; 0 if it saves none.
+    /// The newest checkpoints. `keeps` is how many are retained, or 0 if the process saves none.
     pub(crate) saved: Vec<SavedCheckpoint>,
     pub(crate) keeps: u32,
-    /// Bytes of output in all.
+    /// Total bytes of log output.
     pub(crate) bytes: u64,
-    /// Its folder is gone, with what was not sealed of its log.
+    /// Whether its directory was lost, along with the unsealed part of its log.
     pub(crate) wiped: bool,
-    /// It ran before, and the folder of that was lost before anybody heard of it.
+    /// Whether it ran before and that run's directory was lost before the run was reported.
     pub(crate) cut: bool,
-    /// It began before the group began anew, which may not know of it.
+    /// Whether it predates a re-bootstrap, so that the cluster may not know of it.
     pub(crate) is_old: bool,
-    /// Of an exclusive stage: when its shim ends it, by the host's clock.
+    /// For an exclusive stage, the lease deadline on the host's clock, at which the shim stops it.
     pub(crate) until: Option<u64>,
 }
 
-/// How a process ended, or is going to.
+/// How a process ended or will end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ProcessExit {
     Success,
     Failure,
-    /// By a signal that a tombstone asked for.
+    /// Stopped by a signal because of a tombstone.
     Stopped,
-    /// By its shim, when its lease was over.
+    /// Stopped by its shim when its lease expired.
     Lease,
-    /// With the host's power.
+    /// Killed by a power cut.
     PowerCut,
 }

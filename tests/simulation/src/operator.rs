@@ -1,4 +1,4 @@
-//! Operators, who take coordinators into the group and out of it, one at a time.
+//! Simulated operators, who add and remove coordinators one at a time and maintain nodes.
 
 use std::collections::BTreeSet;
 
@@ -18,13 +18,13 @@ use crate::random::SimRng;
 use crate::server::{self, ProposalContinuation};
 use crate::world::{SimEvent, World, leads};
 
-/// Up to so many are in a group at one time.
+/// Maximum cluster size.
 const MEMBERS_MAX: usize = 6;
-/// Seats are never used again; so many fit on the network.
+/// Maximum number of coordinators in a history. Their network endpoints are never reused.
 pub(crate) const SEATS_MAX: usize = SimEndpoint::PEERS;
 
 impl World {
-    /// An operator looks after the group: what was begun is asked for until it is done.
+    /// Runs one operator step. A membership change is retried until it completes.
     pub(crate) fn operate(&mut self) -> Result<(), String> {
         let wait = self.random.between(2_000, 40_000);
         self.after(wait, SimEvent::Operate);
@@ -60,7 +60,7 @@ impl World {
                     ProposalContinuation::Nothing,
                 )
             })?;
-            // The only one that votes leaves when another one does.
+            // The only voter can leave only once there is another voter.
             if is_leader {
                 return Ok(());
             }
@@ -68,7 +68,7 @@ impl World {
         self.serve(leader, |server, turn| server.change(turn, change))
     }
 
-    /// Now and then a node is drained; and opened again, at the end in any case.
+    /// Occasionally drains a node or reopens one. All nodes are reopened once faults stop.
     fn tend_nodes(&mut self) -> Result<(), String> {
         let nodes: Vec<_> = self.history.state().nodes.values().cloned().collect();
         let Some(leader) = self.seats.iter().position(leads) else { return Ok(()) };
@@ -91,14 +91,14 @@ impl World {
             true => commands.extend(plan(self.history.state(), &mut self.random)),
             false => commands.extend(unplan(self.history.state())),
         }
-        // Older groups know some of it not.
+        // Clusters at an older state version do not support some of these commands.
         commands.retain(|command| self.history.state().admits(command).is_ok());
         self.serve(leader, |server, turn| {
             server.propose(turn, commands, ProposalContinuation::Nothing)
         })
     }
 
-    /// Now and then somebody knows better than the gates.
+    /// Occasionally overrides the gates by moving the alias manually.
     fn move_alias(&mut self) -> Result<(), String> {
         let Some(leader) = self.seats.iter().position(leads) else { return Ok(()) };
         let command = aliases::by_hand(self.history.state(), &mut self.random);
@@ -113,9 +113,10 @@ impl World {
     fn next_goal(&mut self) -> Result<Option<MembershipChange>, String> {
         let members: Vec<PeerId> =
             self.seats.iter().map(|seat| seat.id).filter(|id| self.laws.has(*id)).collect();
-        // Two voters can't do without one, and nobody knows whose disk has rotted.
+        // Keep at least three voters: two cannot lose one, and any disk may have undetected
+        // corruption.
         let grows = self.laws.voters() <= 3 || self.random.chance(500);
-        // Most groups that were founded by one stay that.
+        // Most clusters that start with one coordinator stay that way.
         let is_alone = members.len() <= 1 && self.summary.peers == 1 && !self.random.chance(50);
         if is_alone {
             return Ok(None);
@@ -128,7 +129,7 @@ impl World {
         Ok(Some(MembershipChange::Add(id)))
     }
 
-    /// A place for another coordinator, if there is any.
+    /// Allocates a host for a new coordinator, if any is left.
     pub(crate) fn newcomer(&mut self) -> Option<PeerId> {
         let id = PeerId(self.seats.len() as u64 + 1);
         let is_next = self.random.chance(700);
@@ -137,10 +138,10 @@ impl World {
         Some(id)
     }
 
-    /// It gets its directory, and starts.
+    /// Initializes a new coordinator's directory and starts it.
     pub(crate) fn let_in(&mut self, id: PeerId) -> Result<(), String> {
         let at = id.0 as usize - 1;
-        // What struck it while it was waited for did no harm.
+        // Use a fresh disk: faults injected before it joined have no effect.
         self.seats[at].disk = SimDisk::new();
         server::enter(&self.seats[at].disk, id, &self.founders, self.generation)
             .map_err(|error| format!("coordinator {id} can't enter: {error}"))?;
@@ -148,7 +149,8 @@ impl World {
         self.server_up(at)
     }
 
-    /// Whether the group has agreed on it. Who has left is switched off for good.
+    /// Returns whether the membership change is committed. A removed coordinator is shut down
+    /// permanently.
     fn is_reached(&mut self, goal: MembershipChange) -> bool {
         let reached = match goal {
             MembershipChange::Add(id) => self.laws.has(id),
@@ -167,7 +169,7 @@ impl World {
     }
 }
 
-/// Now and then a node will be away for a while, or is kept for some work.
+/// Occasionally plans a maintenance window for a node, or changes its taints.
 fn plan(state: &State, random: &mut SimRng) -> Option<Command> {
     let nodes: Vec<_> = state.nodes.keys().cloned().collect();
     let (node, principal) = (random.pick(&nodes)?.clone(), "ops".to_owned());
@@ -192,7 +194,7 @@ fn plan(state: &State, random: &mut SimRng) -> Option<Command> {
     Some(Command::TaintNode(TaintNode { node, add, remove, principal }))
 }
 
-/// All nodes are there for everybody again.
+/// Returns commands that cancel all maintenance windows and remove all taints.
 fn unplan(state: &State) -> impl Iterator<Item = Command> {
     let principal = || "ops".to_owned();
     let cancel = move |&number: &u64| {

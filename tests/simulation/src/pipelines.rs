@@ -1,9 +1,10 @@
-//! What the simulated users submit.
+//! The pipelines that simulated users submit.
 
 use crate::random::SimRng;
 
-/// `true` has ended in a moment as a rule, and `work` may last. Chains, gangs, matrices, retries, exclusive stages, a gate that promotes, and
-/// classes of which the higher take the places of the lower.
+/// Pipelines that cover chains, gangs, matrices, retries, exclusive stages, a promoting gate, and
+/// priority classes with preemption. The command `true` usually finishes almost immediately, while
+/// `work` may run for a long time.
 pub(crate) const ALL: [&str; 9] = [
     r"
 version: 1
@@ -79,7 +80,7 @@ stages:
 ",
 ];
 
-/// A candidate that serves if its gate passes, first as a canary.
+/// Trains a candidate that is deployed, first as a canary, if its gate passes.
 const JUDGED: &str = r"
 version: 1
 name: judged
@@ -103,7 +104,8 @@ stages:
       keep-warm: 20s
 ";
 
-/// No gate of its own, a secret, and no room for two of its kind.
+/// Deploys without a gate of its own, uses a secret, and is too large for two revisions to run at
+/// once.
 const UNJUDGED: &str = r"
 version: 1
 name: unjudged
@@ -125,8 +127,8 @@ stages:
   plain: { run: 'true', resources: { cpu: 0.1 } }
 ";
 
-/// What people submit who serve a model, of which there are so many `versions`, and keep secrets. Some name a version by its
-/// number, and some one that is not there.
+/// Picks a pipeline that serves a model or uses secrets. `versions` is the number of model
+/// versions. Some pipelines name a version by number, which may not exist.
 pub(crate) fn of_people(versions: u64, random: &mut SimRng) -> String {
     match random.below(10) {
         0..5 => JUDGED.to_owned(),

@@ -35,7 +35,8 @@ std::thread_local! {
     static IS_UNGATED: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Puts the bug of that name into all that this thread simulates; `false` if there is none of that name.
+/// Enables the named bug for all simulations on this thread. Returns `false` if the name is
+/// unknown.
 pub fn plant(name: &str) -> bool {
     match BUGS.into_iter().find(|(known, _)| *known == name) {
         // Only coordinators that run the next version have this bug.
@@ -46,7 +47,7 @@ pub fn plant(name: &str) -> bool {
     true
 }
 
-/// Takes out whatever was put in.
+/// Disables any planted bug.
 pub fn weed() {
     runyard_planted::plant(None);
     IS_UNGATED.set(false);

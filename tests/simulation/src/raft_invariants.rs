@@ -1,4 +1,4 @@
-//! Raft's own properties, checked against the logs of all peers after each of their steps.
+//! Raft's safety properties, checked against every peer's log after each of its steps.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -7,33 +7,35 @@ use runyard_consensus::{CoreStatus, LockstepPeer, Members, PeerId, RaftRole};
 
 use crate::state_machine::SimStateMachine;
 
-/// What is known of the group's logs.
+/// What has been observed of the cluster's logs.
 #[derive(Debug, Default)]
 pub(crate) struct RaftInvariants {
-    /// By term.
+    /// The leader of each term.
     leaders: BTreeMap<u64, PeerId>,
-    /// Of each entry, by index and term, the term of the one before.
+    /// The term of the preceding entry, keyed by each entry's index and term.
     before: BTreeMap<(u64, u64), u64>,
-    /// By index: the entry's term, and that of the leader who committed it.
+    /// By index: the entry's term, and the term of the leader that committed it.
     committed: BTreeMap<u64, (u64, u64)>,
-    /// The newest that the group agreed on, and the index by which it is known.
+    /// The newest committed membership, and the index at which it was observed.
     members: (u64, Members),
-    /// All that ever voted.
+    /// All peers that were ever voters.
     voted: BTreeSet<u64>,
 }
 
-/// What was seen of one peer's log in this life of it.
+/// What has been observed of one peer's log since it last started.
 #[derive(Debug, Default)]
 pub(crate) struct ObservedLog {
     terms: BTreeMap<u64, u64>,
     commit: u64,
-    /// Term and index of the last entry that it said to be durable, and its durable term. These outlive it.
+    /// Term and index of the last entry that the peer reported durable; `term` is its durable term.
+    /// Both survive a restart.
     pub(crate) durable: (u64, u64),
     pub(crate) term: u64,
 }
 
 impl ObservedLog {
-    /// The peer ended; what it said to be durable must be there when it comes back.
+    /// Resets the volatile observations after a crash. What the peer reported durable must still be
+    /// there when it restarts.
     pub(crate) fn end_life(&mut self) {
         self.terms.clear();
         self.commit = 0;
@@ -41,7 +43,8 @@ impl ObservedLog {
 }
 
 impl RaftInvariants {
-    /// Election safety, log matching, leader completeness, and that nothing committed is ever replaced.
+    /// Checks election safety, log matching, leader completeness, and that no committed entry is
+    /// ever replaced.
     pub(crate) fn check(
         &mut self,
         id: PeerId,
@@ -73,7 +76,8 @@ impl RaftInvariants {
         Ok(())
     }
 
-    /// Whoever comes back has all that it said to be durable, unless a later leader replaced it.
+    /// Checks that a restarted peer has everything that it reported durable, unless a later leader
+    /// replaced it.
     pub(crate) fn check_return(
         id: PeerId,
         peer: &LockstepPeer<SimStateMachine>,
@@ -90,7 +94,8 @@ impl RaftInvariants {
         Ok(())
     }
 
-    /// Two logs that have an entry of one index and term are alike up to there.
+    /// Records new entries and checks log matching: two logs that share an entry's index and term
+    /// are identical up to that entry.
     fn take_in(
         &mut self,
         id: PeerId,
@@ -104,7 +109,8 @@ impl RaftInvariants {
         }
         loop {
             let Some(term) = peer.term_of(index) else {
-                // A snapshot has these, and perhaps in place of others.
+                // Earlier entries are covered by a snapshot, which may have replaced different
+                // ones.
                 seen.terms = seen.terms.split_off(&(index + 1));
                 break;
             };
@@ -152,29 +158,29 @@ impl RaftInvariants {
         Ok(())
     }
 
-    /// The group begins anew with one peer; nothing of the log before counts any more.
+    /// Resets for a cluster re-bootstrapped with one peer; the earlier log no longer counts.
     pub(crate) fn rebootstrap(&mut self, index: u64, id: PeerId) {
         self.before.clear();
         self.committed.clear();
         self.members = (index, Members::of_voters(vec![id.0]));
     }
 
-    /// Whether a peer belongs to the group, voting or not.
+    /// Returns whether a peer is a member of the cluster, voting or not.
     pub(crate) fn has(&self, id: PeerId) -> bool {
         self.members.1.has(id)
     }
 
-    /// Whether a peer votes, or did so before it left.
+    /// Returns whether a peer is or ever was a voter.
     pub(crate) fn has_voted(&self, id: u64) -> bool {
         self.voted.contains(&id)
     }
 
-    /// How many vote.
+    /// Returns the number of voters.
     pub(crate) fn voters(&self) -> usize {
         self.members.1.voters.len()
     }
 
-    /// How many leaders there were.
+    /// Returns the number of terms that had a leader.
     pub(crate) fn elections(&self) -> u64 {
         self.leaders.len() as u64
     }

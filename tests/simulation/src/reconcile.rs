@@ -1,5 +1,6 @@
-//! The leader's reconcilers, which are the product's own: what is due is proposed, whatever else is under way. A decision that
-//! comes too late is refused when it is applied. What a gate's statistics would say is drawn.
+//! Runs the real leader's reconcilers. Whatever is due is proposed regardless of other in-flight
+//! proposals; a stale decision is rejected when it is applied. Gate verdicts are drawn at random
+//! instead of computed.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,11 +17,11 @@ use runyard_types::{Cause, Digest, DurationMs, TaskKey};
 use crate::random::SimRng;
 use crate::server::{ProposalContinuation, SimServer, StepContext};
 
-/// What stays in the state: as much as comes together in minutes.
+/// Retention limits small enough to be reached within minutes.
 const KEPT: RetentionPolicy = RetentionPolicy { tasks: 20, tasks_batch: 10, events_batch: 300 };
 
 impl SimServer {
-    /// One round of the reconcilers.
+    /// Runs one round of the reconcilers.
     pub(crate) fn reconcile(&mut self, turn: &mut StepContext<'_>) -> Result<(), FatalError> {
         self.announce(turn)?;
         if self.leader.is_none() {
@@ -44,7 +45,7 @@ impl SimServer {
         Ok(())
     }
 
-    /// Nodes that fell silent, gangs that are late, nodes that are drained, and reports that came to nothing.
+    /// Handles silent nodes, late gangs, draining nodes, and reports that were not applied.
     fn monitor(&mut self, turn: &mut StepContext<'_>) -> Result<(), FatalError> {
         let (view, now) = (self.view(), DurationMs(self.elapsed(turn.now)));
         let Some(leader) = &self.leader else { return Ok(()) };
@@ -61,7 +62,7 @@ impl SimServer {
         Ok(())
     }
 
-    /// New revisions, their way to all traffic, and their way back.
+    /// Reconciles deployments: new revisions, rollouts and rollbacks.
     fn deploy(&mut self, turn: &mut StepContext<'_>) -> Result<(), FatalError> {
         let (view, now) = (self.view(), DurationMs(self.elapsed(turn.now)));
         let Some(leader) = &self.leader else { return Ok(()) };
@@ -87,7 +88,8 @@ impl SimServer {
         Ok(())
     }
 
-    /// Finished runs go to the archive. Its segment takes a while to write, and meanwhile somebody may want one of them again.
+    /// Starts archiving finished runs. Writing the segment takes time, during which a user may
+    /// retry one of the runs.
     fn begin_segment(&mut self, turn: &mut StepContext<'_>) {
         let view = self.view();
         let Some(leader) = self.leader.as_mut().filter(|leader| !leader.is_archiving) else {
@@ -100,7 +102,7 @@ impl SimServer {
         turn.out.segment = Some(leaving.command(ArchiveWriteResult { manifest, end, replicas }));
     }
 
-    /// The segment is written.
+    /// Proposes the archival once its segment is written.
     pub(crate) fn archive(
         &mut self,
         turn: &mut StepContext<'_>,
@@ -129,7 +131,7 @@ fn resolutions(state: &State) -> Vec<(TaskKey, Resolution)> {
     items
 }
 
-/// As if no equal work had been done before.
+/// Resolves a task as if the cache were empty.
 fn resolution(
     state: &State,
     run: &Run,

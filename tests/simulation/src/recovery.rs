@@ -1,4 +1,5 @@
-//! Groups that begin anew: with what the last coordinator has, or from a backup. Those that it replaces never come back.
+//! Disaster recovery: re-bootstraps the cluster from the last surviving coordinator or from a
+//! backup. The replaced coordinators never return.
 
 use std::ops::Range;
 
@@ -18,13 +19,14 @@ use crate::server::{self, ProposalContinuation};
 use crate::world::{SimEvent, World, leads};
 
 impl World {
-    /// The coordinators that may still be there: those of before a new beginning are not.
+    /// Returns the range of coordinators that may still exist, excluding those from before a
+    /// re-bootstrap.
     pub(crate) fn in_use(&self) -> Range<usize> {
         let first = self.seats.iter().position(|seat| !seat.is_gone).unwrap_or(0);
         first..self.seats.len()
     }
 
-    /// Hosts learn which coordinators there are.
+    /// Updates each host's list of coordinators.
     pub(crate) fn tell_hosts(&mut self) {
         let all = self.in_use();
         for host in self.hosts.values_mut() {
@@ -32,13 +34,13 @@ impl World {
         }
     }
 
-    /// A group of several has lost so many that the next loss would be its end.
+    /// Returns whether a multi-node cluster has shrunk so far that it cannot survive another loss.
     pub(crate) fn is_small(&self) -> bool {
         let members = self.seats.iter().filter(|seat| !seat.is_gone && self.laws.has(seat.id));
         self.summary.peers > 1 && members.count() < 3
     }
 
-    /// Now and then somebody saves a copy of the state as one coordinator has it.
+    /// Occasionally saves one coordinator's state as a backup.
     pub(crate) fn save_backup(&mut self) -> Result<(), String> {
         if self.random.chance(100)
             && let Some(server) =
@@ -54,8 +56,8 @@ impl World {
         Ok(())
     }
 
-    /// All others are lost for good, and one coordinator goes on alone with what it has. `false` if it is alone already,
-    /// or has nothing to go on with.
+    /// Simulates the permanent loss of all other coordinators, and recovers the cluster from `peer`
+    /// alone. Returns `false` if it is already alone or has no usable state.
     pub(crate) fn recover(&mut self, peer: usize) -> Result<bool, String> {
         let seat = &self.seats[peer];
         if seat.is_over() || seat.rot.is_some() || !self.laws.has(seat.id) {
@@ -67,21 +69,21 @@ impl World {
         }
         self.server_down(peer);
         let seat = &mut self.seats[peer];
-        // Whoever does this looks at the disk first.
+        // An operator would clear any disk faults first.
         seat.crash(&mut self.random);
         seat.disk.set_capacity(None);
         let id = seat.id;
         let failed = |error| format!("{id} can't go on alone: {error}");
         let mut remains = match server::salvage(seat) {
             Ok(remains) => remains,
-            // An older program than the group's state needs.
+            // The binary is too old for the cluster's state.
             Err(_) if !seat.is_next => {
                 seat.is_next = true;
                 server::salvage(seat).map_err(failed)?
             }
             Err(error) => return Err(failed(error)),
         };
-        // Hosts that it does not know would have to join again.
+        // Skip the recovery if the state lacks some hosts, which would have to join again.
         if remains.is_alone || remains.machine.state.nodes.size() < self.hosts.len() {
             return Ok(false);
         }
@@ -99,7 +101,8 @@ impl World {
         Ok(true)
     }
 
-    /// All coordinators are lost, and a new one begins with the last backup. `false` if there is none.
+    /// Simulates the loss of all coordinators, and restores the last backup on a new one. Returns
+    /// `false` if there is no backup.
     pub(crate) fn restore(&mut self) -> Result<bool, String> {
         if self.seats.len() >= SEATS_MAX {
             return Ok(false);
@@ -119,12 +122,13 @@ impl World {
         Ok(true)
     }
 
-    /// The time in microseconds, as the product takes it.
+    /// Returns the next generation number, which as in the product is based on the time in
+    /// microseconds.
     fn next_generation(&self, known: u64) -> u64 {
         ((START_MS + self.now) * 1_000).max(known + 1).max(self.generation + 1)
     }
 
-    /// `id` is the group from now on, and `state` all that it knows.
+    /// Makes `id` the cluster's only member and `state` its entire state.
     fn rebootstrap(&mut self, generation: u64, id: PeerId, state: State) {
         for peer in 0..self.seats.len() {
             if self.seats[peer].id != id {
@@ -136,7 +140,7 @@ impl World {
         (self.goal, self.replacing) = (None, None);
         self.founders = vec![id];
         self.tell_hosts();
-        // Connections end with their coordinators: nothing of what was said arrives in the new group.
+        // Connections end with their coordinators, so no in-flight message reaches the new cluster.
         self.queue.retain(|_, event| !matches!(event, SimEvent::ToPeer(..) | SimEvent::ToUser(_)));
         self.started.retain(|key, _| {
             state.worker(key).is_some_and(|(_, worker)| worker.phase >= WorkerPhase::Running)
@@ -149,7 +153,7 @@ impl World {
         self.history.rebootstrap(generation, state);
     }
 
-    /// An operator stops what runs on nodes and nobody knows.
+    /// Has an operator stop orphaned workers.
     pub(crate) fn stop_orphans(&mut self) -> Result<(), String> {
         let is_due = !self.faults || self.random.chance(300);
         let leader = self.seats.iter().position(leads).filter(|_| is_due);
@@ -169,7 +173,8 @@ impl World {
         })
     }
 
-    /// Agents keep the log of a worker that nobody knows for a day. At the end of a history that day is over.
+    /// Expires orphaned workers. Agents keep an orphan's log for a day, which is taken to have
+    /// passed at the end of a history.
     pub(crate) fn let_go_of_orphans(&mut self, name: &NodeName) -> Result<(), String> {
         if self.faults || self.anew == 0 {
             return Ok(());
@@ -187,7 +192,8 @@ impl World {
     }
 }
 
-/// Makes it the first state of a group of one, with the secrets that it had.
+/// Turns `state` into the initial state of a single-node cluster, and checks that its secrets are
+/// preserved.
 fn renew(state: &mut State, own: Option<PeerId>) -> Result<(), String> {
     let secrets = SecretHistory::of(0, state);
     state.rebootstrap(own.map(|own| own.0));

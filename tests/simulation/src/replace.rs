@@ -1,5 +1,6 @@
-//! One coordinator takes the place of another (decision 0039). An operator asks for it, the new one enters with the token
-//! that this gave, and the leader lets the old one go once the new one votes.
+//! Simulates replacing a coordinator (docs/design/cluster.md#replacing-a-coordinator). An operator
+//! requests the replacement, the new coordinator joins with the resulting token, and the leader
+//! removes the old one once the new one is a voter.
 
 use runyard_consensus::{FatalError, MembershipChange, PeerId, RaftInput};
 use runyard_leader::{allows_two, replaced_peers};
@@ -11,22 +12,22 @@ use crate::operator::SEATS_MAX;
 use crate::server::{ProposalContinuation, SimServer, StepContext};
 use crate::world::{World, leads};
 
-/// In whose name the leader lets the old one go.
+/// The principal on whose behalf the leader removes the old coordinator.
 const PRINCIPAL: &str = "replacer";
-/// Ids of those who come with a token that is worthless.
+/// First ID of the peers that try to join with an invalid token.
 const STRANGERS: u64 = 1 << 20;
 
-/// A replacement that is under way.
+/// A replacement in progress.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct PeerReplacement {
     pub(crate) old: PeerId,
-    /// When it began: one coordinator may be replaced several times, and no token comes twice.
+    /// Start time, which keeps tokens unique when one coordinator is replaced several times.
     begun_ms: u64,
-    /// Who has the token.
+    /// The new coordinator, which holds the token.
     new: Option<PeerId>,
-    /// That one was let in, and has its directory.
+    /// Whether the new coordinator was admitted and has its directory.
     has_entered: bool,
-    /// How often it was asked for, each time with another token.
+    /// How many times the replacement was requested, each time with a new token.
     asked: u64,
 }
 
@@ -41,7 +42,7 @@ fn secret(token: &str) -> Digest {
 }
 
 impl World {
-    /// An operator goes on with a replacement, or begins one now and then.
+    /// Advances the current replacement, or occasionally starts one.
     pub(crate) fn replace(&mut self) -> Result<(), String> {
         let Some(PeerReplacement { old, new, has_entered, .. }) = self.replacing else {
             self.replacing = self.begin_replacing();
@@ -54,7 +55,7 @@ impl World {
             }
             _ if peer.removed => self.end_replacing(),
             None if new.is_none() => self.ask_for_token()?,
-            // The new one was taken out before it voted: the old one stays.
+            // The new coordinator was removed before it became a voter, so the old one stays.
             None => self.end_replacing(),
             Some(PendingReplacement { by: None, token, .. }) => {
                 if self.faults && self.random.chance(200) {
@@ -69,13 +70,13 @@ impl World {
                 }
                 self.goal = Some(MembershipChange::Add(PeerId(by)));
             }
-            // The leader waits until it votes.
+            // The leader waits until the new coordinator is a voter.
             Some(_) => {}
         }
         Ok(())
     }
 
-    /// Mostly of one whose disk is damaged, if there is any.
+    /// Randomly starts a replacement, preferring a coordinator with a corrupted disk.
     fn begin_replacing(&mut self) -> Option<PeerReplacement> {
         let members = self.seats.iter().filter(|seat| !seat.is_gone && self.laws.has(seat.id));
         let members: Vec<(PeerId, bool)> = members.map(|seat| (seat.id, seat.is_lost)).collect();
@@ -94,7 +95,7 @@ impl World {
         (is_due && is_possible).then_some(replacing)
     }
 
-    /// Whoever has the token of before tries it all the same.
+    /// Requests a new join token, and also tries to join with the revoked previous one.
     fn ask_for_token(&mut self) -> Result<(), String> {
         let Some(replacing) = &mut self.replacing else { return Ok(()) };
         replacing.asked += 1;
@@ -140,7 +141,7 @@ impl World {
         })
     }
 
-    /// Whoever was to come and has not is not waited for.
+    /// Ends the replacement, discarding a new coordinator that has not joined yet.
     fn end_replacing(&mut self) {
         if let Some(PeerReplacement { new: Some(new), has_entered: false, .. }) =
             self.replacing.take()
@@ -149,7 +150,8 @@ impl World {
         }
     }
 
-    /// The leader has let `old` go: `by` has voted by then, or follows where `old` did no more.
+    /// Checks that when the leader removed `old`, its replacement `by` had been a voter or was a
+    /// member. A learner may replace a coordinator that was not a voter itself.
     pub(crate) fn check_relieved(&mut self, old: u64, by: Option<u64>) -> Result<(), String> {
         let has_place = |by| self.laws.has_voted(by) || self.laws.has(PeerId(by));
         if !by.is_some_and(has_place) {
@@ -161,7 +163,8 @@ impl World {
 }
 
 impl SimServer {
-    /// Whose place another one has taken leaves; and where only one votes that is to leave, another one may.
+    /// Removes coordinators that have been replaced. Also allows a second voter if the only voter
+    /// is to leave.
     pub(crate) fn relieve(&mut self, turn: &mut StepContext<'_>) -> Result<(), FatalError> {
         let members = self.peer.status().members;
         let relieved = replaced_peers(self.state(), &members).into_iter();
@@ -172,12 +175,12 @@ impl SimServer {
     }
 }
 
-/// Whether an event tells that the leader has let somebody go.
+/// Returns whether an event's principal marks a removal by the leader after a replacement.
 pub(crate) fn is_relief(principal: &str) -> bool {
     principal == PRINCIPAL
 }
 
-/// Nobody came in with a token that was replaced by another.
+/// Checks that no peer joined with a superseded token.
 pub(crate) fn check_strangers(state: &runyard_state::State) -> Result<(), String> {
     match state.peers.keys().find(|id| **id >= STRANGERS) {
         Some(id) => Err(format!("coordinator {id} came in with a worthless token")),

@@ -1,4 +1,4 @@
-//! What an agent tells of its host and its workers, in the product's own messages.
+//! Builds an agent's reports on its host and workers, using the real protocol messages.
 
 use runyard_agent_core::WorkerStatus;
 use runyard_proto::agent::{Exit, Hello, Inventory, SavedCheckpoint, WorkerReport, WorkerSpec};
@@ -10,7 +10,8 @@ use crate::clock::START_MS;
 use crate::node::SimProcess;
 use crate::random::SimRng;
 
-/// Whoever saves a checkpoint names it by the time, in steps of so many ms: the workers of a gang mean the same.
+/// Checkpoints are named after the time in steps of this many ms, so that the workers of a gang
+/// agree on the names.
 const STEP_MS: u64 = 5_000;
 
 impl SimAgent {
@@ -48,7 +49,7 @@ impl SimAgent {
         }
     }
 
-    /// All that it knows of its workers.
+    /// Returns reports for all workers that the agent knows.
     pub(crate) fn reports(&self) -> Vec<WorkerReport> {
         let known = self.core().into_iter().flat_map(|core| core.workers());
         known.map(|(key, status)| self.report(key, &status)).collect()
@@ -82,7 +83,7 @@ impl SimAgent {
 }
 
 impl SimProcess {
-    /// Now and then one that runs saves a checkpoint.
+    /// Occasionally saves a checkpoint if the process is running.
     pub(crate) fn save(&mut self, key: &WorkerKey, now: u64, random: &mut SimRng) {
         if !self.alive || self.keeps == 0 || !random.chance(200) {
             return;
@@ -99,7 +100,7 @@ impl SimProcess {
     }
 }
 
-/// What a worker leaves in the end, as its stage declares it.
+/// Returns the outputs that a worker produces, as declared by its stage.
 pub(crate) fn outputs(key: &WorkerKey, spec: &WorkerSpec) -> Vec<Output> {
     let declared = spec.outputs.iter().filter(|_| spec.collect_outputs);
     let left = declared.map(|output| Output {

@@ -1,5 +1,5 @@
-//! Secrets, as DESIGN §6.11 has them: their values are nowhere but with who sets them and who is given them, and each
-//! coordinator can open the one that was set last.
+//! Checks the guarantees for secrets in DESIGN §6.11: plaintext values appear only where they are
+//! set and where they are delivered, and every coordinator can decrypt the latest value.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,18 +16,20 @@ use runyard_types::{NodeName, Parent, ProjectName, WorkerKey, encode};
 use crate::admin_actions::has_role;
 use crate::summary::SimSummary;
 
-/// Each value begins and ends with it. Whoever looks for it need look at one byte in so many only.
+/// Marker at both ends of each value. Because it repeats one byte, a scan needs to test only one
+/// byte per marker length.
 const MARK: &str = "~~~~~~~~";
 
-/// Values by the names of their secrets.
+/// Secret values by name.
 type SecretValues = BTreeMap<String, Vec<u8>>;
 
-/// The group's sealing key. It is never replaced here.
+/// Returns the cluster's encryption key, which the simulation never rotates.
 fn key() -> EncryptionKey {
     EncryptionKey::parse(&"5e".repeat(32)).expect("these are 64 hexadecimal digits")
 }
 
-/// Each admin knows one value, and sets no other: so it is known what a command has sealed without opening it.
+/// Returns the only value that `admin` ever sets, so that a command's plaintext is known without
+/// decrypting it.
 fn value_of(admin: &str) -> Vec<u8> {
     format!("{MARK}{admin}{MARK}").into_bytes()
 }
@@ -45,7 +47,7 @@ fn shows_value(bytes: &[u8]) -> bool {
     false
 }
 
-/// No secret's value is in the bytes of `what`.
+/// Checks that `bytes` contain no secret value. `what` names them in the error.
 pub(crate) fn check_hidden(what: &str, bytes: &[u8]) -> Result<(), String> {
     match shows_value(bytes) {
         true => Err(format!("the value of a secret is in {what}")),
@@ -53,30 +55,32 @@ pub(crate) fn check_hidden(what: &str, bytes: &[u8]) -> Result<(), String> {
     }
 }
 
-/// The same where the product calls, which takes no such answer.
+/// Panics if `bytes` contain a secret value. For callbacks from product code, which cannot return
+/// the error.
 pub(crate) fn assert_hidden(what: &str, bytes: &[u8]) {
     assert!(!shows_value(bytes), "the value of a secret is in {what}");
 }
 
-/// Nor in any file, be it synced or not.
+/// Checks that no file on the disk, synced or not, contains a secret value.
 pub(crate) fn check_disk(disk: &SimDisk) -> Result<(), String> {
     disk.files().iter().try_for_each(|(file, _)| {
         check_hidden(&file.to_string_lossy(), &disk.bytes(file).unwrap_or_default())
     })
 }
 
-/// An admin's call, with the nonce that the system's generator would give.
+/// An admin's request to set a secret, with the nonce that the system RNG would supply.
 #[derive(Debug, Clone)]
 pub(crate) struct SetSecretCall {
     pub(crate) name: SecretName,
     pub(crate) admin: String,
-    /// The value has a byte that no variable can hold.
+    /// Whether the value contains a byte that is invalid in an environment variable.
     pub(crate) is_malformed: bool,
     pub(crate) nonce: Nonce,
 }
 
 impl SetSecretCall {
-    /// What a leader with this state proposes; `None` if it refuses.
+    /// Returns the command that a leader with `state` proposes, or `None` if it rejects the
+    /// request.
     pub(crate) fn command(self, state: &State) -> Option<Command> {
         let mut value = value_of(&self.admin);
         value.extend(self.is_malformed.then_some(0));
@@ -88,7 +92,7 @@ impl SetSecretCall {
     }
 }
 
-/// What a leader has answered a node that asked for the secrets of a worker.
+/// A leader's response to a node's request for a worker's secrets.
 #[derive(Debug)]
 pub(crate) struct SecretsDelivery {
     view: Arc<StateView>,
@@ -108,7 +112,8 @@ impl SecretsDelivery {
         Self { view, node, worker, answer }
     }
 
-    /// The secrets that its stage names, if the worker is that node's, of the current attempt, and about to start.
+    /// Returns the secrets that the worker's stage declares, if the worker is on the requesting
+    /// node, belongs to the current attempt, and is about to start.
     fn names(&self) -> Option<Vec<&SecretName>> {
         let (state, key) = (&self.view.state, &self.worker.attempt);
         let task = state.tasks.get(&key.task)?;
@@ -134,17 +139,17 @@ impl SecretsDelivery {
     }
 }
 
-/// Whether the command is one of those that may change a secret.
+/// Returns whether the command may change a secret.
 pub(crate) fn may_change(command: &Command) -> bool {
     matches!(command, Command::SetSecret(_) | Command::RemoveSecret(_))
 }
 
-/// What admins have set, by the index from which it holds.
+/// The expected secret values, keyed by the log index from which they apply.
 #[derive(Debug, Default)]
 pub(crate) struct SecretHistory(BTreeMap<u64, SecretValues>);
 
 impl SecretHistory {
-    /// Of a group that begins anew at that index.
+    /// Builds the history for a cluster re-bootstrapped at `index`.
     pub(crate) fn of(index: u64, state: &State) -> Self {
         let all = state.secrets.iter();
         let values = all.map(|((_, name), secret)| (name.to_string(), value_of(&secret.set_by)));
@@ -155,7 +160,8 @@ impl SecretHistory {
         self.0.range(..=index).next_back().map(|(_, values)| values.clone()).unwrap_or_default()
     }
 
-    /// An entry was applied, of which these commands were `taken`.
+    /// Records an applied entry, whose accepted commands are `taken`, and checks that secrets
+    /// decrypt correctly and did not leak.
     pub(crate) fn check_entry(
         &mut self,
         index: u64,
@@ -184,7 +190,8 @@ impl SecretHistory {
         Ok(())
     }
 
-    /// Whoever has the state after that entry, and the key, has what was set last, and nothing that was removed.
+    /// Checks that decrypting the state at `index` yields exactly the latest values, and no removed
+    /// secret.
     pub(crate) fn check_opens(&self, index: u64, state: &State) -> Result<(), String> {
         let mut opened = SecretValues::new();
         for ((project, name), secret) in state.secrets.iter() {
@@ -199,7 +206,7 @@ impl SecretHistory {
         }
     }
 
-    /// A node was given what its worker is to have, and nothing else.
+    /// Checks that a node received exactly the secrets that its worker is entitled to.
     pub(crate) fn check_given(
         &self,
         given: &SecretsDelivery,

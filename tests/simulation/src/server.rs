@@ -1,4 +1,5 @@
-//! A simulated coordinator: the product's consensus peer on a simulated disk, and the memory of one that leads.
+//! A simulated coordinator: the real consensus peer on a simulated disk, plus the leader's
+//! in-memory state.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -29,10 +30,10 @@ use crate::wire::{ToAgent, ToPeer, UserOperation, UserRequest, UserResponse, Use
 const GROUP: ClusterId = ClusterId(1);
 const SEGMENT_BYTES: u64 = 256 << 10;
 
-/// A coordinator's turn to do something, and what comes of it for others.
+/// The inputs and outputs of one coordinator step.
 #[derive(Debug)]
 pub(crate) struct StepContext<'a> {
-    /// Monotonic, on this machine.
+    /// This machine's monotonic time.
     pub(crate) now: u64,
     pub(crate) wall: u64,
     pub(crate) random: &'a mut SimRng,
@@ -45,7 +46,7 @@ impl<'a> StepContext<'a> {
     }
 }
 
-/// For the world outside.
+/// The effects of a coordinator step, for the simulation to carry out.
 #[derive(Debug, Default)]
 pub(crate) struct ServerOutput {
     pub(crate) peers: Vec<OutboundMessage>,
@@ -53,23 +54,24 @@ pub(crate) struct ServerOutput {
     pub(crate) users: Vec<UserResponse>,
     /// A snapshot to fetch from another peer.
     pub(crate) fetch: Option<(PeerId, SnapshotMeta)>,
-    /// Reads that were served: the index that was known when they were asked, and the one they were served at.
+    /// Served reads, each as the highest index applied when it was requested and the index at which
+    /// it was served.
     pub(crate) reads: Vec<(u64, u64)>,
-    /// Proposals that were not taken, and why.
+    /// Errors of the proposals that were not accepted.
     pub(crate) refused: Vec<ProposeError>,
-    /// A segment that is being written; when it is, this is to be proposed.
+    /// The command to propose once the archive segment now being written is complete.
     pub(crate) segment: Option<ArchiveRuns>,
-    /// What this coordinator has the leader tell the group of it.
+    /// This coordinator's own details, for the leader to propose.
     pub(crate) announcement: Option<(PeerId, SetPeer)>,
-    /// It leads, and its disk takes so long that another is to.
+    /// Whether the coordinator is transferring leadership because its disk is too slow.
     pub(crate) hands_over: bool,
-    /// Revisions that it has asked for, each with what it saw then.
+    /// Proposed revisions, each with the state that the decision was based on.
     pub(crate) deploys: Vec<(Arc<StateView>, Deploy)>,
-    /// What nodes were answered that asked for secrets.
+    /// Responses to nodes' requests for secrets.
     pub(crate) given: Vec<SecretsDelivery>,
 }
 
-/// What goes on when a proposal has its reply.
+/// What to do when a proposal's reply arrives.
 #[derive(Debug)]
 pub(crate) enum ProposalContinuation {
     Nothing,
@@ -81,7 +83,7 @@ pub(crate) enum ProposalContinuation {
 
 #[derive(Debug)]
 enum ReadContinuation {
-    /// Whether all of earlier terms is applied here, so that this peer may begin to lead.
+    /// Confirms that all entries of earlier terms are applied, so that this peer may act as leader.
     Lead {
         term: u64,
     },
@@ -90,34 +92,34 @@ enum ReadContinuation {
         number: u64,
         known: u64,
     },
-    /// Whether it still leads, for a heartbeat.
+    /// Confirms leadership before answering a heartbeat.
     Beat {
         node: NodeName,
         session: u64,
         sent: u64,
     },
-    /// The same, for a node that asks for the secrets of a worker.
+    /// Confirms leadership before delivering a worker's secrets.
     Secrets {
         node: NodeName,
         worker: WorkerKey,
     },
 }
 
-/// A coordinator that runs. All but the peer's directory is lost with it.
+/// A running coordinator. A crash loses everything except the peer's directory.
 #[derive(Debug)]
 pub(crate) struct SimServer {
     pub(crate) peer: LockstepPeer<SimStateMachine>,
     pub(crate) journal: ApplyJournal,
-    /// The newest state version that its program knows.
+    /// The newest state version that its binary supports.
     knows: u32,
     last_id: u64,
     after: BTreeMap<u64, ProposalContinuation>,
     questions: BTreeMap<u64, ReadContinuation>,
-    /// The term in which it last asked whether it may begin.
+    /// The term in which it last issued the read that precedes acting as leader.
     asked: u64,
     pub(crate) leader: Option<SimLeader>,
     view: Arc<StateView>,
-    /// Since when something waits for its disk.
+    /// When the currently pending disk write began to wait.
     writes_since: Option<u64>,
 }
 
@@ -125,7 +127,7 @@ fn dir() -> PathBuf {
     PathBuf::from("/coordinator")
 }
 
-/// Makes the directory of one of the group's founders.
+/// Initializes the directory of one of the cluster's initial members.
 pub(crate) fn found(disk: &SimDisk, peer: PeerId, voters: &[PeerId]) -> Result<(), StartError> {
     let (group, voters) = (GROUP, voters.to_vec());
     let founding =
@@ -133,7 +135,7 @@ pub(crate) fn found(disk: &SimDisk, peer: PeerId, voters: &[PeerId]) -> Result<(
     init(&dir(), disk, &founding)
 }
 
-/// Makes the directory of a peer that comes later to a group of these founders.
+/// Initializes the directory of a peer that joins a cluster with the initial members `founders`.
 pub(crate) fn enter(
     disk: &SimDisk,
     peer: PeerId,
@@ -146,7 +148,7 @@ pub(crate) fn enter(
     runyard_consensus::init_joining(&dir(), disk, &founding)
 }
 
-/// Makes the directory of the first peer of a group that was restored from a backup.
+/// Initializes the directory of the first peer of a cluster restored from a backup.
 pub(crate) fn restore(
     disk: &SimDisk,
     peer: PeerId,
@@ -164,7 +166,7 @@ pub(crate) fn restore(
     )
 }
 
-/// What a peer has whose group is lost.
+/// Recovers the state of a peer whose cluster is lost.
 pub(crate) fn salvage(
     seat: &CoordinatorHost,
 ) -> Result<RecoveredPeer<SimStateMachine>, StartError> {
@@ -183,7 +185,7 @@ fn config(seat: &CoordinatorHost, generation: Option<u64>) -> RaftConfig {
 }
 
 impl SimServer {
-    /// `generation`: as its configuration says.
+    /// Starts a coordinator. `generation` is the value in its configuration.
     pub(crate) fn start(seat: &CoordinatorHost, generation: u64) -> Result<Self, StartError> {
         let config = config(seat, Some(generation));
         let journal = ApplyJournal::default();
@@ -207,7 +209,7 @@ impl SimServer {
         &self.peer.machine().state
     }
 
-    /// The state as its leader's loops see it.
+    /// Returns the state view that the leader's loops use.
     pub(crate) fn view(&mut self) -> Arc<StateView> {
         if self.view.index != self.index() {
             let state = Arc::new(self.state().clone());
@@ -216,18 +218,18 @@ impl SimServer {
         Arc::clone(&self.view)
     }
 
-    /// Whether it is the whole group, and needs no ticks.
+    /// Returns whether this is the cluster's only member, which needs no ticks.
     pub(crate) fn is_alone(&self) -> bool {
         let status = self.peer.status();
         status.members.is_only(self.peer.identity().peer)
     }
 
-    /// Of the last entry that changed the state.
+    /// Returns the index of the last entry that changed the state.
     pub(crate) fn index(&self) -> u64 {
         self.peer.machine().index
     }
 
-    /// Takes in a message from whomever.
+    /// Handles a message from any sender.
     pub(crate) fn take(
         &mut self,
         turn: &mut StepContext<'_>,
@@ -277,7 +279,7 @@ impl SimServer {
         self.propose(turn, vec![command], ProposalContinuation::User { user, number })
     }
 
-    /// The group is to know where this coordinator is, and which program it runs.
+    /// Announces this coordinator's address and supported state version to the cluster.
     pub(crate) fn announce(&mut self, turn: &mut StepContext<'_>) -> Result<(), FatalError> {
         let own = self.peer.identity().peer;
         let known = self.state().peers.get(&own.0);
@@ -298,7 +300,7 @@ impl SimServer {
         Ok(())
     }
 
-    /// A heartbeat is answered when a quorum still follows this peer.
+    /// Starts a quorum read; the heartbeat is answered once it confirms leadership.
     pub(crate) fn ask_for(
         &mut self,
         turn: &mut StepContext<'_>,
@@ -311,7 +313,8 @@ impl SimServer {
         self.step(turn, RaftInput::Read { id: self.last_id })
     }
 
-    /// Whose an attempt is now, only a leader knows that still is one.
+    /// Starts a quorum read for a secrets request. Only a confirmed leader knows which node
+    /// currently owns an attempt.
     pub(crate) fn ask_for_secrets(
         &mut self,
         turn: &mut StepContext<'_>,
@@ -323,13 +326,13 @@ impl SimServer {
         self.step(turn, RaftInput::Read { id: self.last_id })
     }
 
-    /// The state's elapsed clock at this moment.
+    /// Returns the current value of the state's elapsed clock.
     pub(crate) fn elapsed(&self, now: u64) -> u64 {
         let since = self.leader.as_ref().map_or(0, |leader| now - leader.last_entry);
         self.state().clock.elapsed.0 + since
     }
 
-    /// Proposes one entry, if this peer leads. What follows from its reply follows whenever that comes.
+    /// Proposes one entry if this peer is the leader. `after` runs when the reply arrives.
     pub(crate) fn propose(
         &mut self,
         turn: &mut StepContext<'_>,
@@ -349,7 +352,7 @@ impl SimServer {
         self.step(turn, RaftInput::Propose { id: self.last_id, data })
     }
 
-    /// Asks for another membership. Whether it comes to pass is seen in the log.
+    /// Requests a membership change. The outcome is visible only in the log.
     pub(crate) fn change(
         &mut self,
         turn: &mut StepContext<'_>,
@@ -359,7 +362,7 @@ impl SimServer {
         self.step(turn, RaftInput::Change { id: self.last_id, change })
     }
 
-    /// Gives the product's peer something to do, and carries out what follows from it.
+    /// Feeds one input to the real consensus peer and carries out its effects.
     pub(crate) fn step(
         &mut self,
         turn: &mut StepContext<'_>,
@@ -369,7 +372,7 @@ impl SimServer {
         self.carry_out(turn, effects)
     }
 
-    /// Time has passed. A leader whose disk takes too long is not to lead.
+    /// Advances the Raft clock. A leader whose disk is too slow transfers leadership.
     pub(crate) fn tick(&mut self, turn: &mut StepContext<'_>) -> Result<(), FatalError> {
         self.step(turn, RaftInput::Tick)?;
         if !self.is_held_up(turn.now, SLOW_DISK.as_millis() as u64) {
@@ -379,25 +382,25 @@ impl SimServer {
         self.step(turn, RaftInput::HandOver)
     }
 
-    /// Whether something has waited for its disk for longer than so many ms.
+    /// Returns whether a disk write has been pending for more than `ms`.
     pub(crate) fn is_held_up(&self, now: u64, ms: u64) -> bool {
         self.writes_since.is_some_and(|since| now - since > ms)
     }
 
-    /// Its disk has come to what waits.
+    /// Completes the pending disk write.
     pub(crate) fn write(&mut self, turn: &mut StepContext<'_>) -> Result<(), FatalError> {
         let effects = self.peer.write()?;
         self.writes_since = None;
         self.carry_out(turn, effects)
     }
 
-    /// Right after the start. Whoever is alone leads at once.
+    /// Runs the first step after a start. A sole member becomes leader immediately.
     pub(crate) fn wake(&mut self, turn: &mut StepContext<'_>) -> Result<(), FatalError> {
         let effects = self.peer.step([])?;
         self.carry_out(turn, effects)
     }
 
-    /// A snapshot arrived that this peer had asked for.
+    /// Receives a snapshot that this peer requested.
     pub(crate) fn receive(
         &mut self,
         turn: &mut StepContext<'_>,
@@ -458,7 +461,8 @@ impl SimServer {
         Ok(())
     }
 
-    /// Whoever is elected asks first whether he knows all that was done; whoever is deposed forgets what he did.
+    /// Tracks role changes. A new leader first issues a read to confirm that it has applied all
+    /// committed entries; a deposed leader drops its leader state.
     fn lead_or_follow(&mut self, turn: &mut StepContext<'_>) -> Result<(), FatalError> {
         let status = self.peer.status();
         self.leader.take_if(|leader| status.role != RaftRole::Leader || leader.term != status.term);
@@ -510,7 +514,8 @@ impl SimServer {
     }
 }
 
-/// A proposal without a reply. Nobody knows whether it will be carried out; whoever wants it asks again.
+/// Handles a proposal that failed without a reply. Its outcome is unknown, so the requester has to
+/// retry.
 fn refused(turn: &mut StepContext<'_>, after: &ProposalContinuation, error: ProposeError) {
     if let (ProposalContinuation::User { user, number }, ProposeError::NotLeader { hint }) =
         (after, &error)

@@ -1,11 +1,11 @@
-//! A shorter history with the same end, for whoever has to read it.
+//! Shrinks a failing history so that it is easier to debug.
 
 use crate::fault_kind::FaultKind;
 use crate::summary::{InvariantViolation, SimOptions};
 use crate::world::run;
 
-/// Leaves out what the failure does not need: what came after it, whole kinds of faults, and the half of the steps, as often
-/// as something still breaks.
+/// Shrinks a failure for as long as some invariant is still violated: drops the steps after it,
+/// disables whole fault kinds, and repeatedly halves the steps.
 pub fn shorten(broken: InvariantViolation) -> InvariantViolation {
     let mut shortest = broken;
     let steps = shortest.step;

@@ -1,4 +1,4 @@
-//! The state as consensus replicates it.
+//! Adapts the real state to the consensus state machine interface.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -9,21 +9,21 @@ use runyard_types::{Digest, DurationMs, decode, encode};
 use crate::world::trace;
 use crate::{aliases, deployments, secrets};
 
-/// An entry as a peer applied it.
+/// A log entry as applied by one peer.
 #[derive(Debug, Clone)]
 pub(crate) struct AppliedEntry {
     pub(crate) index: u64,
     pub(crate) applied: Vec<ApplyResult>,
-    /// Those of its commands that may change an alias, a deployment or a secret, and were not refused.
+    /// The entry's accepted commands that may change an alias, a deployment or a secret.
     pub(crate) moves: Vec<Command>,
-    /// For each of its commands, the key by which it is made once.
+    /// The idempotency key of each command, if any.
     pub(crate) keys: Vec<Option<Digest>>,
-    /// After it.
+    /// The state after the entry.
     pub(crate) state: State,
 }
 
 impl AppliedEntry {
-    /// Prints what came of the entry.
+    /// Prints the entry's errors and events to the trace.
     pub(crate) fn tell(&self, now: u64) {
         for one in &self.applied {
             let refusal = one.outcome.as_ref().err();
@@ -35,7 +35,7 @@ impl AppliedEntry {
     }
 }
 
-/// What was applied since somebody last looked.
+/// The entries applied since the last call to `take`.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ApplyJournal(Arc<Mutex<Vec<AppliedEntry>>>);
 
@@ -49,15 +49,15 @@ impl ApplyJournal {
     }
 }
 
-/// Applies entries to the product's state.
+/// Applies entries to the real state.
 #[derive(Debug)]
 pub(crate) struct SimStateMachine {
     pub(crate) state: State,
     pub(crate) index: u64,
     journal: ApplyJournal,
-    /// The newest state version that its program knows.
+    /// The newest state version that the binary supports.
     knows: u32,
-    /// The entry that was admitted and comes next.
+    /// The admitted entry that is applied next.
     next: Option<Entry>,
 }
 
@@ -67,18 +67,18 @@ impl SimStateMachine {
     }
 }
 
-/// What a group begins with. Its limits are such that a history of minutes comes to them.
+/// Returns a cluster's initial state, with limits low enough to be reached within minutes.
 pub(crate) fn first_state() -> State {
     let mut state = State::default();
     state.limits.events = 600;
     state.limits.events_kept = 100;
-    // Shorter than a key is accepted for: then it is the key's date that must keep it.
+    // Shorter than the maximum key age, so that retention must depend on the key's own timestamp.
     state.limits.idempotency = DurationMs(60_000);
     state.limits.key_age = DurationMs(600_000);
     state
 }
 
-/// The state after the entry `index`, as snapshots have it.
+/// Encodes the state after entry `index` as a snapshot.
 pub(crate) fn serialise(index: u64, state: &State) -> Vec<u8> {
     let bytes = encode(&(index, state));
     secrets::assert_hidden("a snapshot", &bytes);
@@ -116,7 +116,7 @@ impl StateMachine for SimStateMachine {
             let moving = may_move.then(|| change.clone());
             let applied = self.state.apply(index, at, command);
             moves.extend(moving.filter(|_| applied.outcome.is_ok()));
-            // The entry's time passes once, with its first command.
+            // The entry's time delta applies once, with its first command.
             at.delta = DurationMs::ZERO;
             applied
         };

@@ -1,43 +1,45 @@
-//! Which history is played, what it held, and what did not hold in it.
+//! A simulation's options, statistics and failure report.
 
 use crate::fault_kind::FaultKinds;
 
-/// Which history, and how much of it.
+/// Selects a history and its length.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct SimOptions {
     pub seed: u64,
-    /// Events with faults; then the world is healed and must come to rest.
+    /// Number of events during which faults are injected. The world is then healed and must become
+    /// quiescent.
     pub steps: u64,
-    /// Faults that do not strike: another history, but for those that never would have.
+    /// Disabled fault kinds. Disabling one changes the history, unless it would never have
+    /// occurred.
     pub without: FaultKinds,
-    /// The longest time between two faults in ms, in place of the one that the seed draws.
+    /// Maximum time between two faults in ms; overrides the value drawn from the seed.
     pub fault_ms: Option<u64>,
     /// Print each event.
     pub trace: bool,
 }
 
-/// What a history held.
+/// Statistics of one history.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SimSummary {
-    /// Events in all, those of the healed world included.
+    /// Total events, including those after healing.
     pub steps: u64,
     pub simulated_ms: u64,
-    /// Coordinators of the group.
+    /// Number of coordinators in the cluster.
     pub peers: u64,
     /// Terms that had a leader.
     pub elections: u64,
-    /// Coordinators that entered the group or left it.
+    /// Coordinators that joined or left the cluster.
     pub changes: u64,
-    /// Snapshots that one coordinator had of another.
+    /// Snapshots transferred between coordinators.
     pub snapshots: u64,
     /// Linearizable reads that were served.
     pub reads: u64,
     pub runs: u64,
     pub archived: u64,
     pub processes: u64,
-    /// Crashes, cuts, pauses, jumps of clocks, full disks; messages apart.
+    /// Crashes, partitions, pauses, clock jumps and full disks; excludes message faults.
     pub faults: u64,
-    /// Messages that were lost, doubled or late.
+    /// Messages that were lost, duplicated or delayed.
     pub disturbed: u64,
     pub coordinator_crashes: u64,
     pub agent_crashes: u64,
@@ -46,82 +48,83 @@ pub struct SimSummary {
     pub pauses: u64,
     /// Disks that were slow for a while.
     pub slow: u64,
-    /// Times that a leader asked another to lead, because its disk took too long.
+    /// Leadership transfers caused by a slow disk.
     pub handed_over: u64,
     /// Nodes that were drained.
     pub drained: u64,
-    /// Times that nodes were planned to be away.
+    /// Maintenance windows that were planned.
     pub maintained: u64,
-    /// Attempts that gave their places to what goes first.
+    /// Attempts preempted by higher-priority work.
     pub preempted: u64,
-    /// Hosts that lost their workers' folders.
+    /// Hosts that lost their workers' directories.
     pub wiped: u64,
     /// Bits that flipped at rest on coordinators' disks.
     pub rotten: u64,
-    /// Coordinators that did not start for that, and were replaced.
+    /// Coordinators that were replaced because corruption prevented them from starting.
     pub replaced: u64,
-    /// Coordinators whose place another one took, as somebody had asked.
+    /// Coordinators that were replaced at an operator's request.
     pub relieved: u64,
-    /// Groups that went on with what one coordinator had.
+    /// Recoveries from a single surviving coordinator.
     pub recovered: u64,
-    /// Groups that began anew from a backup.
+    /// Restores from a backup.
     pub restored: u64,
-    /// Upgrades that were ended by raising the state's version.
+    /// Upgrades finalized by raising the state version.
     pub finalized: u64,
-    /// Coordinators with a program that was too old to go on.
+    /// Coordinators that stopped because their binary was too old.
     pub outdated: u64,
-    /// Workers that were started before the coordinator knew that their room was free.
+    /// Prefetched workers, started before the coordinator knew that their capacity was free.
     pub chained: u64,
-    /// Attempts that were given back before their turn.
+    /// Attempts that were requeued before they started.
     pub given_back: u64,
-    /// Attempts that began from a checkpoint.
+    /// Attempts that resumed from a checkpoint.
     pub resumed: u64,
-    /// Attempts in whose place another was put because their node was lost.
+    /// Attempts that were replaced because their node was lost.
     pub lost: u64,
-    /// Attempts that another might have replaced, whose node came back first.
+    /// Attempts whose node came back before they were replaced.
     pub kept: u64,
-    /// Exclusive stages that stopped by themselves.
+    /// Exclusive stages that stopped because their lease expired.
     pub expired: u64,
-    /// Times that a gate moved the alias.
+    /// Alias moves by a gate.
     pub promoted: u64,
-    /// Times that somebody moved it by hand.
+    /// Manual alias moves.
     pub overridden: u64,
-    /// Changes that came again when they were made already.
+    /// Retries of commands that were already applied.
     pub answered_again: u64,
-    /// Revisions that deploy stages made.
+    /// Revisions created by deploy stages.
     pub deployed: u64,
-    /// Revisions that followed an alias that somebody had moved.
+    /// Revisions created by following a manually moved alias.
     pub followed: u64,
-    /// Deploy stages that failed because he for whom they acted was no operator.
+    /// Deploy stages that failed because the run's owner was not an operator.
     pub not_deployed: u64,
-    /// Rollbacks that people asked for, and that were taken.
+    /// Manual rollbacks that were accepted.
     pub rolled_back: u64,
-    /// Those that were refused, for they named no revision that one can go back to.
+    /// Manual rollbacks that were rejected because the target revision had never served.
     pub never_served: u64,
-    /// Times that a gateway had gone back by itself, or a canary broke.
+    /// Automatic rollbacks, by a gateway or after a canary failed.
     pub latched: u64,
-    /// Revisions that were an earlier one, started anew.
+    /// Revisions that restarted an earlier revision.
     pub started_anew: u64,
-    /// Times that the alias went back with its deployment.
+    /// Alias moves caused by a deployment's rollback.
     pub moved_back: u64,
-    /// Secrets that got another value, and those that were removed.
+    /// Secrets that were overwritten (`secrets_replaced`) or removed (`secrets_removed`).
     pub secrets_replaced: u64,
     pub secrets_removed: u64,
-    /// Values that nodes were given, and times that they were refused.
+    /// Secret values delivered to nodes (`secrets_given`), and requests rejected
+    /// (`secrets_refused`).
     pub secrets_given: u64,
     pub secrets_refused: u64,
-    /// Secrets that were opened in a snapshot from another coordinator.
+    /// Secrets decrypted from another coordinator's snapshot.
     pub secrets_fetched: u64,
-    /// Secrets with which a group began anew from a backup.
+    /// Secrets restored from a backup.
     pub secrets_restored: u64,
-    /// Time from the last fault to rest.
+    /// Time from the last fault to quiescence.
     pub converged_ms: u64,
-    /// Digest of the last state: equal for equal seeds.
+    /// Digest of the final state; equal for equal seeds.
     pub state: String,
 }
 
 impl SimSummary {
-    /// Counts another history's events with these.
+    /// Adds the counts of another history to these.
     pub fn add(&mut self, other: &Self) {
         self.steps += other.steps;
         self.simulated_ms += other.simulated_ms;
@@ -179,10 +182,10 @@ impl SimSummary {
     }
 }
 
-/// A history in which something did not hold.
+/// A history in which an invariant was violated.
 #[derive(Debug, Clone)]
 pub struct InvariantViolation {
-    /// Those that replay it: where the faults end decides the history as well.
+    /// The options that replay the failure. The step at which faults end affects the history too.
     pub options: SimOptions,
     pub step: u64,
     pub at_ms: u64,

@@ -1,4 +1,4 @@
-//! Coordinators that are upgraded one by one, or go back; and the end of the upgrade.
+//! Simulates rolling upgrades and downgrades of coordinators, and finalizing an upgrade.
 
 use runyard_consensus::FatalError;
 use runyard_state::{Command, STATE_VERSION, SetVersion};
@@ -7,7 +7,7 @@ use crate::server::ProposalContinuation;
 use crate::world::{World, leads};
 
 impl World {
-    /// Between two lives of a coordinator somebody may have replaced its program.
+    /// Randomly upgrades or downgrades the binary of a coordinator that is down.
     pub(crate) fn change_program(&mut self, peer: usize) {
         let is_over = self.history.state().version == STATE_VERSION;
         let seat = &mut self.seats[peer];
@@ -18,7 +18,7 @@ impl World {
         }
     }
 
-    /// Now and then an operator ends the upgrade, mostly when all are upgraded.
+    /// Occasionally finalizes the upgrade, usually once all coordinators are upgraded.
     pub(crate) fn finalize(&mut self) -> Result<(), String> {
         let is_done = self.seats.iter().all(|seat| seat.is_over() || seat.is_next);
         let is_tried = self.random.chance(if is_done { 700 } else { 50 });
@@ -35,7 +35,8 @@ impl World {
         })
     }
 
-    /// A coordinator ended by itself. One whose program is too old for the group's state is upgraded.
+    /// Handles a coordinator's fatal error. If its binary is too old for the cluster's state,
+    /// upgrades it.
     pub(crate) fn server_failed(&mut self, peer: usize, fatal: &FatalError) -> Result<(), String> {
         let is_raised = self.history.state().version == STATE_VERSION;
         let is_outdated = !self.seats[peer].is_next && is_raised;

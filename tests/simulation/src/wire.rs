@@ -1,4 +1,4 @@
-//! What goes over the simulated network.
+//! Messages on the simulated network.
 
 use runyard_consensus::PeerId;
 use runyard_proto::agent::{DesiredSet, Hello, Report, SealRequest};
@@ -7,49 +7,49 @@ use runyard_types::{NodeName, RunName, WorkerKey};
 
 use crate::secrets::SetSecretCall;
 
-/// To a coordinator.
+/// A message to a coordinator.
 #[derive(Debug, Clone)]
 pub(crate) enum ToPeer {
-    /// From another one.
+    /// A Raft message from another coordinator.
     Raft(Vec<u8>),
     Agent(NodeName, ToServer),
     User(UserRequest),
-    /// Another coordinator tells where it is.
+    /// Another coordinator announces its address.
     Announcement(SetPeer),
 }
 
-/// From an agent, in its session of that number.
+/// A message from an agent to a coordinator, tagged with its session number.
 #[derive(Debug, Clone)]
 pub(crate) enum ToServer {
     Hello(Box<Hello>),
     Report(u64, Report),
-    /// A heartbeat, sent at that time by the host's clock.
+    /// A heartbeat; `sent` is on the host's clock.
     Beat {
         session: u64,
         sent: u64,
     },
-    /// The connection broke, for its process has ended.
+    /// The connection closed because the agent's process exited.
     Closed(u64),
-    /// A call of the agent's life of that number, which alone can get the answer.
+    /// A request to seal a log segment. Only the agent incarnation `life` can receive the response.
     Seal {
         life: u64,
         worker: WorkerKey,
         request: SealRequest,
     },
-    /// It asks for those of a worker. No simulated stage waits for the answer.
+    /// A request for a worker's secrets. No simulated stage waits for the response.
     Secrets(WorkerKey),
 }
 
-/// To an agent.
+/// A message to an agent.
 #[derive(Debug, Clone)]
 pub(crate) enum ToAgent {
-    /// This coordinator does not lead; that one does, as far as it knows.
+    /// This coordinator is not the leader. Names the leader, if known.
     Elsewhere(Option<PeerId>),
-    /// This coordinator knows nothing of that session.
+    /// This coordinator does not know the session.
     Reconnect,
-    /// In the session of that number.
+    /// The desired set, for the session with this number.
     Desired(u64, DesiredSet),
-    /// This coordinator still led when it had the heartbeat that was sent then.
+    /// This coordinator was still the leader when it received the heartbeat sent at `sent`.
     Confirmed {
         session: u64,
         sent: u64,
@@ -62,7 +62,7 @@ pub(crate) enum ToAgent {
     },
 }
 
-/// A user's question, by a number that its answer repeats.
+/// A user's request. The response echoes its `number`.
 #[derive(Debug, Clone)]
 pub(crate) struct UserRequest {
     pub(crate) user: usize,
@@ -73,18 +73,19 @@ pub(crate) struct UserRequest {
 #[derive(Debug, Clone)]
 pub(crate) enum UserOperation {
     Submit(Box<SubmitRun>),
-    /// Something that may as well come to nothing.
+    /// A change that is not retried and may be lost.
     Change(Box<Command>),
-    /// The same with a key, by which it may come again.
+    /// A change with an idempotency key, which may be retried.
     Once(Box<IdempotentCommand>),
     SetSecret(SetSecretCall),
-    /// The newest state. `known`: the newest index that was applied anywhere when this was asked.
+    /// A linearizable read. `known` is the highest index applied anywhere when the request was
+    /// made.
     Read {
         known: u64,
     },
 }
 
-/// To a user.
+/// A response to a user.
 #[derive(Debug, Clone)]
 pub(crate) struct UserResponse {
     pub(crate) user: usize,

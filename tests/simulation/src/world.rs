@@ -1,4 +1,4 @@
-//! The simulated world: time, and the order of events.
+//! The simulated world: virtual time and the event loop.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,40 +24,43 @@ use crate::summary::{InvariantViolation, SimOptions, SimSummary};
 use crate::wire::{ToAgent, ToPeer, UserResponse};
 use crate::{admin_actions, invariants, secrets};
 
-/// Hosts and their devices.
+/// Each host's name and number of GPUs.
 const HOSTS: [(&str, u32); 5] = [("n1", 2), ("n2", 2), ("n3", 2), ("n4", 1), ("n5", 0)];
-/// Those with a gateway, where people serve models.
+/// Hosts that run a gateway, in histories that serve models.
 const GATEWAYS: [&str; 2] = ["n1", "n5"];
-/// After the last fault, all work must be at its end within this time.
+/// All work must finish within this time after the last fault.
 const BOUND_MS: u64 = 4 * 3_600_000;
-/// After this time another leads than who waits for its disk, in the worst of weathers.
+/// A leader with a stalled disk must be replaced within this time, even in the worst network
+/// conditions.
 const HELD_UP_MAX_MS: u64 = 100_000;
-/// How often everything is checked, in steps.
+/// Steps between full invariant checks.
 const FULL_CHECK: u64 = 1_000;
-/// How often all files are searched for secrets. Entries and snapshots are as they are made.
+/// Steps between scans of all files for secrets. Log entries and snapshots are scanned when they
+/// are created.
 const DISK_CHECK: u64 = 5_000;
 
 #[derive(Debug, Clone)]
 pub(crate) enum SimEvent {
     ToPeer(usize, ToPeer),
-    /// From that coordinator.
+    /// A message to an agent from the coordinator with this index.
     ToAgent(usize, NodeName, ToAgent),
     ToUser(UserResponse),
-    /// On the host, in the agent's life of that number.
+    /// A host-local event, for the given agent incarnation.
     Local(NodeName, u64, HostEvent),
-    /// Of a coordinator's consensus and of its reconcilers, in its life of that number.
+    /// Timers of a coordinator's consensus (`Tick`) and reconcilers (`Reconcile`), for the given
+    /// incarnation.
     Tick(usize, u64),
     Reconcile(usize, u64),
-    /// Others are to hear from it what is committed.
+    /// The coordinator is due to notify its peers of the commit index.
     Tell(usize, u64),
-    /// A coordinator has a snapshot of another, or knows that it can't be had.
+    /// A coordinator's snapshot download completes or fails.
     Fetched {
         to: usize,
         life: u64,
         from: PeerId,
         mark: SnapshotMeta,
     },
-    /// A coordinator hears what became of a snapshot that it named.
+    /// A coordinator learns the outcome of a snapshot that it offered.
     Sent {
         from: usize,
         life: u64,
@@ -65,10 +68,11 @@ pub(crate) enum SimEvent {
         arrived: bool,
     },
     Archive(usize, u64, ArchiveRuns),
-    /// A coordinator's disk comes to what waits for it; and is as fast as ever.
+    /// A coordinator's pending disk write completes (`Written`), or its disk returns to normal
+    /// speed (`Fast`).
     Written(usize, u64),
     Fast(usize),
-    /// There is room again on a coordinator's disk.
+    /// A coordinator's disk has free space again.
     Room(usize),
     PeerUp(usize),
     AgentTick(NodeName),
@@ -87,27 +91,27 @@ pub(crate) struct World {
     order: u64,
     pub(crate) queue: BTreeMap<(u64, u64), SimEvent>,
     pub(crate) random: SimRng,
-    /// That of people who serve models and keep secrets, if there are any.
+    /// The RNG of the operators who serve models and manage secrets, if this history has them.
     pub(crate) people: Option<SimRng>,
     pub(crate) network: SimNetwork,
     pub(crate) seats: Vec<CoordinatorHost>,
-    /// Of the group; raised by each recovery.
+    /// The cluster's generation; raised by each recovery.
     pub(crate) generation: u64,
-    /// The generation in which the group last began anew, 0 if it never did.
+    /// The generation of the last re-bootstrap, or 0 if there was none.
     pub(crate) anew: u64,
-    /// Those who founded the group, or began it anew.
+    /// The initial members at the last bootstrap.
     pub(crate) founders: Vec<PeerId>,
-    /// A copy of the state, as somebody saved it.
+    /// The last saved backup of the state.
     pub(crate) backup: Option<State>,
-    /// Between two ticks of consensus.
+    /// Interval between consensus ticks.
     pub(crate) tick_ms: u64,
     pub(crate) laws: RaftInvariants,
-    /// A change of the group that is under way.
+    /// The membership change in progress.
     pub(crate) goal: Option<MembershipChange>,
     pub(crate) replacing: Option<PeerReplacement>,
     pub(crate) history: AppliedHistory,
     pub(crate) hosts: BTreeMap<NodeName, SimAgent>,
-    /// Hosts that stand still, until when.
+    /// Paused hosts, each with the time at which it resumes.
     pub(crate) paused: BTreeMap<NodeName, u64>,
     pub(crate) client: SimClients,
     pub(crate) started: BTreeMap<WorkerKey, u64>,
@@ -115,13 +119,13 @@ pub(crate) struct World {
     pub(crate) summary: SimSummary,
 }
 
-/// Plays one history.
+/// Simulates one history.
 ///
 /// # Errors
-/// The first thing that did not hold, with the seed that replays it.
+/// Returns the first invariant violation, with the seed that replays it.
 pub fn run(options: SimOptions) -> Result<SimSummary, InvariantViolation> {
     let mut world = World::new(options);
-    // What the product asserts is checked here as well.
+    // Report failed assertions in product code as violations too.
     let played = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| world.play()));
     let what = match played {
         Ok(Ok(())) => return Ok(world.summary),
@@ -141,7 +145,7 @@ impl World {
         weather.fault_ms = options.fault_ms.unwrap_or(weather.fault_ms).max(FAULT_MS_MIN);
         let network = SimNetwork::new(weather);
         let peers = *random.pick(&[1, 3, 3, 3, 5]).unwrap_or(&3);
-        // Some histories see an upgrade, and others only the newest program.
+        // Some histories include an upgrade; the others run only the newest binary.
         let is_next = random.chance(600);
         let seats: Vec<CoordinatorHost> =
             (1..=peers).map(|id| CoordinatorHost::new(PeerId(id), is_next, &mut random)).collect();
@@ -238,7 +242,7 @@ impl World {
         Ok(())
     }
 
-    /// What keeps the world from being at rest.
+    /// Returns why the world is not yet quiescent, or `None` if it is.
     fn unrest(&self) -> Option<String> {
         if !self.client.is_idle() {
             return Some("a user waits for an answer".into());
@@ -285,7 +289,7 @@ impl World {
                 secret_hash: hash,
             }));
         }
-        // Until it is done, whoever leads by then is asked again: a second time changes nothing.
+        // Retry on the current leader until the commands are applied; they are idempotent.
         while self.history.state().nodes.is_empty() {
             if let Some(peer) = self.seats.iter().position(leads) {
                 let commands = commands.clone();
@@ -305,7 +309,8 @@ impl World {
         self.queue.insert((self.now + ms, self.order), event);
     }
 
-    /// Who stands still gets everything later, in the same order.
+    /// Returns the time until which the event's recipient is paused. Its events are delayed but
+    /// keep their order.
     fn paused_until(&self, event: &SimEvent) -> u64 {
         match event {
             SimEvent::ToPeer(peer, _)
@@ -461,7 +466,8 @@ impl World {
         self.check_disk(peer)
     }
 
-    /// Where nothing strikes but slow disks, and of one coordinator at a time, that one does not lead for long.
+    /// Checks that a coordinator with a stalled disk does not stay leader for long. Applies only if
+    /// the sole fault is one slow disk at a time.
     fn check_disk(&self, peer: usize) -> Result<(), String> {
         let (seat, only) = (&self.seats[peer], FaultKinds::all_but(FaultKind::Slow));
         let can_move = self.options.without == only && self.laws.voters() > 2;
@@ -499,7 +505,8 @@ impl World {
         }
     }
 
-    /// Each coordinator can open them, and none has a value on its disk.
+    /// Checks that every coordinator can decrypt the secrets, and that no disk holds a plaintext
+    /// value.
     fn check_secrets(&self) -> Result<(), String> {
         for peer in self.in_use().filter(|_| self.people.is_some()) {
             self.check_opens(peer)?;
@@ -520,7 +527,7 @@ impl World {
     }
 }
 
-/// Runs that may be live at one time.
+/// Maximum number of concurrent active runs.
 const LIVE_MAX: usize = 8;
 
 pub(crate) fn leads(seat: &CoordinatorHost) -> bool {

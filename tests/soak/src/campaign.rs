@@ -1,4 +1,5 @@
-//! The course of a campaign: work comes, is struck, ends, is judged; and at each rest nothing may be left.
+//! The main loop of a soak campaign: submits work, injects faults and verifies each run's outcome.
+//! Whenever the cluster is quiescent, it checks for leaks.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -11,22 +12,23 @@ use crate::faults::{FaultInjector, strike};
 use crate::workload::{SoakWorkload, Termination, attempts, tasks};
 use crate::{SoakPlan, StopCondition, leaks};
 
-/// Attempts that are killed in a run, as a rule.
+/// Typical number of attempts killed per run.
 const KILLS_OF_RUN: u64 = 30;
-/// Kills between two looks at what is left, and the time between them.
+/// Number of kills (`KILLS_BETWEEN`) or time (`QUIESCE_INTERVAL`) between leak checks.
 const KILLS_BETWEEN: u64 = 1_000;
 const QUIESCE_INTERVAL: Duration = Duration::from_secs(600);
-/// How often the list of runs is asked for.
+/// Interval for polling the list of runs.
 const LIST_INTERVAL: Duration = Duration::from_millis(500);
-/// Once nothing fails any more, all runs end within this.
+/// All runs must finish within this time once faults stop.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(300);
-/// The backup by which the state is looked at, in the group's folder.
+/// File name, in the cluster's directory, of the backup used to inspect the state.
 const STATE_COPY: &str = "state.backup";
 
-/// Plays a campaign, and says how it went.
+/// Runs a campaign and prints its results.
 ///
 /// # Panics
-/// When a run ends otherwise than it must, or something is left on the host; the group's folder is kept then.
+/// Panics if a run has an unexpected outcome or anything leaks on the host. The cluster's directory
+/// is kept in that case.
 pub fn run(plan: &SoakPlan) {
     let mut campaign = Campaign {
         site: SoakCluster::start(plan),
@@ -43,7 +45,7 @@ pub fn run(plan: &SoakPlan) {
         StopCondition::Killed(count) => campaign.killed >= count,
         StopCondition::Passed(time) => begun.elapsed() >= time,
     };
-    // Those that are under way may be enough.
+    // The active runs may already be enough to reach the target.
     let is_covered = |campaign: &Campaign| match plan.until {
         StopCondition::Killed(count) => {
             campaign.killed + campaign.lives.len() as u64 * KILLS_OF_RUN >= count
@@ -79,22 +81,22 @@ struct Campaign {
     together: usize,
     faults: FaultInjector,
     lives: Vec<ActiveRun>,
-    /// Attempts that had begun and were ended by force.
+    /// Number of attempts that had started and were killed.
     killed: u64,
-    /// How attempts ended, in words without their numbers, and how many did.
+    /// Number of attempts by outcome and reason, with digits removed from the reason.
     ends: BTreeMap<String, u64>,
 }
 
-/// A run that is not over.
+/// An unfinished run.
 struct ActiveRun {
     run: String,
     work: SoakWorkload,
-    /// When it is struck next.
+    /// When the run is next hit by a kill.
     next: Instant,
 }
 
 impl Campaign {
-    /// Lets work come until it is enough, and all of it end.
+    /// Submits work until `is_enough` returns `true`, then waits for all runs to finish.
     fn play(&mut self, is_covered: impl Fn(&Self) -> bool, is_enough: impl Fn(&Self) -> bool) {
         let mut listed = Instant::now();
         while !is_enough(self) {
@@ -107,7 +109,7 @@ impl Campaign {
             self.strike();
             self.faults.pass(&mut self.site, &mut self.dice);
             if listed.elapsed() >= LIST_INTERVAL {
-                // While coordinators die, nobody may answer.
+                // Requests may fail while coordinators are being killed.
                 let _ = self.bury();
                 listed = Instant::now();
             }
@@ -126,7 +128,7 @@ impl Campaign {
         Instant::now() + Duration::from_millis(self.dice.between(low_ms, high_ms))
     }
 
-    /// Strikes those whose time has come.
+    /// Injects kills into the runs that are due for one.
     fn strike(&mut self) {
         for at in 0..self.lives.len() {
             let SoakWorkload::Unkind(death) = self.lives[at].work else { continue };
@@ -138,7 +140,7 @@ impl Campaign {
         }
     }
 
-    /// Takes leave of the runs that are over, and holds each to how it had to end.
+    /// Removes finished runs and checks that each had the expected outcome.
     fn bury(&mut self) -> Result<(), String> {
         let said = self.site.group.cli(self.site.group.root(), &["ps", "-o", "json"]);
         if said.code != Some(0) {
@@ -183,7 +185,7 @@ impl Campaign {
         }
     }
 
-    /// All coordinators are in step, and none has found its state another than the others'.
+    /// Checks that all coordinators are caught up and none has detected state divergence.
     fn check_group(&self) {
         self.site.group.wait_in_step();
         wait_for("all coordinators to be well", FINISH_TIMEOUT, || {
@@ -203,7 +205,8 @@ impl Campaign {
         });
     }
 
-    /// The state's own invariants hold, and all that it names is in the blob store: `backup verify` looks at both.
+    /// Uses `backup verify` to check the state's invariants, and that every blob it references is
+    /// in the blob store.
     fn check_state(&self) {
         let (group, root) = (&self.site.group, self.site.group.root());
         wait_for("a copy of the state", FINISH_TIMEOUT, || {

@@ -1,4 +1,5 @@
-//! The group that is tested, and its hosts. Their GPUs are used by whoever has their file open, for as long as he lives.
+//! The cluster under test and its hosts. A process counts as using a fake GPU for as long as it has
+//! the GPU's file open.
 
 use std::path::PathBuf;
 
@@ -8,31 +9,32 @@ use tempfile::TempDir;
 
 use crate::{SoakPlan, leaks};
 
-/// Hosts, each with an agent.
+/// Number of hosts, each with an agent.
 const HOSTS: u32 = 2;
-/// Of each host.
+/// GPUs per host.
 pub(crate) const GPUS: u32 = 8;
-/// Coordinators where they fail, too.
+/// Number of coordinators in campaigns that inject coordinator faults.
 const PEERS: u32 = 3;
-/// Ports that stages listen on, one after the other.
+/// Number of consecutive ports that stages listen on.
 const PORTS: u16 = 200;
 
-/// A group at work.
+/// A running cluster under test.
 pub(crate) struct SoakCluster {
     pub(crate) group: HaCluster,
-    /// In the names of all runs and of what they leave.
+    /// A unique tag in the names of all runs and of everything that they create.
     pub(crate) word: String,
     pub(crate) hosts: Vec<SoakHost>,
-    /// The program that was given. Agents and coordinators are a copy where upgrades replace it.
+    /// The binary under test. In campaigns with upgrades, agents and coordinators run a copy, which
+    /// the upgrades replace.
     pub(crate) given: PathBuf,
     pub(crate) containers: Option<crate::PodmanConfig>,
-    /// For stages that listen.
+    /// Ports for stages to listen on.
     pub(crate) ports: Vec<u16>,
-    /// What the group has no place for.
+    /// Holds files that do not belong in the cluster's directory.
     _own: TempDir,
 }
 
-/// A node, and what its driver tells.
+/// A node and its fake driver's scenario.
 pub(crate) struct SoakHost {
     pub(crate) name: String,
     pub(crate) scene: DriverScenario,
@@ -40,7 +42,7 @@ pub(crate) struct SoakHost {
 }
 
 impl SoakHost {
-    /// Changes driver and devices.
+    /// Modifies the driver scenario and writes it to its file.
     pub(crate) fn play(&mut self, change: impl FnOnce(&mut DriverScenario)) {
         change(&mut self.scene);
         self.scene.write(&self.file);
@@ -48,13 +50,13 @@ impl SoakHost {
 }
 
 impl SoakCluster {
-    /// Starts it, and waits until all is ready.
+    /// Starts the cluster and waits until it is ready.
     pub(crate) fn start(plan: &SoakPlan) -> Self {
         let own = tempfile::Builder::new().prefix("runyard-test-").tempdir().expect("a folder");
         let text = |path: PathBuf| path.to_str().expect("text").to_owned();
         let program = own.path().join("runyard");
         match plan.until.is_soak() {
-            // An upgrade writes to its place.
+            // Use a copy, because an upgrade overwrites the binary.
             true => drop(fs_err::copy(&plan.program, &program).expect("copied")),
             false => fs_err::os::unix::fs::symlink(&plan.program, &program).expect("linked"),
         }
@@ -62,7 +64,7 @@ impl SoakCluster {
             plan.containers.as_ref().map_or_else(Default::default, |c| c.env.clone());
         agents_env.insert("RUNYARD_NVML_LIB".into(), text(library()));
         agents_env.insert(SCENE_VARIABLE.into(), text(own.path().join("{node}.json")));
-        // Processors are a share, not a limit, and most stages do nothing.
+        // CPU is a share, not a limit, and most stages are idle.
         let offer = vec!["--cpus".into(), "8".into()];
         let surroundings = HaClusterOptions { agents_env, offer, ..HaClusterOptions::default() };
         let peers = if plan.until.is_soak() { PEERS } else { 1 };
@@ -87,19 +89,20 @@ impl SoakCluster {
         });
         let hosts: Vec<SoakHost> = hosts.collect();
         group.wait_nodes(hosts.len());
-        // Of equal length, so that none is a part of another.
+        // Fixed width, so that no campaign's tag is a substring of another's.
         let word = format!("soak{:07}", std::process::id());
         let (given, containers) = (plan.program.clone(), plan.containers.clone());
         Self { group, word, hosts, given, containers, ports: free_ports(), _own: own }
     }
 
-    /// The folders of a host's workers, as the shims have them.
+    /// Returns the directory that holds a host's worker directories, as used by the shims.
     pub(crate) fn workers(&self, host: &str) -> PathBuf {
         self.group.home(host).join("workers")
     }
 }
 
-/// Ports that nobody has, out of those that the kernel gives to nobody. Campaigns beside this one have others.
+/// Returns free ports outside the kernel's ephemeral range. Concurrent campaigns use different
+/// ranges.
 fn free_ports() -> Vec<u16> {
     let first = 20_000 + (std::process::id() % 50) as u16 * PORTS;
     let is_free = |port: &u16| leaks::ports(&[*port]).is_empty();

@@ -1,4 +1,4 @@
-//! What befalls workers and the group.
+//! Fault injection for workers and the cluster.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -13,17 +13,18 @@ use serde_json::Value;
 use crate::cluster::{GPUS, SoakCluster};
 use crate::workload::Termination;
 
-/// What befalls a host is seen within seconds, unless it has too much to do.
+/// Timeout for detecting a host's fault, which takes seconds unless the host is overloaded.
 const DETECTION_TIMEOUT: Duration = Duration::from_secs(120);
-/// Errors that take a GPU out of use until it is reset.
+/// XID errors that make a GPU unusable until it is reset.
 const XIDS: [u64; 7] = [46, 48, 62, 74, 79, 95, 119];
-/// Between two times that the driver tells of one: whoever has just begun to listen knows of none before.
+/// Interval for repeating an XID error, since a listener that has just registered misses earlier
+/// ones.
 const XID_REPEAT_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Kills what a run has on the hosts now, by its kind of death, each worker or not.
+/// Cancels a run or kills a random subset of its current workers, according to `death`.
 pub(crate) fn strike(site: &SoakCluster, run: &str, death: Termination, dice: &mut SeededRng) {
     if death == Termination::Cancelled {
-        // It may be over by itself.
+        // The run may have finished already.
         let _ = site.group.cli(site.group.root(), &["cancel", run]);
         return;
     }
@@ -39,17 +40,17 @@ pub(crate) fn strike(site: &SoakCluster, run: &str, death: Termination, dice: &m
     }
 }
 
-/// The workers on all hosts whose names begin so.
+/// Returns the workers on all hosts whose names start with `prefix`.
 fn workers(site: &SoakCluster, prefix: &str) -> Vec<WorkerDir> {
     let all = site.hosts.iter().flat_map(|host| {
-        // They come and go, and a folder that has gone while it was looked at is none.
+        // Ignore errors: a worker's directory may disappear during the scan.
         WorkerDir::scan(&site.workers(&host.name)).unwrap_or_default()
     });
     all.filter(|worker| worker.uid().starts_with(prefix)).collect()
 }
 
 fn kill_shim(worker: &WorkerDir) {
-    // As long as it holds its lock, the number is its own.
+    // While the shim holds its lock, its PID cannot have been reused.
     if let (Ok(true), Ok(Some(pid))) = (worker.is_alive(), worker.shim_pid()) {
         signal(pid);
     }
@@ -64,35 +65,35 @@ fn kill_process(worker: &WorkerDir, dice: &mut SeededRng) {
 }
 
 fn signal(pid: u32) {
-    // It may have ended in between.
+    // The process may have exited meanwhile.
     let _ = kill(Pid::from_raw(pid.cast_signed()), Signal::SIGKILL);
 }
 
-/// What befalls the group, one after the other, each for a while.
+/// Injects cluster faults one at a time, each for a random duration.
 pub(crate) struct FaultInjector {
-    /// Only agents die.
+    /// Whether the only fault is killing agents.
     only_agents: bool,
     next: Instant,
     now: Option<Fault>,
-    /// How often each kind has come.
+    /// Number of faults injected, by kind.
     pub(crate) count: BTreeMap<&'static str, u32>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Fault {
-    /// This host's agent is dead.
+    /// The host's agent is killed.
     Agent(usize),
-    /// It was told to end, as by who starts it anew.
+    /// The host's agent is stopped gracefully, as for a restart.
     Restart(usize),
-    /// Another file is in its program's place, and it goes on as that.
+    /// The agent's binary is replaced, and the agent continues with the new one.
     Upgrade(usize),
-    /// A coordinator is dead.
+    /// A coordinator is killed.
     Coordinator(usize),
-    /// A GPU of it can't be used until it is reset.
+    /// One of the host's GPUs is unusable until it is reset.
     Gpu(usize),
-    /// The driver hangs, or each call kills its caller.
+    /// The driver hangs, or crashes the calling process.
     Driver(usize, DriverFault),
-    /// Some shims die, whoever they are of.
+    /// Random shims of any run are killed.
     Shims,
 }
 
@@ -116,7 +117,7 @@ impl FaultInjector {
         Self { only_agents, next: Instant::now(), now: None, count: BTreeMap::new() }
     }
 
-    /// Begins or ends one, if it is time.
+    /// Starts or ends a fault, if one is due.
     pub(crate) fn pass(&mut self, site: &mut SoakCluster, dice: &mut SeededRng) {
         if Instant::now() < self.next {
             return;
@@ -138,7 +139,7 @@ impl FaultInjector {
         }
     }
 
-    /// Ends the one that is there.
+    /// Ends the current fault.
     pub(crate) fn heal(&mut self, site: &mut SoakCluster) {
         if let Some(fault) = self.now.take() {
             heal(site, fault);
@@ -200,7 +201,8 @@ fn begin(site: &mut SoakCluster, fault: Fault, dice: &mut SeededRng) {
     }
 }
 
-/// Waits until the group sees a host well, or not so; before each look its driver and devices change.
+/// Waits until the cluster's view of a host's health matches `is_well`. Applies `change` to the
+/// driver scenario before each poll.
 fn wait_health(
     site: &mut SoakCluster,
     host: usize,
@@ -216,12 +218,12 @@ fn wait_health(
     });
 }
 
-/// Waits until the agent that was started on a host has a session.
+/// Waits until the newly started agent on a host has a session.
 fn wait_back(site: &SoakCluster, name: &str) {
     let file = site.group.home(name).join("running.json");
     wait_for(&format!("the agent of {name} to be back"), DETECTION_TIMEOUT, || {
         let text = fs_err::read(&file).map_err(|error| error.to_string())?;
-        // The one before may have said something, too.
+        // The file may have been written by the previous agent process.
         let said: Value = serde_json::from_slice(&text).map_err(|error| error.to_string())?;
         let is_back = said["process"]["pid"] == site.group.pid(name) && said["connected"] == true;
         if is_back { Ok(()) } else { Err(said.to_string()) }
@@ -239,7 +241,8 @@ fn heal(site: &mut SoakCluster, fault: Fault) {
             let name = site.group.names()[peer].clone();
             site.group.begin(&name);
         }
-        // A reset: their energy is less than it was. Again and again, for an error may be heard late.
+        // Simulate a reset by lowering the energy counters. Repeat it, since an error may be
+        // noticed late.
         Fault::Gpu(host) => wait_health(site, host, true, |scene| {
             for gpu in &mut scene.gpus {
                 gpu.millijoules = gpu.millijoules.map(|energy| energy - 1);

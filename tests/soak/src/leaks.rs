@@ -1,4 +1,4 @@
-//! What work that is over has left on its host.
+//! Detects resources that finished work has leaked on the host.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, TcpListener};
@@ -12,13 +12,14 @@ use serde_json::Value;
 
 use crate::cluster::SoakCluster;
 
-/// What was killed is gone much sooner, unless it is never gone. A log may have to wait for a leader.
+/// Generous: killed processes are gone much sooner or never, but a log may have to wait for a
+/// leader.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Waits until nothing is left of all runs, which are over.
+/// Waits until all resources of the runs, which have all finished, are released.
 ///
 /// # Panics
-/// When something stays; it is in the message.
+/// Panics if anything leaks; the message lists it.
 pub(crate) fn wait_nothing(site: &SoakCluster) {
     wait_for("nothing to be left of the work", CLEANUP_TIMEOUT, || {
         let mut left = processes(site);
@@ -33,10 +34,10 @@ pub(crate) fn wait_nothing(site: &SoakCluster) {
     });
 }
 
-/// Ends the agents in order, after which none of their own processes may be left either.
+/// Shuts down the agents gracefully and checks that none of their own processes remain.
 ///
 /// # Panics
-/// When one stays; it is in the message.
+/// Panics if a process remains; the message lists it.
 pub(crate) fn stop(mut site: SoakCluster) {
     let root = site.group.root().display().to_string();
     let agents = site.hosts.iter().map(|host| format!("{root}/home/{}", host.name));
@@ -62,15 +63,15 @@ pub(crate) fn stop(mut site: SoakCluster) {
     });
 }
 
-/// All processes of the host, as `ps` tells them.
+/// All processes on the host, as reported by `ps`.
 struct ProcessTable(BTreeMap<u32, ProcessEntry>);
 
 struct ProcessEntry {
     parent: u32,
     state: String,
-    /// When it began: with its number, what it is known by.
+    /// Start time; with the PID, it identifies the process.
     began: String,
-    /// Its arguments and its environment.
+    /// The process's arguments and environment.
     line: String,
 }
 
@@ -82,7 +83,8 @@ impl ProcessTable {
         Self(text.lines().filter_map(ProcessEntry::read).collect())
     }
 
-    /// Those who are so, and all that they have started, by number with their beginning.
+    /// Returns the PID and start time of the processes that match `heads`, and of their
+    /// descendants.
     fn families(&self, heads: impl Fn(&ProcessEntry) -> bool) -> BTreeMap<u32, String> {
         let mut all: BTreeSet<u32> =
             self.0.iter().filter(|(_, one)| heads(one)).map(|(pid, _)| *pid).collect();
@@ -102,7 +104,7 @@ impl ProcessEntry {
         let mut words = line.split_whitespace();
         let (pid, parent) = (words.next()?.parse().ok()?, words.next()?.parse().ok()?);
         let state = words.next()?.to_owned();
-        // As `Thu Dec 24 03:38:02 2026`.
+        // For example, `Thu Dec 24 03:38:02 2026`.
         let began: Vec<&str> = words.by_ref().take(5).collect();
         let line: Vec<&str> = words.collect();
         Some((pid, Self { parent, state, began: began.join(" "), line: line.join(" ") }))
@@ -114,7 +116,7 @@ fn processes(site: &SoakCluster) -> Vec<String> {
     let ours = all.families(|one| one.line.contains(&root));
     let is_left = |(pid, one): &(&u32, &ProcessEntry)| {
         let is_dead = one.state.starts_with('Z');
-        // Nobody has waited for a dead one.
+        // An unreaped zombie is a leak too.
         one.line.contains(&site.word) || is_dead && ours.contains_key(pid)
     };
     let left = all.0.iter().filter(is_left);
@@ -130,7 +132,7 @@ fn mounts(site: &SoakCluster) -> Vec<String> {
     let mut places = vec![site.group.root().display().to_string()];
     if site.containers.is_some() {
         let graph = podman(site, &["info", "--format", "{{.Store.GraphRoot}}"]);
-        // The storage as a whole may stay mounted.
+        // The storage root itself may stay mounted.
         places
             .extend(["overlay/", "overlay-containers/"].map(|of| format!("{}/{of}", graph.trim())));
     }
@@ -141,7 +143,7 @@ fn mounts(site: &SoakCluster) -> Vec<String> {
 fn cgroups(word: &str) -> Vec<String> {
     let (mut left, mut open) = (Vec::new(), vec![Path::new("/sys/fs/cgroup").to_path_buf()]);
     while let Some(folder) = open.pop() {
-        // Those of others come and go.
+        // Ignore errors: unrelated cgroups come and go.
         for entry in std::fs::read_dir(folder).into_iter().flatten().flatten() {
             if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
                 if entry.file_name().to_string_lossy().contains(word) {
@@ -176,7 +178,7 @@ fn files(site: &SoakCluster) -> Vec<String> {
         entries.map(|entry| entry.path()).collect::<Vec<_>>()
     };
     let name = |path: &Path| path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-    // Folders that are kept for the next workers are hidden.
+    // Directories pooled for future workers are hidden, and are not leaks.
     let of_hosts = site.hosts.iter().flat_map(|host| {
         let home = site.group.home(&host.name);
         [list(&home.join("workers")), list(&home.join("spaces"))].concat()
@@ -187,17 +189,18 @@ fn files(site: &SoakCluster) -> Vec<String> {
     of_hosts.chain(shared).map(|path| format!("file {}", path.display())).collect()
 }
 
-/// Those of these ports that can't be had.
+/// Returns the ports in `all` that cannot be bound.
 pub(crate) fn ports(all: &[u16]) -> Vec<String> {
     let is_taken = |port: &&u16| TcpListener::bind((Ipv4Addr::LOCALHOST, **port)).is_err();
     all.iter().filter(is_taken).map(|port| format!("port {port}")).collect()
 }
 
-/// Shared memory, semaphores and message queues, by the number in the campaign's word.
+/// Returns the System V shared memory, semaphores and message queues whose key is the number in the
+/// campaign's tag.
 fn system_v(word: &str) -> Vec<String> {
     let key = word.trim_start_matches(|c: char| !c.is_ascii_digit()).trim_start_matches('0');
     let left = ["shm", "sem", "msg"].into_iter().flat_map(|kind| {
-        // Not every kernel has them.
+        // Not every kernel supports System V IPC.
         let all = std::fs::read_to_string(format!("/proc/sysvipc/{kind}")).unwrap_or_default();
         let own = all.lines().filter(|line| line.split_whitespace().next() == Some(key));
         own.map(|line| format!("{kind} {line}")).collect::<Vec<_>>()

@@ -1,8 +1,8 @@
-//! Real groups under real work, for long and without mercy: thousands of kills, hours of mixed faults. At every rest the
-//! host is looked at, and nothing may be left on it.
+//! Soak tests of real clusters under real work: thousands of kills and hours of mixed faults.
+//! Whenever the cluster is quiescent, the host is checked for leaks.
 //!
-//! Invariant: what is left is asked of the kernel and of the file system, never of the product alone; and how a run must
-//! end is known when it is submitted.
+//! Invariant: leaks are detected through the kernel and file system, never through the product
+//! alone, and each run's expected outcome is known when it is submitted.
 
 mod campaign;
 mod cluster;
@@ -17,44 +17,44 @@ use std::time::Duration;
 
 pub use campaign::run;
 
-/// What is played.
+/// The configuration of a soak campaign.
 #[derive(Debug, Clone)]
 pub struct SoakPlan {
-    /// The program that is tested.
+    /// The binary under test.
     pub program: PathBuf,
-    /// By what stages run in containers; `None`: none does.
+    /// The container engine for stages; with `None`, no stage runs in a container.
     pub containers: Option<PodmanConfig>,
-    /// How long it goes on.
+    /// When the campaign stops.
     pub until: StopCondition,
-    /// Runs at a time; see [`TOGETHER`].
+    /// Number of concurrent runs; see [`TOGETHER`].
     pub together: NonZeroUsize,
 }
 
-/// So many runs at a time keep two processors busy.
+/// Default number of concurrent runs, which keeps two CPUs busy.
 pub const TOGETHER: NonZeroUsize = NonZeroUsize::new(12).expect("it is not zero");
 
-/// How long a campaign goes on.
+/// When a campaign stops, which also determines the faults that it injects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StopCondition {
-    /// So many attempts were killed. There is nothing but kills, of workers and agents.
+    /// Stop after this many attempts were killed. The only faults are kills of workers and agents.
     Killed(u64),
-    /// So much time has passed, in which coordinators, agents, devices and their driver fail as well, and programs are
-    /// upgraded. Beside what is killed there is work that has to end well.
+    /// Stop after this time. Coordinators, agents, devices and their driver also fail, binaries are
+    /// upgraded, and some of the work must succeed.
     Passed(Duration),
 }
 
 impl StopCondition {
-    /// All that can fail does, not only what is killed.
+    /// Returns whether all kinds of faults are injected, not only kills.
     fn is_soak(self) -> bool {
         matches!(self, Self::Passed(_))
     }
 }
 
-/// A podman for stages.
+/// Podman settings for containerized stages.
 #[derive(Debug, Clone)]
 pub struct PodmanConfig {
     /// An image with a shell.
     pub image: String,
-    /// Variables by which podman finds its settings.
+    /// Environment variables through which podman finds its configuration.
     pub env: BTreeMap<String, String>,
 }

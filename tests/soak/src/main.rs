@@ -1,4 +1,5 @@
-//! `cargo run -p runyard-soak -- --kills 10000`, or `-- --minutes 120`.
+//! Command line of the soak test: `cargo run -p runyard-soak -- --kills 10000`, or
+//! `-- --minutes 120`.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
@@ -8,23 +9,24 @@ use std::time::Duration;
 use clap::Parser;
 use runyard_soak::{PodmanConfig, SoakPlan, StopCondition, TOGETHER, run};
 
-/// Lets a group of real processes work while everything fails, and shows that nothing is lost and nothing is left
+/// Runs a real cluster under continuous faults and checks that nothing is lost or leaked
 #[derive(Debug, Parser)]
 #[command(name = "runyard-soak")]
 struct Args {
-    /// How long it goes on
+    /// Duration of the test, in minutes
     #[arg(long, value_name = "N", default_value_t = 120)]
     minutes: u64,
-    /// Only kill workers, in every way, until so many attempts have died
+    /// Only kill workers, in every way, until this many attempts have died
     #[arg(long, value_name = "N", conflicts_with = "minutes")]
     kills: Option<u64>,
-    /// Runs at a time; fewer leave processors to others
+    /// Number of concurrent runs; fewer use less CPU
     #[arg(long, value_name = "N", default_value_t = TOGETHER)]
     together: NonZeroUsize,
-    /// The program that is tested
+    /// The binary to test
     #[arg(long, value_name = "PATH", default_value = "target/debug/runyard")]
     runyard: PathBuf,
-    /// An image with a shell, for stages in containers; podman is found as usual [default: none run in containers]
+    /// An image with a shell, for stages in containers; podman uses its usual configuration
+    /// [default: none run in containers]
     #[arg(long, value_name = "NAME")]
     image: Option<String>,
 }

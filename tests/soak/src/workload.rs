@@ -1,4 +1,4 @@
-//! What is submitted, and how each must end.
+//! The soak workloads and their expected outcomes.
 
 use std::time::Duration;
 
@@ -7,48 +7,49 @@ use serde_json::Value;
 
 use crate::cluster::SoakCluster;
 
-/// What the command line ends with when no coordinator has answered for half a minute.
+/// The CLI's exit code when no coordinator has responded for 30 seconds.
 const UNREACHABLE: i32 = 69;
-/// A group that others leave no processor goes without a leader for longer.
+/// Exceeds the CLI's own timeout, since a cluster starved of CPU can be leaderless for longer.
 const SUBMIT_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// What stages of a run do.
+/// What a run's stages do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SoakWorkload {
-    /// They go on until they are killed.
+    /// Stages run until they are killed.
     Unkind(Termination),
-    /// They count, and hand over what they counted.
+    /// Stages count, and publish the result as an output.
     Counts,
-    /// The same with a GPU, from checkpoint to checkpoint.
+    /// Stages count on a GPU and save checkpoints to resume from.
     Trains,
-    /// The same on two nodes together.
+    /// Stages count as a gang on two nodes.
     Gang,
-    /// They fail by themselves.
+    /// Stages fail by themselves.
     Fails,
 }
 
-/// How unkind stages end.
+/// How the stages of an `Unkind` workload are terminated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Termination {
-    /// Their run is cancelled.
+    /// The run is cancelled.
     Cancelled,
-    /// They have a time limit.
+    /// The stages time out.
     Overdue,
-    /// Shims are killed, again and again.
+    /// Their shims are killed repeatedly.
     ShimKilled,
-    /// Single processes of theirs are killed.
+    /// Individual processes of the stages are killed.
     ProcessKilled,
 }
 
-/// Steps that an ordinary stage counts.
+/// Number of steps that an ordinary stage counts.
 const STEPS: u32 = 100;
-/// Whatever was meant for them, unkind stages don't last longer.
+/// Timeout for `Unkind` stages, however they are meant to be terminated.
 const LIMIT_MS: u64 = 8_000;
-/// Traits that `unkind.sh` knows; the last one takes ten seconds to be killed by force.
+/// Number of combinations of the ordinary trait bits of `unkind.sh`. As a bit, it selects the last
+/// trait, which makes a stage take ten seconds to be force-killed.
 const TRAITS: u64 = 64;
 
 impl SoakWorkload {
-    /// One of all, or of those that are killed.
+    /// Picks a random workload; with `only_unkind`, always an `Unkind` workload.
     pub(crate) fn any(dice: &mut SeededRng, only_unkind: bool) -> Self {
         let last = if only_unkind { 4 } else { 8 };
         match dice.between(0, last) {
@@ -63,10 +64,10 @@ impl SoakWorkload {
         }
     }
 
-    /// Submits it; the run's name.
+    /// Submits the workload and returns the run's name.
     ///
     /// # Panics
-    /// When it is refused.
+    /// Panics if the submission is rejected.
     pub(crate) fn submit(self, site: &SoakCluster, dice: &mut SeededRng) -> String {
         let folder = site.group.folder("repository");
         let text = format!("version: 1\nname: {}\nstages:\n{}", site.word, self.stages(site, dice));
@@ -82,7 +83,7 @@ impl SoakWorkload {
     fn stages(self, site: &SoakCluster, dice: &mut SeededRng) -> String {
         const HELD: &str =
             "    cache: false\n    inputs: { hold: { from: \"mount:HOLD\", at: hold } }\n";
-        // Whatever befalls it that is no fault of its own, it is tried again.
+        // Retry after any failure that is not the stage's own fault.
         const AGAIN: &str = "    retry: { max: 100, on: error, backoff: 500ms }\n";
         let count = |run: &str, more: &str| {
             format!("  count:\n    run: {run}\n{HELD}{AGAIN}    outputs: {{ all: out }}\n{more}")
@@ -105,10 +106,12 @@ impl SoakWorkload {
         }
     }
 
-    /// Whether a run that is over ended as it had to. False: it can't be said yet.
+    /// Checks that a finished run had the expected outcome. Returns `Ok(false)` if that cannot be
+    /// decided yet.
     pub(crate) fn judge(self, site: &SoakCluster, run: &Value) -> Result<bool, String> {
         let wanted: &[&str] = match self {
-            // Before somebody kills them they may be overdue, and a killed shim may be the last that is tried.
+            // Stages may time out before they are killed, and a killed shim may use up the last
+            // retry.
             Self::Unkind(_) => &["cancelled", "failed", "error"],
             Self::Counts | Self::Trains | Self::Gang => &["succeeded"],
             Self::Fails => &["failed"],
@@ -125,7 +128,7 @@ impl SoakWorkload {
                 let is_its_own = reason.starts_with("exit status 7");
                 if is_its_own { Ok(true) } else { Err(format!("it failed by `{reason}`")) }
             }
-            // The end of a log may wait for its agent.
+            // The end of a log may not be sealed until its agent is back.
             _ if tasks(run).any(|task| task["logs"] != "sealed") => Ok(false),
             Self::Counts | Self::Trains | Self::Gang => {
                 for task in tasks(run) {
@@ -141,7 +144,7 @@ impl SoakWorkload {
         }
     }
 
-    /// Whether the log of a worker has all that it said. False: nobody has answered.
+    /// Checks that a worker's log is complete. Returns `Ok(false)` if the log could not be fetched.
     fn counted(self, site: &SoakCluster, task: &Value, rank: usize) -> Result<bool, String> {
         let key = task["key"].as_str().unwrap_or_default();
         let args = ["logs", key, "--no-follow", "--worker", &rank.to_string()];
@@ -149,7 +152,7 @@ impl SoakWorkload {
         if said.code != Some(0) {
             return Ok(false);
         }
-        // Before the lines of a gang stands whose they are.
+        // A gang's lines are prefixed with their worker's name.
         let text = |line: &str| line.split_once(" │ ").map_or(line, |(_, text)| text).to_owned();
         let lines: Vec<String> = said.stdout.lines().map(text).collect();
         let first = lines.first().and_then(|line| line.strip_prefix("step "));
@@ -162,13 +165,13 @@ impl SoakWorkload {
     }
 }
 
-/// Several stages, each of many tasks with traits of their own.
+/// Returns the YAML of several `Unkind` stages, each with tasks that have random traits.
 fn unkind(death: Termination, site: &SoakCluster, dice: &mut SeededRng, held: &str) -> String {
     let limit_ms = match death {
         Termination::Overdue => dice.between(100, 3_000),
         _ => LIMIT_MS,
     };
-    // It takes its time to kill those.
+    // These tasks are slow to kill, so use them rarely.
     let deaf = if dice.between(0, 6) == 0 { TRAITS } else { 0 };
     let mut stage = |name: &str, tasks: u64, more: &str| {
         let first = dice.between(0, site.ports.len() as u64);
@@ -193,13 +196,13 @@ fn unkind(death: Termination, site: &SoakCluster, dice: &mut SeededRng, held: &s
     all
 }
 
-/// All tasks of a run.
+/// Iterates over the tasks of a run.
 pub(crate) fn tasks(run: &Value) -> impl Iterator<Item = &Value> {
     let stages = run["stages"].as_array().into_iter().flatten();
     stages.flat_map(|stage| stage["tasks"].as_array().into_iter().flatten())
 }
 
-/// All attempts of a task.
+/// Iterates over the attempts of a task.
 pub(crate) fn attempts(task: &Value) -> impl Iterator<Item = &Value> {
     task["attempts"].as_array().into_iter().flatten()
 }

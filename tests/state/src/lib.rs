@@ -35,7 +35,7 @@ impl StateFixture {
         self.apply_after(1, command)
     }
 
-    /// Lets time pass.
+    /// Advances the state's clock by `ms`.
     pub fn pass(&mut self, ms: u64) {
         self.apply_after(ms, Command::Place(Vec::new()));
     }
@@ -46,14 +46,14 @@ impl StateFixture {
         self.state.apply(self.index, at, command).outcome.expect("it is applied")
     }
 
-    /// A node that is ready and gives these host paths.
+    /// Adds a ready node that offers the host paths in `mounts`.
     pub fn node(&mut self, name: &str, mounts: &[&str]) {
         for command in node(name, mounts) {
             self.ok(command);
         }
     }
 
-    /// The node has so many devices from now on, `n1:0` and so on.
+    /// Gives the node `count` devices, named `n1:0` and so on.
     pub fn devices(&mut self, name: &str, count: u32) {
         self.ok(hello(name.parse().expect("a name"), &[], count));
     }
@@ -71,7 +71,8 @@ impl StateFixture {
         self.ok(submission);
     }
 
-    /// What he may do in all projects who submits the runs. From the first time on somebody else is the group's admin, `ada`.
+    /// Sets the role, in all projects, of the user who submits the runs. The first call also
+    /// creates the cluster's admin, `ada`.
     pub fn submitter(&mut self, role: Role, disabled: bool) {
         if self.state.users.is_empty() {
             self.ok(Command::CreateToken(CreateToken {
@@ -107,7 +108,8 @@ impl StateFixture {
         assert!(matches!(&reply, CommandReply::Items(items) if items[0].is_ok()), "{reply:?}");
     }
 
-    /// More tasks that want a GPU than one pass considers: `crowd-1/a[0]` to `[4095]`, and behind them `crowd-1/b[0]` to `[9]`.
+    /// Queues more GPU tasks than one scheduling pass considers: `crowd-1/a[0]` to `[4095]`,
+    /// followed by `crowd-1/b[0]` to `[9]`.
     pub fn crowd(&mut self) {
         let axis = |count: u32| format!("{:?}", (0..count).collect::<Vec<_>>());
         let stage = |x, y| {
@@ -157,7 +159,7 @@ impl StateFixture {
         }
     }
 
-    /// The whole life of a task that leaves an output.
+    /// Queues, places and successfully finishes a task that produces `output`.
     pub fn work(&mut self, key: &str, node: &str, output: &str) {
         self.queue(key, Vec::new());
         let attempt = self.place(key, &[node]);
@@ -172,7 +174,8 @@ impl StateFixture {
         self.finish(attempt, Outcome::Succeeded, 0, result);
     }
 
-    /// Ends an attempt by the end of its worker of that rank, and releases all of them.
+    /// Finishes an attempt with the worker `rank` deciding its outcome, and releases all its
+    /// workers.
     pub fn finish(&mut self, attempt: AttemptKey, outcome: Outcome, rank: u32, result: TaskResult) {
         let (_, known) = self.state.attempt(&attempt).expect("it was placed");
         let nodes: Vec<NodeName> = known.workers.iter().map(|worker| worker.node.clone()).collect();
@@ -192,7 +195,7 @@ impl StateFixture {
     }
 }
 
-/// What makes a node that is ready and gives these host paths.
+/// Returns the commands that create a ready node offering the host paths in `mounts`.
 pub fn node(name: &str, mounts: &[&str]) -> [Command; 3] {
     let (token, secret) = (format!("join-{name}"), Digest::of(name.as_bytes()));
     let name: NodeName = name.parse().expect("a name");
@@ -246,7 +249,7 @@ fn hello(name: NodeName, mounts: &[&str], devices: u32) -> Command {
     }))
 }
 
-/// A submission of a pipeline, under a key of its own.
+/// Returns a command that submits the pipeline `text` with idempotency key `key`.
 pub fn submission(text: &str, key: Uid) -> Command {
     let parsed = runyard_pipeline::parse("runyard.yaml", text);
     let pipeline = parsed.unwrap_or_else(|errors| panic!("{errors:#?}")).pipeline;
@@ -273,7 +276,7 @@ pub fn task(key: &str) -> TaskKey {
     TaskKey::parse(&ProjectName::default_project(), key).expect("a task")
 }
 
-/// A model `digits` with one version, and a deployment of it that grows by commands.
+/// Helpers for a model `digits` with one version, and a deployment of it built through commands.
 impl StateFixture {
     pub fn model(&mut self) {
         let name: runyard_types::ModelName = "digits".parse().expect("a name");
@@ -298,7 +301,8 @@ impl StateFixture {
         self.state.models.insert_mut((project, name), Arc::new(model));
     }
 
-    /// The next revision of the deployment `digits`: one replica with so many devices; its number.
+    /// Deploys the next revision of `digits`, with one replica of `devices` devices. Returns its
+    /// number.
     pub fn deploy(&mut self, devices: u32, by: Option<&str>) -> u32 {
         let mut resources = Resources::default();
         resources.gpu.count = devices;
@@ -311,7 +315,8 @@ impl StateFixture {
             python: None,
             image: None,
             port: None,
-            // What serves just this already is not deployed again.
+            // Make the spec unique, since one identical to the serving revision is not deployed
+            // again.
             command: format!("serve {}", self.index),
             env: BTreeMap::new(),
             secrets: BTreeMap::new(),

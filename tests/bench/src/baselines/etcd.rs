@@ -1,4 +1,5 @@
-//! Three members of etcd on this host, at their defaults, spoken to by their JSON gateway.
+//! Baseline: a three-member etcd cluster on this host, with default settings, accessed through its
+//! JSON gateway.
 
 use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::path::Path;
@@ -17,46 +18,46 @@ use crate::BenchError;
 use crate::baselines::EtcdKv;
 use crate::stats::skipped;
 
-/// A member that has not answered by then is passed over for the next one: sooner than etcd's own clients do it.
+/// After this timeout the client tries the next member, sooner than etcd's own clients do.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(300);
 const MEMBERS: usize = 3;
-/// How long it may take to serve.
+/// Timeout for a member to start serving.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-/// What a member shows to its clients.
+/// File name of the members' server certificate.
 const CERTIFICATE: &str = "certificate.pem";
 const KEY_FILE: &str = "key.pem";
 
-/// What is read.
+/// Request body that reads the test key.
 const KEY: &str = r#"{"key":"a2V5"}"#;
 
-/// A running group; it is killed when dropped.
+/// A running etcd cluster; killed on drop.
 #[derive(Debug)]
 pub(crate) struct EtcdCluster {
     members: Vec<Option<Child>>,
     ports: Vec<EtcdPorts>,
-    /// What its members and their clients are known by, in PEM; without it nothing is encrypted.
+    /// The PEM certificate that members present to clients; `None` disables TLS.
     certificate: Option<String>,
     program: std::path::PathBuf,
     dir: tempfile::TempDir,
 }
 
-/// Where a member listens.
+/// Listen addresses of a member.
 #[derive(Debug, Clone, Copy)]
 struct EtcdPorts {
     clients: SocketAddr,
     members: SocketAddr,
-    /// For clients over TLS, if there are any.
+    /// Address for TLS clients, if TLS is enabled.
     encrypted: SocketAddr,
 }
 
-/// Puts one key.
+/// A client that writes a single key.
 #[derive(Debug, Clone)]
 pub(crate) struct EtcdWriter(Vec<SocketAddr>);
 
 impl EtcdWriter {
-    /// Whether the member acknowledged it.
+    /// Writes the key through `member`. Returns whether the write was acknowledged.
     pub(crate) async fn put(&self, member: usize) -> bool {
         let body = r#"{"key":"a2V5","value":"dmFsdWU="}"#;
         ask(self.0[member % self.0.len()], "/v3/kv/put", body).await.is_some()
@@ -81,7 +82,7 @@ async fn ask(address: SocketAddr, path: &str, body: &str) -> Option<Value> {
     timeout(REQUEST_TIMEOUT, call).await.ok()?
 }
 
-/// Makes a certificate for loopback, with its key, in this folder.
+/// Generates a loopback certificate and its key in `dir`.
 fn certificate(dir: &Path) -> Result<String, BenchError> {
     let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()])?;
     fs_err::write(dir.join(KEY_FILE), made.signing_key.serialize_pem())?;
@@ -90,9 +91,10 @@ fn certificate(dir: &Path) -> Result<String, BenchError> {
 }
 
 impl EtcdCluster {
-    /// Starts it on loopback, and waits until it has a leader; `None`, said loudly, where it is not installed.
+    /// Starts the cluster on loopback and waits for a leader. Prints a notice and returns `None` if
+    /// etcd is not installed.
     pub(crate) fn start(program: &Path, encrypted: bool) -> Result<Option<Self>, BenchError> {
-        // Held together, so that they differ.
+        // Bind all listeners at once so that the ports differ.
         let held: Vec<TcpListener> =
             (0..3 * MEMBERS).map(|_| TcpListener::bind("127.0.0.1:0")).collect::<Result<_, _>>()?;
         let free: Vec<SocketAddr> =
@@ -104,7 +106,8 @@ impl EtcdCluster {
         Self::start_at(program, ports, encrypted, |etcd, member| etcd.begin(member))
     }
 
-    /// The same with each member on a [host](Self::host) of its own, which has this address.
+    /// Starts the cluster with each member on its own [host](Self::host), at the addresses in
+    /// `hosts`.
     pub(crate) fn start_on(
         program: &Path,
         hosts: &[IpAddr],
@@ -125,7 +128,7 @@ impl EtcdCluster {
         format!("m{member}")
     }
 
-    /// Makes the hosts of all members.
+    /// Creates a host for each member and returns their addresses.
     pub(crate) fn hosts(network: &mut TestNetwork) -> Vec<IpAddr> {
         (0..MEMBERS).map(|member| network.plug_in(&Self::host(member))).collect()
     }
@@ -142,7 +145,7 @@ impl EtcdCluster {
             skipped("etcd", &why);
             return Ok(None);
         }
-        // Where the other group keeps its data.
+        // Same location as the Runyard cluster's data.
         let dir = tempfile::Builder::new().prefix("runyard-bench-etcd-").tempdir()?;
         let certificate = encrypted.then(|| certificate(dir.path())).transpose()?;
         let members = (0..MEMBERS).map(|_| None).collect();
@@ -199,8 +202,7 @@ impl EtcdCluster {
         Ok(kill(Pid::from_raw(i32::try_from(child.id())?), signal)?)
     }
 
-    /// Kills a member that does not lead and starts it again. How long it took to answer a read that has every write
-    /// acknowledged before.
+    /// Kills and restarts a follower. Returns the time until it serves a linearizable read.
     pub(crate) fn restart(&mut self) -> Result<Duration, BenchError> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let member = (self.leader(READY_TIMEOUT)? + 1) % MEMBERS;
@@ -219,12 +221,12 @@ impl EtcdCluster {
         Ok(begun.elapsed())
     }
 
-    /// Where a member answers clients; they are counted round.
+    /// Returns the client address of `member`, modulo the cluster size.
     pub(crate) fn address(&self, member: usize) -> SocketAddr {
         self.ports[member % MEMBERS].clients
     }
 
-    /// A connection to a member; they are counted round.
+    /// Connects to `member`, modulo the cluster size.
     pub(crate) async fn connect(&self, member: usize) -> Result<EtcdKv, BenchError> {
         match &self.certificate {
             None => EtcdKv::connect(self.address(member), None).await,
@@ -232,7 +234,7 @@ impl EtcdCluster {
         }
     }
 
-    /// The processes of all that run.
+    /// Returns the process IDs of the running members.
     pub(crate) fn pids(&self) -> impl Iterator<Item = u32> {
         self.members.iter().flatten().map(Child::id)
     }
@@ -241,7 +243,7 @@ impl EtcdCluster {
         EtcdWriter(self.ports.iter().map(|ports| ports.clients).collect())
     }
 
-    /// The member that leads.
+    /// Returns the index of the leader, waiting up to `patience` for one.
     pub(crate) fn leader(&self, patience: Duration) -> Result<usize, BenchError> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let give_up = Instant::now() + patience;
@@ -263,7 +265,7 @@ impl EtcdCluster {
 impl Drop for EtcdCluster {
     fn drop(&mut self) {
         for child in self.members.iter_mut().flatten() {
-            // One that has ended already is as it should be.
+            // The member may have exited already.
             let _ = child.kill();
             let _ = child.wait();
         }

@@ -1,4 +1,4 @@
-//! Puts by etcd's own protocol, of which this is all that is needed.
+//! A minimal gRPC client for etcd that supports only `Put`.
 
 use std::net::SocketAddr;
 
@@ -23,12 +23,12 @@ struct PutRequest {
     value: Vec<u8>,
 }
 
-/// What it has to say is passed over.
+/// The response's fields are ignored.
 #[derive(Clone, PartialEq, prost::Message)]
 struct PutResponse {}
 
 impl EtcdKv {
-    /// To whoever shows this certificate, in PEM; without one nothing is encrypted.
+    /// Connects to `member`, trusting the certificate `pem`; `None` disables TLS.
     pub(super) async fn connect(member: SocketAddr, pem: Option<&str>) -> Result<Self, BenchError> {
         let scheme = if pem.is_some() { "https" } else { "http" };
         let mut endpoint = Endpoint::from_shared(format!("{scheme}://{member}"))?.tcp_nodelay(true);

@@ -1,4 +1,4 @@
-//! What the machine does without any system in between.
+//! Baselines that do the same work with plain shell tools.
 
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;
@@ -10,25 +10,25 @@ use crate::client::payload;
 use crate::payload::{ages, now_ns};
 use crate::stats::Samples;
 
-/// Runs a script; anything but success is an error.
+/// Runs a shell script and fails unless it exits successfully.
 pub(crate) fn shell(script: &str) -> Result<(), BenchError> {
     let status = Command::new("sh").args(["-c", script]).stdin(Stdio::null()).status()?;
     if status.success() { Ok(()) } else { Err(format!("`{script}`: {status}").into()) }
 }
 
-/// Seconds that a script takes.
+/// Runs a shell script and returns its duration in seconds.
 pub(crate) fn timed_shell(script: &str) -> Result<f64, BenchError> {
     let begun = Instant::now();
     shell(script)?;
     Ok(begun.elapsed().as_secs_f64())
 }
 
-/// Seconds for `n` × /bin/true, two at a time.
+/// Returns the seconds taken to run `/bin/true` `n` times, two at a time.
 pub(crate) fn xargs(n: usize) -> Result<f64, BenchError> {
     timed_shell(&format!("seq {n} | xargs -P2 -n1 /bin/true"))
 }
 
-/// Seconds for lines through a pipe and `cat` into a file.
+/// Returns the seconds taken to pipe lines through `cat` into a file.
 pub(crate) fn cat_to_file(bytes: u64, how: &str, dir: &Path) -> Result<f64, BenchError> {
     let (file, mark) = (dir.join("cat"), dir.join("cat-mark"));
     let lines = payload(&["__lines", &bytes.to_string(), how, &mark.display().to_string()])?;
@@ -37,7 +37,7 @@ pub(crate) fn cat_to_file(bytes: u64, how: &str, dir: &Path) -> Result<f64, Benc
     Ok(seconds)
 }
 
-/// Ages of lines when they come out of a pipe and `cat`, in milliseconds.
+/// Returns the latency of each line through a pipe and `cat`, in milliseconds.
 pub(crate) fn pipe_latency(lines: usize, every_ms: u64) -> Result<Samples, BenchError> {
     let stamps = payload(&["__stamps", &lines.to_string(), &every_ms.to_string()])?;
     let mut child = Command::new("sh")

@@ -1,4 +1,5 @@
-//! HyperQueue, driven through its own Python interface: one process is its server, worker and client.
+//! Baseline: HyperQueue, driven through its Python API, with server, worker and client in one
+//! process.
 
 use std::io::{BufRead as _, BufReader, Lines, Write as _};
 use std::path::Path;
@@ -15,12 +16,12 @@ pub(crate) struct HyperQueue {
     child: Child,
     requests: Option<ChildStdin>,
     answers: Lines<BufReader<ChildStdout>>,
-    /// Its server and worker, in one process with the client.
+    /// The process that hosts the server, worker and client.
     pub(crate) pid: u32,
     pub(crate) start_s: f64,
 }
 
-/// When a job was submitted and how long it took until its end was on disk.
+/// A job's submission time, and the time until its completion was on disk.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct JobTiming {
     pub(crate) submitted_ns: u128,
@@ -28,7 +29,7 @@ pub(crate) struct JobTiming {
 }
 
 impl HyperQueue {
-    /// Starts it; `None`, said loudly, where it is not installed.
+    /// Starts HyperQueue. Prints a notice and returns `None` if it is not installed.
     pub(crate) fn start(python: &Path) -> Result<Option<Self>, BenchError> {
         let missing = |why: &str| {
             let remedy =
@@ -61,17 +62,17 @@ impl HyperQueue {
         }
         let (pid, start_s) = (child.id(), hello["start_s"].as_f64().unwrap_or(f64::NAN));
         let mut own = Self { child, requests, answers, pid, start_s };
-        // The first job of all sets up what later ones share.
+        // Warm up: the first job initializes state that later jobs share.
         own.tasks(1, true)?;
         Ok(Some(own))
     }
 
-    /// `n` tasks of /bin/true in one job, and a last one that depends on all.
+    /// Runs a job of `n` `/bin/true` tasks and a final task that depends on all of them.
     pub(crate) fn tasks(&mut self, n: usize, streams: bool) -> Result<JobTiming, BenchError> {
         self.ask(&json!({ "n": n, "argv": ["/bin/true"], "streams": streams }))
     }
 
-    /// One task, which makes the file `mark`.
+    /// Runs one task, which creates the file `mark`.
     pub(crate) fn one(&mut self, argv: &[&str], mark: &Path) -> Result<JobTiming, BenchError> {
         self.ask(&json!({ "n": 1, "argv": argv, "mark": mark }))
     }
@@ -88,7 +89,7 @@ impl HyperQueue {
 
 impl Drop for HyperQueue {
     fn drop(&mut self) {
-        // The end of its input ends it.
+        // The process exits when its stdin closes.
         drop(self.requests.take());
         let _ = self.child.wait();
     }

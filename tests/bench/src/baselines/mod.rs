@@ -1,4 +1,4 @@
-//! What others need for the same work.
+//! Baselines: other systems and plain tools doing the same work.
 
 mod etcd;
 mod etcd_kv;

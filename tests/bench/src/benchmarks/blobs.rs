@@ -1,4 +1,4 @@
-//! Publish through a coordinator, and fetch into a new folder.
+//! Benchmarks publishing blobs through a coordinator and fetching them into a new directory.
 
 use std::path::Path;
 use std::time::Instant;

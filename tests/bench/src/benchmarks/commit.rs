@@ -1,4 +1,5 @@
-//! Commits of a group of one beside a bare loop of append and fdatasync of the same bytes.
+//! Benchmarks commits on a single-node cluster against a plain loop that appends the same bytes and
+//! calls fdatasync.
 
 use std::io::{Seek as _, Write as _};
 use std::path::Path;
@@ -17,7 +18,8 @@ use crate::stats::{Samples, heading, line};
 
 const ENTRY: [u8; 200] = [7; 200];
 const ROUND: Duration = Duration::from_millis(600);
-/// The bare loop writes into a file of this size that is there already, as the log's segments are.
+/// The baseline loop writes to a preallocated file of this size, as WAL segments are preallocated
+/// too.
 const FILE_BYTES: usize = 8 << 20;
 
 pub(crate) fn measure(args: &Args) -> Result<(), BenchError> {
@@ -28,7 +30,8 @@ pub(crate) fn measure(args: &Args) -> Result<(), BenchError> {
             (Samples::default(), Samples::default(), Samples::default());
         for round in 0..args.rounds {
             let at = |who: &str| dir.path().join(format!("{who}-{window}-{round}"));
-            // Who begins alternates: what one leaves to be written back falls on the other.
+            // Alternate the order, since the second run pays for the writeback that the first
+            // leaves behind.
             let (bare, own) = if round % 2 == 0 {
                 (append_and_sync(&at("bare"), window)?, commits(&at("ours"), window)?)
             } else {
@@ -46,7 +49,7 @@ pub(crate) fn measure(args: &Args) -> Result<(), BenchError> {
     Ok(())
 }
 
-/// Entries a second of a loop that appends `window` entries and syncs.
+/// Returns the entries per second of a loop that appends `window` entries and syncs.
 fn append_and_sync(path: &Path, window: usize) -> Result<f64, BenchError> {
     let mut file = std::fs::File::create(path)?;
     file.write_all(&vec![0; FILE_BYTES])?;
@@ -67,7 +70,7 @@ fn append_and_sync(path: &Path, window: usize) -> Result<f64, BenchError> {
     Ok(entries as f64 / begun.elapsed().as_secs_f64())
 }
 
-/// Commits a second with `window` proposals always under way.
+/// Returns the commits per second with `window` proposals always in flight.
 fn commits(dir: &Path, window: usize) -> Result<f64, BenchError> {
     let (group, peer) = (ClusterId(1), PeerId(1));
     let config = RaftConfig::new(dir.to_owned(), group, peer);
@@ -82,7 +85,7 @@ fn commits(dir: &Path, window: usize) -> Result<f64, BenchError> {
     let (done, dones) = mpsc::channel();
     let propose = || {
         let done = done.clone();
-        // The receiver lives as long as anybody waits.
+        // The receiver lives as long as a reply is awaited.
         handle.propose(ENTRY.to_vec(), Box::new(move |reply| drop(done.send(reply))));
     };
     let (begun, mut entries) = (Instant::now(), 0);
@@ -97,7 +100,7 @@ fn commits(dir: &Path, window: usize) -> Result<f64, BenchError> {
     Ok(rate)
 }
 
-/// The least that a state machine can be.
+/// A minimal state machine that counts entries.
 struct CounterMachine(u64);
 
 impl StateMachine for CounterMachine {

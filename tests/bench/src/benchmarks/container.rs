@@ -1,4 +1,4 @@
-//! A stage in a container beside the engine's own `run` of the same image.
+//! Benchmarks a containerized stage against the engine's own `run` of the same image.
 
 use std::process::{Command, Stdio};
 use std::time::Instant;
@@ -9,7 +9,7 @@ use crate::client::POLL_INTERVAL;
 use crate::cluster::BenchCluster;
 use crate::stats::{Samples, Threshold, goal, heading, line, skipped};
 
-/// Each takes a tenth of a second or two.
+/// Number of repetitions; each takes 0.1 to 0.2 s.
 const TIMES: usize = 20;
 
 pub(crate) async fn measure(args: &Args) -> Result<(), BenchError> {
@@ -26,7 +26,7 @@ pub(crate) async fn measure(args: &Args) -> Result<(), BenchError> {
         "version: 1\nname: container\nstages:\n  one: {{ run: 'true', image: '{image}', cache: false }}\n"
     );
     let (mut ours, mut theirs) = (Samples::default(), Samples::default());
-    // The first is not counted: it looks whether the image is there.
+    // Discard the first run, which checks whether the image is present.
     for number in 0..=TIMES {
         let begun = Instant::now();
         let run = client.submit(text.clone()).await?;

@@ -1,4 +1,5 @@
-//! How long a calm project's transfers take alone, and beside projects that take all the places they get.
+//! Benchmarks a quiet project's transfer latency, alone and while other projects take every slot
+//! they can.
 
 use std::time::{Duration, Instant};
 
@@ -14,20 +15,20 @@ use crate::client::{BenchClient, PROJECT};
 use crate::cluster::BenchCluster;
 use crate::stats::{Samples, Threshold, goal, heading, line};
 
-/// Projects that flood.
+/// Projects that flood the coordinator.
 const LOUD: [&str; 4] = ["loud-1", "loud-2", "loud-3", "loud-4"];
-/// Transfers that each of them wants to have open, as many hosts behind slow links do. Together they are more than a
-/// coordinator serves.
+/// Concurrent transfers per flooding project, simulating many hosts on slow links. The total
+/// exceeds the coordinator's limit.
 const TRANSFERS: usize = 110;
-/// Each reads 256 KiB so often; together they leave the processors alone.
+/// Each transfer reads 256 KiB at this interval, which keeps the total CPU load low.
 const READ_INTERVAL: Duration = Duration::from_secs(2);
-/// What each reads: so many times a chunk of so many bytes.
+/// Each transfer reads `CHUNKS` copies of a chunk of `CHUNK_BYTES` bytes.
 const CHUNKS: usize = 64;
 const CHUNK_BYTES: usize = 1 << 20;
-/// How long the loud ones have to take their places, and how long is measured.
+/// `SETTLE` is the time for the flood to fill the slots; `SPAN` is the measurement period.
 const SETTLE: Duration = Duration::from_secs(3);
 const SPAN: Duration = Duration::from_secs(8);
-/// A call that is sent away so long counts with this time.
+/// A request that is still being rejected after this timeout is recorded with this duration.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) async fn measure(args: &Args) -> Result<(), BenchError> {
@@ -71,7 +72,8 @@ pub(crate) async fn measure(args: &Args) -> Result<(), BenchError> {
     Ok(())
 }
 
-/// The times in milliseconds of one call after another, for [`SPAN`]. One that is sent away comes back when it was told to.
+/// Sends sequential requests for [`SPAN`] and returns their latencies in milliseconds. Rejected
+/// requests are retried after the delay that the server asks for.
 async fn calls(client: &BenchClient) -> Result<Vec<f64>, BenchError> {
     let (begun, mut times) = (Instant::now(), Vec::new());
     while begun.elapsed() < SPAN {
@@ -95,7 +97,7 @@ async fn put(client: &BenchClient, project: &str, chunk: &Chunk) -> Result<(), S
     done.await.map(drop)
 }
 
-/// Reads without end and without haste.
+/// Reads chunks slowly, forever.
 async fn flood(client: BenchClient, project: &'static str, chunk: Chunk) {
     let id = prost::bytes::Bytes::copy_from_slice(chunk.id.as_bytes());
     loop {
@@ -105,7 +107,7 @@ async fn flood(client: BenchClient, project: &'static str, chunk: Chunk) {
             let (mut blobs, request) = (client.blobs(), request.clone());
             async move { blobs.read_chunks(request).await }
         });
-        // One that was sent away for too long begins again: that is what makes a flood.
+        // Start over when retries are exhausted, to keep up the flood.
         let Ok(stream) = opened.await else { continue };
         let mut stream = stream.into_inner();
         while let Ok(Some(_)) = stream.message().await {

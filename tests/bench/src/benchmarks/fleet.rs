@@ -1,4 +1,5 @@
-//! Many agents at a group of three: what each takes in a coordinator, and how soon a dead one is noticed.
+//! Benchmarks a three-node cluster with many agents: coordinator resources per agent, and time to
+//! detect a dead agent.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -11,12 +12,12 @@ use crate::cluster::program;
 use crate::processes::{cpu_seconds, memory};
 use crate::stats::{Samples, Threshold, goal, heading, line};
 
-/// What a coordinator needs for the first one is not counted.
+/// Agents that join before the baseline is taken, to exclude one-time costs.
 const FIRST: usize = 50;
-/// Telemetry flows for so long before memory is looked at.
+/// How long telemetry flows before memory is measured.
 const SETTLED: Duration = Duration::from_secs(15);
 const SPAN: Duration = Duration::from_secs(20);
-/// So many die of each kind.
+/// Number of agents that fail in each way.
 const DEAD: usize = 10;
 const DETECTION_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -68,7 +69,7 @@ pub(crate) fn measure(args: &Args) -> Result<(), BenchError> {
     Ok(())
 }
 
-/// Seconds from what befalls each of these to the event that says so.
+/// Applies `befall` to each agent and returns the seconds until the event that reports its failure.
 fn noticed(group: &HaCluster, names: &[String], befall: impl Fn(&str)) -> Samples {
     let at = |name: &String| {
         befall(name);

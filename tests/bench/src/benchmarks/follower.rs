@@ -1,4 +1,5 @@
-//! How long changes take while the disk of one who follows stands still: two of three need no third.
+//! Benchmarks write latency while a follower's disk stalls. The other two members form a quorum
+//! without it.
 
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ use crate::stats::{Samples, Threshold, goal, heading, line};
 
 const CLIENTS: usize = 16;
 const VALUE: [u8; 200] = [b'x'; 200];
-/// For so long it is measured, and one sync takes no less.
+/// The measurement period; a stalled fsync lasts at least this long.
 const SPAN: Duration = Duration::from_secs(2);
 
 pub(crate) fn measure(args: &Args) -> Result<(), BenchError> {
@@ -26,7 +27,7 @@ pub(crate) fn measure(args: &Args) -> Result<(), BenchError> {
 
 fn on(disks: &MountNamespace, args: &Args) -> Result<(), BenchError> {
     let (group, own) = stall::group(disks, args)?;
-    // Its connection goes on while nothing is measured.
+    // A multi-threaded runtime keeps the connection alive between measurements.
     let runtime = tokio::runtime::Runtime::new()?;
     let access = AdminAccess::of(&group)?;
     let leader = group.leader();
@@ -40,7 +41,8 @@ fn on(disks: &MountNamespace, args: &Args) -> Result<(), BenchError> {
         let (_, disk) = own.iter().find(|(name, _)| **name != leader).ok_or("it is alone")?;
         disk.stand_still();
         let during = load();
-        // Whatever came of it: who waits for a disk that stands still can't even be killed.
+        // Resume the disk even after an error: a process blocked on a stalled disk cannot be
+        // killed.
         disk.go_on();
         let during = during?.ms.percentile(99.0);
         group.wait_in_step();

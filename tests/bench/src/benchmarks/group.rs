@@ -1,8 +1,9 @@
-//! Changes a second that clients of three coordinators make, beside three members of etcd.
+//! Benchmarks the write throughput of three coordinators against three etcd members.
 //!
-//! A client sets a secret of 200 bytes: the least that users can do to put a value somewhere. It is authorised, audited,
-//! sealed, applied, and told to who watches; etcd puts the same under a key. Neither knows a call that is repeated. The command
-//! line has each change made once, for which etcd has nothing: what that costs is measured last.
+//! Each client sets a 200-byte secret, the cheapest way for a user to store a value. The write is
+//! authorized, audited, encrypted, applied and sent to watchers; etcd puts the same value under a
+//! key. Neither deduplicates retries. The CLI makes every write idempotent, for which etcd has no
+//! equivalent; that cost is measured last.
 
 use std::time::Duration;
 
@@ -37,7 +38,7 @@ impl StoreWriter for SecretWriter {
     }
 }
 
-/// Sets secrets as the command line does: each call has a key, by which its answer is remembered.
+/// Sets secrets as the CLI does, with an idempotency key under which each response is stored.
 #[derive(Clone)]
 struct IdempotentWriter(BenchClient);
 
@@ -47,7 +48,7 @@ impl StoreWriter for IdempotentWriter {
     }
 }
 
-/// The rounds of one system with so many clients.
+/// Results of all rounds for one system and client count.
 #[derive(Default)]
 struct RoundResults {
     per_second: Samples,
@@ -110,7 +111,7 @@ pub(crate) async fn measure(args: &Args) -> Result<(), BenchError> {
     compare_memory(&group, etcd.as_ref()).map(drop)
 }
 
-/// Tells what is resident of each member, and returns the ratio of the medians.
+/// Prints the members' resident memory and returns the ratio of Runyard's median to etcd's.
 fn compare_memory(
     group: &HaCluster,
     etcd: Option<&EtcdCluster>,
@@ -125,7 +126,7 @@ fn compare_memory(
     Ok(Some(ours.median() / theirs.median()))
 }
 
-/// Both systems by turns, the same clients. Returns the median of their ratios.
+/// Runs the same load against both systems alternately. Returns the median throughput ratio.
 async fn compare(
     name: &str,
     (own, theirs): (&[impl StoreWriter], &[EtcdKv]),

@@ -1,4 +1,4 @@
-//! Memory and CPU of a cluster with nothing to do.
+//! Benchmarks the memory and CPU usage of an idle cluster.
 
 use std::time::Duration;
 
@@ -57,11 +57,11 @@ pub(crate) async fn measure(args: &Args) -> Result<(), BenchError> {
     }
     client.cancel(&run).await?;
     drop(cluster);
-    // It starts processes, and sleeps.
+    // This blocks: it spawns processes and sleeps.
     tokio::task::block_in_place(|| group(args))
 }
 
-/// Three coordinators that nobody asks anything. They tell each other that they live.
+/// Measures three idle coordinators, which only exchange heartbeats.
 fn group(args: &Args) -> Result<(), BenchError> {
     heading(&format!("idle for {} s: three coordinators", args.idle));
     let group = HaCluster::start(program(args)?, 3, 0);

@@ -1,4 +1,4 @@
-//! Submission to process started, on an idle cluster.
+//! Benchmarks the latency from submission to process start on an idle cluster.
 
 use std::path::Path;
 use std::process::Command;
@@ -12,7 +12,7 @@ use crate::cluster::BenchCluster;
 use crate::payload::now_ns;
 use crate::stats::{Samples, Threshold, goal, heading, line};
 
-/// Between two submissions: the cluster is idle again.
+/// Pause between submissions, so that the cluster is idle again.
 const PAUSE: Duration = Duration::from_millis(20);
 
 pub(crate) async fn measure(args: &Args) -> Result<(), BenchError> {
@@ -25,7 +25,7 @@ pub(crate) async fn measure(args: &Args) -> Result<(), BenchError> {
     let (mut ours, mut accepted, mut over) =
         (Samples::default(), Samples::default(), Samples::default());
     let (mut theirs, mut bare) = (Samples::default(), Samples::default());
-    // The first is not counted: it opens what later ones share.
+    // Discard the first run, which opens resources that later runs share.
     for number in 0..=n {
         let mark = marks.join(format!("ours-{number}"));
         let text = pipeline(&payload(&["__started", &mark.display().to_string()])?, 1);
@@ -72,7 +72,8 @@ pub(crate) async fn measure(args: &Args) -> Result<(), BenchError> {
     Ok(())
 }
 
-/// When a payload's `main` began; the file may be there before its text.
+/// Returns the time at which a payload's `main` started. Retries because the file may exist before
+/// it is written.
 fn read_mark(path: &Path) -> Result<u128, BenchError> {
     for _ in 0..1_000 {
         if let Ok(started) = std::fs::read_to_string(path).unwrap_or_default().parse() {

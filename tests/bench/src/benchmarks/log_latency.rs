@@ -1,4 +1,4 @@
-//! A line written to the same line at its reader.
+//! Benchmarks the latency from writing a log line to reading it.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ pub(crate) async fn measure(args: &Args) -> Result<(), BenchError> {
     let client = cluster.client().await?;
     let (mut ours, mut pipe) = (Samples::default(), Samples::default());
     for _ in 0..args.rounds {
-        // The reader has come before the first stamp.
+        // The sleep lets the reader attach before the first timestamp.
         let stamps = payload(&["__stamps", &LINES.to_string(), &EVERY_MS.to_string()])?;
         let run = client.submit(pipeline(&format!("sleep 0.5; {stamps}"), 1)).await?;
         let mut log = client.follow(&run).await?;

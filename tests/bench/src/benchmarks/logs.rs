@@ -1,4 +1,5 @@
-//! Lines through shim, spool, seal and a reader that follows; and how much longer stages take for it.
+//! Benchmarks log throughput through the shim, spool, segment sealing and a following reader, and
+//! how much log capture slows stages down.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -14,7 +15,7 @@ use crate::payload::{BLOCK_BYTES, LINE_BYTES};
 use crate::processes::{cpu_seconds, memory, shims};
 use crate::stats::{Samples, Threshold, goal, heading, line};
 
-/// Stages that write at once.
+/// Number of stages that write concurrently.
 const TOGETHER: usize = 8;
 
 pub(crate) async fn measure(args: &Args) -> Result<(), BenchError> {
@@ -26,7 +27,7 @@ pub(crate) async fn measure(args: &Args) -> Result<(), BenchError> {
         heading(&format!("{} MiB of {LINE_BYTES}-byte lines, {what}, MB/s", args.log_mib));
         let mut sums = LogSamples::default();
         for _ in 0..args.rounds {
-            // A fresh cluster each time: what an earlier log left in caches and on disk is not there.
+            // Use a fresh cluster so that earlier logs leave nothing in caches or on disk.
             let cluster = BenchCluster::start(args, 1, 2, "error").await?;
             let client = cluster.client().await?;
             once(&cluster, &client, bytes, how, &mut sums).await?;
@@ -50,8 +51,8 @@ pub(crate) async fn measure(args: &Args) -> Result<(), BenchError> {
     together(args, rates[0]).await
 }
 
-/// How much longer stages take because their output is taken, where they write half as fast together as one alone can: that is
-/// `rate`, in MB/s.
+/// Measures the slowdown from log capture when several stages together write at half of `rate`, the
+/// maximum for one stage in MB/s.
 async fn together(args: &Args, rate: f64) -> Result<(), BenchError> {
     heading(&format!("{TOGETHER} stages that write {:.0} MB/s together, seconds", rate / 2.0));
     let one_each = TOGETHER * BLOCK_BYTES;
@@ -64,7 +65,7 @@ async fn together(args: &Args, rate: f64) -> Result<(), BenchError> {
         let client = cluster.client().await?;
         let mark = cluster.marks()?.join("paced-").display().to_string();
         let command = payload(&["__paced", &blocks, &every_us, &mark])?;
-        // What leaves nothing behind comes first.
+        // Run the variant that discards its output first, since it leaves nothing behind.
         for (seconds, to) in [(&mut thrown, " > /dev/null"), (&mut taken, "")] {
             let command = format!("{command}\"$RUNYARD_MATRIX_N\"{to}");
             let run = client.submit(pipeline(&command, TOGETHER)).await?;
@@ -82,7 +83,7 @@ async fn together(args: &Args, rate: f64) -> Result<(), BenchError> {
     Ok(())
 }
 
-/// For how many seconds a payload wrote, by the mark that it left.
+/// Returns how many seconds a payload spent writing, according to its marker file.
 fn wrote(mark: &Path) -> Result<f64, BenchError> {
     let text = std::fs::read_to_string(mark)?;
     let (from, to) = text.split_once(' ').ok_or("the payload left no times")?;
@@ -150,7 +151,7 @@ async fn once(
     Ok(())
 }
 
-/// Looks at the shim's CPU time until it is gone: its parent does not tell it.
+/// Samples the shim's CPU time until it exits, since its parent does not report it.
 struct ShimCpuSampler {
     stop: Arc<AtomicBool>,
     thread: std::thread::JoinHandle<f64>,
@@ -169,7 +170,7 @@ fn watch_shim(cluster: &BenchCluster) -> ShimCpuSampler {
     let thread = std::thread::spawn(move || {
         let mut most = 0.0;
         while !stopped.load(Ordering::Relaxed) {
-            // Of one process only: what it waited for is the stage's.
+            // Exclude reaped children, whose CPU time belongs to the stage.
             let used =
                 shims(&dir).into_iter().map(crate::processes::own_cpu_seconds).fold(0.0, f64::max);
             most = f64::max(most, used);

@@ -1,4 +1,4 @@
-//! Memory of a coordinator: it grows with what is live, not with its history.
+//! Checks that a coordinator's memory grows with live state, not with history.
 
 use std::time::Duration;
 
@@ -9,11 +9,11 @@ use crate::cluster::BenchCluster;
 use crate::processes::memory;
 use crate::stats::{Threshold, goal, heading, line};
 
-/// Tasks of one run.
+/// Tasks per run.
 const TASKS: usize = 2_500;
-/// Between two looks whether a run is over.
+/// Interval between checks for a run's completion.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// In this time the archive takes what is old, and what a burst took is given back.
+/// Time for old runs to be archived and for memory used by a burst to be released.
 const REST: Duration = Duration::from_secs(20);
 
 pub(crate) async fn measure(args: &Args) -> Result<(), BenchError> {
@@ -24,7 +24,7 @@ pub(crate) async fn measure(args: &Args) -> Result<(), BenchError> {
     for &finished in &args.finished {
         while done < finished {
             let run = client.submit(pipeline("/bin/true", TASKS)).await?;
-            // With fewer looks than `succeeded` takes: each is a walk over all tasks.
+            // Poll less often than `succeeded` does: each poll visits all tasks.
             client.quiet(POLL_INTERVAL).await?;
             client.succeeded(&run).await?;
             done += TASKS;

@@ -1,4 +1,4 @@
-//! One file per row of the table.
+//! The benchmarks, one module per row of the results table.
 
 mod blobs;
 mod commit;
@@ -27,7 +27,7 @@ use std::process::ExitCode;
 use crate::BenchError;
 use crate::args::{Args, Benchmark};
 
-/// Measures what was asked for. A row that fails is said and does not keep the others from it.
+/// Runs the selected benchmarks. A failure is reported and does not stop the others.
 pub(crate) async fn run(args: &Args) -> ExitCode {
     machine(args);
     let all = [
@@ -90,7 +90,7 @@ async fn one(row: Benchmark, args: &Args) -> Result<(), BenchError> {
         Benchmark::Container => container::measure(args).await,
         Benchmark::Fair => fairness::measure(args).await,
         Benchmark::Overhead => overhead::measure(args).await,
-        // These start processes, and sleep.
+        // These block: they spawn processes and sleep.
         Benchmark::Fleet => tokio::task::block_in_place(|| fleet::measure(args)),
         Benchmark::Failover => tokio::task::block_in_place(|| failover::measure(args)),
         Benchmark::Stall => tokio::task::block_in_place(|| stall::measure(args)),
@@ -98,7 +98,7 @@ async fn one(row: Benchmark, args: &Args) -> Result<(), BenchError> {
     }
 }
 
-/// A figure means nothing without its machine.
+/// Prints a description of the machine, without which results cannot be interpreted.
 fn machine(args: &Args) {
     let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
     let info = read("/proc/cpuinfo");

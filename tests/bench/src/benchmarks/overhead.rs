@@ -1,4 +1,4 @@
-//! What agent and shim take of the processors while a stage runs.
+//! Benchmarks the CPU overhead of the agent and shim while a stage runs.
 
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -10,9 +10,9 @@ use crate::cluster::BenchCluster;
 use crate::processes::{family, own_cpu_seconds, shims};
 use crate::stats::{Threshold, goal, heading, line};
 
-/// The name by which the payload is known.
+/// The argument that identifies the payload process.
 const WORK: &str = "__stamps";
-/// What is looked at just before the stage ends: a shim that is gone can't be asked.
+/// Sample this long before the stage ends, since a shim's CPU time is unavailable after it exits.
 const BEFORE_END: Duration = Duration::from_millis(1_500);
 
 pub(crate) async fn measure(args: &Args) -> Result<(), BenchError> {

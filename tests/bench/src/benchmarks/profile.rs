@@ -1,4 +1,4 @@
-//! Where the time of one task goes: what coordinator and agent write down as they go.
+//! Breaks down the latency of one task, using the timestamps that the coordinator and agent record.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,10 +10,10 @@ use crate::cluster::BenchCluster;
 use crate::payload::now_ns;
 use crate::stats::{Samples, heading, line};
 
-/// The agent's debug log names each effect of its core, with a time in microseconds.
+/// Log filter that makes the agent log each effect of its core, with a microsecond timestamp.
 const LOG: &str = "error,runyard_daemon::reconciler=debug";
 
-/// The steps, in their order, and what in the agent's log begins them.
+/// The steps in order, each with the text in the agent's log that marks its start.
 const STEPS: [(&str, &str); 7] = [
     ("desired set obeyed", "effect=Persist("),
     ("prepare", "effect=Prepare("),
@@ -45,7 +45,7 @@ pub(crate) async fn measure(args: &Args) -> Result<(), BenchError> {
         client.quiet(POLL_INTERVAL).await?;
         let ended = now_ns();
         client.succeeded(&run).await?;
-        // What the agent does after the run is over belongs to it as well.
+        // Include the agent's cleanup after the run has finished.
         tokio::time::sleep(Duration::from_millis(30)).await;
         if number == 0 {
             continue;
@@ -74,7 +74,7 @@ pub(crate) async fn measure(args: &Args) -> Result<(), BenchError> {
     Ok(())
 }
 
-/// The text without the colours of a terminal (`ESC [ … m`).
+/// Strips ANSI color sequences (`ESC [ … m`).
 fn plain(text: &str) -> String {
     let mut parts = text.split("\u{1b}[");
     let mut out = parts.next().unwrap_or_default().to_owned();
@@ -84,7 +84,8 @@ fn plain(text: &str) -> String {
     out
 }
 
-/// The time that a line of the log begins with (`2026-11-23T21:15:18.123456Z`), in nanoseconds of 1970.
+/// Parses a log line's leading timestamp (`2026-11-23T21:15:18.123456Z`) into nanoseconds since the
+/// Unix epoch.
 fn time_of(text: &str) -> Option<u128> {
     let (date, rest) = text.split_once('T')?;
     let (time, _) = rest.split_once('Z')?;
@@ -99,8 +100,8 @@ fn time_of(text: &str) -> Option<u128> {
     Some(whole * 1_000_000_000 + (seconds * 1e9) as u128)
 }
 
-/// Days since 1970 of a date of the Gregorian calendar. The year is taken to begin in March, so that
-/// the leap day comes last; 719,468 days lie between that calendar's zero and 1970.
+/// Converts a Gregorian date to days since the Unix epoch. Years are taken to begin in March, so
+/// that the leap day comes last; that calendar's origin is 719,468 days before the epoch.
 fn days(year: i64, month: i64, day: i64) -> i64 {
     let year = if month <= 2 { year - 1 } else { year };
     let (era, of_era) = (year.div_euclid(400), year.rem_euclid(400));

@@ -1,4 +1,5 @@
-//! How long it takes to put another coordinator in the place of one, when the state is large: from `server join` to its vote.
+//! Benchmarks replacing a coordinator when the state is large, from `server join` until the new
+//! member is a voter.
 
 use std::time::Instant;
 
@@ -13,11 +14,11 @@ use crate::client::{BenchClient, PROJECT};
 use crate::cluster::program;
 use crate::stats::{Threshold, goal, heading, line};
 
-/// The commands of a run, each of a stage. With them a pipeline is little below what is taken.
+/// Size in bytes of each stage's command. The resulting pipeline is just below the size limit.
 const COMMANDS: [usize; 4] = [190_000; 4];
-/// How long a coordinator that has too much to do is left alone.
+/// Delay before retrying an overloaded coordinator.
 const BUSY: std::time::Duration = std::time::Duration::from_millis(500);
-/// Submissions at one time.
+/// Number of concurrent submissions.
 const AT_ONCE: usize = 4;
 
 pub(crate) async fn measure(args: &Args) -> Result<(), BenchError> {
@@ -37,7 +38,7 @@ pub(crate) async fn measure(args: &Args) -> Result<(), BenchError> {
         let made = group.cli(group.root(), &replace).exits(0).json();
         let begun = Instant::now();
         group.add_by("c3", &made);
-        // The old one leaves when the new one votes.
+        // The old member leaves once the new one is a voter.
         while group.roles()?.get("c3").is_none_or(|role| role != "voter") {
             std::thread::sleep(std::time::Duration::from_millis(100));
         }
@@ -48,7 +49,7 @@ pub(crate) async fn measure(args: &Args) -> Result<(), BenchError> {
     })
 }
 
-/// A run that waits, for there is no node; no two are alike.
+/// Submits a unique run, which stays pending because there are no nodes.
 async fn submit(client: &BenchClient, number: usize) -> Result<(), BenchError> {
     let mut pipeline = "version: 1\nname: large\nstages:\n".to_owned();
     for (stage, bytes) in COMMANDS.into_iter().enumerate() {
@@ -62,7 +63,8 @@ async fn submit(client: &BenchClient, number: usize) -> Result<(), BenchError> {
         file_name: "bench.yaml".into(),
         ..Default::default()
     };
-    // A disk takes such runs more slowly than they come, and may cost its coordinator the lead. Asked again, it is one run.
+    // These runs arrive faster than the disk can write them, which may cost the coordinator its
+    // leadership. Retries are idempotent.
     let passes = [tonic::Code::ResourceExhausted, tonic::Code::Unavailable];
     loop {
         match client.runs().submit(request.clone()).await {

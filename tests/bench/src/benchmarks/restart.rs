@@ -1,4 +1,5 @@
-//! How long one of three coordinators takes to serve again when many tasks wait, beside a member of etcd with as many keys.
+//! Benchmarks the restart time of one of three coordinators with many pending tasks, against an
+//! etcd member with as many keys.
 
 use std::time::{Duration, Instant};
 
@@ -15,14 +16,14 @@ use crate::cluster::program;
 use crate::load::StoreWriter;
 use crate::stats::{Samples, Threshold, goal, heading, line};
 
-/// Tasks of one run: three stages, each a matrix.
+/// Tasks per run: three stages, each a matrix.
 const RUN: usize = 3 * STAGE;
 const STAGE: usize = 3_000;
-/// What takes longer never ends.
+/// Timeout after which a restart counts as failed.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 const VALUE: [u8; 200] = [b'x'; 200];
-/// Keys that are put at the same time.
+/// Number of concurrent puts.
 const PUTS: usize = 64;
 
 pub(crate) async fn measure(args: &Args) -> Result<(), BenchError> {
@@ -69,7 +70,7 @@ pub(crate) async fn measure(args: &Args) -> Result<(), BenchError> {
     Ok(())
 }
 
-/// A list that has every write acknowledged before, as etcd's answer has.
+/// Lists runs with a linearizable read, matching the read sent to etcd.
 async fn latest(access: &AdminAccess, number: usize) -> Result<(), BenchError> {
     let request = ListRunsRequest { project: PROJECT.into(), limit: 1, ..Default::default() };
     access.one(number).await?.runs().list(request).await?;
@@ -87,7 +88,7 @@ async fn until(mut done: impl AsyncFnMut() -> Result<(), BenchError>) -> Result<
     }
 }
 
-/// Submits runs for which there is no node, until so many tasks wait in the queue.
+/// Submits runs that no node can execute until `tasks` tasks are queued.
 async fn fill(client: &BenchClient, tasks: usize) -> Result<(), BenchError> {
     let numbers: Vec<String> = (0..STAGE).map(|n| n.to_string()).collect();
     let mut pipeline = "version: 1\nname: bench\nstages:\n".to_owned();

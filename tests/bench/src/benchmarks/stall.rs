@@ -1,4 +1,5 @@
-//! How long nobody can write when the disk of the leader of three stands still: its process, and its network, are well.
+//! Benchmarks the write outage when the leader's disk stalls while its process and network stay
+//! healthy, in a three-node cluster.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -12,7 +13,7 @@ use crate::args::Args;
 use crate::cluster::program;
 use crate::stats::{Samples, Threshold, goal, heading, line};
 
-/// Of each coordinator's disk.
+/// Size of each coordinator's disk.
 const MIB: u64 = 1_024;
 
 pub(crate) fn measure(args: &Args) -> Result<(), BenchError> {
@@ -23,7 +24,7 @@ pub(crate) fn measure(args: &Args) -> Result<(), BenchError> {
     outcome
 }
 
-/// Three coordinators, each with a disk that can stand still.
+/// Starts three coordinators, each on a disk that can be stalled.
 pub(super) fn group(
     disks: &MountNamespace,
     args: &Args,

@@ -1,4 +1,4 @@
-//! A coordinator's start to its first answer.
+//! Benchmarks the time from starting a coordinator to its first response.
 
 use std::time::{Duration, Instant};
 
@@ -12,7 +12,7 @@ use crate::client::BenchClient;
 use crate::cluster::{folder, init, program, serve};
 use crate::stats::{Samples, Threshold, goal, heading, line, skipped};
 
-/// A coordinator that has not answered by then never will.
+/// Timeout for a coordinator's first response.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) async fn measure(args: &Args) -> Result<(), BenchError> {
@@ -32,7 +32,7 @@ pub(crate) async fn measure(args: &Args) -> Result<(), BenchError> {
             until_answered(std::slice::from_ref(&address), TrustAnchor::Ca(ca.clone()), &token)
                 .await;
         let seconds = begun.elapsed().as_secs_f64();
-        // As a crash would: the next start recovers.
+        // Simulate a crash, so that the next start has to recover.
         child.kill()?;
         child.wait()?;
         answered?;
@@ -55,7 +55,7 @@ pub(crate) async fn measure(args: &Args) -> Result<(), BenchError> {
     Ok(())
 }
 
-/// A call that reads the state, until it is answered.
+/// Retries a request that reads the state until it succeeds.
 async fn until_answered(
     address: &[String],
     trust: TrustAnchor,

@@ -1,4 +1,5 @@
-//! Many small tasks in one matrix, two at a time, with all guarantees on.
+//! Benchmarks task throughput: many small tasks in one matrix, two at a time, with all guarantees
+//! enabled.
 
 use std::time::{Duration, Instant};
 
@@ -10,14 +11,14 @@ use crate::cluster::BenchCluster;
 use crate::processes::cpu_seconds;
 use crate::stats::{Samples, Threshold, goal, heading, line};
 
-/// A look costs the coordinator a walk over all tasks: few enough not to be what is measured.
+/// Each poll makes the coordinator visit all tasks, so poll rarely enough not to affect the result.
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 pub(crate) async fn measure(args: &Args) -> Result<(), BenchError> {
     let mut hq = HyperQueue::start(&args.hq)?;
     let cluster = BenchCluster::start(args, 1, 2, "error").await?;
     let client = cluster.client().await?;
-    // What the first run of all sets up is not a task's cost.
+    // Warm up, so that one-time setup is not counted as task cost.
     let first = client.submit(pipeline("/bin/true", 1)).await?;
     client.succeeded(&first).await?;
     for &n in &args.tasks {

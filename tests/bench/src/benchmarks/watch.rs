@@ -1,4 +1,5 @@
-//! How long after something happened those hear of it who watch: many a run of their own, some everything.
+//! Benchmarks event delivery latency, with many watchers of a single run and a few watchers of all
+//! events.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -19,18 +20,18 @@ use crate::cluster::program;
 use crate::payload::now_ns;
 use crate::stats::{Samples, Threshold, goal, heading, line};
 
-/// Runs with a watcher each.
+/// Number of runs, each with its own watcher.
 const RUNS: usize = 200;
-/// Those who watch everything.
+/// Number of watchers of all events.
 const ALL: usize = 10;
-/// Tasks of a run.
+/// Tasks per run.
 const TASKS: usize = 8;
-/// Clients that make things happen.
+/// Number of clients that generate events.
 const DRIVERS: usize = 4;
-/// What is not counted, and what is.
+/// `WARM` is the warm-up period; `SPAN` is the measurement period.
 const WARM: Duration = Duration::from_secs(3);
 const SPAN: Duration = Duration::from_secs(15);
-/// What is under way at the end gets so long to arrive.
+/// Time for in-flight events to arrive at the end.
 const REST: Duration = Duration::from_secs(1);
 
 type Watcher = JoinHandle<Result<Vec<f64>, tonic::Status>>;
@@ -46,7 +47,7 @@ pub(crate) async fn measure(args: &Args) -> Result<(), BenchError> {
     let client = access.any().await?;
     let mut runs = Vec::new();
     for _ in 0..RUNS {
-        // There is no node for it, which is no reason to refuse it.
+        // The run is accepted even though no node can execute it.
         let request = SubmitRequest {
             project: PROJECT.into(),
             idempotency_key: ulid::Ulid::generate().to_string(),
@@ -110,7 +111,8 @@ async fn gather(watchers: Vec<Watcher>) -> Result<(Samples, usize), BenchError> 
     Ok((ages.into_iter().collect(), count))
 }
 
-/// The ages in milliseconds of the events about `subject` between two moments, when they arrived.
+/// Returns the latency in milliseconds of each event about `subject` that arrives between `from`
+/// and `until`.
 async fn watch(
     client: BenchClient,
     subject: String,
@@ -142,7 +144,7 @@ async fn watch(
     Ok(ages)
 }
 
-/// Cancels runs and begins them again, one after the other, as long as events are due.
+/// Generates events by cancelling and retrying runs in turn, whenever `is_due` asks for more.
 async fn drive(
     client: BenchClient,
     runs: Vec<String>,

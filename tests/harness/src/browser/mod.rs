@@ -1,4 +1,4 @@
-//! A real browser, driven over a pair of pipes by its own debugging protocol.
+//! Drives a real browser through the DevTools protocol over a pair of pipes.
 
 mod pipe;
 
@@ -14,7 +14,7 @@ use pipe::DevToolsPipe;
 
 /// A browser on a loaded machine starts slowly.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
-/// How often a condition is looked at.
+/// How often a condition is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const NAMES: [&str; 4] = ["chromium", "chromium-browser", "google-chrome", "chrome"];
 const FLAGS: [&str; 12] = [
@@ -29,27 +29,27 @@ const FLAGS: [&str; 12] = [
     "--disable-sync",
     "--no-first-run",
     "--no-default-browser-check",
-    // The group's CA is not the browser's; all else of TLS stays.
+    // The browser does not trust the cluster's CA. The rest of TLS is unaffected.
     "--ignore-certificate-errors",
 ];
 
-/// A browser with one page. It ends when this is dropped.
+/// A browser with one page. It is killed on drop.
 #[derive(Debug)]
 pub struct Browser {
     child: Child,
     pipe: DevToolsPipe,
     session: String,
     number: u64,
-    /// What the page reported so far.
+    /// The events that the page has reported so far.
     events: Vec<Value>,
     _profile: tempfile::TempDir,
 }
 
 impl Browser {
-    /// Starts one, if this host has one.
+    /// Starts a browser.
     ///
     /// # Errors
-    /// In words: what is missing, or what it answered.
+    /// Fails with a message if no browser is installed or it does not start.
     pub fn start() -> Result<Self, String> {
         let program = find().ok_or("there is no chromium on the PATH")?;
         let profile = tempfile::tempdir().map_err(|error| error.to_string())?;
@@ -67,7 +67,7 @@ impl Browser {
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(log);
-        // Its helpers go with it.
+        // Use a process group, so that its helper processes are killed with it.
         let child = std::os::unix::process::CommandExt::process_group(child, 0)
             .spawn()
             .map_err(|error| error.to_string())?;
@@ -92,10 +92,10 @@ impl Browser {
         Ok(())
     }
 
-    /// Calls a method of the debugging protocol.
+    /// Calls a DevTools protocol method.
     ///
     /// # Errors
-    /// What the browser answered, or that it did not.
+    /// Fails if the browser returns an error or does not respond.
     pub fn call(&mut self, method: &str, params: Value) -> Result<Value, String> {
         self.number += 1;
         let mut message = json!({ "id": self.number, "method": method, "params": params });
@@ -117,10 +117,10 @@ impl Browser {
         }
     }
 
-    /// The value of an expression in the page; a promise is waited for.
+    /// Evaluates an expression in the page, awaiting it if it is a promise.
     ///
     /// # Panics
-    /// When it throws.
+    /// Panics if the expression throws.
     #[track_caller]
     pub fn value(&mut self, expression: &str) -> Value {
         let params =
@@ -132,10 +132,10 @@ impl Browser {
         answer["result"]["value"].clone()
     }
 
-    /// Goes to an address.
+    /// Navigates to a URL.
     ///
     /// # Panics
-    /// When that fails.
+    /// Panics if navigation fails.
     #[track_caller]
     pub fn visit(&mut self, address: &str) {
         let answer = self.call("Page.navigate", json!({ "url": address }));
@@ -146,11 +146,11 @@ impl Browser {
     /// Waits until an expression is true.
     ///
     /// # Panics
-    /// When that takes too long; the page's text is in the message.
+    /// Panics on timeout, with the page's text in the message.
     #[track_caller]
     pub fn wait_until(&mut self, condition: &str) {
         let give_up = Instant::now() + RESPONSE_TIMEOUT;
-        // A page that is not there yet has no element to ask.
+        // Catch exceptions: the elements may not exist until the page has loaded.
         let asked = format!(
             "(() => {{ try {{ return Boolean({condition}) }} catch {{ return false }} }})()"
         );
@@ -163,21 +163,22 @@ impl Browser {
         }
     }
 
-    /// What a person reads on the page.
+    /// Returns the page's visible text.
     #[track_caller]
     pub fn text(&mut self) -> String {
         self.value("document.body.innerText").as_str().unwrap_or_default().to_owned()
     }
 
-    /// Forgets what was reported so far.
+    /// Discards the events reported so far.
     pub fn forget(&mut self) {
         let _ = self.call("Runtime.evaluate", json!({ "expression": "0" }));
         self.events.clear();
     }
 
-    /// What was reported so far under a method's name, such as `Page.javascriptDialogOpening`.
+    /// Returns the parameters of all events so far with the given method name, such as
+    /// `Page.javascriptDialogOpening`.
     pub fn reported(&mut self, method: &str) -> Vec<Value> {
-        // All that the page did before is reported before an answer.
+        // Make a round trip: all earlier events arrive before its response.
         let _ = self.call("Runtime.evaluate", json!({ "expression": "0" }));
         let of = |event: &&Value| event["method"] == method;
         self.events.iter().filter(of).map(|event| event["params"].clone()).collect()

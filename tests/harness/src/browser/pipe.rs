@@ -1,4 +1,4 @@
-//! The pipes: JSON texts, each with a NUL behind it.
+//! The DevTools pipe transport, which carries NUL-terminated JSON messages.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Write};
@@ -18,8 +18,8 @@ pub(super) struct DevToolsPipe {
 }
 
 impl DevToolsPipe {
-    /// Makes the pipes in a folder, and a command that runs the program named next with them as its
-    /// descriptors 3 and 4, where browsers look for them.
+    /// Creates the pipes in `folder`. Also returns a command that runs its next argument with the
+    /// pipes as descriptors 3 and 4, where browsers expect them.
     pub(super) fn open(folder: &Path) -> io::Result<(Self, Command)> {
         let (to, from) = (folder.join("to"), folder.join("from"));
         for path in [&to, &from] {
@@ -28,7 +28,7 @@ impl DevToolsPipe {
         let mut command = Command::new("sh");
         command.args(["-c", r#"to=$1 from=$2; shift 2; exec "$@" 3<"$to" 4>"$from""#, "sh"]);
         command.arg(&to).arg(&from);
-        // Open for both ways: nobody waits for the other's end.
+        // Open for both reading and writing, so that opening does not block on the other end.
         let both = |path: &Path| File::options().read(true).write(true).open(path);
         let (to, from) = (both(&to)?, both(&from)?);
         let (send, receive) = channel();

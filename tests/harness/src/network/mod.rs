@@ -1,4 +1,4 @@
-//! Hosts with addresses of their own on one network, and what may go wrong between them.
+//! A simulated network of hosts with their own addresses, with fault injection.
 
 mod namespace;
 mod relay;
@@ -13,20 +13,23 @@ pub use self::relay::LinkConditions;
 use self::relay::PacketRelay;
 use crate::isolated::run_isolated;
 
-/// Its first three numbers, and the last one of the test itself. Nobody else is there: each test has the same.
+/// The network's first three octets; `OWN` is the test's own last octet. The network is private, so
+/// every test uses the same addresses.
 const NETWORK: [u8; 3] = [10, 77, 0];
 const OWN: u8 = 1;
-/// Of the host that others stand behind, towards those; and of the one that does.
+/// The inside address of a NAT gateway; `BEHIND` is the address of the host behind it.
 const GATE: Ipv4Addr = Ipv4Addr::new(192, 168, 77, 1);
 const BEHIND: Ipv4Addr = Ipv4Addr::new(192, 168, 77, 2);
-/// The chain of each host in which its faults stand.
+/// The nftables chain that holds each host's fault rules.
 const ARRIVES: &str = "inet faults arrives";
 
-/// A network that nobody sees but a test and what it starts. The test's own thread is on it, too, and reaches all hosts.
+/// A network visible only to a test and its child processes. The test's own thread is on it too,
+/// and can reach all hosts.
 #[derive(Debug)]
 pub struct TestNetwork {
     hosts: BTreeMap<String, NetworkHost>,
-    /// Whether hosts that are made from now on have links that can do more to packets than lose them.
+    /// Whether new hosts get relayed links, which can delay, reorder and duplicate packets as well
+    /// as drop them.
     is_relayed: bool,
 }
 
@@ -37,11 +40,11 @@ struct NetworkHost {
     relay: Option<PacketRelay>,
 }
 
-/// Runs a test in a thread that has a [`TestNetwork`] of its own, which ends with the last of its processes, however they
-/// end. Skipped, loudly, where the machine does not allow that.
+/// Runs a test in a thread with its own [`TestNetwork`], which disappears with its last process,
+/// however that ends. Reports a skip if the machine does not allow this.
 ///
 /// # Panics
-/// When the test does.
+/// Panics if the test does.
 pub fn with_network(body: impl FnOnce(TestNetwork) + Send) {
     run_isolated(TestNetwork::begin, body);
 }
@@ -57,25 +60,26 @@ impl TestNetwork {
              link set hub up",
             address(OWN)
         ))?;
-        // Whether there are packet filters: the first host would be too late to skip the test.
+        // Probe for nftables now: when the first host is created, it is too late to skip the test.
         nft("add table inet probe\ndelete table inet probe")?;
         Ok(Self { hosts: BTreeMap::new(), is_relayed: false })
     }
 
-    /// Before there are hosts: their links are such that [`disturb`](Self::disturb) works.
+    /// Gives hosts links that support [`disturb`](Self::disturb). Call this before creating any
+    /// host.
     ///
     /// # Errors
-    /// The machine does not allow that.
+    /// Fails if the machine does not allow creating TAP devices.
     pub fn relayed(self) -> Result<Self, String> {
         let denied = |error| format!("network devices of its own: /dev/net/tun: {error}");
         relay::device("probe").map_err(denied)?;
         Ok(Self { is_relayed: true, ..self })
     }
 
-    /// The address of a host; it is made if there is none of that name.
+    /// Returns a host's address, creating the host if it does not exist.
     ///
     /// # Panics
-    /// When it can't be made.
+    /// Panics if the host cannot be created.
     pub fn plug_in(&mut self, name: &str) -> IpAddr {
         if let Some(host) = self.hosts.get(name) {
             return host.address.into();
@@ -115,18 +119,19 @@ impl TestNetwork {
         address
     }
 
-    /// The address of a host that there is.
+    /// Returns the address of an existing host.
     ///
     /// # Panics
-    /// When there is none of that name.
+    /// Panics if there is no such host.
     pub fn address(&self, name: &str) -> IpAddr {
         self.host(name).address.into()
     }
 
-    /// Makes a host that stands behind another one: nobody reaches it, and what it sends comes in the other's name (NAT).
+    /// Creates a host behind NAT: it accepts no inbound connections, and its packets carry the
+    /// address of `gate`.
     ///
     /// # Errors
-    /// The kernel can't do that.
+    /// Fails if the kernel does not support this.
     pub fn plug_in_behind(&mut self, gate: &str, name: &str) -> Result<(), String> {
         self.plug_in(gate);
         let namespace = NetNamespace::create().map_err(|errno| errno.to_string())?;
@@ -158,50 +163,52 @@ impl TestNetwork {
         Ok(())
     }
 
-    /// Does something on a host. What is started there stays there.
+    /// Runs `body` on a host. Processes that it starts stay on that host.
     ///
     /// # Panics
-    /// When there is no such host.
+    /// Panics if there is no such host.
     pub fn on<T>(&self, name: &str, body: impl FnOnce() -> T) -> T {
         self.host(name).namespace.within(body)
     }
 
-    /// Lets nothing through between two hosts.
+    /// Drops all packets between two hosts.
     pub fn cut(&self, one: &str, other: &str) {
         self.cut_one_way(one, other);
         self.cut_one_way(other, one);
     }
 
-    /// Lets nothing through from one host to another; the way back stays open.
+    /// Drops all packets from one host to another. The reverse direction stays open.
     pub fn cut_one_way(&self, from: &str, to: &str) {
         self.fault(to, &format!("ip saddr {} drop", self.host(from).address));
     }
 
-    /// Loses so many of a hundred packets that come to a host, from whomever.
+    /// Drops `percent` percent of a host's incoming packets, from any source.
     pub fn lose(&self, host: &str, percent: u8) {
         self.fault(host, &format!("numgen random mod 100 < {percent} drop"));
     }
 
-    /// Has a host's link do this to packets, until it is told otherwise or all [heals](Self::heal).
+    /// Applies the given conditions to a host's link, until they are changed or the network
+    /// [heals](Self::heal).
     ///
     /// # Panics
-    /// When the network is not [relayed](Self::relayed).
+    /// Panics if the network is not [relayed](Self::relayed).
     pub fn disturb(&self, host: &str, way: LinkConditions) {
         let relay = self.host(host).relay.as_ref();
         relay.unwrap_or_else(|| panic!("the link of {host} is no relay")).set(way);
     }
 
-    /// Lets a host send no more than so many kilobits a second. What waits for a fifth of a second is lost.
+    /// Limits a host's outgoing rate to `kbit` kbit/s. Packets that would queue for more than 200
+    /// ms are dropped.
     ///
     /// # Errors
-    /// The kernel can't do that.
+    /// Fails if the kernel does not support this.
     pub fn slow(&self, host: &str, kbit: u32) -> Result<(), String> {
         let limit =
             format!("qdisc replace dev eth0 root tbf rate {kbit}kbit burst 16kb latency 200ms");
         self.on(host, || feed("tc", &["-batch", "-"], &limit))
     }
 
-    /// Ends all faults.
+    /// Removes all faults.
     pub fn heal(&self) {
         for (name, host) in &self.hosts {
             if let Some(relay) = &host.relay {
@@ -215,11 +222,11 @@ impl TestNetwork {
         }
     }
 
-    /// The TCP connections that a host believes to have with another one, a line for each: its ports and queues, and
-    /// how many bytes went each way how long ago.
+    /// Returns the established TCP connections that host `on` has with host `with`. Each line has
+    /// the ports, the queues, and the amount and age of traffic in each direction.
     ///
     /// # Panics
-    /// When `ss` does not tell.
+    /// Panics if `ss` fails.
     pub fn connections(&self, on: &str, with: &str) -> Vec<String> {
         let mut ss = Command::new("ss");
         ss.args(["--tcp", "--numeric", "--info", "--no-header", "--oneline"]);
@@ -245,24 +252,24 @@ fn address(number: u8) -> Ipv4Addr {
     Ipv4Addr::new(a, b, c, number)
 }
 
-/// Configures addresses and links of this thread's network.
+/// Configures addresses and links in this thread's network namespace.
 fn ip(commands: &str) -> Result<(), String> {
     feed("ip", &["-batch", "-"], commands)
 }
 
-/// The same with its packet filter.
+/// Configures the packet filter in this thread's network namespace.
 fn nft(commands: &str) -> Result<(), String> {
     feed("nft", &["-f", "-"], commands)
 }
 
-/// Lets a program read its commands, one in each line.
+/// Runs `program` with `commands` on its stdin, one per line.
 fn feed(program: &str, args: &[&str], commands: &str) -> Result<(), String> {
     let failed = |error: std::io::Error| format!("{program}: {error}");
     let mut command = Command::new(program);
     command.args(args).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().map_err(failed)?;
     let mut input = child.stdin.take().expect("it is piped");
-    // One that has ended already says why.
+    // Ignore write errors: a process that has already exited reports the reason on stderr.
     let _ = writeln!(input, "{commands}");
     drop(input);
     let output = child.wait_with_output().map_err(failed)?;

@@ -1,4 +1,5 @@
-//! Network namespaces without a name: the kernel takes one away with the last descriptor and process that has it.
+//! Anonymous network namespaces. The kernel removes one when its last descriptor and process are
+//! gone.
 
 use std::fs::File;
 use std::os::fd::AsRawFd as _;
@@ -9,7 +10,7 @@ use nix::sched::{CloneFlags, setns, unshare};
 #[derive(Debug)]
 pub(super) struct NetNamespace(File);
 
-/// Takes the thread back to where it was.
+/// Returns the thread to its previous namespace on drop.
 struct NamespaceGuard(NetNamespace);
 
 impl Drop for NamespaceGuard {
@@ -19,31 +20,31 @@ impl Drop for NamespaceGuard {
 }
 
 impl NetNamespace {
-    /// A new and empty one.
+    /// Creates an empty namespace.
     pub(super) fn create() -> Result<Self, Errno> {
         let _back = NamespaceGuard(Self::current());
         unshare(CloneFlags::CLONE_NEWNET)?;
         Ok(Self::current())
     }
 
-    /// That of this thread; the process's may be another one.
+    /// Returns this thread's namespace, which may differ from the process's.
     fn current() -> Self {
         Self(File::open("/proc/thread-self/ns/net").expect("each thread has one"))
     }
 
-    /// Takes this thread there, and whatever it starts from now on.
+    /// Moves this thread, and everything it starts from now on, into the namespace.
     pub(super) fn enter(&self) {
         setns(&self.0, CloneFlags::CLONE_NEWNET).expect("it is held open, and this is root");
     }
 
-    /// Does something there. What is started meanwhile stays there.
+    /// Runs `body` in the namespace. Processes that it starts stay there.
     pub(super) fn within<T>(&self, body: impl FnOnce() -> T) -> T {
         let _back = NamespaceGuard(Self::current());
         self.enter();
         body()
     }
 
-    /// Where programs find it that this process starts.
+    /// Returns a path by which child processes can refer to the namespace.
     pub(super) fn path(&self) -> String {
         format!("/proc/{}/fd/{}", std::process::id(), self.0.as_raw_fd())
     }

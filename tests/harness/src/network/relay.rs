@@ -1,5 +1,5 @@
-//! Links that pass through a thread, for kernels without `netem`: it has packets come late, overtake each other, come twice
-//! or not at all.
+//! Links relayed by a thread that delays, reorders, duplicates and drops packets, for kernels
+//! without `netem`.
 #![expect(unsafe_code, reason = "nix has no wrapper for the ioctl that names a network device")]
 
 use std::collections::BTreeMap;
@@ -15,30 +15,31 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 use crate::rng::SeededRng;
 
-/// `TUNSETIFF`: makes a device of that name, whose cable is the descriptor.
+/// `TUNSETIFF`: creates a named network device attached to the descriptor.
 const SET_DEVICE: libc::c_ulong = 0x4004_54ca;
-/// A frame with an Ethernet header, and nothing before it.
+/// `IFF_TAP | IFF_NO_PI`: Ethernet frames without a packet information prefix.
 const FRAMES: i16 = 0x0002 | 0x1000;
-/// More than a frame ever has.
+/// An upper bound on the frame size, in bytes.
 const FRAME_MAX: usize = 2_048;
-/// When nothing is under way, it is looked so often whether the network is still there.
+/// How often an idle relay checks whether the network still exists.
 const IDLE: Duration = Duration::from_millis(100);
 
-/// What a host's link does to packets, in both directions. Between two hosts lie two links.
+/// The impairments that a host's link applies in both directions. Two links lie between any two
+/// hosts.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct LinkConditions {
-    /// For so long each packet is under way.
+    /// The delay of each packet.
     pub delay: Duration,
-    /// Of a hundred, so many take half as long again, and are overtaken by others.
+    /// The percentage of packets that take 1.5 times the delay, and so are reordered.
     pub overtaken: u8,
-    /// Of a hundred, so many come twice.
+    /// The percentage of packets that are duplicated.
     pub doubled: u8,
-    /// Of a hundred, so many do not come.
+    /// The percentage of packets that are dropped.
     pub lost: u8,
 }
 
 impl LinkConditions {
-    /// When a packet arrives, each time that it does.
+    /// Returns the delay of each delivered copy of a packet.
     fn arrivals(self, dice: &mut SeededRng) -> impl Iterator<Item = Duration> + use<> {
         let mut is = |percent: u8| dice.between(0, 100) < u64::from(percent);
         let delay = if is(self.overtaken) { self.delay * 3 / 2 } else { self.delay };
@@ -47,12 +48,12 @@ impl LinkConditions {
     }
 }
 
-/// The thread between a host's device and the hub's. It ends with this.
+/// The thread that relays between a host's device and the hub's. It stops on drop.
 #[derive(Debug)]
 pub(super) struct PacketRelay(Arc<Mutex<LinkConditions>>);
 
 impl PacketRelay {
-    /// Carries frames between two devices, at first as a cable does.
+    /// Starts relaying frames between two devices, initially without impairments.
     pub(super) fn begin(ends: [File; 2]) -> Self {
         let way = Arc::new(Mutex::new(LinkConditions::default()));
         let watched = Arc::downgrade(&way);
@@ -65,7 +66,8 @@ impl PacketRelay {
     }
 }
 
-/// Makes a device on this thread's network; what is written to the file arrives there.
+/// Creates a TAP device in this thread's network namespace. Frames written to the file arrive on
+/// that device.
 pub(super) fn device(name: &str) -> io::Result<File> {
     #[repr(C)]
     struct InterfaceRequest {
@@ -79,7 +81,8 @@ pub(super) fn device(name: &str) -> io::Result<File> {
         options.read(true).write(true).custom_flags(libc::O_NONBLOCK).open("/dev/net/tun")?;
     let mut request = InterfaceRequest { name: [0; libc::IFNAMSIZ], flags: FRAMES, rest: [0; 22] };
     request.name[..name.len()].copy_from_slice(name.as_bytes());
-    // SAFETY: the descriptor is open, and the call reads and writes a request of this form, which outlives it.
+    // SAFETY: the descriptor is open, and the ioctl reads and writes a request with this layout,
+    // which outlives the call.
     match unsafe { libc::ioctl(file.as_raw_fd(), SET_DEVICE as _, &raw mut request) } {
         0 => Ok(file),
         _ => Err(io::Error::last_os_error()),
@@ -87,7 +90,7 @@ pub(super) fn device(name: &str) -> io::Result<File> {
 }
 
 fn carry(ends: &[File; 2], way: &Weak<Mutex<LinkConditions>>) {
-    // By the time at which they are due, in the order in which they came: the end that they leave by, and the frames.
+    // Frames in flight and their output end, ordered by due time and then by arrival.
     let mut under_way: BTreeMap<(Instant, u64), (usize, Vec<u8>)> = BTreeMap::new();
     let (mut dice, mut came, mut frame) = (SeededRng::of(1), 0, [0; FRAME_MAX]);
     while let Some(way) = way.upgrade() {
@@ -103,11 +106,11 @@ fn carry(ends: &[File; 2], way: &Weak<Mutex<LinkConditions>>) {
         }
         while let Some(first) = under_way.first_entry().filter(|first| first.key().0 <= now) {
             let (to, frame) = first.remove();
-            // What a device does not take is lost, as on any network.
+            // A frame that the device rejects is dropped, as on any network.
             let _ = (&ends[to]).write(&frame);
         }
         let next = under_way.first_key_value().map(|((due, _), _)| *due - now);
-        // Rounded up, so that it does not turn in circles for the last part of a millisecond.
+        // Round up, to avoid spinning for the last fraction of a millisecond.
         let wait = next.unwrap_or(IDLE).min(IDLE) + Duration::from_millis(1);
         let mut ready = ends.each_ref().map(|end| PollFd::new(end.as_fd(), PollFlags::POLLIN));
         let _ = poll(&mut ready, PollTimeout::try_from(wait).unwrap_or(PollTimeout::ZERO));

@@ -1,15 +1,15 @@
-//! The table of faults names tests. Each must be there, and each test that bears the number of a fault or an attack must
-//! be in the table.
+//! Checks the fault table in the docs: every test that it names exists, and every test with a fault
+//! or attack number is listed.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-/// The workspace's root.
+/// Returns the workspace root.
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
 }
 
-/// The names of all functions that a test attribute stands over.
+/// Returns the names of all functions with a test attribute.
 fn tests() -> BTreeSet<String> {
     let mut found = BTreeSet::new();
     let rooms = ["agent", "cli", "coordinator", "libs", "proto", "tests"];
@@ -38,7 +38,8 @@ fn collect(text: &str, found: &mut BTreeSet<String>) {
                 found.insert(name.to_owned());
             }
         } else if !line.starts_with("//") {
-            // What stands between the attribute and the function belongs to a macro's call.
+            // Other lines may separate the attribute from the function only if they are part of a
+            // macro call.
             is_test &= line.is_empty() || line.starts_with(')') || line.ends_with(',');
         }
     }
@@ -48,7 +49,7 @@ fn page() -> String {
     fs_err::read_to_string(root().join("docs/reference/faults.md")).expect("the page")
 }
 
-/// The names in the last column of the page's tables.
+/// Returns the test names in the last column of the page's tables.
 fn named() -> Vec<String> {
     let page = page();
     let rows = page.lines().filter(|line| line.starts_with("| ") && line.ends_with(" |"));
@@ -73,7 +74,7 @@ fn every_test_that_the_table_of_faults_names_is_there() {
     );
 }
 
-/// Whether it begins like `f7_` or `a24_`.
+/// Returns whether `name` has a prefix such as `f7_` or `a24_`.
 fn has_number(name: &str) -> bool {
     let number = name.strip_prefix(['a', 'f']).and_then(|rest| rest.split_once('_'));
     number.is_some_and(|(number, _)| number.parse::<u8>().is_ok())
@@ -87,7 +88,8 @@ fn every_test_with_the_number_of_a_fault_is_in_the_table() {
     assert_eq!(left_out, Vec::<&String>::new(), "docs/reference/faults.md leaves them out");
 }
 
-/// Of the attacks A1 to A45 and the faults F1 to F45 none goes without a test, unless the page says why.
+/// Every attack from A1 to A45 and every fault from F1 to F45 has a test, unless the page explains
+/// why not.
 #[test]
 fn every_fault_and_every_attack_has_a_row() {
     let (named, page) = (named(), page());

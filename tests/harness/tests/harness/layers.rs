@@ -1,9 +1,10 @@
-//! Who may depend on whom. The table is the design's; an arrow that is not in it fails here.
+//! Checks dependencies between crates against the design's layering. A dependency that is not in
+//! the table fails.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;
 
-/// The crates of the project that each may use.
+/// Returns the workspace crates that each crate may depend on.
 fn allowed() -> BTreeMap<&'static str, &'static [&'static str]> {
     BTreeMap::from([
         ("runyard-types", &[] as &[&str]),
@@ -184,7 +185,7 @@ fn allowed() -> BTreeMap<&'static str, &'static [&'static str]> {
     ])
 }
 
-/// What the pure crates must not depend on, directly.
+/// Crates that the pure crates must not depend on directly.
 const IMPURE: &[&str] = &[
     "tokio",
     "tonic",
@@ -209,7 +210,7 @@ const PURE: &[&str] = &[
     "runyard-tuning",
 ];
 
-/// The README's first command names no program, and there are several.
+/// The README's first command does not name a binary, and the workspace has several.
 #[test]
 fn cargo_run_is_the_command_line() {
     let packages = packages();
@@ -217,7 +218,7 @@ fn cargo_run_is_the_command_line() {
     assert_eq!(cli["default_run"], "runyard");
 }
 
-/// Features that make what only tests need.
+/// Features that enable test-only code.
 const FOR_TESTS: [&str; 2] = ["next-version", "planted-bugs"];
 
 #[test]
@@ -250,12 +251,12 @@ fn a43_what_is_only_for_tests_is_in_no_program_by_default() {
         }
     }
     assert!(FOR_TESTS.iter().all(|name| known.contains(*name)), "{known:?}");
-    // With debug assertions, RUNYARD_NOW_MS sets the CLI's clock.
+    // With debug assertions, `RUNYARD_NOW_MS` sets the CLI's clock.
     let workspace = include_str!("../../../../Cargo.toml");
     assert!(!workspace.contains("debug-assertions"), "releases are built without, as by default");
 }
 
-/// The workspace's crates, as cargo describes them.
+/// Returns the workspace's crates from `cargo metadata`.
 fn packages() -> Vec<serde_json::Value> {
     let output = Command::new(env!("CARGO"))
         .args(["metadata", "--format-version", "1", "--no-deps", "--offline"])
@@ -267,7 +268,7 @@ fn packages() -> Vec<serde_json::Value> {
     metadata["packages"].as_array().expect("packages").clone()
 }
 
-/// The normal dependencies of each crate of the workspace.
+/// Returns the normal dependencies of each workspace crate.
 fn dependencies() -> BTreeMap<String, BTreeSet<String>> {
     packages()
         .iter()

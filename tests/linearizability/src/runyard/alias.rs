@@ -1,4 +1,4 @@
-//! An alias of a model: a register.
+//! Sequential specification of a model alias, which behaves as a register.
 
 use std::fmt;
 
@@ -6,9 +6,10 @@ use crate::model::SequentialModel;
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum AliasCall {
-    /// To a version, or to none, which removes it.
+    /// Sets the alias to a version, or removes it if `None`.
     Set(Option<u64>),
-    /// The same, only if the alias is at that revision; 0 is that of one that does not exist.
+    /// Sets the alias only if it is at revision `expected`. An alias that does not exist has
+    /// revision 0.
     CompareAndSet {
         expected: u64,
         version: Option<u64>,
@@ -18,33 +19,33 @@ pub enum AliasCall {
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum AliasResponse {
-    /// It was moved. Where the service tells the new revision, it is greater than all before.
+    /// The alias was moved. The new revision, if reported, is greater than all earlier ones.
     Moved {
         revision: Option<u64>,
     },
-    /// It is not at the expected revision.
+    /// The alias is not at the expected revision.
     Conflict,
-    /// There is nothing to remove.
+    /// The alias to remove does not exist.
     NotFound,
     Is {
         version: Option<u64>,
         revision: Option<u64>,
     },
-    /// What no alias answers.
+    /// A response that is never valid for an alias.
     Odd,
 }
 
-/// Where an alias may stand.
+/// The known constraints on an alias's version and revision.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct AliasState {
     version: Option<u64>,
     revision: u64,
-    /// The revision is that one; otherwise it is greater, and nobody was told how much.
+    /// Whether `revision` is exact. If not, the real revision is greater by an unknown amount.
     is_exact: bool,
 }
 
 impl AliasState {
-    /// Whether the revision can be `revision`.
+    /// Returns whether the revision can be `revision`.
     fn can_be(&self, revision: u64) -> bool {
         match (self.version, self.is_exact) {
             (None, _) => revision == 0,
@@ -53,17 +54,18 @@ impl AliasState {
         }
     }
 
-    /// Whether it can be another.
+    /// Returns whether the revision can differ from `revision`.
     fn can_differ(&self, revision: u64) -> bool {
         (self.version.is_some() && !self.is_exact) || !self.can_be(revision)
     }
 
-    /// Whether an alias that exists can ever be at `revision` again.
+    /// Returns whether an existing alias can never be at `revision` again.
     fn is_past(&self, revision: u64) -> bool {
         revision < self.revision || (!self.is_exact && revision == self.revision)
     }
 
-    /// The state after a move that made this the revision.
+    /// Returns the state after a move to `version` at `revision`, or `None` if the revision does
+    /// not increase.
     fn moved(&self, version: Option<u64>, revision: Option<u64>) -> Option<Self> {
         match revision {
             Some(revision) if revision <= self.revision => None,
@@ -83,10 +85,10 @@ impl fmt::Display for AliasState {
     }
 }
 
-/// An alias that does not exist at first.
+/// Sequential model of an alias that initially does not exist.
 ///
-/// After a move whose revision nobody was told, a conflict is always believed: the state does not keep which
-/// revisions were excluded.
+/// After a move with an unreported revision, a conflict is always accepted, because the state does
+/// not track which revisions were ruled out.
 #[derive(Debug, Clone, Copy)]
 pub struct AliasModel;
 
@@ -163,7 +165,7 @@ impl SequentialModel for AliasModel {
     }
 }
 
-/// The state, if the alias is at that revision.
+/// Returns the state narrowed to `revision`, or `None` if the alias cannot be at that revision.
 fn compared(state: &AliasState, revision: u64) -> Option<AliasState> {
     let known = AliasState { revision: revision.max(state.revision), is_exact: true, ..*state };
     state.can_be(revision).then_some(known)

@@ -1,4 +1,4 @@
-//! Runyard's objects: what a history says of each of them.
+//! Sequential models of Runyard's objects, and the partitioning of a history by object.
 
 mod alias;
 mod numbers;

@@ -1,20 +1,20 @@
-//! The numbers of a pipeline's runs.
+//! Sequential specification of a pipeline's run numbers.
 
 use crate::model::SequentialModel;
 
-/// Runs come to be in the order of their numbers, and no two have the same. Some may be missing: those of
-/// runs that nobody heard of.
+/// Requires runs to be created in the order of their numbers, with no duplicates. Gaps are allowed
+/// for runs that no client observed.
 #[derive(Debug, Clone, Copy)]
 pub struct RunNumberModel;
 
-/// A run with that number comes to be.
+/// The creation of a run with this number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct AssignRunNumber(pub u64);
 
 impl SequentialModel for RunNumberModel {
     type Call = AssignRunNumber;
     type Answer = ();
-    /// The last number.
+    /// The last number assigned.
     type State = u64;
 
     fn start(&self) -> u64 {

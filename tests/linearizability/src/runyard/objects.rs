@@ -1,4 +1,4 @@
-//! Takes a history apart by the objects that its calls are about.
+//! Partitions a history by the object that each call affects.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -10,7 +10,7 @@ use crate::check::{CheckLimits, Verdict, check_until};
 use crate::history::{Call, CallOutcome, CallResponse, History, HistoryEvent};
 use crate::model::Operation;
 
-/// The operations on one object. Their ids are places in the history.
+/// The operations on one object. Their IDs are indexes into the history.
 #[derive(Debug)]
 pub(crate) struct ObjectHistory {
     pub(crate) name: String,
@@ -42,7 +42,7 @@ impl ObjectHistory {
     }
 }
 
-/// The objects of a history: aliases, runs, and the numbers of each pipeline's runs.
+/// Partitions a history into aliases, runs, and each pipeline's run numbers.
 pub(crate) fn objects(history: &History) -> Vec<ObjectHistory> {
     let names = RunNameIndex::of(history);
     let mut aliases: BTreeMap<&str, Vec<_>> = BTreeMap::new();
@@ -98,15 +98,15 @@ pub(crate) fn objects(history: &History) -> Vec<ObjectHistory> {
     aliases.chain(runs).chain(numbers).collect()
 }
 
-/// Which run is whose. The first answer that joins a name and a key is believed; one that says otherwise fits
-/// nowhere.
+/// Maps between idempotency keys and run names. The first response that pairs them is trusted; a
+/// contradicting response cannot be linearized.
 #[derive(Debug, Default)]
 struct RunNameIndex<'a> {
     by_key: BTreeMap<&'a str, &'a str>,
     by_run: BTreeMap<&'a str, &'a str>,
 }
 
-/// What stands for a run: its key, or its name if nobody was told the key.
+/// Identifies a run by its key, or by its name if no client saw the key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum RunIdentity<'a> {
     Key(&'a str),
@@ -217,8 +217,8 @@ fn operation<C, A>(
     Operation { id, call, called_at: event.called_at_ns, answer }
 }
 
-/// When the runs of each pipeline came to be: after the first submission with their key was called, and
-/// before anybody was told of them.
+/// Derives the creation of each pipeline's runs as operations. A run is created after the first
+/// submission with its key starts, and before any client observes it.
 fn numbers<'a>(
     runs: &BTreeMap<RunIdentity<'a>, Vec<Operation<RunCall, RunResponse>>>,
     names: &RunNameIndex<'a>,
@@ -242,7 +242,8 @@ fn numbers<'a>(
             id: submitted.id,
             call: AssignRunNumber(number),
             called_at: submitted.called_at,
-            // Of a run that was told of before anybody asked for it, its own object tells.
+            // A run observed before it was submitted is caught by the check of the run's own
+            // object.
             answer: Some((told.max(submitted.called_at), ())),
         });
     }

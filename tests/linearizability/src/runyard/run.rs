@@ -1,4 +1,4 @@
-//! A run, found by the idempotency key of its submission.
+//! Sequential specification of a run, identified by the idempotency key of its submission.
 
 use std::fmt;
 
@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::SequentialModel;
 
-/// What a run is read to be. `Stopping` is a run that was cancelled and whose workers have yet to end: the
-/// service says `running`, with the reason.
+/// The observed state of a run. `Stopping` is a cancelled run whose workers have not exited yet;
+/// the service reports it as `running`, with the reason.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RunState {
@@ -20,11 +20,11 @@ pub enum RunState {
     Cancelled,
 }
 
-/// How a run ends that nobody cancels.
+/// Terminal states of a run that is not cancelled.
 const OWN_ENDS: [RunState; 3] = [RunState::Succeeded, RunState::Failed, RunState::Error];
 
 impl RunState {
-    /// Whether a run gets from here to there without a client's doing.
+    /// Returns whether a run can reach `to` without any client action.
     fn leads_to(self, to: Self) -> bool {
         match self {
             Self::Queued => to == Self::Queued || Self::Running.leads_to(to),
@@ -34,7 +34,7 @@ impl RunState {
         }
     }
 
-    /// Whether it does, if clients may cancel it.
+    /// Returns whether a run can reach `to` if clients may cancel it.
     fn can_become(self, to: Self) -> bool {
         let is_open = matches!(self, Self::Queued | Self::Running);
         self.leads_to(to) || (is_open && Self::Stopping.leads_to(to))
@@ -43,7 +43,7 @@ impl RunState {
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum RunCall {
-    /// The number stands for what was asked for.
+    /// Submits the run. `request` identifies the submitted content.
     Submit {
         request: u32,
     },
@@ -57,22 +57,22 @@ pub enum RunResponse {
     /// The key was used for another request.
     Conflict,
     Cancelled,
-    /// It is at its end already.
+    /// The run has already finished.
     Ended,
     Is(RunState),
     NotFound,
-    /// The name of another run, or what no run answers.
+    /// A response that names another run or is never valid for a run.
     Odd,
 }
 
-/// What may be known of a run; it may have come farther by itself.
+/// The known state of a run, which may have progressed further by itself.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct SubmittedRun {
     request: u32,
     at_least: RunState,
 }
 
-/// Shows a state to people.
+/// Formats a state for reports.
 pub(super) fn show(state: Option<SubmittedRun>) -> String {
     match state {
         None => "no such run".into(),
@@ -94,7 +94,7 @@ impl fmt::Display for RunState {
     }
 }
 
-/// The one run of an idempotency key, which does not exist at first.
+/// Sequential model of the single run of an idempotency key, which initially does not exist.
 #[derive(Debug, Clone, Copy)]
 pub struct RunModel;
 

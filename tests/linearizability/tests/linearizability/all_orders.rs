@@ -1,4 +1,5 @@
-//! The checker finds what trying all orders finds, and its explanations are true.
+//! Compares the checker with a brute-force search over all orders, and verifies its
+//! counterexamples.
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;
@@ -12,13 +13,13 @@ use runyard_linearizability::{
     CheckLimits, Counterexample, Operation, SequentialModel, Verdict, check,
 };
 
-/// More makes trying all orders too slow.
+/// With more operations, brute force is too slow.
 const OPERATIONS_MAX: u64 = 7;
 
 type Operations<M> = Vec<Operation<<M as SequentialModel>::Call, <M as SequentialModel>::Answer>>;
 
-/// Whether any order of all answered operations, and of any of the others, explains all answers. It asks the
-/// model for nothing but its steps.
+/// Returns whether some order of all completed operations, plus any subset of the others, explains
+/// all responses. Uses only the model's steps, not its pruning hints.
 fn has_order<M: SequentialModel>(model: &M, operations: &Operations<M>) -> bool {
     fn go_on<M: SequentialModel>(
         model: &M,
@@ -53,7 +54,7 @@ fn has_order<M: SequentialModel>(model: &M, operations: &Operations<M>) -> bool 
     go_on(model, operations, &mut Vec::new(), &model.start())
 }
 
-/// A history that has an order, made by taking steps at random moments, and then often spoilt.
+/// Generates a linearizable history by taking steps at random times, then often corrupts it.
 fn history<M: SequentialModel>(
     model: &M,
     dice: &mut Dice,
@@ -62,7 +63,7 @@ fn history<M: SequentialModel>(
 ) -> Operations<M> {
     let (mut operations, mut state) = (Vec::new(), model.start());
     for id in 0..=dice.below(OPERATIONS_MAX) as usize {
-        // A call, and how it can be answered, each with the state after it.
+        // Draw a call and list its possible responses, each with the resulting state.
         let mut draw = || {
             let (call, mut fitting) = (dice.pick(calls).clone(), Vec::new());
             for answer in answers {
@@ -158,7 +159,7 @@ fn compare<M: SequentialModel>(model: &M, calls: &[M::Call], answers: &[M::Answe
             panic!("RUNYARD_TEST_SEED={seed}: {what:?} for\n{operations:#?}")
         };
         let wanted = has_order(model, &operations);
-        // Without memory it takes longer, and comes to the same.
+        // Without memoization the search is slower but must reach the same verdict.
         let memory_bytes = if seed % 2 == 0 { 0 } else { 1 << 20 };
         match check(model, &operations, CheckLimits { memory_bytes, ..CheckLimits::default() }) {
             Verdict::Valid if wanted => valid += 1,

@@ -1,11 +1,12 @@
-//! The program's words and exit status, which scripts go by.
+//! Tests the binary's output and exit status, which scripts rely on.
 
 use std::path::Path;
 use std::process::Command;
 
 use runyard_linearizability::{Call, CallResponse, Recorder};
 
-/// One client writes twice and reads `version`; what the program says of it, with its exit status.
+/// Records two writes and a read that returns `version`, then returns the checker's exit status and
+/// output.
 fn say(folder: &Path, version: u64) -> (Option<i32>, String) {
     let path = folder.join(format!("{version}.jsonl"));
     let recorder = Recorder::create(&path).expect("a new file");

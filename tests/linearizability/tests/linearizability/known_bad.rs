@@ -1,4 +1,5 @@
-//! Histories that can't be are refused, each for what is wrong with it; their nearest relatives are accepted.
+//! Tests that known non-linearizable histories are rejected with the right culprit, and that their
+//! closest valid variants are accepted.
 
 use crate::picture::{Case, cases};
 use runyard_linearizability::CheckLimits;

@@ -1,4 +1,5 @@
-//! A long history of many clients is decided, and one wrong answer in it is found.
+//! Tests that a long history with many clients is decided, and that a single wrong response in it
+//! is found.
 
 use std::time::Duration;
 
@@ -8,14 +9,15 @@ use runyard_linearizability::{
     Call, CallOutcome, CallResponse, CheckLimits, History, HistoryEvent, Recorder,
 };
 
-/// 30 s of 16 clients at 100 calls a second, some of them lost while nobody leads.
+/// Returns 30 s of 16 clients at 100 calls per second; some calls are lost while there is no
+/// leader.
 fn workload(seed: u64, tells_revisions: bool) -> Workload {
     let (clients, calls_per_second) = (16, 100);
     Workload { seed, seconds: 30, clients, calls_per_second, aliases: 4, tells_revisions }
 }
 
 fn limits() -> CheckLimits {
-    // On a busy machine; alone it takes some milliseconds.
+    // Generous for a busy machine; on an idle one the check takes milliseconds.
     CheckLimits { time: Duration::from_secs(120), ..CheckLimits::default() }
 }
 
@@ -35,7 +37,7 @@ fn a_long_history_is_valid() {
     }
 }
 
-/// Answers of the past, given again: what a leader says that does not know of its successor.
+/// Injects a stale read, as served by a deposed leader that does not know of its successor.
 #[test]
 fn one_stale_answer_in_a_long_history_is_found() {
     for seed in 1..=10 {
@@ -57,7 +59,7 @@ fn one_stale_answer_in_a_long_history_is_found() {
     }
 }
 
-/// Two reads of an alias, with an acknowledged move of it between them.
+/// Finds two reads of an alias with an acknowledged move between them.
 fn stale_pair(history: &History, dice: &mut Dice) -> (usize, usize) {
     let answered = |event: &HistoryEvent| match event.end {
         CallOutcome::Answered { at_ns, .. } => at_ns,
@@ -77,7 +79,7 @@ fn stale_pair(history: &History, dice: &mut Dice) -> (usize, usize) {
     }
 }
 
-/// So many writes at once can be ordered in more ways than anybody can try.
+/// This many concurrent writes have too many orders to search.
 #[test]
 fn what_takes_too_long_is_not_guessed() {
     let alias = || "digits@champion".to_owned();
@@ -149,7 +151,7 @@ fn what_is_recorded_is_read_again() {
     }
     assert!(history.check(limits()).is_valid());
 
-    // A recorder that was killed leaves half a line; what was whole is still read.
+    // A killed recorder leaves a partial line; the complete lines are still read.
     let text = fs_err::read(&path).expect("bytes");
     let cut = History::read_from(&text[..text.len() - 5]).expect("a history");
     assert_eq!(cut.events.len(), 800);

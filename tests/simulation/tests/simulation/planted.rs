@@ -1,14 +1,15 @@
-//! Bugs that are planted are found, each by a seed that holds without it.
+//! Tests that each planted bug is detected by a seed that passes without the bug.
 
 use runyard_simulation::planted::{NAMES, plant, weed};
 use runyard_simulation::{SimOptions, run};
 
-/// Most are found by one of the first ten.
+/// Seeds to try per bug. Most bugs are found within the first ten.
 const SEEDS_MAX: u64 = 100;
-/// Few histories show these. `--planted all` looks for them, too, for longer than a test may take.
+/// Bugs that few histories expose. `--planted all` covers them too, since it can search for longer
+/// than a test may.
 const RARE: [&str; 4] = ["stale-read", "double-placement", "suffix-kept", "ungated-change"];
 
-/// A bug is planted for the thread that plays.
+/// Returns whether some seed detects the bug, which is planted for the calling thread only.
 fn is_found(name: &str) -> bool {
     (0..SEEDS_MAX).any(|seed| {
         let options = SimOptions { seed, steps: 15_000, ..SimOptions::default() };

@@ -1,4 +1,5 @@
-//! What was found in the agent's core, see docs/decisions/simulation-finds.md.
+//! Regression tests for bugs that the simulation found in the agent core; see
+//! docs/design/testing.md#running-the-simulation.
 
 use runyard_agent_core::{
     AgentCore, CoreEffect, CoreInput, DesiredSet, DesiredSetVersion, DesiredWorker, RecoveredStep,
@@ -14,8 +15,8 @@ fn worker(index: u32) -> WorkerKey {
     WorkerKey { attempt: AttemptKey { task, number: 1 }, rank: 0 }
 }
 
-/// Three wait for one room. The second was given up, so the third runs; then the agent starts again, and is told anew of
-/// the second, whose end nobody has heard of yet.
+/// Three workers are queued for one allocation. The second was abandoned, so the third runs. The
+/// agent then restarts and is sent the second again, whose end has not been reported yet.
 #[test]
 fn a_worker_is_not_started_in_the_room_of_one_behind_it() {
     let mut core = AgentCore::new(DesiredSetVersion::default());

@@ -1,18 +1,20 @@
-//! Histories of fixed seeds; `cargo run --profile simulation -p runyard-simulation -- --seconds 600` looks further.
+//! Runs the simulation with fixed seeds. For a wider search, use
+//! `cargo run --profile simulation -p runyard-simulation -- --seconds 600`.
 
 use runyard_simulation::{FaultKind, FaultKinds, SimOptions, SimSummary, run};
 
 const STEPS: u64 = 15_000;
-/// Histories that are played whatever is met in them.
+/// Number of seeds that always run, regardless of coverage.
 const SEEDS: u64 = 30;
-/// By then all that can happen must have.
+/// Every kind of event in `met` must have occurred within this many seeds.
 const SEEDS_MAX: u64 = 300;
 
 fn scale() -> u64 {
     std::env::var("RUNYARD_TEST_SCALE").ok().and_then(|text| text.parse().ok()).unwrap_or(1)
 }
 
-/// What the histories must have held between them, or they prove little.
+/// Returns the coverage counters. Each must be nonzero across all histories, or the test proves
+/// little.
 fn met(total: &SimSummary) -> [(&'static str, u64); 41] {
     [
         ("coordinators crashed", total.coordinator_crashes),
@@ -72,7 +74,7 @@ fn one_short_history_replays_identically() {
     assert_eq!(run(options).expect("nothing breaks"), run(options).expect("nothing breaks"));
 }
 
-/// The same seeds on every machine, however fast it is.
+/// Runs the same seeds on every machine, regardless of its speed.
 #[test]
 #[ignore = "long: 30 to 300 seeds"]
 fn what_must_hold_holds_under_faults_and_rest_follows() {
@@ -89,8 +91,8 @@ fn what_must_hold_holds_under_faults_and_rest_follows() {
     panic!("something never happened: {:?}", met(&total));
 }
 
-/// Only disks are slow here, or stand still for minutes, and never those of a majority: none of those who wait for theirs leads
-/// for long.
+/// The only faults here are disks that are slow or stall for minutes, never on a majority. A
+/// coordinator that waits for its disk must not stay leader for long.
 #[test]
 #[ignore = "long: searches seeds until a leader has a slow disk"]
 fn f9_leadership_moves_away_from_a_disk_that_stands_still() {
@@ -109,7 +111,7 @@ fn f9_leadership_moves_away_from_a_disk_that_stands_still() {
 #[test]
 #[ignore = "long: replays seeds until one has secrets"]
 fn a_seed_replays_to_the_last_byte() {
-    // Up to the first history in which secrets are sealed.
+    // Continue up to the first history that encrypts secrets.
     for seed in 4_711..4_711 + SEEDS_MAX {
         let options = SimOptions { seed, steps: 3_000, ..SimOptions::default() };
         let first = run(options).expect("nothing breaks");

@@ -1,6 +1,6 @@
-//! How long nobody can write after the leader of a group of three was lost, beside three members of etcd.
+//! Benchmarks the write outage after a three-node cluster loses its leader, compared with etcd.
 //!
-//! All are on hosts of their own, as far as the network goes: so is the client.
+//! Each member, and the client, is on a separate simulated network host.
 
 mod users;
 mod writes;
@@ -24,22 +24,22 @@ use crate::client::{BenchClient, PROJECT, pipeline};
 use crate::cluster::program;
 use crate::stats::{Samples, Threshold, goal, heading, line};
 
-/// Whoever does not come back by then never will.
+/// Timeout for a cluster to recover from a fault.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
-/// One that is back gets so long to catch up, and up to half a second more, so that losses fall anywhere between two
-/// heartbeats.
+/// Time for a recovered member to catch up. Up to 500 ms of jitter is added so that faults fall
+/// anywhere between two heartbeats.
 const REST_MS: u64 = 2_000;
-/// The host of the client that writes.
+/// Host of the writing client.
 const CLIENT: &str = "client";
-/// That of the agent, on which a stage runs all the time.
+/// Host of the agent, which runs a stage throughout.
 const AGENT: &str = "node-1";
 
-/// How a leader is lost.
+/// The fault injected into the leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum LeaderFault {
     Killed,
     Stopped,
-    /// Nothing comes from its host or gets there.
+    /// The leader's host is partitioned from all others.
     Cut,
 }
 
@@ -81,7 +81,7 @@ fn on(mut network: TestNetwork, args: &Args) -> Result<(), BenchError> {
                 theirs.push(outage);
                 said.push_str(&format!(", etcd {outage:.0} ms"));
             }
-            // Each as it comes: with many rounds this takes hours.
+            // Print each result immediately: many rounds take hours.
             line(&format!("{name} {round}"), &said);
         }
     }
@@ -108,7 +108,7 @@ pub(super) fn percentiles(values: &Samples) -> String {
     )
 }
 
-/// Until when a group is left alone. The other one is struck meanwhile.
+/// The time until which a cluster gets no faults. The other cluster is tested meanwhile.
 struct Cooldown(Instant);
 
 impl Cooldown {
@@ -121,13 +121,13 @@ impl Cooldown {
     }
 }
 
-/// Three coordinators of the program that is measured, and an agent with a stage that must not notice anything, nor those who use
-/// what it runs.
+/// Three Runyard coordinators and an agent. Failovers must affect neither the agent's stage nor the
+/// clients of its workloads.
 struct FailoverCluster {
     users: BackgroundClients,
     group: HaCluster,
     run: String,
-    /// The first event that counts.
+    /// Index of the first event to count.
     from: u64,
     runtime: Runtime,
     rests: Cooldown,
@@ -150,12 +150,13 @@ impl FailoverCluster {
         Ok(Self { users, group, run, from, runtime, rests: Cooldown(Instant::now()) })
     }
 
-    /// The outage in milliseconds; all three are back when this returns.
+    /// Injects a leader fault and returns the outage in milliseconds. All three coordinators are up
+    /// again on return.
     fn lose(&mut self, loss: LeaderFault, dice: &mut SeededRng) -> Result<f64, BenchError> {
         self.rests.wait();
         let group = &mut self.group;
         let mut access = AdminAccess::of(group)?;
-        // It may be connected to any of them when the leader is lost.
+        // The client may be connected to any coordinator when the leader fails.
         let first = dice.between(0, access.addresses.len() as u64) as usize;
         access.addresses.rotate_left(first);
         let begin = || Writes::begin(move |report| write(access, report));
@@ -183,7 +184,7 @@ impl FailoverCluster {
         outage
     }
 
-    /// How often the agent or its stage was given up.
+    /// Counts how often the agent or its stage was declared lost.
     fn taken_for_lost(&self) -> Result<usize, BenchError> {
         let access = AdminAccess::of(&self.group)?;
         self.runtime.block_on(async {
@@ -216,21 +217,22 @@ impl FailoverCluster {
     }
 }
 
-/// The number behind the newest event.
+/// Returns the index after the newest event.
 async fn newest(client: &BenchClient) -> Result<u64, BenchError> {
     let request =
         runyard_proto::v1::ListRunsRequest { project: PROJECT.into(), ..Default::default() };
     Ok(client.runs().list(request).await?.into_inner().index + 1)
 }
 
-/// Takes a host off the network, as far as the client and these are concerned.
+/// Partitions the host `lost` from the client and from `others`.
 fn cut(network: &TestNetwork, lost: &str, others: &[&str]) {
     for other in others.iter().filter(|other| **other != lost).chain([&CLIENT]) {
         network.cut(lost, other);
     }
 }
 
-/// Revokes a token again and again: each time is an entry in the group's log, and the state stays as it is.
+/// Revokes the same token repeatedly. Each request appends a Raft log entry without changing the
+/// state.
 pub(super) async fn write(access: AdminAccess, report: Report) -> Result<(), BenchError> {
     let fleet = access.any().await?.fleet();
     let request = CreateTokenRequest {

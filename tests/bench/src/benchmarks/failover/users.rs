@@ -1,4 +1,5 @@
-//! Who uses what runs, while leaders are lost: one follows a log, another one asks a served model. Neither is to notice.
+//! Background clients that failovers must not affect: one follows a log and one queries a served
+//! model.
 
 use std::io::{BufRead as _, BufReader};
 use std::net::SocketAddr;
@@ -15,14 +16,14 @@ use super::{AGENT, CLIENT};
 use crate::BenchError;
 use crate::stats::{Threshold, goal, line};
 
-/// Where the gateway answers.
+/// The gateway's port.
 pub(super) const PORT: u16 = 8_080;
-/// Says how many lines it has said.
+/// A script that prints numbered lines.
 pub(super) const COUNTS: &str = "i=0; while :; do i=$((i+1)); echo \"line $i\"; sleep 0.05; done";
-/// Between two requests to the model.
+/// Interval between requests to the model.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(50);
 
-/// They end with this.
+/// The two background clients; they stop on drop.
 pub(super) struct BackgroundClients {
     follower: BackgroundCommand,
     reads: JoinHandle<ClientStats>,
@@ -30,13 +31,13 @@ pub(super) struct BackgroundClients {
     lasts: Arc<()>,
 }
 
-/// What one of them saw.
+/// Observations of one background client.
 struct ClientStats {
     last: Instant,
-    /// Lines or answers.
+    /// Number of lines or responses.
     count: u64,
     errors: u64,
-    /// The longest time without any.
+    /// Longest gap between lines or responses.
     longest: Duration,
 }
 
@@ -57,7 +58,7 @@ impl ClientStats {
     }
 }
 
-/// Has a model served.
+/// Deploys a model for serving.
 pub(super) fn serve(group: &HaCluster) {
     let folder = group.folder("served");
     let pipeline = scored_model_pipeline("served", SERVED);
@@ -66,14 +67,15 @@ pub(super) fn serve(group: &HaCluster) {
 }
 
 impl BackgroundClients {
-    /// One of the log of `run`, which [`COUNTS`], and one of the model.
+    /// Starts a client that follows the log of `run`, which executes [`COUNTS`], and a client that
+    /// queries the model.
     pub(super) fn begin(group: &HaCluster, run: &str) -> Result<Self, BenchError> {
         let (network, lasts) = (group.network(), Arc::new(()));
         let follow = || group.cli_begun(group.root(), &["logs", run, "--follow"]);
         let mut follower = network.on(CLIENT, follow);
         let lines = follower.stdout.take().ok_or("its lines are not to be had")?;
         let mut notes = follower.stderr.take().ok_or("its notes are not to be had")?;
-        // What it says beside the log must not fill the pipe.
+        // Drain stderr so that the pipe does not fill up.
         drop(spawn(move || std::io::copy(&mut notes, &mut std::io::sink())));
         let reads = spawn(move || {
             let (mut seen, mut next) = (ClientStats::begin(), 1);
@@ -82,7 +84,7 @@ impl BackgroundClients {
                 seen.note(number == Some(next));
                 next = number.unwrap_or(next) + 1;
             }
-            // It may have stood still to the end.
+            // Count a stall that lasted until the end.
             seen.pause();
             seen
         });
@@ -101,7 +103,7 @@ impl BackgroundClients {
         Ok(Self { follower, reads, asks, lasts })
     }
 
-    /// Lets them go, and tells what they have noticed.
+    /// Stops the clients and prints their results.
     pub(super) fn end(self) -> Result<(), BenchError> {
         let Self { follower, reads, asks, lasts } = self;
         drop((follower, lasts));

@@ -1,4 +1,4 @@
-//! A client that writes without a pause, and the longest time in which it could not.
+//! A continuously writing client, used to measure the longest write outage.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -7,12 +7,12 @@ use std::time::{Duration, Instant};
 
 use crate::BenchError;
 
-/// Writes are watched for so long after a loss, and until they go on.
+/// Minimum time to observe writes after a fault; observation continues until writes resume.
 const WATCHED: Duration = Duration::from_millis(1_500);
-/// Whoever does not write again by then never will.
+/// Timeout for writes to resume.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// One client that writes all the time, on a thread of its own; it ends with this.
+/// A client that writes continuously on its own thread; it stops on drop.
 pub(in crate::benchmarks) struct Writes {
     seen: Arc<WriteProgress>,
     thread: Option<JoinHandle<()>>,
@@ -21,11 +21,11 @@ pub(in crate::benchmarks) struct Writes {
 #[derive(Default)]
 struct WriteProgress {
     stopped: AtomicBool,
-    /// When each write was acknowledged, and why there are no more.
+    /// The acknowledgement time of each write, and the error that stopped the client, if any.
     at: Mutex<(Vec<Instant>, Option<String>)>,
 }
 
-/// The client's side of it.
+/// The handle through which the client reports progress.
 #[derive(Clone)]
 pub(in crate::benchmarks) struct Report(Arc<WriteProgress>);
 
@@ -65,7 +65,7 @@ impl Writes {
         Self { seen, thread: Some(thread) }
     }
 
-    /// Waits until `done` with the moments of all writes so far.
+    /// Waits until `done` returns `true` for the acknowledgement times so far.
     fn wait(&self, done: impl Fn(&[Instant]) -> bool) -> Result<(), BenchError> {
         let give_up = Instant::now() + RECOVERY_TIMEOUT;
         loop {
@@ -87,7 +87,7 @@ impl Writes {
         self.wait(|at| at.len() > 50)
     }
 
-    /// The longest time without an acknowledged write around a loss, in milliseconds.
+    /// Returns the longest gap between acknowledged writes around `lost_at`, in milliseconds.
     pub(in crate::benchmarks) fn outage(&self, lost_at: Instant) -> Result<f64, BenchError> {
         let end = lost_at + WATCHED;
         self.wait(|at| at.last().is_some_and(|last| *last > end))?;
@@ -102,7 +102,7 @@ impl Drop for Writes {
     fn drop(&mut self) {
         self.seen.stopped.store(true, Ordering::Relaxed);
         if let Some(thread) = self.thread.take() {
-            // What it had to say is in `seen`.
+            // Any error is already recorded in `seen`.
             let _ = thread.join();
         }
     }

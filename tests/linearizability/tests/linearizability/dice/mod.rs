@@ -1,6 +1,6 @@
-//! Random numbers that can be had again.
+//! Reproducible random numbers.
 
-/// A generator (splitmix64).
+/// A splitmix64 generator.
 #[derive(Debug)]
 pub(crate) struct Dice(pub(crate) u64);
 
@@ -13,7 +13,7 @@ impl Dice {
         z ^ (z >> 31)
     }
 
-    /// A number below `end`.
+    /// Returns a number below `end`.
     pub(crate) fn below(&mut self, end: u64) -> u64 {
         self.draw() % end
     }

@@ -1,12 +1,12 @@
-//! Histories drawn as text; `histories/README.md` has the notation.
+//! Parses histories drawn as text. `histories/README.md` describes the notation.
 
 use runyard_linearizability::runyard::RunState;
 use runyard_linearizability::{Call, CallOutcome, CallResponse, History, HistoryEvent};
 
-/// The alias that all pictures are about.
+/// The alias used in all pictures.
 const ALIAS: &str = "digits@champion";
 
-/// One thing that must not be, and its nearest relative that may.
+/// A non-linearizable history and its closest valid variant.
 pub(crate) struct Case {
     pub(crate) title: String,
     pub(crate) bad: Picture,
@@ -15,7 +15,7 @@ pub(crate) struct Case {
 
 pub(crate) struct Picture {
     pub(crate) history: History,
-    /// Place in the history of what fits nowhere.
+    /// Index of the operation that cannot be linearized.
     pub(crate) culprit: Option<usize>,
 }
 

@@ -1,4 +1,4 @@
-//! Clients and a service on simulated time: histories as long as wanted, valid by the way they are made.
+//! Generates histories of any length, valid by construction, by simulating clients and a service.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
@@ -10,10 +10,10 @@ use crate::dice::Dice;
 
 const MS: u64 = 1_000_000;
 const VERSIONS: u64 = 5;
-/// How long nobody leads in the middle of a history.
+/// Length of the leaderless period in the middle of a history.
 const OUTAGE_NS: u64 = 1_500 * MS;
 
-/// What the clients do.
+/// Parameters of the clients' workload.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Workload {
     pub(crate) seed: u64,
@@ -21,11 +21,11 @@ pub(crate) struct Workload {
     pub(crate) clients: u32,
     pub(crate) calls_per_second: u64,
     pub(crate) aliases: u64,
-    /// Whether the service tells revisions; without them an order is harder to find.
+    /// Whether the service reports revisions. Without them, a linearization is harder to find.
     pub(crate) tells_revisions: bool,
 }
 
-/// What happens at a moment: a client calls, a call takes effect, a client is answered.
+/// A scheduled event: a call starts, takes effect, or returns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Step {
     Call(u32),
@@ -33,7 +33,7 @@ enum Step {
     Answer(usize),
 }
 
-/// The service, asked one thing at a time.
+/// A sequential implementation of the service.
 #[derive(Debug, Default)]
 struct Service {
     index: u64,
@@ -99,7 +99,7 @@ impl Service {
     }
 }
 
-/// What the clients know, together: names of runs, and where aliases were.
+/// Run names and alias revisions that any client has seen.
 #[derive(Debug, Default)]
 struct Known {
     runs: Vec<String>,
@@ -124,7 +124,7 @@ impl Workload {
         }
     }
 
-    /// Lets it happen.
+    /// Runs the workload and returns its history.
     pub(crate) fn play(&self) -> History {
         let mut dice = Dice(self.seed);
         let (mut service, mut known) = (Service::default(), Known::default());
@@ -150,7 +150,7 @@ impl Workload {
                         agenda.push(Reverse((effect, Step::Effect(number))));
                         agenda.push(Reverse((answer, Step::Answer(number))));
                     } else if dice.percent(50) {
-                        // Long after its client gave up.
+                        // The call takes effect long after its client gave up.
                         let late = effect + dice.below(1_000 * MS);
                         agenda.push(Reverse((late, Step::Effect(number))));
                     }
