@@ -5,7 +5,7 @@ use clap::{CommandFactory, Parser};
 use super::*;
 
 #[test]
-fn the_tree_of_commands_is_sound() {
+fn clap_command_tree_is_valid() {
     App::command().debug_assert();
 }
 
@@ -28,7 +28,7 @@ fn top_level_help_lists_every_verb_once_under_a_heading() {
 }
 
 #[test]
-fn every_argument_says_what_it_is() {
+fn every_command_and_argument_has_help_text() {
     let mut command = App::command();
     command.build();
     fn look(command: &clap::Command, path: &str, blank: &mut Vec<String>) {
@@ -73,7 +73,7 @@ fn wrong_usage_is_exit_code_3_and_help_is_0() {
 }
 
 #[test]
-fn words_of_other_programs_are_understood() {
+fn subcommands_of_other_tools_get_a_hint() {
     let verbs = App::command();
     for (words, remedy) in ELSEWHERE {
         for word in words {
@@ -92,7 +92,7 @@ fn words_of_other_programs_are_understood() {
 }
 
 #[test]
-fn what_stands_in_the_wrong_place_is_told_the_right_one() {
+fn misplaced_argument_gets_hint_with_correct_syntax() {
     for (line, remedy) in [
         ("validate long.yaml", Some("`-f long.yaml`")),
         ("--project vision submit long.yml", Some("`-f long.yml`")),

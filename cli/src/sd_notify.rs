@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_manager_is_told_by_a_path_and_by_an_abstract_name() {
+    fn sd_notify_supports_path_and_abstract_sockets() {
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("notify");
         let name = format!("runyard-test-{}", std::process::id());

@@ -79,7 +79,7 @@ fn told(group: &HaCluster, run: &str) -> Vec<(String, String)> {
 
 #[test]
 #[ignore = "long: archives 5,400 tasks"]
-fn a_run_that_left_the_state_is_told_of_as_before() {
+fn archived_run_is_reported_the_same_as_before_archiving() {
     let _host = exclusive_host();
     let mut group = HaCluster::start(BINARY, 1, 1);
     let (story, filled) = (group.folder("story"), group.folder("filler"));

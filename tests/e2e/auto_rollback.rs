@@ -101,7 +101,7 @@ fn taken_in(cluster: &Cluster, folder: &Path, revision: usize, errors: u64) {
 }
 
 #[test]
-fn what_fails_once_it_serves_alone_is_rolled_back_with_and_without_a_coordinator() {
+fn failing_promoted_revision_is_rolled_back_with_and_without_coordinator() {
     let mut cluster = Cluster::builder(BINARY).agents(1).gateway().start();
     let gateway = cluster.gateway().expect("it has one");
     let folder = cluster.folder("repository");

@@ -59,7 +59,7 @@ fn orphans(group: &HaCluster) -> Result<Vec<String>, String> {
 }
 
 #[test]
-fn a44_work_outlives_a_destroyed_coordinator_and_ends_under_the_restored_one() {
+fn a44_running_work_survives_coordinator_loss_and_finishes_after_restore() {
     let mut group = HaCluster::start(BINARY, 1, 1);
     let hold = group.hold();
     let pipeline = hold.named_in(PIPELINE);
@@ -124,7 +124,7 @@ fn a44_work_outlives_a_destroyed_coordinator_and_ends_under_the_restored_one() {
 }
 
 #[test]
-fn one_of_three_goes_on_alone_after_the_other_two_are_lost() {
+fn last_of_three_coordinators_recovers_alone_after_quorum_loss() {
     let mut group = HaCluster::start(BINARY, 3, 1);
     let hold = group.hold();
     let folder = repository(&group, &hold.named_in(PIPELINE), "long");

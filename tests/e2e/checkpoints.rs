@@ -95,7 +95,7 @@ fn kill_host(cluster: &mut Cluster, node: &str) {
 }
 
 #[test]
-fn a_training_goes_on_elsewhere_from_its_last_checkpoint_after_its_host_died() {
+fn training_resumes_elsewhere_from_last_checkpoint_after_host_death() {
     let mut cluster = Cluster::builder(BINARY).env("RUNYARD_NODE_LOST_AFTER", "5s").start();
     let (run, hold) = submit(&cluster, "");
     let node = wait_saved(&cluster, &run, 1, "step-5");
@@ -119,7 +119,7 @@ fn a_training_goes_on_elsewhere_from_its_last_checkpoint_after_its_host_died() {
 }
 
 #[test]
-fn a_drained_node_lets_a_training_save_and_go_on_elsewhere() {
+fn drain_lets_training_checkpoint_and_resume_elsewhere() {
     let cluster = Cluster::builder(BINARY).start();
     let (run, _hold) = submit(&cluster, "    retry: 0\n");
     let node = wait_saved(&cluster, &run, 1, "step-5");
@@ -138,7 +138,7 @@ fn a_drained_node_lets_a_training_save_and_go_on_elsewhere() {
 }
 
 #[test]
-fn a_training_gives_its_gpus_to_what_is_urgent_and_goes_on_from_its_checkpoint() {
+fn preempted_training_resumes_from_its_checkpoint() {
     let cluster = Cluster::builder(BINARY).agents(1).start();
     let (run, _hold) = submit(&cluster, "    retry: 0\n    resources: { gpu: 2, cpu: 0.5 }\n");
     wait_saved(&cluster, &run, 1, "step-5");
@@ -163,7 +163,7 @@ fn a_training_gives_its_gpus_to_what_is_urgent_and_goes_on_from_its_checkpoint()
 }
 
 #[test]
-fn a_training_that_nears_its_time_limit_saves_and_goes_on_if_it_may_be_tried_again() {
+fn training_checkpoints_before_timeout_and_resumes_on_retry() {
     let cluster = Cluster::builder(BINARY).agents(1).start();
     let more = "    timeout: 20s\n    retry: { max: 3, on: failure, backoff: 100ms }\n";
     let (run, _hold) = submit(&cluster, more);
@@ -180,7 +180,7 @@ fn a_training_that_nears_its_time_limit_saves_and_goes_on_if_it_may_be_tried_aga
 }
 
 #[test]
-fn f41_a_checkpoint_that_rots_in_the_store_gives_way_to_the_one_before() {
+fn f41_corrupt_checkpoint_falls_back_to_the_previous_one() {
     let cluster = Cluster::builder(BINARY).agents(1).start();
     let (run, hold) = submit(&cluster, "    env: { EVERY: 3 }\n");
     wait_saved(&cluster, &run, 1, "step-6");
@@ -218,7 +218,7 @@ fn rot(folder: &Path, bytes: &[u8]) -> usize {
 }
 
 #[test]
-fn f43_a_gang_goes_on_from_a_step_that_all_its_workers_have_saved() {
+fn f43_gang_resumes_from_a_step_that_all_workers_saved() {
     let cluster = Cluster::builder(BINARY).start();
     let (run, hold) = submit(&cluster, "    nodes: 2\n    env: { EVERY: 3 }\n");
     let node = wait_saved(&cluster, &run, 1, "step-3");

@@ -57,7 +57,7 @@ stages:
 const SHORT: &str = "version: 1\nname: short\nstages:\n  say: { run: echo hello }\n";
 
 #[test]
-fn f12_f17_a_run_its_log_and_all_submissions_outlive_the_leader() {
+fn f12_f17_run_log_and_submissions_survive_leader_death() {
     let mut group = HaCluster::start(BINARY, 3, 2);
     let (long, short) = (group.folder("long"), group.folder("short"));
     let hold = group.hold();
@@ -175,7 +175,7 @@ fn find(folder: &Path, name: &str) -> Option<PathBuf> {
 /// A frozen leader holds no lock that blocks the others, and acknowledges nothing when it resumes.
 #[test]
 #[ignore = "long: uploads 160 MiB across a failover"]
-fn f12_f17_a_leader_that_stands_still_is_overtaken_and_steps_down_when_it_wakes_up() {
+fn f12_f17_paused_leader_is_replaced_and_steps_down_on_resume() {
     let _host = exclusive_host();
     const LARGE: u64 = 160 << 20;
     let mut group = HaCluster::start(BINARY, 3, 2);
@@ -237,7 +237,7 @@ fn f12_f17_a_leader_that_stands_still_is_overtaken_and_steps_down_when_it_wakes_
 /// With two voters, both must commit a removal. If the command returned too early, stopping the
 /// removed coordinator would lose the quorum permanently.
 #[test]
-fn f18_one_of_two_may_be_stopped_at_once_when_its_removal_has_answered() {
+fn f18_one_of_two_coordinators_can_be_stopped_as_soon_as_removal_returns() {
     let mut group = HaCluster::start(BINARY, 2, 0);
     let short = group.folder("short");
     write_files(&short, &[("runyard.yaml", SHORT)]);
@@ -259,7 +259,7 @@ fn f18_one_of_two_may_be_stopped_at_once_when_its_removal_has_answered() {
 /// Removal is permanent, so any coordinator that knows of it can report it. The removed coordinator
 /// may be the last to know: it receives no more messages, and finds out when it contacts a peer.
 #[test]
-fn f18_one_that_was_removed_while_it_stood_still_says_so_itself() {
+fn f18_coordinator_removed_while_paused_reports_its_own_removal() {
     let mut group = HaCluster::start(BINARY, 3, 0);
     let leader = group.leader();
     let removed =

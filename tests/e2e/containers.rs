@@ -58,7 +58,7 @@ const SAME: &str = r#"
 "#;
 
 #[test]
-fn a_stage_does_the_same_in_a_container_as_without() {
+fn stage_behaves_the_same_in_a_container_and_as_a_process() {
     let Some(podman) = Podman::here() else {
         return;
     };

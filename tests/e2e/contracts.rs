@@ -24,7 +24,7 @@ fn failed(cluster: &Cluster, folder: &Path) -> (Value, String) {
 }
 
 #[test]
-fn a_stage_larger_than_any_node_is_warned_of_and_strictly_refused() {
+fn stage_too_large_for_any_node_warns_and_is_rejected_with_strict() {
     let cluster = Cluster::builder(BINARY).agents(2).gpus(2).start();
     let folder = repository(
         &cluster,
@@ -50,7 +50,7 @@ fn a_stage_larger_than_any_node_is_warned_of_and_strictly_refused() {
 }
 
 #[test]
-fn outputs_that_climb_or_bear_one_name_are_refused_at_the_door() {
+fn escaping_or_duplicate_outputs_are_rejected_at_submit() {
     let cluster = Cluster::builder(BINARY).agents(0).start();
     let head = "version: 1\nname: bad\nstages:\n  a:\n    run: \"true\"\n    outputs:\n";
     for (name, outputs, line, part) in [
@@ -69,7 +69,7 @@ fn outputs_that_climb_or_bear_one_name_are_refused_at_the_door() {
 }
 
 #[test]
-fn outputs_that_are_missing_or_lead_elsewhere_fail_the_stage_by_name() {
+fn missing_symlink_or_pipe_output_fails_stage_and_is_named() {
     let cluster = Cluster::builder(BINARY).agents(1).start();
     let one = |run: &str| {
         format!(
@@ -92,7 +92,7 @@ fn outputs_that_are_missing_or_lead_elsewhere_fail_the_stage_by_name() {
 }
 
 #[test]
-fn a_stage_that_reads_a_mount_is_restored_until_that_has_changed() {
+fn stage_reading_a_mount_is_cached_until_the_mount_changes() {
     let share = tempfile::tempdir().expect("a folder");
     let share = share.path().canonicalize().expect("it is there");
     let cluster = Cluster::builder(BINARY).agents(2).mount(&share).start();
@@ -163,7 +163,7 @@ fn rows(from: u32, to: u32, score: impl Fn(u32) -> &'static str) -> String {
 }
 
 #[test]
-fn a7_what_cannot_be_tested_is_never_promoted_and_says_why() {
+fn a7_untestable_model_is_never_promoted_and_gate_explains_why() {
     let cluster = Cluster::builder(BINARY).agents(1).start();
     let folder = repository(&cluster, "judged", JUDGED);
     let score = |id: u32| if id.is_multiple_of(10) { "0" } else { "1" };
@@ -201,7 +201,7 @@ fn a7_what_cannot_be_tested_is_never_promoted_and_says_why() {
 }
 
 #[test]
-fn stored_results_of_an_older_test_are_used_where_the_gate_allows_it_and_said() {
+fn gate_uses_and_reports_stored_champion_results_when_allowed() {
     let cluster = Cluster::builder(BINARY).agents(1).start();
     let allowed = JUDGED.replace("if-none: absolute", "if-none: absolute, stored: allow");
     let folder = repository(&cluster, "judged", &allowed);

@@ -50,7 +50,7 @@ fn ports(said: &str) -> Vec<u16> {
 
 #[test]
 #[ignore = "long: installs Python packages and trains models"]
-fn the_demo_ends_as_it_is_described() {
+fn demo_runs_to_completion_as_documented() {
     let _host = exclusive_host();
     let dir = folder("demo-");
     let _sweep = ProcessSweeper::of(dir.path());
@@ -126,7 +126,7 @@ fn ctrl_c_leaves_no_process_behind() {
 }
 
 #[test]
-fn what_is_missing_is_said_in_one_message_before_anything_starts() {
+fn demo_reports_missing_prerequisites_before_starting_anything() {
     let dir = folder("demo-");
     let output = demo(dir.path()).env("PATH", dir.path()).output().expect("the binary starts");
     let errors = String::from_utf8_lossy(&output.stderr);

@@ -75,7 +75,7 @@ fn pid_of(folder: &Path, name: &str) -> i32 {
 }
 
 #[test]
-fn dev_adopts_restarts_and_leaves_nothing() {
+fn dev_adopts_and_restarts_processes_and_cleans_up_on_exit() {
     let dir = tempfile::tempdir().expect("a folder");
     let folder = dir.path().canonicalize().expect("is there");
     // A killed `dev` leaves its processes to the next one, which may never come.
@@ -131,7 +131,7 @@ fn asked(gateway: &str) -> Result<String, String> {
 }
 
 #[test]
-fn what_was_deployed_serves_again_after_dev_was_stopped() {
+fn deployment_serves_again_after_dev_restart() {
     let dir = tempfile::tempdir().expect("a folder");
     let folder = dir.path().canonicalize().expect("is there");
     // A killed `dev` leaves its processes to the next one, which may never come.

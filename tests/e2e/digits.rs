@@ -34,7 +34,7 @@ fn state_of(run: &serde_json::Value, stage: &str) -> String {
 
 #[test]
 #[ignore = "long: installs Python packages and trains models"]
-fn digits_is_served_after_kills_of_everything() {
+fn digits_example_is_served_after_every_component_is_killed() {
     let _host = exclusive_host();
     let mut dice = SeededRng::new();
     let example = Path::new(env!("CARGO_MANIFEST_DIR")).join("../examples/digits");

@@ -56,7 +56,7 @@ fn fed(mut command: Command, input: &[u8]) -> Output {
 }
 
 #[test]
-fn a_command_runs_where_the_stage_runs() {
+fn exec_runs_in_the_stage_environment() {
     let (cluster, run) = running(PIPELINE);
     let exec = |args: &[&str]| cluster.cli(cluster.root(), &[&["exec", &run], args].concat());
     let script = r#"cat mark; echo "$COLOUR $RUNYARD_STAGE $OWN"; ls -d /proc/[0-9]* 2>/dev/null | wc -l; echo no >&2; exit 7"#;
@@ -81,7 +81,7 @@ fn a_command_runs_where_the_stage_runs() {
 }
 
 #[test]
-fn a_command_ends_with_its_stage_and_with_whoever_asked_for_it() {
+fn exec_command_ends_with_its_stage_or_its_client() {
     let (mut cluster, run) = running(PIPELINE);
     let root = cluster.root().to_owned();
     let sleeps = |seconds: &str| {
@@ -128,7 +128,7 @@ fn a_command_ends_with_its_stage_and_with_whoever_asked_for_it() {
 }
 
 #[test]
-fn who_looks_in_sees_what_comes_and_how_it_ends() {
+fn attach_streams_output_and_reports_how_the_stage_ends() {
     let script = "      echo begun\n      while [ ! -e hold/go ]; do sleep 0.05; done\n      echo over; exit 5\n";
     let (head, tail) = PIPELINE.split_once("      echo here > mark\n").expect("the first line");
     let (_, inputs) = tail.split_once("done\n").expect("the last line");

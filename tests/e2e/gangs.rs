@@ -41,7 +41,7 @@ stages:
 "#;
 
 #[test]
-fn what_the_workers_of_a_gang_leave_becomes_one_and_a_file_of_two_is_named() {
+fn gang_outputs_are_merged_and_conflicting_file_is_reported() {
     let cluster = Cluster::builder(BINARY).start();
     let folder = cluster.folder("parts");
     let submit = |part: &str, alone: &str| {
@@ -101,7 +101,7 @@ stages:
 "#;
 
 #[test]
-fn torchrun_is_told_the_gang_and_each_process_the_interface_of_its_address() {
+fn torchrun_gets_gang_settings_and_each_process_its_network_interface() {
     let cluster = Cluster::builder(BINARY).start();
     let folder = cluster.folder("launched");
     write_files(&folder, &[("runyard.yaml", LAUNCHED), ("bin/torchrun", TORCHRUN)]);
@@ -129,7 +129,7 @@ stages:
 "#;
 
 #[test]
-fn f43_the_rest_of_a_gang_that_failed_is_gone_in_seconds_though_it_hears_no_term() {
+fn f43_failed_gang_workers_ignoring_sigterm_are_killed_within_seconds() {
     let cluster = Cluster::builder(BINARY).start();
     let folder = cluster.folder("deaf");
     write_files(&folder, &[("runyard.yaml", DEAF)]);

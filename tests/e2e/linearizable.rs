@@ -194,7 +194,7 @@ fn history_of_a_few_clients_is_linearizable_across_a_killed_coordinator() {
 
 #[test]
 #[ignore = "long: 40 clients for three faults"]
-fn f12_f18_what_clients_are_told_has_an_order_while_coordinators_die_stand_still_and_change() {
+fn f12_f18_history_is_linearizable_under_kills_pauses_and_membership_changes() {
     let _host = exclusive_host();
     for turns in turns(&[Fault::Killed, Fault::Stopped, Fault::Members]).chunks(PER_GROUP) {
         play_all(HaCluster::start(program(), COORDINATORS, 1), &SmallDisks::new(), turns, CLIENTS);
@@ -203,7 +203,7 @@ fn f12_f18_what_clients_are_told_has_an_order_while_coordinators_die_stand_still
 
 #[test]
 #[ignore = "long: 40 clients for three faults"]
-fn f8_f13_f21_what_clients_are_told_has_an_order_while_networks_disks_and_clocks_fail() {
+fn f8_f13_f21_history_is_linearizable_under_network_disk_and_clock_faults() {
     let _host = exclusive_host();
     let (clocks, mut faults) = (FakeClocks::find(), vec![Fault::Split, Fault::FullDisk]);
     match clocks {

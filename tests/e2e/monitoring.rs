@@ -116,7 +116,7 @@ fn expressions(of: &Value) -> Vec<String> {
 }
 
 #[test]
-fn an_expression_wants_the_labels_by_which_it_filters_groups_and_joins() {
+fn promql_scan_extracts_filter_grouping_and_join_labels() {
     let text = "max by (a) (rate(runyard_x{b=~\"1|2\",c!=\"\"}[1m])) > 0 and on (d) runyard_y";
     let series = |labels: &[&str]| labels.iter().map(|label| (*label).to_owned()).collect();
     let expected = [
@@ -233,7 +233,7 @@ fn is_dcgms_own(lint: &str) -> bool {
 }
 
 #[test]
-fn dashboard_and_alerts_go_by_what_a_real_prometheus_finds_in_a_cluster() {
+fn dashboard_and_alerts_match_series_scraped_by_real_prometheus() {
     let agent = free_address();
     let cluster = Cluster::builder(BINARY).agents(1).agent_flags(&["--metrics", &agent]).start();
     let folder = cluster.folder("prometheus");

@@ -124,7 +124,7 @@ impl Adopted {
 
 #[test]
 #[ignore = "long: installs Python packages and trains models"]
-fn an_own_repository_is_adopted_judged_retried_and_cancelled() {
+fn user_repository_is_onboarded_then_gated_retried_and_cancelled() {
     let _host = exclusive_host();
     let dir = tempfile::tempdir_in(crate::target_tmpdir()).expect("a folder");
     let root = dir.path().canonicalize().expect("is there");

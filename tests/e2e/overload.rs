@@ -151,7 +151,7 @@ fn leave_descriptors(pid: i32, count: u64, most: u64) {
 
 #[test]
 #[ignore = "long: exhausts descriptors for longer than the liveness timeout"]
-fn f45_without_a_descriptor_left_users_wait_nodes_do_not_and_it_heals() {
+fn f45_descriptor_exhaustion_delays_users_but_not_nodes_and_recovers() {
     let _host = exclusive_host();
     let poor = Poor::new();
     poor.give("descriptors", 256);
@@ -237,7 +237,7 @@ async fn fill(admin: &Admin, calls: usize) -> Vec<tokio::task::JoinHandle<()>> {
 
 #[test]
 #[ignore = "long: fills the memory of a coordinator"]
-fn f45_short_of_memory_nothing_new_is_taken_on_until_there_is_some() {
+fn f45_coordinator_rejects_new_work_until_memory_pressure_ends() {
     let _host = exclusive_host();
     const SPARE: u64 = 24 << 20;
     let poor = Poor::new();
@@ -307,7 +307,7 @@ async fn storm(mut fleet: Fleet, until: Instant, ends: Arc<Ends>) {
 
 #[test]
 #[ignore = "long: overloads a coordinator"]
-fn f23_of_ten_times_too_many_callers_some_are_sent_away_and_no_node_is_missed() {
+fn f23_tenfold_overload_sheds_requests_without_losing_nodes() {
     let _host = exclusive_host();
     // With this little memory, 16 requests run concurrently and 16 per address are queued.
     const CALLERS: usize = 320;

@@ -38,7 +38,7 @@ fn wait_why(cluster: &Cluster, run: &str, part: &str) {
 }
 
 #[test]
-fn a_tainted_node_takes_what_tolerates_it_and_nothing_else() {
+fn tainted_node_accepts_only_stages_that_tolerate_it() {
     let cluster = Cluster::builder(BINARY).agents(1).start();
     let taint = |text: &str| cluster.cli(cluster.root(), &["nodes", "taint", "node-1", text]);
     taint("team=vision:NoSchedule").exits(0);
@@ -59,7 +59,7 @@ fn a_tainted_node_takes_what_tolerates_it_and_nothing_else() {
 }
 
 #[test]
-fn a_stage_goes_where_its_labels_are_whoever_gave_them() {
+fn stage_is_placed_by_node_labels_from_agent_flags_or_cli() {
     let mut cluster =
         Cluster::builder(BINARY).agents(2).agent_flags(&["--label", "disk=hdd"]).start();
     let label = |text: &str| cluster.cli(cluster.root(), &["nodes", "label", "node-2", text]);
@@ -93,7 +93,7 @@ fn a_stage_goes_where_its_labels_are_whoever_gave_them() {
 }
 
 #[test]
-fn a_node_is_empty_while_it_is_maintained_and_takes_before_what_ends_in_time() {
+fn node_is_empty_during_maintenance_and_accepts_only_work_that_ends_before() {
     let cluster = Cluster::builder(BINARY).agents(1).start();
     let maintain = |args: &[&str]| {
         let all = [&["nodes", "maintenance"], args].concat();

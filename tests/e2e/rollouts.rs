@@ -63,7 +63,7 @@ fn repository(folder: &Path) {
 }
 
 #[test]
-fn with_room_for_one_revision_rollouts_replace_fail_come_back_and_are_tried_again() {
+fn rollouts_with_capacity_for_one_revision_replace_roll_back_and_retry() {
     let cluster = Cluster::builder(BINARY).agents(1).gpus(1).gateway().start();
     let folder = cluster.folder("repository");
     repository(&folder);

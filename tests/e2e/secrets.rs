@@ -167,7 +167,7 @@ fn worker(cluster: &Cluster, run: &str, stage: &str, state: &str) -> (String, St
 }
 
 #[test]
-fn a26_a27_a_secret_reaches_the_stage_that_names_it_and_nothing_else() {
+fn a26_a27_secret_reaches_only_the_stage_that_requests_it() {
     let cluster = Cluster::builder(BINARY).agents(2).start();
     let (token, pem) = (token(), pem());
     let texts: Vec<String> =
@@ -257,7 +257,7 @@ stages:
 "#;
 
 #[test]
-fn a24_what_a_disabled_user_has_submitted_waits_and_says_who_helps() {
+fn a24_run_of_disabled_user_waits_until_user_is_enabled_and_explains_why() {
     let cluster = Cluster::builder(BINARY).agents(1).start();
     let folder = cluster.folder("outlives");
     write_files(&folder, &[("runyard.yaml", &cluster.hold().named_in(OUTLIVES))]);
@@ -295,7 +295,7 @@ fn files_below(folder: &Path) -> Vec<std::path::PathBuf> {
 }
 
 #[test]
-fn another_value_is_no_other_work_and_what_was_removed_is_missed() {
+fn changed_secret_value_keeps_cache_and_deleted_secret_is_reported() {
     let cluster = Cluster::builder(BINARY).agents(1).start();
     let folder = cluster.folder("kept");
     let pipeline = "version: 1\nname: kept\nsecrets: KEY\nstages:\n  a: { run: 'echo x > out', outputs: { out: out }, GIVEN }\n";
@@ -328,7 +328,7 @@ fn another_value_is_no_other_work_and_what_was_removed_is_missed() {
 }
 
 #[test]
-fn a39_a_project_over_its_quota_is_refused_with_whom_to_ask() {
+fn a39_project_over_quota_is_rejected_and_told_whom_to_ask() {
     let cluster = Cluster::builder(BINARY).agents(1).start();
     let folder = cluster.folder("many");
     let pipeline = "version: 1\nname: many\nstages:\n  a: { run: sleep 600, cache: false }\n";
@@ -355,7 +355,7 @@ fn a39_a_project_over_its_quota_is_refused_with_whom_to_ask() {
 }
 
 #[test]
-fn a39_what_a_project_has_no_gpus_left_for_waits_and_is_not_refused() {
+fn a39_work_over_gpu_quota_is_queued_instead_of_rejected() {
     let cluster = Cluster::builder(BINARY).agents(1).gpus(2).start();
     let folder = cluster.folder("wants");
     let pipeline = "version: 1\nname: wants\nstages:\n  a: { run: sleep 600, cache: false, resources: { gpu: 1, cpu: 0.1 } }\n";
@@ -416,7 +416,7 @@ fn a39_a_submission_beyond_the_quota_is_refused_before_anything_is_sent() {
 }
 
 #[test]
-fn a_nodes_certificate_is_renewed_on_demand_and_its_work_goes_on() {
+fn node_certificate_is_renewed_on_demand_without_interrupting_work() {
     const HELD: &str = "version: 1\nname: held\nstages:\n  a:\n    run: while [ ! -e hold/go ]; do sleep 0.05; done\n    inputs: { hold: { from: \"mount:HOLD\", at: hold } }\n";
     let cluster = Cluster::builder(BINARY).agents(2).start();
     let folder = cluster.folder("held");
@@ -464,7 +464,7 @@ stages:
 "#;
 
 #[test]
-fn a26_a_served_model_has_its_secrets_and_another_value_makes_another_revision() {
+fn a26_deployment_gets_its_secrets_and_changed_value_creates_new_revision() {
     let cluster = Cluster::builder(BINARY).agents(1).gateway().start();
     let (model, serve) = (cluster.folder("model"), cluster.folder("serve"));
     write_files(

@@ -132,7 +132,7 @@ fn f24_f1_a_run_survives_kills_of_the_coordinator_and_of_its_agent() {
 }
 
 #[test]
-fn f25_a_killed_shim_is_an_error_of_ours_and_tried_again() {
+fn f25_killed_shim_is_an_infrastructure_error_and_is_retried() {
     let mut dice = SeededRng::new();
     let cluster = Cluster::builder(BINARY).agents(1).start();
     let (folder, hold) = held(&cluster);
@@ -156,7 +156,7 @@ fn f25_a_killed_shim_is_an_error_of_ours_and_tried_again() {
 }
 
 #[test]
-fn the_cluster_goes_on_after_all_of_it_was_killed_at_once() {
+fn run_succeeds_after_whole_cluster_is_killed_and_restarted() {
     let mut dice = SeededRng::new();
     let mut cluster = Cluster::builder(BINARY).agents(1).start();
     let folder = repository(&cluster);
@@ -172,7 +172,7 @@ fn the_cluster_goes_on_after_all_of_it_was_killed_at_once() {
 }
 
 #[test]
-fn whoever_does_not_follow_a_log_reads_to_the_present_and_no_further() {
+fn logs_without_follow_stop_at_the_current_end() {
     let cluster = Cluster::builder(BINARY).agents(1).start();
     let folder = cluster.folder("busy");
     // The stage never pauses for as long as a reader's poll interval.
@@ -190,7 +190,7 @@ fn whoever_does_not_follow_a_log_reads_to_the_present_and_no_further() {
 }
 
 #[test]
-fn whoever_follows_a_run_reads_on_after_the_coordinator_was_killed() {
+fn run_follower_resumes_after_coordinator_restart() {
     let mut dice = SeededRng::new();
     let mut cluster = Cluster::builder(BINARY).agents(1).start();
     let (folder, hold) = held(&cluster);

@@ -40,7 +40,7 @@ fn initialised() -> (tempfile::TempDir, String) {
 }
 
 #[test]
-fn a_port_that_is_taken_is_named() {
+fn server_startup_error_names_the_port_in_use() {
     let (_dir, path) = initialised();
     let taken = TcpListener::bind("127.0.0.1:0").expect("a port");
     let address = taken.local_addr().expect("has one").to_string();
@@ -85,7 +85,7 @@ fn a_second_agent_on_a_directory_is_refused() {
 }
 
 #[test]
-fn a_directory_that_cannot_be_written_is_named() {
+fn startup_error_names_the_unwritable_directory() {
     // Not even root can create a directory under a file.
     let file = tempfile::NamedTempFile::new().expect("a file");
     let below = file.path().join("server").display().to_string();
@@ -95,7 +95,7 @@ fn a_directory_that_cannot_be_written_is_named() {
 }
 
 #[test]
-fn a_server_without_a_group_and_an_agent_without_a_token_say_what_to_do() {
+fn uninitialized_server_and_agent_without_token_print_remedies() {
     let dir = tempfile::tempdir().expect("a folder");
     let path = dir.path().join("none").display().to_string();
     refused(
@@ -108,7 +108,7 @@ fn a_server_without_a_group_and_an_agent_without_a_token_say_what_to_do() {
 
 /// Restarting with an empty directory would lose what the coordinator has acknowledged.
 #[test]
-fn f7_a_coordinator_whose_data_is_gone_is_told_how_another_one_takes_its_place() {
+fn f7_coordinator_with_lost_data_refuses_to_start_and_explains_replacement() {
     let (_dir, path) = initialised();
     let remedies = ["runyard cluster replace", "runyard server join", "runyard backup restore"];
     let start = || runyard(&["server", "--dir", &path, "--listen", "127.0.0.1:0"]);
@@ -129,7 +129,7 @@ fn a_second_dev_on_a_directory_is_refused() {
 /// The simulation deliberately injects bugs into product code. The binary contains that code, but
 /// nothing that can inject a bug.
 #[test]
-fn a43_the_program_has_no_way_to_put_a_bug_in() {
+fn a43_binary_contains_no_bug_injection_symbols() {
     let Ok(listed) = Command::new("nm").arg(BINARY).output() else {
         return skip("no nm (Debian's `binutils`)");
     };
@@ -141,7 +141,7 @@ fn a43_the_program_has_no_way_to_put_a_bug_in() {
 }
 
 #[test]
-fn a18_a_join_token_is_good_once() {
+fn a18_join_token_is_single_use() {
     let cluster = Cluster::builder(BINARY).agents(0).start();
     // The path prefix also matches the `later` agent's directory.
     let _sweep = ProcessSweeper::of(cluster.root().join("late"));

@@ -61,7 +61,7 @@ fn assert_harmless(browser: &mut Browser, address: &str) {
 }
 
 #[test]
-fn a33_hostile_names_and_logs_run_nothing_in_a_browser() {
+fn a33_status_page_does_not_execute_malicious_names_or_logs() {
     let mut browser = match Browser::start() {
         Ok(browser) => browser,
         Err(lacks) => return skip(lacks),
@@ -120,7 +120,7 @@ fn a33_hostile_names_and_logs_run_nothing_in_a_browser() {
 }
 
 #[test]
-fn a33_the_pages_policy_stops_what_slipped_through() {
+fn a33_status_page_content_security_policy_blocks_injected_content() {
     let mut browser = match Browser::start() {
         Ok(browser) => browser,
         Err(lacks) => return skip(lacks),

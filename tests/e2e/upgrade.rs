@@ -82,7 +82,7 @@ fn wait_known(group: &HaCluster, wanted: &[u64]) {
 
 #[test]
 #[ignore = "long: upgrades between two builds"]
-fn f20_a_group_is_upgraded_under_work_goes_back_and_is_finalized() {
+fn f20_cluster_upgrades_rolls_back_and_finalizes_while_running_work() {
     let Some(next) = next_version() else { return };
     let now = PathBuf::from(BINARY);
     let mut group = HaCluster::start(&now, 3, 1);

@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn f22_an_exclusive_worker_starts_and_goes_on_by_confirmed_heartbeats_alone() {
+    fn f22_exclusive_worker_lease_is_granted_and_extended_only_by_acked_heartbeats() {
         let mut core = prepared();
         assert_eq!(
             told(&mut core, CoreInput::Heard { sent_ms: 1_000 }),
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn f22_what_another_may_have_replaced_is_not_started_when_the_group_is_heard_again() {
+    fn f22_possibly_replaced_exclusive_worker_is_not_started_on_reconnect() {
         let mut core = prepared();
         core.step(CoreInput::Connected);
         // Its tombstone may still be in flight.
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn f22_an_adopted_worker_goes_on_once_the_group_has_named_it() {
+    fn f22_adopted_worker_lease_is_extended_only_while_in_desired_set() {
         let mut core = AgentCore::new(DesiredSetVersion::default());
         core.step(CoreInput::Found(vec![RecoveredWorker {
             key: key(),

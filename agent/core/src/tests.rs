@@ -90,7 +90,7 @@ impl CoreFixture {
 }
 
 #[test]
-fn a_worker_goes_from_wanted_to_removed() {
+fn worker_lifecycle_runs_from_desired_to_removed() {
     let mut env = CoreFixture::new();
     let only = key(1);
     env.desired(set(5, &[wanted(1)]));
@@ -110,7 +110,7 @@ fn a_worker_goes_from_wanted_to_removed() {
 }
 
 #[test]
-fn a_folder_stays_until_the_group_no_longer_names_it() {
+fn worker_directory_is_kept_until_worker_leaves_desired_set() {
     let mut env = CoreFixture::running(1, 5);
     env.tell(CoreInput::Ended { key: key(1) });
     env.tell(CoreInput::Published { key: key(1), outcome: Outcome::Succeeded });
@@ -123,7 +123,7 @@ fn a_folder_stays_until_the_group_no_longer_names_it() {
 }
 
 #[test]
-fn a_gang_waits_for_its_go() {
+fn gang_worker_waits_for_start_signal() {
     let mut env = CoreFixture::new();
     let waits = DesiredWorker { go: false, ..wanted(1) };
     env.desired(set(1, std::slice::from_ref(&waits)));
@@ -139,7 +139,7 @@ fn a_gang_waits_for_its_go() {
 }
 
 #[test]
-fn f28_an_older_set_is_ignored_whatever_it_says() {
+fn f28_stale_desired_set_is_ignored() {
     let mut env = CoreFixture::running(1, 5);
     let late = DesiredSet { tombstones: vec![stop(1, 0)], ..set(4, &[wanted(2)]) };
     env.desired(late.clone());
@@ -154,7 +154,7 @@ fn f28_an_older_set_is_ignored_whatever_it_says() {
 }
 
 #[test]
-fn f28_absence_never_kills_and_makes_an_orphan() {
+fn f28_worker_missing_from_desired_set_is_orphaned_not_killed() {
     let mut env = CoreFixture::running(1, 5);
     env.desired(set(6, &[]));
     assert_eq!(env.take(), ["persist 1/6", "orphans 1"]);
@@ -166,7 +166,7 @@ fn f28_absence_never_kills_and_makes_an_orphan() {
 }
 
 #[test]
-fn a_tombstone_stops_the_worker_that_it_names_once() {
+fn tombstone_stops_its_worker_once_unless_grace_shrinks() {
     let mut env = CoreFixture::running(1, 5);
     let stops = |index, grace| DesiredSet {
         tombstones: vec![stop(1, grace)],
@@ -186,7 +186,7 @@ fn a_tombstone_stops_the_worker_that_it_names_once() {
 }
 
 #[test]
-fn what_ended_well_before_its_stop_came_has_succeeded() {
+fn worker_that_succeeded_before_tombstone_stays_succeeded() {
     let mut env = CoreFixture::running(1, 5);
     env.tell(CoreInput::Ended { key: key(1) });
     env.take();
@@ -197,7 +197,7 @@ fn what_ended_well_before_its_stop_came_has_succeeded() {
 }
 
 #[test]
-fn a_stop_before_the_start_is_kept_until_it_can_be_carried_out() {
+fn stop_before_worker_start_is_deferred_until_it_can_be_applied() {
     let stops = |index| DesiredSet { tombstones: vec![stop(1, 7)], ..set(index, &[wanted(1)]) };
     // During preparation.
     let mut env = CoreFixture::new();
@@ -231,7 +231,7 @@ fn a_stop_before_the_start_is_kept_until_it_can_be_carried_out() {
 }
 
 #[test]
-fn what_ran_here_and_is_gone_is_never_started_anew() {
+fn started_worker_with_missing_directory_is_not_restarted() {
     let mut env = CoreFixture::new();
     let ran = DesiredWorker { started: true, ..wanted(1) };
     env.desired(set(1, std::slice::from_ref(&ran)));
@@ -243,7 +243,7 @@ fn what_ran_here_and_is_gone_is_never_started_anew() {
 }
 
 #[test]
-fn the_log_of_what_ran_and_is_gone_is_closed_after_the_end_of_its_attempt() {
+fn log_of_vanished_worker_is_closed_after_its_attempt_ends() {
     for tombstones in [Vec::new(), vec![stop(1, 5)]] {
         let mut env = CoreFixture::new();
         let ran = DesiredWorker { started: true, ..wanted(1) };
@@ -257,7 +257,7 @@ fn the_log_of_what_ran_and_is_gone_is_closed_after_the_end_of_its_attempt() {
 }
 
 #[test]
-fn f24_what_is_found_at_the_start_goes_on_where_it_was() {
+fn f24_recovered_workers_resume_from_their_last_step() {
     let mut env = CoreFixture::new();
     let lost = Outcome::Ended { cause: Cause::Error, reason: "shim lost".into() };
     env.tell(CoreInput::Found(vec![
@@ -286,7 +286,7 @@ fn f24_what_is_found_at_the_start_goes_on_where_it_was() {
 }
 
 #[test]
-fn f34_what_cannot_be_killed_has_its_result_before_it_is_released() {
+fn f34_unkillable_worker_publishes_result_before_release() {
     for ends_first in [false, true] {
         let mut env = CoreFixture::running(1, 5);
         env.tell(CoreInput::Wedged { key: key(1) });
@@ -314,7 +314,7 @@ fn f34_what_cannot_be_killed_has_its_result_before_it_is_released() {
 }
 
 #[test]
-fn a_worker_that_nobody_knows_is_let_go_after_its_time() {
+fn expired_orphan_is_removed_only_after_it_ends() {
     let mut env = CoreFixture::running(1, 5);
     env.desired(set(6, &[]));
     env.tell(CoreInput::Expired { key: key(1) });
@@ -334,7 +334,7 @@ fn behind(number: u32, before: u32) -> DesiredWorker {
 }
 
 #[test]
-fn one_that_waits_for_room_is_prepared_and_starts_when_the_one_before_is_gone() {
+fn prefetched_worker_is_prepared_and_starts_after_its_predecessor() {
     let mut env = CoreFixture::new();
     // Its key sorts before the key of the worker that it waits for.
     env.desired(set(1, &[behind(1, 2), wanted(2)]));
@@ -356,7 +356,7 @@ fn one_that_waits_for_room_is_prepared_and_starts_when_the_one_before_is_gone() 
 }
 
 #[test]
-fn what_cant_be_killed_keeps_its_room() {
+fn unkillable_worker_keeps_its_allocation() {
     let mut env = CoreFixture::running(2, 1);
     env.desired(set(2, &[wanted(2), behind(1, 2)]));
     env.tell(CoreInput::Prepared { key: key(1), port: 0 });
@@ -372,7 +372,7 @@ fn what_cant_be_killed_keeps_its_room() {
 }
 
 #[test]
-fn one_that_is_called_off_before_its_turn_gives_no_room_away() {
+fn cancelling_prefetched_worker_does_not_start_its_successor_early() {
     let mut env = CoreFixture::running(1, 1);
     let all = [wanted(1), behind(2, 1), behind(3, 2)];
     env.desired(set(2, &all));
@@ -393,7 +393,7 @@ fn one_that_is_called_off_before_its_turn_gives_no_room_away() {
 }
 
 #[test]
-fn the_one_before_may_be_gone_without_a_trace() {
+fn prefetched_worker_starts_if_predecessor_is_unknown_but_not_in_a_cycle() {
     let mut env = CoreFixture::new();
     env.desired(set(1, &[behind(1, 9)]));
     env.tell(CoreInput::Prepared { key: key(1), port: 0 });
@@ -473,7 +473,7 @@ fn sets() -> impl Strategy<Value = Vec<DesiredSet>> {
 
 proptest! {
     #[test]
-    fn f28_any_order_keeps_the_rules(sets in sets(), moves in moves()) {
+    fn f28_agent_core_invariants_hold_for_any_input_order(sets in sets(), moves in moves()) {
         let mut core = AgentCore::new(DesiredSetVersion::default());
         let mut pending: Vec<CoreEffect> = Vec::new();
         let mut seen = DesiredSetVersion::default();

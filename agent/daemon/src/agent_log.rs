@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn events_are_read_from_a_place_on_by_whoever_has_a_clone() {
+    fn agent_log_is_shared_by_clones_and_readable_from_an_offset() {
         let log = AgentLogBuffer::default();
         let mut writer = log.clone();
         writer.write_all(b"one\n").expect("kept");
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_bounded_however_much_and_however_long_is_written() {
+    fn agent_log_bounds_event_size_and_total_size() {
         let log = AgentLogBuffer::default();
         let mut writer = log.clone();
         writer.write_all(&vec![b'x'; 1 << 20]).expect("cut");

@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_is_sent_once_and_again_after_a_hello() {
+    fn outbox_sends_latest_report_once_and_resends_after_hello() {
         let board = ReportOutbox::default();
         board.update_now(&key(1), |report| report.phase = Phase::Running as i32);
         board.update_later(&key(2), |report| report.detail = "building".into());
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn a_release_is_told_though_the_worker_was_removed_at_once() {
+    fn outbox_reports_release_of_already_removed_worker() {
         let board = ReportOutbox::default();
         board.set_orphans(vec![key(1).to_string()]);
         assert_eq!(board.take(true).expect("the list").orphans.len(), 1);
@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_worker_that_ends_at_once_is_told_once_and_one_that_runs_soon() {
+    async fn outbox_coalesces_short_worker_reports_and_reports_running_after_delay() {
         let board = ReportOutbox::default();
         let begun = Instant::now();
         board.update_soon(&key(1), |report| report.phase = Phase::Running as i32);
@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_stay_small_and_nothing_is_left_out() {
+    fn outbox_splits_large_reports_without_dropping_workers() {
         let board = ReportOutbox::default();
         for number in 0..40 {
             board.update_now(&key(number), |report| report.summary = "x".repeat(60 << 10));

@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn each_project_has_its_user_and_all_others_share_one() {
+    fn projects_map_to_own_stage_user_or_shared_default() {
         let (stage, alice) = (account("runyard-stage", 996), account("alice", 1_000));
         let mut users = StageUsers { others: Some(stage.clone()), ..StageUsers::default() };
         assert_eq!(users.to_string(), "stages run as runyard-stage, whatever their project");
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn without_another_user_all_are_the_agents_own() {
+    fn stages_run_as_agent_user_by_default() {
         let users = StageUsers::default();
         assert_eq!((users.of("default"), users.accounts().count()), (None, 0));
         assert!(users.to_string().starts_with("stages run as the agent's own user"), "{users}");

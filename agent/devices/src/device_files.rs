@@ -87,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_keys_of_an_instance_are_found_by_the_kernels_list() {
+    fn mig_capability_files_are_resolved_from_kernel_minor_list() {
         let numbers = "config 1\nmonitor 2\ngpu0/gi1/access 12\ngpu0/gi1/ci0/access 13\n\
                        gpu0/gi11/access 102\ngpu1/gi1/access 147\ngpu1/gi1/ci0/access 148\n";
         let keys = |device, instance| keys(numbers, device, instance);

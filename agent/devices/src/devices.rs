@@ -466,7 +466,7 @@ mod tests {
     }
 
     #[test]
-    fn simulated_devices_say_what_they_are() {
+    fn simulated_devices_are_marked_simulated_in_inventory() {
         let devices = DeviceManager::open(&simulated(2)).expect("opened");
         let inventory = devices.inventory();
         assert_eq!(inventory.len(), 2);
@@ -498,7 +498,7 @@ mod tests {
     }
 
     #[test]
-    fn a_holder_is_shown_and_taken_away() {
+    fn device_holder_is_set_and_cleared_in_inventory() {
         let devices = DeviceManager::open(&simulated(2)).expect("opened");
         let uuid = devices.inventory()[1].uuid.clone();
         devices.set_holder(&uuid, Some(worker()));
@@ -509,7 +509,7 @@ mod tests {
     }
 
     #[test]
-    fn a_holder_named_again_keeps_its_beginning() {
+    fn setting_same_device_holder_again_keeps_start_time() {
         let devices = DeviceManager::open(&simulated(1)).expect("opened");
         let uuid = devices.inventory()[0].uuid.clone();
         for since in [1_000, 9_000] {

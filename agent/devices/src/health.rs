@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn f37_each_row_of_the_table_is_played() {
+    fn f37_each_health_rule_yields_its_action_and_workload_impact() {
         for rule in RULES {
             let mut record = HealthRecord::default();
             record.read(&at(1_000));
@@ -266,14 +266,14 @@ mod tests {
     }
 
     #[test]
-    fn f37_work_that_was_hit_does_not_get_the_device_again() {
+    fn f37_symptoms_that_affect_workloads_do_more_than_warn() {
         for rule in RULES.iter().filter(|rule| rule.work >= WorkloadImpact::Excused) {
             assert!(rule.action > HealthAction::Warn, "{}", rule.sign);
         }
     }
 
     #[test]
-    fn a_sign_that_stands_excuses_only_the_work_that_saw_it_change() {
+    fn persistent_symptom_excuses_only_work_running_when_it_changed() {
         let errors = |ms, count| DeviceSample { ecc_uncorrected: Some(count), ..at(ms) };
         let mut record = HealthRecord::default();
         record.read(&errors(1_000, 3));
@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn the_gravest_sign_counts_and_an_unknown_one_only_warns() {
+    fn most_severe_symptom_wins_and_unknown_xid_only_warns() {
         let mut record = HealthRecord::default();
         record.note(Symptom::Xid(31), TimestampMs(1), "");
         record.note(Symptom::Xid(77_777), TimestampMs(1), "");
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_of_memory_that_is_contained_stops_nobody_who_has_another_part_of_the_device() {
+    fn contained_ecc_error_does_not_stop_work_on_other_mig_instances() {
         let work = |xids: &[u64], in_part| {
             let mut record = HealthRecord::default();
             xids.iter().for_each(|xid| record.note(Symptom::Xid(*xid), TimestampMs(1), ""));
@@ -312,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn of_a_device_that_is_offered_an_operator_is_told_what_asks_for_him() {
+    fn schedulable_device_shows_only_symptoms_needing_operator_attention() {
         let mut record = HealthRecord::default();
         let sign = |record: &HealthRecord| record.verdict().expect("a sign").sign;
         for programs in [13, 45, 77_777] {
@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn readings_show_signs_and_what_is_absent_is_none() {
+    fn device_samples_yield_symptoms_and_absent_fields_yield_none() {
         assert_eq!(signs(&at(1)), []);
         let sick = DeviceSample {
             remap_pending: Some(true),

@@ -134,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn errors_are_found_among_the_lines_of_others_and_each_is_news_once() {
+    fn xid_errors_are_parsed_from_kernel_log_and_reported_once() {
         let dir = tempfile::tempdir().expect("a folder");
         let path = dir.path().join("kmsg");
         let mut file = File::create(&path).expect("a log");

@@ -339,7 +339,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_not_told_is_absent_and_only_an_ill_device_is_a_fault() {
+    fn unsupported_nvml_value_is_absent_and_only_device_errors_are_faults() {
         let mut fault = None;
         assert_eq!(given(Ok(7), &mut fault), Some(7));
         for quiet in [

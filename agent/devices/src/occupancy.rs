@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn memory_that_is_left_is_more_than_the_driver_keeps_for_itself() {
+    fn unowned_gpu_memory_counts_as_in_use_only_above_driver_baseline() {
         let mut users = OccupancyTracker::default();
         let mut is_used = |helper, mib: u64| {
             let memory_unowned = Some(ByteSize(mib << 20));

@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn driver_and_kernel_mean_the_same_place() {
+    fn pci_address_parses_driver_and_kernel_formats_alike() {
         let place = PciAddress::parse("00000000:3B:00.0").expect("the driver's way");
         assert_eq!(PciAddress::parse("0000:3b:00"), Some(place));
         assert_eq!(place.to_string(), "0000:3b:00");
@@ -54,7 +54,7 @@ mod tests {
     }
 
     #[test]
-    fn a_numa_node_is_the_kernels_word_and_minus_one_is_none() {
+    fn numa_node_is_read_from_sysfs_and_minus_one_is_none() {
         let devices = tempfile::tempdir().expect("a folder");
         let node = |address: &str, told: &str| {
             let own = devices.path().join(address);

@@ -455,7 +455,7 @@ mod tests {
     }
 
     #[test]
-    fn what_instances_share_is_open_to_who_has_one_of_them() {
+    fn shared_mig_device_files_are_accessible_to_each_instance_holder() {
         let device = |uuid: &str, files: &[&str]| {
             let info = DeviceInfo {
                 uuid: uuid.into(),
@@ -479,7 +479,7 @@ mod tests {
     }
 
     #[test]
-    fn a_device_that_only_an_earlier_agent_saw_is_forgotten_after_a_while() {
+    fn restored_device_that_is_never_seen_again_is_forgotten() {
         let mut known = DeviceRegistry { devices: vec![read_at(0)], ..DeviceRegistry::default() };
         for _ in 1..RESTORED_POLLS {
             known.take(Vec::new(), DeviceOccupants::new(), TimestampMs(1_000));
@@ -490,7 +490,7 @@ mod tests {
     }
 
     #[test]
-    fn f37_a_device_that_fell_off_the_bus_drains_its_host_under_the_next_agent_too() {
+    fn f37_node_drain_for_gpu_off_the_bus_survives_agent_restart() {
         let folder = tempfile::tempdir().expect("a folder");
         let file = folder.path().join("devices.json");
         let device = |uuid: &str| {

@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reading_depends_on_time_and_holder_alone() {
+    fn simulated_sample_depends_only_on_time_and_holder() {
         assert_eq!(reading(5_000, None), reading(5_000, None));
         assert_ne!(reading(5_000, None), reading(6_000, None));
         assert_eq!(
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn a_held_device_works_fills_and_warms_up() {
+    fn held_simulated_device_shows_utilization_memory_and_heat() {
         for at in (0..600_000).step_by(777) {
             let idle = reading(at, None);
             let busy = reading(at, Some(120_000));

@@ -139,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_week_of_readings_is_summed_up_in_little() {
+    fn week_of_gpu_samples_is_summarized_compactly() {
         let mut usage = UsageAccumulator::since(TimestampMs(5_000));
         const WEEK: u64 = 7 * 86_400;
         for second in 0..=WEEK {
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_counter_power_will_do_and_over_a_gap_nothing_is_known() {
+    fn energy_falls_back_to_power_samples_and_skips_gaps() {
         let at = |ms, watts| DeviceSample {
             at: TimestampMs(ms),
             power_watts: watts,
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn the_next_agent_goes_on_and_what_nobody_read_is_no_idleness() {
+    fn gpu_usage_resumes_after_agent_restart_and_gap_is_not_idle_time() {
         const HOUR: u64 = 3_600_000;
         let at = |ms: u64| DeviceSample {
             at: TimestampMs(ms),

@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_said_before_the_while_is_over_and_then_only_of_the_last() {
+    fn gpu_utilization_needs_a_full_window_and_covers_only_the_latest() {
         assert_eq!(read(seconds(Some(0.0), SPAN)).busy(), None, "a second is missing");
         assert_eq!(read(seconds(Some(0.0), SPAN + 1)).busy(), Some(0.0));
         let worked_before = seconds(Some(1.0), 10 * SPAN).chain(seconds(Some(0.0), 2 * SPAN));
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_driver_does_not_tell_is_no_idleness() {
+    fn missing_utilization_samples_do_not_count_as_idle() {
         assert_eq!(read(seconds(None, 3 * SPAN)).busy(), None);
         let silent = seconds(Some(0.0), SPAN).chain(seconds(None, SPAN / 4));
         assert_eq!(read(silent.chain(seconds(Some(0.0), 5))).busy(), None);

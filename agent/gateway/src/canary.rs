@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn beside_others_a_handful_of_errors_from_a_small_share_is_enough() {
+    fn few_errors_from_small_canary_share_cross_rollback_threshold() {
         let mut watch = CanaryMonitor::new(2);
         assert!((0..3).all(|_| !watch.observe(2, 0.2, true, (0, 1_000))), "crossed too early");
         assert!(watch.observe(2, 0.2, true, (0, 1_000)));
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn alone_it_is_held_to_the_old_rate() {
+    fn canary_with_all_traffic_is_compared_to_baseline_error_rate() {
         let mut watch = CanaryMonitor::new(2);
         // One request in twenty fails, the same as the baseline.
         assert!((0..400).all(|n| !watch.observe(2, 1.0, n % 20 == 0, (50, 1_000))));
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_of_no_informative_share_are_not_counted() {
+    fn canary_monitor_ignores_other_revision_at_zero_or_full_share() {
         let mut watch = CanaryMonitor::new(2);
         assert!((0..100).all(|_| {
             !watch.observe(1, 0.0, true, (0, 0)) && !watch.observe(1, 1.0, true, (0, 0))

@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn what_belongs_to_the_connection_stops_here() {
+    fn hop_by_hop_headers_are_stripped() {
         let mut all = headers(&[
             ("connection", "close, X-Private"),
             ("x-private", "1"),
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wanted_upgrade_goes_on() {
+    fn upgrade_headers_are_preserved_for_upgrade_request() {
         let mut all = headers(&[("connection", "Keep-Alive, Upgrade"), ("upgrade", "websocket")]);
         assert!(is_upgrade(&all));
         strip_hop_by_hop(&mut all, true);
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn the_way_here_is_told() {
+    fn x_forwarded_headers_are_added() {
         let mut all = headers(&[("x-forwarded-for", "10.0.0.1"), ("x-forwarded-proto", "ftp")]);
         let peer = "[::ffff:10.0.0.2]:99".parse().expect("an address");
         add_forwarded(&mut all, peer, Some("models.example"), "digits");
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn a_strange_request_id_is_replaced() {
+    fn invalid_request_id_is_replaced() {
         assert_eq!(request_id(&headers(&[("x-request-id", "abc-1")]), || 7), "abc-1");
         for strange in ["", "a b"] {
             assert_eq!(

@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn a_latch_survives_and_is_said_only_after_the_write() {
+    fn rollback_latch_persists_and_is_reported_only_after_write() {
         let folder = tempfile::tempdir().expect("a folder");
         let latches = LatchStore::open(folder.path()).expect("no file yet");
         let (project, deployment) = (latch(2).project, latch(2).deployment);
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn a_broken_record_stops_the_start() {
+    fn corrupt_latch_file_fails_startup() {
         let folder = tempfile::tempdir().expect("a folder");
         for text in ["{", "{\"version\":9,\"latches\":[]}", ""] {
             fs::write(folder.path().join(FILE), text).expect("a file");

@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn shares_stay_within_the_band_of_chance() {
+    fn traffic_shares_are_within_binomial_bounds() {
         // 99.9% of binomial samples lie within 3.29 standard deviations.
         for (seed, weight) in [(1, 1), (2, 50), (3, 200), (4, 333), (5, 999)] {
             let choice = TrafficSplit::new(vec![(weight, revision(2))], Some(revision(1)), 1_000);
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn the_serving_revision_gets_what_is_left_and_nothing_more() {
+    fn serving_revision_gets_only_the_remaining_traffic_share() {
         let all = TrafficSplit::new(vec![(1_000, revision(2))], Some(revision(1)), 1_000);
         assert!(!all.has(1) && all.shares.of(2) == 1.0);
         let none = TrafficSplit::new(Vec::new(), Some(revision(1)), 1_000);

@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_become_requests() {
+    fn warm_up_lines_parse_into_requests() {
         let text = br#"{"path":"/predict","body":{"x":[1,2]},"expect_status":200}
 
 {"method":"PUT","path":"/raw","headers":{"content-type":"text/csv"},"body":"1,2\n"}
@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_line_is_named() {
+    fn invalid_warm_up_line_is_reported() {
         for (text, says) in [
             ("{\"path\":\"/\"}\n{", "line 2"),
             ("{\"path\":\"x\"}", "begin with `/`"),

@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_reads_as_a_user_reads_no_more_than_that_one() {
+    fn reading_as_another_user_is_limited_to_that_users_permissions() {
         let nobody = Account::find("nobody").expect("the list of users");
         let Some(nobody) = nobody.filter(|_| Uid::effective().is_root()) else {
             return runyard_testkit::skip("it needs root, and a user `nobody`");

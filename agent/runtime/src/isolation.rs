@@ -202,7 +202,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn words_are_read_and_what_is_missing_is_said() {
+    fn isolation_report_is_parsed_and_lists_missing_features() {
         let words = "no-root-namespaces:EPERM pid-namespace mount-namespace user-namespace no-private-tmp:EACCES";
         let got = Isolation::read(words, CgroupLayout::default());
         assert!(got.pid_namespace && got.user_namespace && !got.private_tmp);
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn that_mounts_could_be_written_to_is_said_with_the_reason() {
+    fn missing_read_only_mounts_are_reported_with_reason() {
         let said = |words: &str| {
             let got = Isolation::read(words, CgroupLayout::default());
             let of_mounts = got.missing.iter().filter(|m| m.starts_with("read-only mounts"));

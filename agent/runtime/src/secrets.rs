@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn a26_lines_of_a_key_are_masked_one_by_one_and_held_bytes_come_back() {
+    fn a26_multiline_secret_is_masked_per_line_and_buffered_bytes_are_flushed() {
         let mut m = mask(&[("PEM", "-----BEGIN-----\nabcdefgh\nxyz\n")]);
         let mut out = m.push(b"1 abcdefgh\n2 xyz\n3 abcd");
         assert_eq!(out, b"1 ***\n2 xyz\n3 ");

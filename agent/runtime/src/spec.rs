@@ -502,13 +502,13 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read() {
+    fn worker_spec_round_trips() {
         assert_eq!(WorkerSpec::decode(&full().encode()).expect("own bytes"), full());
         full().check().expect("a good spec");
     }
 
     #[test]
-    fn every_cut_is_noticed() {
+    fn truncated_worker_spec_is_rejected() {
         let bytes = full().encode();
         for n in 0..bytes.len() {
             assert!(WorkerSpec::decode(&bytes[..n]).is_err(), "a spec cut to {n} bytes was read");
@@ -516,7 +516,7 @@ mod tests {
     }
 
     #[test]
-    fn v1_is_frozen_to_the_byte() {
+    fn worker_spec_v1_encoding_is_stable() {
         let spec = WorkerSpec {
             uid: "u".into(),
             argv: vec!["true".into()],
@@ -537,7 +537,7 @@ mod tests {
     }
 
     #[test]
-    fn a9_what_exec_can_not_carry_is_refused_by_name() {
+    fn a9_argv_and_env_invalid_for_exec_are_rejected_by_name() {
         let refused = |change: fn(&mut WorkerSpec), word: &str| {
             let mut spec = full();
             change(&mut spec);

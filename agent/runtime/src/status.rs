@@ -175,7 +175,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_read_and_every_cut_is_noticed() {
+    fn exit_status_round_trips_and_truncation_is_detected() {
         let status = ExitStatus {
             code: None,
             signal: Some(9),
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn success_and_oom() {
+    fn exit_status_classifies_success_and_oom() {
         let done = ExitStatus { code: Some(0), oom_kills: 1, ..ExitStatus::default() };
         assert!(done.success() && !done.oom());
         let stopped = ExitStatus { reason: ExitReason::Stopped, ..done.clone() };

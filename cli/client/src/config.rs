@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn the_folder_goes_before_the_user() {
+    fn directory_config_overrides_user_config() {
         let dir = tempfile::tempdir().expect("tempdir");
         write(
             dir.path().join("user/config.toml"),

@@ -64,7 +64,7 @@ fn context(name: &str) -> CliConfig {
 }
 
 #[test]
-fn flag_environment_folder_user() {
+fn connection_precedence_is_flag_environment_directory_user() {
     let s = setup();
     let file = s.dir.path().join("local/dev.toml");
     let dev = CliConfig { credentials: Some(file), ..CliConfig::default() };
@@ -168,7 +168,7 @@ fn a_cloned_repository_cannot_redirect_the_users_token() {
 }
 
 #[test]
-fn what_is_missing_is_said_with_the_remedy() {
+fn missing_connection_settings_are_reported_with_remedy() {
     let s = setup();
     let none = s.resolve(GlobalArgs::default(), CliConfig::default(), &[]).expect_err("no cluster");
     assert!(none.render().contains("runyard login"), "{}", none.render());

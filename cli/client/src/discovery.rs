@@ -152,7 +152,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whoever_knows_one_authority_of_the_group_learns_the_others_and_forgets_what_went() {
+    fn client_learns_new_cluster_cas_and_drops_retired_ones() {
         let made = |name| {
             let ca = Ca::create(name, std::time::SystemTime::now()).expect("a CA");
             ca.certificate().clone()
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_knows_one_coordinator_learns_the_others_and_asks_those_that_left_last() {
+    fn client_discovers_coordinators_and_tries_removed_ones_last() {
         let peer = |role: &str, addresses: &[&str]| v1::PeerView {
             role: role.to_owned(),
             addresses: addresses.iter().map(ToString::to_string).collect(),

@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_is_written_whole_or_not_at_all() {
+    fn file_write_is_atomic() {
         let dir = tempfile::tempdir().expect("tempdir");
         let missing = dir.path().join("no/such/file");
         assert!(write_whole(&missing, "x", 0o644).is_err());

@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_search_ends_at_the_repository() {
+    fn config_search_stops_at_repository_root() {
         let dir = tempfile::tempdir().expect("tempdir");
         let repo = dir.path().join("repo/src/deep");
         fs_err::create_dir_all(&repo).expect("mkdir");

@@ -129,7 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_process_is_known_by_its_start_and_seen_to_end() {
+    fn process_identity_includes_start_time_and_exit_is_detected() {
         let child = std::process::Command::new("sleep").arg("100").spawn().expect("sleep");
         let mut process = ManagedProcess::own(child);
         assert!(process.identity.is_alive() && process.ended().is_none());

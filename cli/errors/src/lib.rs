@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn causes_are_told_once_and_the_remedy_last() {
+    fn error_renders_each_cause_once_and_help_last() {
         let io = std::io::Error::other("disk on fire");
         let text = CliError::failed("cannot write `a.yaml`")
             .because(CliError::failed("cannot write `a.yaml`").because(io))

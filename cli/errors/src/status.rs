@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn f13_a_coordinator_that_answers_is_not_taken_for_none() {
+    fn f13_unavailable_response_is_distinguished_from_connection_failure() {
         use tonic::Status;
         let said = CliError::from(Status::unavailable("no majority: 1 of 3"));
         assert_eq!((said.kind, said.message()), (CliErrorKind::Unreachable, "no majority: 1 of 3"));
@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals_of_the_server_keep_their_kind() {
+    fn grpc_status_codes_map_to_cli_error_kinds() {
         use tonic::{Code, Status};
         let kind = |code| CliError::from(Status::new(code, "x")).kind;
         assert_eq!(kind(Code::Unauthenticated), CliErrorKind::Auth);

@@ -58,7 +58,7 @@ mod tests {
     }
 
     #[test]
-    fn arguments_have_the_names_that_the_script_gives_them() {
+    fn sys_argv_arguments_are_named_after_their_variables() {
         let text = "import sys\nmodel_path = sys.argv[1]\nn = int(sys.argv[2])\n\
                     out = Path(sys.argv[3]) if len(sys.argv) > 3 else \"predictions.csv\"\n";
         let found = arguments(text);
@@ -72,21 +72,21 @@ mod tests {
     }
 
     #[test]
-    fn several_at_once() {
+    fn sys_argv_tuple_unpacking_is_recognized() {
         assert_eq!(names("_, model, data = sys.argv\n"), ["model", "data"]);
         assert_eq!(names("from sys import argv\nmodel, data = argv[1:]\n"), ["model", "data"]);
         assert_eq!(names("model, data, out = sys.argv[1:4]\n"), ["model", "data", "out"]);
     }
 
     #[test]
-    fn what_has_no_name_ends_the_list() {
+    fn unnamed_sys_argv_argument_ends_the_argument_list() {
         assert_eq!(names("a = sys.argv[1]\nf(sys.argv[2])\nc = sys.argv[3]\n"), ["a"]);
         assert!(names("f(sys.argv[1])\nx = sys.argv\nif len(sys.argv) == 2: pass\n").is_empty());
         assert!(names("a == sys.argv[1]\nsys.argv[1] = 'x'\n").is_empty());
     }
 
     #[test]
-    fn calls_nested_without_end_and_indices_beyond_all_numbers_are_read_like_any_other() {
+    fn sys_argv_parser_handles_deep_nesting_and_huge_indices() {
         assert!(names(&format!("x = {}", "a(".repeat(400_000))).is_empty());
         assert!(names(&format!("a, b = sys.argv[{}:]\n", usize::MAX)).is_empty());
     }

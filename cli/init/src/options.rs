@@ -210,7 +210,7 @@ def main(lr, mode, shout, count, path): ...
     }
 
     #[test]
-    fn names_that_are_no_parameters_are_passed_over() {
+    fn invalid_option_names_are_skipped() {
         assert!(
             options("p.add_argument('--Ünder')\np.add_argument()\np.add_argument(NAME)").is_empty()
         );

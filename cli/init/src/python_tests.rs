@@ -7,7 +7,7 @@ fn one(text: &str) -> PyCall {
 }
 
 #[test]
-fn arguments_of_all_kinds() {
+fn python_call_arguments_of_all_types_are_parsed() {
     let call = one("p.add_argument('--lr', type=float, default=-1e-3, help='learning' ' rate')");
     assert_eq!(call.name, "p.add_argument");
     assert_eq!(call.method(), "add_argument");
@@ -27,7 +27,7 @@ fn arguments_of_all_kinds() {
 }
 
 #[test]
-fn comments_strings_and_definitions_are_no_calls() {
+fn python_comments_strings_and_definitions_are_not_parsed_as_calls() {
     let text = "# f(1)\n\"\"\"\nf(2)\n\"\"\"\ndef f(x): pass\nx = 'f(3)'\nf(4)\n";
     let found = calls(text);
     assert_eq!(found.len(), 1);
@@ -35,14 +35,14 @@ fn comments_strings_and_definitions_are_no_calls() {
 }
 
 #[test]
-fn nested_and_broken_over_lines() {
+fn nested_multiline_python_calls_are_parsed() {
     let text = "joblib.dump(\n    make(a, b),  # the model\n    os.path.join('out', 'm.pkl'),\n)\n";
     let names: Vec<String> = calls(text).into_iter().map(|call| call.name).collect();
     assert_eq!(names, ["joblib.dump", "make", "os.path.join"]);
 }
 
 #[test]
-fn whatever_it_is_given_it_ends() {
+fn python_parser_terminates_on_malformed_input() {
     for text in [
         "f(", "f((((", "f('", "f(\"\"\"", "f(r'\\", ")", "f(a=", "f(=)", "f(,,)", "é(ü)", "f'{",
         "1e+", "f(x==1)",
@@ -55,7 +55,7 @@ fn whatever_it_is_given_it_ends() {
 }
 
 #[test]
-fn paths_are_put_together_from_what_is_known() {
+fn python_paths_are_resolved_from_constants() {
     let text = "ROOT = Path('models')\nNET = ROOT / 'v1' / 'net.pt'\nf(mode='w')\n\
                 OTHER = os.path.join(ROOT, \"b.pkl\")\nX = args.out / 'c'\nNAME = 'a'\ny = 1\n";
     let known = constants(text);
@@ -74,7 +74,7 @@ fn paths_are_put_together_from_what_is_known() {
 }
 
 #[test]
-fn parameters_of_a_function() {
+fn python_function_signature_is_parsed() {
     let text = "def train(data: Path, lr: float = 1e-3, n: Annotated[int, typer.Option(help='x')] = 5, *,\n    \
                 deep: bool = typer.Option(False, '--deep')) -> None: ...\n";
     let found = signature(text, "train");

@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn click_groups_and_typer_applications() {
+    fn click_and_typer_subcommands_are_detected() {
         let click = "@click.group()\ndef cli(): ...\n@cli.command()\n@click.option('--lr', default=0.1)\n\
                      def train(lr):\n    go()\n@cli.command('score')\n@click.argument('model')\ndef evaluate(model): ...\n";
         assert_eq!(shown(&subcommands(click)), ["train=train: --lr", "score=evaluate: model"]);
@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn functions_that_fire_calls() {
+    fn python_fire_subcommands_are_detected() {
         let text = "import fire\ndef train(lr=0.1, out='o'): ...\ndef _help(): ...\ndef score(model): ...\n";
         let several = format!("{text}fire.Fire()\n");
         assert_eq!(

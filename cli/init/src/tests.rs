@@ -67,7 +67,7 @@ fn written(dir: &Path) -> compose::GeneratedPipeline {
 }
 
 #[test]
-fn argparse_scripts_with_ignored_data_and_rows() {
+fn init_handles_argparse_scripts_with_ignored_data_and_results() {
     let serve = "import os\nport = int(os.environ['PORT'])\nmodel = os.environ['RUNYARD_MODEL']\n";
     let dir = repository_with(&[
         ("train.py", TRAIN),
@@ -82,7 +82,7 @@ fn argparse_scripts_with_ignored_data_and_rows() {
 }
 
 #[test]
-fn click_scripts_without_rows_show_the_three_lines() {
+fn init_shows_results_hint_for_click_scripts_without_results() {
     let train = "import click, torch\n@click.command()\n@click.option('--lr', default=1e-3)\n\
                  @click.option('--mode', type=click.Choice(['fast', 'slow']), default='fast')\n\
                  def main(lr, mode):\n    torch.save(net, 'models/net.pt')\nif __name__ == '__main__':\n    main()\n";
@@ -97,7 +97,7 @@ fn click_scripts_without_rows_show_the_three_lines() {
 }
 
 #[test]
-fn scripts_without_options_outside_git() {
+fn init_handles_scripts_without_options_outside_git() {
     let train = "import joblib\njoblib.dump(1, 'model.joblib')\n";
     let eval = "import json\njson.dump({'accuracy': 1}, open('metrics.json', 'w'))\n";
     let dir = repository_with(&[("train.py", train), ("eval.py", eval), ("data/x.csv", "1\n")]);
@@ -206,7 +206,7 @@ fn predictions_of_a_plain_sys_argv_script_are_results() {
 }
 
 #[test]
-fn rows_in_the_results_folder_need_no_pattern() {
+fn script_writing_to_runyard_results_needs_no_results_pattern() {
     let eval = "import os\nout = os.environ['RUNYARD_RESULTS']\n";
     let dir = repository_with(&[("train.py", "open('out/m', 'w')"), ("eval.py", eval)]);
     let text = written(dir.path()).text;
@@ -246,7 +246,7 @@ fn commands(files: &[(&str, &str)], stages: &[&str]) -> (Vec<String>, String) {
 }
 
 #[test]
-fn a_package_below_src_with_scripts_of_its_project() {
+fn init_handles_src_layout_package_with_project_scripts() {
     let train = "import click, pickle\nfrom churn.features import load\n@click.command()\n\
                  @click.option('--n-trees', '-n', default=50)\n\
                  @click.option('--output-dir', type=click.Path(path_type=Path), default='artifacts')\n\
@@ -279,7 +279,7 @@ fn a_package_below_src_with_scripts_of_its_project() {
 }
 
 #[test]
-fn a_makefile_tells_what_is_run_and_with_which_arguments() {
+fn init_takes_commands_and_arguments_from_makefile() {
     let train = "import argparse, joblib, os, yaml\np = argparse.ArgumentParser()\np.add_argument('--config', required=True)\n\
                  p.add_argument('--out', default='models/')\np.add_argument('-C', type=float, default=1.0)\n\
                  joblib.dump(m, os.path.join(a.out, 'model.joblib'))\n";
@@ -336,7 +336,7 @@ fn one_script_with_commands_becomes_several_stages() {
 }
 
 #[test]
-fn a_model_that_answers_with_numbers_is_judged_by_its_error() {
+fn regression_model_is_gated_on_absolute_error() {
     let eval = "m = joblib.load('out/model.joblib')\nwrite(['id', 'y_true', 'y_pred'])\nframe.to_csv('rows.csv')\n";
     let train = format!("from sklearn.linear_model import Ridge\nmodel = Ridge()\n{SAVE}");
     let text = pipeline(&[("train.py", &train), ("eval.py", eval)]).1;
@@ -348,7 +348,7 @@ fn a_model_that_answers_with_numbers_is_judged_by_its_error() {
 }
 
 #[test]
-fn the_place_of_a_model_is_found_in_the_configuration() {
+fn model_path_is_found_in_config_file() {
     let train = "import hydra, torch\n@hydra.main(version_base=None, config_path='conf', config_name='config')\n\
                  def main(cfg):\n    torch.save(net, cfg.checkpoint)\nif __name__ == '__main__':\n    main()\n";
     let eval = "import torch\nnet = torch.load('outputs/run/net.pt')\nframe.to_csv('rows.csv')\n";
@@ -370,7 +370,7 @@ fn the_place_of_a_model_is_found_in_the_configuration() {
 }
 
 #[test]
-fn an_evaluation_without_a_model_is_a_comment_that_can_be_put_back() {
+fn eval_stage_without_model_path_is_commented_out_and_restorable() {
     let train = "import yaml\ncfg = yaml.safe_load(open('config.yaml'))\nrun(cfg)\n";
     let eval = "import argparse\np.add_argument('--model', required=True)\np.add_argument('--batch', default=8)\n\
                 frame.to_csv('rows.csv')\n";
@@ -399,7 +399,7 @@ fn an_evaluation_without_a_model_is_a_comment_that_can_be_put_back() {
 }
 
 #[test]
-fn data_behind_a_link_is_found_and_absent_data_is_named() {
+fn symlinked_data_is_found_and_missing_data_is_reported() {
     let elsewhere = repository_with(&[("wine.csv", "a\n1\n")]);
     let train = "import pandas as pd, joblib\npd.read_csv('data/wine.csv')\nb = pd.read_csv('extra/more.csv')\n\
                  joblib.dump(m, 'out/m.joblib')\n";
@@ -412,7 +412,7 @@ fn data_behind_a_link_is_found_and_absent_data_is_named() {
 }
 
 #[test]
-fn a_script_that_makes_absent_data_is_a_stage() {
+fn script_that_generates_missing_data_becomes_a_stage() {
     let make = "import pandas\nPath('data').mkdir()\nframe.to_csv('data/wine.csv')\n";
     let files =
         [("make_data.py", make), ("train.py", TRAIN), ("eval.py", EVAL), (".gitignore", "data/\n")];
@@ -424,7 +424,7 @@ fn a_script_that_makes_absent_data_is_a_stage() {
 }
 
 #[test]
-fn a_folder_that_git_keeps_in_part_gives_its_files_one_by_one() {
+fn partly_tracked_data_directory_yields_per_file_inputs() {
     let make = "import click\n@click.command()\n@click.argument('input')\n@click.argument('output')\n\
                 def main(input, output):\n    frame.to_csv(output + '/x.csv')\nif __name__ == '__main__':\n    main()\n";
     let train = "pd.read_csv('data/done/x.csv')\njoblib.dump(m, 'models/m.joblib')\n";

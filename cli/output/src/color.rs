@@ -40,7 +40,7 @@ mod tests {
     }
 
     #[test]
-    fn the_flag_rules_then_no_color_then_force_then_the_terminal() {
+    fn color_precedence_is_flag_no_color_clicolor_force_terminal() {
         use ColorChoice::*;
         assert!(with(Auto, true, &[]));
         assert!(!with(Auto, false, &[]));

@@ -30,7 +30,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a35_formulas_are_text_and_numbers_are_numbers() {
+    fn a35_csv_escapes_formulas_but_not_numbers() {
         let fields = ["=cmd|' /C calc'!A0", "-1+1", "-0.5", "+3", "@SUM(A1)", "plain", "\r=1"];
         assert_eq!(line(fields), "'=cmd|' /C calc'!A0,'-1+1,-0.5,+3,'@SUM(A1),plain,\"'\r=1\"\n");
     }

@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn however_many_come_it_is_one_document() {
+    fn streamed_json_items_form_one_document() {
         for count in 0..3 {
             let values: Vec<Value> = (0..count).map(|n| json!({ "n": n, "t": "a\n\"b" })).collect();
             let text = all(OutputFormat::Json, &values);
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn old_ones_say_so() {
+    fn stale_list_output_includes_age_ms() {
         for values in [&[][..], &[json!({ "a": 1 })]] {
             let text = all_of(7, OutputFormat::Json, values);
             let document: Value = serde_json::from_str(&text).expect("one document");
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn yaml_is_one_document_too() {
+    fn streamed_yaml_items_form_one_document() {
         assert_eq!(all(OutputFormat::Yaml, &[]), "api_version: runyard.v1\nindex: 0\nitems: []\n");
         let two = all(OutputFormat::Yaml, &[json!({ "a": 1, "b": 2 }), json!({ "a": 3 })]);
         assert_eq!(

@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a35_text_stays_in_its_cell() {
+    fn a35_markdown_cell_escapes_pipes_newlines_and_html() {
         let rows = [vec!["a|b\nc".to_owned(), "<img src=x>".to_owned()]];
         insta::assert_snapshot!(table(&["X".into(), "Y".into()], rows.into_iter()), @r"
         | X | Y |

@@ -245,7 +245,7 @@ mod tests {
     use crate::PrinterOptions;
 
     #[tokio::test]
-    async fn times_go_on_while_nothing_comes_and_while_much_does() {
+    async fn progress_redraws_when_idle_and_under_frequent_updates() {
         let printer = Printer::new(PrinterOptions {
             progress: ProgressChoice::Tty,
             ..PrinterOptions::default()

@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn a35_a_sequence_cut_anywhere_is_still_one() {
+    fn a35_escape_sequence_split_across_chunks_is_sanitised() {
         for (bytes, text) in EVIL {
             for cut in 0..=bytes.len() {
                 let mut sanitiser = Sanitiser::default();
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn a35_names_show_what_they_hide() {
+    fn a35_control_characters_in_names_are_shown_escaped() {
         assert_eq!(plain("a\u{1b}[2Jb\r\n"), "a\\u{1b}[2Jb\\u{d} ");
         assert_eq!(plain("x\u{202e}y"), "x\\u{202e}y");
     }

@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_waits_says_why_in_a_line() {
+    fn queued_stage_summary_gives_wait_reasons_in_one_line() {
         let reason =
             |reason: &str, nodes| v1::Reason { reason: reason.into(), nodes, ..Default::default() };
         let mut why = v1::WhyResponse {
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_decided_or_went_wrong_stays() {
+    fn final_summary_keeps_gate_decisions_and_failures() {
         let stage = |name: &str, kind: &str, state: &str, reason: &str| v1::Stage {
             name: name.into(),
             kind: kind.into(),
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stage_is_told_in_a_line() {
+    fn stage_summary_is_one_line() {
         let worker = v1::Worker { node: "gpu-01".into(), ..Default::default() };
         let attempt =
             v1::Attempt { state: "running".into(), workers: vec![worker], ..Default::default() };

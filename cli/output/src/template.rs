@@ -126,14 +126,14 @@ mod tests {
     }
 
     #[test]
-    fn a_brace_that_is_not_closed_is_refused_also_behind_one_that_is() {
+    fn template_rejects_unclosed_brace_even_after_closed_one() {
         for text in ["{b", "{a} {b", "{a}{"] {
             assert!(Template::parse(text).is_err(), "{text}");
         }
     }
 
     #[test]
-    fn fields_of_each_item_stand_in_a_line() {
+    fn template_renders_one_line_per_item() {
         let list = json!({ "items": [
             { "name": "a-1", "git": { "commit": "0f" }, "n": 1, "tags": ["x"] },
             { "name": "a-2", "git": { "commit": null }, "n": 2, "tags": [] },
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_said_with_what_there_is() {
+    fn invalid_template_is_rejected_and_unknown_field_lists_alternatives() {
         for wrong in ["{", "{}", "{a", "}", "\\x", "{ }"] {
             assert!(Template::parse(wrong).is_err(), "{wrong}");
         }
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn a35_a_value_cannot_drive_the_terminal() {
+    fn a35_template_value_cannot_inject_terminal_escapes() {
         let text = shown("{a}", &json!({ "a": "x\u{1b}[2Jy" })).expect("fits");
         assert!(!text.contains('\u{1b}'), "{text:?}");
     }

@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn money_is_told_to_the_cent() {
+    fn money_is_rounded_to_cents() {
         let told = |all: &[(&str, u64)]| {
             money(&all.iter().map(|(currency, micros)| ((*currency).to_owned(), *micros)).collect())
         };

@@ -32,7 +32,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_has_no_room_goes_on_further_in() {
+    fn wrapped_continuation_lines_are_indented() {
         let line = "  margin 2 pt: fail, by far";
         assert_eq!(fitted(line, None), format!("{line}\n"));
         assert_eq!(fitted(line, Some(20)), "  margin 2 pt:\n    fail, by far\n");
@@ -40,7 +40,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_end_between_words_and_nothing_is_lost() {
+    fn wrapping_breaks_between_words_and_loses_nothing() {
         let text = "start the host anew; if it comes again, have it replaced";
         assert_eq!(
             wrapped(text, 22),

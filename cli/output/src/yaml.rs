@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn maps_lists_and_dubious_strings() {
+    fn yaml_renders_maps_lists_and_ambiguous_strings() {
         let value = json!({
             "name": "digits-1", "on": "no", "n": 3, "none": null, "empty": [], "text": "a: b\n",
             "version": "3.10",

@@ -42,7 +42,7 @@ fn agent(dir: &Path) -> Command {
 }
 
 #[test]
-fn f29_a_copied_agent_is_found_out_and_the_worker_of_the_original_runs_on() {
+fn f29_cloned_agent_is_detected_and_original_worker_keeps_running() {
     let cluster = Cluster::builder(BINARY).agents(1).start();
     let folder = cluster.folder("repository");
     let hold = cluster.hold();

@@ -91,7 +91,7 @@ fn repository(cluster: &Cluster) -> PathBuf {
 }
 
 #[test]
-fn each_verb_answers_with_one_document_that_names_its_version() {
+fn each_command_prints_one_json_document_with_api_version() {
     let mut cluster = Cluster::builder(BINARY).agents(1).gateway().start();
     let folder = repository(&cluster);
     cluster.wait_nodes("ready", 1);

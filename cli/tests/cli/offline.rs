@@ -60,7 +60,7 @@ fn err(output: &Output) -> String {
 }
 
 #[test]
-fn validate_tells_right_from_wrong() {
+fn validate_accepts_valid_and_rejects_invalid_pipeline() {
     let home = Home::new();
     home.write("runyard.yaml", GOOD);
     let right = home.run(&["validate"]);
@@ -80,7 +80,7 @@ fn validate_tells_right_from_wrong() {
 }
 
 #[test]
-fn files_that_a_pipeline_names_are_looked_for() {
+fn validate_checks_referenced_files_exist() {
     let home = Home::new();
     let stage = "version: 1\nname: d\nstages:\n  a:\n    run: \"true\"\n";
     home.write("runyard.yaml", &format!("{stage}    python: nope.txt\n"));
@@ -123,7 +123,7 @@ fn below_a_repositorys_root_its_pipeline_is_used() {
 }
 
 #[test]
-fn init_writes_once_and_what_it_writes_is_right() {
+fn init_writes_valid_pipeline_only_once() {
     let home = Home::new();
     home.write("train.py", "import joblib\njoblib.dump(1, 'out/model.joblib')\n");
     let dry = home.run(&["init", "--name", "wine", "--dry-run"]);
@@ -143,7 +143,7 @@ fn init_writes_once_and_what_it_writes_is_right() {
 }
 
 #[test]
-fn without_a_cluster_the_way_to_one_is_told() {
+fn missing_cluster_error_suggests_runyard_dev() {
     let home = Home::new();
     let none = home.run(&["ps"]);
     assert_eq!(code(&none), 3);
@@ -154,7 +154,7 @@ fn without_a_cluster_the_way_to_one_is_told() {
 }
 
 #[test]
-fn doctor_looks_at_the_host_where_an_agent_has_been_at_work() {
+fn doctor_runs_host_checks_if_agent_state_exists() {
     let home = Home::new();
     let names = || {
         let doctor = home.run(&["doctor", "-o", "jsonl"]);
@@ -216,7 +216,7 @@ fn config_explain_names_the_token_that_is_sent() {
 }
 
 #[test]
-fn nobody_there_is_69_and_doctor_says_so() {
+fn unreachable_cluster_exits_69_and_doctor_reports_it() {
     use std::os::unix::fs::PermissionsExt;
     let home = Home::new();
     let lab = login(&home);
@@ -260,7 +260,7 @@ fn a41_a_readable_context_is_refused_before_anything_is_sent() {
 }
 
 #[test]
-fn pages_schema_and_versions() {
+fn explain_schema_and_version_work_offline() {
     let home = Home::new();
     let page = home.run(&["explain", "ry0202"]);
     assert!(code(&page) == 0 && out(&page).starts_with("# RY0202"), "{}", out(&page));
@@ -294,7 +294,7 @@ fn a_results_file_is_described() {
 }
 
 #[test]
-fn a_reader_that_leaves_early_is_no_error() {
+fn broken_stdout_pipe_is_not_an_error() {
     let home = Home::new();
     let script =
         format!("{} explain | head -n 1; exit ${{PIPESTATUS[0]}}", env!("CARGO_BIN_EXE_runyard"));

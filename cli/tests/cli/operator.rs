@@ -15,7 +15,7 @@ const PIPELINE: &str = "version: 1\nname: two\ndefaults: { resources: { cpu: 0.1
                         resources: { gpu: 1, cpu: 0.1 }\n";
 
 #[test]
-fn the_log_of_an_agent_and_the_state_of_its_host_are_had_from_afar() {
+fn agent_log_and_host_state_are_available_remotely() {
     let mut cluster = Cluster::builder(BINARY).agents(2).gpus(1).start();
     cluster.wait_nodes("ready", 2);
     let folder = cluster.folder("repository");
@@ -74,7 +74,7 @@ fn the_log_of_an_agent_and_the_state_of_its_host_are_had_from_afar() {
 }
 
 #[test]
-fn a_run_is_waited_for_until_it_has_come_to_a_state_or_the_time_is_over() {
+fn run_wait_for_returns_on_state_or_timeout() {
     // One GPU per run, because the long stages never release theirs.
     let cluster = Cluster::builder(BINARY).agents(1).gpus(4).start();
     cluster.wait_nodes("ready", 1);
@@ -98,7 +98,7 @@ fn a_run_is_waited_for_until_it_has_come_to_a_state_or_the_time_is_over() {
 }
 
 #[test]
-fn what_cannot_be_undone_is_asked_at_a_terminal_and_only_there() {
+fn irreversible_commands_prompt_only_on_a_terminal() {
     let mut cluster = Cluster::builder(BINARY).agents(2).start();
     cluster.wait_nodes("ready", 2);
     let root = cluster.root().to_owned();

@@ -101,7 +101,7 @@ fn give_back(path: &Path, mode: u32) {
 }
 
 #[test]
-fn a41_a_folder_that_cannot_be_made_is_named_with_its_owner() {
+fn a41_uncreatable_directory_error_names_owner() {
     let Some(place) = Place::new() else { return };
     let shut = place.path("shut");
     std::fs::create_dir(&shut).expect("made");
@@ -117,7 +117,7 @@ fn a41_a_folder_that_cannot_be_made_is_named_with_its_owner() {
 }
 
 #[test]
-fn a41_a_group_of_somebody_else_is_not_taken_for_none() {
+fn a41_cluster_directory_of_another_user_is_not_treated_as_missing() {
     let Some(place) = Place::new() else { return };
     let dir = place.group();
     let path = Path::new(&dir);
@@ -128,7 +128,7 @@ fn a41_a_group_of_somebody_else_is_not_taken_for_none() {
 }
 
 #[test]
-fn a41_keys_and_folders_of_a_group_that_cannot_be_used_are_named() {
+fn a41_inaccessible_cluster_keys_and_directories_are_named() {
     let Some(place) = Place::new() else { return };
     let dir = place.group();
     for (name, mode) in [("ca.key", 0o600), ("group.json", 0o600), ("raft", 0o700)] {

@@ -39,14 +39,14 @@ fn answered(text: &[u8]) -> (Option<i32>, String) {
 }
 
 #[test]
-fn a_secret_of_several_lines_is_refused_whole_and_not_cut() {
+fn multiline_secret_at_prompt_is_rejected_not_truncated() {
     let (code, said) = answered(b"-----BEGIN KEY-----\nabc\n-----END KEY-----\n");
     assert_eq!(code, Some(3), "{said}");
     assert!(said.contains("< FILE") && !said.contains("BEGIN"), "{said}");
 }
 
 #[test]
-fn ctrl_c_declines() {
+fn ctrl_c_cancels_prompt() {
     let (code, said) = answered(b"half\x03");
     assert_eq!(code, Some(2), "{said}");
 }

@@ -46,7 +46,7 @@ fn stage<'a>(plan: &'a Value, name: &str) -> &'a Value {
 }
 
 #[test]
-fn a_plan_foresees_the_cache_and_sends_nothing() {
+fn plan_predicts_cache_hits_and_uploads_nothing() {
     let mut cluster = Cluster::builder(BINARY).agents(1).start();
     let rows = "a,b\n".repeat(2_000);
     let files = [
@@ -119,7 +119,7 @@ fn text(value: &Value, field: &str) -> String {
 }
 
 #[test]
-fn why_tells_how_it_ended_and_what_becomes_of_what_is_not_heard() {
+fn why_explains_failed_task_and_task_on_unreachable_node() {
     let mut cluster = Cluster::builder(BINARY).agents(1).start();
     let folder = repository(&cluster, &[("fails.yaml", FAILS), ("slow.yaml", SLOW)]);
     cluster.wait_nodes("ready", 1);
@@ -184,7 +184,7 @@ fn why_tells_how_it_ended_and_what_becomes_of_what_is_not_heard() {
 const SERVES: &str = include_str!("../tiny.yaml");
 
 #[test]
-fn the_log_of_what_never_ends_is_printed_and_left() {
+fn logs_of_running_replica_are_printed_without_blocking() {
     let mut cluster = Cluster::builder(BINARY).agents(1).gateway().start();
     let folder = repository(&cluster, &[("runyard.yaml", SERVES)]);
     cluster.wait_nodes("ready", 1);
@@ -217,7 +217,7 @@ fn the_log_of_what_never_ends_is_printed_and_left() {
 }
 
 #[test]
-fn a_deployment_follows_its_alias_and_what_is_the_same_is_left_alone() {
+fn deployment_follows_alias_and_skips_unchanged_version() {
     let mut cluster = Cluster::builder(BINARY).agents(1).gateway().start();
     let other = SERVES.replace("weights", "other weights");
     let folder = repository(&cluster, &[("runyard.yaml", SERVES), ("other.yaml", other.as_str())]);

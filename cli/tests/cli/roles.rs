@@ -11,7 +11,7 @@ const PIPELINE: &str = "version: 1\nname: one\nstages:\n  a: { run: python3 trai
 const PATIENCE: Duration = Duration::from_secs(60);
 
 #[test]
-fn a21_any_coordinator_refuses_with_the_role_that_is_missing_and_the_audit_has_it() {
+fn a21_any_coordinator_names_missing_role_and_audits_the_denial() {
     let mut group = HaCluster::start(BINARY, 3, 0);
     let cli = |args: &[&str]| group.cli(group.root(), args);
     // A role needs an explicit scope.

@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn a44_what_is_damaged_cut_swapped_or_forged_is_refused_by_place() {
+    fn a44_damaged_truncated_reordered_or_forged_backup_is_rejected_with_location() {
         let dir = tempfile::tempdir().expect("a folder");
         let path = dir.path().join("backup");
         let key = EncryptionKey::generate().expect("random bytes");

@@ -108,7 +108,7 @@ impl TwoPeerCluster {
 }
 
 #[test]
-fn one_of_two_is_not_alone_until_raft_says_so() {
+fn recovery_of_two_peer_cluster_is_allowed_until_removal_commits() {
     let mut two = TwoPeerCluster::new();
     let (leader, other) = two.leader();
     two.introduce(leader);
@@ -132,7 +132,7 @@ fn one_of_two_is_not_alone_until_raft_says_so() {
 }
 
 #[test]
-fn one_of_two_is_alone_once_the_other_has_left() {
+fn recovery_is_rejected_once_raft_has_removed_the_other_peer() {
     let mut two = TwoPeerCluster::new();
     let (leader, other) = two.leader();
     two.introduce(leader);

@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn each_is_made_once_whoever_leads_and_one_that_was_missed_is_made_late() {
+    fn scheduled_backup_runs_once_across_leaders_and_catches_up_if_missed() {
         let (schedule, mut made) = (every(6), None);
         let mut lead = |from, to| lead(&schedule, &mut made, from, to, 60_000);
         assert_eq!(lead(0, 13 * HOUR), [(0, 0), (6 * HOUR, 6 * HOUR), (12 * HOUR, 12 * HOUR)]);
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn another_schedule_holds_at_once_and_none_makes_none() {
+    fn backup_schedule_change_applies_immediately_and_off_disables_backups() {
         let at = |hours| TimestampMs(hours * HOUR);
         let made = Some(at(24));
         assert_eq!(
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_that_is_whole_stays_whatever_lies_before_it() {
+    fn backup_retention_keeps_newest_intact_and_does_not_count_damaged() {
         let all = [9, 8, 7, 6, 5];
         assert_eq!(superfluous(&all, 2, |_| true), [7, 6, 5]);
         assert_eq!(superfluous(&all, 2, |one| *one < 8), [5], "two are damaged and don't count");

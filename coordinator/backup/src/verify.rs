@@ -205,7 +205,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_archive_is_whole_if_its_oldest_segments_are_there_too() {
+    fn archive_verification_requires_oldest_segments() {
         #[derive(Serialize)]
         struct SegmentList {
             segments: Vec<SegmentRef>,

@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn the_log_may_grow_with_the_snapshot_between_two_bounds() {
+    fn snapshot_threshold_scales_with_snapshot_size_within_bounds() {
         let (dir, disk) = (PathBuf::from("/data"), SimDisk::new());
         let mut config = RaftConfig::new(dir.clone(), ClusterId(1), PeerId(1));
         config.snapshot_every_bytes = (1_000, 5_000);

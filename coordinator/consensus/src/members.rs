@@ -132,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn members_that_raft_could_not_put_together_are_told_from_those_of_a_change_under_way() {
+    fn invalid_membership_is_distinguished_from_joint_configuration() {
         let members = |voters: &[u64], learners: &[u64], outgoing: &[u64], next: &[u64]| Members {
             voters: voters.into(),
             learners: learners.into(),

@@ -237,7 +237,7 @@ mod tests {
     use crate::sim::SimDisk;
 
     #[test]
-    fn what_was_saved_while_an_older_one_was_named_stays() {
+    fn prune_keeps_snapshot_saved_but_not_yet_recorded_in_wal() {
         let (disk, dir) = (SimDisk::new(), Path::new("/peer"));
         disk.create_dir(dir).expect("a directory");
         let marks: Vec<SnapshotMeta> = [10, 20, 30, 40]

@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn f19_a_snapshot_goes_over_in_pieces_and_is_the_same() {
+    fn f19_snapshot_transfers_intact_in_chunks() {
         let (disk, dir, mark, bytes) = setting();
         snapshot::save(&disk, &dir, &mark, &bytes).expect("saved");
         let to = PathBuf::from("/other");
@@ -312,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn f19_what_arrived_before_a_transfer_broke_off_is_not_fetched_again() {
+    fn f19_interrupted_snapshot_transfer_resumes() {
         let (disk, dir, mark, bytes) = setting();
         let older = SnapshotMeta { index: 30, ..mark.clone() };
         for (mark, count) in [(&older, 500), (&mark, 6_000)] {
@@ -340,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn f19_what_is_damaged_cut_or_too_long_is_lost_and_leaves_nothing() {
+    fn f19_damaged_truncated_or_oversized_snapshot_download_is_discarded() {
         let (disk, dir, mark, bytes) = setting();
         let mut wrong = bytes.clone();
         wrong[77] ^= 1;

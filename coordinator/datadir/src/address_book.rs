@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_outlive_a_restart_and_follow_the_state() {
+    fn peer_addresses_survive_restart_and_follow_replicated_state() {
         let dir = tempfile::tempdir().expect("a folder");
         let book = PeerAddressBook::open(dir.path());
         book.note(1, "a:1");

@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_known_or_prepared_is_remembered_on_a_disk_that_takes_no_more() {
+    fn known_or_prepared_blob_dir_is_recorded_on_full_disk() {
         let folder = tempfile::tempdir().expect("a folder");
         let (home, dir) = (folder.path(), Path::new("/shared"));
         prepare(home, dir).expect("there is room");

@@ -225,7 +225,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a42_each_group_has_keys_and_a_token_of_its_own() {
+    fn a42_each_cluster_gets_unique_keys_and_token() {
         let made = || {
             let dir = tempfile::tempdir().expect("a folder");
             let made = init(dir.path()).expect("a group");

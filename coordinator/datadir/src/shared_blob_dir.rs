@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn a_group_told_to_use_local_disks_is_refused() {
+    fn multi_peer_cluster_rejects_unshared_blob_directory() {
         let hosts = SharedDirFixture::new();
         hosts.settle("shared", true, false).expect("the first peer makes it the group's");
         hosts.settle("shared", false, true).expect("another peer sees the same");
@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_coordinator_had_to_itself_comes_along_and_the_place_is_remembered() {
+    fn local_blobs_migrate_to_shared_directory_and_setting_persists() {
         let hosts = SharedDirFixture::new();
         let (home, project) = (hosts.at("home"), ProjectName::default_project());
         let own = LocalStore::open(store_dir(&home)).expect("a store");
@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn a_coordinator_that_has_no_blobs_yet_can_be_told_to_move_them() {
+    fn blob_migration_works_for_coordinator_without_blobs() {
         let hosts = SharedDirFixture::new();
         let (home, shared) = (hosts.at("home"), hosts.at("shared"));
         drop(LocalStore::open(store_dir(&home)).expect("a store"));
@@ -344,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn blobs_that_found_no_room_in_one_folder_can_go_to_another() {
+    fn failed_blob_migration_can_be_redirected_to_another_directory() {
         let hosts = SharedDirFixture::new();
         let (home, small, large) = (hosts.at("home"), hosts.at("small"), hosts.at("large"));
         let own = LocalStore::open(store_dir(&home)).expect("a store");
@@ -360,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_that_lacks_the_groups_blobs_or_has_older_ones_is_refused() {
+    fn shared_directory_with_missing_or_stale_blobs_is_rejected() {
         let hosts = SharedDirFixture::new();
         hosts.settle("shared", true, false).expect("new");
         hosts.write("shared", 3);

@@ -187,7 +187,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a44_a_secret_opens_with_its_own_key_for_its_own_group() {
+    fn a44_ciphertext_decrypts_only_with_its_key_and_cluster() {
         let key = EncryptionKey::generate().expect("random bytes");
         let sealed = key.seal("one", b"hush").expect("sealed");
         assert!(!sealed.windows(4).any(|part| part == b"hush"));
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_has_a_key_comes_to_those_that_took_its_place_and_by_no_other_way() {
+    fn old_encryption_key_reaches_successors_only_through_rotation_chain() {
         let first = EncryptionKey::generate().expect("random bytes");
         let (second, to_second) = first.replaced("one").expect("made");
         let (third, to_third) = second.replaced("one").expect("made");

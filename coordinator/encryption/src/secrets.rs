@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_opens_with_its_own_key_in_its_own_place() {
+    fn secret_decrypts_only_with_its_key_project_and_name() {
         let key = EncryptionKey::generate().expect("random bytes");
         let project = |name: &str| name.parse::<ProjectName>().expect("a name");
         let name = |name: &str| SecretName::new(name).expect("a name");
@@ -115,7 +115,7 @@ mod tests {
 
     /// Checks the test vector in draft-irtf-cfrg-xchacha-03, appendix A.3.1.
     #[test]
-    fn the_cipher_is_the_one_that_its_name_says() {
+    fn cipher_matches_xchacha20_poly1305_test_vector() {
         let bytes = |text: &str| hex::decode(text).expect("hexadecimal digits");
         let key: [u8; 32] = std::array::from_fn(|n| 0x80 + n as u8);
         let nonce: [u8; NONCE_BYTES] = std::array::from_fn(|n| 0x40 + n as u8);

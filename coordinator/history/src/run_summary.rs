@@ -186,7 +186,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_list_says_what_of_a_run_waits() {
+    fn run_summary_reports_queued_tasks() {
         let mut env = StateFixture::new();
         env.node("n1", &[]);
         env.submit(
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_costs_what_its_stages_cost() {
+    fn run_cost_is_sum_of_stage_costs() {
         let mut env = StateFixture::new();
         env.submit("version: 1\nname: t\nstages: { a: { run: 'true' }, b: { run: 'true' } }\n");
         let mut run = Run::clone(env.state.runs.values().next().expect("a run"));
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_says_that_a_gate_waits_for_a_person() {
+    fn run_summary_reports_gate_awaiting_approval() {
         let mut env = StateFixture::new();
         env.submit(
             "version: 1\nname: t\nstages:\n  e: { run: 'true', results: r.csv }\n  \

@@ -270,7 +270,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lists_that_a_list_may_include_count_too() {
+    fn cache_key_covers_includable_requirements_files() {
         for (path, counts) in [
             ("reqs/dev.txt", true),
             ("reqs/base.txt", true),
@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn every_part_of_an_input_counts() {
+    fn cache_key_covers_every_input_part_and_their_order() {
         let parts = |texts: [&str; 2]| {
             with(texts.map(|text| ResolvedSource::Tree(Digest::of(text.as_bytes()))).to_vec())
         };
@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mount_counts_by_what_it_held() {
+    fn cache_key_depends_on_mount_fingerprint() {
         let mount = |digest, found: Option<&str>| {
             let found = found.map(|text| Digest::of(text.as_bytes()));
             with(vec![ResolvedSource::Mount { path: "/data".into(), digest, found }])
@@ -344,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn a_miss_names_what_changed() {
+    fn cache_miss_lists_changed_inputs() {
         let form = |pairs: &[(&str, &str)]| {
             CacheKeyInputs(pairs.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect())
         };

@@ -426,7 +426,7 @@ mod tests {
     const GANG: &str = "version: 1\nname: g\nstages:\n  a:\n    run: x\n    nodes: 2\n    network: ib0\n    outputs: { model: out, shards: { path: shards, from: all } }\n";
 
     #[test]
-    fn workers_of_a_gang_are_told_what_they_publish_and_their_addresses_in_its_network() {
+    fn gang_workers_receive_outputs_to_publish_and_addresses_in_gang_network() {
         let mut env = StateFixture::new();
         let [first, second]: [NodeName; 2] = ["n1", "n2"].map(|name| name.parse().expect("a name"));
         for (name, address) in [(&first, "10.1.0.1"), (&second, "10.1.0.2")] {
@@ -463,7 +463,7 @@ mod tests {
     }
 
     #[test]
-    fn a16_no_request_goes_to_an_attempt_of_a_replica_that_another_has_replaced() {
+    fn a16_route_excludes_superseded_replica_attempt() {
         let mut env = StateFixture::new();
         env.model();
         let [first, second]: [NodeName; 2] = ["n1", "n2"].map(|name| name.parse().expect("a name"));
@@ -509,7 +509,7 @@ mod tests {
     }
 
     #[test]
-    fn a_set_of_thousands_of_workers_stays_within_a_message_and_leaves_out_only_what_is_new() {
+    fn large_desired_set_fits_message_limit_by_omitting_only_new_workers() {
         const MAX: usize = 100_000;
         let set = |numbers: std::ops::Range<usize>, started: usize| wire::DesiredSet {
             workers: numbers.map(|number| worker(number, number < started)).collect(),

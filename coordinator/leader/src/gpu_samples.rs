@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_minute_is_kept_of_what_a_worker_has() {
+    fn gpu_trends_retain_one_minute_of_samples_per_held_device() {
         let told = |second: u64, worker: &str| Device {
             uuid: "GPU-1".into(),
             held_by: worker.into(),

@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn f22_a_lease_is_waited_for_by_the_states_clock_and_by_the_leaders_own() {
+    fn f22_lease_must_expire_by_both_state_clock_and_leader_clock() {
         let mut env = StateFixture::new();
         let raise = SetVersion { version: STATE_VERSION, principal: "ada".into() };
         env.ok(Command::SetVersion(raise));
@@ -358,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn f27_an_attempt_is_waited_for_two_minutes_and_one_over_an_hour_old_for_thirty() {
+    fn f27_attempt_is_lost_after_two_minutes_or_thirty_if_over_an_hour_old() {
         for (old_ms, limit_ms) in
             [(OLD_ATTEMPT_MS - 2 * LOST_MS, LOST_MS), (OLD_ATTEMPT_MS, OLD_LOST_AFTER_MS)]
         {
@@ -396,7 +396,7 @@ mod tests {
     }
 
     #[test]
-    fn f12_whoever_says_hello_is_not_missed_before_its_session_is_open() {
+    fn f12_hello_counts_as_liveness_before_session_opens() {
         let mut env = StateFixture::new();
         env.node("n1", &[]);
         let node = &env.state.nodes[&"n1".parse::<NodeName>().expect("a name")];

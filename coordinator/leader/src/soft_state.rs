@@ -534,7 +534,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn f28_a_report_that_was_overtaken_erases_no_result() {
+    fn f28_out_of_order_worker_report_does_not_erase_result() {
         use runyard_proto::agent::{Phase, Result};
         let live = LeaderSoftState::new();
         let key = WorkerKey::parse(&ProjectName::default_project(), "a-1/b.1:0").expect("a key");
@@ -552,7 +552,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn f12_who_needs_a_node_waits_for_it_while_a_leader_is_new() {
+    async fn f12_new_leader_waits_for_node_session_until_reconnect_timeout() {
         let (live, node) = (LeaderSoftState::by(|| 0), "n1".parse().expect("a name"));
         let comes = async {
             live.notify();
@@ -566,7 +566,7 @@ mod tests {
     }
 
     #[test]
-    fn reports_of_revisions_that_are_over_are_forgotten() {
+    fn reports_of_finished_revisions_are_pruned() {
         let live = LeaderSoftState::new();
         let node: NodeName = "n1".parse().expect("a name");
         let key = |number| {

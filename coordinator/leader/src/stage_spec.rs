@@ -122,7 +122,7 @@ mod tests {
     use super::{by_torchrun, names};
 
     #[test]
-    fn without_torchrun_the_log_says_what_helps() {
+    fn missing_torchrun_logs_a_remedy() {
         let words = by_torchrun("true");
         let said = Command::new(&words[0]).args(&words[1..]).env("PATH", "/nowhere").output();
         let said = said.expect("a shell");
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn a_variable_is_named_as_a_whole_word() {
+    fn variable_reference_matches_whole_words_only() {
         assert!(names("train --lr $RUNYARD_PARAM_LR", "RUNYARD_PARAM_LR"));
         assert!(names("${RUNYARD_PARAM_LR}", "RUNYARD_PARAM_LR"));
         assert!(!names("$RUNYARD_PARAM_LR_MAX", "RUNYARD_PARAM_LR"));

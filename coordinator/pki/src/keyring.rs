@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_coordinator_that_was_away_comes_to_the_key_of_now_and_keeps_it() {
+    fn coordinator_catches_up_on_missed_key_rotations_and_persists_current_key() {
         let folder = tempfile::tempdir().expect("a folder");
         let dir = || folder.path().to_owned();
         let first = EncryptionKey::generate().expect("random bytes");

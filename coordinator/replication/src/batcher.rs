@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_that_come_meanwhile_share_the_next_entry_in_order() {
+    fn concurrent_proposals_are_batched_into_next_entry_in_order() {
         let gather = ProposalBatcher::default();
         let mut answers = Vec::new();
         let add = |answers: &mut Vec<Answer>, ids: &[&str]| {
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn what_peers_may_have_to_stop_behind_has_an_entry_of_its_own() {
+    fn proposal_marked_alone_gets_its_own_log_entry() {
         let gather = ProposalBatcher::default();
         let mut answers = Vec::new();
         for is_alone in [false, true, false, false] {
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_has_no_more_than_it_can_hold_and_what_waits_is_bounded() {
+    fn batch_size_and_proposal_queue_are_bounded() {
         let gather = ProposalBatcher::default();
         let large = "x".repeat(600);
         let mut answers = Vec::new();

@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn f21_whoever_is_off_most_others_is_wrong_and_nobody_else() {
+    fn f21_clock_is_skewed_only_if_it_disagrees_with_most_peers() {
         for (voters, others, wrong) in [
             (3, vec![(2, 0), (3, 0)], false),
             (3, vec![(2, 4_000), (3, 4_500)], false),
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn f21_a_jump_of_the_own_clock_is_seen_before_anything_is_heard() {
+    fn f21_local_clock_jump_is_detected_before_next_peer_message() {
         let clocks = ClockSkewDetector::new();
         hear(&clocks, 0, &[(2, 0), (3, 0)]);
         let year = 365 * 24 * HOUR;
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn f21_what_was_long_under_way_or_stood_still_makes_no_clock_wrong() {
+    fn f21_delayed_messages_and_process_pauses_are_not_clock_skew() {
         let clocks = ClockSkewDetector::new();
         hear(&clocks, 0, &[(2, 0), (3, 0)]);
         // The process is paused for eight seconds and then reads the queued messages.
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn f21_what_the_leader_says_of_others_counts_where_they_do_not_speak_themselves() {
+    fn f21_relayed_clock_readings_are_used_only_without_direct_readings() {
         let clocks = ClockSkewDetector::new();
         for ms in (0..10_000).step_by(100) {
             clocks.note(2, (START + ms + HOUR) as u64, true, at(ms, 0));

@@ -354,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn a37_commands_are_cut_into_entries_that_the_log_takes_and_keep_their_order() {
+    fn a37_commands_are_split_in_order_into_entries_within_size_limit() {
         assert!(entries(&[]).expect("none").is_empty());
         let sizes = [10, 400_000, 500_000, 300_000, 900_000, 20];
         let cut = entries(&sizes.map(command)).expect("each fits");

@@ -45,7 +45,7 @@ mod tests {
     }
 
     #[test]
-    fn more_room_is_good_for_what_would_be_placed_there_and_waits_now() {
+    fn capacity_gain_lists_only_waiting_tasks_that_would_then_fit() {
         let queue =
             [demand("a-1/fits", 500), demand("a-1/large", 9_000), demand("a-1/waits", 1_000)];
         let gained = |now, then| gain(&fleet(now), &fleet(then), &queue, &PassOptions::default());

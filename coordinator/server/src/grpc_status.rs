@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn f8_on_a_full_disk_only_ends_go_into_the_reserve_and_it_heals() {
+    async fn f8_full_disk_reserve_admits_only_finishing_commands_until_space_returns() {
         let (dir, disk) = (PathBuf::from("/data/raft"), SimDisk::new());
         let (group, peer) = (ClusterId(7), PeerId(1));
         let segment_bytes = 64 << 10;

@@ -142,7 +142,7 @@ mod tests {
     use crate::entity::TaskResult;
 
     #[test]
-    fn what_is_as_by_default_takes_no_room_and_is_written_as_itself() {
+    fn boxed_default_avoids_allocation_and_serializes_transparently() {
         let mut result = BoxedDefault::<TaskResult>::default();
         assert_eq!(result, TaskResult::default().into());
         assert!(result.summary.is_empty() && result.0.is_none(), "reading changes nothing");
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn values_are_a_map() {
+    fn compact_map_behaves_and_serializes_like_btree_map() {
         let pairs = [("seed", "1"), ("fold", "2"), ("seed", "3")];
         let (values, map): (CompactMap, BTreeMap<&str, &str>) =
             (pairs.into_iter().collect(), pairs.into_iter().collect());

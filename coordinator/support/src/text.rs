@@ -18,7 +18,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_text_is_cut_at_a_character() {
+    fn truncation_respects_utf8_character_boundaries() {
         assert_eq!(shortened("fine", 4), "fine");
         assert_eq!(shortened("", 0), "");
         assert_eq!(shortened("äöü", 6), "äöü");

@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn endless_and_huge_grids_are_refused() {
+    fn continuous_and_oversized_grids_are_rejected() {
         let float = Dimension::Float { min: 0.0, max: 1.0, scale: Scale::Linear };
         let continuous = GridSampler::new(&space(&[("lr", float)]).expect("valid"));
         assert!(continuous.expect_err("endless").to_string().contains("`lr`"));

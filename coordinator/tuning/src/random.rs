@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hyperparameter_more_moves_no_other() {
+    fn adding_hyperparameter_does_not_change_other_samples() {
         let few = RandomSampler::new(
             space(&[("lr", Dimension::Int { min: 0, max: i64::MAX })]).expect("valid"),
             7,
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn trials_and_seeds_differ_and_repeat() {
+    fn samples_are_deterministic_and_vary_by_trial_and_seed() {
         let (one, two) = (RandomSampler::new(example(), 1), RandomSampler::new(example(), 2));
         assert_eq!(one.point(3), RandomSampler::new(example(), 1).point(3));
         assert_ne!(one.point(3), one.point(4));
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn draws_have_the_shape_that_was_asked_for() {
+    fn samples_follow_requested_distributions() {
         let random = RandomSampler::new(example(), 11);
         let points: Vec<SearchPoint> = (0..4_000).map(|number| random.point(number)).collect();
         let share = |hit: &dyn Fn(&SearchPoint) -> bool| {
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn the_draws_of_a_release_are_those_of_the_next() {
+    fn random_samples_are_stable_across_releases() {
         // A sweep may outlive an upgrade, so changing these numbers would change running sweeps.
         let point = RandomSampler::new(example(), 42).point(0);
         assert_eq!(point[&name("depth")], HyperparamValue::Int(7));

@@ -136,7 +136,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn spaces_that_cannot_be_searched_are_refused_by_name() {
+    fn invalid_search_space_is_rejected_naming_the_hyperparameter() {
         let float = |min, max, scale| Dimension::Float { min, max, scale };
         assert_eq!(space(&[]), Err(SearchSpaceError::Empty));
         for (dimension, part) in [

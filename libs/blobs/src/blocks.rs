@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_block_comes_back_with_its_last_slice_and_small_ones_are_none_of_ours() {
+    fn block_returns_to_pool_with_last_slice_and_other_sizes_are_not_pooled() {
         let pool = BlockPool::new(4_096, 16);
         let mut block = pool.take(4_000);
         block.extend_from_slice(b"hello world");

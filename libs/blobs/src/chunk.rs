@@ -163,7 +163,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(24))]
         #[test]
-        fn a_stream_is_cut_like_memory_whatever_the_hint(
+        fn stream_chunking_matches_in_memory_chunking_for_any_size_hint(
             len in prop_oneof![0usize..2_000, 200_000usize..300_000, 1_900_000usize..5_000_000],
             hint in prop_oneof![Just(0u64), 1u64..10_000_000],
             seed: u64,
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn a_block_is_read_into_again_only_when_no_chunk_of_it_is_held() {
+    fn block_is_reused_only_after_all_its_chunks_are_dropped() {
         let (first, second) = (noise(1, 3 * BLOCK_BYTES), noise(2, 3 * BLOCK_BYTES));
         let pool = BlockPool::new(BLOCK_BYTES, 9);
         let cut = |data: &[u8]| {
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn sizes_stay_within_their_limits() {
+    fn chunk_sizes_stay_within_limits() {
         let chunks = cut_stream(&noise(7, 20 << 20), 0);
         let (last, others) = chunks.split_last().expect("there are chunks");
         assert!(others.iter().all(|c| (CUT_BYTES[0]..=CUT_BYTES[2]).contains(&c.data.len())));
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn one_percent_rewritten_costs_few_chunks() {
+    fn rewriting_one_percent_changes_few_chunks() {
         // Mirrors the comparison with other tools: 1% of the bytes are overwritten in scattered 64
         // KiB ranges.
         let mut data = noise(1, 64 << 20);
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn an_insertion_at_the_front_moves_no_later_border() {
+    fn prepending_a_byte_keeps_later_chunk_boundaries() {
         let data = noise(3, 8 << 20);
         let before: std::collections::BTreeSet<_> =
             cut_bytes(data.clone().into()).iter().map(|c| c.id).collect();

@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn both_forms_are_read_with_their_step() {
+    fn both_metric_line_formats_are_parsed_with_step() {
         let found = lines(
             "{\"loss\": 2, \"acc\": 0.5, \"step\": 1}\n\n{\"name\": \"loss\", \"value\": 1.5, \"step\": 2}\n{\"ok\": true}",
         );
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn what_says_when_is_no_metric() {
+    fn step_epoch_and_timestamp_keys_are_not_metrics() {
         let line_of = |when: &str| line(&format!("{{{when}, \"loss\": 1, \"time\": 7}}"));
         for (when, step) in [
             ("\"step\": 3, \"epoch\": 1", Some(3)),
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn a7_what_is_no_finite_number_is_flagged_and_not_dropped() {
+    fn a7_non_finite_metric_values_are_kept() {
         let line = line(
             "{\"a\": NaN, \"b\": Infinity, \"c\": -inf, \"d\": 1e309, \"e\": -1e309, \"NaN\": 1, \"s\": \"NaN 1e309\", \"t\": nan}\n",
         );
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn a7_rubbish_is_said_with_its_line_and_bounds_hold() {
+    fn a7_invalid_or_oversized_metric_lines_are_reported_with_line_number() {
         let found = lines("{\"a\": 1}\nnot json\n[1]\n{\"b\": \"x\"}\n");
         let refused: Vec<(u64, &str)> =
             found.iter().filter_map(|line| Some((line.number, line.refused.as_deref()?))).collect();
@@ -230,7 +230,7 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn pieces_make_the_same_as_the_whole(
+        fn metric_parsing_is_independent_of_input_chunking(
             text in "(\\{\"[a-c]\": (NaN|-?[0-9]{1,3}|1e999)\\}\n|x\n|\n){0,12}",
             cuts in proptest::collection::vec(0usize..200, 0..6),
         ) {
@@ -247,7 +247,7 @@ mod tests {
         }
 
         #[test]
-        fn a7_no_bytes_panic(bytes in proptest::collection::vec(proptest::num::u8::ANY, 0..300)) {
+        fn a7_metric_parser_never_panics_on_arbitrary_bytes(bytes in proptest::collection::vec(proptest::num::u8::ANY, 0..300)) {
             let mut lines = Lines::default();
             lines.push(&bytes, |_| ());
             lines.finish(|_| ());

@@ -190,7 +190,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn codes_are_unique_ordered_and_have_pages() {
+    fn diagnostic_codes_are_unique_sorted_and_documented() {
         for pair in Code::ALL.windows(2) {
             assert!(pair[0].as_str() < pair[1].as_str(), "{} and {}", pair[0], pair[1]);
         }
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn codes_survive_json() {
+    fn diagnostic_codes_round_trip_through_json() {
         for code in codes() {
             let text = serde_json::to_string(code).unwrap();
             assert_eq!(serde_json::from_str::<Code>(&text).unwrap(), *code);

@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rendering_shows_no_control_or_direction_characters() {
+    fn rendered_diagnostic_has_no_control_or_bidi_characters() {
         let text = "name: a\u{202e}b\u{1b}[31m\n";
         let source = SourceFile::new("f\u{1b}", text);
         let diagnostic = Diagnostic {
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_line_is_cut_around_its_place() {
+    fn diagnostic_truncates_long_line_around_its_span() {
         let text = format!("a: {}HERE{}\n", "x".repeat(500), "y".repeat(500));
         let at = text.find("HERE").unwrap();
         let source = SourceFile::new("f", &text);
@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn suggestions_are_near_or_absent() {
+    fn only_similar_names_are_suggested() {
         assert_eq!(nearest("gpus", ["cpu", "gpu", "memory"]), Some("gpu"));
         assert_eq!(nearest("Timeout", ["timeout"]), Some("timeout"));
         assert_eq!(nearest("tga", ["branch", "tag"]), Some("tag"));

@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_become_variables() {
+    fn names_map_to_environment_variable_names() {
         let name = Name::new("val-set.2").unwrap();
         assert_eq!(input_variable(&name), "RUNYARD_INPUT_VAL_SET_2");
         assert_eq!(param_variable(&name), "RUNYARD_PARAM_VAL_SET_2");
@@ -62,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn a4_appended_parameters_never_carry_their_value() {
+    fn a4_appended_args_reference_env_vars_instead_of_inlining_values() {
         let names = [Name::new("lr").unwrap()];
         let flags = command_with_args("python t.py\n", Some(Args::Flags), &names);
         assert_eq!(flags, "python t.py --lr \"$RUNYARD_PARAM_LR\"");

@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn points_are_labelled_by_sorted_axes_and_counted_without_the_excluded() {
+    fn matrix_points_are_labelled_by_sorted_axes_and_indexed_after_exclusion() {
         let mut matrix = axes(&[("suite", &["clean", "ood"]), ("seed", &["0", "1"])]);
         matrix.exclude =
             vec![BTreeMap::from([(name("suite"), "ood".into()), (name("seed"), "0".into())])];
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn labels_are_folder_names_and_unique() {
+    fn matrix_labels_are_unique_valid_directory_names() {
         let points = expand(&axes(&[("model", &["meta/llama", "meta_llama", ".."])])).unwrap();
         let labels: Vec<_> = points.iter().map(|p| p.label.as_str()).collect();
         assert_eq!(labels, ["model=meta_llama", "model=meta_llama~1", "model=.."]);
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn a3_products_are_counted_before_they_are_made() {
+    fn a3_oversized_matrix_is_rejected_before_expansion() {
         let values: Vec<String> = (0..10_000).map(|i| i.to_string()).collect();
         let axis = |i: u32| (name(&format!("a{i}")), values.clone());
         let matrix = Matrix { axes: (0..2).map(axis).collect(), ..Matrix::default() };

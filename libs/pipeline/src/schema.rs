@@ -432,7 +432,7 @@ mod tests {
     }
 
     #[test]
-    fn every_map_with_known_keys_leaves_x_keys_free() {
+    fn schema_allows_x_prefixed_keys_in_every_closed_map() {
         fn walk(value: &Value) {
             if value["additionalProperties"] == Value::Bool(false) {
                 assert_eq!(value["patternProperties"]["^x-"], Value::Bool(true), "{value}");

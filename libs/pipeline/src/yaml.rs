@@ -381,7 +381,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_keep_their_writing_and_spans_are_exact() {
+    fn yaml_numbers_keep_source_text_and_spans_are_exact() {
         let source = "a: 3.10\nb: 1e-5\nc: \"1e-5\"\nd: [x, 'y z']\ne: yes\nf: true\ng:\n";
         let tree = read(source).unwrap();
         let entries = entries(&tree);
@@ -410,7 +410,7 @@ mod tests {
     }
 
     #[test]
-    fn merges_give_what_the_map_has_not_and_refuse_what_is_no_map() {
+    fn yaml_merge_adds_only_missing_keys_and_rejects_non_maps() {
         let tree = read("a: &a { k: 1, l: 2 }\nb: { <<: [*a, { m: 3 }], k: 9 }\n").unwrap();
         let YamlValue::Map(merged) = &entries(&tree)[1].node.value else { panic!("a map") };
         let shown: Vec<_> = merged.iter().map(|e| (e.key.as_str(), &e.node.value)).collect();
@@ -431,7 +431,7 @@ mod tests {
     }
 
     #[test]
-    fn a_colon_in_a_command_is_told_with_its_mend() {
+    fn unquoted_colon_in_command_error_suggests_quoting() {
         let error = read("run: echo \"loss: 1\"; true\n").unwrap_err();
         assert!(error.message.contains("quote it whole"), "{}", error.message);
     }

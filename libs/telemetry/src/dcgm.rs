@@ -147,7 +147,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn units_are_dcgms_and_what_is_unknown_is_absent() {
+    fn dcgm_metrics_use_dcgm_units_and_omit_unknown_values() {
         let sample = DeviceSample {
             utilization_ratio: Some(0.5),
             memory_used_bytes: Some(3 << 20),
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_that_the_driver_does_not_tell_is_no_zero() {
+    fn unreported_gpu_memory_is_omitted_instead_of_zero() {
         let sample = DeviceSample { memory_used_bytes: Some(3 << 20), ..DeviceSample::default() };
         let device = Device { last: Some(sample), ..Device::default() };
         let seen: Vec<GpuMetrics> = GpuMetrics::new("box", device).into_iter().collect();

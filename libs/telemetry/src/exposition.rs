@@ -92,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_text_is_prometheus() {
+    fn encoder_writes_prometheus_text_format() {
         let mut all = PrometheusEncoder::default();
         all.gauge("a", "Back\\slash\nand line.").sample(&[], 3.0);
         let mut family = all.gauge("b", "B.");
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bucket_has_all_that_was_no_longer() {
+    fn histogram_buckets_are_cumulative() {
         let (mut took, mut all) = (Histogram::default(), PrometheusEncoder::default());
         [0.01, 0.5, 61.0, 1e9].into_iter().for_each(|seconds| took.add(seconds));
         let mut again = Histogram::short();

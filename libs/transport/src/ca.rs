@@ -326,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn a_ca_comes_back_from_its_parts_and_keeps_its_pin() {
+    fn ca_round_trips_through_der_and_keeps_its_pin() {
         let ca = Ca::create("test", now()).expect("made");
         let back = Ca::from_der(ca.certificate(), ca.key_der()).expect("read back");
         assert_eq!(back.pin(), ca.pin());
@@ -341,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn a20_of_a_request_only_the_key_is_taken() {
+    fn a20_ca_takes_only_the_public_key_from_a_csr() {
         let ca = Ca::create("test", now()).expect("made");
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).expect("a key");
         // A request that asks for too much: CA status, a peer's URI, the server's name and server
@@ -372,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_that_prove_nothing_are_refused() {
+    fn forged_or_malformed_csrs_are_rejected() {
         let ca = Ca::create("test", now()).expect("made");
         let sign = |request: &[u8]| ca.sign_agent(request, &node(), now());
         let good = AgentKey::generate().expect("a key").signing_request().expect("a request");
@@ -394,7 +394,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_is_good_for_its_hosts() {
+    fn server_certificate_covers_its_hosts() {
         let ca = Ca::create("test", now()).expect("made");
         let hosts = ["ci.example.org".to_string(), "10.0.0.7".into(), "fd00::7".into()];
         let identity = ca.issue_server(&hosts, now()).expect("issued");

@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn contexts_are_kept_listed_and_chosen() {
+    fn contexts_can_be_saved_listed_and_selected() {
         let folder = tempfile::tempdir().expect("a folder");
         let contexts = ContextStore::at(folder.path().join("runyard"));
         assert_eq!(contexts.current().expect("readable"), None);
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn two_who_change_a_context_at_once_both_do() {
+    fn concurrent_context_changes_are_all_applied() {
         let folder = tempfile::tempdir().expect("a folder");
         let contexts = ContextStore::at(folder.path());
         contexts.save(&name("lab"), &credentials()).expect("saved");
@@ -308,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn a41_an_open_context_is_refused() {
+    fn a41_context_file_with_loose_permissions_is_rejected() {
         use std::os::unix::fs::PermissionsExt;
         let folder = tempfile::tempdir().expect("a folder");
         let contexts = ContextStore::at(folder.path());
@@ -346,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn the_folder_follows_the_environment() {
+    fn context_directory_follows_xdg_config_home_then_home() {
         let at = |xdg: Option<&str>, home: Option<&str>| {
             ContextStore::from_environment(xdg.map(Into::into), home.map(Into::into))
                 .map(|contexts| contexts.folder)

@@ -56,7 +56,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_short_write_right_behind_another_waits_and_only_once() {
+    fn cork_delays_only_short_back_to_back_writes_and_only_once() {
         let woken = Arc::new(WakeCounter::default());
         let waker = Waker::from(Arc::clone(&woken));
         let (mut cork, mut now) = (Cork::default(), Instant::now());
@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn a_connection_whose_reader_takes_nothing_is_not_woken_again_and_again() {
+    fn cork_does_not_busy_wake_a_blocked_connection() {
         let woken = Arc::new(WakeCounter::default());
         let waker = Waker::from(Arc::clone(&woken));
         let (mut cork, now) = (Cork::default(), Instant::now());

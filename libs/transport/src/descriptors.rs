@@ -32,7 +32,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_limit_is_raised_to_what_is_allowed_and_never_lowered() {
+    fn descriptor_limit_is_raised_and_never_lowered() {
         let before = descriptor_limit();
         let raised = raise_descriptor_limit();
         let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE).expect("every system has it");

@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_nobody_takes_is_no_more_than_the_window() {
+    async fn unacknowledged_bytes_never_exceed_the_flow_window() {
         let (to, mut sent) = mpsc::channel(1_000);
         let window = FlowWindow::default();
         let sending = send(repeat(7), &window, &to, FlowMessage::Data, pending());
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn all_bytes_arrive_in_order_through_a_window_that_is_smaller() {
+    async fn data_larger_than_the_flow_window_arrives_in_order() {
         let bytes: Vec<u8> = (0..5 * WINDOW_BYTES).map(|n| (n / 251) as u8).collect();
         let (to, mut sent) = mpsc::channel(4);
         let (tell, mut told) = mpsc::channel(4);
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_stays_open_after_the_end_holds_nobody_up() {
+    async fn send_finishes_after_end_signal_even_if_source_stays_open() {
         let (mut held, source) = duplex(64);
         held.write_all(b"last words").await.expect("there is room");
         let (to, mut sent) = mpsc::channel(4);

@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn a41_an_identity_survives_its_file_and_is_refused_when_open() {
+    fn a41_identity_file_round_trips_and_is_rejected_with_loose_permissions() {
         use std::os::unix::fs::PermissionsExt;
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("identity.pem");
@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_is_the_same_until_it_has_its_certificate() {
+    fn pending_agent_key_is_persisted_and_reused() {
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("joining.pem");
         let public = |key: AgentKey| key.0.public_key_raw().to_vec();
@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn a_torn_file_is_named_with_its_remedy() {
+    fn truncated_identity_file_error_names_file_and_remedy() {
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("identity.pem");
         joined(SystemTime::now()).save(&path).expect("saved");
@@ -387,7 +387,7 @@ mod tests {
     }
 
     #[test]
-    fn renewal_is_due_at_two_thirds() {
+    fn certificate_renewal_is_due_at_two_thirds_of_lifetime() {
         let now = UNIX_EPOCH + Duration::from_secs(1_800_000_000);
         let due = UNIX_EPOCH + Duration::from_millis(joined(now).renew_at_ms().expect("a date"));
         let wait = due.duration_since(now).expect("later than now");

@@ -150,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a38_strangers_never_get_most_of_the_descriptors() {
+    fn a38_unauthenticated_connections_get_at_most_half_the_descriptors() {
         for descriptors in [256, 1_024, 4_096, 20_000, 1 << 20] {
             let room = ListenerLimits::of(descriptors);
             let strangers = (room.half_open + room.anonymous) as u64;

@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a41_a_refusal_names_the_owner_and_the_remedy() {
+    fn a41_permission_denied_error_names_owner_and_remedy() {
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("not/there/yet");
         let denied = io::Error::from(ErrorKind::PermissionDenied);

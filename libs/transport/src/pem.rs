@@ -96,7 +96,7 @@ mod tests {
     use crate::ca::Ca;
 
     #[test]
-    fn of_a_file_all_authorities_count_but_those_above_others() {
+    fn pem_bundle_yields_all_cas_except_issuers_of_others() {
         let made = || Ca::create("test", SystemTime::now()).expect("a CA").certificate().clone();
         let (one, next) = (made(), made());
         let text = certificate_to_pem(&one) + &certificate_to_pem(&next);
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn base64_has_the_vectors_of_rfc_4648() {
+    fn base64_matches_rfc_4648_vectors() {
         for (plain, coded) in [
             ("", ""),
             ("f", "Zg=="),
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_encoded_is_read_back_at_every_length() {
+    fn pem_certificate_round_trips_at_every_length() {
         for length in 1..200_u8 {
             let der: Vec<u8> = (0..length).map(|i| i.wrapping_mul(83)).collect();
             let certificate = CertificateDer::from(der);
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn a_text_without_a_certificate_says_so() {
+    fn pem_without_required_section_error_names_the_section() {
         let error = certificate_from_pem("hello").expect_err("no section");
         assert_eq!(error.to_string(), "the PEM text has no section `CERTIFICATE`");
         assert!(private_key("").expect_err("no section").to_string().contains("PRIVATE KEY"));

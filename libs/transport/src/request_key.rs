@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn f17_each_try_of_a_call_has_its_key_and_nobody_else_has() {
+    fn f17_request_key_is_stable_across_retries_and_scoped_to_the_user() {
         let key = RequestKey::generate();
         let mut call = MetadataMap::new();
         assert_eq!(RequestKey::of(&call, "ada").expect("none is fine"), None);
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_is_kept_is_the_same_for_the_next_process() {
+    fn persisted_request_key_is_reused_by_the_next_process() {
         let dir = tempfile::tempdir().expect("a folder");
         let path = dir.path().join("key");
         let key = RequestKey::kept(&path).expect("kept");

@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn delays_double_up_to_their_bound_and_keep_half() {
+    fn backoff_doubles_up_to_cap_and_jitters_down_to_half() {
         let backoff = Backoff::default();
         assert_eq!(backoff.delay(0, 0.0), Duration::from_millis(25));
         assert_eq!(backoff.delay(0, 1.0), Duration::from_millis(50));
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_may_pass_later_is_retried() {
+    fn only_transient_statuses_are_retried() {
         let retry = RetryDecision::Retry { after: None };
         assert_eq!(classify(&Status::unavailable("no leader")), retry);
         for code in [
@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_refused_before_anything_was_done_or_never_sent_is_told_from_the_rest() {
+    fn not_executed_errors_are_distinguished_from_ambiguous_failures() {
         let refused = std::io::Error::from(std::io::ErrorKind::ConnectionRefused);
         let never_sent = Status::from_error(Box::new(tonic::ConnectError(Box::new(refused))));
         let reset = std::io::Error::from(std::io::ErrorKind::ConnectionReset);
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_call_is_repeated_until_it_works() {
+    async fn retry_repeats_request_until_it_succeeds() {
         let calls = Cell::new(0);
         let answer = retry(quick(LONG), || {
             calls.set(calls.get() + 1);
@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_budget_ends_it_and_a_final_status_ends_it_at_once() {
+    async fn retry_stops_when_budget_is_spent_or_status_is_final() {
         let begun = Instant::now();
         let budget = Duration::from_millis(200);
         let never = retry(quick(budget), || async { Err::<(), _>(Status::unavailable("never")) });
@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_server_that_sheds_load_is_given_its_time() {
+    async fn retry_honors_retry_after_from_load_shedding_server() {
         let begun = Instant::now();
         let calls = Cell::new(0);
         let answer = retry(quick(LONG), || {
@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn f23_those_who_were_sent_away_together_come_back_one_by_one() {
+    fn f23_retries_after_load_shedding_are_jittered() {
         let shed = busy("too many calls");
         let RetryDecision::Retry { after } = classify(&shed) else {
             panic!("it may be tried again")
@@ -343,7 +343,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_deadline_names_what_it_cut() {
+    async fn deadline_error_names_the_operation() {
         let cut = deadline(
             "listing runs",
             Duration::from_millis(50),

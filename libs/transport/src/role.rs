@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn roles_are_read_as_they_are_written() {
+    fn certificate_role_round_trips_through_uri() {
         for role in
             [CertRole::Agent(NodeName::new("gpu-7").expect("a name")), CertRole::Peer(u64::MAX)]
         {
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn a20_other_uris_are_no_role() {
+    fn a20_unknown_role_uris_are_rejected() {
         for bad in [
             "runyard://agent/",
             "runyard://agent/../peer/1",

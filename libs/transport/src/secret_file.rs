@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn a41_secrets_are_made_for_their_owner_alone() {
+    fn a41_secret_files_are_created_with_owner_only_permissions() {
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("deep/er/secret");
         write_secret(&path, "one").expect("written");
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn folders_huge_files_and_bytes_are_refused_by_name() {
+    fn read_secret_rejects_directories_oversized_and_binary_files() {
         let folder = tempfile::tempdir().expect("a folder");
         assert!(matches!(read_secret(folder.path()), Err(SecretFileError::NotText { .. })));
         let path = folder.path().join("secret");

@@ -73,12 +73,12 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn output_comes_back() {
+    async fn spawned_task_returns_its_output() {
         assert_eq!(spawn("answer", async { 42 }).await.expect("the task does not panic"), 42);
     }
 
     #[tokio::test]
-    async fn a_panic_reaches_the_one_who_waits() {
+    async fn task_panic_propagates_to_its_join_handle() {
         let failed = spawn("boom", async { panic!("broken on purpose") }).await;
         let error = failed.expect_err("the task panics");
         assert!(error.is_panic());
@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_vital_task_may_end_in_order() {
+    async fn spawn_or_exit_task_may_finish_normally() {
         spawn_or_exit("vital", async { Ok::<(), std::io::Error>(()) }).await.expect("no panic");
     }
 }

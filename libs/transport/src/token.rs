@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn a18_tokens_are_read_as_they_are_written() {
+    fn a18_join_and_user_tokens_round_trip_through_text() {
         let join = JoinToken::generate(pin());
         let back: JoinToken = format!(" {}\n", join.expose()).parse().expect("a token");
         assert_eq!((back.pin, &back.id), (join.pin, &join.id));
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn a18_only_the_hash_is_kept_and_it_binds_kind_id_and_secret() {
+    fn a18_token_hash_binds_purpose_id_and_secret() {
         let (one, two) = (UserToken::generate(), UserToken::generate());
         assert!(verify(TokenPurpose::User, &one.id, &one.secret, &one.hash()));
         assert!(!verify(TokenPurpose::Join, &one.id, &one.secret, &one.hash()));

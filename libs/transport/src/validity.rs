@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_third_of_its_life_is_left_for_the_renewal() {
+    fn cert_validity_schedules_renewal_with_a_third_of_lifetime_left() {
         let life = CertValidity { not_before_ms: 1_000, not_after_ms: 10_000 };
         assert_eq!((life.lifetime_ms(), life.renew_at_ms()), (9_000, 7_000));
         assert!(!life.is_over(10_000) && life.is_over(10_001));

@@ -30,7 +30,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a27_what_a_log_shows_of_a_message_has_no_secret() {
+    fn a27_debug_output_of_messages_redacts_secrets() {
         let secret = agent::Secret { name: "KEY".into(), value: "hunter22".into() };
         let answer = agent::SecretsResponse { secrets: vec![secret] };
         assert_eq!(format!("{answer:?}"), "SecretsResponse { secrets: [Secret(KEY, 8 bytes)] }");

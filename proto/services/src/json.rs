@@ -77,7 +77,7 @@ mod tests {
     use crate::v1;
 
     #[test]
-    fn integers_are_numbers_and_names_those_of_the_proto() {
+    fn json_uses_numeric_integers_and_proto_field_names() {
         let run = v1::Run { name: "digits-1".into(), created_ms: 1 << 53, ..Default::default() };
         let json = to_json("runyard.v1.Run", &run).expect("json");
         assert_eq!(json["created_ms"], serde_json::json!(1u64 << 53));

@@ -66,7 +66,7 @@ fn broken(before: &DescriptorPool, now: &DescriptorPool) -> Vec<String> {
 }
 
 #[test]
-fn version_one_only_grows() {
+fn v1_proto_schema_has_no_breaking_changes() {
     let now = DescriptorPool::decode(runyard_proto::descriptor_set()).expect("descriptors");
     if std::env::var_os("RUNYARD_UPDATE_DESCRIPTORS").is_some() {
         std::fs::write(baseline_path(), runyard_proto::descriptor_set()).expect("written");
@@ -77,7 +77,7 @@ fn version_one_only_grows() {
 }
 
 #[test]
-fn a_changed_field_is_found() {
+fn proto_compatibility_check_detects_removals() {
     let now = DescriptorPool::decode(runyard_proto::descriptor_set()).expect("descriptors");
     assert_eq!(broken(&DescriptorPool::new(), &now), Vec::<String>::new());
     assert!(!broken(&now, &DescriptorPool::new()).is_empty());

@@ -57,7 +57,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_nested_too_deeply_is_refused_and_takes_no_thread_with_it() {
+    fn decode_rejects_deep_nesting_without_stack_overflow() {
         let nested = |levels| [b"\x81\xa4List\x91".repeat(levels), b"\xa3End".to_vec()].concat();
         assert!(decode::<Nested>("a test", &nested(3)).is_ok());
         let small = std::thread::Builder::new().stack_size(1 << 20);
@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_one_version_behind_understands() {
+    fn older_reader_decodes_message_with_added_fields() {
         let bytes = encode(&Newer { kept: 7, added: "new".into() });
         assert_eq!(
             decode::<Older>("a test", &bytes).expect("decodes"),

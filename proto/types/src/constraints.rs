@@ -387,7 +387,7 @@ mod tests {
     }
 
     #[test]
-    fn versions_are_compared_by_their_numbers() {
+    fn version_ranges_compare_components_numerically() {
         for (range, yes, no) in [
             ("12.4", &["12.4", "12.10", "13.0"][..], &["12.2", "11.8"][..]),
             ("12.4.1", &["12.4"], &["12.3"]),
@@ -408,7 +408,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_alone_tolerates_any_value() {
+    fn toleration_without_value_matches_any_taint_value() {
         let taint = |text: &str| text.parse::<Taint>().expect("a taint");
         assert!(taint("team").tolerates(&taint("team=vision")));
         assert!(taint("team=vision").tolerates(&taint("team=vision")));
@@ -421,7 +421,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_has_each_label_with_one_of_the_values_that_will_do() {
+    fn host_must_have_an_accepted_value_for_each_required_label() {
         let host: BTreeMap<String, String> =
             [("disk", "nvme"), ("rack", "a")].map(|(k, v)| (k.into(), v.into())).into();
         let missing = |wanted: &[(&str, &[&str])]| {
@@ -445,7 +445,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_asked_for_is_not_written() {
+    fn unset_constraints_are_omitted_from_encoding() {
         let plain = Constraints::default();
         assert_eq!(encode(&plain).last(), Some(&0x80), "an empty map");
         let asked = Constraints {

@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_digest_survives_its_text() {
+    fn digest_round_trips_through_text() {
         let digest = Digest::of(b"runyard");
         assert_eq!(Digest::parse(&digest.to_string()), Ok(digest));
         assert_eq!(Digest::parse("abc"), Err(DigestError));

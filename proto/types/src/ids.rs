@@ -173,7 +173,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a8_names_that_look_alike_or_climb_are_refused() {
+    fn a8_lookalike_and_path_traversal_names_are_rejected() {
         let long = "x".repeat(64);
         for bad in [
             "",
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_shows_control_characters_escaped() {
+    fn invalid_name_error_escapes_control_characters() {
         let text = Name::new("a\u{1b}[31m").unwrap_err().to_string();
         assert!(!text.contains('\u{1b}'), "{text}");
     }

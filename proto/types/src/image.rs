@@ -187,7 +187,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_made_full_as_docker_does_it() {
+    fn image_names_are_fully_qualified_like_docker() {
         let hex = "a".repeat(64);
         for (text, full) in [
             ("python", "docker.io/library/python:latest"),

@@ -177,7 +177,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_survive_their_text() {
+    fn worker_keys_round_trip_through_text() {
         let project = ProjectName::default_project();
         for text in [
             "digits-42/train[3].2:0",

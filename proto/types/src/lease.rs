@@ -29,7 +29,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn f22_the_stage_is_gone_before_another_begins_though_clocks_differ_by_a_tenth() {
+    fn f22_lease_holder_stops_before_successor_starts_despite_10_percent_clock_drift() {
         for lease in [LEASE_MIN.0, 51_001, 60_000, LEASE_DEFAULT.0, 3_600_000, 86_400_000] {
             let asked = lease_holds(DurationMs(lease), STAGE_GRACE).0;
             assert!(asked + MARGIN_MS >= 30_000, "{lease} ms leave {asked} ms");

@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_not_labelled_with_a_price_that_is_none() {
+    fn gpu_hour_label_rejects_invalid_price() {
         assert!("gpu-hour=2.50EUR".parse::<Label>().is_ok());
         let refused = "gpu-hour=cheap".parse::<Label>().expect_err("it is no price").to_string();
         assert!(

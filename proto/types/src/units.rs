@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn durations_add_their_parts() {
+    fn compound_durations_are_parsed() {
         assert_eq!(DurationMs::parse("1h30m"), Ok(DurationMs(5_400_000)));
         assert_eq!(DurationMs::parse("250ms"), Ok(DurationMs(250)));
         assert!(DurationMs::parse("10").is_err());
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn quantities_print_as_people_write_them() {
+    fn quantities_display_in_human_readable_units() {
         assert_eq!(ByteSize(1_500_000_000).to_string(), "1.5 GB");
         assert_eq!(CpuMilli(1_250).to_string(), "1.25");
         assert_eq!(DurationMs(5_400_000).to_string(), "1h30m");

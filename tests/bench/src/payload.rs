@@ -113,7 +113,7 @@ mod tests {
     use super::ages;
 
     #[test]
-    fn ages_are_read_from_whole_stamps_only() {
+    fn payload_ages_ignore_incomplete_timestamps() {
         assert_eq!(ages("T 1000000\nx\nT 2500000\n", 3_000_000), [2.0, 0.5]);
         assert_eq!(ages("T \nT x\n", 3), Vec::<f64>::new());
     }

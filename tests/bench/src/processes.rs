@@ -114,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn this_process_is_seen() {
+    fn memory_and_cpu_time_of_own_process_are_read() {
         let own = std::process::id();
         assert!(memory(own).resident_kib > 100);
         assert!(cpu_seconds(own) >= own_cpu_seconds(own));

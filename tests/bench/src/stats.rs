@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn a_spread_shows_the_extremes() {
+    fn spread_shows_median_min_and_max() {
         let mut values = Samples::default();
         for value in [3.0, 1.0, 2.0] {
             values.push(value);

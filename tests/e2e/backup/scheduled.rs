@@ -21,7 +21,7 @@ fn newest(group: &HaCluster, runs: u64, verb: &[&str]) -> Value {
 }
 
 #[test]
-fn a_group_saves_itself_whoever_leads_and_any_of_its_backups_will_do_to_go_on() {
+fn scheduled_backups_survive_leader_change_and_can_be_restored() {
     let mut group = HaCluster::start(BINARY, 3, 1);
     let root = group.root().to_owned();
     let folder = repository(&group, SHORT, "short");

@@ -24,7 +24,7 @@ fn carry(from: TcpListener, to: String) {
 /// The first of the two hosts accepts connections but never responds, like a frozen host. A client
 /// that stayed with it would time out.
 #[test]
-fn f12_a_name_with_a_dead_host_behind_it_leads_to_the_other_one() {
+fn f12_client_tries_next_dns_address_when_first_host_is_unresponsive() {
     // The resolver puts the host's own address first.
     let hosts = ["127.0.0.1 localhost", "127.0.0.1 runyard.test", "127.0.0.2 runyard.test"];
     with_hosts(&hosts, || {
@@ -45,7 +45,7 @@ fn f12_a_name_with_a_dead_host_behind_it_leads_to_the_other_one() {
 /// A client that knows several coordinators waits for one to start, as it would in the middle of a
 /// command.
 #[test]
-fn f12_a_call_that_finds_nobody_waits_for_the_first_coordinator_that_starts() {
+fn f12_client_waits_for_a_coordinator_to_start_when_none_is_reachable() {
     let mut group = HaCluster::start(BINARY, 1, 0);
     group.kill("c1");
     let both = format!("127.0.0.1:1,{}", group.address("c1"));
@@ -58,7 +58,7 @@ fn f12_a_call_that_finds_nobody_waits_for_the_first_coordinator_that_starts() {
 /// The cluster grows after a user logs in and an agent joins, then loses the only coordinator that
 /// they were given.
 #[test]
-fn f12_whoever_knew_one_coordinator_has_learned_of_those_that_came_later() {
+fn f12_clients_and_agents_discover_coordinators_added_later() {
     let mut group = HaCluster::start(BINARY, 1, 1);
     let (root, first) = (group.root().to_owned(), group.address("c1").to_owned());
     let person = group.caller().log_in(&first);

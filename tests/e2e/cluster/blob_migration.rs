@@ -21,7 +21,7 @@ stages:
 
 /// Follows the guide: nothing is stopped and nothing is moved by hand.
 #[test]
-fn a_coordinator_with_its_blobs_to_itself_becomes_one_of_three_and_all_is_read_without_it() {
+fn single_coordinator_migrates_blobs_and_grows_to_three_without_data_loss() {
     let surroundings = HaClusterOptions { own_blobs: true, ..HaClusterOptions::default() };
     let mut group = HaCluster::start_in(surroundings, BINARY, 1, 1);
     // Explicitly assigned ports stay the same when the coordinator restarts itself.

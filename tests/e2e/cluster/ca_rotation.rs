@@ -60,7 +60,7 @@ fn fooled(group: &HaCluster, ca: &Ca) -> usize {
 
 #[test]
 #[ignore = "long: rotates the CA of three coordinators and their agents"]
-fn f42_another_authority_takes_over_while_a_group_works() {
+fn f42_ca_rotation_completes_while_cluster_runs_work() {
     let mut group = HaCluster::start(BINARY, 3, 1);
     let folder = group.folder("held");
     write_files(&folder, &[("runyard.yaml", &group.hold().named_in(HELD))]);

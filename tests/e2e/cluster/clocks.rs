@@ -16,7 +16,7 @@ fn now_ms() -> u64 {
 
 #[test]
 #[ignore = "long: waits for several clock jumps to be detected"]
-fn f21_a_leader_whose_clock_jumps_lets_another_lead_and_the_states_time_stays_right() {
+fn f21_leader_with_clock_jump_steps_down_and_state_time_stays_correct() {
     let Some(clocks) = FakeClocks::find() else {
         return skip("no libfaketime");
     };
@@ -77,7 +77,7 @@ fn nodes_end_ms(group: &HaCluster) -> Result<u64, String> {
 }
 
 #[test]
-fn f21_a_clock_that_was_ahead_at_the_start_shuts_nobody_out_for_long() {
+fn f21_clock_ahead_at_startup_causes_no_lasting_lockout() {
     let Some(clocks) = FakeClocks::find() else {
         return skip("no libfaketime");
     };

@@ -37,7 +37,7 @@ fn wait_put_back(group: &mut HaCluster, name: &str, remedy: &str) {
 }
 
 #[test]
-fn f6_one_whose_disk_was_put_back_never_votes_again_and_nothing_is_lost() {
+fn f6_coordinator_with_rolled_back_disk_never_votes_and_nothing_is_lost() {
     let mut group = HaCluster::start(BINARY, 3, 0);
     let short = group.folder("short");
     write_files(&short, &[("runyard.yaml", SHORT)]);

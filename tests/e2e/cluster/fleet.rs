@@ -16,7 +16,7 @@ fn leader_change_loses_no_agent_of_a_small_fleet() {
 
 #[test]
 #[ignore = "long: 60 agents"]
-fn f12_of_many_agents_a_change_of_leader_loses_none_and_only_the_dead_are_missed() {
+fn f12_leader_change_in_large_fleet_marks_only_dead_agents_as_missing() {
     let _host = exclusive_host();
     change_leader_under(AGENTS, Duration::from_secs(10));
 }

@@ -57,7 +57,7 @@ fn reserved(group: &HaCluster) -> [(u64, usize, usize); 2] {
 }
 
 #[test]
-fn f43_a_gang_whose_leader_dies_before_all_are_prepared_runs_whole_and_once() {
+fn f43_gang_runs_exactly_once_when_leader_dies_during_preparation() {
     let programs = tempfile::tempdir().expect("a folder");
     let path = std::env::var("PATH").expect("a PATH");
     let path = format!("{}/{{node}}:{path}", programs.path().display());

@@ -6,7 +6,7 @@ use super::*;
 
 #[test]
 #[ignore = "long: waits out a transfer to a dead coordinator"]
-fn the_coordinator_that_is_named_leads() {
+fn transfer_leader_moves_leadership_to_the_named_coordinator() {
     let mut group = HaCluster::start(BINARY, 3, 0);
     for _ in 0..2 {
         for name in group.names() {
@@ -29,7 +29,7 @@ fn the_coordinator_that_is_named_leads() {
 }
 
 #[test]
-fn f18_nobody_leaves_without_whom_the_others_could_agree_on_nothing() {
+fn f18_coordinator_removal_that_would_lose_quorum_is_rejected() {
     let mut group = HaCluster::start(BINARY, 3, 0);
     let leader = group.leader();
     let others: Vec<String> = group.names().into_iter().filter(|name| *name != leader).collect();
@@ -59,7 +59,7 @@ fn shown(group: &HaCluster) -> BTreeMap<String, String> {
 }
 
 #[test]
-fn f42_coordinators_make_new_certificates_when_they_are_asked_and_go_on() {
+fn f42_coordinators_rotate_certificates_on_request_and_keep_serving() {
     let mut group = HaCluster::start(BINARY, 3, 1);
     let first = shown(&group);
     assert_eq!(first.len(), 3, "{first:?}");

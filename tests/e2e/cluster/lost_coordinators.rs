@@ -30,7 +30,7 @@ stages:
 
 /// As in CI: one address from the environment, and no state saved between calls.
 #[test]
-fn f12_whoever_was_given_one_address_goes_on_when_that_coordinator_is_killed() {
+fn f12_client_given_one_address_fails_over_when_that_coordinator_is_killed() {
     let mut group = HaCluster::start(BINARY, 3, 1);
     let (hold, root) = (group.hold(), group.root().to_owned());
     let folder = group.folder("talks");
@@ -81,7 +81,7 @@ fn f12_whoever_was_given_one_address_goes_on_when_that_coordinator_is_killed() {
 
 #[test]
 #[ignore = "long: waits for two coordinators to be given up"]
-fn f13_f18_what_coordinators_noted_outlives_them_and_the_last_one_says_what_it_can_still_do() {
+fn f13_f18_audit_log_survives_member_removal_and_minority_serves_stale_reads() {
     let mut group = HaCluster::start(BINARY, 3, 1);
     let (root, folder) = (group.root().to_owned(), group.folder("makes"));
     write_files(&folder, &[("runyard.yaml", MAKES)]);

@@ -155,7 +155,7 @@ fn change(group: &mut HaCluster, client: &Client) {
 
 #[test]
 #[ignore = "long: five coordinators under load"]
-fn f18_a_group_grows_to_five_and_shrinks_again_while_clients_go_on() {
+fn f18_cluster_grows_to_five_and_shrinks_while_serving_clients() {
     let mut group = HaCluster::start(BINARY, 1, 0);
     let folder = group.folder("waits");
     write_files(&folder, &[("runyard.yaml", WAITS)]);

@@ -82,7 +82,7 @@ fn happened(group: &HaCluster) -> BTreeMap<&'static str, usize> {
 
 #[test]
 #[ignore = "long: several failovers"]
-fn f12_f17_commands_that_change_something_outlive_the_leader_and_act_once() {
+fn f12_f17_write_commands_survive_leader_death_and_apply_once() {
     let offer = ["--simulate-gpus", "1", "--cpus", "4", "--gateway", "127.0.0.1:0"];
     let offer = offer.map(str::to_owned).into();
     let surroundings = HaClusterOptions { offer, ..HaClusterOptions::default() };

@@ -35,7 +35,7 @@ fn build(podman: &Podman) -> Option<()> {
 
 #[test]
 #[ignore = "long: builds a Debian image and a release"]
-fn an_agent_in_a_container_joins_works_and_hands_its_work_back() {
+fn containerized_agent_joins_runs_work_and_requeues_it_on_shutdown() {
     let _host = exclusive_host();
     let Some(podman) = Podman::here() else { return };
     if build(&podman).is_none() {

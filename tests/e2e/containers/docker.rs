@@ -109,7 +109,7 @@ fn path_without_podman(folder: &Path) -> String {
 }
 
 #[test]
-fn a_stage_works_by_docker_and_says_that_its_memory_ran_out() {
+fn stage_runs_under_docker_and_reports_out_of_memory() {
     let Some(podman) = Podman::here() else { return };
     let Some(registry) = Registry::start(&podman) else { return };
     let Some(docker) = Docker::start(podman.dir()) else { return };

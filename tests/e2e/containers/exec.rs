@@ -9,7 +9,7 @@ use super::podman::found;
 use super::*;
 
 #[test]
-fn a_command_goes_into_the_container_and_not_to_the_host() {
+fn exec_runs_in_the_container_not_on_the_host() {
     let Some(podman) = Podman::here() else { return };
     let cluster = podman.cluster(1);
     let stage = "  one:

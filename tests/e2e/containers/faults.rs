@@ -12,7 +12,7 @@ fn wait_none(podman: &Podman) {
 }
 
 #[test]
-fn f31_a_container_that_runs_out_of_memory_says_so_with_its_peak() {
+fn f31_container_out_of_memory_is_reported_with_peak_usage() {
     let Some(podman) = Podman::here() else { return };
     let cluster = podman.cluster(1);
     let name = submit(
@@ -28,7 +28,7 @@ fn f31_a_container_that_runs_out_of_memory_says_so_with_its_peak() {
 }
 
 #[test]
-fn a_stopped_container_hears_term_and_is_killed_after_its_grace() {
+fn stopped_container_gets_sigterm_then_is_killed_after_grace_period() {
     let Some(podman) = Podman::here() else { return };
     let cluster = podman.cluster(1);
     let waits = |trap: &str| {
@@ -47,7 +47,7 @@ fn a_stopped_container_hears_term_and_is_killed_after_its_grace() {
 }
 
 #[test]
-fn who_works_below_a_shell_has_the_grace_in_a_container_and_without() {
+fn child_of_a_shell_gets_grace_period_with_and_without_container() {
     let Some(podman) = Podman::here() else { return };
     let cluster = podman.cluster(1);
     let stage = |name: &str| {
@@ -96,7 +96,7 @@ fn f25_a_killed_shim_leaves_no_container_and_the_stage_is_tried_again() {
 }
 
 #[test]
-fn f24_a_container_outlives_its_agent_and_strays_go_at_the_next_start() {
+fn f24_container_survives_agent_death_and_orphans_are_removed_on_restart() {
     let Some(podman) = Podman::here() else { return };
     let mut cluster = podman.cluster(1);
     let stage = "  one: { run: 'echo ready; while [ ! -e hold/go ]; do sleep 0.1; done; echo on', image: IMAGE, inputs: { hold: { from: \"mount:HOLD\", at: hold } } }\n";

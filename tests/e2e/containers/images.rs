@@ -61,7 +61,7 @@ impl Drop for Registry {
 }
 
 #[test]
-fn a_tag_that_moves_is_another_image_for_the_next_run_only() {
+fn moved_image_tag_affects_only_the_next_run() {
     let Some(podman) = Podman::here() else { return };
     let Some(registry) = Registry::start(&podman) else { return };
     let image = registry.push(&podman, "busy:v1", "old");
@@ -103,7 +103,7 @@ wait_for ends
 "#;
 
 #[test]
-fn stages_that_want_one_image_wait_for_one_pull_which_says_how_far_it_is() {
+fn stages_share_one_image_pull_that_reports_progress() {
     let Some(podman) = Podman::here() else { return };
     let Some(registry) = Registry::start(&podman) else { return };
     let image = registry.push(&podman, "busy:v1", "pulled");
@@ -143,7 +143,7 @@ fn stages_that_want_one_image_wait_for_one_pull_which_says_how_far_it_is() {
 }
 
 #[test]
-fn an_image_that_is_not_to_be_had_is_named_with_its_registry() {
+fn missing_image_error_names_image_and_registry() {
     let Some(podman) = Podman::here() else { return };
     let Some(registry) = Registry::start(&podman) else { return };
     let cluster = podman.cluster(1);

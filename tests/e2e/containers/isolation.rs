@@ -9,7 +9,7 @@ use runyard_harness::ProcessSweeper;
 use super::*;
 
 #[test]
-fn a29_a30_a_container_has_no_descriptor_device_or_power_that_it_was_not_given() {
+fn a29_a30_container_has_no_ungranted_descriptors_devices_or_capabilities() {
     let Some(podman) = Podman::here() else { return };
     let cluster = podman.cluster(1);
     let script = r#"
@@ -58,7 +58,7 @@ fn a29_a30_a_container_has_no_descriptor_device_or_power_that_it_was_not_given()
 }
 
 #[test]
-fn a14_hostile_names_of_images_are_refused_at_the_door() {
+fn a14_malicious_image_names_are_rejected_at_submit() {
     let cluster = Cluster::builder(BINARY).agents(0).start();
     let folder = cluster.folder("hostile");
     for name in ["--privileged", "-v/:/host", "dir:/etc", "docker-archive:/etc/x", "a b", "../x"] {
@@ -147,7 +147,7 @@ fn a_container_gets_the_gpus_of_its_stage_by_cdi() {
 }
 
 #[test]
-fn a27_a_secret_reaches_a_container_and_no_disk() {
+fn a27_secret_reaches_container_without_being_written_to_disk() {
     let Some(podman) = Podman::here() else { return };
     let cluster = podman.cluster(1);
     let secret = ["owl", "feather", "0815"].join("+");

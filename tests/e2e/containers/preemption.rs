@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn a_training_in_a_container_saves_and_goes_on_elsewhere_when_its_node_is_drained() {
+fn container_training_checkpoints_and_resumes_elsewhere_on_drain() {
     let Some(podman) = Podman::here() else { return };
     let cluster = podman.cluster(2);
     let stage = "  one:

@@ -12,7 +12,7 @@ const NOBODY: u32 = 65_534;
 const SQUASHED: &str = include_str!("../faults/idmap.py");
 
 #[test]
-fn a_container_reads_what_refuses_root_as_the_user_of_other_stages() {
+fn container_reads_root_squashed_mount_as_the_stage_user() {
     let Some(podman) = Podman::here() else { return };
     let (data, nas) = (podman.dir().join("data"), podman.dir().join("nas"));
     write_files(&data.join("numbers"), &[("numbers", "3 1 4 1 5\n")]);

@@ -64,7 +64,7 @@ impl Drop for Nobody {
 }
 
 #[test]
-fn a_stage_works_in_a_container_of_a_plain_user() {
+fn stage_runs_in_a_rootless_container() {
     let Some(podman) = Podman::here() else { return };
     let cluster = podman.cluster(0);
     let nobody = Nobody::at(cluster.folder("home"));

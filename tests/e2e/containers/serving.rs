@@ -57,7 +57,7 @@ fn serves(cluster: &Cluster, which: &str) {
 }
 
 #[test]
-fn revisions_whose_servers_want_one_port_run_side_by_side_in_containers() {
+fn container_revisions_using_the_same_port_run_side_by_side() {
     let Some(podman) = Podman::here() else { return };
     podman.import_with(OWN_IMAGE, "second", &["WORKDIR /etc", OWN_COMMAND]);
     let mut cluster = podman.builder(1).gateway().start();

@@ -28,7 +28,7 @@ fn audit(cluster: &Cluster) -> Vec<Value> {
 }
 
 #[test]
-fn a21_others_workers_are_for_operators_and_each_visit_is_noted() {
+fn a21_exec_into_other_users_workers_needs_operator_role_and_is_audited() {
     let (cluster, run) = running(PIPELINE);
     let (viewer, submitter, operator) = (
         user(&cluster, "vera", "viewer").0,
@@ -65,7 +65,7 @@ fn a21_others_workers_are_for_operators_and_each_visit_is_noted() {
 }
 
 #[test]
-fn a23_a_revoked_token_ends_what_was_begun_in_a_worker() {
+fn a23_token_revocation_ends_running_exec_command() {
     let (cluster, run) = running(PIPELINE);
     let (token, id) = user(&cluster, "olga", "operator");
     let mut command = cluster.command(cluster.root(), &["exec", &run, "sleep", "4714"]);
@@ -87,7 +87,7 @@ fn a23_a_revoked_token_ends_what_was_begun_in_a_worker() {
 }
 
 #[test]
-fn f12_a_way_goes_by_any_coordinator_and_ends_in_words_with_the_leader() {
+fn f12_exec_works_via_any_coordinator_and_reports_leader_loss() {
     let mut group = HaCluster::start(BINARY, 3, 1);
     let folder: PathBuf = group.folder("long");
     write_files(&folder, &[("runyard.yaml", &group.hold().named_in(PIPELINE))]);

@@ -10,7 +10,7 @@ fn text(path: &Path) -> String {
 }
 
 #[test]
-fn a_folder_is_copied_there_and_back() {
+fn cp_copies_a_directory_to_and_from_a_worker() {
     let (cluster, run) = running(PIPELINE);
     let desk = cluster.folder("desk");
     write_files(
@@ -56,7 +56,7 @@ fn a_folder_is_copied_there_and_back() {
 }
 
 #[test]
-fn ssh_and_scp_get_there() {
+fn ssh_and_scp_reach_a_worker() {
     let found = |program: &str| {
         let script = format!("PATH=$PATH:/usr/sbin command -v {program}");
         Command::new("sh").args(["-c", &script]).stdout(Stdio::null()).status()

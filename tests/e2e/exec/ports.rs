@@ -39,7 +39,7 @@ fn forwarded_port_echoes_a_few_megabytes() {
 
 #[test]
 #[ignore = "long: forwards 100 MiB each way"]
-fn what_goes_through_a_port_comes_back_whole() {
+fn forwarded_port_echoes_a_large_stream_intact() {
     let _host = exclusive_host();
     echo_through_forwarded_port(BYTES);
 }

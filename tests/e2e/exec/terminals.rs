@@ -80,7 +80,7 @@ impl Person {
 }
 
 #[test]
-fn a_shell_has_a_terminal_that_is_ones_own() {
+fn shell_gets_an_interactive_terminal_that_follows_resizes() {
     let (cluster, run) = running(PIPELINE);
     let mut person = Person::calls(&cluster, &["shell", &run]);
     person.types("echo \"$COLOUR is $((6 * 7))\"; stty size\n");
@@ -107,7 +107,7 @@ fn a_shell_has_a_terminal_that_is_ones_own() {
 }
 
 #[test]
-fn a_stage_for_a_shell_stays_while_somebody_is_in_it() {
+fn shell_stage_does_not_idle_out_while_a_session_is_open() {
     let cluster = Cluster::builder(BINARY).agents(1).start();
     write_files(&cluster.folder("desk"), &[("notes", "mine\n")]);
     let room = ["shell", "--gpus", "1", "--cpus", "0.5", "--idle", "6s", "--keep"];

@@ -65,7 +65,7 @@ fn upgrade(cluster: &Cluster, program: &Path) {
 
 #[test]
 #[ignore = "long: twenty workers and nine restarts of their agent"]
-fn f24_twenty_workers_do_not_notice_an_agent_that_keeps_dying() {
+fn f24_twenty_workers_survive_repeated_agent_kills() {
     let mut dice = SeededRng::new();
     let own = tempfile::tempdir().expect("a folder");
     let passes = std::os::unix::fs::PermissionsExt::from_mode(0o711);
@@ -123,7 +123,7 @@ fn f24_twenty_workers_do_not_notice_an_agent_that_keeps_dying() {
 }
 
 #[test]
-fn an_agent_that_begins_anew_in_its_place_buries_whom_it_had_started() {
+fn agent_reexec_reaps_its_previous_child_processes() {
     let mut group = HaCluster::start(BINARY, 1, 1);
     let numbers = |program: &str, args: &[&str]| -> Vec<String> {
         let said = Command::new(program).args(args).output().expect("procps");

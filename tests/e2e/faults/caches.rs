@@ -57,7 +57,7 @@ fn age(file: PathBuf, days: u64) {
 }
 
 #[test]
-fn a_cache_is_pruned_from_afar_and_by_its_age_and_what_a_worker_needs_stays() {
+fn agent_cache_is_pruned_remotely_and_by_age_but_keeps_entries_in_use() {
     let mut cluster =
         Cluster::builder(BINARY).agents(1).agent_flags(&["--cache-age", "1d"]).start();
     let holds = repository(&cluster, "holds", &cluster.hold().named_in(HOLDS));

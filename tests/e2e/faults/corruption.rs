@@ -94,7 +94,7 @@ exec '{BINARY}' "$@"
 }
 
 #[test]
-fn f41_rot_in_an_agents_cache_is_fetched_again() {
+fn f41_corrupt_agent_cache_entry_is_fetched_again() {
     if !nix::unistd::Uid::effective().is_root() {
         return skip("no root, for mounts of its own");
     }
@@ -111,7 +111,7 @@ fn f41_rot_in_an_agents_cache_is_fetched_again() {
 }
 
 #[test]
-fn f41_rot_in_the_store_is_a_named_error_until_its_source_is_sent_again() {
+fn f41_store_corruption_is_reported_until_source_is_uploaded_again() {
     let mut cluster = Cluster::builder(BINARY).agents(1).start();
     let (folder, sum) = prepared(&cluster);
     // The agent has no copy, and the coordinator's copy is corrupt.

@@ -24,7 +24,7 @@ stages:
 "#;
 
 #[test]
-fn f8_a_coordinators_full_disk_refuses_by_name_reads_cancels_and_heals() {
+fn f8_coordinator_with_full_disk_rejects_writes_serves_reads_and_cancels_and_heals() {
     with_disks(|disks| {
         let mut cluster = Cluster::builder(BINARY).agents(1).start();
         cluster.kill(COORDINATOR);
@@ -93,7 +93,7 @@ fn f8_a_coordinators_full_disk_refuses_by_name_reads_cancels_and_heals() {
 
 /// The leader's WAL cannot hold what a leader may need to write, but another coordinator's can.
 #[test]
-fn f8_a_leader_whose_log_has_no_room_lets_one_that_has_some_lead() {
+fn f8_leader_with_full_log_disk_transfers_leadership() {
     with_disks(|disks| {
         // With two coordinators, the next leader is known.
         let mut group = HaCluster::start(BINARY, 2, 0);
@@ -221,7 +221,7 @@ fn f34_an_agents_full_disk_stops_no_stage_and_heals() {
 /// Eviction applies to any kind of cache entry. Here the only reclaimable space is an unused
 /// environment, and the node still accepts work.
 #[test]
-fn f34_what_nobody_has_used_for_longest_gives_way_to_a_full_disk() {
+fn f34_full_agent_disk_evicts_least_recently_used_entries() {
     with_disks(|disks| {
         let mut cluster = Cluster::builder(BINARY).agents(1).start();
         cluster.kill("node-1");

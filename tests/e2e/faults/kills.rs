@@ -14,13 +14,13 @@ use crate::containers::podman::{IMAGE, Podman};
 const KILLS: u64 = 200;
 
 #[test]
-fn nothing_is_left_after_a_few_random_kills() {
+fn few_random_kills_leak_nothing() {
     kill_attempts(8);
 }
 
 #[test]
 #[ignore = "long: 200 kills"]
-fn f25_f32_after_hundreds_of_kills_at_any_moment_nothing_is_left() {
+fn f25_f32_hundreds_of_random_kills_leak_nothing() {
     let _host = exclusive_host();
     let scale = std::env::var("RUNYARD_TEST_SCALE").ok().and_then(|text| text.parse().ok());
     kill_attempts(KILLS * scale.unwrap_or(1));

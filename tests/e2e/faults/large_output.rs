@@ -94,7 +94,7 @@ fn binary_output_of_several_segments_is_read_byte_exact() {
 
 #[test]
 #[ignore = "long: 300 MiB of output"]
-fn f35_hundreds_of_megabytes_without_a_line_are_read_byte_exact_and_take_no_memory() {
+fn f35_huge_output_without_newlines_is_read_byte_exact_in_bounded_memory() {
     let _host = exclusive_host();
     let scale = std::env::var("RUNYARD_TEST_SCALE").ok().and_then(|text| text.parse().ok());
     write_and_read_blocks(BLOCKS.saturating_mul(scale.unwrap_or(1)).min(BLOCKS_MAX));

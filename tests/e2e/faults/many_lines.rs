@@ -44,7 +44,7 @@ fn lines_of_concurrent_workers_are_read_in_order() {
 
 #[test]
 #[ignore = "long: 800,000 lines"]
-fn f36_eight_that_write_lines_at_once_are_read_in_order_and_the_end_without_the_rest() {
+fn f36_logs_of_eight_concurrent_writers_are_ordered_and_tail_skips_the_rest() {
     let _host = exclusive_host();
     let (cluster, run) = write_and_follow(LINES);
     // Make the same request as the status page.

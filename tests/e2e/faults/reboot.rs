@@ -38,7 +38,7 @@ exec '{BINARY}' "$@"
 }
 
 #[test]
-fn f30_after_a_reboot_what_ran_is_lost_and_says_so() {
+fn f30_attempts_running_before_a_reboot_are_reported_lost() {
     let may = std::process::Command::new("unshare").args(["--mount", "true"]).output();
     match may {
         Ok(done) if done.status.success() => {}

@@ -15,7 +15,7 @@ const HELPERS: [&str; 8] = ["uv", "pip", "python", "python3", "podman", "docker"
 const HELPER: &str = "#!/bin/sh\necho called by its stage\necho \"$0 $*\" >> HOLD/called\n";
 
 #[test]
-fn a9_variables_of_a_stage_are_its_own_and_what_no_process_can_have_is_named() {
+fn a9_stage_env_affects_only_the_stage_and_oversized_variable_is_reported() {
     let cluster = Cluster::builder(BINARY).agents(1).start();
     let hold = cluster.hold();
     let folder = PathBuf::from(hold.named_in("HOLD"));
@@ -64,7 +64,7 @@ stages:
 }
 
 #[test]
-fn a28_a_stage_finds_neither_its_agent_nor_its_neighbours_and_other_users_get_nowhere() {
+fn a28_stage_is_isolated_from_its_agent_other_stages_and_other_users() {
     let cluster = Cluster::builder(BINARY).agents(1).env("AGENTS_OWN", "seen-by-nobody").start();
     let node = cluster.cli(cluster.root(), &["nodes", "ls", "-o", "json"]).exits(0).json();
     let name = node["items"][0]["name"].as_str().expect("a node").to_owned();
@@ -125,7 +125,7 @@ cat identity.pem agent.json ../../coordinator/admin.token 2>&1 || true
 ls . workers spaces cache/files 2>&1 || true";
 
 #[test]
-fn a28_a_user_of_stages_opens_nothing_of_an_agents_folder_that_he_sees() {
+fn a28_stage_user_cannot_open_files_in_a_visible_agent_directory() {
     let nobody = nix::unistd::User::from_name("nobody").ok().flatten();
     if nobody.is_none() || !nix::unistd::geteuid().is_root() {
         return runyard_harness::skip("it needs root, and a user `nobody`");

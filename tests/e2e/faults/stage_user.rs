@@ -105,7 +105,7 @@ fn end(mut agent: Child) {
 }
 
 #[test]
-fn stages_of_root_are_another_users_with_all_that_they_need() {
+fn root_agent_runs_working_stages_as_the_configured_user() {
     if user(USER).is_none() {
         return skip("it needs root, and a user `nobody`");
     }
@@ -138,7 +138,7 @@ fn finds(user: &User, path: &Path) -> bool {
 }
 
 #[test]
-fn a28_stages_of_projects_with_users_of_their_own_read_nothing_of_each_other() {
+fn a28_per_project_stage_users_cannot_read_each_others_data() {
     let (Some(spy), Some(owner)) = (user(USER), user(OTHER)) else {
         return skip("it needs root, and users `nobody` and `daemon`");
     };
@@ -198,7 +198,7 @@ fn a28_stages_of_projects_with_users_of_their_own_read_nothing_of_each_other() {
 }
 
 #[test]
-fn a_mount_that_refuses_root_is_read_as_the_stages_user() {
+fn root_squashed_mount_is_read_as_the_stage_user() {
     let (Some(user), Some(_)) = (user(USER), user(OTHER)) else {
         return skip("it needs root, and users `nobody` and `daemon`");
     };

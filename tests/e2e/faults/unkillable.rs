@@ -26,7 +26,7 @@ const OTHER: &str = "version: 1\nname: other\nstages: { work: { run: \"true\", c
 
 #[test]
 #[ignore = "long: waits a minute for a process that cannot be killed"]
-fn f33_what_cant_be_killed_keeps_its_gpu_and_all_are_told_who_it_is_and_since_when() {
+fn f33_unkillable_process_keeps_its_gpu_and_is_reported_with_identity_and_time() {
     let Some(freezer) = Freezer::make(Path::new("/sys/fs/cgroup/freezer"), "runyard-wedged") else {
         return skip("no cgroup v1 freezer that can be written");
     };

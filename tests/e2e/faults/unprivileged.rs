@@ -66,7 +66,7 @@ impl Drop for Daemon {
 }
 
 #[test]
-fn a28_who_runs_as_a_plain_users_agent_reads_neither_its_memory_nor_the_coordinators() {
+fn a28_stage_of_unprivileged_agent_cannot_read_agent_or_coordinator_memory() {
     if !nix::unistd::Uid::effective().is_root() {
         return skip("only root can be somebody else");
     }

@@ -29,7 +29,7 @@ fn weak(words: &[&str]) -> Command {
 }
 
 #[test]
-fn f32_a_node_without_namespaces_and_cgroups_says_so_and_leaves_nothing_all_the_same() {
+fn f32_node_without_namespaces_or_cgroups_reports_it_and_still_cleans_up() {
     if !weak(&["true"]).status().is_ok_and(|status| status.success()) {
         return skip("no user namespace can be had here");
     }

@@ -5,7 +5,7 @@ use runyard_fake_driver::ComputeBehavior;
 use super::*;
 
 #[test]
-fn a_gpu_that_computes_wrongly_is_found_between_jobs_and_told_to_who_has_just_used_it() {
+fn idle_check_finds_miscomputing_gpu_and_reports_it_to_its_last_user() {
     let (cluster, mut hosts) = cluster(1, 2);
     let host = &mut hosts[0];
     host.play(|scene| scene.gpus[1].compute = ComputeBehavior::Wrongly);

@@ -18,7 +18,7 @@ fn doctor(cluster: &Cluster, host: &Host) -> (Option<i32>, String) {
 }
 
 #[test]
-fn on_the_host_the_doctor_tells_what_its_agent_withholds_and_frees_nothing() {
+fn local_doctor_reports_gpus_withheld_by_agent_without_releasing_them() {
     let (cluster, mut hosts) = cluster(1, 3);
     let host = &mut hosts[0];
     host.play(|scene| scene.gpus.iter_mut().for_each(|gpu| gpu.by_file = true));

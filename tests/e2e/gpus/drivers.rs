@@ -12,7 +12,7 @@ fn write(cluster: &Cluster, name: &str, gpu: &str) -> PathBuf {
 }
 
 #[test]
-fn what_no_driver_can_run_is_said_at_the_door_with_the_node_and_the_remedy() {
+fn unsupported_cuda_version_is_reported_at_submit_with_node_and_remedy() {
     let (cluster, mut hosts) = cluster(1, 1);
     // The fake driver supports CUDA 12.4, and the device is an H100.
     let new = write(&cluster, "new", "{ cuda: 12.6 }");

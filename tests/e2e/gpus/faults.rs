@@ -7,7 +7,7 @@ use super::*;
 const WAITS: &str = "while [ ! -e hold/go ]; do sleep 0.1; done";
 
 #[test]
-fn f37_work_on_a_gpu_that_falls_off_the_bus_goes_on_elsewhere_and_its_node_takes_no_more() {
+fn f37_gpu_falling_off_the_bus_moves_work_and_stops_placement_on_its_node() {
     let (cluster, mut hosts) = cluster(2, 1);
     let run = submit(&cluster, "lost", WAITS);
     let first = wait_attempt(&cluster, &run, 1);
@@ -51,7 +51,7 @@ fn f37_work_on_a_gpu_that_falls_off_the_bus_goes_on_elsewhere_and_its_node_takes
 }
 
 #[test]
-fn f37_work_waits_for_the_reset_of_the_only_gpu_that_there_is() {
+fn f37_work_waits_for_reset_of_the_only_gpu() {
     let (cluster, mut hosts) = cluster(1, 1);
     // Retry immediately if any device is available.
     let run = submit_with(&cluster, "alone", WAITS, "retry: { backoff: 1ms }");
@@ -82,7 +82,7 @@ const GANG: &str = r#"case "$RUNYARD_ATTEMPT:$NODE_RANK" in
 esac"#;
 
 #[test]
-fn f37_a_gang_is_tried_again_elsewhere_when_the_gpu_of_one_fails_and_another_ends_first() {
+fn f37_gang_retries_elsewhere_after_gpu_fault_even_if_another_worker_exits_first() {
     let (cluster, mut hosts) = cluster(3, 1);
     let run = submit_with(&cluster, "gang", GANG, "nodes: 2");
     let first = wait_attempt(&cluster, &run, 1);
@@ -100,7 +100,7 @@ fn f37_a_gang_is_tried_again_elsewhere_when_the_gpu_of_one_fails_and_another_end
 }
 
 #[test]
-fn f37_a_program_that_fails_by_its_own_xid_is_a_failure_and_is_not_tried_again() {
+fn f37_application_caused_xid_is_a_failure_and_is_not_retried() {
     let (cluster, mut hosts) = cluster(1, 1);
     cluster.cli(cluster.root(), &["nodes", "label", "gpu-1", "gpu-hour=3600EUR"]).exits(0);
     let name = submit(&cluster, "own", &format!("{WAITS}; exit 3"));
@@ -136,7 +136,7 @@ fn f37_a_program_that_fails_by_its_own_xid_is_a_failure_and_is_not_tried_again()
 
 #[test]
 #[ignore = "long: waits out the timeout of driver calls"]
-fn f38_a_driver_that_hangs_disturbs_neither_agent_nor_worker_and_its_caller_dies_with_the_agent() {
+fn f38_hung_gpu_driver_blocks_neither_agent_nor_worker_and_helper_dies_with_agent() {
     let (cluster, mut hosts) = cluster(1, 1);
     let host = &mut hosts[0];
     let run = submit(&cluster, "calm", WAITS);

@@ -6,7 +6,7 @@ const WAITS: &str = "while [ ! -e hold/go ]; do sleep 0.1; done";
 
 #[test]
 #[ignore = "long: waits out idle rules of 30 s"]
-fn a_stage_that_leaves_its_gpu_idle_is_warned_of_or_stopped_by_its_rule() {
+fn stage_with_idle_gpu_is_warned_or_stopped_per_its_policy() {
     let (cluster, mut hosts) = cluster(1, 3);
     let rule = |then: &str| format!("idle: {{ after: 30s, then: {then} }}");
     let warned = submit_with(&cluster, "warned", WAITS, &rule("warn"));

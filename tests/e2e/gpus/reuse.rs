@@ -5,7 +5,7 @@ use runyard_fake_driver::GpuProcess;
 use super::*;
 
 #[test]
-fn a_gpu_on_which_memory_is_left_is_not_given_to_the_next() {
+fn gpu_with_leftover_memory_is_not_given_to_the_next_task() {
     let (cluster, mut hosts) = cluster(1, 1);
     let host = &mut hosts[0];
     let first = submit(&cluster, "leaves", "while [ ! -e hold/go ]; do sleep 0.1; done");
@@ -32,7 +32,7 @@ fn a_gpu_on_which_memory_is_left_is_not_given_to_the_next() {
 }
 
 #[test]
-fn a_gpu_that_somebody_else_uses_is_busy_and_is_offered_when_he_is_done() {
+fn gpu_used_by_foreign_process_is_busy_until_that_process_ends() {
     let (cluster, mut hosts) = cluster(1, 2);
     let host = &mut hosts[0];
     let other = GpuProcess { pid: std::process::id(), memory_bytes: Some(1 << 30) };

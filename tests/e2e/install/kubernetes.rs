@@ -264,7 +264,7 @@ fn name(object: &Value) -> &str {
 
 #[test]
 #[ignore = "long: starts a Kubernetes control plane"]
-fn a_control_plane_makes_of_the_manifests_what_is_meant() {
+fn kubernetes_control_plane_creates_expected_pods_from_manifests() {
     let _host = exclusive_host();
     let Some(plane) = Plane::start() else { return };
     plane.furnish();

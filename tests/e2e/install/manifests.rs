@@ -44,7 +44,7 @@ fn understands(words: &[&str]) {
 }
 
 #[test]
-fn manifests_are_whole_and_call_the_program_as_it_is() {
+fn kubernetes_manifests_are_complete_and_use_valid_cli_arguments() {
     let objects: Vec<Value> =
         files("single").iter().flat_map(|file| read(&format!("single/{file}"))).collect();
     let pods: BTreeMap<String, &Value> = objects
@@ -96,7 +96,7 @@ fn begin(dir: &Path, pod: &str) -> Output {
 }
 
 #[test]
-fn coordinators_in_pods_make_one_group_and_join_it_by_their_tokens() {
+fn coordinator_pods_form_one_cluster_using_join_tokens() {
     files("group");
     let group = HaCluster::start(BINARY, 1, 0);
     let dir = tempfile::tempdir().expect("a folder");

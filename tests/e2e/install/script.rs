@@ -48,7 +48,7 @@ fn shells() -> Vec<&'static [&'static str]> {
 
 #[test]
 #[ignore = "long: packs and installs a release"]
-fn the_command_line_is_installed_without_root_again_and_taken_off() {
+fn install_script_installs_reinstalls_and_uninstalls_cli_without_root() {
     let _host = exclusive_host();
     let release = match release() {
         Ok(release) => release,
@@ -85,7 +85,7 @@ fn the_command_line_is_installed_without_root_again_and_taken_off() {
 
 #[test]
 #[ignore = "long: packs and installs a release"]
-fn what_is_not_as_it_has_to_be_is_not_installed() {
+fn install_script_rejects_corrupt_release_and_invalid_arguments() {
     let _host = exclusive_host();
     let release = match release() {
         Ok(release) => release,
@@ -137,7 +137,7 @@ fn what_is_not_as_it_has_to_be_is_not_installed() {
 }
 
 #[test]
-fn the_scripts_are_plain_posix() {
+fn deploy_scripts_pass_shellcheck() {
     if let Err(lacks) = find("shellcheck") {
         return skip(format!("shellcheck: {lacks}"));
     }

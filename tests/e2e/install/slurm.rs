@@ -176,7 +176,7 @@ fn wait_attempt(cluster: &Cluster, run: &str, stage: &str, (count, state): (usiz
 
 #[test]
 #[ignore = "long: starts Slurm"]
-fn an_allocation_of_slurm_is_a_node_while_it_lasts_and_hands_its_work_back() {
+fn slurm_allocation_joins_as_node_and_requeues_its_work_when_it_ends() {
     for program in ["munged", "slurmctld", "slurmd", "sbatch"] {
         if find(program).is_err() {
             return skip(format!("no slurm: {program} is not installed"));

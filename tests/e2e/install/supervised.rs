@@ -36,7 +36,7 @@ fn agent(dir: &Path, before: u64) -> (i32, u64) {
 }
 
 #[test]
-fn f24_a_first_process_begins_the_agent_again_and_hands_its_work_back_at_the_end() {
+fn f24_supervisor_restarts_agent_and_requeues_its_work_on_shutdown() {
     let group = HaCluster::start(BINARY, 1, 0);
     let dir: PathBuf = group.root().join("pod");
     group.folder("hold");

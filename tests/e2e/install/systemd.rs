@@ -26,7 +26,7 @@ const OVER: Duration = Duration::from_secs(600);
 
 #[test]
 #[ignore = "long: builds a Debian and boots it with systemd"]
-fn f24_packages_units_and_upgrades_leave_the_work_alone_on_a_host_with_systemd() {
+fn f24_systemd_packages_units_and_upgrades_do_not_interrupt_running_work() {
     let _host = exclusive_host();
     let root = match debian() {
         Ok(root) => root,

@@ -66,7 +66,7 @@ fn briefly_paused_agent_keeps_its_work_and_lost_nodes_are_fenced() {
 
 #[test]
 #[ignore = "long: pauses an agent for a minute"]
-fn f26_f27_a_stopped_agent_keeps_its_work_and_a_lost_node_changes_nothing_any_more() {
+fn f26_f27_agent_paused_for_a_minute_keeps_its_work_and_lost_nodes_are_fenced() {
     pause_one_agent_and_cut_off_two(Duration::from_secs(60));
 }
 

@@ -38,7 +38,7 @@ fn settles(group: &HaCluster, what: &str, fail: impl FnOnce()) {
 
 #[test]
 #[ignore = "long: watches several link failures for 8 s each"]
-fn f14_links_that_fail_in_one_direction_or_in_part_leave_a_leader_that_lasts() {
+fn f14_asymmetric_and_partial_link_failures_leave_a_stable_leader() {
     with_network(|network| {
         let group = start(network, 1);
         let network = group.network();

@@ -89,7 +89,7 @@ fn a_follower_vanishes(group: &HaCluster) {
 
 #[test]
 #[ignore = "long: waits out flapping, lossy and dead links"]
-fn f15_networks_that_flap_lose_and_die_give_an_answer_in_time_and_leave_nobody_behind() {
+fn f15_requests_finish_in_time_and_cluster_recovers_on_flapping_or_lossy_network() {
     with_network(|network| {
         let group = start(network, 1);
         let network = group.network();
@@ -142,7 +142,7 @@ fn f15_networks_that_flap_lose_and_die_give_an_answer_in_time_and_leave_nobody_b
 
 #[test]
 #[ignore = "long: works over a link that loses packets"]
-fn f15_packets_that_are_lost_doubled_and_overtaken_cost_no_work_and_double_none() {
+fn f15_packet_loss_duplication_and_reordering_neither_lose_nor_repeat_work() {
     with_network(|network| {
         let network = match network.relayed() {
             Ok(network) => network,

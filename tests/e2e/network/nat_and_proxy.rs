@@ -58,7 +58,7 @@ impl Drop for Proxy {
 }
 
 #[test]
-fn an_agent_works_by_a_proxy_where_that_is_the_only_way() {
+fn agent_works_through_a_proxy_without_a_direct_route() {
     with_network(|mut network| {
         let [_, _, proxy] = ["c1", "node-1", "proxy"].map(|host| network.plug_in(host));
         network.cut("c1", "node-1");

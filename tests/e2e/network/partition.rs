@@ -5,7 +5,7 @@ use runyard_harness::{wait_for, with_network};
 use super::{LONG, OVER, SHORT, done_in_one_go, others, repository, start, wait_ready};
 
 #[test]
-fn f13_a_minority_shows_what_was_and_changes_nothing_while_work_goes_on_at_both_sides() {
+fn f13_minority_partition_serves_only_stale_reads_while_work_runs_on_both_sides() {
     with_network(|network| {
         let group = start(network, 2);
         let (long, short) = (repository(&group, "long", LONG), repository(&group, "short", SHORT));

@@ -55,7 +55,7 @@ fn begin_from_snapshot(group: &mut HaCluster) {
 
 #[test]
 #[ignore = "long: sends a snapshot over 1 Mbit/s"]
-fn f16_over_a_slow_link_neither_snapshots_nor_entries_cost_a_leader_or_a_node() {
+fn f16_replication_over_slow_link_loses_neither_leader_nor_node() {
     with_network(|network| {
         let surroundings =
             HaClusterOptions { network: Some(network), ..HaClusterOptions::default() };
@@ -104,7 +104,7 @@ fn f16_over_a_slow_link_neither_snapshots_nor_entries_cost_a_leader_or_a_node() 
 
 #[test]
 #[ignore = "long: works over links with high latency"]
-fn f16_hosts_that_are_far_from_each_other_keep_their_leader_and_no_node_is_missed() {
+fn f16_high_latency_links_lose_neither_leader_nor_node() {
     with_network(|network| {
         let network = match network.relayed() {
             Ok(network) => network,

@@ -41,7 +41,7 @@ fn lose_leader(group: &mut HaCluster, way: &str) {
 }
 
 #[test]
-fn f12_f13_served_models_and_followed_logs_do_not_see_that_a_leader_is_lost() {
+fn f12_f13_leader_loss_does_not_interrupt_model_serving_or_log_following() {
     with_network(|network| {
         let offer = OFFER.map(str::to_owned).to_vec();
         let surroundings =

@@ -8,7 +8,7 @@ use super::{BINARY, OVER, repository};
 const PAIR: &str = "version: 1\nname: pair\nstages:\n  train: { run: 'true', nodes: 2 }\n";
 
 #[test]
-fn a_gang_waits_while_a_firewall_stands_between_its_hosts_and_everybody_is_told() {
+fn gang_waits_and_reports_why_while_firewall_separates_its_hosts() {
     with_network(|mut network| {
         let hosts = ["node-1", "node-2"].map(|host| network.plug_in(host));
         network.cut("node-1", "node-2");

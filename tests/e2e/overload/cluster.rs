@@ -56,7 +56,7 @@ fn check_served(group: &mut HaCluster, poor: &str) {
 
 #[test]
 #[ignore = "long: exhausts descriptors and threads for longer than the liveness timeout"]
-fn f45_a_group_goes_on_whose_leader_has_no_descriptor_or_thread_left() {
+fn f45_cluster_keeps_serving_when_leader_runs_out_of_descriptors_or_threads() {
     // Declared before the cluster, so that the cluster is dropped first.
     let threads = Threads::counted();
     let poor = Poor::new();

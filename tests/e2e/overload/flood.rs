@@ -37,7 +37,7 @@ const ANSWERED_WITHIN: Duration = Duration::from_secs(30);
 
 #[test]
 #[ignore = "long: floods a cluster with hundreds of MiB"]
-fn a39_while_a_project_floods_with_logs_metrics_and_bytes_the_others_go_on() {
+fn a39_project_flooding_logs_metrics_and_blobs_does_not_block_others() {
     let _host = exclusive_host();
     let cluster = Cluster::builder(BINARY).agents(2).start();
     let (loud, calm, short) =

@@ -27,7 +27,7 @@ fn begin(cluster: &Cluster) -> (String, String) {
 }
 
 #[test]
-fn what_is_still_there_at_the_deadline_of_a_drain_goes_on_elsewhere() {
+fn work_remaining_at_drain_deadline_is_rescheduled_elsewhere() {
     let cluster = Cluster::builder(BINARY).start();
     let (run, node) = begin(&cluster);
     let asked = Instant::now();
@@ -44,7 +44,7 @@ fn what_is_still_there_at_the_deadline_of_a_drain_goes_on_elsewhere() {
 }
 
 #[test]
-fn who_stops_waiting_for_a_drain_leaves_it_going() {
+fn interrupting_drain_wait_does_not_cancel_the_drain() {
     let cluster = Cluster::builder(BINARY).agents(1).start();
     let (run, node) = begin(&cluster);
     let waits = cluster.cli_begun(cluster.root(), &["nodes", "drain", &node, "--wait"]);

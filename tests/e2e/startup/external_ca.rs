@@ -73,7 +73,7 @@ fn text(path: &Path) -> String {
 }
 
 #[test]
-fn a_group_goes_by_an_authority_that_another_one_signed() {
+fn cluster_works_with_an_external_intermediate_ca() {
     if skip_without(&["openssl", "curl"]) {
         return;
     }
@@ -113,7 +113,7 @@ fn a_group_goes_by_an_authority_that_another_one_signed() {
 }
 
 #[test]
-fn authorities_of_all_kinds_sign_for_a_group_and_what_will_not_do_is_refused_with_the_reason() {
+fn external_cas_of_supported_key_types_work_and_unsuitable_ones_are_rejected() {
     if skip_without(&["openssl", "curl"]) {
         return;
     }

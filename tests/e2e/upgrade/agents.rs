@@ -88,7 +88,7 @@ fn steps(group: &HaCluster) -> (String, BTreeMap<String, String>) {
 
 #[test]
 #[ignore = "long: upgrades between two builds"]
-fn f24_the_group_upgrades_its_agents_under_their_workers_and_halts_at_the_first_that_fails() {
+fn f24_rolling_agent_upgrade_keeps_workers_and_halts_at_first_failure() {
     let _host = exclusive_host();
     let Some(next) = next_version() else { return };
     let group = HaCluster::start(BINARY, 1, 0);

@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_full_memory_forgets_nothing_and_learns_nothing() {
+    fn full_visited_set_keeps_old_entries_and_adds_no_new_ones() {
         let mut seen = VisitedSet::new(4096);
         let fresh = (0..1000).filter(|number| seen.is_new(of_operation(*number))).count();
         assert_eq!(fresh, 1000);

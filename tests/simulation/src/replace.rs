@@ -193,7 +193,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_second_replacement_of_one_coordinator_has_tokens_of_its_own() {
+    fn second_replacement_of_a_coordinator_uses_different_tokens() {
         let first = PeerReplacement {
             old: PeerId(1),
             begun_ms: 5,

@@ -242,7 +242,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_is_seen_wherever_it_lies_and_by_either_end() {
+    fn secret_leak_scan_finds_marker_at_any_offset() {
         for before in 0..20 {
             for after in 0..20 {
                 let among =
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_is_seen_on_a_disk() {
+    fn secret_leak_scan_finds_plaintext_on_simulated_disk() {
         let (disk, peer) = (SimDisk::new(), runyard_consensus::PeerId(1));
         crate::server::found(&disk, peer, &[peer]).expect("there is room");
         assert_eq!(check_disk(&disk), Ok(()));

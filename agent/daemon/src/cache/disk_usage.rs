@@ -50,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn f34_the_five_largest_owners_of_a_full_disk_are_named() {
+    fn f34_disk_usage_report_names_five_largest_consumers() {
         let gib = |count: u64| count << 30;
         let all = [("a", 1), ("b", 7), ("c", 0), ("d", 2), ("e", 3), ("g", 4)];
         let all = all.map(|(name, size)| (name.to_owned(), gib(size))).to_vec();

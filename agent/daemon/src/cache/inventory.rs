@@ -158,7 +158,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_cant_be_removed_says_why_and_others_go_for_it() {
+    fn prune_reports_removal_failure_and_evicts_other_entries() {
         let item = |name: &str, held_by: &str| CacheItem {
             name: name.into(),
             bytes: 10,

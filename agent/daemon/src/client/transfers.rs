@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn more_transfers_than_threads_do_not_wait_for_each_other_for_ever() {
+    fn more_transfers_than_threads_do_not_deadlock() {
         let runtime = runtime();
         let transfers = Arc::new(TransferPool::new(runtime.handle().clone()));
         let all = async {
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_does_not_wait_behind_data_and_who_waits_can_leave() {
+    fn log_transfer_bypasses_data_queue_and_waiting_transfer_can_be_cancelled() {
         let runtime = runtime();
         let transfers = TransferPool::new(runtime.handle().clone());
         let all = async {

@@ -141,7 +141,7 @@ esac
 "#;
 
     #[test]
-    fn what_was_built_on_this_host_does_not_go_by_itself() {
+    fn locally_built_images_are_not_eviction_candidates() {
         let dir = tempfile::tempdir().expect("a folder");
         let images = ImageTracker::open(dir.path().join("images.json"));
         let [fetched, built] =
@@ -153,7 +153,7 @@ esac
     }
 
     #[test]
-    fn what_stages_have_used_is_known_to_the_next_agent_and_while_the_engine_is_silent() {
+    fn image_usage_survives_agent_restart_and_unresponsive_engine() {
         let dir = tempfile::tempdir().expect("a folder");
         let (file, podman) = (dir.path().join("images.json"), dir.path().join("podman"));
         fs_err::write(&podman, PODMAN).expect("written");

@@ -204,7 +204,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn gpus_that_no_container_could_get_are_told_of_with_the_command_that_helps() {
+    fn missing_cdi_spec_warns_with_nvidia_ctk_remedy() {
         let engine =
             ContainerEngine::of_command(&["/usr/bin/podman".into()]).expect("it is named so");
         let dir = tempfile::tempdir().expect("a folder");
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stage_that_needs_an_engine_waits_for_the_first_look_and_only_for_that() {
+    fn container_stage_waits_only_for_first_engine_probe() {
         let (tell, found) = mpsc::channel();
         let why = "it has not answered yet".to_owned();
         let unseen = EngineUnavailable::Broken { program: "podman".to_owned(), why };

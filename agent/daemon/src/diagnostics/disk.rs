@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_disk_is_measured_and_one_that_takes_nothing_fails() {
+    fn disk_check_measures_throughput_and_fails_if_unwritable() {
         let dir = std::env::temp_dir().join(format!("runyard-test-disk-{}", std::process::id()));
         std::fs::create_dir_all(&dir).expect("a folder");
         let speed = measure(&dir).expect("it works").expect("there is room");

@@ -184,7 +184,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn past_errors_are_told_and_those_of_the_hardware_with_what_helps() {
+    fn past_gpu_errors_are_reported_with_remedy_for_hardware_faults() {
         let past = |xid, times| DeviceErrorCount {
             device: "GPU 3".into(),
             sign: Symptom::Xid(xid),
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn a_device_that_only_the_tool_sees_is_told() {
+    fn gpu_visible_only_to_nvidia_smi_is_a_warning() {
         assert_eq!(compare(2, 0, Some(2)).state, "ok");
         assert_eq!(compare(0, 0, None).state, "ok");
         assert_eq!(compare(2, 2, None).found, "2, simulated");

@@ -161,14 +161,14 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_a_program_says_is_its_first_line_and_a_missing_one_says_nothing() {
+    async fn first_line_returns_none_for_failed_or_missing_program() {
         assert_eq!(first_line("sh", &["-c", "echo a; echo b"]).await.as_deref(), Some("a"));
         assert_eq!(first_line("sh", &["-c", "echo a; exit 1"]).await, None);
         assert_eq!(first_line("no-such-program", &[]).await, None);
     }
 
     #[test]
-    fn what_keeps_namespaces_from_stages_is_told_with_the_command_that_opens_them() {
+    fn blocked_namespaces_are_reported_with_command_to_enable_them() {
         let found = |root, pid_namespace, missing: &str| Isolation {
             root,
             pid_namespace,
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn the_disk_is_named() {
+    fn disk_check_names_the_directory() {
         let dir = std::env::temp_dir();
         let check = folder(&dir).expect("it is there");
         assert!(check.found.contains(&dir.display().to_string()), "{check:?}");

@@ -225,7 +225,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_folder_that_is_not_mounted_is_named() {
+    fn mount_check_names_missing_directory() {
         let there = std::env::temp_dir();
         let users = StageUsers::default();
         assert_eq!(mounts(std::slice::from_ref(&there), &users).state, "ok");
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_user_that_the_host_has_lost_is_named() {
+    async fn stage_user_check_names_missing_user() {
         let found = async |names: &[&str]| {
             let names = names.iter().map(|name| (*name).to_owned()).collect();
             stage_users(names).await.map(|check| (check.state, check.found))

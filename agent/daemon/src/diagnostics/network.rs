@@ -92,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_slow_way_is_told_and_a_usual_one_is_well() {
+    fn network_check_warns_on_high_latency_or_low_throughput() {
         let way =
             |ms, there, back| LinkMeasurement { answer: Duration::from_millis(ms), there, back };
         let usual = judge(&way(20, 12 << 20, 90 << 20));

@@ -127,7 +127,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn who_shows_the_token_learns_how_fast_the_way_is_and_nobody_else_gets_an_answer() {
+    async fn node_probe_measures_throughput_only_with_valid_token() {
         let address = "127.0.0.1".to_owned();
         let waits = WayCheck { token: "token".into(), address, port: 0, bytes: 1 << 20 };
         let (listener, port) = listen(&waits).await.expect("a port");

@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn a_device_is_checked_when_it_is_free_for_a_while_and_was_not_for_long() {
+    fn gpu_check_is_due_when_idle_and_not_recently_checked() {
         let mut seen = DeviceCheckState::default();
         let well = device(HealthStatus::Ok);
         assert!(!seen.is_due(&well, false, None, HOUR), "it may be about to be used");
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn a_device_that_was_withheld_is_checked_when_that_is_over_or_to_end_it() {
+    fn withheld_gpu_is_rechecked_on_recovery_or_after_failed_check() {
         let mut seen = DeviceCheckState::default();
         let faulty = device(HealthStatus::Faulty("it hangs".into()));
         assert!(!seen.is_due(&faulty, false, None, HOUR), "it would hang as well");

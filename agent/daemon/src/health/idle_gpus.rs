@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_device_at_the_limit_is_no_news_each_second() {
+    fn gpu_idle_state_does_not_flap_at_threshold() {
         let rule = IdleRule { after_ms: 100_000, below_permille: 100 };
         let (mut seen, mut was_idle, mut changes) = (BTreeMap::new(), false, 0);
         for second in 1..1_000_u64 {

@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_disk_is_short_of_bytes_or_inodes_and_must_have_more_to_open_again() {
+    fn disk_pressure_covers_bytes_and_inodes_with_hysteresis() {
         let disk = |free, inodes| DiskUsage { bytes: (1 << 40, free), inodes: (1_000_000, inodes) };
         assert_eq!(disk(FREE_BYTES_MIN, FREE_INODES_MIN).shortage(false), None);
         assert!(disk(FREE_BYTES_MIN, FREE_INODES_MIN).shortage(true).is_some(), "not at once");

@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn records_of_one_millisecond_and_stream_are_joined_and_nothing_else_is() {
+    fn only_log_records_of_same_millisecond_and_stream_are_merged() {
         let cut = SegmentRecord { cut_bytes: 5, ..data(13, 8, false, "") };
         let records = [
             data(0, 7, false, "ab"),
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn a_joined_record_stays_within_what_is_read_at_a_time() {
+    fn merged_log_record_does_not_exceed_read_size() {
         let half = Bytes::from(vec![b'x'; READ_BYTES / 2]);
         let piece = |n: u64| SegmentRecord {
             offset: n * half.len() as u64,

@@ -197,7 +197,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_part_says_how_much_of_it_was_dropped() {
+    fn log_segment_reports_dropped_bytes() {
         let record = |offset, cut_bytes| {
             let data = Bytes::from_static(b"line\n");
             SegmentRecord { offset, at_ms: 1, stderr: false, data, cut_bytes }

@@ -63,7 +63,7 @@ fn mount_for_this_thread(at: &Path, size: Arc<AtomicU64>) -> Result<(), std::io:
 }
 
 #[test]
-fn what_the_kernel_remembers_of_a_file_server_is_not_believed() {
+fn mount_scan_bypasses_kernel_attribute_cache() {
     let dir = tempfile::tempdir().expect("a folder");
     let root = dir.path().canonicalize().expect("it is there").join("data");
     fs_err::write(&root, "").expect("written");

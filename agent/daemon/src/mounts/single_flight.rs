@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn who_comes_while_one_looks_shares_the_next_look() {
+    fn requests_during_a_mount_scan_share_the_next_scan() {
         let lines = ScanQueues::default();
         let data = mount("/data");
         let (first, looks) = lines.enter(&data).expect("a place");

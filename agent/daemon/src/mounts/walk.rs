@@ -347,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_the_same_has_one_digest_wherever_it_lies_and_in_whatever_order_it_came() {
+    fn mount_digest_is_independent_of_location_and_creation_order() {
         let (one, other) = (folder(false), folder(true));
         assert_eq!(both(one.path()), both(other.path()));
         let [listed, read] = both(one.path());
@@ -358,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn every_change_counts_and_a_new_time_alone_only_in_the_listing() {
+    fn mount_digests_detect_changes_and_mtime_affects_only_listing_digest() {
         type Change = fn(&Path);
         let changes: [(&str, Change, [bool; 2]); 7] = [
             ("a time", |root| touch(&root.join("a.csv"), 1_001), [true, false]),
@@ -412,7 +412,7 @@ mod tests {
     }
 
     #[test]
-    fn links_count_by_what_they_say_and_may_not_lead_out() {
+    fn mount_digest_hashes_symlink_targets_and_rejects_escaping_links() {
         let (dir, outside) = (folder(false), folder(false));
         let link = dir.path().join("link");
         let mut seen = Vec::new();
@@ -435,7 +435,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_read_or_is_no_longer_wanted_has_no_digest() {
+    fn unreadable_or_cancelled_mount_scan_yields_no_digest() {
         let dir = folder(false);
         let mode = |path: &Path, bits| {
             let mode = std::fs::Permissions::from_mode(bits);
@@ -459,7 +459,7 @@ mod tests {
     }
 
     #[test]
-    fn each_of_many_files_counts_in_its_place() {
+    fn mount_digest_covers_every_file_across_batches() {
         let dir = tempfile::tempdir().expect("a folder");
         let path = |number: usize| dir.path().join(format!("{number:05}"));
         let count = TOGETHER + 300;
@@ -478,7 +478,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pipe_is_not_waited_for() {
+    fn mount_scan_does_not_block_on_fifo() {
         let dir = folder(false);
         let before = both(dir.path());
         let pipe = dir.path().join("pipe");

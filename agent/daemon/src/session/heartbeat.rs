@@ -168,7 +168,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_clock_is_compared_by_each_answer_as_far_as_that_says_something() {
+    fn clock_skew_estimate_allows_for_heartbeat_round_trip() {
         assert_eq!(ahead(0, 10_000, 9_950, 10_100), 50);
         assert_eq!(ahead(0, 10_000, 22_050, 10_100), -11_950);
         assert_eq!(ahead(0, 10_000, 10_900, 11_800), 0, "it may be the answer that was slow");

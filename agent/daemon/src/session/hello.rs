@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_host_is_seen_as_it_is() {
+    fn host_memory_and_own_address_are_detected() {
         assert!(host_memory_bytes() > 64 << 20);
         assert_eq!(own_address(&["127.0.0.1:7443".into()]), "127.0.0.1");
         assert!(!own_address(&["https://localhost:1/".into()]).is_empty());

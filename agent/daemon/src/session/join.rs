@@ -146,7 +146,7 @@ mod tests {
     use crate::state_dir::StateDir;
 
     #[test]
-    fn a_name_that_is_taken_is_told_from_a_token_that_is_over() {
+    fn join_distinguishes_taken_name_from_used_token() {
         let taken = refused(&Status::already_exists("there is a node `gpu-7` already"));
         assert!(matches!(taken, AgentError::NameTaken(_)), "{taken:?}");
         let over = refused(&Status::permission_denied("the join token was used"));
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn f42_the_token_of_once_names_the_group_though_that_has_another_authority() {
+    fn f42_original_join_token_still_identifies_cluster_after_ca_rotation() {
         let made = || Ca::create("test", SystemTime::now()).expect("a CA");
         let (old, new, other) = (made(), made(), made());
         let folder = tempfile::tempdir().expect("a folder");

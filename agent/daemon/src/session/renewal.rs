@@ -241,7 +241,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn f42_renewals_are_spread_and_leave_most_of_the_last_third() {
+    fn f42_cert_renewal_is_jittered_early_in_last_third_of_validity() {
         let day = 86_400_000;
         let month = CertValidity { not_before_ms: 5 * day, not_after_ms: 35 * day };
         assert_eq!(due_ms(month, 0), 25 * day);
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_is_said_once() {
+    fn repeated_renewal_error_is_logged_once() {
         let mut last_error = LastRenewalError::default();
         let news =
             ["removed", "removed", "other key", "removed"].map(|one| last_error.is_news(one));
@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_is_told_from_a_group_that_is_away() {
+    fn renewal_distinguishes_rejection_from_unreachable_cluster() {
         for code in [Code::PermissionDenied, Code::Unauthenticated, Code::Unimplemented] {
             assert!(
                 matches!(classified(Status::new(code, "no")), RenewalError::Refused(no) if no == "no")

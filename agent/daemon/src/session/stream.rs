@@ -340,14 +340,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn leaders_that_are_lost_every_few_seconds_are_each_called_at_once() {
+    fn reconnect_backoff_resets_after_session_of_a_few_seconds() {
         assert_eq!(in_a_row(6, Some(Duration::from_secs(2))), 0);
         assert_eq!(in_a_row(6, Some(Duration::from_millis(100))), 6, "it was sent away");
         assert_eq!(in_a_row(6, None), 6, "however long it has waited for its answer");
     }
 
     #[test]
-    fn that_a_device_is_ill_is_told_with_the_work_that_leaves_it_however_that_ended() {
+    fn report_that_frees_unhealthy_device_is_detected_for_any_outcome() {
         let report = |phase: wire::Phase, struck: &str| wire::Report {
             workers: vec![wire::WorkerReport {
                 phase: phase as i32,

@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn f29_a_copy_of_a_folder_of_this_host_is_refused_and_a_moved_or_foreign_one_is_not() {
+    fn f29_state_dir_copied_on_same_host_is_rejected_but_moved_or_foreign_is_not() {
         let folder = tempfile::tempdir().expect("a folder");
         let (first, copy) = (folder.path().join("a"), folder.path().join("b"));
         drop(StateDir::open(&first).expect("free"));
@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_kept_is_found_again_and_rubbish_is_a_beginning() {
+    fn agent_state_persists_and_missing_state_falls_back_to_default() {
         let folder = tempfile::tempdir().expect("a folder");
         let dir = StateDir::open(folder.path()).expect("free");
         assert_eq!(dir.paths.load_position(), DesiredSetVersion::default());
@@ -348,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn f24_an_agent_that_forgot_its_name_does_not_start_over_its_workers() {
+    fn f24_agent_with_corrupt_state_refuses_to_start_if_workers_exist() {
         let folder = tempfile::tempdir().expect("a folder");
         let dir = StateDir::open(folder.path()).expect("free");
         fs::write(dir.paths.memory(), "{ torn").expect("written");

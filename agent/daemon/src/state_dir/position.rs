@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn f28_the_highest_position_is_kept_and_none_below_it_replaces_it() {
+    fn f28_persisted_desired_set_version_never_decreases() {
         let dir = tempfile::tempdir().expect("a folder");
         let path = dir.path().join("position");
         let file = PositionFile::open(&path).expect("opened");
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn f28_a_torn_record_costs_the_newer_position_at_most() {
+    fn f28_torn_position_record_loses_at_most_the_latest_version() {
         let dir = tempfile::tempdir().expect("a folder");
         let path = dir.path().join("position");
         let file = PositionFile::open(&path).expect("opened");
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn what_an_earlier_version_wrote_is_read_and_rubbish_is_a_beginning() {
+    fn position_file_reads_legacy_format_and_defaults_on_garbage() {
         let dir = tempfile::tempdir().expect("a folder");
         let path = dir.path().join("position");
         std::fs::write(&path, "2 77\n").expect("written");

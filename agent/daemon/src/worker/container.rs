@@ -284,7 +284,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a14_the_node_refuses_hostile_names_of_images_as_well() {
+    fn a14_agent_rejects_malicious_image_names() {
         let read = |name: &str| image(&Wanted { image: name.into(), ..Wanted::default() });
         assert_eq!(read("").expect("a process of this host"), None);
         assert!(read("busybox:1").expect("a name").is_some());
@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn a_container_ends_as_its_first_process_did() {
+    fn container_exit_status_reflects_its_main_process() {
         let exit = |code| ExitStatus { code: Some(code), ..ExitStatus::default() };
         let ended = |code, began| {
             let status = status(exit(code), began, None);
@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn what_docker_tells_of_memory_counts_and_not_what_its_client_took() {
+    fn container_oom_comes_from_docker_and_client_usage_is_ignored() {
         let client = ExitStatus {
             code: Some(137),
             peak_memory_bytes: 30 << 20,
@@ -334,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_an_image_does_not_know_has_a_name_and_a_home() {
+    fn container_user_gets_user_logname_and_home_variables() {
         let mut all = vec![("HOME".into(), "/data".into())];
         introduce(&mut all, "runyard-stage");
         let names: Vec<_> =
@@ -347,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_gets_nothing_of_a_stage() {
+    fn container_client_environment_excludes_stage_variables() {
         let all = client_environment();
         assert!(all.iter().any(|(name, _)| name == "PATH"));
         assert!(!all.iter().any(|(name, _)| name == "LD_PRELOAD" || name == "RUNYARD_WORKER"));

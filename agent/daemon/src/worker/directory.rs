@@ -183,7 +183,7 @@ mod tests {
     const DAY: Duration = Duration::from_secs(24 * 3_600);
 
     #[test]
-    fn what_is_left_of_a_worker_is_as_old_as_its_last_word_not_as_its_beginning() {
+    fn worker_directory_age_is_measured_from_last_write() {
         let dir = tempfile::tempdir().expect("a folder");
         let (folder, shim) = (dir.path().join("space"), dir.path().join("shim"));
         let paths = [folder.join(WORKER), shim.join("spool/0.seg"), shim.join("status")];

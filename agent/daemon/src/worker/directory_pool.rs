@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn an_untouched_folder_is_used_again_and_knows_nothing_of_the_worker_before() {
+    fn untouched_directory_is_reused_without_previous_worker_data() {
         let dir = tempfile::tempdir().expect("a folder");
         let (spares, one) = (settled(dir.path()), dir.path().join("one"));
         assert_eq!(names(dir.path()).len(), SPARES_MIN);
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_that_holds_anything_is_not_kept() {
+    fn modified_directory_is_not_returned_to_pool() {
         type Touch = fn(&Path) -> io::Result<()>;
         let touches: [(&str, Touch); 5] = [
             ("work", |f| fs::write(f.join("space/work/x"), "")),
@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn f24_a_start_clears_away_what_was_spare_and_a_burst_makes_more() {
+    fn f24_directory_pool_clears_leftovers_on_start_and_grows_after_burst() {
         let dir = tempfile::tempdir().expect("a folder");
         let spares = settled(dir.path());
         fs::create_dir_all(dir.path().join(".spare-9/half/made")).expect("made");
@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn there_are_no_more_after_a_burst_than_before() {
+    fn directory_pool_returns_to_minimum_size_after_burst() {
         let dir = tempfile::tempdir().expect("a folder");
         let spares = settled(dir.path());
         let (used, rest) = (dir.path().join("used"), dir.path().join("one"));

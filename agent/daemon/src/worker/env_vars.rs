@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn the_contract_with_a_stage_is_kept() {
+    fn stage_environment_has_all_contract_variables() {
         let space = Workspace::open(Path::new("/s"));
         let prepared = PreparedWorker {
             inputs: vec![("train-set".into(), "/s/work/inputs/train-set".into())],
@@ -327,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gang_shares_one_rendezvous_and_a_replica_learns_its_model() {
+    fn gang_gets_rendezvous_variables_and_replica_gets_model_variables() {
         let space = Workspace::open(Path::new("/s"));
         let mut gang = spec();
         (gang.nnodes, gang.rank) = (2, 1);
@@ -380,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn packages_of_the_code_are_found_before_the_stages_own_path() {
+    fn snapshot_sources_precede_stage_pythonpath() {
         let space = Workspace::open(Path::new("/s"));
         let sources = vec!["/s/work/src".into(), "/s/work".into()];
         let prepared = PreparedWorker { sources, ..PreparedWorker::default() };
@@ -395,7 +395,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stage_may_not_set_what_is_ours() {
+    fn stage_cannot_set_reserved_runyard_variables() {
         let mut bad = spec();
         bad.env.insert("RUNYARD_RUN".into(), "x".into());
         let space = Workspace::open(Path::new("/s"));
@@ -405,7 +405,7 @@ mod tests {
     }
 
     #[test]
-    fn a_shell_runs_the_command_and_one_process_a_device_gets_its_rank() {
+    fn worker_argv_wraps_command_in_shell_or_per_gpu_launcher() {
         let mut one = spec();
         assert_eq!(argv(&one), ["/bin/sh", "-c", "python train.py"]);
         one.argv = vec!["a b".into(), "c'd".into()];
@@ -415,7 +415,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_command_that_means_the_same_without_a_shell_goes_without_one() {
+    fn shell_is_skipped_only_for_commands_without_shell_semantics() {
         let words = |command: &str| {
             let words = direct(&WorkerSpec { command: command.into(), ..WorkerSpec::default() });
             words.iter().map(|word| word.to_string_lossy().into_owned()).collect::<Vec<_>>()

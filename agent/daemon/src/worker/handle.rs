@@ -308,7 +308,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_of_workers_differ_between_agents_and_projects_and_fit() {
+    fn worker_uid_is_unique_per_agent_and_project_and_length_bounded() {
         let project = ProjectName::default_project();
         let key = WorkerKey::parse(&project, "digits-42/train[3].2:0").expect("a key");
         let name = uid("a", &key);

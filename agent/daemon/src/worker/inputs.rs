@@ -212,7 +212,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a14_a30_a_mount_is_given_only_below_what_is_allowed_whatever_links_say() {
+    fn a14_a30_mount_must_be_under_allowed_path_after_resolving_symlinks() {
         let dir = tempfile::tempdir().expect("a folder");
         let root = dir.path().canonicalize().expect("real");
         for name in ["data/set", "secret"] {
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn a13_nothing_is_placed_in_a_mount() {
+    fn a13_input_cannot_be_placed_inside_a_mount() {
         let dir = tempfile::tempdir().expect("a folder");
         let (work, host) = (dir.path().join("work"), dir.path().join("host"));
         fs_err::create_dir_all(work.join("plain/deep")).expect("made");
@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn a13_at_stays_in_the_working_directory() {
+    fn a13_input_at_path_cannot_escape_working_directory() {
         for bad in ["/etc", "../x", "a/../../b", "a\0b"] {
             let input = Input { name: "x".into(), at: bad.into(), ..Input::default() };
             let fault = at(&input).expect_err(bad);

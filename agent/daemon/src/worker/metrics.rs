@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_value_of_each_stands() {
+    fn last_valid_value_of_each_metric_wins() {
         let metrics = read("{\"loss\": 2, \"acc\": 0.5}\n{\"loss\": NaN}\n{\"loss\": 1.5}");
         let expected = [("acc", 0.5), ("loss", 1.5)];
         assert_eq!(metrics.last(), &expected.map(|(k, v)| (k.to_owned(), v)).into());
@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn a7_what_was_passed_over_is_counted_and_the_first_is_said() {
+    fn a7_skipped_metric_lines_are_counted_and_first_is_reported() {
         let complaint = |text: &str| read(text).complaint().expect("said");
         let text = complaint("{\"a\": 1}\nnot json\n[1]\n{\"b\": \"x\"}\n");
         assert!(text.starts_with("3 lines") && text.contains("line 2: it is not JSON"), "{text}");

@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn every_end_has_its_words_and_its_cause() {
+    fn each_exit_status_maps_to_cause_and_message() {
         let code = |code| ExitStatus { code: Some(code), ..ExitStatus::default() };
         let because = |reason| ExitStatus { reason, signal: Some(15), ..ExitStatus::default() };
         let killed = ExitStatus { signal: Some(9), ..ExitStatus::default() };
@@ -277,8 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn f37_a_failure_on_a_device_that_failed_is_the_machines_error_and_a_programs_own_xid_is_told()
-    {
+    fn f37_gpu_fault_makes_failure_an_infra_error_and_application_xid_is_reported() {
         let failed = || Outcome::Ended { cause: Cause::Failure, reason: "exit status 1".into() };
         let said = |outcome, work| match blamed(outcome, Some((work, "GPU 0: XID".into()))) {
             Outcome::Ended { cause, reason } => (cause, reason),
@@ -303,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_that_is_stopped_on_its_host_is_to_serve_again() {
+    fn replica_stopped_on_host_ends_as_retryable_error() {
         let status = ExitStatus { reason: ExitReason::Stopped, ..ExitStatus::default() };
         let spec = WorkerSpec { serve: Some(Serve::default()), ..WorkerSpec::default() };
         let ended = outcome(&status, &spec, true);
@@ -311,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mount_that_could_be_written_to_is_said() {
+    fn writable_mount_produces_warning() {
         let mount = |name: &str| runyard_proto::agent::Input {
             name: name.into(),
             mount: "/data".into(),
@@ -331,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn whose_doing_it_is_that_a_command_did_not_start() {
+    fn start_failure_is_attributed_to_stage_or_infrastructure() {
         let said = |argv: &[&str], code| {
             let status = ExitStatus {
                 reason: ExitReason::NotStarted,

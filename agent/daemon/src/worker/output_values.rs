@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_and_blocks_are_read() {
+    fn output_values_parse_key_value_lines_and_heredocs() {
         let text = "a=1\nb = x=y\n\nnotes<<END\nfirst\n\nlast=1\nEND\na=2\nurl=http://h/?q=<<x\n";
         let values = read(text.as_bytes()).expect("read");
         let expected =
@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_malformed_is_refused_by_its_line() {
+    fn malformed_output_values_are_rejected_with_line_number() {
         for (text, words) in [
             (&b"a=1\nrubbish\n"[..], "line 2"),
             (b"a b=1\n", "`a b` is not a key"),

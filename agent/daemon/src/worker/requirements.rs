@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn included_lists_are_joined_each_from_its_own_folder_and_once() {
+    fn requirements_includes_resolve_relative_to_their_file_and_only_once() {
         let code = snapshot(&[
             (
                 "requirements/dev.txt",
@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn a_project_of_the_code_gives_its_dependencies_and_its_folder() {
+    fn local_project_requirement_adds_dependencies_and_source_directory() {
         let code = snapshot(&[
             ("requirements.txt", "-e .[dev]\n./libs/tools\n-e git+https://host/x#egg=x\n"),
             (
@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn a_locks_projects_bring_their_folders_only() {
+    fn local_projects_in_lock_file_add_only_source_directories() {
         let project = "[project]\nname='x'\ndependencies=['six']\n";
         let code = snapshot(&[
             ("app/pyproject.toml", project),
@@ -325,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn dependencies_that_a_project_keeps_in_a_list_are_found() {
+    fn dynamic_setuptools_dependencies_are_read_from_file() {
         let setuptools = "[tool.setuptools.dynamic]\ndependencies={file=['reqs/all.txt']}\n";
         let head = "[project]\nname='x'\ndynamic=['dependencies']\n";
         let code = snapshot(&[
@@ -340,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_had_is_refused_by_name_with_a_remedy() {
+    fn unresolvable_requirements_are_rejected_with_name_and_remedy() {
         let code = snapshot(&[
             ("up.txt", "-r ../secret.txt\n"),
             ("gone.txt", "-r missing.txt\n"),
@@ -363,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn requirements_that_only_look_like_places_stay_as_they_are() {
+    fn url_and_index_requirements_pass_through_unchanged() {
         let lines = "torch==2.5 ; python_version < '3.13'\npkg @ https://host/pkg.whl\n--extra-index-url https://host/simple\nhttps://host/a.tar.gz\n";
         let found = of_text(Path::new("/nowhere"), lines).expect("read");
         assert_eq!(found.list, lines);

@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn patterns_name_files_and_links_are_not_walked_through() {
+    fn result_patterns_match_files_without_following_symlinks() {
         let dir = tempfile::tempdir().expect("a folder");
         let write = |name: &str| {
             let path = dir.path().join(name);

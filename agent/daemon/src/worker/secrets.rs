@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a27_a_stage_with_secrets_leaves_no_core_dump_and_gets_its_own_words() {
+    fn a27_stage_with_secrets_has_core_dumps_disabled_and_argv_preserved() {
         let words = ["/bin/sh", "-c", "ulimit -c; ulimit -Hc; echo \"$1\"", "x", "a 'b' $HOME"];
         let argv = without_dumps(words.map(OsString::from).to_vec());
         let said = std::process::Command::new(&argv[0]).args(&argv[1..]).output().expect("runs");
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_refused_is_told_from_a_group_that_is_away() {
+    fn secret_fetch_distinguishes_missing_secret_from_unreachable_cluster() {
         let gone = fault(&Status::failed_precondition("project vision has no secret KEY"));
         assert_eq!(gone, WorkerFailure::failure("project vision has no secret KEY"));
         for code in [Code::Unavailable, Code::DeadlineExceeded, Code::PermissionDenied] {
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn a27_secrets_are_shown_by_their_number() {
+    fn a27_secrets_debug_output_shows_only_count() {
         let secrets = WorkerSecrets(vec![("KEY".into(), "hunter22".into())]);
         assert_eq!(format!("{secrets:?}"), "Secrets(1)");
     }

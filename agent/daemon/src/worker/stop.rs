@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn f33_a_shim_is_deaf_after_several_calls_and_the_grace() {
+    fn f33_shim_is_unresponsive_after_unanswered_stops_and_grace_period() {
         let begun = Instant::now();
         let silence = after((0..UNANSWERED_STOPS_MAX).map(|_| silent()), begun);
         assert_eq!(silence.deaf(GRACE, begun + GRACE / 2), None, "the stage has its grace");
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn f33_neither_a_pause_of_the_machine_nor_the_agents_own_errors_make_a_shim_deaf() {
+    fn f33_host_pause_or_agent_errors_do_not_mark_shim_unresponsive() {
         let (begun, day) = (Instant::now(), Duration::from_secs(86_400));
         assert_eq!(after([silent()], begun).deaf(GRACE, begun + day), None);
         let own = || WorkerError::Io(io::Error::from_raw_os_error(nix::libc::EMFILE));

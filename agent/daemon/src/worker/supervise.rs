@@ -187,7 +187,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_look_that_is_held_up_holds_up_nobody_and_is_the_only_one() {
+    async fn blocked_stuck_process_probe_times_out_and_is_not_duplicated() {
         let (free, held) = mpsc::channel::<()>();
         let stuck = || LeftoverProcess { pid: 7, name: "train".into(), state: 'D' };
         let mut look = StuckProcessProbe::default();

@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_asks_while_a_call_runs_waits_for_the_next_and_shares_it() {
+    async fn sync_requests_during_a_sync_share_the_next_one() {
         let syncs = SyncBatcher::new(slow, Path::new("/"));
         let late = async {
             while CALLS.load(Ordering::SeqCst) == 0 {
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_call_that_nobody_waits_for_any_more_is_still_the_only_one() {
+    async fn cancelled_sync_request_does_not_cause_concurrent_syncs() {
         static UNDER_WAY: AtomicU64 = AtomicU64::new(0);
         static MOST: AtomicU64 = AtomicU64::new(0);
         fn slow(_: &File, _: SyncScope) -> io::Result<()> {
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn a_workers_own_files_are_enough_where_some_are_missing() {
+    fn worker_file_sync_tolerates_some_missing_files() {
         let dir = tempfile::tempdir().expect("a folder");
         let (shim, own) = (dir.path().join("workers/w"), dir.path().join("spaces/w"));
         assert!(sync_files(sync, &shim, &own).is_err(), "nothing is there");

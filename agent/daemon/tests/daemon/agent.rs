@@ -46,7 +46,7 @@ async fn run_when_free(config: AgentConfig, stop: CancellationToken) -> Result<(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn two_workers_run_and_all_that_they_leave_arrives() {
+async fn two_workers_run_and_report_outputs_metrics_and_logs() {
     let group = Group::start().await;
     let _agent = group.agent("a");
     let mut first = group.worker(
@@ -97,7 +97,7 @@ async fn two_workers_run_and_all_that_they_leave_arrives() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_ends_badly_says_why() {
+async fn failed_workers_report_the_reason() {
     let group = Group::start().await;
     let _agent = group.agent("a");
     let mut missing = group.worker("missing", "true");
@@ -141,7 +141,7 @@ async fn what_ends_badly_says_why() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_agent_that_may_not_join_says_why() {
+async fn agent_join_failure_explains_the_reason() {
     let group = Group::start().await;
     let node: runyard_types::NodeName = "a".parse().expect("a name");
     let config = AgentConfig::new(group.state_dir("a"), vec![group.address.clone()], node.clone());

@@ -54,7 +54,7 @@ async fn all_gone(group: &Group) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nothing_of_a_worker_is_there_for_the_next_in_its_folder() {
+async fn reused_worker_directory_leaks_nothing_to_next_worker() {
     let group = Group::start().await;
     let _agent = group.agent("a");
     let (mut inodes, mut views) = (Vec::new(), Vec::new());
@@ -75,7 +75,7 @@ async fn nothing_of_a_worker_is_there_for_the_next_in_its_folder() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn f24_an_agent_killed_while_folders_change_hands_leaves_none() {
+async fn f24_agent_killed_during_directory_reuse_leaks_no_directories() {
     let group = Group::start().await;
     for round in 0..8u64 {
         let agent = group.agent("a");

@@ -28,7 +28,7 @@ fn phase(group: &Group, key: &str) -> i32 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn f22_an_exclusive_stage_begins_and_goes_on_only_while_heartbeats_are_confirmed() {
+async fn f22_exclusive_stage_runs_only_while_heartbeats_are_acked() {
     let group = Group::start().await;
     group.heard.set_silent(true);
     let _agent = group.agent("a");
@@ -54,7 +54,7 @@ async fn f22_an_exclusive_stage_begins_and_goes_on_only_while_heartbeats_are_con
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn f22_an_exclusive_stage_goes_on_under_the_next_agent_and_stops_without_any() {
+async fn f22_exclusive_stage_survives_agent_restart_but_stops_without_agent() {
     let group = Group::start().await;
     let agent = group.agent("a");
     let worker = exclusive(&group);

@@ -9,7 +9,7 @@ use runyard_proto::agent::{Phase, Tombstone};
 use runyard_testkit::skip;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn f33_a_worker_whose_file_server_is_gone_is_stopped_and_its_agent_says_how() {
+async fn f33_worker_on_hung_file_server_is_stopped_and_agent_reports_how() {
     let group = Group::start().await;
     let silent = match Silent::mount(&group.folder.path().join("silent")) {
         Ok(silent) => silent,

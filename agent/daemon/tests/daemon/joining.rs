@@ -14,7 +14,7 @@ async fn sessions_of(group: &Group, processes: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a18_an_agent_whose_answer_was_lost_joins_with_the_same_token_and_keeps_no_second_key() {
+async fn a18_join_retry_after_lost_response_reuses_token_and_keeps_one_key() {
     let group = Group::start().await;
     let dir = group.state_dir("a");
     let (joining, identity) = (dir.join("joining.pem"), dir.join("identity.pem"));

@@ -9,7 +9,7 @@ fn request(ticket: &str, path: &std::path::Path, content: bool) -> SurveyRequest
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_agent_says_what_a_mount_holds_and_whether_a_stage_has_read_just_that() {
+async fn agent_fingerprints_mount_and_reports_whether_stage_read_that_content() {
     let group = Group::start().await;
     let data = group.nas().join("data");
     std::fs::create_dir_all(&data).expect("made");
@@ -76,7 +76,7 @@ async fn an_agent_says_what_a_mount_holds_and_whether_a_stage_has_read_just_that
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stage_that_is_cancelled_after_its_end_keeps_no_room_to_have_its_data_read_again() {
+async fn stage_cancelled_after_exit_is_released_without_rescanning_mount() {
     let group = Group::start().await;
     let data = group.nas().join("data");
     std::fs::create_dir_all(&data).expect("made");

@@ -71,7 +71,7 @@ async fn f42_a_certificate_is_renewed_under_a_running_worker() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn f42_a_refused_renewal_is_said_once_and_stops_nothing() {
+async fn f42_rejected_renewal_is_logged_once_and_workers_keep_running() {
     let group = Group::start().await;
     group.heard.set_lifetime(SHORT);
     group.heard.answer_renewals(Some(Status::permission_denied("node a was removed by ada")));
@@ -95,7 +95,7 @@ async fn f42_a_refused_renewal_is_said_once_and_stops_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn f42_an_agent_that_slept_through_its_certificates_end_renews_it_and_is_back() {
+async fn f42_agent_with_expired_certificate_renews_it_and_reconnects() {
     let group = Group::start().await;
     let dir = group.state_dir("a");
     let key = AgentKey::generate().expect("a key");

@@ -44,7 +44,7 @@ fn printed() -> String {
 }
 
 #[test]
-fn the_rules_are_in_the_docs_as_they_are() {
+fn health_rule_table_in_docs_is_up_to_date() {
     let page = fs_err::read_to_string(PAGE).expect("the page");
     let (before, rest) = page.split_once(BEGIN).expect("where the table begins");
     let (table, after) = rest.split_once(END).expect("where it ends");

@@ -112,7 +112,7 @@ fn worker() -> WorkerKey {
 }
 
 #[test]
-fn all_that_the_driver_tells_is_known_and_what_it_does_not_support_is_absent() {
+fn supported_driver_metrics_are_read_and_unsupported_ones_are_absent() {
     let full = FakeGpu {
         utilization_percent: Some(97),
         slowed: Some(0x4 | 0x1),
@@ -183,7 +183,7 @@ fn all_that_the_driver_tells_is_known_and_what_it_does_not_support_is_absent() {
 }
 
 #[test]
-fn a_driver_of_before_510_tells_of_memory_and_processes_too() {
+fn driver_older_than_510_reports_memory_and_processes() {
     let process = GpuProcess { pid: std::process::id(), memory_bytes: Some(3 << 20) };
     let gpu = FakeGpu { processes: vec![process], ..FakeGpu::new(0) };
     let devices = Host::new(&DriverScenario { older: true, ..DriverScenario::of([gpu]) }).open();
@@ -198,7 +198,7 @@ fn a_driver_of_before_510_tells_of_memory_and_processes_too() {
 }
 
 #[test]
-fn f38_a_driver_that_hangs_crashes_or_is_unloaded_leaves_no_device_to_offer_until_it_is_back() {
+fn f38_hung_crashed_or_unloaded_driver_withholds_devices_until_recovery() {
     let well = DriverScenario::of([FakeGpu::new(0)]);
     let host = Host::new(&well);
     let devices = host.open();
@@ -219,7 +219,7 @@ fn f38_a_driver_that_hangs_crashes_or_is_unloaded_leaves_no_device_to_offer_unti
 }
 
 #[test]
-fn devices_that_come_are_offered_and_those_that_go_are_missed() {
+fn new_devices_are_offered_and_lost_devices_are_marked_faulty() {
     let host = Host::new(&DriverScenario { unloaded: true, ..DriverScenario::default() });
     let devices = host.open();
     assert_eq!(devices.inventory(), []);
@@ -235,7 +235,7 @@ fn devices_that_come_are_offered_and_those_that_go_are_missed() {
 }
 
 #[test]
-fn f37_an_xid_is_told_at_once_outlasts_the_agent_and_is_over_with_a_reset() {
+fn f37_xid_is_reported_immediately_survives_restart_and_clears_on_reset() {
     let mut scene = DriverScenario::of([FakeGpu::new(0), FakeGpu::new(1)]);
     let host = Host::new(&scene);
     let devices = host.open();
@@ -394,8 +394,7 @@ fn f37_each_fault_that_can_be_scripted_has_its_outcome() {
 }
 
 #[test]
-fn f37_work_on_a_device_that_is_named_no_more_is_stopped_and_a_driver_that_is_loaded_anew_stops_none()
- {
+fn f37_vanished_device_stops_its_work_but_driver_reload_does_not() {
     let well = DriverScenario::of([FakeGpu::new(0), FakeGpu::new(1)]);
     let (host, other) = (Host::new(&well), Host::new(&well));
     let (devices, reloaded) = (host.open(), other.open());
@@ -417,7 +416,7 @@ fn f37_work_on_a_device_that_is_named_no_more_is_stopped_and_a_driver_that_is_lo
 }
 
 #[test]
-fn f37_errors_that_came_while_no_agent_listened_are_found_in_the_kernels_log() {
+fn f37_xids_during_agent_downtime_are_read_from_kernel_log() {
     let mut scene = DriverScenario::of([FakeGpu::new(0), FakeGpu::new(1), FakeGpu::new(2)]);
     let host = Host::new(&scene);
     let [first, second, third] = [0, 1, 2].map(FakeGpu::new);
@@ -449,7 +448,7 @@ fn f37_errors_that_came_while_no_agent_listened_are_found_in_the_kernels_log() {
 }
 
 #[test]
-fn a_device_that_somebody_else_uses_is_busy_and_not_ill() {
+fn device_used_by_foreign_process_is_busy_not_faulty() {
     let used = FakeGpu {
         processes: vec![GpuProcess { pid: std::process::id(), memory_bytes: Some(9 << 30) }],
         memory_used_bytes: 9 << 30,
@@ -477,7 +476,7 @@ fn a_device_that_somebody_else_uses_is_busy_and_not_ill() {
 }
 
 #[test]
-fn of_a_device_in_mig_mode_its_instances_are_offered() {
+fn mig_device_offers_its_instances() {
     let slice = |number: u32| MigInstance {
         uuid: format!("MIG-{number}"),
         name: "NVIDIA H100 80GB HBM3 MIG 3g.40gb".into(),
@@ -504,7 +503,7 @@ fn of_a_device_in_mig_mode_its_instances_are_offered() {
 }
 
 #[test]
-fn a_library_that_was_named_must_be_one() {
+fn invalid_configured_nvml_library_is_rejected() {
     let host = Host::new(&DriverScenario::default());
     let named = Some(PathBuf::from("/nonexistent/libnvidia-ml.so"));
     let refused = DeviceManager::open(&DevicesConfig { nvml_library: named, ..host.config() });
@@ -516,7 +515,7 @@ fn a_library_that_was_named_must_be_one() {
 }
 
 #[test]
-fn the_hosts_own_devices_are_read_or_there_are_none() {
+fn host_devices_are_read_or_inventory_is_empty() {
     let host = Host::new(&DriverScenario::default());
     let own = DevicesConfig { nvml_library: None, ..host.config() };
     let devices = DeviceManager::open(&own).expect("a host without a driver is fine");
@@ -526,8 +525,7 @@ fn the_hosts_own_devices_are_read_or_there_are_none() {
 }
 
 #[test]
-fn a_device_that_computes_wrongly_hangs_or_fails_is_withheld_until_a_check_or_a_reset_says_otherwise()
- {
+fn gpu_failing_self_test_is_withheld_until_passing_check_or_reset() {
     let gpu = |number, compute| FakeGpu { compute, ..FakeGpu::new(number) };
     let mut scene = DriverScenario::of([
         gpu(0, ComputeBehavior::Rightly),
@@ -574,7 +572,7 @@ fn a_device_that_computes_wrongly_hangs_or_fails_is_withheld_until_a_check_or_a_
 }
 
 #[test]
-fn a_check_gives_way_to_a_worker_and_one_that_hangs_is_a_sign() {
+fn gpu_self_test_is_preempted_by_worker_and_hang_is_a_symptom() {
     let host = Host::new(&DriverScenario::of([FakeGpu {
         compute: ComputeBehavior::Hangs,
         ..FakeGpu::new(0)

@@ -48,7 +48,7 @@ fn tool(query: &str, uuid: Option<&str>) -> Vec<Vec<String>> {
 }
 
 #[test]
-fn a_gpu_is_read_as_nvidias_own_tool_reads_it() {
+fn real_gpu_inventory_matches_nvidia_smi() {
     let Some((devices, _alone)) = devices() else {
         return;
     };
@@ -68,7 +68,7 @@ fn a_gpu_is_read_as_nvidias_own_tool_reads_it() {
 }
 
 #[test]
-fn a_gpu_computes_and_copies_right() {
+fn real_gpu_passes_compute_and_copy_self_test() {
     let Some((devices, _alone)) = devices() else { return };
     for info in devices.inventory().into_iter().filter(is_free) {
         devices.check(&info.uuid);
@@ -148,7 +148,7 @@ fn until(what: &str, mut is_so: impl FnMut() -> bool) {
 }
 
 #[test]
-fn a_gpu_at_work_is_read_as_nvidias_own_tool_reads_it_and_is_empty_after_a_kill() {
+fn loaded_real_gpu_matches_nvidia_smi_and_is_free_after_kill() {
     let Some((devices, _alone)) = devices() else { return };
     let all = devices.inventory();
     let Some(info) = all.iter().find(|info| info.slice_of.is_none() && is_free(info)) else {

@@ -65,7 +65,7 @@ fn ready(seed: u64, folder: &std::path::Path, canary: u32) -> Arc<Deployment> {
 }
 
 #[test]
-fn shares_over_twenty_thousand_requests_lie_in_the_band_of_chance() {
+fn canary_share_of_20000_requests_is_within_binomial_bounds() {
     let folder = tempfile::tempdir().expect("a folder");
     let deployment = ready(7, folder.path(), 200);
     assert_eq!(serve(&deployment, 20_000, |_, _| false), None);
@@ -125,7 +125,7 @@ impl tracing::Subscriber for WarningCounter {
 }
 
 #[test]
-fn a_crossing_that_nothing_can_be_done_about_is_said_once() {
+fn canary_alarm_without_rollback_target_is_logged_once() {
     let folder = tempfile::tempdir().expect("a folder");
     let deployment = deployment(5, folder.path());
     let mut alone = route(1_000);
@@ -151,7 +151,7 @@ fn a_crossing_that_nothing_can_be_done_about_is_said_once() {
 }
 
 #[test]
-fn a_rollback_is_in_force_before_it_is_on_disk_and_told_after() {
+fn rollback_applies_before_persisting_and_is_reported_after() {
     let folder = tempfile::tempdir().expect("a folder");
     let deployment = ready(3, folder.path(), 500);
     serve(&deployment, 10_000, |number, _| number == 2).expect("it is found");

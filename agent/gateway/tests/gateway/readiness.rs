@@ -44,7 +44,7 @@ async fn a_revision_that_never_gets_ready_gets_no_request_and_is_reported_failed
 }
 
 #[tokio::test]
-async fn a_revision_that_is_not_there_yet_leaves_the_old_one_serving() {
+async fn old_revision_keeps_serving_until_new_one_is_ready() {
     let old = Backend::saying("old").await;
     let env = Env::start().await;
     env.gateway

@@ -82,7 +82,7 @@ async fn a_faulty_canary_is_rolled_back_and_stays_so_after_a_restart() {
 }
 
 #[tokio::test]
-async fn alone_a_revision_is_held_to_its_predecessors_rate() {
+async fn revision_with_all_traffic_is_rolled_back_against_baseline_error_rate() {
     let (old, new) = (Backend::saying("old").await, faulty().await);
     let env = Env::start().await;
     let mut route = canary(old.address, new.address, 1_000);
@@ -102,7 +102,7 @@ async fn alone_a_revision_is_held_to_its_predecessors_rate() {
 }
 
 #[tokio::test]
-async fn once_promoted_a_revision_is_watched_alone_for_as_long_as_the_old_one_is_warm() {
+async fn promoted_revision_is_monitored_while_old_one_is_warm() {
     let (old, new) = (
         Backend::saying("old").await,
         Backend::start(|n, _| async move {
@@ -143,7 +143,7 @@ async fn once_promoted_a_revision_is_watched_alone_for_as_long_as_the_old_one_is
 /// The leader stopped the old revision while this gateway was partitioned. Until the leader
 /// restarts it, only the new revision is available.
 #[tokio::test]
-async fn a_bad_revision_is_better_than_none_once_the_one_before_is_gone() {
+async fn rolled_back_revision_serves_if_previous_one_is_gone() {
     let (old, new) = (Backend::saying("old").await, faulty().await);
     let env = Env::start().await;
     env.gateway.set_routes(vec![canary(old.address, new.address, 1_000)]);
@@ -164,7 +164,7 @@ async fn a_bad_revision_is_better_than_none_once_the_one_before_is_gone() {
 }
 
 #[tokio::test]
-async fn when_the_old_one_is_no_longer_warm_the_watch_still_counts_but_takes_nothing_away() {
+async fn monitor_counts_errors_but_does_not_roll_back_without_warm_revision() {
     let new = faulty().await;
     let env = Env::start().await;
     env.gateway.set_routes(vec![route(2, vec![revision(2, 1_000, &[new.address])])]);
@@ -178,7 +178,7 @@ async fn when_the_old_one_is_no_longer_warm_the_watch_still_counts_but_takes_not
 }
 
 #[tokio::test]
-async fn a_rate_that_was_the_old_ones_as_well_is_no_reason_to_go_back() {
+async fn error_rate_equal_to_old_revision_causes_no_rollback() {
     // Both revisions fail one request in ten. The gateway has counted the old revision's errors,
     // but the coordinator has not yet.
     let tenth = |says: &'static str| {
@@ -203,7 +203,7 @@ async fn a_rate_that_was_the_old_ones_as_well_is_no_reason_to_go_back() {
 }
 
 #[tokio::test]
-async fn alone_another_replica_of_the_same_revision_is_tried_before_the_old_one() {
+async fn retry_prefers_replica_of_same_revision_over_old_revision() {
     let (old, new) = (Backend::saying("old").await, Backend::saying("new").await);
     let dying = Backend::saying("dying").await;
     let env = Env::start().await;
@@ -219,7 +219,7 @@ async fn alone_another_replica_of_the_same_revision_is_tried_before_the_old_one(
 }
 
 #[tokio::test]
-async fn a_revision_that_cannot_be_reached_is_replaced_by_the_warm_one_until_it_is_back() {
+async fn unreachable_revision_fails_over_to_warm_one_until_it_recovers() {
     let (old, new) = (Backend::saying("old").await, Backend::saying("new").await);
     let env = Env::start().await;
     env.gateway.set_routes(vec![canary(old.address, new.address, 1_000)]);
@@ -244,7 +244,7 @@ async fn a_revision_that_cannot_be_reached_is_replaced_by_the_warm_one_until_it_
 }
 
 #[tokio::test]
-async fn without_a_revision_to_go_back_to_nothing_is_taken_away() {
+async fn no_rollback_happens_without_a_rollback_target() {
     let new = faulty().await;
     let env = Env::start().await;
     env.gateway
@@ -259,7 +259,7 @@ async fn without_a_revision_to_go_back_to_nothing_is_taken_away() {
 }
 
 #[tokio::test]
-async fn errors_are_5xx_and_the_header_but_not_429() {
+async fn gateway_counts_5xx_and_error_header_as_errors_but_not_429() {
     let backend = Backend::start(|_, request| async move {
         match request.uri().path() {
             "/busy" => with_status(429, ""),
@@ -283,7 +283,7 @@ async fn errors_are_5xx_and_the_header_but_not_429() {
 }
 
 #[tokio::test]
-async fn what_a_dying_canary_leaves_unanswered_the_old_revision_answers() {
+async fn request_dropped_by_canary_is_retried_on_old_revision() {
     // This backend accepts a request and closes the connection without responding.
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("an address");
@@ -329,7 +329,7 @@ async fn what_a_dying_canary_leaves_unanswered_the_old_revision_answers() {
 }
 
 #[tokio::test]
-async fn a_post_is_repeated_only_if_it_was_never_sent_or_has_a_key() {
+async fn post_is_retried_only_if_unsent_or_with_idempotency_key() {
     let old = Backend::saying("old").await;
     let new = Backend::start(|_, _| async { with_status(503, "overloaded") }).await;
     let env = Env::start().await;
@@ -372,7 +372,7 @@ async fn bad_feedback_rolls_back_a_model_that_answers_200() {
 }
 
 #[tokio::test]
-async fn a34_pages_of_other_sites_can_give_no_feedback() {
+async fn a34_cross_site_feedback_is_rejected() {
     let old = Backend::saying("old").await;
     let env = Env::start().await;
     env.gateway.set_routes(vec![route(1, vec![revision(1, 1_000, &[old.address])])]);
@@ -400,7 +400,7 @@ async fn a34_pages_of_other_sites_can_give_no_feedback() {
 }
 
 #[tokio::test]
-async fn a_taken_port_and_a_broken_record_are_said_at_the_start() {
+async fn gateway_start_reports_port_in_use_and_corrupt_latch_file() {
     let env = Env::start().await;
     let taken = GatewayOptions::new(env.gateway.address(), env.folder.path().join("other"));
     let error = Gateway::start(taken).await.expect_err("the port is taken").to_string();

@@ -19,7 +19,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 #[tokio::test]
-async fn the_replica_sees_the_request_without_the_prefix_and_with_its_origin() {
+async fn replica_gets_request_with_prefix_stripped_and_forwarded_headers() {
     let backend = Backend::start(|_, request| async move {
         let headers = request.headers();
         let get = |name: &str| headers.get(name).map_or("-", |v| v.to_str().expect("text"));
@@ -58,7 +58,7 @@ async fn the_replica_sees_the_request_without_the_prefix_and_with_its_origin() {
 }
 
 #[tokio::test]
-async fn what_is_not_served_is_named_and_nothing_else_is() {
+async fn unserved_deployment_error_does_not_leak_other_names() {
     let env = Env::start().await;
     assert_eq!(env.get("/digits/x").await.status, 404);
     env.gateway.set_routes(vec![route(1, vec![revision(1, 1_000, &[])])]);
@@ -91,7 +91,7 @@ async fn projects_may_share_a_deployments_name() {
 }
 
 #[tokio::test]
-async fn a_stream_comes_through_as_it_is_written() {
+async fn streaming_response_is_forwarded_without_buffering() {
     // The backend writes the second chunk only after the client has seen the first.
     let (seen, may_go_on) = tokio::sync::watch::channel(false);
     let backend = Backend::start(move |_, _| {
@@ -140,7 +140,7 @@ async fn a_request_body_streams_and_may_be_long() {
 }
 
 #[tokio::test]
-async fn a_websocket_is_handed_through() {
+async fn websocket_upgrade_is_proxied() {
     let backend = Backend::start(|_, mut request| async move {
         assert_eq!(request.headers()["upgrade"], "echo");
         let upgrade = hyper::upgrade::on(&mut request);
@@ -182,7 +182,7 @@ async fn a_websocket_is_handed_through() {
 }
 
 #[tokio::test]
-async fn http2_without_tls_is_spoken_too() {
+async fn gateway_accepts_cleartext_http2() {
     let backend = Backend::saying("hello").await;
     let env = Env::start().await;
     env.gateway.set_routes(vec![route(1, vec![revision(1, 1_000, &[backend.address])])]);
@@ -197,7 +197,7 @@ async fn http2_without_tls_is_spoken_too() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_share_that_arrives_is_the_weight() {
+async fn observed_traffic_share_matches_weight() {
     let (old, new) = (Backend::saying("old").await, Backend::saying("new").await);
     let env = Env::start().await;
     let revisions = vec![revision(1, 800, &[old.address]), revision(2, 200, &[new.address])];
@@ -282,7 +282,7 @@ async fn no_request_fails_while_revisions_are_swapped() {
 }
 
 #[tokio::test]
-async fn a_removed_revision_finishes_what_it_began() {
+async fn removed_revision_completes_in_flight_requests() {
     let (go, gone) = tokio::sync::watch::channel(false);
     let old = Backend::start(move |_, _| {
         let mut gone = gone.clone();
@@ -347,7 +347,7 @@ async fn shutdown_lets_running_requests_end() {
 }
 
 #[tokio::test]
-async fn a38_who_connects_and_says_little_is_cut() {
+async fn a38_slow_request_header_times_out_and_closes_connection() {
     let folder = tempfile::tempdir().expect("a folder");
     let mut options =
         GatewayOptions::new("127.0.0.1:0".parse().expect("an address"), folder.path().into());
@@ -401,7 +401,7 @@ async fn hurried(within: Duration) -> Env {
 }
 
 #[tokio::test]
-async fn a_body_that_trickles_is_no_fault_of_the_replica() {
+async fn slow_request_body_does_not_trigger_replica_timeout() {
     let mut answer = String::new();
     // On a busy machine a single byte may be delayed past the timeout, so retry with longer
     // timeouts.
@@ -437,7 +437,7 @@ async fn trickle(within: Duration) -> String {
 }
 
 #[tokio::test]
-async fn a_body_that_stops_half_way_is_its_senders_fault() {
+async fn stalled_request_body_is_a_client_error() {
     let (backend, env) = (echo().await, hurried(Duration::from_secs(2)).await);
     env.gateway.set_routes(vec![route(1, vec![revision(1, 1_000, &[backend.address])])]);
     env.until_ready(1).await;
@@ -454,7 +454,7 @@ async fn a_body_that_stops_half_way_is_its_senders_fault() {
 }
 
 #[tokio::test]
-async fn a_replica_that_does_not_answer_what_it_got_has_failed() {
+async fn replica_response_timeout_returns_504_and_counts_as_error() {
     let backend = Backend::start(|_, request| async move {
         let _ = request.into_body().collect().await;
         std::future::pending().await

@@ -304,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hybrid_host_is_read_and_planned() {
+    fn hybrid_cgroup_layout_is_parsed_and_planned() {
         let layout = CgroupLayout::parse(HYBRID, MOUNTS);
         assert_eq!(layout.version, CgroupHierarchy::Hybrid);
         let memory = PathBuf::from("/sys/fs/cgroup/memory/a/b");
@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn a_v2_host_needs_one_directory_for_all() {
+    fn cgroup_v2_plan_uses_one_directory_for_all_controllers() {
         let mounts = "25 23 0:22 / /sys/fs/cgroup rw - cgroup2 cgroup2 rw,nsdelegate\n";
         let layout = CgroupLayout::parse("0::/user.slice/a.service\n", mounts);
         assert_eq!(layout.version, CgroupHierarchy::V2);
@@ -330,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn an_agent_that_is_in_its_leaf_already_plans_beside_it() {
+    fn agent_in_leaf_cgroup_plans_worker_cgroups_as_siblings() {
         let mounts = "25 23 0:22 / /sys/fs/cgroup rw - cgroup2 cgroup2 rw,nsdelegate\n";
         let unit = PathBuf::from("/sys/fs/cgroup/a.service");
         for own in ["0::/a.service\n", "0::/a.service/runyard-agent\n"] {
@@ -342,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn workers_have_their_cgroups_in_a_neighbour_or_none_at_all() {
+    fn worker_cgroups_use_sibling_unit_or_are_disabled() {
         let slice = tempfile::tempdir().expect("a folder");
         let own = slice.path().join("agent.service");
         let layout = || CgroupLayout {
@@ -364,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn a_container_sees_its_part_of_the_tree() {
+    fn cgroup_path_in_container_is_relative_to_mount_root() {
         let mounts = "25 23 0:22 /docker/abc /sys/fs/cgroup ro - cgroup2 cgroup2 rw\n";
         let layout = CgroupLayout::parse("0::/docker/abc/x\n", mounts);
         assert_eq!(layout.writable["v2"], PathBuf::from("/sys/fs/cgroup/x"));

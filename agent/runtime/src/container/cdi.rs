@@ -31,7 +31,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_an_engine_reads_and_is_of_gpus_counts() {
+    fn only_engine_readable_nvidia_gpu_cdi_specs_are_detected() {
         for (name, text, counts) in [
             ("nvidia.yaml", "---\ncdiVersion: 0.5.0\nkind: nvidia.com/gpu\ndevices: []\n", true),
             ("any.json", r#"{"cdiVersion":"0.5.0","kind":"nvidia.com/gpu"}"#, true),

@@ -382,7 +382,7 @@ mod tests {
     }
 
     #[test]
-    fn a30_a_container_gets_nothing_of_the_host_but_what_is_named() {
+    fn a30_container_gets_only_listed_host_mounts_and_devices() {
         for kind in [EngineKind::Podman, EngineKind::Docker] {
             let all = words(kind, |_| {}).expect("a command");
             let at = all.iter().position(|word| word.contains("busybox")).expect("the image");
@@ -411,7 +411,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_with_a_port_of_its_own_is_reached_by_one_of_the_host() {
+    fn container_server_port_is_published_on_host_port() {
         let at = "127.0.0.1:40123".parse().expect("an address");
         for (kind, name) in [(EngineKind::Podman, "private"), (EngineKind::Docker, "bridge")] {
             let own = words(kind, |container| {
@@ -438,7 +438,7 @@ mod tests {
     }
 
     #[test]
-    fn a_container_is_who_its_stage_is_and_shares_the_processors_as_others_do() {
+    fn container_runs_as_stage_user_with_cpu_shares() {
         static STAGES: LazyLock<UnixUser> =
             LazyLock::new(|| UnixUser { uid: 998, gid: 996, groups: vec![996, 44] });
         let of = |user: Option<&'static UnixUser>| {
@@ -458,14 +458,14 @@ mod tests {
     }
 
     #[test]
-    fn what_is_mounted_in_a_folder_is_found_with_blanks_in_its_name() {
+    fn nested_mounts_with_spaces_in_path_are_found() {
         let mounts = "22 1 0:1 / / rw - ext4 a rw\n23 22 0:2 / /data rw - nfs b rw\n\
                       24 23 0:3 / /data/a\\040b rw - nfs c rw\n25 22 0:4 / /data2 rw - nfs d rw\n";
         assert_eq!(mounted_below(Path::new("/data"), mounts), [PathBuf::from("/data/a b")]);
     }
 
     #[test]
-    fn a30_a_path_can_not_become_an_option() {
+    fn a30_bind_mount_path_cannot_inject_options() {
         let said = words(EngineKind::Podman, |container| {
             let path = "/data,dst=/etc".into();
             container.binds.push(BindMount { path, read_only: true });

@@ -410,7 +410,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_container_is_removed_by_the_engine_that_has_started_it() {
+    fn container_engine_is_identified_from_start_command() {
         let kind = |program: &str| {
             let engine = ContainerEngine::of_command(&[program.into(), "run".into()])?;
             Some((engine.kind, engine.program))
@@ -422,7 +422,7 @@ mod tests {
     }
 
     #[test]
-    fn docker_tells_whether_memory_had_run_out() {
+    fn oom_kill_is_read_from_docker_inspect() {
         let dir = tempfile::tempdir().expect("a folder");
         let program = dir.path().join("docker");
         let script = r#"#!/bin/sh

@@ -201,7 +201,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a27_a_visitor_gets_secrets_by_a_pipe_and_by_no_argument() {
+    fn a27_container_exec_passes_secrets_by_pipe_not_argv() {
         let doors = tempfile::tempdir().expect("a folder");
         let env = [("HF_TOKEN", "it's secret"), ("LD_PRELOAD_", "evil"), ("no name", "x")];
         let env = env.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn visitors_end_with_their_visit_and_all_at_the_agents_start() {
+    fn exec_processes_are_killed_at_session_end_and_agent_start() {
         use std::os::unix::process::ExitStatusExt as _;
         let agent = format!("test-{}", std::process::id());
         let visit = |name: &str| {

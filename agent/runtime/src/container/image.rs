@@ -276,7 +276,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_command_of_an_image_is_read_word_by_word() {
+    fn image_entrypoint_is_parsed_into_argv_and_cwd() {
         let read = |line: &str| {
             let ImageEntrypoint { argv, cwd } = program(line).expect("a command");
             let argv: Vec<_> =
@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn an_images_digest_is_that_of_its_own_repository() {
+    fn image_digest_must_match_its_repository() {
         let digest = Digest::of(b"manifest");
         let known = |repository: &str| format!("{repository}@sha256:{digest}");
         let image = |name| ImageRef::parse(name).expect("an image");

@@ -66,7 +66,7 @@ mod tests {
     use crate::container::engine::EngineKind;
 
     #[test]
-    fn podman_is_asked_again_for_a_name_only_when_an_image_has_changed() {
+    fn podman_image_lookup_is_cached_until_images_change() {
         let dir = tempfile::tempdir().expect("a folder");
         let (program, images) = (dir.path().join("podman"), dir.path().join("images.json"));
         let (calls, answer) = (dir.path().join("calls"), dir.path().join("answer"));

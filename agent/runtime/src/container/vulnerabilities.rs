@@ -161,7 +161,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a30_a_program_by_which_an_image_gets_out_is_told_with_what_closes_it() {
+    fn a30_vulnerable_container_runtime_is_reported_with_fix() {
         let [runc, toolkit] = &PROGRAMS;
         let holes = |program, said: &str| leak(program, said).map_or(0, |leak| leak.holes.len());
         for (said, count) in [

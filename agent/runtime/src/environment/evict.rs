@@ -134,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_else_lies_in_their_folder_is_no_environment_and_does_not_go() {
+    fn environment_eviction_ignores_unrelated_directories() {
         let dir = tempfile::tempdir().expect("a folder");
         let half = "0123456789abcdef".repeat(2);
         for name in [half.as_str(), "lost+found", "datasets", half.to_uppercase().as_str()] {

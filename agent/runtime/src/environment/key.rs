@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_part_counts_and_none_runs_into_the_next() {
+    fn environment_key_covers_every_field_unambiguously() {
         let spec = |r: &str, i: Option<&str>| EnvironmentSpec {
             requirements: r.into(),
             index: i.map(Into::into),

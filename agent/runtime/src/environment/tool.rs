@@ -120,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn versions_match_by_part() {
+    fn python_versions_match_by_component() {
         assert!(matches_version("3.11.7", "3.11") && matches_version("3.11.7", "3.11.7"));
         assert!(!matches_version("3.1.1", "3.11") && !matches_version("3.11.7", "3.1"));
     }

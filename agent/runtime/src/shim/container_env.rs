@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_shell_takes_values_as_they_are() {
+    fn container_env_values_survive_shell_quoting() {
         let values = ["plain", "a b", "it's", "$(id) `id` \\ \"x\"", "two\nlines\n\n", "", "ä=é"];
         let inner: Vec<(OsString, OsString)> =
             values.iter().enumerate().map(|(n, v)| (format!("V{n}").into(), v.into())).collect();

@@ -174,7 +174,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_of_the_mount_table_is_read() {
+    fn mountinfo_line_is_parsed_and_unescaped() {
         let text = br"36 35 98:0 /mnt1 /mnt/a\040b\134c rw,nosuid,noexec,noatime master:1 - ext3 /dev/x rw";
         let flags = MsFlags::MS_NOSUID | MsFlags::MS_NOEXEC | MsFlags::MS_NOATIME;
         assert_eq!(line(text), Some((r"/mnt/a b\c".into(), flags)));
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn what_can_not_be_shown_leaves_the_link_and_the_others_are_shown() {
+    fn failed_read_only_bind_keeps_symlink_and_other_mounts_succeed() {
         let dir = tempfile::tempdir().expect("a folder");
         let path = |name: &str| dir.path().join(name);
         std::fs::create_dir(path("host")).expect("made");

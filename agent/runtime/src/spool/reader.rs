@@ -338,7 +338,7 @@ mod tests {
     use crate::spec::SpoolLimits;
 
     #[test]
-    fn a_reader_that_follows_sees_records_of_all_sizes_once_and_its_buffer_stays_small() {
+    fn following_spool_reader_sees_each_record_once_with_bounded_buffer() {
         let dir = tempfile::tempdir().expect("a folder");
         let limits = SpoolLimits { segment_bytes: 6 << 20, ..SpoolLimits::default() };
         let mut writer = SpoolWriter::new(dir.path(), limits);

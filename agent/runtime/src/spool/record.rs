@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_survives_the_way_and_no_flipped_byte_does() {
+    fn spool_record_round_trips_and_corruption_is_detected() {
         let bytes = sample();
         let ParsedRecord::Record(record, used) = parse(&bytes) else { panic!("an intact record") };
         assert_eq!(used, bytes.len());

@@ -152,7 +152,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_fails_here_is_not_the_shims_silence() {
+    fn local_io_errors_are_not_classified_as_unresponsive_shim() {
         let worker = WorkerDir { path: "/nowhere/w".into(), uid: "w".into() };
         let is_silent = |errno: Errno| {
             let error = worker.unheard("stop 0", io::Error::from(errno));

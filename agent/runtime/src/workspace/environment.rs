@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn the_contract_is_there_and_a_stage_may_add_to_it() {
+    fn stage_env_has_contract_variables_and_stage_additions() {
         let space = Workspace::open(Path::new("/w"));
         let host = [("PATH".into(), "/bin".into())];
         let mut from = StageEnv {

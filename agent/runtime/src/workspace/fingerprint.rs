@@ -104,7 +104,7 @@ mod tests {
     type Touch = fn(&Workspace) -> io::Result<()>;
 
     #[test]
-    fn whatever_a_stage_does_and_undoes_shows() {
+    fn workspace_fingerprint_detects_even_reverted_changes() {
         let touches: [(&str, Touch); 12] = [
             ("a file in work", |s| std::fs::write(s.work().join("x"), "")),
             ("a file made and removed in work", |s| {
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn an_attribute_shows_and_so_do_renames_of_what_lies_around_it_not() {
+    fn workspace_fingerprint_detects_xattr_change_but_not_parent_rename() {
         let dir = tempfile::tempdir().expect("a folder");
         let around = dir.path().join("a");
         std::fs::create_dir(&around).expect("made");

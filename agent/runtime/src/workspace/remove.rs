@@ -61,7 +61,7 @@ mod tests {
     use crate::account::Account;
 
     #[test]
-    fn a_plain_user_removes_what_his_stage_has_closed_and_nothing_that_a_link_leads_to() {
+    fn unprivileged_removal_handles_locked_dirs_and_does_not_follow_symlinks() {
         let nobody = Account::find("nobody").expect("the list of users");
         let Some(nobody) = nobody.filter(|_| nix::unistd::Uid::effective().is_root()) else {
             return runyard_testkit::skip("it needs root, and a user `nobody`");

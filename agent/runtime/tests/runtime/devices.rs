@@ -81,7 +81,7 @@ fn a_stage_opens_its_own_devices_and_no_others() {
 }
 
 #[test]
-fn without_mounts_of_its_own_a_stage_opens_all_and_the_node_says_so() {
+fn stage_without_mount_namespace_opens_all_devices_and_probe_reports_it() {
     let yard = Yard::new();
     let Some(files) = devices(&yard) else { return };
     let worker =

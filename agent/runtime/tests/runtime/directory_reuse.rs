@@ -28,7 +28,7 @@ fn hidden(root: &Path) -> Vec<PathBuf> {
 }
 
 #[test]
-fn the_next_worker_in_a_folder_sees_nothing_of_the_one_before() {
+fn reused_shim_directory_leaks_nothing_from_previous_worker() {
     if runyard_testkit::delegate_to_own_process() {
         return;
     }
@@ -74,7 +74,7 @@ fn the_next_worker_in_a_folder_sees_nothing_of_the_one_before() {
 }
 
 #[test]
-fn a_folder_that_holds_anything_else_is_not_used_again() {
+fn shim_directory_with_unexpected_content_is_not_reused() {
     if runyard_testkit::delegate_to_own_process() {
         return;
     }
@@ -121,7 +121,7 @@ fn a_folder_that_holds_anything_else_is_not_used_again() {
 }
 
 #[test]
-fn f25_the_folder_of_a_lost_shim_and_one_that_never_began_are_not_used_again() {
+fn f25_directory_of_lost_or_unstarted_shim_is_not_reused() {
     if runyard_testkit::delegate_to_own_process() {
         return;
     }
@@ -139,7 +139,7 @@ fn f25_the_folder_of_a_lost_shim_and_one_that_never_began_are_not_used_again() {
 }
 
 #[test]
-fn f24_what_a_crash_left_of_spares_is_cleared_at_the_start() {
+fn f24_pool_directories_left_by_crash_are_cleared_on_start() {
     if runyard_testkit::delegate_to_own_process() {
         return;
     }
@@ -162,7 +162,7 @@ fn f24_what_a_crash_left_of_spares_is_cleared_at_the_start() {
 }
 
 #[test]
-fn a_second_shim_that_waits_for_the_lock_does_not_take_the_next_worker() {
+fn duplicate_shim_waiting_for_lock_does_not_take_next_worker() {
     if runyard_testkit::delegate_to_own_process() {
         return;
     }

@@ -31,7 +31,7 @@ fn requirements(dir: &Path, text: &str) -> EnvironmentSpec {
 }
 
 #[test]
-fn one_is_built_once_shared_pinned_and_evicted() {
+fn environment_is_built_once_shared_pinned_and_evicted() {
     let root = tempfile::tempdir().expect("a folder");
     wheel(root.path());
     let cache = EnvironmentCache::new(root.path().join("cache"));
@@ -81,7 +81,7 @@ fn one_is_built_once_shared_pinned_and_evicted() {
 }
 
 #[test]
-fn a_failure_carries_the_end_of_the_output_and_leaves_nothing() {
+fn failed_environment_build_reports_output_tail_and_cleans_up() {
     let root = tempfile::tempdir().expect("a folder");
     let cache = EnvironmentCache::new(root.path().join("cache"));
     let spec = requirements(root.path(), "no-such-package==9");
@@ -127,7 +127,7 @@ fn await_end_of_builds(dir: &Path) {
 }
 
 #[test]
-fn a_silent_build_is_called_off_with_all_that_it_started() {
+fn cancelling_silent_environment_build_kills_its_processes() {
     let root = tempfile::tempdir().expect("a folder");
     let (cache, spec) = (EnvironmentCache::new(root.path().join("cache")), slow(root.path()));
     let begun = root.path().join("begun");
@@ -142,7 +142,7 @@ fn a_silent_build_is_called_off_with_all_that_it_started() {
 }
 
 #[test]
-fn f24_nobody_rebuilds_beside_the_build_of_a_killed_agent() {
+fn f24_environment_is_not_rebuilt_concurrently_with_killed_agents_build() {
     let root = tempfile::tempdir().expect("a folder");
     let (cache, spec) = (root.path().join("cache"), slow(root.path()));
     let begun = root.path().join("begun");
@@ -182,7 +182,7 @@ fn f24_nobody_rebuilds_beside_the_build_of_a_killed_agent() {
 }
 
 #[test]
-fn a_build_is_not_spared_when_memory_runs_out_though_its_agent_is() {
+fn environment_build_does_not_inherit_agent_oom_protection() {
     // This branch runs when the test re-executes itself as an OOM-protected agent.
     if let Some(dir) = std::env::var_os("SPARED_BUILDER") {
         let dir = Path::new(&dir);
@@ -210,7 +210,7 @@ fn a_build_is_not_spared_when_memory_runs_out_though_its_agent_is() {
 }
 
 #[test]
-fn a_lock_is_read_as_the_stages_user_and_without_the_settings_beside_it() {
+fn uv_lock_is_exported_as_stage_user_ignoring_local_config() {
     let paths = std::env::var_os("PATH").expect("a PATH");
     if !std::env::split_paths(&paths).any(|folder| folder.join("uv").exists()) {
         return skip("a uv.lock: no uv on the PATH");

@@ -80,7 +80,7 @@ fn watch_life(worker: &WorkerDir, state: WorkerDirState, word: &str) {
 }
 
 #[test]
-fn f32_a_daemon_that_leaves_its_cgroup_and_hides_is_dead_before_its_worker_is_released() {
+fn f32_daemon_escaping_its_cgroup_is_killed_before_worker_release() {
     let layout = CgroupLayout::detect();
     let roots: Vec<PathBuf> = layout.writable.values().cloned().collect();
     if roots.is_empty() {
@@ -109,7 +109,7 @@ fn frozen(layout: &CgroupLayout, name: &str) -> Option<Freezer> {
 }
 
 #[test]
-fn f32_what_does_not_die_keeps_its_worker_from_being_released() {
+fn f32_unkillable_process_blocks_worker_release() {
     let layout = CgroupLayout::detect();
     let Some(freezer) = frozen(&layout, "stopped") else {
         return skip("a process that does not die: no cgroup v1 freezer here");
@@ -133,7 +133,7 @@ fn f32_what_does_not_die_keeps_its_worker_from_being_released() {
 }
 
 #[test]
-fn f25_a_killed_shims_worker_is_not_over_before_what_hides_and_does_not_die() {
+fn f25_hidden_unkillable_process_blocks_cleanup_after_shim_is_killed() {
     let layout = CgroupLayout::detect();
     let Some(freezer) = frozen(&layout, "killed") else {
         return skip("a process that does not die: no cgroup v1 freezer here");
@@ -169,7 +169,7 @@ fn f25_a_killed_shims_worker_is_not_over_before_what_hides_and_does_not_die() {
 }
 
 #[test]
-fn f25_a_shim_killed_with_its_keeper_is_waited_for_until_its_namespace_is_empty() {
+fn f25_cleanup_waits_for_empty_pid_namespace_after_shim_and_keeper_are_killed() {
     let layout = CgroupLayout::detect();
     let Some(freezer) = frozen(&layout, "orphaned") else {
         return skip("a process that does not die: no cgroup v1 freezer here");

@@ -29,7 +29,7 @@ fn said(output: &Output) -> (Option<i32>, String, String) {
 }
 
 #[test]
-fn a_command_is_where_the_stage_is() {
+fn exec_command_runs_in_stage_environment() {
     let yard = Yard::new();
     for isolation in [IsolationMode::Auto, IsolationMode::User, IsolationMode::None] {
         let gate = Gate::new(&yard);
@@ -58,12 +58,12 @@ fn a_command_is_where_the_stage_is() {
 }
 
 #[test]
-fn a_command_ends_with_the_stage_and_when_nobody_wants_it() {
+fn exec_command_ends_with_stage_or_when_abandoned() {
     come_and_go();
 }
 
 #[test]
-fn a_command_enters_and_ends_before_linux_5_3_too() {
+fn exec_command_works_without_pidfd_open() {
     refuse(nix::libc::SYS_pidfd_open, nix::libc::ENOSYS);
     come_and_go();
 }
@@ -107,7 +107,7 @@ fn come_and_go() {
 }
 
 #[test]
-fn what_a_user_sets_is_the_commands_and_not_that_of_who_enters() {
+fn exec_env_applies_to_command_not_to_entering_helper() {
     let yard = Yard::new();
     let gate = Gate::new(&yard);
     let worker = yard.start(&yard.script(&format!("echo up; {}", gate.wait())));

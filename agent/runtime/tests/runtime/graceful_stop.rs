@@ -21,7 +21,7 @@ while True:
 ";
 
 #[test]
-fn who_works_below_a_shell_has_the_grace_and_no_more_of_it_than_he_needs() {
+fn child_of_shell_gets_grace_period_and_stop_ends_when_it_exits() {
     let yard = Yard::new();
     std::fs::write(yard.path().join("train.py"), TRAINING).expect("written");
     for isolation in [IsolationMode::Auto, IsolationMode::User, IsolationMode::None] {
@@ -41,7 +41,7 @@ fn who_works_below_a_shell_has_the_grace_and_no_more_of_it_than_he_needs() {
 }
 
 #[test]
-fn a_second_stop_shortens_the_grace_of_one_whose_shell_is_gone() {
+fn second_stop_shortens_grace_period_after_shell_exits() {
     let yard = Yard::new();
     let deaf = "sh -c 'trap \"\" TERM; echo ready; while :; do sleep 0.05; done'; echo went on";
     for isolation in [IsolationMode::Auto, IsolationMode::User, IsolationMode::None] {

@@ -12,7 +12,7 @@ use runyard_runtime::{IsolationMode, WorkerDir, WorkerDirState, WorkerError};
 use runyard_testkit::skip;
 
 #[test]
-fn f33_a_shim_that_waits_for_a_dead_file_server_can_be_killed_and_leaves_nothing() {
+fn f33_shim_blocked_on_hung_file_server_can_be_killed_cleanly() {
     let yard = Yard::new();
     let silent = match Silent::mount(&yard.path().join("silent")) {
         Ok(silent) => silent,
@@ -36,7 +36,7 @@ fn f33_a_shim_that_waits_for_a_dead_file_server_can_be_killed_and_leaves_nothing
 }
 
 #[test]
-fn f30_a_number_that_another_process_has_by_now_is_not_killed() {
+fn f30_kill_does_not_signal_reused_pid() {
     let yard = Yard::new();
     let worker = WorkerDir::create(yard.path(), &yard.script("true")).expect("a worker");
     assert!(!worker.kill("never begun").expect("looked"));
@@ -74,7 +74,7 @@ fn hold(worker: &WorkerDir) -> Flock<File> {
 }
 
 #[test]
-fn f33_a_shim_without_a_socket_or_an_answer_is_silent_and_one_that_has_ended_is_stopped() {
+fn f33_stop_reports_unresponsive_shim_and_succeeds_for_exited_shim() {
     let yard = Yard::new();
     let worker = WorkerDir::create(yard.path(), &yard.script("true")).expect("a worker");
     let lock = hold(&worker);

@@ -9,7 +9,7 @@ use runyard_runtime::{CgroupLimits, Isolation, IsolationMode, PIDS_BY_NAMESPACE_
 use runyard_testkit::skip;
 
 #[test]
-fn the_probe_says_what_workers_get() {
+fn isolation_probe_matches_worker_isolation() {
     let yard = Yard::new();
     let got = Isolation::probe(&yard.launcher, yard.path()).expect("probed");
     eprintln!("{got:?}\n{}", got.promise());
@@ -65,7 +65,7 @@ fn a_stage_sees_only_its_own_processes_and_tmp() {
 }
 
 #[test]
-fn a_file_that_is_kept_with_its_folder_keeps_its_content() {
+fn file_kept_with_its_directory_in_private_tmp_retains_content() {
     let yard = Yard::new();
     let host = tempfile::tempdir_in("/tmp").expect("a folder");
     let input = host.path().join("input.csv");
@@ -84,7 +84,7 @@ fn a_file_that_is_kept_with_its_folder_keeps_its_content() {
 }
 
 #[test]
-fn a_private_tmp_that_can_not_be_made_whole_is_not_made_at_all() {
+fn private_tmp_setup_is_all_or_nothing() {
     let yard = Yard::new();
     let host = tempfile::tempdir_in("/tmp").expect("a folder");
     let name = host.path().file_name().expect("a name");
@@ -109,7 +109,7 @@ fn a_private_tmp_that_can_not_be_made_whole_is_not_made_at_all() {
 }
 
 #[test]
-fn f31_out_of_memory_is_told_with_its_peak() {
+fn f31_oom_kill_is_reported_with_peak_memory() {
     let layout = CgroupLayout::detect();
     if !layout.limits("memory") {
         return skip(format!("a limit of memory: no cgroup for it: {:?}", layout.refused));
@@ -135,7 +135,7 @@ fn f31_out_of_memory_is_told_with_its_peak() {
 }
 
 #[test]
-fn stages_that_want_all_processors_share_them_as_they_asked() {
+fn cpu_bound_stages_share_cpu_in_proportion_to_requests() {
     let layout = CgroupLayout::detect();
     if !layout.limits("cpu") {
         return skip(format!("a share of processors: no cgroup for it: {:?}", layout.refused));
@@ -168,7 +168,7 @@ fn stages_that_want_all_processors_share_them_as_they_asked() {
 }
 
 #[test]
-fn no_program_of_the_host_gives_a_stage_more_rights_than_it_has() {
+fn stage_runs_with_no_new_privs() {
     let yard = Yard::new();
     for isolate in [IsolationMode::Auto, IsolationMode::User, IsolationMode::None] {
         let mut spec = yard.script("grep NoNewPrivs /proc/self/status");
@@ -233,7 +233,7 @@ fn f31_a_fork_bomb_stays_within_its_pid_namespace_and_no_cgroup_is_made() {
 }
 
 #[test]
-fn f25_what_lives_without_a_process_ends_with_a_killed_stage_too() {
+fn f25_sysv_ipc_objects_are_removed_with_killed_stage() {
     // Creates System V shared memory, semaphores and a message queue.
     const LEAVE: &str = "perl -e 'shmget($ARGV[0], 4096, 01600); semget($ARGV[0], 1, 01600); msgget($ARGV[0], 01600)'";
     let key = std::process::id().to_string();

@@ -37,7 +37,7 @@ fn start_with(yard: &Yard, spec: &WorkerSpec, wanted: u32) -> WorkerDir {
 }
 
 #[test]
-fn a_keeper_takes_one_worker_after_another_and_each_is_as_if_alone() {
+fn reused_keeper_runs_each_worker_in_clean_state() {
     let yard = Yard::new();
     for isolate in [IsolationMode::Auto, IsolationMode::User, IsolationMode::None] {
         let gate = Gate::new(&yard);
@@ -74,7 +74,7 @@ fn a_keeper_takes_one_worker_after_another_and_each_is_as_if_alone() {
 }
 
 #[test]
-fn what_is_mounted_while_a_shim_waits_is_there_for_its_worker() {
+fn mount_added_while_shim_is_idle_is_visible_to_its_worker() {
     if !nix::unistd::Uid::effective().is_root() {
         return skip("mounts made while a shim waits: only root makes any");
     }
@@ -107,7 +107,7 @@ fn what_is_mounted_while_a_shim_waits_is_there_for_its_worker() {
 }
 
 #[test]
-fn a_worker_leaves_no_descriptor_with_its_keeper() {
+fn worker_leaks_no_file_descriptors_into_keeper() {
     if !nix::unistd::Uid::effective().is_root() {
         return skip("descriptors of keepers: only root sees them");
     }
@@ -135,7 +135,7 @@ fn a_worker_leaves_no_descriptor_with_its_keeper() {
 }
 
 #[test]
-fn a29_nobody_follows_in_a_memory_that_held_secrets_or_was_left_half_changed() {
+fn a29_keeper_is_not_reused_after_secrets_or_killed_shim() {
     let yard = Yard::new();
     let gate = Gate::new(&yard);
     let worker = WorkerDir::create(yard.path(), &yard.script(&gate.wait())).expect("a worker");
@@ -152,7 +152,7 @@ fn a29_nobody_follows_in_a_memory_that_held_secrets_or_was_left_half_changed() {
 }
 
 #[test]
-fn keepers_that_have_left_are_not_waited_for() {
+fn launch_does_not_wait_for_dead_keepers() {
     if !nix::unistd::Uid::effective().is_root() {
         return skip("keepers that left: only root sees what a keeper waits for");
     }
@@ -172,7 +172,7 @@ fn keepers_that_have_left_are_not_waited_for() {
 }
 
 #[test]
-fn f24_a_keeper_stays_with_its_worker_and_leaves_after_its_agent() {
+fn f24_keeper_exits_after_agent_only_once_its_worker_ends() {
     let yard = Yard::new();
     let (first, second) = (Gate::new(&yard), Gate::new(&yard));
     let idle = yard.start(&yard.script(&first.wait()));

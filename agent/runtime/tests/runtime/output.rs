@@ -9,7 +9,7 @@ use runyard_runtime::WorkerDir;
 use runyard_runtime::spool::{OutputStream, RecordBody};
 
 #[test]
-fn a_stage_that_writes_line_by_line_makes_few_records_and_no_byte_less() {
+fn line_by_line_output_is_batched_into_few_records_without_loss() {
     const LINES: usize = 20_000;
     let yard = Yard::new();
     // `echo` is a shell builtin, so each line is one write.
@@ -27,7 +27,7 @@ fn a_stage_that_writes_line_by_line_makes_few_records_and_no_byte_less() {
 }
 
 #[test]
-fn a_line_after_silence_and_the_end_of_a_busy_stage_are_not_held_back() {
+fn output_burst_is_flushed_without_further_writes() {
     let yard = Yard::new();
     let worker = yard.start(&yard.script("echo one; echo two; echo three; exec sleep 1000"));
     // After a burst of writes, all output arrives without a further write to flush it.
@@ -41,7 +41,7 @@ fn a_line_after_silence_and_the_end_of_a_busy_stage_are_not_held_back() {
 }
 
 #[test]
-fn what_is_left_to_read_when_a_stage_ends_is_kept_however_slow_the_disk_is() {
+fn output_pending_at_stage_exit_is_kept_on_slow_disk() {
     const BYTES: u64 = 1_040_000;
     let yard = Yard::new();
     let (gate, over) = (Gate::new(&yard), yard.path().join("over"));

@@ -39,7 +39,7 @@ fn shim(zygote: u32) -> Option<(u32, u32)> {
 }
 
 #[test]
-fn a29_no_other_process_of_its_user_reads_a_shim_not_even_before_it_has_secrets() {
+fn a29_shim_is_unreadable_by_same_user_processes_even_before_secrets() {
     if runyard_testkit::delegate_to_own_process() {
         return;
     }

@@ -144,7 +144,7 @@ impl Drop for Disk {
 }
 
 #[test]
-fn what_is_mounted_below_a_mount_is_read_only_too() {
+fn nested_mounts_are_read_only_too() {
     if !nix::unistd::Uid::effective().is_root() {
         return skip("a mount below a mount: only root can mount a tmpfs");
     }
@@ -181,7 +181,7 @@ fn what_is_mounted_below_a_mount_is_read_only_too() {
 }
 
 #[test]
-fn f25_a_shim_killed_with_a_mount_leaves_the_hosts_files_when_its_space_is_removed() {
+fn f25_workspace_removal_after_killed_shim_keeps_mounted_host_files() {
     let yard = Yard::new();
     for (name, isolate) in [("auto", IsolationMode::Auto), ("none", IsolationMode::None)] {
         let host = Host::new(&yard, name);
@@ -211,7 +211,7 @@ fn is_mounted(below: &Path) -> bool {
 }
 
 #[test]
-fn without_namespaces_the_link_stays_and_nothing_is_promised() {
+fn mount_without_namespaces_stays_a_symlink_and_is_not_reported_read_only() {
     let yard = Yard::new();
     let host = Host::new(&yard, "host");
     let worker = yard.start(&host.spec(&yard, IsolationMode::None, "cat data/x"));
@@ -225,7 +225,7 @@ fn without_namespaces_the_link_stays_and_nothing_is_promised() {
 }
 
 #[test]
-fn the_probe_says_what_a_worker_with_a_mount_gets() {
+fn isolation_probe_matches_worker_read_only_mounts() {
     let yard = Yard::new();
     let host = Host::new(&yard, "host");
     let got = Isolation::probe(&yard.launcher, yard.path()).expect("probed");

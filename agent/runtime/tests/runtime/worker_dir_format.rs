@@ -39,7 +39,7 @@ fn left(yard: &Yard, lock: &str) -> WorkerDir {
 }
 
 #[test]
-fn f24_what_a_shim_of_old_has_left_is_read() {
+fn f24_agent_reads_worker_directory_of_older_shim() {
     let yard = Yard::new();
     let worker = left(&yard, "4711 e1f0 1766500000100 987654\n");
     assert_eq!(worker.spec().expect("readable").argv, ["train"]);
@@ -94,7 +94,7 @@ fn f24_what_a_shim_of_old_has_left_is_read() {
 }
 
 #[test]
-fn f24_a_living_shim_of_old_is_understood_and_understands() {
+fn f24_agent_interoperates_with_running_older_shim() {
     let yard = Yard::new();
     let worker = left(&yard, "4711 e1f0 1766500000100 987654\n");
     std::fs::remove_file(worker.path().join("status")).expect("removed");
@@ -133,7 +133,7 @@ fn f24_a_living_shim_of_old_is_understood_and_understands() {
 }
 
 #[test]
-fn f24_an_agent_of_old_finds_what_it_knows() {
+fn f24_worker_directory_stays_readable_by_older_agent() {
     let yard = Yard::new();
     let gate = Gate::new(&yard);
     let worker = yard.start(&yard.script(&format!("echo hello; {}", gate.wait())));

@@ -14,7 +14,7 @@ use runyard_runtime::{
 use runyard_testkit::skip;
 
 #[test]
-fn exit_code_streams_and_environment_come_back() {
+fn worker_gets_environment_and_reports_exit_code_and_streams() {
     let yard = Yard::new();
     let mut spec = yard.script("echo out $A; echo err >&2; cat; exit 7");
     spec.env.push(("A".into(), "b c".into()));
@@ -29,7 +29,7 @@ fn exit_code_streams_and_environment_come_back() {
 }
 
 #[test]
-fn what_can_not_start_says_why() {
+fn worker_start_failure_reports_reason() {
     let yard = Yard::new();
     let mut spec = yard.script("");
     spec.argv = vec!["no-such-command".into()];
@@ -44,7 +44,7 @@ fn what_can_not_start_says_why() {
 }
 
 #[test]
-fn a_simple_command_goes_without_its_shell_and_one_that_fails_has_it() {
+fn simple_command_skips_shell_and_falls_back_if_exec_fails() {
     let yard = Yard::new();
     let shell = |command: &str| {
         let mut spec = yard.script(command);
@@ -70,7 +70,7 @@ fn a_simple_command_goes_without_its_shell_and_one_that_fails_has_it() {
 }
 
 #[test]
-fn a_worker_can_be_asked_and_stopped_from_its_first_moment() {
+fn worker_accepts_ping_and_stop_immediately_after_launch() {
     let yard = Yard::new();
     for _ in 0..5 {
         let worker = yard.start(&yard.script("sleep 100"));
@@ -89,7 +89,7 @@ fn a_worker_can_be_asked_and_stopped_from_its_first_moment() {
 }
 
 #[test]
-fn a_folder_starts_once() {
+fn worker_directory_cannot_be_launched_twice() {
     let yard = Yard::new();
     let (worker, _) = yard.run(&yard.script("echo x"));
     let error = yard.launcher.launch(worker.path(), &[]).expect_err("started twice");
@@ -101,12 +101,12 @@ fn a_folder_starts_once() {
 }
 
 #[test]
-fn a_notice_comes_to_who_handles_it_and_ends_no_shell_around_it() {
+fn notice_signal_reaches_handler_without_killing_wrapping_shell() {
     notices();
 }
 
 #[test]
-fn a_notice_comes_before_linux_5_3_too() {
+fn notice_signal_works_without_pidfd_open() {
     refuse(libc::SYS_pidfd_open, libc::ENOSYS);
     notices();
 }
@@ -128,7 +128,7 @@ fn notices() {
 }
 
 #[test]
-fn a_signal_is_told_from_an_exit_and_passed_on() {
+fn signal_death_is_distinguished_from_exit_and_signals_are_forwarded() {
     let yard = Yard::new();
     let (_, status) = yard.run(&yard.script("kill -SEGV $$"));
     assert_eq!((status.code, status.signal), (None, Some(11)));
@@ -143,7 +143,7 @@ fn a_signal_is_told_from_an_exit_and_passed_on() {
 }
 
 #[test]
-fn stop_deadline_and_timeout_end_a_stage_and_say_which() {
+fn stop_deadline_and_timeout_end_stage_with_distinct_reasons() {
     let yard = Yard::new();
     let script = "trap 'echo bye; exit 5' TERM; echo up; while :; do sleep 0.05; done";
     let worker = yard.start(&yard.script(script));
@@ -185,7 +185,7 @@ fn a_later_deadline_replaces_an_earlier_one(yard: &Yard, script: &str) {
 }
 
 #[test]
-fn f22_a_deadline_that_passed_while_the_shim_stood_still_is_not_undone_by_a_later_one() {
+fn f22_deadline_expired_while_shim_was_paused_cannot_be_extended() {
     let now = runyard_runtime::clock::boottime_ms;
     let yard = Yard::new();
     let until = |at| {
@@ -218,7 +218,7 @@ fn f22_a_deadline_that_passed_while_the_shim_stood_still_is_not_undone_by_a_late
 }
 
 #[test]
-fn f22_what_an_engines_daemon_has_started_ends_with_its_client() {
+fn f22_process_started_by_container_daemon_ends_with_its_client() {
     use std::os::unix::process::ExitStatusExt as _;
     let yard = Yard::new();
     let deaf = "trap '' TERM; echo up; while :; do sleep 0.05; done";
@@ -258,7 +258,7 @@ fn overdue(yard: &Yard) -> ExitStatus {
 }
 
 #[test]
-fn time_limits_hold_where_no_timer_can_be_had() {
+fn time_limits_are_enforced_without_timerfd() {
     refuse(libc::SYS_timerfd_create, libc::ENOMEM);
     let yard = Yard::new();
     let status = overdue(&yard);
@@ -327,7 +327,7 @@ fn await_hydra(worker: &WorkerDir) {
 }
 
 #[test]
-fn f25_a_killed_shim_takes_everything_along() {
+fn f25_killing_shim_kills_all_stage_processes() {
     for isolate in [IsolationMode::Auto, IsolationMode::User, IsolationMode::None] {
         let yard = Yard::new();
         let mut spec = yard.script(HYDRA);
@@ -344,7 +344,7 @@ fn f25_a_killed_shim_takes_everything_along() {
 }
 
 #[test]
-fn f25_without_namespaces_what_hides_its_environment_dies_with_a_killed_shim_too() {
+fn f25_killing_shim_without_namespaces_kills_process_with_cleared_environment() {
     let yard = Yard::new();
     let mut spec = yard.script("env -i setsid sleep 1000 & echo $!; wait");
     spec.isolation = IsolationMode::None;
@@ -359,7 +359,7 @@ fn f25_without_namespaces_what_hides_its_environment_dies_with_a_killed_shim_too
 }
 
 #[test]
-fn f26_a_stopped_shim_loses_nothing() {
+fn f26_shim_paused_by_sigstop_loses_nothing() {
     let yard = Yard::new();
     let (gate, over) = (Gate::new(&yard), yard.path().join("over"));
     let script = format!("echo a; {}; echo b; : >{}; exit 6", gate.wait(), over.display());
@@ -381,7 +381,7 @@ fn f26_a_stopped_shim_loses_nothing() {
 }
 
 #[test]
-fn f30_life_is_the_lock_not_a_number() {
+fn f30_liveness_uses_lock_file_so_reused_pid_is_not_killed() {
     let yard = Yard::new();
     let worker = WorkerDir::create(yard.path(), &yard.script("true")).expect("a worker");
     assert_eq!(worker.state().expect("a state"), WorkerDirState::Prepared);
@@ -428,7 +428,7 @@ fn f32_daemons_die_within_the_grace_and_two_seconds() {
 }
 
 #[test]
-fn f34_over_its_quota_a_log_keeps_head_and_end_and_names_the_cut() {
+fn f34_log_over_quota_keeps_head_and_tail_and_marks_gap() {
     let yard = Yard::new();
     let mut spec =
         yard.script("i=0; while [ $i -lt 60000 ]; do echo \"line $i\"; i=$((i+1)); done");
@@ -458,7 +458,7 @@ fn f34_over_its_quota_a_log_keeps_head_and_end_and_names_the_cut() {
 }
 
 #[test]
-fn f34_a_full_disk_stops_no_stage_and_the_status_still_comes() {
+fn f34_full_disk_does_not_stop_stage_or_lose_exit_status() {
     if !nix::unistd::Uid::effective().is_root() {
         return skip("a full disk: only root can mount a small tmpfs");
     }
@@ -485,7 +485,7 @@ fn f34_a_full_disk_stops_no_stage_and_the_status_still_comes() {
 }
 
 #[test]
-fn f35_a_hundred_megabytes_without_a_newline_come_through_byte_exact_in_a_small_shim() {
+fn f35_100_mb_line_is_captured_exactly_with_bounded_shim_memory() {
     let yard = Yard::new();
     let source = yard.path().join("source");
     let mut noise = Vec::with_capacity(100 << 20);
@@ -533,7 +533,7 @@ fn a26_secrets_reach_the_stage_and_not_its_log() {
 }
 
 #[test]
-fn a43_a_shims_socket_is_its_users_alone_and_answers_no_other() {
+fn a43_shim_socket_rejects_other_users() {
     use std::os::unix::fs::PermissionsExt as _;
     if !nix::unistd::Uid::effective().is_root() {
         return skip("a socket that another user finds: only root can become another");

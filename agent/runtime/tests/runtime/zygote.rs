@@ -43,7 +43,7 @@ fn a_zygote_that_refuses_requests_and_seems_to_listen_is_replaced() {
 }
 
 #[test]
-fn all_who_launch_while_a_zygote_is_killed_get_their_shims() {
+fn concurrent_launches_succeed_when_zygote_is_killed() {
     let yard = Yard::new();
     let zygote = yard.launcher.zygote_pid().expect("a zygote");
     std::thread::scope(|scope| {
@@ -55,7 +55,7 @@ fn all_who_launch_while_a_zygote_is_killed_get_their_shims() {
 }
 
 #[test]
-fn zygotes_that_all_die_are_given_up() {
+fn launch_fails_when_every_zygote_dies() {
     let yard = Yard::new();
     let worker = WorkerDir::create(yard.path(), &yard.script("exit 2")).expect("a worker");
     let launcher = Launcher::new(Path::new("/bin/true")).expect("a launcher");

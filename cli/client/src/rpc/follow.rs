@@ -219,7 +219,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_run_that_waits_is_asked_why_soon_and_then_seldom() {
+    fn wait_reason_polling_backs_off() {
         let begun = Instant::now();
         let mut asking = WaitReasonPoll::default();
         let asked: Vec<u64> = (0..4_000)

@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn after_a_break_no_byte_comes_twice_and_none_is_missed() {
+    fn resumed_log_stream_has_no_duplicate_or_missing_bytes() {
         let mut seen = BTreeMap::new();
         let mut text = Vec::new();
         // The second stream restarts from the beginning, with different record boundaries.
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_is_handed_out_once_and_ends_always() {
+    fn log_gap_is_delivered_once_and_end_marker_always() {
         let mut seen = BTreeMap::new();
         let cut =
             v1::LogRecord { worker: "w".into(), offset: 3, cut_bytes: 10, ..Default::default() };

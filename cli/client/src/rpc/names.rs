@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn stages_of_keys() {
+    fn stage_name_is_extracted_from_target_key() {
         for (rest, stage) in [
             ("", None),
             ("train", Some("train")),
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn a_target_covers_what_is_in_it_and_no_namesake() {
+    fn run_target_covers_its_tasks_but_not_names_with_same_prefix() {
         assert!(target("").covers("digits-42/train[3]"));
         assert!(target("train").covers("digits-42/train[3]"));
         assert!(target("train[3].2").covers("digits-42/train[3]"));
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn labels_find_their_task_in_any_order() {
+    fn matrix_labels_resolve_task_in_any_order() {
         let task = |key: &str, label: &str| v1::Task {
             key: key.into(),
             label: label.into(),

@@ -22,7 +22,7 @@ fn record(offset: u64, data: &str) -> Result<v1::LogRecord, Status> {
 }
 
 #[tokio::test]
-async fn a_submission_that_is_tried_again_keeps_its_key() {
+async fn retried_submission_keeps_its_idempotency_key() {
     let failures = [Status::unavailable("no leader"), Status::unavailable("no leader")];
     let script = FakeScript { submit_failures: failures.into(), ..FakeScript::default() };
     let fake = FakeCoordinator::start(script).await;
@@ -40,7 +40,7 @@ async fn submit(client: Client) -> Result<tonic::Response<v1::SubmitResponse>, S
 }
 
 #[tokio::test]
-async fn f17_all_tries_of_a_change_have_one_key() {
+async fn f17_retries_of_a_write_share_one_idempotency_key() {
     let lost = [Status::unavailable("its leader was lost")];
     let fake = FakeCoordinator::start(FakeScript {
         submit_failures: lost.into(),
@@ -56,7 +56,7 @@ async fn f17_all_tries_of_a_change_have_one_key() {
 }
 
 #[tokio::test]
-async fn what_must_not_be_done_twice_is_repeated_only_where_nothing_was_done() {
+async fn non_idempotent_request_is_retried_only_if_not_executed() {
     let failures = [not_executed("nobody leads"), Status::unavailable("its leader was lost")];
     let fake = FakeCoordinator::start(FakeScript {
         submit_failures: failures.into(),
@@ -70,7 +70,7 @@ async fn what_must_not_be_done_twice_is_repeated_only_where_nothing_was_done() {
 }
 
 #[tokio::test]
-async fn a_refusal_is_not_tried_again() {
+async fn rejected_request_is_not_retried() {
     let refused = Status::new(Code::InvalidArgument, "stage `train` asks for 8 GPUs");
     let script = FakeScript { submit_failures: [refused].into(), ..FakeScript::default() };
     let fake = FakeCoordinator::start(script).await;
@@ -81,7 +81,7 @@ async fn a_refusal_is_not_tried_again() {
 }
 
 #[tokio::test]
-async fn the_token_goes_with_each_call() {
+async fn bearer_token_is_sent_with_request() {
     let fake = FakeCoordinator::start(FakeScript::default()).await;
     let token = UserToken::generate();
     let client = Client::over(fake.client.channel.clone(), Some(&token), "default");
@@ -90,7 +90,7 @@ async fn the_token_goes_with_each_call() {
 }
 
 #[tokio::test]
-async fn a_log_goes_on_where_it_broke() {
+async fn log_stream_resumes_after_disconnect() {
     let logs = [
         vec![record(0, "one\n"), record(4, "tw"), Err(Status::unavailable("failover"))],
         vec![Err(Status::unavailable("still none"))],
@@ -107,7 +107,7 @@ async fn a_log_goes_on_where_it_broke() {
 }
 
 #[tokio::test]
-async fn a_log_that_may_not_be_read_is_an_error_at_once() {
+async fn log_permission_error_is_not_retried() {
     let logs = [vec![Err(Status::permission_denied("needs the role viewer"))]];
     let fake =
         FakeCoordinator::start(FakeScript { logs: logs.into(), ..FakeScript::default() }).await;
@@ -116,7 +116,7 @@ async fn a_log_that_may_not_be_read_is_an_error_at_once() {
 }
 
 #[tokio::test]
-async fn following_tells_states_and_log_and_ends() {
+async fn follow_yields_run_states_and_log_then_ends() {
     let states = [run("d-1", "queued"), run("d-1", "running"), run("d-1", "succeeded")];
     let logs = [vec![record(0, "hello\n")]];
     let script = FakeScript { states: states.into(), logs: logs.into(), ..FakeScript::default() };
@@ -135,7 +135,7 @@ async fn following_tells_states_and_log_and_ends() {
 }
 
 #[tokio::test]
-async fn a_run_that_waits_long_says_why() {
+async fn follow_reports_wait_reason_for_queued_run() {
     let task = v1::Task { state: "queued".into(), ..Default::default() };
     let stage = v1::Stage { name: "t".into(), tasks: vec![task], ..Default::default() };
     let queued = v1::Run { stages: vec![stage], ..run("d-1", "queued") };
@@ -155,7 +155,7 @@ async fn a_run_that_waits_long_says_why() {
 }
 
 #[tokio::test]
-async fn waiting_too_long_is_pending_and_an_end_is_an_exit_code() {
+async fn wait_timeout_is_pending_and_run_states_map_to_exit_codes() {
     let fake = FakeCoordinator::start(FakeScript {
         states: [run("d-1", "running")].into(),
         ..FakeScript::default()
@@ -190,7 +190,7 @@ fn gates_have_exit_codes_of_their_own() {
 }
 
 #[tokio::test]
-async fn names_last_and_prefixes() {
+async fn run_target_resolves_names_last_alias_and_uid_prefixes() {
     let listed = |name: &str, uid: &str, created_ms| v1::Run {
         uid: uid.into(),
         created_ms,
@@ -216,7 +216,7 @@ async fn names_last_and_prefixes() {
 }
 
 #[tokio::test]
-async fn nobody_there_is_unreachable() {
+async fn refused_connection_is_unreachable_error() {
     let endpoint = tonic::transport::Endpoint::from_static("http://127.0.0.1:1");
     let client = Client::over(endpoint.connect_lazy(), None, "default");
     let answer: Result<v1::Run> = super::retry::retry_for(Duration::from_millis(100), || {
@@ -228,7 +228,7 @@ async fn nobody_there_is_unreachable() {
 }
 
 #[tokio::test]
-async fn a_lone_coordinator_of_this_host_that_is_started_again_is_waited_for() {
+async fn client_waits_for_single_local_coordinator_to_restart() {
     let fake = FakeCoordinator::start(FakeScript::default()).await;
     let connection = fake.over_tls(&UserToken::generate()).await;
     let served = connection.addresses[1].clone();
@@ -253,7 +253,7 @@ async fn a_lone_coordinator_of_this_host_that_is_started_again_is_waited_for() {
 }
 
 #[tokio::test]
-async fn a_connection_trusts_its_group_only_and_tries_all_addresses() {
+async fn client_trusts_only_cluster_ca_and_tries_all_addresses() {
     let fake = FakeCoordinator::start(FakeScript::default()).await;
     let token = UserToken::generate();
     let connection = fake.over_tls(&token).await;

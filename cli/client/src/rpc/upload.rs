@@ -242,7 +242,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_link_out_of_a_repository_is_followed_only_if_nobody_committed_it() {
+    fn symlink_out_of_repository_is_followed_only_if_uncommitted() {
         let (elsewhere, dir) =
             (tempfile::tempdir().expect("a folder"), tempfile::tempdir().expect("a folder"));
         let folder = whole(dir.path()).expect("it is there");

@@ -138,7 +138,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn places_among_the_values() {
+    fn paths_are_extracted_from_config_values() {
         let text = "model: google/flan-t5\nname: x\ndata:\n  path: data/raw.csv\ntrain:\n  output_dir: 'outputs/run'  # all\n  \
                     save_every: 10\nlog_dir: logs\nmodel_path: models/net.pt\nbase_dir: ${root}/x\npretrained_model: base/a.pt\n";
         let mut found = ConfiguredPaths::default();
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn the_file_of_hydra_lies_beside_its_script() {
+    fn hydra_config_is_resolved_relative_to_script() {
         let text = "@hydra.main(version_base=None, config_path='../conf', config_name='config')\ndef main(cfg): ...\n";
         let files = RepositoryFiles::of(["conf/config.yaml", "src/train.py"]);
         assert_eq!(of_hydra(&files, "src/train.py", text).as_deref(), Some("conf/config.yaml"));

@@ -208,7 +208,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_cluster_left_here_is_no_data() {
+    fn runyard_state_and_artifacts_are_not_detected_as_data() {
         let dir = tempfile::tempdir().expect("tempdir");
         for folder in ["data", ".runyard/dev", "artifacts/digits-1"] {
             fs_err::create_dir_all(dir.path().join(folder)).expect("folder");

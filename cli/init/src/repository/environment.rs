@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn the_file_that_can_be_installed_is_chosen() {
+    fn installable_dependency_file_is_chosen() {
         let project = ("pyproject.toml", "[project]\nname='x'\ndependencies = [\"torch>=2\"]\n");
         let both = read(&[project, ("requirements.txt", "-e .\n"), ("src/x/a.py", "")]);
         assert_eq!(both.file.as_deref(), Some("requirements.txt"));

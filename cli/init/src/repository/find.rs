@@ -277,7 +277,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_only_defines_is_no_script() {
+    fn definition_only_module_is_a_library_not_a_script() {
         for text in [
             "\"\"\"Trains\nfor you (fast)\n\"\"\"\nimport x\nA = f(1)\ndef train(): ...\n",
             "class A:\n    def b(self): c()\n",

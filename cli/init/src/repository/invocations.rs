@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn recipes_of_make() {
+    fn script_invocations_are_found_in_makefile() {
         let text = "PY := python3\n.PHONY: train\ntrain: data\n\t@echo hi && CUDA_VISIBLE_DEVICES=0 python -m churn.train --out 'my models' > log\n\
                     eval:\n\tuv run $(PYTHON_INTERPRETER) ./tools/eval.py $(DATA)\n\tpython missing.py\n";
         assert_eq!(
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn scripts_of_the_project_and_lines_of_a_readme() {
+    fn script_invocations_are_found_in_pyproject_and_readme() {
         let text = "[project.scripts]\nchurn-train = 'churn.train:main'\nother = 'numpy:x'\n";
         let invocations = of_project(text, &files());
         assert_eq!(shown(&invocations), ["churn-train:src/churn/train.py "]);

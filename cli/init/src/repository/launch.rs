@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_layout_has_its_way() {
+    fn launch_command_matches_repository_layout() {
         let files = RepositoryFiles::of([
             "train.py",
             "src/churn/__init__.py",

@@ -307,7 +307,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_script_writes_and_reads() {
+    fn script_input_and_output_paths_are_detected() {
         let text = r#"
 OUT = Path("reports")
 joblib.dump(model, "models/m.joblib")
@@ -339,7 +339,7 @@ pd.read_csv(Path("data") / "x.csv")
     }
 
     #[test]
-    fn paths_of_a_folder() {
+    fn script_path_matching_uses_whole_components_and_relative_paths() {
         let literals = BTreeSet::from(["./data/a.csv".to_owned()]);
         let script = Script { literals, ..Script::default() };
         assert!(script.mentions("data") && !script.mentions("dat"));

@@ -173,13 +173,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn programs_get_all_unless_they_ask_for_less() {
+    fn audit_limit_defaults_to_all_for_machine_readable_output() {
         assert_eq!((limit(None, false), limit(None, true)), (SHOWN, 0));
         assert_eq!((limit(Some(7), true), limit(Some(0), false)), (7, 0));
     }
 
     #[test]
-    fn an_address_is_found_however_it_is_written() {
+    fn audit_address_filter_is_normalized() {
         for (written, wanted) in
             [("10.0.0.7", "10.0.0.7"), ("::ffff:10.0.0.7", "10.0.0.7"), ("FD00:0:0::7", "fd00::7")]
         {

@@ -232,7 +232,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_fingerprint_is_whole_however_narrow_the_terminal_is() {
+    fn certificate_fingerprint_is_not_truncated_on_narrow_terminal() {
         let pin = "0123456789abcdef".repeat(4);
         let authority = v1::Certificate {
             kind: "authority".into(),

@@ -58,7 +58,7 @@ fn liveness_eligibility_and_health_are_three_columns() {
 
 /// An 80-column terminal truncates neither the reason why a node is unschedulable nor its GPUs.
 #[test]
-fn what_a_narrow_terminal_has_no_room_for_stands_below_its_node() {
+fn node_details_move_below_row_on_narrow_terminal() {
     let mut ill = node();
     ill.health = "its disk is full: 1 GB free, 2 GB needed in /var/lib/runyard; 90 GB by files that are not Runyard's".into();
     for device in &mut ill.devices {
@@ -84,7 +84,7 @@ fn what_a_narrow_terminal_has_no_room_for_stands_below_its_node() {
 }
 
 #[test]
-fn a_node_whose_devices_ask_for_an_operator_says_which() {
+fn node_list_names_gpus_needing_attention() {
     let mut node = node();
     node.devices[1].sign = "XID 63: a bad row of its memory will be replaced".into();
     let nodes = NodeList(IndexedList { index: 3, items: vec![node] });
@@ -104,7 +104,7 @@ fn a_node_whose_clock_is_wrong_is_warned_of_and_not_ill() {
 }
 
 #[test]
-fn taints_are_written_as_elsewhere_and_have_one_effect() {
+fn taints_use_kubectl_syntax_and_support_only_no_schedule() {
     let of = |text: &str| tainting("n1".into(), &[text.to_owned()]);
     let put = |text| of(text).expect("it is one").add;
     assert_eq!(put("dedicated=vision"), ["dedicated=vision"]);
@@ -115,7 +115,7 @@ fn taints_are_written_as_elsewhere_and_have_one_effect() {
 }
 
 #[test]
-fn a_taint_that_is_not_there_is_not_taken_off() {
+fn removing_missing_taint_is_rejected() {
     let taints = ["dedicated=vision".to_owned(), "new".to_owned()];
     let keys = |keys: &[&str]| keys.iter().map(|key| (*key).to_owned()).collect::<Vec<_>>();
     assert!(lacks("gpu-01", "taint", &taints, &keys(&["new", "dedicated"])).is_none());
@@ -128,7 +128,7 @@ fn a_taint_that_is_not_there_is_not_taken_off() {
 }
 
 #[test]
-fn a_node_that_is_kept_for_some_says_so_beside_its_eligibility() {
+fn node_taints_are_shown_with_eligibility_reason() {
     let node = v1::Node { taints: vec!["dedicated=vision".into()], ..node() };
     assert_eq!(closed_for(&node), "new fan; tainted dedicated=vision");
 }
@@ -140,7 +140,7 @@ fn a_node_is_described_with_its_devices_and_orphans() {
 }
 
 #[test]
-fn how_devices_are_linked_is_told_in_wide_tables() {
+fn gpu_topology_is_shown_in_wide_output() {
     let mut node = node();
     node.devices[0].topology = [(1, "PIX".to_owned())].into();
     node.devices[1].topology = [(0, "PIX".to_owned())].into();
@@ -160,7 +160,7 @@ fn how_devices_are_linked_is_told_in_wide_tables() {
 }
 
 #[test]
-fn a_node_with_workers_that_nobody_knows_is_not_empty_and_says_what_stops_them() {
+fn node_with_orphans_is_not_empty_and_suggests_stop_orphan() {
     let mut node = node();
     node.workers.clear();
     assert!(!is_empty(&node));

@@ -172,7 +172,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_that_nobody_knows_is_told() {
+    fn quota_for_unknown_project_warns() {
         let quota = |runs, is_new| {
             slip(&v1::Quota { name: "visoin".into(), runs, is_new, ..Default::default() })
         };
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bound_is_a_number_or_none() {
+    fn quota_limit_is_a_number_or_none() {
         assert_eq!("0".parse(), Ok(QuotaLimit(Some(0))));
         assert_eq!("none".parse::<QuotaLimit>(), Ok(QuotaLimit(None)));
         assert_eq!("2TB".parse(), Ok(QuotaLimit(Some(ByteSize(2_000_000_000_000)))));

@@ -341,7 +341,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_is_revoked_by_its_id_whatever_is_pasted() {
+    fn token_revoke_accepts_full_token_or_id() {
         let token = UserToken::generate();
         assert_eq!(id_of(&token.expose()), token.id.as_str());
         assert_eq!(id_of(token.id.as_str()), token.id.as_str());
@@ -349,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn the_beginning_of_an_id_is_enough_where_it_is_that_of_one() {
+    fn unique_token_id_prefix_is_accepted() {
         let token = |id: &str| v1::TokenInfo { id: id.into(), ..Default::default() };
         let tokens = [token("abcd1"), token("abcd2"), token("abcd22"), token("xyzw1")];
         let of = |text: &str| whole(text.to_owned(), &tokens);
@@ -362,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_that_opens_more_than_was_asked_is_told() {
+    fn token_broader_than_requested_is_detected() {
         let request = v1::CreateTokenRequest {
             role: "viewer".into(),
             project: "vision".into(),

@@ -436,7 +436,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_join_text_is_a_token_and_addresses_and_never_shown() {
+    fn join_string_parses_token_and_addresses_without_leaking_secret() {
         let secret = "5a".repeat(20);
         let token = format!("ry1.{}.0123456789abcdef.{secret}", "00".repeat(32));
         for bad in [token.clone(), format!("{}@h:1", &token[1..]), format!("{token}@nowhere")] {
@@ -454,14 +454,14 @@ mod tests {
     }
 
     #[test]
-    fn who_finds_his_nodes_name_taken_needs_no_other_token() {
+    fn name_taken_error_suggests_nodes_rm_not_new_token() {
         let said =
             explain(AgentError::NameTaken("there is a node `gpu-7` already".into())).render();
         assert!(said.contains("runyard nodes rm") && !said.contains("token create"), "{said}");
     }
 
     #[test]
-    fn a_project_has_one_user_and_the_others_one_that_is_named() {
+    fn stage_user_flags_need_one_user_per_project_and_a_default() {
         let own = nix::unistd::Uid::effective().to_string();
         let read = |given: &str| {
             let given = given.replace("OWN", &own);

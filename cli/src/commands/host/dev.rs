@@ -259,7 +259,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn agents_of_one_host_offer_no_more_than_it_has() {
+    fn dev_agents_do_not_overcommit_host_memory() {
         let memory = runyard_daemon::host_memory_bytes();
         for count in [1, 2, 3] {
             let agents = agents(count, 0, None, &[]);

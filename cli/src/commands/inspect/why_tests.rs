@@ -7,7 +7,7 @@ fn look() -> RenderOptions {
 }
 
 #[test]
-fn reasons_count_their_nodes() {
+fn why_shows_node_count_per_reason() {
     let reason = |reason: &str, nodes, holder: &str| v1::Reason {
         reason: reason.into(),
         nodes,
@@ -32,7 +32,7 @@ fn reasons_count_their_nodes() {
 }
 
 #[test]
-fn of_tasks_that_are_alike_one_is_asked_about() {
+fn why_queries_one_task_per_group_of_similar_tasks() {
     let task = |index: usize, state: &str, reason: &str| v1::Task {
         key: format!("d-1/train[{index}]"),
         state: state.into(),
@@ -68,7 +68,7 @@ fn a_failure_shows_its_exit_and_its_last_lines() {
 }
 
 #[test]
-fn a_version_tells_where_it_comes_from() {
+fn model_version_shows_its_lineage() {
     let event = |at_ms, message: &str, subject: &str| v1::Event {
         at_ms,
         message: message.into(),

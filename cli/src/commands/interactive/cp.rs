@@ -152,7 +152,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_written_to_meanwhile_is_copied_and_what_is_missing_is_not() {
+    fn cp_tolerates_file_changed_during_read_but_not_missing_file() {
         let here = tempfile::tempdir().expect("a folder");
         let log = here.path().join("log");
         fs_err::write(&log, "a line\n").expect("written");

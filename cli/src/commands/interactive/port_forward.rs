@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ports_may_differ() {
+    fn port_mapping_parses_local_and_remote_ports() {
         let of = |text| PortMapping::parse(text).map(|ports| (ports.local, ports.remote));
         assert_eq!(of("8888"), Ok((8888, 8888)));
         assert_eq!(of("0:6006"), Ok((0, 6006)));

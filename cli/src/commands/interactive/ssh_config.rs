@@ -199,12 +199,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_worker_is_a_host_by_a_name_that_ssh_takes() {
+    fn worker_key_becomes_valid_ssh_host_name() {
         assert_eq!(host("digits-42/train[3].1:0"), "digits-42-train-3-1-0");
     }
 
     #[test]
-    fn who_has_no_name_is_known_and_who_is_in_no_list_has_one() {
+    fn ssh_user_probe_rejects_nameless_uid_and_accepts_unlisted_name() {
         let is_told = |id: &str| {
             let script = format!("id() {{ {id}; }}\n{WHO}");
             let said = std::process::Command::new("/bin/sh").args(["-c", &script]).output();
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn a_container_that_has_no_user_but_root_is_told_of() {
+    fn ssh_into_root_only_user_namespace_suggests_subuid() {
         let told = |users: &str| {
             // Stub `command` so that no sshd is found either.
             let script = format!(
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn who_has_no_shell_is_known() {
+    fn account_without_login_shell_is_detected() {
         assert!(has_shell("root:x:0:0:root:/root:/bin/bash\n") && has_shell(""));
         assert!(!has_shell("runyard-stage:x:996:996::/home:/usr/sbin/nologin\n"));
         assert!(!has_shell("sync:x:4:4::/:/bin/false"));

@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_deployed_meanwhile_is_not_taken_for_the_way_back() {
+    fn rollback_message_ignores_concurrently_deployed_revision() {
         let before = deployment(2, &[(1, "warm"), (2, "serving")]);
         for over in ["rolled_back", "failed"] {
             let after = deployment(2, &[(1, "warm"), (2, "serving"), (3, over)]);
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_started_anew_is_told_as_such() {
+    fn rollback_message_reports_restart_of_retired_revision() {
         let before = deployment(2, &[(1, "warm"), (2, "serving")]);
         let warm = deployment(1, &[(1, "serving"), (2, "rolled_back")]);
         assert_eq!(told(&before, &warm), "shop goes back to revision 1");

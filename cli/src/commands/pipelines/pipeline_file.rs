@@ -189,7 +189,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_file_above_is_that_of_the_repository() {
+    fn ancestor_pipeline_file_search_stops_at_repository_root() {
         let dir = tempfile::tempdir().expect("tempdir");
         let deep = dir.path().join("repo/src/deep");
         fs_err::create_dir_all(&deep).expect("mkdir");

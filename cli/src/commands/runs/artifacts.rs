@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn one_output_of_a_stage_can_be_named_in_one_word() {
+    fn artifact_target_parses_stage_colon_output() {
         for (text, name, output) in [
             ("d-1/train:model", "d-1/train", Some("model")),
             ("d-1/train", "d-1/train", None),
@@ -277,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn an_output_that_is_not_there_is_named_with_those_that_are() {
+    fn missing_output_error_lists_available_outputs() {
         let target = RunTarget { run: "d-1".into(), rest: "train".into() };
         let items = || vec![item("d-1/train", "", "model"), item("d-1/train", "", "log")];
         let chosen = choose(items(), &target, &["log".into()]).expect("is there");
@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn each_output_has_a_place_of_its_own() {
+    fn each_output_downloads_to_its_own_path() {
         let dir = tempfile::tempdir().expect("tempdir");
         let items =
             [item("d-1/train", "", "model"), item("d-1/eval[1]", "seed=0,suite=ood", "out")];
@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_fetched_is_no_code_of_the_next_run() {
+    fn downloaded_artifacts_are_excluded_from_code_snapshot() {
         let dir = tempfile::tempdir().expect("tempdir");
         fs_err::write(dir.path().join("train.py"), "").expect("write");
         fs_err::create_dir(dir.path().join(FOLDER)).expect("folder");
@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn a10_a_name_that_climbs_is_no_place() {
+    fn a10_output_name_with_path_traversal_is_rejected() {
         let dir = tempfile::tempdir().expect("tempdir");
         for name in ["..", "a/b", "", "a\0"] {
             assert!(places(&[item("d-1/t", "", name)], dir.path(), true).is_err(), "{name:?}");

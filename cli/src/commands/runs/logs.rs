@@ -297,7 +297,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_gate_writes_no_log_and_says_where_its_decision_is() {
+    fn logs_of_gate_stage_suggest_gate_show() {
         let stage = |name: &str, kind: &str| v1::Stage {
             name: name.into(),
             kind: kind.into(),

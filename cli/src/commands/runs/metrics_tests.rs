@@ -43,13 +43,13 @@ fn look() -> RenderOptions {
 }
 
 #[test]
-fn a_row_a_series_with_its_trend() {
+fn metrics_table_has_one_row_per_series_with_trend() {
     let table = MetricsView { answer: answer(), csv: false }.table(&look());
     insta::assert_snapshot!(table.render(&look()));
 }
 
 #[test]
-fn csv_has_a_row_a_point() {
+fn metrics_csv_has_one_row_per_point() {
     let table = MetricsView { answer: answer(), csv: true }.table(&look());
     assert_eq!(
         table.csv(),
@@ -59,7 +59,7 @@ fn csv_has_a_row_a_point() {
 }
 
 #[test]
-fn devices_show_what_their_driver_tells() {
+fn device_metrics_show_driver_readings() {
     let devices = DeviceMetricsView { answer: answer(), csv: false };
     insta::assert_snapshot!(devices.table(&look()).render(&look()));
     let csv = DeviceMetricsView { answer: answer(), csv: true }.table(&look()).csv();
@@ -67,7 +67,7 @@ fn devices_show_what_their_driver_tells() {
 }
 
 #[test]
-fn time_over_which_nobody_read_a_device_is_told() {
+fn device_metrics_show_unsampled_time() {
     let mut answer = v1::MetricsResponse { devices: Vec::new(), ..answer() };
     answer.used[0].unread_ms = 300_000;
     let table = DeviceMetricsView { answer, csv: false }.table(&look()).render(&look());
@@ -75,7 +75,7 @@ fn time_over_which_nobody_read_a_device_is_told() {
 }
 
 #[test]
-fn when_it_has_ended_what_it_made_of_its_devices_is_shown() {
+fn finished_run_shows_gpu_utilization_summary() {
     let answer = v1::MetricsResponse { devices: Vec::new(), ..answer() };
     insta::assert_snapshot!(
         DeviceMetricsView { answer, csv: false }.table(&look()).render(&look())

@@ -40,7 +40,7 @@ fn runs() -> RunList {
 }
 
 #[test]
-fn a_table_on_a_pipe_is_whole() {
+fn piped_table_is_not_truncated() {
     insta::assert_snapshot!(
         runs().table(&look(false, None, false)).render(&look(false, None, false))
     );
@@ -56,7 +56,7 @@ fn a_table_on_a_terminal_fits() {
 }
 
 #[test]
-fn colour_is_added_to_the_word_and_takes_no_room() {
+fn colored_table_keeps_state_word() {
     let look = look(false, None, true);
     let text = runs().table(&look).render(&look);
     assert!(text.contains("\u{1b}[38;5;14m● running") || text.contains("● running"), "{text:?}");
@@ -80,7 +80,7 @@ fn json_lists_carry_version_and_index() {
 }
 
 #[test]
-fn markdown_cannot_be_broken_out_of() {
+fn markdown_table_escapes_cell_content() {
     insta::assert_snapshot!(
         runs().table(&look(false, None, false)).markdown(&look(false, None, false))
     );

@@ -189,7 +189,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_is_a_ulid_or_a_uuid() {
+    fn idempotency_key_is_a_ulid_or_uuid() {
         let key = Ulid::from_parts(1_766_000_000_000, 7);
         let digits = format!("{:032x}", u128::from(key));
         let uuid = format!("{}-{}-{}", &digits[..8], &digits[8..12], &digits[12..]);

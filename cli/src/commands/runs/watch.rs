@@ -163,7 +163,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_state_is_reached_when_it_or_a_later_one_is_there() {
+    fn wait_state_is_reached_by_same_or_later_state() {
         for (state, wanted, is) in [
             ("queued", "running", false),
             ("running", "queued", true),
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn a_part_of_a_run_has_a_state_of_its_own() {
+    fn stage_and_task_targets_have_their_own_state() {
         let task = |key: &str, state: &str| v1::Task {
             key: key.into(),
             state: state.into(),

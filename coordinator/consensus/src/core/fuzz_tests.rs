@@ -243,7 +243,7 @@ fn live(seed: u64) -> u64 {
 }
 
 #[test]
-fn whatever_members_say_no_peer_ends() {
+fn fuzzed_raft_messages_do_not_panic_a_peer() {
     let mut heard = 0;
     for seed in 0..500 {
         match catch_unwind(AssertUnwindSafe(|| live(seed))) {

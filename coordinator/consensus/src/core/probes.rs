@@ -59,7 +59,7 @@ mod tests {
     }
 
     #[test]
-    fn f16_a_large_entry_is_not_said_again_while_it_is_on_its_way() {
+    fn f16_large_entry_is_not_resent_while_in_flight() {
         let mut probes = ProbeThrottle::default();
         let large = probe(7, 320_000);
         assert!(!probes.is_under_way(&large, 10));

@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn f9_a_follower_says_that_it_lives_while_its_disk_is_busy() {
+    fn f9_follower_answers_heartbeats_while_disk_is_busy() {
         let mut core = follower();
         let entry = Entry { index: 2, term: 2, data: b"x".to_vec().into(), ..Entry::default() };
         let out = core.step([from_leader(MessageType::MsgAppend, vec![entry])]);
@@ -308,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_follower_lacks_comes_in_messages_that_it_takes() {
+    fn catch_up_entries_are_split_into_size_limited_appends() {
         const ENTRIES: usize = 40;
         let bytes_max = CoreConfig::new(PeerId(1), 1).max_append_bytes;
         let entry = |index| Entry {
@@ -342,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn f1_a_term_that_a_power_cut_would_undo_is_no_durable_one() {
+    fn f1_term_is_not_durable_until_synced() {
         let mut core = follower();
         let out = core.step([from_leader(MessageType::MsgHeartbeat, Vec::new())]);
         assert_eq!((core.status().term, core.status().durable_term), (2, 1));
@@ -351,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn f9_a_follower_whose_disk_stands_still_takes_only_so_much() {
+    fn f9_follower_with_stalled_disk_applies_backpressure() {
         let mut core = follower();
         let (mut taken, mut last) = (0, 1);
         let mut append = |core: &mut RaftCore| {
@@ -380,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn a_follower_that_is_left_alone_leads_once_its_log_is_durable() {
+    fn last_remaining_voter_leads_once_its_log_is_durable() {
         let mut core = one_of(vec![1, 2], vec![removal(2, 2)]);
         let mut message = Message { from: 2, to: 1, term: 2, commit: 2, ..Message::default() };
         message.set_msg_type(MessageType::MsgAppend);
@@ -395,7 +395,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_comes_to_lead_with_its_own_removal_in_the_log_leads_no_longer_than_that() {
+    fn leader_elected_with_own_removal_in_log_steps_down_after_commit() {
         let mut core = one_of(vec![1, 2, 3], vec![removal(2, 1)]);
         let mut answer = Message { from: 2, to: 1, ..Message::default() };
         // Tick until the peer starts a pre-vote.
@@ -419,7 +419,7 @@ mod tests {
     }
 
     #[test]
-    fn f16_a_read_is_answered_over_a_link_that_is_longer_than_an_election_waits() {
+    fn f16_read_completes_when_round_trip_exceeds_election_timeout() {
         /// Round-trip time.
         const TICKS: usize = 9;
         let mut core = one_of(vec![1, 2], Vec::new());
@@ -482,7 +482,7 @@ mod tests {
     }
 
     #[test]
-    fn a_received_snapshot_is_restored_only_when_the_log_names_it() {
+    fn received_snapshot_is_restored_only_after_wal_record_is_durable() {
         let (mut core, out) = receiving();
         let write = out.writes.last().expect("it is written");
         assert!(
@@ -495,7 +495,7 @@ mod tests {
     }
 
     #[test]
-    fn f9_of_snapshots_that_come_while_the_disk_stands_still_the_last_is_restored() {
+    fn f9_only_last_snapshot_received_during_disk_stall_is_restored() {
         let mut core = follower();
         let [_, _, last] = [0, 10, 20].map(|later| receive(&mut core, BEHIND + later));
         let write = last.writes.last().expect("it is written").number;
@@ -506,7 +506,7 @@ mod tests {
     }
 
     #[test]
-    fn a_follower_outlives_its_leader_at_every_step_of_a_snapshot() {
+    fn follower_survives_leader_loss_at_every_step_of_snapshot_restore() {
         let (mut core, out) = receiving();
         // The leader is silent from here on. The follower must not campaign while it restores the
         // snapshot.

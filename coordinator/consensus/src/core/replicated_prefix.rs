@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_are_in_memory_until_all_have_them() {
+    fn entries_stay_in_memory_until_replicated_to_all_peers() {
         let mut group = TestCluster::begin();
         group.tick(None);
         group.propose(100, None);

@@ -186,7 +186,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn f45_the_log_waits_for_a_descriptor_and_for_nothing_else() {
+    fn f45_wal_open_retries_only_on_descriptor_exhaustion() {
         let tries = Cell::new(0);
         let refuse = |number: i32, times: u32| {
             tries.set(0);

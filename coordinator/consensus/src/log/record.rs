@@ -195,7 +195,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_item_comes_back() {
+    fn every_wal_item_round_trips() {
         let entry = Entry {
             index: 7,
             term: 3,

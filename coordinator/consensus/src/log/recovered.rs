@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_replaces_all_from_its_index_on() {
+    fn wal_entry_overwrites_all_entries_from_its_index() {
         let mut log = RecoveredWal::default();
         for item in [entry(2, 1), entry(3, 1), entry(4, 1), entry(3, 2)] {
             log.add(item).expect("possible");
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_replaced_may_begin_in_a_segment_that_is_gone() {
+    fn overwritten_wal_range_may_start_in_deleted_segment() {
         let mut log = RecoveredWal::default();
         for item in [entry(250, 1), entry(251, 1), entry(249, 2), entry(250, 2)] {
             log.add(item).expect("possible");
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn gaps_and_terms_that_go_back_are_refused() {
+    fn wal_rejects_index_gaps_and_decreasing_terms() {
         for items in [[entry(2, 1), entry(4, 1)], [entry(2, 2), entry(3, 1)]] {
             let mut log = RecoveredWal::default();
             let added: Result<Vec<()>, _> = items.into_iter().map(|item| log.add(item)).collect();
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn the_head_repeats_itself() {
+    fn wal_metadata_round_trips_through_its_items() {
         let mut head = WalMetadata::default();
         head.note(&WalItem::Genesis(Members::of_voters(vec![3])));
         for index in [4, 8, 12] {
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn a_received_snapshot_that_a_later_head_repeats_is_no_beginning() {
+    fn received_snapshot_repeated_in_segment_metadata_does_not_reset_log() {
         // The oldest retained segment starts long after the entry that follows the snapshot.
         let mut log = RecoveredWal::default();
         for item in [received(100, 2), entry(600, 2), received(100, 2), entry(601, 2)] {
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn a_received_snapshot_ends_what_another_term_had_behind_it() {
+    fn received_snapshot_discards_later_entries_of_conflicting_term() {
         let mut log = RecoveredWal::default();
         for item in [entry(2, 1), entry(3, 1), entry(4, 1), received(3, 2)] {
             log.add(item).expect("possible");

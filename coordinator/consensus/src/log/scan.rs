@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn f2_a_record_cut_at_any_byte_is_torn_and_nothing_else_is_lost() {
+    fn f2_record_truncated_at_any_byte_is_torn_and_earlier_records_survive() {
         let (whole, starts) = segment(&[3, 100, 90]);
         let end = whole.len() - 8 * SECTOR;
         for cut in starts[2]..end {
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn f5_a_synced_record_that_lost_a_sector_is_rot_when_another_follows() {
+    fn f5_lost_sector_in_non_final_record_is_corruption() {
         let (whole, starts) = segment(&[3, 100, 90]);
         for lost in (starts[1]..starts[2]).step_by(SECTOR) {
             let mut rotten = whole.clone();

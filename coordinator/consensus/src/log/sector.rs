@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_length_comes_back_and_every_sector_is_marked() {
+    fn sector_packing_round_trips_and_marks_every_sector() {
         for length in [1, 510, 511, 512, 1022, 1023, 5000] {
             let payload: Vec<u8> = (0..length).map(|n| (n % 251) as u8).collect();
             let sectors = pack_record(&payload);
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn one_bit_anywhere_is_seen() {
+    fn is_zero_detects_any_set_bit() {
         let mut bytes = vec![0; 2 * SECTOR + 7];
         assert!(is_zero(&bytes) && is_zero(&[]));
         for at in 0..bytes.len() {

@@ -139,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_header_comes_back_and_every_flipped_bit_is_seen() {
+    fn segment_header_round_trips_and_detects_every_bit_flip() {
         let header = SegmentHeader {
             group: ClusterId(77),
             peer: PeerId(5),
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn only_segments_have_segments_names() {
+    fn only_segment_file_names_parse_as_sequence_numbers() {
         assert_eq!(sequence_of(&file_name(42)), Some(42));
         for name in ["reserve.log", "42.log", "0000000000000042.tmp", "000000000000004x.log"] {
             assert_eq!(sequence_of(name), None, "{name}");

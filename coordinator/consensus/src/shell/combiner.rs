@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_brought_is_done_by_the_caller_and_what_is_left_by_the_serving_thread() {
+    fn combiner_runs_work_inline_on_caller_or_defers_to_serving_thread() {
         let (served, (tell, told)) = (CombinerFixture::new(), channel());
         served.combiner.bring([telling(&tell)]);
         assert_eq!(told.try_recv(), Ok(thread::current().id()));
@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn a_caller_is_not_kept_by_work_that_has_no_end() {
+    fn combiner_does_not_hold_caller_with_endless_work() {
         fn again(combiner: Combiner<TestWorker>, tell: Sender<ThreadId>, times: usize) -> Job {
             job(move || {
                 assert!(combiner.is_here());
@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn a_time_that_the_round_of_a_caller_sets_is_kept() {
+    fn combiner_honors_timer_set_during_caller_round() {
         let served = CombinerFixture::new();
         let at = |after| -> Job { Box::new(move || Some(Instant::now() + after)) };
         served.combiner.leave(at(10 * PATIENCE));
@@ -325,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_closed_during_the_round_of_a_caller_ends_after_it() {
+    fn combiner_closed_during_caller_round_stops_after_it() {
         let served = CombinerFixture::new();
         served.combiner.leave(Box::new(|| Some(Instant::now() + 10 * PATIENCE)));
         until(&served.combiner, |state| state.alarm.is_some());
@@ -340,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn what_many_bring_is_done_once_and_in_the_order_of_each() {
+    fn combiner_runs_concurrent_jobs_once_in_per_caller_order() {
         const EACH: usize = 5_000;
         let (served, (tell, told)) = (CombinerFixture::new(), channel());
         thread::scope(|scope| {
@@ -371,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn a_panic_ends_the_serving_thread_and_not_the_caller_and_nobody_waits_for_ever() {
+    fn combiner_panic_stops_serving_thread_not_caller_and_drops_waiters() {
         let (served, (tell, told)) = (CombinerFixture::new(), channel());
         let (combiner, waits) = (served.combiner.clone(), telling(&tell));
         served.combiner.bring([job(move || {

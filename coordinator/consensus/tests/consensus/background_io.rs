@@ -86,7 +86,7 @@ fn heard(config: RaftConfig) -> (RaftConfig, mpsc::Receiver<String>) {
 }
 
 #[test]
-fn a_snapshot_that_found_no_room_is_tried_again_without_a_new_entry() {
+fn snapshot_is_retried_after_disk_full_without_new_entry() {
     let disk = Moody::new();
     disk.full.store(true, Ordering::Relaxed);
     let config = config(&dir(), PEER);
@@ -151,7 +151,7 @@ fn a_panic_while_a_segment_is_made_stops_the_peer() {
 }
 
 #[test]
-fn a_lock_into_which_no_pid_can_be_written_is_a_lock() {
+fn directory_lock_works_when_pid_cannot_be_written() {
     let temp = tempfile::tempdir().expect("a directory");
     let dir = temp.path().join("peer");
     init(&dir, &OsDisk, &founding(PEER, &[PEER])).expect("founded");

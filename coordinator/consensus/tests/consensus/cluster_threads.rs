@@ -165,7 +165,7 @@ impl Drop for Group {
 }
 
 #[test]
-fn f9_a_leader_whose_disk_gets_slow_lets_another_lead() {
+fn f9_leader_with_slow_disk_transfers_leadership() {
     let mut group = Group::default();
     for peer in PEERS {
         group.begin(peer, |dir, disk| init(dir, disk, &founding(peer, &PEERS)).expect("founded"));
@@ -179,7 +179,7 @@ fn f9_a_leader_whose_disk_gets_slow_lets_another_lead() {
 }
 
 #[test]
-fn f9_a_follower_whose_disk_gets_slow_holds_up_nobody() {
+fn f9_follower_with_slow_disk_does_not_block_commits() {
     let mut group = Group::default();
     for peer in PEERS {
         group.begin(peer, |dir, disk| init(dir, disk, &founding(peer, &PEERS)).expect("founded"));
@@ -197,7 +197,7 @@ fn f9_a_follower_whose_disk_gets_slow_holds_up_nobody() {
 }
 
 #[test]
-fn f9_a_group_whose_disks_are_slower_than_elections_finds_a_leader_and_keeps_it() {
+fn f9_cluster_keeps_a_leader_when_disks_are_slower_than_election_timeout() {
     let mut group = Group::default();
     for peer in PEERS {
         group.begin(peer, |dir, disk| init(dir, disk, &founding(peer, &PEERS)).expect("founded"));
@@ -213,7 +213,7 @@ fn f9_a_group_whose_disks_are_slower_than_elections_finds_a_leader_and_keeps_it(
 }
 
 #[test]
-fn f5_a_peer_gets_a_snapshot_though_the_newest_one_has_rotted_and_nothing_happens() {
+fn f5_peer_of_idle_cluster_gets_snapshot_although_newest_is_corrupt() {
     let mut group = Group::default();
     let found = |peer| move |dir: &Path, disk: &SlowDisk| init(dir, disk, &founding(peer, &PEERS));
     for peer in [PEERS[0], PEERS[1]] {
@@ -235,7 +235,7 @@ fn f5_a_peer_gets_a_snapshot_though_the_newest_one_has_rotted_and_nothing_happen
 }
 
 #[test]
-fn f19_of_two_snapshots_that_travel_at_once_one_is_cut_and_both_peers_catch_up() {
+fn f19_both_peers_catch_up_when_one_concurrent_snapshot_transfer_is_interrupted() {
     let all: Vec<PeerId> = (1..=5).map(PeerId).collect();
     let (here, late) = all.split_at(3);
     let mut group = Group::default();
@@ -276,7 +276,7 @@ fn f19_of_two_snapshots_that_travel_at_once_one_is_cut_and_both_peers_catch_up()
 }
 
 #[test]
-fn a_peer_that_enters_fetches_a_snapshot_and_comes_to_vote() {
+fn joining_peer_fetches_snapshot_and_becomes_voter() {
     let mut group = Group::default();
     let (first, second) = (PEERS[0], PEERS[1]);
     group.begin(first, |dir, disk| init(dir, disk, &founding(first, &[first])).expect("founded"));

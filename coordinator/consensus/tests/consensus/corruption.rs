@@ -70,7 +70,7 @@ fn f5_a_thousand_flipped_bits_are_refused_or_harmless_never_a_silent_loss() {
 }
 
 #[test]
-fn f5_every_bit_of_the_last_synced_record_counts() {
+fn f5_any_bit_flip_in_last_synced_record_is_detected() {
     let disk = SimDisk::new();
     found(&disk).expect("founded");
     let mut peer = start(&disk).expect("started");
@@ -89,7 +89,7 @@ fn f5_every_bit_of_the_last_synced_record_counts() {
 }
 
 #[test]
-fn f5_both_snapshots_rotten_is_refused() {
+fn f5_start_fails_when_both_snapshots_are_corrupt() {
     let disk = history();
     let snapshots = named(&disk, ".snap");
     assert_eq!(snapshots.len(), 2);
@@ -101,7 +101,7 @@ fn f5_both_snapshots_rotten_is_refused() {
 }
 
 #[test]
-fn f5_a_missing_newest_snapshot_gives_way_to_the_one_before_it() {
+fn f5_missing_newest_snapshot_falls_back_to_previous() {
     let disk = history();
     let newest = named(&disk, ".snap").pop().expect("two");
     runyard_consensus::Disk::remove(&disk, &newest).expect("there");
@@ -112,7 +112,7 @@ fn f5_a_missing_newest_snapshot_gives_way_to_the_one_before_it() {
 }
 
 #[test]
-fn f5_the_log_is_kept_behind_the_older_of_the_two_snapshots() {
+fn f5_wal_is_retained_from_older_of_two_snapshots() {
     let disk = SimDisk::new();
     found(&disk).expect("founded");
     // Put more than one segment between snapshots, so that compacting up to the newer one would be
@@ -133,7 +133,7 @@ fn f5_the_log_is_kept_behind_the_older_of_the_two_snapshots() {
 }
 
 #[test]
-fn f5_a_snapshot_beyond_the_logs_end_proves_a_loss() {
+fn f5_snapshot_beyond_wal_end_is_reported_as_data_loss() {
     let disk = history();
     let newest = named(&disk, ".snap").pop().expect("two");
     let bytes = disk.bytes(&newest).expect("there");
@@ -213,20 +213,20 @@ fn f6_another_peers_directory_is_refused_by_name() {
 }
 
 #[test]
-fn f7_an_empty_directory_is_no_peer() {
+fn f7_start_rejects_empty_directory() {
     let error = start(&SimDisk::new()).expect_err("nothing there");
     assert!(matches!(error, StartError::Empty { .. }));
     assert!(error.to_string().contains("replace this peer"), "{error}");
 }
 
 #[test]
-fn a_directory_with_something_in_it_is_not_founded() {
+fn bootstrap_rejects_non_empty_directory() {
     let disk = history();
     assert!(matches!(found(&disk), Err(StartError::NotEmpty { .. })));
 }
 
 #[test]
-fn a_generation_goes_up_and_never_back() {
+fn cluster_generation_never_decreases() {
     let disk = history();
     let raised = RaftConfig { generation: Some(4), ..config(&dir(), PEER) };
     assert_eq!(start_with(&disk, raised).expect("raised").identity().generation, 4);
@@ -239,7 +239,7 @@ fn a_generation_goes_up_and_never_back() {
 }
 
 #[test]
-fn f8_the_reserve_then_read_only_then_healed() {
+fn f8_full_disk_uses_reserve_then_goes_read_only_then_recovers() {
     let disk = SimDisk::new();
     found(&disk).expect("founded");
     let no_snapshots = || RaftConfig { snapshot_every_entries: 1_000_000, ..config(&dir(), PEER) };
@@ -279,7 +279,7 @@ fn f8_the_reserve_then_read_only_then_healed() {
 }
 
 #[test]
-fn f8_a_snapshot_frees_room_by_itself() {
+fn f8_snapshots_reclaim_disk_space_automatically() {
     let disk = SimDisk::new();
     found(&disk).expect("founded");
     let mut peer = start(&disk).expect("started");
@@ -300,7 +300,7 @@ fn f8_a_snapshot_frees_room_by_itself() {
 }
 
 #[test]
-fn f8_no_room_at_a_write_stops_the_peer() {
+fn f8_enospc_on_wal_write_stops_the_peer() {
     let disk = SimDisk::new();
     found(&disk).expect("founded");
     let mut peer = start(&disk).expect("started");

@@ -19,7 +19,7 @@ fn batch(acked: usize) -> usize {
 }
 
 #[test]
-fn f1_a_power_cut_at_every_disk_operation() {
+fn f1_power_loss_at_any_disk_operation_loses_no_acked_entry() {
     let whole = SimDisk::new();
     let (acked, result) = live(&whole, ENTRIES);
     result.expect("nothing fails");
@@ -65,7 +65,7 @@ fn two_of_three() -> (Net, [usize; 3]) {
 /// One of the two connected peers restarts after a power failure, and then the other is killed. The
 /// survivors must still have every acknowledged entry.
 #[test]
-fn f1_a_power_cut_at_every_disk_operation_of_a_leader_and_of_who_follows() {
+fn f1_power_loss_of_leader_or_follower_at_any_operation_loses_no_acked_entry() {
     const COUNT: u64 = 24;
     for role in 0..2 {
         let (mut whole, roles) = two_of_three();
@@ -113,7 +113,7 @@ fn unsynced_batch() -> (SimDisk, usize) {
 }
 
 #[test]
-fn f2_the_last_record_cut_at_every_byte() {
+fn f2_wal_recovers_from_last_record_torn_at_any_byte() {
     let (disk, acked) = unsynced_batch();
     let (bytes, _) = disk.unsynced();
     assert!(bytes > 3 * 512, "the record must have several sectors, it has {bytes} bytes");
@@ -220,7 +220,7 @@ fn f4_an_io_error_at_any_operation_stops_the_peer_and_loses_nothing() {
 }
 
 #[test]
-fn a_retried_start_counts_up_and_repeats_nothing() {
+fn restart_increments_incarnation_and_duplicates_no_entry() {
     let disk = SimDisk::new();
     found(&disk).expect("founded");
     for round in 1..=30 {
@@ -239,7 +239,7 @@ fn a_retried_start_counts_up_and_repeats_nothing() {
 /// Each segment must repeat the metadata of older ones, which are eventually deleted. This includes
 /// a segment that a power failure left without a record.
 #[test]
-fn a_log_needs_no_older_segment_wherever_the_power_went() {
+fn wal_does_not_depend_on_deleted_segments_after_power_loss() {
     for operation in 0.. {
         let disk = SimDisk::new();
         disk.fail(operation, DiskFault::PowerCut);

@@ -29,7 +29,7 @@ fn f12_a_lost_leader_is_replaced_by_one_election() {
 }
 
 #[test]
-fn f12_a_leader_whose_process_has_ended_is_not_waited_for() {
+fn f12_leader_process_exit_triggers_election_before_timeout() {
     let (mut net, dead) = led();
     let id = net.members[dead].id;
     net.kill(dead);
@@ -44,7 +44,7 @@ fn f12_a_leader_whose_process_has_ended_is_not_waited_for() {
 }
 
 #[test]
-fn a_leader_that_lives_outlives_the_rumour_of_its_end() {
+fn live_leader_survives_false_report_of_its_exit() {
     let (mut net, leader) = led();
     let (id, term) = (net.members[leader].id, net.peer(leader).status().term);
     for round in 0..100 {
@@ -59,7 +59,7 @@ fn a_leader_that_lives_outlives_the_rumour_of_its_end() {
 }
 
 #[test]
-fn followers_get_used_to_a_leader_that_pauses() {
+fn election_timeout_adapts_to_leader_pauses() {
     let (mut net, leader) = led();
     let term = net.peer(leader).status().term;
     // Each pause is longer than the last, as on a host under growing load, but the leader always
@@ -80,7 +80,7 @@ fn followers_get_used_to_a_leader_that_pauses() {
 }
 
 #[test]
-fn a_leader_that_is_to_go_finds_its_successor_at_any_moment() {
+fn leadership_transfer_succeeds_at_any_tick() {
     // At one of these ticks, the leader has just reset its record of which peers are active.
     for ticks in 0..=6 {
         let (mut net, leader) = led();
@@ -105,7 +105,7 @@ fn hand_over(net: &mut Net, leader: usize) {
 }
 
 #[test]
-fn the_peer_that_is_named_takes_over_though_another_was_asked_just_before() {
+fn leadership_transfer_to_named_peer_overrides_pending_transfer() {
     for offset in [1, 2] {
         let (mut net, leader) = led();
         let (named, other) = ((leader + offset) % 3, (leader + 3 - offset) % 3);
@@ -126,7 +126,7 @@ fn the_peer_that_is_named_takes_over_though_another_was_asked_just_before() {
 
 /// The server makes a peer abstain when it detects that the peer's clock is wrong.
 #[test]
-fn f21_one_that_abstains_votes_and_neither_stands_nor_takes_over() {
+fn f21_abstaining_peer_votes_but_never_campaigns_or_takes_over() {
     let (mut net, mut leader) = led();
     let odd = (leader + 1) % 3;
     net.step(odd, RaftInput::Abstain(true));

@@ -16,7 +16,7 @@ use runyard_consensus::{PeerId, RaftConfig, init, sim::SimDisk, start};
 const PEERS: [PeerId; 3] = [PeerId(1), PeerId(2), PeerId(3)];
 
 #[test]
-fn each_peer_wakes_up_once_for_a_heartbeat_and_for_no_tick_besides() {
+fn idle_peers_wake_only_once_per_heartbeat() {
     if runyard_testkit::delegate_to_own_process() {
         return;
     }

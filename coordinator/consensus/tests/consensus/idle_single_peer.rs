@@ -7,7 +7,7 @@ use crate::common::{Ledger, PEER, config, entry, founding, switches};
 use runyard_consensus::{OsDisk, init, start};
 
 #[test]
-fn a_group_of_one_sleeps_until_it_is_asked() {
+fn idle_single_peer_cluster_sleeps_until_request() {
     if runyard_testkit::delegate_to_own_process() {
         return;
     }

@@ -33,7 +33,7 @@ fn voters(net: &Net) -> BTreeSet<PeerId> {
 }
 
 #[test]
-fn a_group_grows_from_one_to_three_to_five_and_shrinks_again() {
+fn cluster_grows_from_one_to_five_peers_and_shrinks_again() {
     let mut net = grown(&PEERS, 7);
     assert!(net.trace.iter().any(|line| line.contains("took snapshot")), "{:?}", net.received);
     net.settle();
@@ -74,7 +74,7 @@ fn a_group_grows_from_one_to_three_to_five_and_shrinks_again() {
 }
 
 #[test]
-fn f18_a_learner_votes_only_after_it_has_kept_up() {
+fn f18_learner_is_promoted_only_after_staying_caught_up() {
     let mut net = Net::of(&PEERS[..1], 3, 0);
     net.step(0, RaftInput::AllowTwo(true));
     net.enter(PEERS[1], &PEERS[..1]);
@@ -104,7 +104,7 @@ fn go_on(net: &mut Net, from: u64, rounds: u64) {
 }
 
 #[test]
-fn f18_on_its_way_to_three_and_back_a_group_can_lose_whoever_does_not_lead() {
+fn f18_resizing_between_one_and_three_peers_tolerates_loss_of_any_non_leader() {
     let mut net = Net::of(&PEERS[..1], 2, 0);
     net.enter(PEERS[1], &PEERS[..1]);
     net.change(1, MembershipChange::Add(PEERS[1]));
@@ -137,7 +137,7 @@ fn f18_on_its_way_to_three_and_back_a_group_can_lose_whoever_does_not_lead() {
 }
 
 #[test]
-fn f18_changes_go_one_at_a_time_and_impossible_ones_are_refused() {
+fn f18_membership_changes_are_serialized_and_invalid_ones_rejected() {
     let mut net = grown(&PEERS[..3], 5);
     net.settle();
     // Promoting the two learners took two changes (joint consensus), so let them settle.
@@ -176,7 +176,7 @@ fn f18_changes_go_one_at_a_time_and_impossible_ones_are_refused() {
 }
 
 #[test]
-fn f18_whoever_starts_again_knows_the_members_from_its_own_disk() {
+fn f18_restarted_peer_recovers_membership_from_its_own_disk() {
     let mut net = Net::new(9, 0);
     net.rounds_until("an election", |net| net.leader().is_some());
     net.propose(0..10);
@@ -228,7 +228,7 @@ fn f13_a_minority_neither_writes_nor_reads_and_the_majority_goes_on() {
 }
 
 #[test]
-fn f14_a_bridge_between_two_that_do_not_hear_each_other_gives_a_stable_leader() {
+fn f14_partial_partition_with_bridge_peer_has_stable_leader() {
     for seed in 0..6 {
         let mut net = Net::of(&PEERS[..3], seed, 0);
         net.rounds_until("an election", |net| net.leader().is_some());

@@ -31,7 +31,7 @@ fn lost(seed: u64) -> (Net, usize, usize) {
 }
 
 #[test]
-fn the_last_of_three_goes_on_alone_with_all_that_was_acknowledged_and_others_enter_again() {
+fn last_survivor_rebootstraps_with_all_acked_entries_and_others_rejoin() {
     let (mut net, last, acked) = lost(5);
     let disk = net.members[last].disk.clone();
     let found = remains(&disk, last).expect("it is whole");
@@ -62,7 +62,7 @@ fn the_last_of_three_goes_on_alone_with_all_that_was_acknowledged_and_others_ent
 }
 
 #[test]
-fn f1_a_power_cut_while_it_begins_anew_leaves_the_old_life_or_the_new_one() {
+fn f1_power_loss_during_rebootstrap_leaves_old_or_new_generation() {
     let (net, last, acked) = lost(6);
     let disk = &net.members[last].disk;
     let begin = |disk: &SimDisk| remains(disk, last)?.rebootstrap(LIFE);
@@ -96,7 +96,7 @@ fn f1_a_power_cut_while_it_begins_anew_leaves_the_old_life_or_the_new_one() {
 }
 
 #[test]
-fn f1_what_a_power_cut_broke_off_can_be_begun_again() {
+fn f1_init_from_snapshot_can_be_retried_after_power_loss() {
     let founding = BootstrapConfig { generation: LIFE, ..founding(PEER, &[PEER]) };
     let begin = |disk: &SimDisk| init_from_snapshot(&dir(), disk, &founding, &[]);
     let whole = SimDisk::new();
@@ -124,7 +124,7 @@ fn f1_what_a_power_cut_broke_off_can_be_begun_again() {
 }
 
 #[test]
-fn a_saved_state_is_the_beginning_of_a_group_of_one() {
+fn snapshot_bootstraps_single_peer_cluster() {
     let before = SimDisk::new();
     found(&before).expect("founded");
     let mut peer = start(&before).expect("started");

@@ -60,7 +60,7 @@ fn a_peer_that_was_away_for_long_gets_a_snapshot() {
 }
 
 #[test]
-fn f19_a_power_cut_at_every_disk_operation_of_who_receives_a_snapshot() {
+fn f19_snapshot_receiver_survives_power_loss_at_any_disk_operation() {
     let (mut whole, away) = one_behind();
     let first = whole.members[away].disk.operations();
     let took = |net: &Net| net.trace.iter().any(|line| line.contains("took snapshot"));
@@ -82,7 +82,7 @@ fn f19_a_power_cut_at_every_disk_operation_of_who_receives_a_snapshot() {
 }
 
 #[test]
-fn f5_a_snapshot_that_has_rotted_is_taken_anew_for_whoever_needs_it() {
+fn f5_corrupt_snapshot_is_recreated_for_lagging_peer() {
     let mut net = Net::new(3, 0);
     net.rounds_until("an election", |net| net.leader().is_some());
     let away = (0..3).find(|who| Some(*who) != net.leader()).expect("three");
@@ -164,7 +164,7 @@ fn a_peer_stands_for_election_right_after_it_received_a_snapshot() {
 }
 
 #[test]
-fn others_hear_of_a_change_by_the_next_one_or_when_the_leader_is_to_tell() {
+fn followers_learn_commit_index_from_next_append_or_explicit_notification() {
     /// Delivers all messages without advancing time.
     fn talk(net: &mut Net) {
         while !net.in_flight.is_empty() {
@@ -218,7 +218,7 @@ fn reads_on_any_peer_see_what_was_acknowledged() {
 }
 
 #[test]
-fn one_seed_gives_one_history() {
+fn raft_simulation_is_deterministic_per_seed() {
     let run = || {
         let mut net = Net::new(11, 15);
         net.rounds_until("an election", |net| net.leader().is_some());

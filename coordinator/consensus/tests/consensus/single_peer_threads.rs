@@ -68,7 +68,7 @@ fn await_reserve(disk: &SimDisk) {
 }
 
 #[test]
-fn a_group_of_one_serves_and_remembers() {
+fn single_peer_cluster_serves_and_persists_across_restarts() {
     let temp = tempfile::tempdir().expect("a directory");
     let dir = temp.path().join("peer");
     init(&dir, &OsDisk, &founding(PEER, &[PEER])).expect("founded");
@@ -207,7 +207,7 @@ fn a_second_server_on_the_same_directory_is_refused_with_the_firsts_pid() {
 }
 
 #[test]
-fn an_answer_within_a_step_may_stop_its_peer() {
+fn reply_callback_within_raft_step_can_shut_down_peer() {
     let disk = Arc::new(SimDisk::new());
     init(&dir(), disk.as_ref(), &founding(PEER, &[PEER, PeerId(8), PeerId(9)])).expect("founded");
     let own = std::thread::current().id();
@@ -230,7 +230,7 @@ fn an_answer_within_a_step_may_stop_its_peer() {
 }
 
 #[test]
-fn the_directory_is_not_free_while_the_thread_goes_on_whose_answer_has_stopped_the_peer() {
+fn directory_stays_locked_until_thread_that_shut_down_peer_exits() {
     let dir = tempfile::tempdir().expect("a folder");
     init(dir.path(), &OsDisk, &founding(PEER, &[PEER])).expect("founded");
     let handle = Arc::new(on_files(dir.path()).0);
@@ -244,7 +244,7 @@ fn the_directory_is_not_free_while_the_thread_goes_on_whose_answer_has_stopped_t
 }
 
 #[test]
-fn too_large_and_too_many_are_refused_at_once() {
+fn oversized_and_excess_proposals_are_rejected_immediately() {
     let disk = SimDisk::new();
     found(&disk).expect("founded");
     let config = RaftConfig { max_proposals: 4, ..config(&dir(), PEER) };
@@ -305,7 +305,7 @@ fn f4_a_failed_sync_calls_the_hook_once_and_acknowledges_nothing() {
 }
 
 #[test]
-fn f8_a_full_disk_is_reserve_then_read_only_and_heals_without_a_restart() {
+fn f8_full_disk_goes_from_reserve_to_read_only_and_recovers_without_restart() {
     let disk = SimDisk::new();
     found(&disk).expect("founded");
     let config = RaftConfig { snapshot_every_entries: 1_000_000, ..config(&dir(), PEER) };
@@ -424,7 +424,7 @@ fn a_panic_in_the_state_machine_stops_the_peer_instead_of_hanging_it() {
 }
 
 #[test]
-fn an_older_program_stops_before_an_entry_that_it_does_not_understand() {
+fn older_binary_stops_before_unknown_entry() {
     let disk = SimDisk::new();
     found(&disk).expect("founded");
     let newer = || run(config(&dir(), PEER), Arc::new(disk.clone())).expect("started").0;

@@ -38,7 +38,7 @@ fn parts((run, tasks): &(Arc<Run>, Vec<Arc<Task>>)) -> Vec<ArchiveRecord> {
 }
 
 #[test]
-fn what_was_appended_is_read_back_over_many_segments_and_from_any_part_on() {
+fn archive_reads_back_across_segments_from_any_offset() {
     let dir = tempfile::tempdir().expect("a folder");
     let store = LocalStore::open(dir.path()).expect("a store");
     let project = ProjectName::default_project();
@@ -74,7 +74,7 @@ fn what_was_appended_is_read_back_over_many_segments_and_from_any_part_on() {
 
 /// A blob holds at most 16 MiB.
 #[test]
-fn a_run_that_no_blob_could_hold_is_written_and_read_over_several() {
+fn run_larger_than_one_blob_is_archived_across_several() {
     let dir = tempfile::tempdir().expect("a folder");
     let store = LocalStore::open(dir.path()).expect("a store");
     let project = ProjectName::default_project();
@@ -112,7 +112,7 @@ fn a_run_that_no_blob_could_hold_is_written_and_read_over_several() {
 }
 
 #[test]
-fn deleted_runs_leave_gaps_and_all_else_is_where_it_was() {
+fn deleting_archived_runs_leaves_gaps_and_preserves_offsets() {
     let dir = tempfile::tempdir().expect("a folder");
     let store = LocalStore::open(dir.path()).expect("a store");
     let project = ProjectName::default_project();

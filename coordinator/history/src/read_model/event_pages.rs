@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_is_stored_in_a_fraction_of_its_bytes_and_a_garbled_one_is_damage() {
+    fn event_page_is_compressed_and_garbled_page_is_corruption() {
         let page: Vec<_> = (0..PAGE_EVENTS as u64).map(event).collect();
         let stored =
             row(&mut Compressor::new(LEVEL).expect("made"), &page).expect("it is compressed");
@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn events_in_any_order_are_found_once_by_all_that_they_are_a_part_of() {
+    fn unordered_events_are_indexed_once_under_each_subject() {
         let folder = tempfile::tempdir().expect("a folder");
         let db = store::open(folder.path()).expect("it opens");
         let (mut held, mut counted) = (BTreeMap::new(), 0);

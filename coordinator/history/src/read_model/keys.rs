@@ -87,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_sort_by_number_and_give_it_back() {
+    fn read_model_keys_sort_by_number_and_round_trip() {
         let project = ProjectName::default_project();
         let prefix = events(Some(&project));
         let numbers = [(0, 0), (1, 2), (1, 300), (256, 0), (u64::MAX, u32::MAX)];
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_is_no_prefix_of_a_longer_one() {
+    fn project_key_prefix_does_not_match_longer_project_name() {
         let (short, long) =
             (ProjectName::new("a").expect("a name"), ProjectName::new("ab").expect("a name"));
         assert!(!runs(&long).starts_with(&runs(&short)));

@@ -32,7 +32,7 @@ fn dir() -> (tempfile::TempDir, PathBuf) {
 }
 
 #[test]
-fn it_says_what_the_state_says_and_more_once_the_state_forgets() {
+fn read_model_matches_state_and_retains_events_state_dropped() {
     let (_keep, dir) = dir();
     let mut world = ReadModelFixture::new();
     let model = ReadModel::open(&dir);
@@ -77,7 +77,7 @@ fn it_says_what_the_state_says_and_more_once_the_state_forgets() {
 }
 
 #[test]
-fn pages_join_without_gap_or_double() {
+fn pagination_has_no_gaps_or_duplicates() {
     let (_keep, dir) = dir();
     let mut world = ReadModelFixture::new();
     world.history(25);
@@ -136,7 +136,7 @@ fn batches_may_end_between_the_events_of_one_entry() {
 }
 
 #[test]
-fn it_goes_on_after_a_restart_and_bridges_what_the_state_forgot() {
+fn read_model_resumes_after_restart_and_bridges_dropped_events() {
     let (_keep, dir) = dir();
     let mut world = ReadModelFixture::new();
     world.history(10);
@@ -169,7 +169,7 @@ fn it_goes_on_after_a_restart_and_bridges_what_the_state_forgot() {
 }
 
 #[test]
-fn another_groups_history_is_not_mixed_in() {
+fn read_model_discards_history_of_another_cluster() {
     let (_keep, dir) = dir();
     let mut world = ReadModelFixture::new();
     world.history(10);
@@ -191,7 +191,7 @@ fn another_groups_history_is_not_mixed_in() {
 }
 
 #[test]
-fn f10_a_state_that_has_yet_to_hear_of_its_last_entries_costs_no_rows() {
+fn f10_read_model_keeps_rows_while_state_lags_after_restart() {
     let (_keep, dir) = dir();
     let mut world = ReadModelFixture::new();
     world.history(10);
@@ -236,7 +236,7 @@ fn copy(from: &Path, to: &Path) {
 }
 
 #[test]
-fn f10_flipped_cut_and_deleted_files_are_rebuilt_to_equal_answers() {
+fn f10_corrupt_truncated_or_deleted_read_model_is_rebuilt_identically() {
     let (keep, dir) = dir();
     let mut world = ReadModelFixture::new();
     world.history(60);
@@ -289,7 +289,7 @@ fn aside_count(dir: &Path) -> usize {
 }
 
 #[test]
-fn f10_lost_rows_are_seen_and_broken_copies_do_not_pile_up() {
+fn f10_lost_read_model_rows_are_detected_and_corrupt_copies_are_bounded() {
     let (keep, dir) = dir();
     let mut world = ReadModelFixture::new();
     world.history(5);
@@ -319,7 +319,7 @@ fn f10_lost_rows_are_seen_and_broken_copies_do_not_pile_up() {
 }
 
 #[test]
-fn f8_a_full_disk_is_waited_for_and_not_taken_for_a_broken_one() {
+fn f8_read_model_treats_full_disk_as_transient_not_corruption() {
     let (keep, dir) = dir();
     let mut world = ReadModelFixture::new();
     world.history(5);
@@ -343,7 +343,7 @@ fn f8_a_full_disk_is_waited_for_and_not_taken_for_a_broken_one() {
 }
 
 #[test]
-fn a_lock_that_is_held_a_moment_longer_does_not_cost_the_rows() {
+fn briefly_held_lock_does_not_trigger_read_model_rebuild() {
     let (keep, dir) = dir();
     let mut world = ReadModelFixture::new();
     world.history(5);
@@ -362,7 +362,7 @@ fn a_lock_that_is_held_a_moment_longer_does_not_cost_the_rows() {
 }
 
 #[test]
-fn what_left_the_state_is_found_also_by_a_read_model_that_was_deleted() {
+fn rebuilt_read_model_includes_archived_runs() {
     let (_keep, dir) = dir();
     let mut world = ReadModelFixture::new();
     world.state.limits.events_kept = 5;
@@ -414,7 +414,7 @@ fn what_left_the_state_is_found_also_by_a_read_model_that_was_deleted() {
 }
 
 #[test]
-fn what_lies_behind_a_damaged_segment_and_in_other_archives_is_found() {
+fn read_model_skips_damaged_segment_and_indexes_remaining_archives() {
     let (_keep, dir) = dir();
     let mut world = ReadModelFixture::new();
     let model = ReadModel::open(&dir);

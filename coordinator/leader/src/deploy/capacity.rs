@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn a_warm_revision_gives_way_after_a_minute_to_what_would_run_without_it() {
+    fn warm_revision_is_evicted_for_queued_task_after_protection_period() {
         let mut env = serving(2);
         serve(&mut env, "n1:1");
         assert_eq!(made(&env), None, "nothing waits");
@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn a22_a_project_learns_nothing_of_the_work_of_another_that_gets_its_room() {
+    fn a22_warm_revision_eviction_reason_hides_other_projects_tasks() {
         let mut env = serving(2);
         serve(&mut env, "n1:1");
         let other: ProjectName = "vision".parse().expect("a name");
@@ -304,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn a_warm_revision_stays_where_its_room_would_not_do() {
+    fn warm_revision_is_kept_if_eviction_would_not_free_enough_capacity() {
         let mut env = serving(2);
         serve(&mut env, "n1:1");
         train(&mut env, 2);
@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn the_next_revision_gets_the_warm_ones_room_at_once() {
+    fn warm_revision_is_evicted_immediately_for_next_revision() {
         let mut env = serving(2);
         serve(&mut env, "n1:1");
         env.deploy(1, None);
@@ -324,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn where_one_copy_fits_the_old_one_is_stopped_for_the_new_one() {
+    fn old_revision_is_stopped_for_new_one_if_only_one_fits() {
         let mut env = serving(1);
         env.deploy(1, None);
         assert_eq!(
@@ -374,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn what_serves_is_stopped_for_room_that_is_missing_only_when_that_does_not_come_back() {
+    fn rollout_stops_serving_revision_only_after_unavailable_capacity_times_out() {
         for what in ["cordoned", "lost", "broken"] {
             let mut env = spare();
             match what {
@@ -390,7 +390,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_is_gone_is_not_waited_for_at_each_rollout() {
+    fn rollout_does_not_wait_for_long_lost_or_draining_node() {
         let mut env = spare();
         lose(&mut env);
         env.pass(TIMEOUT.0);
@@ -403,7 +403,7 @@ mod tests {
     }
 
     #[test]
-    fn a_submission_is_told_that_there_is_no_room_for_both() {
+    fn submission_warns_if_old_and_new_revision_do_not_both_fit() {
         let text = "version: 1\nname: s\nstages: { serve: { deploy: { name: digits, model: digits@1, run: x }, resources: { gpu: 1 } } }\n";
         let pipeline = runyard_pipeline::parse("runyard.yaml", text).expect("it is right").pipeline;
         let stage = &pipeline.stages[0];

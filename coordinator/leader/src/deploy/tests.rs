@@ -162,7 +162,7 @@ fn promoted() -> Deployment {
 }
 
 #[test]
-fn the_route_of_a_promoted_revision_names_the_warm_one_as_the_way_back() {
+fn route_of_promoted_revision_uses_warm_revision_as_fallback() {
     let route = route(&promoted());
     assert_eq!(route.serving, 1);
     let weights: Vec<(u32, u32)> =
@@ -175,7 +175,7 @@ fn the_route_of_a_promoted_revision_names_the_warm_one_as_the_way_back() {
 }
 
 #[test]
-fn what_was_rolled_back_is_no_measure_of_the_next() {
+fn rolled_back_revision_is_not_the_next_revisions_baseline() {
     let states = [RevisionState::Warm, RevisionState::RolledBack, RevisionState::Serving];
     let counts = [(500, 1), (400, 390), (0, 0)];
     let revisions = (1..).zip(states).zip(counts);
@@ -188,7 +188,7 @@ fn what_was_rolled_back_is_no_measure_of_the_next() {
 }
 
 #[test]
-fn a_gateways_rollback_is_taken_in_before_the_warm_one_could_go() {
+fn gateway_rollback_is_recorded_before_warm_revision_can_retire() {
     let (live, deployment) = (session(), promoted());
     let back = RevisionReport {
         rolled_back: true,
@@ -210,7 +210,7 @@ fn a_gateways_rollback_is_taken_in_before_the_warm_one_could_go() {
 /// The gateway repeats its report for as long as the revision serves, but the leader records it
 /// only once.
 #[test]
-fn a_rollback_to_what_is_gone_is_taken_in_once() {
+fn rollback_to_retired_revision_is_recorded_once() {
     let (first, second) = (RevisionState::Retired, RevisionState::Serving);
     let revisions = vec![revision(1, first, 900, 9), revision(2, second, 100, 40)];
     let (live, mut deployment) = (session(), deployment(0, revisions));
@@ -222,7 +222,7 @@ fn a_rollback_to_what_is_gone_is_taken_in_once() {
 }
 
 #[test]
-fn the_warm_one_goes_when_its_time_is_over_and_every_gateway_says_the_next_is_well() {
+fn warm_revision_retires_after_expiry_once_all_gateways_report_successor_ready() {
     let (live, deployment) = (session(), promoted());
     assert!(due(&live, &deployment, 1).is_none(), "the gateway has said nothing yet");
     say(&live, &deployment, RevisionReport { ready: false, ..said(2) });
@@ -242,7 +242,7 @@ fn the_warm_one_goes_when_its_time_is_over_and_every_gateway_says_the_next_is_we
 }
 
 #[test]
-fn a_canary_that_its_gateway_has_given_up_is_not_promoted() {
+fn canary_reported_failed_by_gateway_is_not_promoted() {
     let (first, second) = (RevisionState::Serving, RevisionState::Canary);
     let deployment = deployment(0, vec![revision(1, first, 0, 0), revision(2, second, 0, 0)]);
     let live = session();

@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn f43_a_part_of_a_checkpoint_is_news_whoever_was_earlier_and_what_was_let_go_is_none() {
+    fn f43_checkpoint_part_is_new_regardless_of_rank_order_unless_already_pruned() {
         let (mut env, attempt) = gang();
         let worker = |rank| WorkerKey { attempt: attempt.clone(), rank };
         let is_news = |env: &StateFixture, rank, saved: &SavedCheckpoint| {
@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn f43_a_gang_that_saves_under_one_name_again_is_told_so() {
+    fn f43_gang_reusing_a_checkpoint_name_gets_a_warning() {
         let (mut env, attempt) = gang();
         let mut reports = [WorkerReport::default(), WorkerReport::default()];
         for (report, rank) in reports.iter_mut().zip(0..) {
@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gang_of_which_one_worker_saves_is_told_that_nothing_can_be_gone_on_from() {
+    fn gang_with_only_one_saving_worker_is_warned_it_cannot_resume() {
         let (mut env, attempt) = gang();
         let mut reports = [WorkerReport::default(), WorkerReport::default()];
         let said = |env: &StateFixture, reports: &[WorkerReport]| {

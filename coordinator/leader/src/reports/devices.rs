@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_device_whose_instances_are_offered_does_not_count_beside_them() {
+    fn partitioned_gpu_is_not_counted_alongside_its_mig_instances() {
         let device = |uuid: &str, slice_of: &str| Device {
             uuid: uuid.into(),
             slice_of: slice_of.into(),

@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn a_worker_with_idle_devices_is_warned_of_once_and_again_when_that_is_over() {
+    fn idle_device_warning_is_recorded_once_and_cleared_when_busy() {
         let (mut env, attempt) = running("warn");
         assert_eq!(after(&env, &attempt, ""), None);
         env.ok(after(&env, &attempt, "GPU 0 was hardly busy").expect("news"));
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stage_that_says_so_is_stopped_as_a_failure() {
+    fn idle_stop_policy_stops_attempt_as_failure() {
         let (mut env, attempt) = running("stop");
         let stop = after(&env, &attempt, "GPU 0 was hardly busy").expect("news");
         env.ok(stop);

@@ -338,14 +338,14 @@ mod tests {
     }
 
     #[test]
-    fn f43_whoever_of_a_gang_never_began_has_a_whole_log_when_the_gang_ends() {
+    fn f43_gang_workers_that_never_started_end_with_empty_complete_logs() {
         let never_began = || WorkerReport { exit: None, ..ended("error", "", 0) };
         let end = end_of_gang([never_began(), never_began()]);
         assert_eq!(end.log_ends, [0, 0], "there is nothing that its agent could close");
     }
 
     #[test]
-    fn f37_a_gang_ends_by_the_worker_whose_device_failed_though_another_ended_before() {
+    fn f37_gang_outcome_comes_from_worker_with_device_fault_even_if_it_ended_later() {
         let stopped = |struck: &str| WorkerReport {
             struck: struck.into(),
             ..ended("cancelled", "worker 1 ended: exit status 1", 2)
@@ -369,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_the_first_workers_stays_so_whatever_others_of_its_gang_leave() {
+    fn gang_model_and_results_outputs_come_from_first_worker() {
         for output in ["model", "results"] {
             let end = end_with_two(output);
             assert_eq!(end.outcome, Outcome::Succeeded, "{output}");
@@ -378,7 +378,7 @@ mod tests {
     }
 
     #[test]
-    fn two_workers_of_a_gang_that_leave_one_file_are_named_with_it() {
+    fn conflicting_gang_output_fails_attempt_and_names_both_workers() {
         let end = end_with_two("rows");
         assert!(end.result.outputs.is_empty());
         match end.outcome {

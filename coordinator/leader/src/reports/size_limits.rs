@@ -61,7 +61,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_large_is_named_and_left_out() {
+    fn oversized_result_field_is_dropped_and_named_in_reason() {
         let text = "x".repeat(RESULT_BYTES_MAX + 1);
         type Fill = fn(&mut TaskResult, String);
         let cases: [(&str, Fill); 3] = [
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn what_fits_stays_and_a_failure_keeps_its_cause() {
+    fn size_limit_preserves_small_results_and_failure_cause() {
         let mut result = TaskResult { summary: "fine".into(), ..TaskResult::default() };
         let mut outcome = Outcome::Succeeded;
         bound(&mut outcome, &mut result);

@@ -245,7 +245,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn of_more_stages_than_a_pass_considers_the_most_urgent_stay_and_the_others_take_turns() {
+    fn oversized_queue_keeps_most_urgent_stages_and_rotates_the_rest() {
         const MOST: usize = 8;
         let mut env = StateFixture::new();
         let stages: String = (10..30).map(|n| format!("  s{n}: {{ run: x }}\n")).collect();

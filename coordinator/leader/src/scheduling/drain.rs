@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn who_saves_checkpoints_leaves_at_once_and_others_when_the_node_is_to_be_empty() {
+    fn drain_evicts_checkpointing_tasks_immediately_and_others_at_deadline() {
         let (live, mut env) = (LeaderSoftState::new(), StateFixture::new());
         env.state.version = STATE_VERSION;
         env.node("n1", &[]);
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn replicas_leave_one_after_the_other_and_one_that_is_alone_stays() {
+    fn drain_evicts_replicas_one_at_a_time_and_spares_sole_replica() {
         let (live, mut env) = (LeaderSoftState::new(), StateFixture::new());
         env.state.version = STATE_VERSION;
         env.node("n1", &[]);
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn two_nodes_that_are_drained_at_once_do_not_take_all_replicas_along() {
+    fn draining_two_nodes_does_not_evict_all_replicas() {
         let (live, mut env) = (LeaderSoftState::new(), StateFixture::new());
         env.state.version = STATE_VERSION;
         env.node("n1", &[]);

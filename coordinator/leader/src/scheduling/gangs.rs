@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn f27_the_rest_of_a_lost_gang_is_asked_to_leave_only_when_another_gang_has_room() {
+    fn f27_lost_gang_survivors_are_stopped_only_when_replacement_gang_fits() {
         let (mut env, other) = lost();
         let now = env.state.clock.elapsed;
         assert_eq!(regather(&env.state, now), None, "n3 is taken: the rest may run on");

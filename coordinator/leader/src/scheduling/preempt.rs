@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn who_gave_way_keeps_the_next_place_for_a_while() {
+    fn preempted_task_is_protected_from_immediate_repeat_preemption() {
         let (mut env, first) = contended("w-1/plain");
         assert_eq!(asked(&env, WAIT_BEFORE_PREEMPTION_MS - 1), [], "it may end by itself");
         let wanted = |victim: &AttemptKey| {
@@ -187,13 +187,13 @@ mod tests {
     }
 
     #[test]
-    fn an_exclusive_stage_does_not_give_way() {
+    fn exclusive_stage_is_not_preempted() {
         let (env, _) = contended("w-1/alone");
         assert_eq!(asked(&env, 60_000), []);
     }
 
     #[test]
-    fn without_a_lower_class_nobody_looks_again() {
+    fn preemption_is_not_rechecked_without_lower_priority_attempts() {
         let (mut env, attempt) = contended("w-1/plain");
         env.finish(attempt, Outcome::Succeeded, 0, Default::default());
         let queue = demands(&env.state, env.state.clock.elapsed, 100).list;

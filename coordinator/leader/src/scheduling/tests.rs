@@ -34,7 +34,7 @@ fn places(env: &StateFixture) -> BTreeMap<String, String> {
 }
 
 #[test]
-fn a_task_that_reads_a_mount_goes_only_where_that_is_given() {
+fn task_with_mount_input_is_placed_only_on_nodes_offering_the_mount() {
     let mut env = StateFixture::new();
     env.node("n1", &["/database", "/other"]);
     env.node("n2", &[]);
@@ -61,7 +61,7 @@ fn a_task_that_reads_a_mount_goes_only_where_that_is_given() {
 }
 
 #[test]
-fn a39_behind_any_number_of_tasks_that_find_no_room_others_find_theirs() {
+fn a39_unschedulable_backlog_does_not_block_other_tasks() {
     let mut env = StateFixture::new();
     env.node("n1", &[]);
     env.crowd();
@@ -71,7 +71,7 @@ fn a39_behind_any_number_of_tasks_that_find_no_room_others_find_theirs() {
 }
 
 #[test]
-fn a24_a_run_waits_as_long_as_he_may_not_submit_for_whom_it_acts() {
+fn a24_run_is_not_scheduled_while_its_user_lacks_submit_permission() {
     let mut env = StateFixture::new();
     env.state.version = STATE_VERSION;
     env.node("n1", &[]);
@@ -101,7 +101,7 @@ fn a24_a_run_waits_as_long_as_he_may_not_submit_for_whom_it_acts() {
 
 /// The scheduler's side of quotas is covered by its own scenario tests.
 #[test]
-fn a39_what_a_project_has_of_its_gpus_is_counted_until_it_is_released_or_lost() {
+fn a39_gpus_count_against_project_quota_until_released_or_lost() {
     let mut env = StateFixture::new();
     env.state.version = STATE_VERSION;
     for name in ["n1", "n2"] {
@@ -132,7 +132,7 @@ fn a39_what_a_project_has_of_its_gpus_is_counted_until_it_is_released_or_lost() 
 /// Replicas never release their GPUs by themselves, so a task that needs those GPUs must not block
 /// other tasks.
 #[test]
-fn a39_of_a_projects_gpus_those_of_replicas_are_told_apart() {
+fn a39_replica_gpus_are_counted_separately_in_project_quota_usage() {
     let mut env = StateFixture::new();
     env.state.version = STATE_VERSION;
     env.model();
@@ -151,7 +151,7 @@ fn a39_of_a_projects_gpus_those_of_replicas_are_told_apart() {
 }
 
 #[test]
-fn before_its_maintenance_a_node_takes_what_is_likely_to_have_ended_by_then() {
+fn node_accepts_only_tasks_likely_to_finish_before_maintenance() {
     const HOUR_MS: u64 = 3_600_000;
     let text = "version: 1\nname: m\nstages:\n  timed: { run: x, timeout: 3h }\n  new: { run: x }\n  saves: { run: x, timeout: 3h, checkpoint: c }\n";
     let mut env = StateFixture::new();
@@ -183,7 +183,7 @@ fn before_its_maintenance_a_node_takes_what_is_likely_to_have_ended_by_then() {
 /// DESIGN: while there is an alternative, a task is never retried on the device where it just hit
 /// an error, nor on a node where it hit errors twice in a row.
 #[test]
-fn what_failed_by_a_fault_is_tried_elsewhere() {
+fn retry_after_infrastructure_error_avoids_faulty_device_or_node() {
     let mut env = StateFixture::new();
     env.node("n1", &[]);
     env.devices("n1", 3);
@@ -216,7 +216,7 @@ fn what_failed_by_a_fault_is_tried_elsewhere() {
 
 /// A gang avoids only the placement of the worker that failed, because it may need the others.
 #[test]
-fn a_gang_avoids_the_place_of_the_worker_that_failed() {
+fn gang_retry_avoids_only_failed_workers_placement() {
     let mut env = StateFixture::new();
     for name in ["n1", "n2", "n3"] {
         env.node(name, &[]);
@@ -239,7 +239,7 @@ fn a_gang_avoids_the_place_of_the_worker_that_failed() {
 
 /// Short tasks are prefetched, but not to replace an attempt that may still be running.
 #[test]
-fn f27_what_runs_on_a_lost_node_is_not_placed_behind_another() {
+fn f27_replacement_for_attempt_on_lost_node_is_not_prefetched() {
     let mut env = StateFixture::new();
     env.node("n1", &[]);
     env.node("n2", &[]);

@@ -120,7 +120,7 @@ mod tests {
     const TWO: &str = "version: 1\nname: two\nsecrets: [A, B]\nstages:\n  a: { run: x, secrets: A }\n  b: { run: x }\n";
 
     #[test]
-    fn a15_a16_secrets_are_for_the_node_that_is_about_to_start_a_stage_that_names_them() {
+    fn a15_a16_secrets_are_granted_only_to_node_starting_a_stage_that_declares_them() {
         let mut env = StateFixture::new();
         env.ok(Command::SetVersion(SetVersion { version: 2, principal: "ada".into() }));
         for name in ["n1", "n2"] {
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn a24_a_run_gets_no_secrets_when_he_for_whom_it_acts_may_not_submit_any_more() {
+    fn a24_secrets_are_denied_once_runs_user_loses_submit_permission() {
         let mut env = StateFixture::new();
         env.state.version = STATE_VERSION;
         env.node("n1", &[]);

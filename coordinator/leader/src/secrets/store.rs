@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a26_what_can_not_be_masked_or_passed_is_refused_and_not_repeated() {
+    fn a26_invalid_secret_value_is_rejected_without_echoing_it() {
         for value in ["hunter22", "two\nlines", "ü234567", " hunter22\n"] {
             check(value.as_bytes()).expect(value);
         }

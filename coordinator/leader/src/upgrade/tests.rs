@@ -88,7 +88,7 @@ impl UpgradeFixture {
 }
 
 #[test]
-fn the_next_batch_begins_when_all_of_the_last_were_well_for_a_while() {
+fn next_upgrade_batch_starts_after_previous_batch_stays_healthy() {
     let mut fleet = UpgradeFixture::new(&["n1", "n2", "n3"], 2);
     assert_eq!(fleet.pass(), ["n1 Ask", "n2 Ask"]);
     assert_eq!(fleet.pass(), [""; 0], "nobody has said anything");
@@ -117,7 +117,7 @@ fn the_next_batch_begins_when_all_of_the_last_were_well_for_a_while() {
 }
 
 #[test]
-fn one_that_does_not_come_back_well_halts_it() {
+fn upgrade_halts_if_a_node_does_not_return_healthy() {
     let mut fleet = UpgradeFixture::new(&["n1", "n2"], 1);
     fleet.pass();
     fleet.says("n1", "the new version was not kept");
@@ -137,7 +137,7 @@ fn one_that_does_not_come_back_well_halts_it() {
 }
 
 #[test]
-fn agents_that_do_not_know_the_order_are_left_alone_and_those_that_are_away_come_last() {
+fn upgrade_skips_unsupported_agents_and_handles_unreachable_nodes_last() {
     let mut fleet = UpgradeFixture::new(&["n1", "n2", "n3"], 1);
     fleet.connect("n1", false);
     let away = SetLiveness { node: name("n2"), liveness: Liveness::Unreachable };

@@ -324,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn f13_one_that_was_started_again_and_hears_nobody_is_as_old_as_its_last_entry() {
+    fn f13_restarted_leaderless_peer_measures_staleness_from_last_entry() {
         let published = PublishedState::new();
         let mut machine = RaftStateMachine::new(Arc::clone(&published));
         machine.admit(1, &encode(&entry(STATE_VERSION))).expect("understood");
@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_that_is_newer_or_garbled_is_not_admitted_and_changes_nothing() {
+    fn too_new_or_corrupt_entry_is_rejected_without_changing_state() {
         let published = PublishedState::new();
         let mut machine = RaftStateMachine::new(Arc::clone(&published));
         machine.admit(1, &encode(&entry(STATE_VERSION))).expect("understood");

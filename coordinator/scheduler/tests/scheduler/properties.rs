@@ -272,7 +272,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(600))]
 
     #[test]
-    fn a_pass_keeps_its_promises(cluster in cluster(), queue in queue()) {
+    fn scheduling_pass_upholds_invariants(cluster in cluster(), queue in queue()) {
         let plan = schedule(&cluster, &queue, &LIMITS);
         prop_assert_eq!(&plan, &schedule(&cluster, &queue, &LIMITS), "not deterministic");
         prop_assert_eq!(plan.placements.len() + plan.waiting.len(), queue.len());
@@ -296,7 +296,7 @@ proptest! {
     }
 
     #[test]
-    fn whoever_leaves_was_of_a_lower_class_and_in_the_way(cluster in cluster(), queue in queue()) {
+    fn preemption_victims_have_lower_priority_and_block_the_task(cluster in cluster(), queue in queue()) {
         let running = running(&cluster);
         let class = |demand: &Demand| demand.priority;
         let found = preempt(&cluster, &queue, &running, class, &LIMITS);
@@ -332,7 +332,7 @@ proptest! {
     }
 
     #[test]
-    fn without_reasons_the_plan_is_the_same(cluster in cluster(), queue in queue()) {
+    fn disabling_wait_reasons_does_not_change_plan(cluster in cluster(), queue in queue()) {
         let mut plan = schedule(&cluster, &queue, &LIMITS);
         for waiting in &mut plan.waiting {
             waiting.reasons = std::sync::Arc::new([]);
@@ -351,7 +351,7 @@ proptest! {
     }
 
     #[test]
-    fn explain_says_what_the_pass_does(cluster in cluster(), queue in queue()) {
+    fn explain_matches_scheduling_pass(cluster in cluster(), queue in queue()) {
         let plan = schedule(&cluster, &queue, &LIMITS);
         for demand in &queue {
             let found = explain(&cluster, &queue, &LIMITS, &demand.key).expect("in the queue");
@@ -370,7 +370,7 @@ proptest! {
     }
 
     #[test]
-    fn a_fleet_that_could_never_run_it_is_told_at_the_door(cluster in cluster(), queue in queue()) {
+    fn submit_time_feasibility_check_matches_scheduling_on_empty_cluster(cluster in cluster(), queue in queue()) {
         for demand in &queue {
             let empty = ClusterSnapshot { nodes: cluster.nodes.iter().map(|(name, node)| {
                 let devices = node.devices.iter().map(|device| Device {

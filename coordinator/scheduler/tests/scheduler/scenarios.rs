@@ -12,7 +12,7 @@ macro_rules! scenarios {
         })*
 
         #[test]
-        fn every_file_is_run() {
+        fn every_scenario_file_has_a_test() {
             let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/scenarios");
             let mut files: Vec<String> = std::fs::read_dir(folder)
                 .expect("the folder of scenarios")

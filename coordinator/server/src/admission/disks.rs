@@ -149,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn f10_a_read_model_that_was_broken_is_told_of_with_its_disk() {
+    fn f10_read_model_rebuild_is_reported_in_log_disk_status() {
         let dir = tempfile::tempdir().expect("a folder");
         let path = dir.path().join("read-model");
         fs_err::write(&path, "it should be a folder").expect("written");
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn f12_blobs_that_could_not_be_looked_at_for_long_are_out_of_reach() {
+    fn f12_blob_disk_is_reported_unreachable_when_probe_stalls() {
         for (silent, state) in [(Duration::ZERO, OK), (SILENT_MAX * 2, AWAY)] {
             let room =
                 DiskMonitor::with_blobs_silent_for(silent).blobs().expect("it was looked at");
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_of_blobs_is_full_when_no_pack_may_fit() {
+    fn blob_disk_is_full_when_a_pack_may_not_fit() {
         for (all, free, takes) in [
             (1 << 40, PACK_BYTES_MAX, true),
             (1 << 40, PACK_BYTES_MAX - 1, false),

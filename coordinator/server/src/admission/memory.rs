@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_narrowest_limit_on_the_way_up_counts_in_both_versions() {
+    fn tightest_ancestor_memory_limit_applies_in_cgroup_v1_and_v2() {
         let dir = tempfile::tempdir().expect("a folder");
         let write = |path: &str, text: &str| {
             let path = dir.path().join(path);

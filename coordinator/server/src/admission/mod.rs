@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn f23_so_many_calls_are_in_and_no_address_has_them_all() {
+    fn f23_admitted_requests_are_limited_in_total_and_per_address() {
         let load = AdmissionControl::within(0);
         let all = WORKING_MIN * HERE_PER_WORKING;
         let mut here: Vec<_> = (0..all / 2).map(|_| load.enter(ip(1)).expect("a place")).collect();
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn a38_no_user_has_all_streams_and_places_come_back() {
+    fn a38_streams_are_limited_per_user_and_permits_are_released() {
         let load = AdmissionControl::within(0);
         let open =
             |user: &'static str| std::iter::from_fn(|| load.open_stream(user).ok()).take(10_000);
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn f23_a_call_waits_for_its_turn_for_a_bounded_time_and_not_once_its_caller_has_left() {
+    async fn f23_permit_wait_times_out_and_ends_when_caller_disconnects() {
         let load = AdmissionControl::within(0);
         let working = join_all((0..WORKING_MIN).map(|_| load.turn())).await;
         assert!(working.iter().all(Result::is_ok));
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn f45_without_memory_nothing_new_is_taken_on() {
+    fn f45_new_work_is_shed_when_memory_is_low() {
         AdmissionControl::within(u64::MAX).check_memory().expect("there is plenty");
         let poor = AdmissionControl::within(1 << 20);
         sent_away(poor.check_memory());

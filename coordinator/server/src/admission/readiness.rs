@@ -57,7 +57,7 @@ mod tests {
     use crate::testing::TestServer;
 
     #[tokio::test]
-    async fn f8_a_probe_is_told_of_a_full_disk_and_the_coordinator_stays_ready() {
+    async fn f8_readiness_probe_reports_full_disk_but_stays_ready() {
         let ctx = TestServer::new().await.ctx;
         let ready = |disks: &DiskMonitor| readiness(&ctx.replicated.status(), disks, &ctx.group);
         assert_eq!(ready(&DiskMonitor::default()).as_deref(), Ok("ok\n"));
@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn f42_a_probe_is_told_of_an_authority_that_ends() {
+    async fn f42_readiness_probe_reports_expiring_ca() {
         let ctx = TestServer::new().await.ctx;
         let group = &ctx.group;
         let (_, end) = group.authorities().shown.first_end().expect("it has one");

@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn f29_three_alternations_in_a_minute_are_a_clone() {
+    fn f29_three_session_alternations_in_a_minute_are_detected_as_clone() {
         assert_eq!(shows(&[1, 2, 1, 2], 5_000), [false, false, false, true]);
         let again = shows(&[1, 2, 1, 2, 1, 2, 1, 2], 5_000);
         assert_eq!(again, [false, false, false, true, false, false, false, true]);
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn f29_restarts_reconnections_and_slow_changes_are_none() {
+    fn f29_restarts_reconnects_and_slow_alternations_are_not_clones() {
         for (nonces, apart_ms) in [
             // A crash loop, one process that keeps reconnecting, and an upgrade that is rolled
             // back.
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn f29_nodes_are_apart_and_the_two_are_named_in_one_order() {
+    fn f29_clone_detection_is_per_node_and_reports_processes_in_stable_order() {
         let mut clones = CloneDetector::default();
         let names: Vec<NodeName> =
             ["a", "b"].iter().map(|name| name.parse().expect("a name")).collect();

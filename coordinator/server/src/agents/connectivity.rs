@@ -161,7 +161,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_way_that_is_slow_or_was_faster_is_told_of() {
+    fn slow_or_degraded_node_bandwidth_is_reported() {
         let of = |last, best| NodeBandwidth { last, best }.complaint().unwrap_or_default();
         assert_eq!(of(0, 0), "");
         assert_eq!(of(118_000_000, 119_000_000), "");

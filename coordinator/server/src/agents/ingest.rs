@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a10_a_checkpoint_whose_name_leads_elsewhere_is_not_heard() {
+    async fn a10_checkpoint_name_with_path_traversal_is_ignored() {
         let mut env = StateFixture::new();
         let worker = alone(&mut env);
         let stage = TestServer::going_on(env.state, tempfile::tempdir().expect("a folder")).await;
@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_last_checkpoint_is_not_lost_because_the_store_cannot_be_read_for_a_moment() {
+    async fn final_checkpoint_survives_transient_store_read_failure() {
         let last = UnreadableCheckpoint::new().await;
         assert_eq!(last.heard().await, (None, 0), "it is waited for");
         last.heal();
@@ -337,7 +337,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_store_that_cannot_be_read_holds_no_devices_for_what_nobody_goes_on_from() {
+    async fn unreadable_checkpoint_does_not_delay_succeeded_or_cancelled_attempt() {
         let mut done = UnreadableCheckpoint::new().await;
         let succeeded = Ended { succeeded: true, ..Default::default() };
         done.report.result = Some(succeeded);
@@ -358,7 +358,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn f41_what_a_host_reads_wrongly_is_discarded_only_if_the_store_has_lost_it() {
+    async fn f41_checkpoint_unreadable_on_node_is_discarded_only_if_lost_from_store() {
         for is_stored in [true, false] {
             let mut env = StateFixture::new();
             let first = alone(&mut env);
@@ -388,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn who_was_released_is_no_orphan_by_a_list_that_was_sent_before() {
+    fn released_worker_is_dropped_from_earlier_orphan_list() {
         let key = |key: &str| key.to_owned();
         let listed =
             Report { orphans: vec![key("a-1/x.1:0"), key("a-1/y.1:0")], ..Report::default() };
@@ -402,7 +402,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn f8_what_is_refused_of_a_host_costs_no_worker_its_report_and_is_kept() {
+    async fn f8_failed_node_health_update_is_retained_and_does_not_drop_worker_reports() {
         // Without a leader, nothing can be committed.
         let (ctx, _dir) = coordinator(vec![PeerId(1), PeerId(2)]).await;
         let node = "n1".parse().expect("a name");

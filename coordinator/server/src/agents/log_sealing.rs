@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_log_of_many_seals_is_read_from_its_beginning_its_middle_and_its_end() {
+    async fn log_with_many_segments_is_readable_from_start_middle_and_end() {
         let mut env = StateFixture::new();
         env.state.version = STATE_VERSION;
         env.node("n1", &[]);

@@ -163,7 +163,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lost_part_has_its_length_or_a_line_that_says_so() {
+    fn lost_log_range_yields_gap_record_or_notice_if_length_is_unknown() {
         let why = "node gpu-7 no longer has it";
         let known = record(why, 100, Some(350), 9).expect("a cut");
         assert_eq!((known.offset, known.cut_bytes, known.end()), (100, 250, 350));

@@ -30,7 +30,7 @@ mod tests {
     const PIPELINE: &str = "version: 1\nname: one\nstages:\n  a: { run: 'true' }\n";
 
     #[tokio::test]
-    async fn a44_what_a_restored_group_has_placed_elsewhere_is_an_orphan_where_it_runs() {
+    async fn a44_worker_placed_elsewhere_after_restore_is_orphan_on_original_node() {
         let stage = TestServer::new().await;
         for command in ["n1", "n2"].iter().flat_map(|name| runyard_test_state::node(name, &[])) {
             stage.propose(command).await;

@@ -92,7 +92,7 @@ mod tests {
     use crate::testing::TestServer;
 
     #[tokio::test]
-    async fn a_quota_may_come_before_its_project_and_is_told_to_perhaps_be_a_slip() {
+    async fn quota_for_unknown_project_is_accepted_and_flagged_as_possible_typo() {
         let stage = TestServer::new().await;
         let principal = "ada".to_owned();
         stage.propose(Command::SetVersion(SetVersion { version: STATE_VERSION, principal })).await;

@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flood_is_a_few_lines_that_tell_of_all() {
+    fn audit_flood_collapses_to_few_records_with_full_count() {
         for result in ["refused", "failed"] {
             let (mut repeats, begun) = (AuditDeduplicator::default(), Instant::now());
             let mut lines = Vec::new();
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn who_makes_the_same_change_again_and_again_buries_nothing_and_others_are_noted_one_by_one() {
+    fn repeated_changes_are_deduplicated_without_hiding_other_audit_records() {
         let (mut repeats, now) = (AuditDeduplicator::default(), Instant::now());
         let change = |user: &str, call: &str, subject: u32| AuditRecord {
             call: call.into(),
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn no_flood_hides_who_is_known() {
+    fn audit_flood_does_not_hide_authenticated_users() {
         let (mut repeats, now) = (AuditDeduplicator::default(), Instant::now());
         for n in 0..1_000 {
             repeats.take(record("", &format!("10.0.{n}.1"), "refused"), now);

@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_writes_a_line_for_another_or_moves_a_cursor() {
+    fn audit_line_escapes_newlines_and_terminal_control_characters() {
         let evil = "x\r\n{\"user\":\"ada\"}\u{1b}[2J\u{9b}2J\u{7f}\u{2028}\u{202e}\"\\";
         let line = line(&record(7, evil)).expect("a line");
         assert_eq!(line.lines().count(), 1);
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn a_day_has_a_file_and_old_ones_go_a_few_at_a_time() {
+    fn audit_files_rotate_daily_and_expire_a_few_at_a_time() {
         let folder = tempfile::tempdir().expect("a folder");
         let dir = folder.path().join("audit");
         let now = wall_ms();
@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_go_where_there_is_too_much() {
+    fn oldest_audit_files_are_deleted_over_size_limit() {
         let folder = tempfile::tempdir().expect("a folder");
         let (dir, now) = (folder.path().to_owned(), wall_ms());
         let mut files = AuditFileWriter { bytes_max: 2_000, ..AuditFileWriter::new(dir.clone()) };
@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_file_is_followed_by_another_and_a_torn_line_spoils_none() {
+    fn full_audit_file_rotates_and_torn_line_does_not_corrupt_others() {
         let folder = tempfile::tempdir().expect("a folder");
         let (dir, now) = (folder.path().to_owned(), wall_ms());
         let first = path(&dir, &(day(now), 0));

@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_noted_is_there_when_it_is_opened_again_and_can_be_searched() {
+    fn audit_records_survive_reopen_and_are_searchable() {
         let dir = tempfile::tempdir().expect("a folder");
         let open = || AuditLog::open(dir.path().join("audit")).expect("a thread");
         let audit = open();

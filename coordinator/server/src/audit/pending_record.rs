@@ -194,7 +194,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn refusals_are_told_from_failures() {
+    fn audit_outcome_distinguishes_denials_from_failures() {
         let of = |status: Status| AuditOutcome::of_call(status.into_http::<()>().headers());
         assert_eq!(of(Status::permission_denied("no: ü")), AuditOutcome::Refused("no: ü".into()));
         assert_eq!(of(Status::unauthenticated("who?")), AuditOutcome::Refused("who?".into()));

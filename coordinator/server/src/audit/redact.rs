@@ -35,7 +35,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_leaves_its_id_and_no_secret() {
+    fn redaction_keeps_token_id_and_removes_secret() {
         let user = UserToken::generate();
         let pin = Ca::create("test", std::time::SystemTime::now()).expect("a CA").pin();
         let join = JoinToken::generate(pin);

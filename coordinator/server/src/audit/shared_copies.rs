@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_noted_is_found_beside_the_blobs_when_the_coordinator_is_gone() {
+    async fn audit_log_is_mirrored_to_blob_directory_and_outlives_coordinator() {
         let (own, store) = (tempfile::tempdir().expect("a folder"), store());
         let to = beside_blobs(store.path(), 7);
         let note = |audit: &AuditLog, message: &str| {
@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_was_begun_anew_is_copied_once_behind_what_was_there() {
+    fn recreated_audit_file_is_appended_to_mirror_without_duplicates() {
         let dir = store();
         let (from, to) = (dir.path().join("own"), beside_blobs(dir.path(), 7));
         fs_err::create_dir_all(&from).expect("a folder");
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn f12_nothing_is_copied_to_where_the_blobs_are_not_mounted() {
+    fn f12_audit_mirror_writes_nothing_if_blob_directory_is_unmounted() {
         let dir = tempfile::tempdir().expect("a folder");
         let (from, store) = (dir.path().join("own"), dir.path().join("blobs"));
         for folder in [&from, &store] {
@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_that_broke_off_goes_on_where_it_ends_and_old_ones_go() {
+    fn interrupted_audit_mirror_resumes_and_prunes_expired_files() {
         let dir = store();
         let (from, to) = (dir.path().join("own"), beside_blobs(dir.path(), 7));
         let gone = beside_blobs(dir.path(), 8);

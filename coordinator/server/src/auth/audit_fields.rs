@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_set_is_told_and_nobody_makes_up_more() {
+    fn audit_details_list_set_fields_and_quote_injected_text() {
         let tells = [AuditField::Text(3, "role"), AuditField::Flag(4, "disabled")];
         let of = |role: &str, disabled| {
             let message = SetUserRequest { role: role.into(), disabled, ..Default::default() };

@@ -45,7 +45,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cookie_serves_as_its_token_and_the_header_outranks_it() {
+    fn cookie_acts_as_bearer_token_and_authorization_header_takes_precedence() {
         assert_eq!(
             of(&[("cookie", "a=b; __Host-runyard=x_1; c=d")]).as_deref(),
             Some("Bearer x_1")

@@ -133,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a42_an_address_with_many_wrong_tokens_is_not_listened_to_and_others_are() {
+    fn a42_repeated_auth_failures_throttle_only_that_address() {
         let (auth_failures, begun) = (AuthFailureLimiter::default(), Instant::now());
         let (office, home): (IpAddr, IpAddr) = ([10, 0, 0, 1].into(), [10, 0, 0, 2].into());
         let hears = |ip, id, now| auth_failures.listen_at(ip, id, now).is_ok();
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn a42_what_is_remembered_is_bounded() {
+    fn a42_auth_failure_limiter_memory_is_bounded() {
         let (auth_failures, now) = (AuthFailureLimiter::default(), Instant::now());
         let address = |n: usize| IpAddr::from(u32::try_from(n).expect("small").to_be_bytes());
         for n in 0..2 * ADDRESSES_MAX {

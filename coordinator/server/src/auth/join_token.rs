@@ -213,7 +213,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a18_a_token_that_comes_again_and_again_is_told_ever_more_rarely_with_its_count() {
+    fn a18_repeated_join_token_alarms_back_off_and_carry_a_count() {
         let (alarms, begun) = (TokenAlarmLimiter::default(), Instant::now());
         let at = |ms: u64| begun + Duration::from_millis(ms);
         let told: Vec<u32> = (0..6_500).filter_map(|n| alarms.note("one", at(60 * n))).collect();
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn a18_a_token_that_comes_each_minute_for_a_month_is_told_each_day_in_the_end() {
+    fn a18_join_token_alarm_backoff_is_capped_at_one_day() {
         let (alarms, begun) = (TokenAlarmLimiter::default(), Instant::now());
         let at = |minute: u32| begun + PAUSE_MIN * minute;
         let told: Vec<u32> =

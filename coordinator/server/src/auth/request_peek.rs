@@ -200,7 +200,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fields_are_read_as_the_service_will_read_them() {
+    fn peeked_fields_match_protobuf_decoding() {
         let logs = LogsRequest {
             project: "vision".into(),
             target: "digits-1".into(),
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_read_is_not_judged() {
+    fn peeking_rejects_malformed_protobuf() {
         let whole = SubmitRequest { project: "vision".into(), ..SubmitRequest::default() };
         let whole = whole.encode_to_vec();
         for bytes in
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_body_is_as_it_was_however_it_comes() {
+    async fn peeking_preserves_request_body_for_any_chunking() {
         let mut sent = vec![0, 0, 0, 0, 3, 7, 8, 9];
         sent.extend([0, 0, 0, 0, 1, 5]);
         for piece in [1, 4, 6, 20] {
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn one_that_never_comes_is_not_waited_for() {
+    async fn peeking_times_out_on_stalled_request_body() {
         use tokio_stream::StreamExt as _;
         let begun = tokio_stream::iter([Ok::<_, std::io::Error>(vec![0, 0, 0])]);
         let body = Body::from_stream(begun.chain(tokio_stream::pending()));

@@ -176,7 +176,7 @@ mod tests {
     /// Does not depend on host speed: the requests set their timers before the one-second timeout
     /// starts, and timers fire in order.
     #[tokio::test]
-    async fn a23_what_was_revoked_ends_within_a_second() {
+    async fn a23_token_revocation_ends_open_requests_within_a_second() {
         const PROMISED: Duration = Duration::from_secs(1);
         let stage = TestServer::new().await;
         let (replicated, caller) = (stage.ctx.replicated.clone(), StreamOwner::User(stage.pass()));
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn agents_are_known_by_their_certificate() {
+    fn agent_stream_owner_is_identified_by_valid_certificate() {
         let node: NodeName = "gpu-7".parse().expect("a name");
         let fingerprint = Digest::of(b"a key");
         let peer_addr = "10.0.0.1:9".parse().expect("an address");

@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn each_prefix_comes_by_itself_however_the_bytes_were_sent() {
+    async fn grpc_length_prefix_gets_its_own_frame_for_any_chunking() {
         let mut sent = Vec::new();
         // End offsets of all prefixes and messages.
         let mut ends = Vec::new();

@@ -42,7 +42,7 @@ fn method(rule: &RpcPolicy) -> MethodDescriptor {
 }
 
 #[test]
-fn a21_each_method_and_each_route_has_a_row_and_each_row_is_one() {
+fn a21_access_rules_map_one_to_one_to_rpcs_and_routes() {
     let methods: BTreeSet<String> = pool()
         .services()
         .flat_map(|service| service.methods().collect::<Vec<_>>())
@@ -59,7 +59,7 @@ fn a21_each_method_and_each_route_has_a_row_and_each_row_is_one() {
 
 /// The middleware reads these fields by number.
 #[test]
-fn a21_the_fields_that_rules_name_are_what_they_are_taken_for() {
+fn a21_access_rule_field_numbers_match_proto_definitions() {
     for rule in CALLS {
         let input = method(rule).input();
         let (CallerKind::Users(need) | CallerKind::UsersAndAgents(need)) = rule.whom else {
@@ -242,7 +242,7 @@ fn is_refused(code: Code) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a21_each_call_is_refused_below_its_role_and_elsewhere_and_allowed_with_it() {
+async fn a21_each_rpc_requires_its_role_in_the_target_project() {
     let world = AccessFixture::new().await;
     let admin = world.stage.token.clone();
     let mut asked = 0;
@@ -298,7 +298,7 @@ async fn a21_each_call_is_refused_below_its_role_and_elsewhere_and_allowed_with_
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a21_each_route_is_refused_below_its_role_and_elsewhere_and_allowed_with_it() {
+async fn a21_each_http_route_requires_its_role_in_the_target_project() {
     let world = AccessFixture::new().await;
     for rule in ROUTES {
         let CallerKind::Users(need) = rule.whom else {
@@ -326,7 +326,7 @@ async fn a21_each_route_is_refused_below_its_role_and_elsewhere_and_allowed_with
 }
 
 #[tokio::test]
-async fn a21_what_has_no_row_is_not_answered() {
+async fn a21_rpc_without_access_rule_is_rejected_as_unimplemented() {
     let world = AccessFixture::new().await;
     for path in ["/runyard.v1.Runs/Purge", "/runyard.v1.Later/Call", "/runyard.v1.Runs//Submit"] {
         let request = Request::post(path)
@@ -401,7 +401,7 @@ fn printed() -> String {
 }
 
 #[test]
-fn the_table_is_in_the_docs_as_it_is() {
+fn access_table_in_docs_is_up_to_date() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/access.md");
     let page = fs_err::read_to_string(path).expect("the page");
     let (before, rest) = page.split_once(BEGIN).expect("where the table begins");

@@ -383,7 +383,7 @@ mod tests {
     use crate::testing::TestServer;
 
     #[tokio::test]
-    async fn one_that_was_always_alone_is_listed_and_wants_no_majority() {
+    async fn standalone_coordinator_is_listed_as_leader_without_quorum_warning() {
         let ctx = TestServer::new().await.ctx;
         let listed = views(&ctx.cluster_context());
         let [own] = listed.as_slice() else { panic!("{listed:?}") };
@@ -393,7 +393,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn f21_one_that_a_wrong_clock_keeps_silent_is_not_taken_for_lost() {
+    async fn f21_peer_unreachable_due_to_clock_skew_is_not_reported_as_lost() {
         let mut state = State::default();
         let known = Peer { addresses: vec!["b:7443".to_owned()], ..Peer::default() };
         state.peers.insert_mut(2, known);

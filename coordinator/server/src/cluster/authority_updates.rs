@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn f42_a_coordinator_goes_on_with_the_newest_authorities_that_it_has_ever_heard_of() {
+    fn f42_coordinator_persists_and_uses_newest_known_ca_set() {
         let rotation = CaRotationFixture::new();
         let (old, new) = (rotation.old.pin(), rotation.new.pin());
         let (folder, key) = (tempfile::tempdir().expect("a folder"), &rotation.key);
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn agents_are_looked_at_again_soon_while_the_leader_has_yet_to_take_up_new_authorities() {
+    async fn agent_certificate_check_is_requeued_soon_until_leader_loads_new_cas() {
         let folder = tempfile::tempdir().expect("a folder");
         let stage = TestServer::going_on(CaRotationFixture::new().state(1), folder).await;
         let again = pass(stage.ctx.controller_context()).await.expect("it leads");

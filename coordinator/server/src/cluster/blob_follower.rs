@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_slow_look_is_no_reason_to_stop_looking() {
+    fn blob_poll_interval_stays_bounded_after_slow_scan() {
         let seconds = Duration::from_secs;
         assert_eq!(pause(seconds(300), true), POLL_INTERVAL, "many packs were there at the start");
         assert_eq!(pause(Duration::from_millis(1), false), POLL_INTERVAL);

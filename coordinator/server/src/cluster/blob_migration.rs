@@ -252,7 +252,7 @@ mod tests {
     use crate::startup::{ShutdownReason, start};
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn f8_blobs_that_find_no_room_at_last_stay_and_whoever_asked_is_told() {
+    async fn f8_blob_migration_to_full_disk_keeps_blobs_and_reports_failure() {
         let dir = tempfile::tempdir().expect("a folder");
         let (home, shared) = (dir.path().join("home"), dir.path().join("shared"));
         init(&home).expect("a group");

@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn f42_a_peers_certificate_is_renewed_where_it_answers_and_where_it_calls() {
+    async fn f42_peer_certificate_is_renewed_for_inbound_and_outbound_connections() {
         let now = SystemTime::now();
         let ca = Ca::create("test", now - SERVER_LIFETIME).expect("a CA");
         let begun = now - SERVER_LIFETIME / 3 * 2 - DAY;
@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn f42_when_an_authority_goes_so_do_connections_of_peers_that_showed_it() {
+    async fn f42_removing_a_ca_closes_peer_connections_that_used_it() {
         let now = SystemTime::now();
         let made = || Ca::create("test", now).expect("a CA");
         let (ca, next) = (made(), made());

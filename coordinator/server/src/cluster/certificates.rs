@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn f21_what_the_other_end_said_of_a_certificate_is_told() {
+    fn f21_transport_error_includes_peers_tls_certificate_alert() {
         let mut broken = Status::unknown("transport error");
         broken.set_source(Arc::new(io::Error::other("received fatal alert: CertificateExpired")));
         assert!(why(&broken).ends_with("CertificateExpired"), "{broken:?}");

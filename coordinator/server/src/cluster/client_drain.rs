@@ -113,7 +113,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_leader_that_answers_nobody_is_as_good_as_none_until_another_leads() {
+    async fn unresponsive_leader_counts_as_no_leader_until_another_is_elected() {
         let leader = |peer| LeaderInfo { term: 1, peer, is_own: false };
         let (leaders, mut led) = watch::channel(leader(Some(1)));
         let (silent, mut heard) = watch::channel(None);
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_call_that_broke_costs_nobody_a_leader_that_answers() {
+    async fn failed_forward_drains_clients_only_if_leader_is_unresponsive() {
         assert!(is_served_after_a_broken_call(true).await);
         assert!(!is_served_after_a_broken_call(false).await);
     }

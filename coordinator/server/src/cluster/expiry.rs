@@ -80,7 +80,7 @@ mod tests {
     use crate::testing::TestServer;
 
     #[tokio::test]
-    async fn f42_an_authority_that_ends_within_a_month_and_a_failed_renewal_are_told_of() {
+    async fn f42_ca_expiring_within_a_month_and_failed_renewal_are_reported() {
         let ctx = TestServer::new().await.ctx;
         let now = wall_ms();
         let end = now + u64::try_from(CA_LIFETIME.as_millis()).expect("fits");

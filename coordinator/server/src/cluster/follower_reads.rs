@@ -123,7 +123,7 @@ mod tests {
     use crate::testing::{TestServer, coordinator};
 
     #[tokio::test]
-    async fn a23_one_that_was_removed_answers_nobody_by_what_it_knew() {
+    async fn a23_removed_peer_does_not_serve_follower_reads() {
         let stage = TestServer::new().await;
         // Add two peers, because the last one cannot be removed.
         for peer in [8, 9] {
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn a23_an_old_state_lets_nobody_read_for_ever() {
+    fn a23_stale_reads_are_rejected_beyond_max_age_except_recovery_rpcs() {
         for (path, age_ms, is_refused) in [
             ("/runyard.v1.Fleet/ListTokens", 80_000_000, false),
             ("/runyard.v1.Fleet/ListTokens", 90_000_000, true),
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_token_that_may_be_newer_than_the_view_is_not_refused_by_it() {
+    async fn follower_does_not_reject_token_that_may_be_newer_than_its_state() {
         // The other peer has never been heard from, so anything committed there is unknown here.
         let (ctx, _dir) = coordinator(vec![PeerId(1), PeerId(2)]).await;
         let reads = follower_reads(&ctx);

@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn downloads_that_nobody_reads_hold_up_nobody() {
+    async fn stalled_forwarded_downloads_do_not_block_other_requests() {
         let way = ForwarderFixture::open().await;
         // Enough streams to fill each connection's window if it had the default size.
         let mut unread = Vec::new();
@@ -303,7 +303,7 @@ mod tests {
     /// The leader drops the oldest pending handshake when too many arrive at once, regardless of
     /// the client.
     #[tokio::test]
-    async fn many_streams_at_once_take_few_connections() {
+    async fn concurrent_forwarded_streams_share_few_connections() {
         let way = ForwarderFixture::open().await;
         let asked = join_all((0..200).map(|_| way.call("/runyard.v1.Runs/Logs")));
         let open = tokio::time::timeout(DEADLINE, asked).await.expect("all are answered");

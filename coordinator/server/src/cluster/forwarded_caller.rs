@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn a20_the_leader_sees_the_caller_and_not_the_peer() {
+    fn a20_forwarded_request_carries_original_caller_identity() {
         let node: NodeName = "gpu-7".parse().expect("a name");
         let fingerprint = Digest::of(b"a key");
         for (identity, end) in [
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn a20_nobody_calls_in_the_name_of_a_peer_or_of_nobody() {
+    fn a20_forwarding_rejects_peer_missing_or_malformed_caller_identity() {
         let peer = ClientIdentity::Peer { id: 3, fingerprint: Digest::of(b"a key") };
         assert!(write(&mut call(peer, None).0).is_err());
         let (mut request, _) = call(ClientIdentity::Anonymous, None);

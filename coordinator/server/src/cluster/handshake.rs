@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn f6_a_peer_whose_disk_was_put_back_is_not_listened_to() {
+    fn f6_handshake_rejects_peer_with_rolled_back_disk() {
         let (one, two) = (own(1), own(2));
         let before = PeerProgress { start_count: 3, term: 9, kept_index: 500 };
         let judge = |start, term, durable| {
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn f16_the_hello_of_a_second_stream_may_be_older_than_what_came_by_the_first() {
+    fn f16_second_stream_handshake_may_report_older_progress_than_first() {
         let (one, two) = (own(1), own(2));
         let before = PeerProgress { start_count: 3, term: 9, kept_index: 500 };
         let judge = |start| {
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn f1_a_peer_that_lost_power_is_not_behind_what_it_said() {
+    async fn f1_power_loss_is_not_mistaken_for_disk_rollback() {
         let (ctx, _dir) = coordinator(vec![PeerId(1), PeerId(2)]).await;
         let kept = ctx.replicated.status();
         // The peer learns of a new term, sends a hello, and loses power before the term is on disk.
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn strangers_are_refused_by_name() {
+    fn invalid_peer_handshakes_are_rejected_with_specific_errors() {
         let (one, two) = (own(1), own(2));
         let now = PeerProgress { start_count: 1, term: 1, kept_index: 1 };
         let hello = two.hello(1, now);

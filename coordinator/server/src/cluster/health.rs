@@ -120,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_peer_told_is_known_while_it_is_heard() {
+    fn peer_health_is_retained_while_peer_keeps_reporting() {
         let (told, now) = (PeerHealthTable::default(), Instant::now());
         let room = DiskRoom { state: "ok".into(), free_bytes: 7, rebuilt_ms: 0 };
         let first =

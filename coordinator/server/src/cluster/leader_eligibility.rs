@@ -156,14 +156,14 @@ mod tests {
     use crate::testing::coordinator;
 
     #[test]
-    fn each_that_only_believes_it_can_lead_hands_over_to_another() {
+    fn leadership_transfer_candidates_rotate_through_other_voters() {
         let voters = [3, 1, 2];
         assert_eq!([1, 2, 3].map(|own| in_turn(own, &voters)[0]), [2, 3, 1]);
         assert_eq!(in_turn(2, &voters), [3, 1]);
     }
 
     #[tokio::test]
-    async fn f21_one_whose_clock_is_wrong_is_not_asked_to_lead() {
+    async fn f21_peer_with_skewed_clock_is_ineligible_to_lead() {
         let voters = [1, 2, 3];
         let (ctx, dir) = coordinator(voters.map(PeerId).to_vec()).await;
         let own = LocalPeer { group: 7, generation: 1, peer: 1, address: String::new() };

@@ -145,7 +145,7 @@ mod tests {
     use crate::testing::TestServer;
 
     #[tokio::test]
-    async fn what_an_older_coordinator_could_not_read_never_gets_into_its_log() {
+    async fn command_unknown_to_older_coordinators_is_not_logged_before_finalize() {
         let stage = TestServer::new().await;
         let index = || stage.ctx.replicated.local_view().index;
         let before = index();

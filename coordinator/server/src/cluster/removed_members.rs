@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_removal_is_read_and_stays_whole() {
+    async fn peeking_peer_removal_request_preserves_its_body() {
         let message = RemovePeerRequest { id: "00000000000000ff".into(), two: false };
         let message = message.encode_to_vec();
         let mut framed = vec![0, 0, 0, 0, message.len() as u8];
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn callers_are_told_whom_to_ask_instead() {
+    fn removed_peer_error_lists_remaining_coordinators() {
         let peer = |address: &str, removed| Peer {
             addresses: vec![address.to_owned()],
             removed,

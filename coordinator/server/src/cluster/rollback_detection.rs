@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn f6_what_was_heard_of_a_peer_outlives_a_restart() {
+    fn f6_recorded_peer_progress_survives_restart() {
         let dir = tempfile::tempdir().expect("a folder");
         let logs = PeerProgressStore::open(dir.path(), 1);
         logs.greet(2, |_| Ok(BEFORE)).expect("heard");
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn f6_one_whose_disk_was_put_back_remembers_it_until_the_group_begins_anew() {
+    fn f6_disk_rollback_flag_persists_until_new_cluster_generation() {
         let dir = tempfile::tempdir().expect("a folder");
         let logs = PeerProgressStore::open(dir.path(), 1);
         logs.note_put_back("it has less");

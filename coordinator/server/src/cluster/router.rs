@@ -363,7 +363,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn f12_a_call_that_finds_no_leader_is_answered_by_the_next_one() {
+    async fn f12_request_without_leader_waits_for_next_leader() {
         let (switch, _dir) = switch().await;
         for before in [RequestRoute::Unavailable("nobody leads"), RequestRoute::Forward(2)] {
             switch.take(before);
@@ -382,7 +382,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn each_tells_of_itself_whoever_leads_and_whoever_asks_needs_a_token() {
+    async fn metrics_are_served_locally_regardless_of_leader_and_require_token() {
         let (stage, dir) = (TestServer::new().await, tempfile::tempdir().expect("a folder"));
         let switch = switch_of(&stage.ctx, dir.path());
         let ask = async |token: &str| {
@@ -401,7 +401,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn f18_one_that_was_removed_tells_callers_so_at_once() {
+    async fn f18_removed_peer_rejects_requests_immediately() {
         let (switch, _dir) = switch().await;
         switch.links.note_left();
         let mut stale = Request::post("/runyard.v1.Runs/List").body(Body::empty()).expect("a call");

@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn f17_a_stream_that_loses_its_leader_says_that_it_can_be_asked_again() {
+    async fn f17_grpc_stream_ends_with_retryable_status_on_leader_loss() {
         for by_leader in [true, false] {
             let over = CancellationToken::new();
             let (send, mut response) = answer("application/grpc", &over);
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn other_streams_break_so_that_nobody_takes_them_for_whole() {
+    async fn non_grpc_stream_aborts_on_leader_loss() {
         let over = CancellationToken::new();
         let (_send, mut response) = answer("text/event-stream", &over);
         over.cancel();

@@ -97,7 +97,7 @@ mod tests {
     const GRID: &str = "version: 1\nname: grid\nstages:\n  sweep: { run: 'true', matrix: { axes: { a: [A], b: [B] } } }\n";
 
     #[test]
-    fn old_attempts_of_a_replica_that_is_started_anew_again_and_again_leave() {
+    fn old_attempts_of_repeatedly_restarted_replica_are_archived() {
         let dir = tempfile::tempdir().expect("a folder");
         let store = LocalStore::open(dir.path()).expect("a store");
         let mut env = StateFixture::new();
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_logs_of_replicas_that_left_for_the_archive_are_read_as_before() {
+    async fn logs_of_archived_replica_attempts_remain_readable() {
         let dir = tempfile::tempdir().expect("a folder");
         let store = LocalStore::open(dir.path().join("blobs")).expect("a store");
         let mut env = StateFixture::new();

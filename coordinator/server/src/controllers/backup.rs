@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_cannot_be_saved_is_told_and_what_a_leader_before_saved_is_taken_as_it_is() {
+    async fn backup_failure_is_recorded_and_previous_leaders_backup_is_reused() {
         let stage = stage().await;
         let (ctx, due) = (&stage.ctx, TimestampMs(1_800_000_000_000));
         let folder = ctx.store.dir().join("backups");
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn no_old_state_is_kept_until_the_next_backup() {
+    async fn idle_backup_scheduler_does_not_retain_old_state() {
         let stage = stage().await;
         let mut keeper =
             std::pin::pin!(run(stage.ctx.controller_context(), CancellationToken::new()));
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn f12_where_the_blobs_folder_is_not_mounted_no_backup_is_made() {
+    async fn f12_backup_fails_if_blob_directory_is_unmounted() {
         let stage = stage().await;
         let (ctx, hour) = (&stage.ctx, |hour: u64| TimestampMs(hour * 3_600_000));
         save(&ctx.controller_context(), hour(0)).await.expect("saved");
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn old_ones_go_and_what_others_put_there_stays() {
+    async fn pruning_deletes_old_backups_and_keeps_foreign_files() {
         let stage = stage().await;
         let ctx = &stage.ctx;
         for hour in 0..4 {

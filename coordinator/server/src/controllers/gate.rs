@@ -490,7 +490,7 @@ mod tests {
     const GATED: &str = "version: 1\nname: digits\nstages:\n  train: { run: x, outputs: { model: { path: out, type: model } } }\n  eval: { evaluates: { model: train.model }, run: x, results: rows.csv }\n  gate: { gate: { results: eval, against: { model: digits@1 }, checks: { accuracy: { metric: accuracy, min: 0.5 } } } }\n";
 
     #[tokio::test]
-    async fn a_gate_reads_no_rows_while_it_waits_for_those_of_its_champion() {
+    async fn gate_reads_no_results_while_waiting_for_champion_evaluation() {
         let stage = TestServer::new().await;
         let mut env = StateFixture::new();
         env.node("n1", &[]);
@@ -514,7 +514,7 @@ mod tests {
     }
 
     #[test]
-    fn a22_how_often_an_evaluation_set_was_used_counts_no_other_project() {
+    fn a22_evaluation_set_use_count_excludes_other_projects() {
         let mut env = StateFixture::new();
         let other: ProjectName = "vision".parse().expect("a name");
         env.submit(GATED);
@@ -539,7 +539,7 @@ mod tests {
     }
 
     #[test]
-    fn a_champion_is_found_by_what_it_is() {
+    fn champion_reference_task_is_matched_by_model_digest() {
         let mut env = StateFixture::new();
         env.submit(
             "version: 1\nname: digits\nstages:\n  train: { run: 'true', outputs: { model: { path: out, type: model } } }\n  eval: { evaluates: { model: train.model }, run: 'true', results: rows.csv }\n",

@@ -294,7 +294,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn resolutions_are_cut_into_entries_that_the_log_takes() {
+    fn resolutions_are_batched_within_log_entry_limits() {
         let queue = |bytes: usize| Resolution::Queue {
             content_key: None,
             inputs: Vec::new(),

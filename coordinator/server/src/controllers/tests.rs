@@ -9,7 +9,7 @@ use super::{IDLE, ReconcileFn, run};
 use crate::testing::TestServer;
 
 #[tokio::test]
-async fn a_pass_that_panics_is_made_again() {
+async fn controller_pass_is_retried_after_panic() {
     static PASSES: AtomicU32 = AtomicU32::new(0);
     let stage = TestServer::new().await;
     let breaks_once: ReconcileFn = |_| {
@@ -33,7 +33,7 @@ async fn a_pass_that_panics_is_made_again() {
 /// A gate evaluation can take minutes, and no other coordinator can lead while a pass holds the
 /// blob store.
 #[tokio::test]
-async fn f12_a_pass_ends_with_the_leadership_however_long_it_would_take() {
+async fn f12_controller_pass_is_cancelled_on_leadership_loss() {
     let stage = TestServer::new().await;
     let endless: ReconcileFn = |ctx| {
         Box::pin(async move {

@@ -224,7 +224,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_left_its_place_is_not_counted_among_the_errors() {
+    fn evicted_attempt_is_not_counted_as_error() {
         let (counters, mut env) = (EventCounters::default(), StateFixture::new());
         env.ok(Command::SetVersion(SetVersion { version: STATE_VERSION, principal: "ada".into() }));
         env.node("n1", &[]);

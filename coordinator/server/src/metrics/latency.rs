@@ -111,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_dropped_of_logs_is_told_apart() {
+    fn dropped_log_bytes_are_counted_separately() {
         let timings = LatencyMetrics::default();
         timings.sealed(100, 0);
         timings.sealed(50, 30);

@@ -148,7 +148,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stream_goes_on_behind_what_was_seen() {
+    fn event_stream_resumes_after_last_event_id() {
         assert_eq!(number("12.3").map(behind).expect("a number"), (12, 4));
         assert_eq!(number("12").expect("a number"), (12, 0));
         assert_eq!(behind((12, u32::MAX)), (13, 0), "behind a bookmark");

@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn a34_only_our_own_hosts_are_served() {
+    fn a34_unknown_host_header_is_rejected() {
         for host in [
             "gpu.example:7443",
             "GPU.example",

@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_stream_goes_on_without_gap_or_double() {
+    fn log_stream_resumes_without_gaps_or_duplicates() {
         let mut whole = LogEventEncoder::default();
         let shown: Vec<_> =
             records().into_iter().filter_map(|record| whole.json(record, placed)).collect();

@@ -103,7 +103,7 @@ mod tests {
     use crate::testing::TestServer;
 
     #[tokio::test]
-    async fn a23_who_reads_nothing_keeps_no_stream_that_he_may_not_have() {
+    async fn a23_token_revocation_closes_stalled_sse_stream() {
         let stage = TestServer::new().await;
         // An endless source that signals when it is dropped.
         let (open, mut is_open) = mpsc::channel::<()>(1);

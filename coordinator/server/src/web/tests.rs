@@ -34,7 +34,7 @@ fn browser(
 }
 
 #[test]
-fn a33_the_page_makes_no_markup_out_of_text() {
+fn a33_web_page_uses_no_html_injection_sinks() {
     // The script must not use any API that turns text into markup or code, or load anything
     // external.
     for sink in [
@@ -78,7 +78,7 @@ fn a33_the_page_makes_no_markup_out_of_text() {
 }
 
 #[tokio::test]
-async fn a33_hostile_names_come_as_json_under_a_strict_policy() {
+async fn a33_hostile_names_are_served_as_json_with_strict_csp() {
     let stage = TestServer::new().await;
     let run = stage.submit(EVIL).await;
     let answer = stage.get(&format!("/api/v1/runs/{run}")).await;
@@ -148,7 +148,7 @@ async fn a34_foreign_hosts_and_origins_are_refused_even_with_the_cookie() {
 }
 
 #[tokio::test]
-async fn a34_a_login_is_a_cookie_that_scripts_and_other_sites_never_have() {
+async fn a34_login_sets_http_only_same_site_cookie() {
     let stage = TestServer::new().await;
     let login = async |body: String| {
         let request = Request::post("/login")
@@ -197,7 +197,7 @@ async fn a34_a_login_is_a_cookie_that_scripts_and_other_sites_never_have() {
 }
 
 #[tokio::test]
-async fn lists_say_their_version_and_index_and_refuse_in_json() {
+async fn list_responses_include_api_version_and_index_and_errors_are_json() {
     let stage = TestServer::new().await;
     let run = stage.submit("a change").await;
     for (path, field) in [
@@ -232,7 +232,7 @@ async fn lists_say_their_version_and_index_and_refuse_in_json() {
 }
 
 #[tokio::test]
-async fn the_read_model_answers_searches_once_it_follows() {
+async fn search_is_unavailable_until_read_model_catches_up() {
     let stage = TestServer::new().await;
     let run = stage.submit("a change").await;
     let early = stage.get("/api/v1/runs?state=queued").await;
@@ -275,7 +275,7 @@ async fn the_read_model_answers_searches_once_it_follows() {
 }
 
 #[tokio::test]
-async fn streams_give_new_events_with_numbers_and_end_with_the_token() {
+async fn event_stream_sends_numbered_events_and_ends_on_token_revocation() {
     let stage = TestServer::new().await;
     let from = stage.ctx.replicated.local_view().index;
     stage.submit(EVIL).await;
@@ -309,7 +309,7 @@ async fn streams_give_new_events_with_numbers_and_end_with_the_token() {
 }
 
 #[tokio::test]
-async fn metrics_need_a_token_and_are_sound_prometheus() {
+async fn metrics_require_token_and_are_valid_prometheus() {
     let stage = TestServer::new().await;
     stage.submit("a change").await;
     add_node(&stage).await;
@@ -367,7 +367,7 @@ async fn metrics_need_a_token_and_are_sound_prometheus() {
 }
 
 #[tokio::test]
-async fn of_the_cluster_only_the_leader_tells() {
+async fn only_leader_exports_cluster_wide_metrics() {
     let (ctx, _dir) = coordinator(vec![PeerId(1), PeerId(2)]).await;
     let text = metrics::text(&ctx, &MetricsQuery::default());
     let samples = lint(&text);

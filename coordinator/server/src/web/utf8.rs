@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_cut_gives_the_same_text() {
+    fn utf8_decoding_is_independent_of_chunk_boundary() {
         let bytes = "a ö € 🙂 z".as_bytes();
         for cut in 0..=bytes.len() {
             let mut utf8 = Utf8Decoder::default();
@@ -61,7 +61,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_text_is_marked_and_never_held_back_for_good() {
+    fn invalid_utf8_is_replaced_and_incomplete_tail_is_flushed() {
         let mut utf8 = Utf8Decoder::default();
         assert_eq!(utf8.push(b"a\xffb"), "a\u{fffd}b");
         assert_eq!(utf8.push(b"\x80\x80\x80\x80"), "\u{fffd}".repeat(4));

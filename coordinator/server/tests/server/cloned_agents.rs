@@ -83,7 +83,7 @@ async fn f29_a_higher_session_counter_takes_over_and_a_lower_one_does_not() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn f29_what_a_copy_says_of_workers_is_not_believed_while_the_original_lives() {
+async fn f29_cloned_agents_worker_reports_are_ignored_while_original_is_alive() {
     let group = Group::start().await;
     let identity = group.join("node-1").await;
     let mut original =

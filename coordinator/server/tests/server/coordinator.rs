@@ -271,7 +271,7 @@ async fn work_off(agent: &mut Agent, tasks: usize) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn short_tasks_are_placed_ahead_for_an_agent_that_holds_them_back() {
+async fn short_tasks_are_prefetched_to_agent_that_supports_it() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut coordinator = Coordinator::new(dir.path()).await;
     let mut agent = Agent::join_as(&coordinator, "node-1", true).await;
@@ -289,7 +289,7 @@ async fn short_tasks_are_placed_ahead_for_an_agent_that_holds_them_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_waits_for_another_says_so_and_is_given_back_when_that_one_takes_long() {
+async fn prefetched_task_reports_waiting_and_is_requeued_if_predecessor_is_slow() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut coordinator = Coordinator::new(dir.path()).await;
     let mut agent = Agent::join_as(&coordinator, "node-1", true).await;
@@ -336,7 +336,7 @@ async fn what_waits_for_another_says_so_and_is_given_back_when_that_one_takes_lo
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_agent_one_version_behind_is_given_only_what_has_room() {
+async fn older_agent_gets_no_prefetched_tasks() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut coordinator = Coordinator::new(dir.path()).await;
     let mut agent = Agent::join(&coordinator, "node-1").await;
@@ -391,7 +391,7 @@ async fn two_stages_run_one_after_the_other_and_survive_a_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_failure_skips_what_needs_it_and_why_says_so() {
+async fn failure_skips_dependent_stages_and_why_explains_it() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut coordinator = Coordinator::new(dir.path()).await;
     let mut runs = coordinator.runs().await;
@@ -447,7 +447,7 @@ async fn a_cancelled_run_reaches_the_agent_as_a_tombstone() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a15_another_nodes_worker_is_not_an_agents_to_report() {
+async fn a15_agent_cannot_report_another_nodes_worker() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut coordinator = Coordinator::new(dir.path()).await;
     let mut first = Agent::join(&coordinator, "node-1").await;

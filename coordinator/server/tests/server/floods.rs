@@ -123,7 +123,7 @@ async fn from_address(group: &Group, number: usize) -> std::io::Result<TcpStream
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: floods the port with 10,000 connections"]
-async fn a38_ten_thousand_half_open_handshakes_keep_nobody_out() {
+async fn a38_ten_thousand_half_open_handshakes_do_not_block_clients() {
     const ATTACKS: usize = 10_000;
     if runyard_testkit::delegate_to_own_process() {
         return;
@@ -235,7 +235,7 @@ fn call_headers() -> Vec<u8> {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: floods the port with 100,000 resets"]
-async fn a38_rapid_resets_end_their_connection_and_nobody_elses() {
+async fn a38_http2_rapid_reset_closes_only_the_offending_connection() {
     const RESETS: u32 = 100_000;
     if runyard_testkit::delegate_to_own_process() {
         return;
@@ -285,7 +285,7 @@ async fn a38_rapid_resets_end_their_connection_and_nobody_elses() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a38_endless_headers_end_their_connection() {
+async fn a38_http2_continuation_flood_closes_connection() {
     if runyard_testkit::delegate_to_own_process() {
         return;
     }

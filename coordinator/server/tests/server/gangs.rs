@@ -28,7 +28,7 @@ fn ended(key: &str, cause: &str, reason: &str, ended_ms: u64) -> WorkerReport {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_gang_ends_by_the_worker_that_failed_not_by_one_that_was_stopped() {
+async fn gang_outcome_comes_from_failed_worker_not_stopped_worker() {
     let group = Group::start().await;
     let mut sessions = Vec::new();
     for node in ["node-1", "node-2"] {
@@ -89,7 +89,7 @@ fn hello_at(address: &str, node: &str, counter: u64, networks: &[&str]) -> Hello
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_host_behind_nat_forms_a_gang_with_others_only_in_a_network_that_all_name() {
+async fn node_behind_nat_joins_gang_only_on_shared_named_network() {
     let group = Group::start().await;
     let (mut nodes, mut sessions) = (Vec::new(), Vec::new());
     for (node, address) in [("node-1", "192.168.1.5"), ("node-2", "127.0.0.1")] {
@@ -122,7 +122,7 @@ async fn a_host_behind_nat_forms_a_gang_with_others_only_in_a_network_that_all_n
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_strange_worker_does_not_cost_the_others_their_reports() {
+async fn invalid_worker_report_does_not_drop_other_reports() {
     let group = Group::start().await;
     let identity = group.join("node-1").await;
     let mut session =
@@ -148,7 +148,7 @@ async fn one_strange_worker_does_not_cost_the_others_their_reports() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_join_that_is_refused_costs_the_log_nothing() {
+async fn rejected_join_writes_no_raft_entry() {
     let group = Group::start().await;
     let token: JoinToken = group.token("agent", "node-1", 0).await.parse().expect("a join token");
     // A list response carries the index of the latest acknowledged write.

@@ -90,7 +90,7 @@ async fn blobs(channel: tonic::transport::Channel, project: &str, id: &Digest) -
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a15_an_agent_reaches_blobs_logs_and_workers_of_its_own_work_only() {
+async fn a15_agent_can_access_only_blobs_logs_and_workers_of_its_own_tasks() {
     let group = Group::start().await;
     let (owner, stranger) = (group.join("node-1").await, group.join("node-2").await);
     let open = async |identity, node| {

@@ -84,7 +84,7 @@ async fn f34_a_node_whose_disk_is_full_takes_no_new_work_until_there_is_room() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_is_on_a_host_that_is_about_to_go_is_asked_to_leave_and_tried_again_elsewhere() {
+async fn worker_on_terminating_node_is_evicted_and_retried_elsewhere() {
     let group = Group::start().await;
     let identity = group.join("node-1").await;
     let greeting = hello("node-1", 1, 1);
@@ -119,7 +119,7 @@ async fn who_is_on_a_host_that_is_about_to_go_is_asked_to_leave_and_tried_again_
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a40_an_agent_that_is_too_old_ends_what_it_has_and_gets_nothing_new() {
+async fn a40_outdated_agent_finishes_running_work_but_gets_no_new_work() {
     const OWN: &str = env!("CARGO_PKG_VERSION");
     let group = Group::start().await;
     let identity = group.join("node-1").await;
@@ -168,7 +168,7 @@ async fn a40_an_agent_that_is_too_old_ends_what_it_has_and_gets_nothing_new() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_whose_clock_is_wrong_is_told_of() {
+async fn node_clock_skew_is_reported() {
     let group = Group::start().await;
     let identity = group.join("node-1").await;
     let agent = group.agent(&identity);

@@ -17,7 +17,7 @@ fn keyed<T>(key: &RequestKey, message: T) -> Request<T> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn f17_a_change_whose_answer_was_lost_is_made_once_and_answered_the_same() {
+async fn f17_retried_request_is_applied_once_and_returns_same_response() {
     let group = Group::start().await;
     group.grant("eve", "viewer", "").await;
     let (first, second) = (RequestKey::generate(), RequestKey::generate());

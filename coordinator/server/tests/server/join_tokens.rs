@@ -58,7 +58,7 @@ async fn written(group: &Group) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a18_a_stolen_token_that_came_first_raises_an_alarm_when_its_owner_comes() {
+async fn a18_stolen_join_token_raises_alarm_when_its_owner_tries_to_join() {
     let group = Group::start().await;
     let token = token(&group, 0).await;
     join(&group, &token, "thief", &key()).await.expect("whoever comes first is let in");
@@ -97,7 +97,7 @@ async fn a18_a_stolen_token_that_came_first_raises_an_alarm_when_its_owner_comes
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a17_what_a_join_token_says_of_a_node_outweighs_what_its_agent_says() {
+async fn a17_join_token_binding_overrides_agent_reported_attributes() {
     let group = Group::start().await;
     let request = CreateTokenRequest {
         kind: "agent".into(),
@@ -132,7 +132,7 @@ async fn a17_what_a_join_token_says_of_a_node_outweighs_what_its_agent_says() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a18_a_coordinators_token_lets_in_one_that_may_ask_again_and_raises_an_alarm_for_others() {
+async fn a18_peer_join_token_allows_retry_by_same_peer_and_raises_alarm_for_others() {
     let group = Group::start_first().await;
     // The coordinator becomes the leader shortly after it starts listening.
     let token: JoinToken = wait_for("a token", async || {
@@ -174,7 +174,7 @@ async fn a18_a_coordinators_token_lets_in_one_that_may_ask_again_and_raises_an_a
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a18_who_asks_again_with_the_same_key_gets_the_answer_that_was_lost_and_alarms_nobody() {
+async fn a18_join_retry_with_same_key_succeeds_without_alarm() {
     let group = Group::start().await;
     let (first, other) = (token(&group, 0).await, token(&group, 0).await);
     let key = key();
@@ -192,7 +192,7 @@ async fn a18_who_asks_again_with_the_same_key_gets_the_answer_that_was_lost_and_
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a18_no_join_token_is_good_for_more_than_an_hour() {
+async fn a18_join_token_ttl_is_capped_at_one_hour() {
     const HOUR_MS: u64 = 3_600_000;
     let group = Group::start().await;
     for ttl_ms in [0, 1_000, 24 * HOUR_MS] {
@@ -208,7 +208,7 @@ async fn a18_no_join_token_is_good_for_more_than_an_hour() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a18_revoked_and_expired_tokens_raise_an_alarm_and_guesses_leave_nothing_behind() {
+async fn a18_revoked_and_expired_join_tokens_raise_alarm_but_guesses_do_not() {
     let group = Group::start().await;
     let (short, gone) = (token(&group, 1).await, token(&group, 0).await);
     let request = RevokeTokenRequest { id: gone.id.as_str().into(), ..Default::default() };

@@ -96,7 +96,7 @@ fn exit() -> Exit {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn f34_a_log_that_its_agent_lost_is_sealed_with_the_cut_and_its_length() {
+async fn f34_log_lost_by_agent_is_sealed_with_gap_of_known_length() {
     let group = Group::start().await;
     let identity = group.join("node-1").await;
     ended(&group, &identity, Some(exit())).await;
@@ -121,7 +121,7 @@ async fn f34_a_log_that_its_agent_lost_is_sealed_with_the_cut_and_its_length() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn f34_a_lost_log_of_unknown_length_ends_with_a_line_that_says_so() {
+async fn f34_lost_log_of_unknown_length_ends_with_loss_notice() {
     let group = Group::start().await;
     let identity = group.join("node-1").await;
     ended(&group, &identity, None).await;
@@ -139,7 +139,7 @@ async fn f34_a_lost_log_of_unknown_length_ends_with_a_line_that_says_so() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn f34_the_log_of_a_worker_whose_node_is_removed_ends_with_a_line_that_says_so() {
+async fn f34_log_of_worker_on_removed_node_ends_with_loss_notice() {
     let group = Group::start().await;
     let identity = group.join("node-1").await;
     ended(&group, &identity, None).await;

@@ -52,7 +52,7 @@ fn append(dir: &Path, entries: &[Vec<u8>]) -> Vec<Vec<u8>> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn f20_a_coordinator_stops_before_what_it_does_not_understand_and_loses_nothing() {
+async fn f20_coordinator_stops_at_unreadable_log_entry_without_data_loss() {
     let dir = tempfile::tempdir().expect("a directory");
     let at = EntryTimestamp::default();
     let newer = encode(&Entry { min_version: 1_000, at, commands: vec![Command::Place(vec![])] });
@@ -97,7 +97,7 @@ async fn f20_a_coordinator_stops_before_what_it_does_not_understand_and_loses_no
 
 /// The entry from `cluster finalize` may be the last one in the log.
 #[tokio::test(flavor = "multi_thread")]
-async fn f20_a_program_that_is_too_old_for_the_state_changes_nothing_though_it_reads_the_log() {
+async fn f20_binary_older_than_state_version_exits_without_changing_data() {
     let dir = tempfile::tempdir().expect("a directory");
     let dir = dir.path().join("server");
     init(&dir).expect("init");

@@ -5,7 +5,7 @@ use runyard_state::STATE_VERSION;
 use tokio_util::sync::CancellationToken;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn f20_the_state_is_kept_aside_before_another_version_begins_and_only_then() {
+async fn f20_state_is_backed_up_only_when_binary_version_changes() {
     let dir = tempfile::tempdir().expect("a directory");
     let dir = dir.path().join("server");
     let made = init(&dir).expect("init");

@@ -5,7 +5,7 @@ use runyard_proto::v1::{ListRunsRequest, SubmitRequest};
 use crate::common::Group;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn f10_a_coordinator_whose_read_model_is_broken_takes_work_and_lists_it() {
+async fn f10_coordinator_with_corrupt_read_model_still_accepts_and_lists_runs() {
     let group = Group::start_after(|dir| {
         let model = dir.join("read-model");
         std::fs::create_dir(&model).expect("made");

@@ -14,7 +14,7 @@ fn renewal(csr_der: Vec<u8>) -> RenewRequest {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn f42_a_known_key_renews_though_its_certificate_is_over_and_may_do_nothing_else() {
+async fn f42_expired_agent_certificate_permits_only_renewal() {
     let group = Group::start().await;
     let joined = group.join("node-1").await;
     let over = group.certificate(&joined, SystemTime::now() - AGENT_LIFETIME * 2, AGENT_LIFETIME);
@@ -36,7 +36,7 @@ async fn f42_a_known_key_renews_though_its_certificate_is_over_and_may_do_nothin
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn f42_only_the_key_that_joined_renews() {
+async fn f42_certificate_renewal_requires_the_key_used_to_join() {
     let group = Group::start().await;
     let joined = group.join("node-1").await;
     // The right connection, but a different key in the request.
@@ -67,7 +67,7 @@ async fn f42_only_the_key_that_joined_renews() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn f42_a_session_ends_with_the_certificate_that_opened_it() {
+async fn f42_agent_session_ends_when_its_certificate_expires() {
     let group = Group::start().await;
     let joined = group.join("node-1").await;
     let mut open = None;

@@ -101,7 +101,7 @@ async fn a23_a_token_that_expires_ends_its_open_streams() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a23_an_upload_under_way_ends_with_its_token() {
+async fn a23_token_revocation_aborts_upload_in_progress() {
     use runyard_blobs::Chunk;
     use runyard_blobs::pack::PackBuilder;
     use runyard_proto::v1::UploadPackRequest;

@@ -46,7 +46,7 @@ async fn submit(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a24_a_submitter_deploys_nothing_by_a_file_or_by_doing_it_again() {
+async fn a24_submitter_cannot_deploy_by_submitting_or_retrying() {
     let group = Group::start().await;
     group.grant("bob", "submitter", "vision").await;
     let bob = token(&group, "bob", "", "").await;
@@ -83,7 +83,7 @@ async fn a24_a_submitter_deploys_nothing_by_a_file_or_by_doing_it_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a24_who_may_deploy_no_longer_when_the_stage_begins_deploys_nothing() {
+async fn a24_deploy_permission_is_rechecked_when_stage_starts() {
     let group = Group::start().await;
     group.grant("bob", "operator", "").await;
     let bob = token(&group, "bob", "", "").await;
@@ -119,7 +119,7 @@ async fn a24_who_may_deploy_no_longer_when_the_stage_begins_deploys_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a23_a_role_that_is_taken_away_ends_what_is_open() {
+async fn a23_role_removal_closes_open_streams() {
     let group = Group::start().await;
     group.grant("bob", "viewer", "vision").await;
     group.grant("eve", "viewer", "").await;
@@ -152,7 +152,7 @@ async fn a23_a_role_that_is_taken_away_ends_what_is_open() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a22_who_may_read_one_project_learns_nothing_of_others() {
+async fn a22_project_scoped_user_sees_nothing_of_other_projects() {
     let group = Group::start().await;
     let identity = group.join("node-1").await;
     let mut session =
@@ -225,7 +225,7 @@ async fn a22_who_may_read_one_project_learns_nothing_of_others() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn changes_and_refusals_are_noted_with_who_from_where_and_what() {
+async fn changes_and_denials_are_audited_with_user_address_and_subject() {
     let group = Group::start().await;
     group.grant("bob", "viewer", "vision").await;
     let bob = token(&group, "bob", "", "").await;

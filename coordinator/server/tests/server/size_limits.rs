@@ -45,7 +45,7 @@ fn leaving(key: &str, bytes: usize) -> WorkerReport {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_result_that_is_too_large_ends_its_attempt_and_is_named() {
+async fn oversized_result_fails_attempt_with_explanation() {
     let group = Group::start().await;
     let identity = group.join("node-1").await;
     let mut session =
@@ -69,7 +69,7 @@ async fn a_result_that_is_too_large_ends_its_attempt_and_is_named() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_many_workers_leave_is_split_over_entries() {
+async fn results_of_many_workers_are_split_across_log_entries() {
     let group = Group::start().await;
     let identity = group.join("node-1").await;
     let mut session =
@@ -85,7 +85,7 @@ async fn what_many_workers_leave_is_split_over_entries() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a12_what_no_worker_could_be_told_is_refused_at_the_door_with_its_place() {
+async fn a12_oversized_stage_is_rejected_at_submit_with_its_location() {
     let group = Group::start().await;
     let refused = async |request| submit(&group, request).await.expect_err("refused");
     let long = "x".repeat(300 << 10);

@@ -50,7 +50,7 @@ async fn losses(group: &Group) -> Vec<(i64, f64)> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a16_no_metric_of_a_task_comes_from_an_attempt_that_was_superseded() {
+async fn a16_task_metrics_exclude_superseded_attempts() {
     let group = Group::start().await;
     let identity = group.join("node-1").await;
     let greeting = hello("node-1", 1, 1);

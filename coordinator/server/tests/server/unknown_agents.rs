@@ -17,7 +17,7 @@ async fn wait_orphans(group: &Group, expected: &[&str]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn f28_a_worker_that_nobody_knows_is_shown_and_kept_until_it_is_stopped() {
+async fn f28_orphaned_worker_is_listed_and_kept_until_explicitly_stopped() {
     let group = Group::start().await;
     let identity = group.join("node-1").await;
     let greeting = Hello { workers: vec![report(ORPHAN, Phase::Running)], ..hello("node-1", 1, 1) };
@@ -51,7 +51,7 @@ async fn f28_a_worker_that_nobody_knows_is_shown_and_kept_until_it_is_stopped() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn f6_an_agent_that_obeyed_more_than_the_log_has_is_not_given_orders() {
+async fn f6_session_is_rejected_if_agent_is_ahead_of_raft_log() {
     let group = Group::start().await;
     let identity = group.join("node-1").await;
     let mut session =
@@ -75,7 +75,7 @@ async fn f6_an_agent_that_obeyed_more_than_the_log_has_is_not_given_orders() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn f42_a_removed_node_is_cut_off_and_its_name_is_free() {
+async fn f42_removed_node_is_disconnected_and_its_name_is_reusable() {
     let group = Group::start().await;
     let identity = group.join("node-1").await;
     let mut session =

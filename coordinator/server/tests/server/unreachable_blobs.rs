@@ -33,7 +33,7 @@ fn point(link: &Path, to: &Path) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn f12_a_coordinator_without_the_blobs_lets_another_one_lead() {
+async fn f12_leader_without_blob_directory_transfers_leadership() {
     let first = Group::start_first().await;
     let dir = tempfile::tempdir().expect("a directory");
     let (home, blobs) = (dir.path().join("home"), dir.path().join("blobs"));

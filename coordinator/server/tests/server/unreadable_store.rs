@@ -47,7 +47,7 @@ fn show(dir: &Path) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn f41_a_disk_that_fails_for_a_while_costs_neither_a_result_nor_an_upload() {
+async fn f41_transient_disk_failure_loses_no_result_or_upload() {
     let group = Group::start().await;
     let identity = group.join("node-1").await;
     let mut session =

@@ -41,7 +41,7 @@ mod tests {
     use crate::version::STATE_VERSION;
 
     #[test]
-    fn authorities_follow_each_other_one_change_at_a_time() {
+    fn ca_bundle_revisions_must_be_sequential() {
         let mut state = State::default();
         let mut index = 0;
         let mut set = |state: &mut State, revision, next: Option<&str>| {

@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_key_before_has_sealed_is_sealed_anew_and_no_old_value_comes_back() {
+    fn key_rotation_reencrypts_secrets_without_restoring_old_values() {
         let mut world = KeyRotationFixture::default();
         let early = world.replace(1, None).expect_err("too early");
         assert!(early.contains("cluster finalize"), "{early}");
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn authorities_are_sealed_with_the_key_of_now() {
+    fn ca_bundle_must_be_encrypted_with_current_key() {
         let mut world = KeyRotationFixture::default();
         world.state.version = STATE_VERSION;
         let set = |revision, key| {
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn a_backup_does_not_lead_to_the_next_key_and_few_are_handed_on() {
+    fn wrapped_key_chain_is_bounded_and_excluded_from_backups() {
         let mut world = KeyRotationFixture::default();
         world.state.version = STATE_VERSION;
         let many = WRAPPED_KEYS_MAX as u64 + 3;

@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn a39_a_project_is_held_to_its_quota_and_no_other_is() {
+    fn a39_quota_limits_only_its_own_project() {
         let mut env = QuotaFixture::default();
         assert!(env.set(Some(1), None).expect_err("too early").contains("cluster finalize"));
         let raise = SetVersion { version: 2, principal: "ada".into() };
@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn a_quota_alone_makes_no_project() {
+    fn setting_quota_does_not_create_project() {
         let mut env = QuotaFixture::default();
         env.state.version = 3;
         env.set(Some(2), None).expect("set");
@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn a39_a_project_that_has_stored_its_quota_is_given_nothing_new() {
+    fn a39_project_over_storage_quota_gets_no_new_work() {
         let mut env = QuotaFixture::default();
         let (own, half) = (project("vision"), ByteSize(500_000));
         let quota = Quota { stored: Some(ByteSize(1_000_000)), ..Quota::default() };
@@ -326,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn that_a_project_has_stored_its_quota_is_told_once_and_anew_for_another_one() {
+    fn storage_quota_event_is_emitted_once_per_quota_value() {
         let mut env = QuotaFixture::default();
         env.state.version = 3;
         let old = encode(&env.state);
@@ -351,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn a_state_of_a_program_that_did_not_count_is_counted() {
+    fn quota_usage_is_recomputed_for_state_from_older_version() {
         let mut env = QuotaFixture::default();
         let run = env.submit("vision").expect("room");
         let mut older = env.state.clone();

@@ -136,7 +136,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_mount_that_nobody_could_look_into_is_no_other_one() {
+    fn mount_with_unknown_fingerprint_matches_same_path() {
         let mount = |path: &str, found: Option<&str>| ResolvedInput {
             name: "data".into(),
             from: format!("mount:{path}"),

@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn secrets_are_of_one_project_and_a_new_value_is_a_new_revision() {
+    fn secrets_are_project_scoped_and_each_new_value_bumps_revision() {
         let mut state = State::default();
         let mut index = 0;
         let mut apply = |state: &mut State, command: Command| {

@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn a_schedule_is_changed_within_bounds_by_who_knows_the_one_before() {
+    fn backup_schedule_change_checks_bounds_and_expected_revision() {
         let mut env = SettingsFixture::default();
         let old = encode(&env.state);
         assert!(!old.windows(8).any(|part| part == b"settings"), "an older program reads it");
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn what_becomes_of_backups_is_told_once() {
+    fn repeated_backup_outcome_emits_one_event() {
         let mut env = SettingsFixture::default();
         env.state.version = STATE_VERSION;
         let mut note = |note| {

@@ -370,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn a24_what_is_judged_is_the_token_that_was_shown_and_not_its_user() {
+    fn a24_authorization_uses_presented_tokens_scope_not_its_users_roles() {
         let mut world = UserFixture::new();
         // Ada has full rights, but her CI token for one project does not.
         world.ok(issue("ada-1", "ada", "ci", Some("vision")));
@@ -392,7 +392,7 @@ mod tests {
     }
 
     #[test]
-    fn a24_an_admin_of_one_project_gives_tokens_to_its_own_people_alone() {
+    fn a24_project_admin_issues_tokens_only_to_users_confined_to_that_project() {
         let mut world = UserFixture::new();
         world.ok(set("bob-1", "cy", Some("vision"), Some(Role::Submitter), None));
         world.ok(set("ada-1", "eve", Some("speech"), Some(Role::Viewer), None));
@@ -408,7 +408,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_token_that_opens_the_group_stays() {
+    fn last_full_admin_token_cannot_be_removed() {
         let mut world = UserFixture::new();
         // An admin with no token, a restricted token or an expired token does not prevent a
         // lockout.

@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_that_follow_each_other_take_one_pair_in_whatever_order_they_come() {
+    fn archived_run_numbers_merge_into_ranges_in_any_order() {
         let mut past = PipelineArchive::default();
         let mut known = std::collections::BTreeSet::new();
         for number in [5, 1, 3, 9, 2, 4, 8, 7, 20] {

@@ -515,7 +515,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_task_that_waits_is_small() {
+    fn waiting_task_fits_in_512_bytes() {
         // There may be a hundred thousand waiting tasks. Each also has the two reference counts of
         // its `Arc`.
         let bytes = size_of::<Task>() + 2 * size_of::<usize>();
@@ -523,7 +523,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mount_of_a_version_that_surveyed_none_is_still_read() {
+    fn legacy_mount_source_without_fingerprint_decodes() {
         #[derive(Serialize)]
         enum LegacySource {
             Mount { path: String, digest: bool },

@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn the_higher_role_counts_and_a_token_gets_the_lesser() {
+    fn highest_grant_applies_and_token_scope_only_narrows_it() {
         let grants = Grants {
             everywhere: Some(Role::Viewer),
             projects: [(project("a"), Role::Operator)].into(),
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn roles_are_ordered_and_go_by_their_names() {
+    fn roles_are_ordered_and_parse_from_their_names() {
         assert!(Role::ALL.windows(2).all(|pair| pair[0] < pair[1]));
         assert!(Role::ALL.iter().all(|role| Role::parse(role.as_str()) == Some(*role)));
         assert_eq!(Role::parse("Admin"), None);

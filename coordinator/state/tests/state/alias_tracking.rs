@@ -93,7 +93,7 @@ fn a_changed_command_is_deployed_though_the_model_is_the_same() {
 }
 
 #[test]
-fn a_cancelled_rollout_gives_its_alias_back_to_what_serves() {
+fn cancelled_rollout_reverts_alias_to_serving_version() {
     let mut env = TestEnv::with_nodes(1, 1);
     let first = promoted(&mut env);
     let serving = rollout(&mut env, &first);
@@ -116,7 +116,7 @@ fn a_cancelled_rollout_gives_its_alias_back_to_what_serves() {
 }
 
 #[test]
-fn moves_by_hand_are_told_from_those_of_gates() {
+fn manual_alias_moves_are_distinguished_from_gate_promotions() {
     let mut env = TestEnv::with_nodes(1, 1);
     promoted(&mut env);
     promoted(&mut env);

@@ -25,7 +25,7 @@ fn two_versions() -> TestEnv {
 }
 
 #[test]
-fn a_protected_alias_moves_by_hand_only_with_a_reason() {
+fn moving_protected_alias_manually_requires_reason() {
     let mut env = two_versions();
     assert_eq!(env.champion(), Some(2));
     for reason in [None, Some(""), Some("  ")] {
@@ -41,7 +41,7 @@ fn a_protected_alias_moves_by_hand_only_with_a_reason() {
 }
 
 #[test]
-fn an_alias_does_not_grow_with_its_moves_once_no_older_program_follows() {
+fn alias_keeps_only_last_move_after_cluster_finalize() {
     let mut env = two_versions();
     let moves = |env: &TestEnv| -> Vec<u64> {
         let alias = &env.state.models.first().expect("one").1.aliases["champion"];
@@ -54,7 +54,7 @@ fn an_alias_does_not_grow_with_its_moves_once_no_older_program_follows() {
 }
 
 #[test]
-fn a_free_alias_comes_moves_and_goes() {
+fn unprotected_alias_can_be_created_moved_and_deleted() {
     let mut env = two_versions();
     env.ok(set("latest", Some(1), None));
     env.ok(set("latest", Some(2), None));
@@ -65,7 +65,7 @@ fn a_free_alias_comes_moves_and_goes() {
 }
 
 #[test]
-fn an_alias_moves_only_from_where_it_was_expected_to_be() {
+fn alias_move_checks_expected_revision() {
     let mut env = two_versions();
     let expecting = |version: Option<u64>, revision: u64| {
         let Command::SetAlias(set) = set("canary", version, None) else { unreachable!() };

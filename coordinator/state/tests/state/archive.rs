@@ -58,7 +58,7 @@ fn close(env: &mut TestEnv, run: &str) {
 }
 
 #[test]
-fn a_run_leaves_when_nothing_is_left_to_do_and_its_key_and_number_stay() {
+fn only_settled_run_is_archived_and_its_key_and_number_stay_reserved() {
     let mut env = TestEnv::with_nodes(1, 1);
     let first: SubmitRun = env.submission(TWO);
     let submit = || Command::SubmitRun(Box::new(first.clone()));
@@ -104,7 +104,7 @@ fn a_run_leaves_when_nothing_is_left_to_do_and_its_key_and_number_stay() {
 }
 
 #[test]
-fn finished_tasks_that_stay_are_put_into_memory_anew_and_are_what_they_were() {
+fn archiving_reallocates_remaining_finished_tasks_unchanged() {
     let mut env = TestEnv::with_nodes(1, 1);
     for run in ["two-1", "two-2"] {
         env.submit(TWO);
@@ -126,7 +126,7 @@ fn finished_tasks_that_stay_are_put_into_memory_anew_and_are_what_they_were() {
 }
 
 #[test]
-fn a_worker_whose_metrics_were_never_closed_holds_its_run_for_ten_minutes() {
+fn unsealed_metrics_delay_run_archival_for_ten_minutes() {
     let mut env = TestEnv::with_nodes(1, 1);
     for run in ["two-1", "two-2"] {
         env.submit(TWO);
@@ -149,7 +149,7 @@ fn a_worker_whose_metrics_were_never_closed_holds_its_run_for_ten_minutes() {
 }
 
 #[test]
-fn metrics_that_are_late_are_waited_for_from_the_time_when_all_else_is_there() {
+fn late_metrics_grace_period_starts_when_run_is_otherwise_settled() {
     let mut env = TestEnv::with_nodes(1, 1);
     env.submit(TWO);
     env.resolve();
@@ -176,7 +176,7 @@ fn leaving(env: &TestEnv, key: &str, to: u32) -> ArchivedReplica {
 }
 
 #[test]
-fn replicas_leave_with_their_revision_and_old_attempts_of_live_ones_before() {
+fn replicas_are_archived_with_their_revision_and_old_attempts_earlier() {
     let mut env = TestEnv::with_nodes(1, 1);
     env.finalize();
     serve(&mut env);
@@ -222,7 +222,7 @@ fn replicas_leave_with_their_revision_and_old_attempts_of_live_ones_before() {
 }
 
 #[test]
-fn a_deleted_run_is_nowhere_and_its_number_is_not_given_again() {
+fn deleted_run_is_fully_removed_and_its_number_is_not_reused() {
     let mut env = TestEnv::with_nodes(1, 1);
     let delete = |run: &str| {
         let run = run.parse().expect("a run");
@@ -269,7 +269,7 @@ fn a_deleted_run_is_nowhere_and_its_number_is_not_given_again() {
 }
 
 #[test]
-fn a_run_that_is_no_more_what_was_copied_stays() {
+fn run_changed_after_archive_copy_is_not_archived() {
     let mut env = TestEnv::with_nodes(1, 1);
     env.submit(TWO);
     env.resolve();
@@ -302,7 +302,7 @@ fn a_run_that_is_no_more_what_was_copied_stays() {
 }
 
 #[test]
-fn models_gates_and_deployments_go_on_without_the_run_that_made_them() {
+fn models_gates_and_deployments_outlive_their_originating_run() {
     let mut env = TestEnv::with_nodes(2, 1);
     env.submit(DIGITS);
     for stage in ["train", "eval"] {
@@ -341,7 +341,7 @@ fn models_gates_and_deployments_go_on_without_the_run_that_made_them() {
 }
 
 #[test]
-fn archived_events_go_but_for_the_newest_and_others_wait() {
+fn archived_events_are_pruned_except_newest_and_unarchived_are_kept() {
     let mut env = TestEnv::with_nodes(1, 0);
     env.state.limits.events_kept = 3;
     env.submit(GRID);

@@ -17,7 +17,7 @@ fn running() -> TestEnv {
 }
 
 #[test]
-fn a16_an_old_attempt_can_change_nothing() {
+fn a16_superseded_attempt_cannot_change_state() {
     let mut env = running();
     env.lose_node("n1");
     env.lose("two-1/train.1");
@@ -42,7 +42,7 @@ fn a16_an_old_attempt_can_change_nothing() {
 }
 
 #[test]
-fn a16_attempts_that_never_were_can_change_nothing() {
+fn a16_nonexistent_attempt_cannot_change_state() {
     let mut env = running();
     for key in ["two-1/train.2", "two-1/train.4294967295", "two-1/report.1", "two-2/train.1"] {
         let forged = env.finishing(key, Outcome::Succeeded, leaving("x"));
@@ -67,7 +67,7 @@ fn a16_a_result_replayed_is_refused() {
 }
 
 #[test]
-fn a16_a_result_names_no_more_logs_than_there_are_workers() {
+fn a16_result_with_more_logs_than_workers_is_rejected() {
     let mut env = running();
     let mut finish = env.finishing("two-1/train.1", Outcome::Succeeded, leaving("x"));
     if let Command::FinishAttempt(finish) = &mut finish {
@@ -77,7 +77,7 @@ fn a16_a_result_names_no_more_logs_than_there_are_workers() {
 }
 
 #[test]
-fn a15_a_node_speaks_only_for_its_own_workers() {
+fn a15_node_can_report_only_its_own_workers() {
     let mut env = running();
     let steps =
         [WorkerStep::Finished, WorkerStep::Released, WorkerStep::Wedged { reason: "x".into() }];
@@ -88,7 +88,7 @@ fn a15_a_node_speaks_only_for_its_own_workers() {
 }
 
 #[test]
-fn f28_steps_that_come_twice_late_or_out_of_order_are_refused() {
+fn f28_duplicate_late_or_out_of_order_worker_steps_are_rejected() {
     use WorkerStep::{Finished, Prepared, Released, Running};
     let all = [Prepared { port: 1 }, Running { port: 2 }, Finished, Released];
     // Try every sequence of four steps. A step is accepted if and only if it moves forward.
@@ -110,7 +110,7 @@ fn f28_steps_that_come_twice_late_or_out_of_order_are_refused() {
 }
 
 #[test]
-fn f28_what_is_told_twice_makes_one_event() {
+fn f28_duplicate_wedged_report_is_rejected() {
     let mut env = running();
     let wedged = WorkerStep::Wedged { reason: "in D state".into() };
     env.step("two-1/train.1:0", wedged.clone()).expect("news");
@@ -118,7 +118,7 @@ fn f28_what_is_told_twice_makes_one_event() {
 }
 
 #[test]
-fn devices_that_are_left_idle_are_noted_once_and_forgotten_with_the_worker() {
+fn idle_devices_are_recorded_once_and_cleared_with_the_worker() {
     let mut env = running();
     env.finalize();
     let idle = |reason: &str| WorkerStep::Idle { reason: reason.into() };
@@ -136,7 +136,7 @@ fn devices_that_are_left_idle_are_noted_once_and_forgotten_with_the_worker() {
 }
 
 #[test]
-fn f27_no_attempt_begins_while_an_older_one_is_on_a_node_that_is_back() {
+fn f27_new_attempt_waits_for_release_of_older_attempt_on_recovered_node() {
     let mut env = TestEnv::with_nodes(3, 1);
     env.submit(STUBBORN);
     env.resolve();
@@ -156,7 +156,7 @@ fn f27_no_attempt_begins_while_an_older_one_is_on_a_node_that_is_back() {
 }
 
 #[test]
-fn what_cant_be_killed_keeps_its_devices_and_holds_nobody_up() {
+fn unkillable_worker_keeps_its_devices_but_does_not_block_retry() {
     let mut env = TestEnv::with_nodes(2, 1);
     env.submit(STUBBORN);
     env.resolve();
@@ -174,7 +174,7 @@ fn what_cant_be_killed_keeps_its_devices_and_holds_nobody_up() {
 }
 
 #[test]
-fn f33_a_node_knows_since_when_which_of_its_workers_cant_be_ended() {
+fn f33_node_records_since_when_each_worker_is_unkillable() {
     let mut env = running();
     env.finalize();
     let worker = "two-1/train.1:0";
@@ -198,7 +198,7 @@ fn f33_a_node_knows_since_when_which_of_its_workers_cant_be_ended() {
 }
 
 #[test]
-fn a_worker_that_never_started_ends_its_attempt_by_its_release() {
+fn releasing_unstarted_worker_ends_attempt_with_retryable_error() {
     let mut env = TestEnv::with_nodes(1, 1);
     env.submit(TWO);
     env.resolve();

@@ -7,7 +7,7 @@ use super::common::{TestEnv, cancel, error, failure};
 use super::pipelines::{STUBBORN, TWO};
 
 #[test]
-fn what_has_not_begun_ends_and_what_runs_is_asked_to() {
+fn cancel_ends_pending_tasks_and_asks_running_ones_to_stop() {
     let mut env = TestEnv::with_nodes(1, 1);
     env.submit(TWO);
     env.resolve();
@@ -32,7 +32,7 @@ fn what_has_not_begun_ends_and_what_runs_is_asked_to() {
 }
 
 #[test]
-fn a_cancelled_run_whose_work_was_done_first_keeps_the_result() {
+fn task_that_succeeds_despite_cancel_keeps_its_result() {
     let mut env = TestEnv::with_nodes(1, 1);
     env.submit(TWO);
     env.resolve();
@@ -43,7 +43,7 @@ fn a_cancelled_run_whose_work_was_done_first_keeps_the_result() {
 }
 
 #[test]
-fn a_cancelled_attempt_is_not_made_again_whatever_it_ends_by() {
+fn cancelled_attempt_is_never_retried() {
     for end in ["failure", "error", "lost", "released"] {
         let mut env = TestEnv::with_nodes(1, 1);
         env.submit(STUBBORN);

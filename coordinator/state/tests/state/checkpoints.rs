@@ -82,7 +82,7 @@ fn begins(env: &TestEnv, key: &str) -> Option<String> {
 }
 
 #[test]
-fn the_next_attempt_begins_from_the_newest_checkpoint_and_what_was_lost_is_noted() {
+fn next_attempt_resumes_from_newest_checkpoint_and_lost_time_is_recorded() {
     let mut env = running();
     for step in ["a", "b", "c"] {
         saves(&mut env, "long-1/train.1:0", step);
@@ -130,7 +130,7 @@ fn a16_only_the_current_attempt_adds_a_checkpoint_and_none_twice() {
 }
 
 #[test]
-fn a_checkpoint_that_cannot_be_had_gives_way_to_the_one_before_and_that_is_no_retry() {
+fn lost_checkpoint_falls_back_to_previous_without_using_a_retry() {
     let mut env = running();
     saves(&mut env, "long-1/train.1:0", "a");
     saves(&mut env, "long-1/train.1:0", "b");
@@ -154,7 +154,7 @@ fn a_checkpoint_that_cannot_be_had_gives_way_to_the_one_before_and_that_is_no_re
 }
 
 #[test]
-fn who_leaves_its_place_is_no_retry_and_goes_on_at_once() {
+fn evicted_task_resumes_immediately_without_using_a_retry() {
     let mut env = running();
     for number in 1..=5 {
         let key = format!("long-1/train.{number}");
@@ -176,7 +176,7 @@ fn who_leaves_its_place_is_no_retry_and_goes_on_at_once() {
 }
 
 #[test]
-fn f43_a_gang_goes_on_from_a_step_that_all_its_workers_have() {
+fn f43_gang_resumes_from_checkpoint_saved_by_all_workers() {
     let mut env = gang(GANG);
     saves(&mut env, "gang-1/train.1:0", "a");
     saves(&mut env, "gang-1/train.1:0", "b");
@@ -196,7 +196,7 @@ fn f43_a_gang_goes_on_from_a_step_that_all_its_workers_have() {
 }
 
 #[test]
-fn of_checkpoints_that_wait_for_parts_the_newest_are_kept() {
+fn only_newest_incomplete_gang_checkpoints_are_kept() {
     let mut env = gang(GANG);
     let late = save(&env, "gang-1/train.1:1", "late");
     for step in 0..21 {
@@ -210,7 +210,7 @@ fn of_checkpoints_that_wait_for_parts_the_newest_are_kept() {
 }
 
 #[test]
-fn f43_of_a_gang_whose_first_worker_saves_alone_each_checkpoint_counts_whatever_its_name() {
+fn f43_gang_checkpointing_from_first_worker_may_reuse_checkpoint_name() {
     let mut env = gang(&GANG.replace("ckpt", "{ keep: 1, from: first }"));
     saves(&mut env, "gang-1/train.1:0", "last.pt");
     let first = progress(&env, "gang-1/train.1");
@@ -224,7 +224,7 @@ fn f43_of_a_gang_whose_first_worker_saves_alone_each_checkpoint_counts_whatever_
 }
 
 #[test]
-fn what_is_done_with_other_inputs_begins_from_the_beginning() {
+fn retry_with_changed_inputs_does_not_resume_from_checkpoint() {
     for (changed, from) in [(false, Some("1.a")), (true, None)] {
         let mut env = running();
         saves(&mut env, "long-1/train.1:0", "a");

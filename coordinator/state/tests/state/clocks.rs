@@ -10,7 +10,7 @@ const HOUR_MS: i64 = 3_600_000;
 const YEAR_MS: i64 = 365 * 24 * HOUR_MS;
 
 #[test]
-fn f21_a_jump_of_the_wall_clock_makes_nothing_early_or_late_and_no_time_goes_back() {
+fn f21_wall_clock_jump_does_not_shift_deadlines_or_reverse_timestamps() {
     // The observations without a jump, followed by those for each jump.
     let mut found = Vec::new();
     for jump in [0, HOUR_MS, -HOUR_MS, 10 * YEAR_MS, -10 * YEAR_MS] {

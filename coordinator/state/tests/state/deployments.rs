@@ -182,7 +182,7 @@ fn a_revision_goes_from_starting_to_retired() {
 }
 
 #[test]
-fn steps_out_of_order_are_refused() {
+fn out_of_order_revision_steps_are_rejected() {
     let mut env = cluster();
     rollout(&mut env);
     let refused = env.refused(advance(1, RevisionStep::Canary));
@@ -227,7 +227,7 @@ fn a_revision_that_never_became_ready_leaves_the_old_one_serving() {
 }
 
 #[test]
-fn the_watch_takes_a_canary_back_and_the_alias_with_it() {
+fn automatic_canary_rollback_also_reverts_alias() {
     let mut env = cluster();
     serve(&mut env);
     rollout(&mut env);
@@ -250,7 +250,7 @@ fn the_watch_takes_a_canary_back_and_the_alias_with_it() {
 }
 
 #[test]
-fn a_stage_that_failed_to_deploy_says_what_serves() {
+fn failed_deploy_stage_reason_names_serving_revision() {
     let mut env = cluster();
     env.finalize();
     serve(&mut env);
@@ -265,7 +265,7 @@ fn a_stage_that_failed_to_deploy_says_what_serves() {
 }
 
 #[test]
-fn the_watch_takes_back_what_serves_alone_while_the_one_before_is_warm() {
+fn automatic_rollback_of_serving_revision_restores_warm_revision() {
     let mut env = cluster();
     serve(&mut env);
     serve(&mut env);
@@ -276,7 +276,7 @@ fn the_watch_takes_back_what_serves_alone_while_the_one_before_is_warm() {
 }
 
 #[test]
-fn gateways_go_back_to_what_serves_beside_a_canary_and_else_to_what_is_warm() {
+fn gateway_fallback_is_serving_revision_during_canary_and_warm_one_otherwise() {
     let mut env = cluster();
     rollout(&mut env);
     assert_eq!(env.deployment().fallback(), None, "nothing has ever served");
@@ -303,7 +303,7 @@ fn gateways_go_back_to_what_serves_beside_a_canary_and_else_to_what_is_warm() {
 }
 
 #[test]
-fn a_rollback_leaves_an_alias_alone_that_names_another_version() {
+fn rollback_keeps_alias_that_points_to_another_version() {
     let mut env = cluster();
     serve(&mut env);
     serve(&mut env);
@@ -314,7 +314,7 @@ fn a_rollback_leaves_an_alias_alone_that_names_another_version() {
 }
 
 #[test]
-fn a_rollback_of_settings_alone_is_no_verdict_on_the_model() {
+fn rollback_of_settings_only_change_keeps_model_version_status() {
     let mut env = cluster();
     serve(&mut env);
     env.ok(deploy(1, None));
@@ -325,7 +325,7 @@ fn a_rollback_of_settings_alone_is_no_verdict_on_the_model() {
 }
 
 #[test]
-fn a_person_goes_back_to_what_is_warm() {
+fn manual_rollback_restores_warm_revision() {
     let mut env = cluster();
     serve(&mut env);
     let refused = env.refused(back(None));
@@ -346,7 +346,7 @@ fn a_person_goes_back_to_what_is_warm() {
 }
 
 #[test]
-fn a_person_goes_back_from_a_canary_and_what_serves_beside_it() {
+fn manual_rollback_to_older_revision_rolls_back_canary_and_serving() {
     let mut env = cluster();
     serve(&mut env);
     serve(&mut env);
@@ -361,7 +361,7 @@ fn a_person_goes_back_from_a_canary_and_what_serves_beside_it() {
 }
 
 #[test]
-fn a_canary_of_the_wanted_model_does_not_take_that_with_it() {
+fn rollback_keeps_target_model_served_when_canary_used_the_same_model() {
     let mut env = cluster();
     serve(&mut env);
     serve(&mut env);
@@ -373,7 +373,7 @@ fn a_canary_of_the_wanted_model_does_not_take_that_with_it() {
 }
 
 #[test]
-fn a_person_takes_back_a_canary() {
+fn manual_rollback_aborts_canary() {
     let mut env = cluster();
     serve(&mut env);
     rollout(&mut env);
@@ -382,7 +382,7 @@ fn a_person_takes_back_a_canary() {
 }
 
 #[test]
-fn a_cancelled_run_takes_its_rollout_with_it() {
+fn cancelling_run_aborts_its_rollout() {
     let mut env = cluster();
     serve(&mut env);
     rollout(&mut env);
@@ -395,7 +395,7 @@ fn a_cancelled_run_takes_its_rollout_with_it() {
 }
 
 #[test]
-fn a_removed_deployment_ends_its_rollout_and_may_come_again() {
+fn removing_deployment_aborts_rollout_and_allows_redeploy() {
     let mut env = cluster();
     serve(&mut env);
     rollout(&mut env);
@@ -410,7 +410,7 @@ fn a_removed_deployment_ends_its_rollout_and_may_come_again() {
 }
 
 #[test]
-fn a_replica_is_started_again_while_its_revision_should_serve() {
+fn replica_restarts_while_its_revision_should_serve() {
     let mut env = cluster();
     serve(&mut env);
     for number in 1..4 {
@@ -431,7 +431,7 @@ fn a_replica_is_started_again_while_its_revision_should_serve() {
 /// A lost node or a killed shim says nothing about the model being rolled out, but the replica's
 /// own failure does.
 #[test]
-fn a_rollout_outlives_some_faults_of_the_machine_but_no_failure_of_its_replica() {
+fn rollout_retries_infrastructure_errors_but_not_replica_failure() {
     let mut env = cluster();
     rollout(&mut env);
     for number in 1..=3 {
@@ -450,7 +450,7 @@ fn a_rollout_outlives_some_faults_of_the_machine_but_no_failure_of_its_replica()
 /// The alias has moved back to the serving model. Without rerunning the gate, the deploy stage
 /// would redeploy that model and report success.
 #[test]
-fn a_retry_after_a_failed_start_takes_the_gate_in_again() {
+fn retry_after_failed_rollout_reruns_gate() {
     let mut env = cluster();
     serve(&mut env);
     rollout(&mut env);
@@ -478,7 +478,7 @@ fn a_retry_after_a_failed_start_takes_the_gate_in_again() {
 }
 
 #[test]
-fn a_retry_leaves_a_gate_alone_whose_model_the_alias_still_names() {
+fn retry_skips_gate_if_alias_still_points_to_its_model() {
     let mut env = cluster();
     rollout(&mut env);
     env.ok(report(1, RevisionOutcome::Failed { reason: "not ready".into() }));
@@ -487,7 +487,7 @@ fn a_retry_leaves_a_gate_alone_whose_model_the_alias_still_names() {
 }
 
 #[test]
-fn a_replica_that_ends_well_is_started_again_too() {
+fn replica_restarts_after_successful_exit() {
     let mut env = cluster();
     serve(&mut env);
     env.finish("digits@1/replica[0].1", Outcome::Succeeded);
@@ -498,7 +498,7 @@ fn a_replica_that_ends_well_is_started_again_too() {
 }
 
 #[test]
-fn the_alias_of_a_failed_start_goes_back_to_what_serves() {
+fn failed_rollout_reverts_alias_to_serving_version() {
     let mut env = cluster();
     serve(&mut env);
     assert_eq!(env.champion(), Some(1));
@@ -509,7 +509,7 @@ fn the_alias_of_a_failed_start_goes_back_to_what_serves() {
 }
 
 #[test]
-fn where_there_is_room_for_one_the_old_one_is_stopped_and_comes_back_if_the_new_one_fails() {
+fn old_revision_stopped_for_capacity_is_restored_if_new_one_fails() {
     let mut env = cluster();
     serve(&mut env);
     assert_eq!(env.refused(advance(1, RevisionStep::MakeRoom)), "digits revision 1 is serving");
@@ -533,7 +533,7 @@ fn where_there_is_room_for_one_the_old_one_is_stopped_and_comes_back_if_the_new_
 }
 
 #[test]
-fn a_cancelled_rollout_without_room_for_both_brings_the_old_one_back() {
+fn cancelled_rollout_restores_revision_stopped_for_capacity() {
     let mut env = cluster();
     serve(&mut env);
     rollout(&mut env);
@@ -544,7 +544,7 @@ fn a_cancelled_rollout_without_room_for_both_brings_the_old_one_back() {
 }
 
 #[test]
-fn a_person_goes_back_to_what_is_no_longer_warm() {
+fn manual_rollback_to_retired_revision_recreates_it() {
     let mut env = cluster();
     serve(&mut env);
     serve(&mut env);
@@ -559,7 +559,7 @@ fn a_person_goes_back_to_what_is_no_longer_warm() {
 }
 
 #[test]
-fn a_way_back_that_cannot_start_leaves_what_serves() {
+fn rollback_target_that_fails_to_start_leaves_current_revision_serving() {
     let mut env = cluster();
     serve(&mut env);
     serve(&mut env);
@@ -575,7 +575,7 @@ fn a_way_back_that_cannot_start_leaves_what_serves() {
 }
 
 #[test]
-fn a_removed_deployment_leaves_nothing_but_its_numbers() {
+fn removed_deployment_retains_only_its_revision_numbering() {
     let mut env = cluster();
     serve(&mut env);
     env.ok(remove());

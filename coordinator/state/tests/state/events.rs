@@ -24,7 +24,7 @@ fn at(ms: u64) -> EntryTimestamp {
 }
 
 #[test]
-fn the_events_of_one_entry_are_numbered_on() {
+fn events_of_one_log_entry_are_numbered_consecutively() {
     let mut state = State::default();
     for id in 0..3 {
         state.apply(1, at(1), token(id));
@@ -36,7 +36,7 @@ fn the_events_of_one_entry_are_numbered_on() {
 }
 
 #[test]
-fn the_oldest_go_and_the_floor_says_so() {
+fn oldest_events_are_pruned_and_floor_advances() {
     for keep in 0..4 {
         let mut state = State::default();
         state.limits.events = keep;
@@ -56,7 +56,7 @@ fn the_oldest_go_and_the_floor_says_so() {
 }
 
 #[test]
-fn a_run_tells_its_story_in_order() {
+fn run_emits_lifecycle_events_in_order() {
     let mut env = TestEnv::with_nodes(1, 1);
     let before = env.state.events.size();
     env.submit(TWO);

@@ -34,7 +34,7 @@ fn remove(name: &str) -> Command {
 }
 
 #[test]
-fn a_group_that_goes_by_an_older_version_takes_no_exclusive_stage() {
+fn exclusive_stage_is_rejected_before_cluster_finalize() {
     let mut env = TestEnv::with_nodes(1, 1);
     let submission = env.submission(MIGRATE);
     let refused = env.refused(Command::SubmitRun(Box::new(submission)));
@@ -42,7 +42,7 @@ fn a_group_that_goes_by_an_older_version_takes_no_exclusive_stage() {
 }
 
 #[test]
-fn f22_another_attempt_begins_only_when_the_lease_is_over() {
+fn f22_exclusive_stage_is_retried_only_after_lease_expires() {
     let mut env = running();
     env.lose_node("n1");
     let refused = env.refused(lose());
@@ -57,7 +57,7 @@ fn f22_another_attempt_begins_only_when_the_lease_is_over() {
 }
 
 #[test]
-fn f22_a_node_that_returns_keeps_its_attempt_and_the_lease_begins_anew() {
+fn f22_returning_node_keeps_exclusive_attempt_and_resets_lease() {
     let mut env = running();
     env.lose_node("n1");
     env.pass(180_000);
@@ -70,7 +70,7 @@ fn f22_a_node_that_returns_keeps_its_attempt_and_the_lease_begins_anew() {
 }
 
 #[test]
-fn f22_an_attempt_that_has_ended_and_left_something_alive_is_waited_for() {
+fn f22_unkillable_exclusive_worker_blocks_next_attempt() {
     let mut env = running();
     env.finish("db-1/migrate.1", Outcome::Ended { cause: Cause::Failure, reason: "1".into() });
     env.pass(600_000);
@@ -87,7 +87,7 @@ fn f22_an_attempt_that_has_ended_and_left_something_alive_is_waited_for() {
 }
 
 #[test]
-fn f22_a_node_on_which_an_exclusive_stage_may_live_is_not_removed_by_force() {
+fn f22_force_removal_is_rejected_while_node_may_run_exclusive_stage() {
     let mut env = running();
     assert!(env.refused(remove("n1")).contains("may live on node n1"));
     env.lose_node("n1");
@@ -100,7 +100,7 @@ fn f22_a_node_on_which_an_exclusive_stage_may_live_is_not_removed_by_force() {
 }
 
 #[test]
-fn f22_a_group_that_begins_anew_waits_for_the_leases_of_what_it_has_forgotten() {
+fn f22_restored_cluster_waits_out_leases_of_unknown_exclusive_attempts() {
     let mut env = running();
     env.state.rebootstrap(None);
     env.hello("n1", 2, 1);

@@ -23,7 +23,7 @@ fn go(env: &TestEnv) -> bool {
 }
 
 #[test]
-fn f43_a_gang_goes_only_after_all_are_prepared() {
+fn f43_gang_starts_only_after_all_workers_are_prepared() {
     let mut env = placed();
     env.step("gang-1/train.1:0", PREPARED).expect("a step");
     assert!(!go(&env));
@@ -39,7 +39,7 @@ fn f43_a_gang_goes_only_after_all_are_prepared() {
 }
 
 #[test]
-fn the_log_of_one_that_is_gone_stays_closed_while_others_of_its_gang_live() {
+fn released_gang_workers_log_stays_complete_while_others_run() {
     let mut env = placed();
     env.finalize();
     for step in [PREPARED, RUNNING] {
@@ -116,7 +116,7 @@ fn f43_the_rest_of_a_gang_is_asked_to_stop_when_one_is_gone() {
 }
 
 #[test]
-fn f43_no_next_attempt_before_every_worker_on_a_reachable_node_is_released() {
+fn f43_gang_retry_waits_for_release_of_all_workers_on_reachable_nodes() {
     let mut env = placed();
     for rank in ["gang-1/train.1:0", "gang-1/train.1:1"] {
         env.step(rank, PREPARED).expect("a step");
@@ -133,7 +133,7 @@ fn f43_no_next_attempt_before_every_worker_on_a_reachable_node_is_released() {
 }
 
 #[test]
-fn f43_a_gang_that_failed_gives_everything_back() {
+fn f43_failed_gang_releases_all_resources() {
     let mut env = placed();
     env.finish("gang-1/train.1", error());
     env.release("gang-1/train.1");

@@ -62,7 +62,7 @@ fn decided(verdict: GateVerdict, inconclusive: Inconclusive) -> TestEnv {
 }
 
 #[test]
-fn a_verdict_leads_to_its_decision() {
+fn gate_verdict_and_inconclusive_policy_determine_decision() {
     use GateVerdict::{CannotTest, Fail, Inconclusive as Unclear, Pass};
     use Inconclusive::{Allow, Ask, Block};
     for (verdict, policy, state, champion) in [
@@ -106,7 +106,7 @@ fn a_gate_is_decided_once() {
 }
 
 #[test]
-fn an_approver_may_refuse_and_must_say_why() {
+fn approver_can_reject_gate_and_reason_is_required() {
     let mut env = decided(GateVerdict::Inconclusive, Inconclusive::Ask);
     let refused = env.refused(approve("digits-1", true, "  "));
     assert_eq!(refused, "an approval needs a reason, which is recorded");
@@ -125,7 +125,7 @@ fn a_cancelled_gate_can_no_longer_be_approved() {
 }
 
 #[test]
-fn a16_a_model_that_the_evaluation_did_not_have_is_not_promoted() {
+fn a16_model_that_was_not_an_evaluation_input_is_not_promoted() {
     let mut env = TestEnv::with_nodes(1, 1);
     env.submit(DIGITS);
     env.resolve();
@@ -141,7 +141,7 @@ fn a16_a_model_that_the_evaluation_did_not_have_is_not_promoted() {
 }
 
 #[test]
-fn a16_only_what_the_gate_judged_is_promoted() {
+fn a16_promotion_must_match_what_the_gate_evaluated() {
     let mut env = TestEnv::with_nodes(1, 1);
     let run = before_gate(&mut env);
     env.submit(DIGITS);
@@ -174,7 +174,7 @@ fn a16_only_what_the_gate_judged_is_promoted() {
 }
 
 #[test]
-fn a_gate_that_cant_be_carried_out_fails() {
+fn gate_that_cannot_be_evaluated_ends_in_error() {
     let mut env = TestEnv::with_nodes(1, 1);
     let run = before_gate(&mut env);
     let fail = |key: &str| {
@@ -218,7 +218,7 @@ fn a16_of_two_candidates_judged_against_one_champion_only_the_first_replaces_it(
 }
 
 #[test]
-fn a16_a_verdict_that_waits_for_approval_falls_with_its_champion() {
+fn a16_verdict_awaiting_approval_is_invalidated_when_champion_changes() {
     let mut env = decided(GateVerdict::Inconclusive, Inconclusive::Ask);
     let second = second_gate(&mut env);
     let verdict = decide(&env, &second, GateVerdict::Pass);

@@ -18,7 +18,7 @@ fn submit(env: &mut TestEnv, submission: &SubmitRun) -> CommandReply {
 }
 
 #[test]
-fn the_same_key_gives_the_same_run() {
+fn same_idempotency_key_returns_same_run() {
     let mut env = TestEnv::new();
     let submission = env.submission(TWO);
     let CommandReply::Run { name, uid, existed: false } = submit(&mut env, &submission) else {
@@ -34,7 +34,7 @@ fn the_same_key_gives_the_same_run() {
 }
 
 #[test]
-fn the_same_key_with_another_request_is_a_conflict() {
+fn same_idempotency_key_with_different_request_conflicts() {
     let mut env = TestEnv::new();
     let mut submission = env.submission(TWO);
     submit(&mut env, &submission);
@@ -44,7 +44,7 @@ fn the_same_key_with_another_request_is_a_conflict() {
 }
 
 #[test]
-fn a_key_is_remembered_for_longer_than_it_is_accepted() {
+fn idempotency_key_is_retained_longer_than_it_is_accepted() {
     let mut env = TestEnv::new();
     let submission = env.submission(TWO);
     submit(&mut env, &submission);
@@ -61,7 +61,7 @@ fn a_key_is_remembered_for_longer_than_it_is_accepted() {
 }
 
 #[test]
-fn a_key_dated_far_ahead_would_outlive_its_memory_and_is_refused() {
+fn idempotency_key_dated_far_in_future_is_rejected() {
     let mut env = TestEnv::new();
     let mut submission = env.submission(TWO);
     submission.idempotency.key = Uid(ulid(START_MS + 30 * DAY_MS, 1));
@@ -70,7 +70,7 @@ fn a_key_dated_far_ahead_would_outlive_its_memory_and_is_refused() {
 }
 
 #[test]
-fn a_refused_submission_forgets_no_keys() {
+fn rejected_submission_purges_no_idempotency_keys() {
     let mut env = TestEnv::new();
     let first = env.submission(TWO);
     submit(&mut env, &first);
@@ -82,7 +82,7 @@ fn a_refused_submission_forgets_no_keys() {
 }
 
 #[test]
-fn all_old_keys_are_forgotten_whoever_they_belong_to() {
+fn expired_idempotency_keys_are_purged_for_all_principals() {
     let mut env = TestEnv::new();
     env.state.limits.live_runs = 1_000;
     for number in 0..200 {
@@ -100,7 +100,7 @@ fn all_old_keys_are_forgotten_whoever_they_belong_to() {
 }
 
 #[test]
-fn f21_a_clock_that_jumped_ahead_and_was_put_right_shuts_nobody_out() {
+fn f21_corrected_forward_clock_jump_does_not_block_submissions() {
     let mut env = TestEnv::new();
     let before = env.submission(TWO);
     submit(&mut env, &before);
@@ -130,7 +130,7 @@ fn f21_a_clock_that_jumped_ahead_and_was_put_right_shuts_nobody_out() {
 }
 
 #[test]
-fn f21_a_clock_that_goes_back_makes_no_forgotten_key_new() {
+fn f21_backward_clock_jump_does_not_make_purged_key_reusable() {
     let mut env = TestEnv::new();
     let submission = env.submission(TWO);
     submit(&mut env, &submission);
@@ -147,7 +147,7 @@ fn once(key: &str, command: Command) -> Command {
 }
 
 #[test]
-fn f17_a_change_that_is_asked_for_again_is_made_once_and_answered_as_before() {
+fn f17_retried_command_is_applied_once_and_returns_same_reply() {
     let mut env = TestEnv::new();
     env.submit(TWO);
     env.cancel("two-1");
@@ -180,7 +180,7 @@ fn ask(env: &mut TestEnv, name: &str, changes: usize) -> Vec<Digest> {
 }
 
 #[test]
-fn very_many_answers_are_remembered_for_minutes_only() {
+fn idempotent_replies_expire_within_minutes_when_over_limit() {
     let mut env = TestEnv::new();
     env.finalize();
     let joins: Vec<String> = (1..=100).map(|peer| format!("join-{peer}")).collect();
@@ -200,7 +200,7 @@ fn very_many_answers_are_remembered_for_minutes_only() {
 }
 
 #[test]
-fn answers_are_forgotten_after_a_day() {
+fn idempotent_replies_expire_after_a_day() {
     let mut env = TestEnv::new();
     env.finalize();
     let first = ask(&mut env, "first", 200);

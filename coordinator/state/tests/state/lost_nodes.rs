@@ -43,7 +43,7 @@ fn f27_an_attempt_may_be_replaced_only_when_its_node_is_lost() {
 }
 
 #[test]
-fn f27_an_attempt_whose_node_returns_before_another_is_placed_goes_on_as_if_nothing_had_been() {
+fn f27_lost_attempt_continues_if_node_returns_before_replacement() {
     for back_by_hello in [true, false] {
         let mut env = running();
         env.lose_node("n1");
@@ -109,7 +109,7 @@ fn f27_a_superseded_attempt_is_stopped_by_a_tombstone_when_its_node_returns() {
 }
 
 #[test]
-fn f27_a_lost_attempt_that_is_asked_to_end_has_ended() {
+fn f27_cancelling_lost_attempt_ends_it_immediately() {
     for lose_first in [true, false] {
         let mut env = running();
         env.lose_node("n1");
@@ -131,7 +131,7 @@ fn f27_a_lost_attempt_that_is_asked_to_end_has_ended() {
 }
 
 #[test]
-fn f27_where_no_other_may_follow_the_loss_is_the_end() {
+fn f27_lost_attempt_ends_task_when_retries_are_exhausted() {
     let mut env = running();
     // An infrastructure error is retried three times.
     for number in 1..=4_u32 {
@@ -169,7 +169,7 @@ fn f27_a_gang_is_kept_when_all_its_nodes_are_back() {
 }
 
 #[test]
-fn f27_the_rest_of_a_lost_gang_leaves_before_the_next_begins() {
+fn f27_lost_gang_survivors_are_released_before_next_attempt() {
     let mut env = gang();
     env.lose_node("n1");
     env.lose("gang-1/train.1");
@@ -192,7 +192,7 @@ fn f27_the_rest_of_a_lost_gang_leaves_before_the_next_begins() {
 /// The leader may already know a lost attempt's result, for example if one node was lost before the
 /// rest of the gang finished.
 #[test]
-fn f27_a_result_counts_as_long_as_nobody_has_its_place() {
+fn f27_lost_attempts_result_is_accepted_until_it_is_replaced() {
     let mut env = gang();
     env.lose_node("n1");
     env.lose("gang-1/train.1");

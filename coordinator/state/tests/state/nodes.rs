@@ -32,7 +32,7 @@ fn join(name: &str, token: &str, secret: &str) -> Command {
 }
 
 #[test]
-fn a_join_token_lets_one_agent_in_once() {
+fn join_token_is_single_use() {
     let mut env = TestEnv::new();
     env.ok(token("t1", TokenKind::AgentJoin));
     env.ok(token("user", TokenKind::User));
@@ -50,7 +50,7 @@ fn a_join_token_lets_one_agent_in_once() {
 }
 
 #[test]
-fn expired_and_revoked_tokens_let_nobody_in() {
+fn expired_and_revoked_join_tokens_are_rejected() {
     let mut env = TestEnv::new();
     env.ok(token("old", TokenKind::AgentJoin));
     env.pass(60_000);
@@ -65,7 +65,7 @@ fn expired_and_revoked_tokens_let_nobody_in() {
 }
 
 #[test]
-fn a18_only_who_has_the_secret_of_a_token_that_is_over_makes_an_event() {
+fn a18_token_alarm_requires_correct_secret_of_no_longer_valid_token() {
     let mut env = TestEnv::new();
     let alarm = |id: &str, secret: &str, asked: Option<&str>| {
         Command::RaiseTokenAlarm(RaiseTokenAlarm {
@@ -122,7 +122,7 @@ fn an_older_session_is_refused() {
 }
 
 #[test]
-fn a_node_that_is_not_ready_or_not_open_takes_nothing() {
+fn unready_or_ineligible_node_rejects_placement() {
     let mut env = TestEnv::with_nodes(1, 1);
     env.submit(TWO);
     env.resolve();
@@ -159,7 +159,7 @@ fn a_node_that_is_not_ready_or_not_open_takes_nothing() {
 
 /// The agent reports health, which changes independently of the eligibility that an operator sets.
 #[test]
-fn f34_a_node_that_is_unwell_takes_nothing_new_and_opens_by_itself() {
+fn f34_unhealthy_node_rejects_placement_until_it_recovers() {
     let mut env = TestEnv::with_nodes(1, 1);
     env.submit(TWO);
     env.resolve();
@@ -190,7 +190,7 @@ fn f34_a_node_that_is_unwell_takes_nothing_new_and_opens_by_itself() {
 }
 
 #[test]
-fn a_node_that_others_do_not_reach_says_so_once_and_for_the_network_that_it_is_about() {
+fn node_unreachability_is_tracked_per_network_and_emits_one_event() {
     let mut env = TestEnv::with_nodes(1, 1);
     let say = |apart: &[(&str, &str)]| {
         let apart = apart.iter().map(|(network, why)| ((*network).into(), (*why).into())).collect();
@@ -217,7 +217,7 @@ fn a_node_that_others_do_not_reach_says_so_once_and_for_the_network_that_it_is_a
 }
 
 #[test]
-fn f37_a_device_that_falls_ill_while_its_node_is_heard_goes_to_nobody_until_it_is_well() {
+fn f37_unhealthy_device_is_not_allocated_until_it_recovers() {
     let mut env = TestEnv::with_nodes(1, 1);
     env.submit(TWO);
     env.resolve();
@@ -248,7 +248,7 @@ fn f37_a_device_that_falls_ill_while_its_node_is_heard_goes_to_nobody_until_it_i
 }
 
 #[test]
-fn f37_what_a_device_shows_that_is_offered_is_told_when_it_changes() {
+fn f37_warning_on_schedulable_device_emits_event_when_it_changes() {
     let mut env = TestEnv::with_nodes(1, 1);
     env.finalize();
     let say = |ill: Option<&str>, sign: Option<&str>| {
@@ -309,7 +309,7 @@ fn stop_orphan(key: &str) -> Command {
 }
 
 #[test]
-fn f28_workers_that_nobody_knows_stay_until_an_operator_stops_them() {
+fn f28_orphaned_workers_remain_until_operator_stops_them() {
     let mut env = TestEnv::with_nodes(1, 1);
     orphans(&mut env, &["old-3/train.1:0", "old-4/train.1:0"]);
     let messages = |env: &TestEnv| {
@@ -377,7 +377,7 @@ fn a_node_is_removed_when_it_is_lost_and_empty() {
 }
 
 #[test]
-fn a_removed_nodes_work_is_given_up_and_tried_elsewhere() {
+fn removed_nodes_tasks_are_retried_elsewhere() {
     let mut env = TestEnv::with_nodes(2, 1);
     env.submit(TWO);
     env.resolve();
@@ -398,7 +398,7 @@ fn a_removed_nodes_work_is_given_up_and_tried_elsewhere() {
 }
 
 #[test]
-fn a_removed_node_takes_its_gang_along_but_not_the_others_devices() {
+fn node_removal_stops_gang_but_surviving_workers_keep_their_devices() {
     let mut env = TestEnv::with_nodes(3, 2);
     env.submit(GANG);
     env.resolve();

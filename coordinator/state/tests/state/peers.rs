@@ -44,7 +44,7 @@ fn remove(peer: u64) -> Command {
 }
 
 #[test]
-fn f18_a_peer_enters_once_with_a_token_of_its_own_kind_and_never_comes_back() {
+fn f18_peer_joins_once_with_peer_token_and_cannot_rejoin_after_removal() {
     let mut env = TestEnv::new();
     env.ok(set(1));
     env.ok(token("agents", TokenKind::AgentJoin));
@@ -67,7 +67,7 @@ fn f18_a_peer_enters_once_with_a_token_of_its_own_kind_and_never_comes_back() {
 }
 
 #[test]
-fn f20_the_state_version_rises_when_all_coordinators_know_it_and_never_goes_back() {
+fn f20_state_version_rises_only_when_all_peers_support_it_and_never_falls() {
     let raise = |version| Command::SetVersion(SetVersion { version, principal: "ada".into() });
     let mut env = TestEnv::new();
     assert_eq!(env.state.version, 1, "whatever program made it");
@@ -97,7 +97,7 @@ fn f20_the_state_version_rises_when_all_coordinators_know_it_and_never_goes_back
 }
 
 #[test]
-fn f11_a_halted_peer_is_known_until_it_is_removed_or_has_taken_over_the_others_state() {
+fn f11_peer_stays_marked_halted_until_removed_or_resynced() {
     let halt = |peer| Command::HaltPeer(HaltPeer { peer, index: 7 });
     let mut env = TestEnv::new();
     env.ok(knows(1, 3));
@@ -116,7 +116,7 @@ fn f11_a_halted_peer_is_known_until_it_is_removed_or_has_taken_over_the_others_s
 }
 
 #[test]
-fn f18_a_peer_is_replaced_by_who_comes_with_the_last_token_made_for_it() {
+fn f18_peer_is_replaced_by_joiner_with_latest_replacement_token() {
     let replace = |peer, token: &str| {
         Command::ReplacePeer(ReplacePeer { peer, token: token.into(), principal: "ada".into() })
     };

@@ -30,7 +30,7 @@ fn taints(env: &TestEnv) -> Vec<&str> {
 }
 
 #[test]
-fn operators_take_off_what_operators_have_put_on() {
+fn operators_can_remove_only_operator_set_taints() {
     let mut env = TestEnv::with_nodes(1, 0);
     assert!(env.refused(taint(&["a"], &[])).contains("cluster finalize"));
     env.finalize();
@@ -48,7 +48,7 @@ fn operators_take_off_what_operators_have_put_on() {
 }
 
 #[test]
-fn a17_what_a_join_token_puts_on_a_node_nobody_takes_off() {
+fn a17_taints_from_join_token_cannot_be_removed() {
     let mut env = TestEnv::new();
     env.finalize();
     let binding = JoinBinding {
@@ -75,7 +75,7 @@ fn labels(env: &TestEnv) -> Vec<String> {
 }
 
 #[test]
-fn what_operators_say_of_a_node_goes_before_its_agent_and_stays_when_that_begins_anew() {
+fn operator_labels_override_agent_labels_and_survive_agent_restart() {
     let mut env = TestEnv::with_nodes(1, 0);
     assert!(env.refused(label(&[("disk", "ssd")], &[])).contains("cluster finalize"));
     env.finalize();
@@ -97,7 +97,7 @@ fn what_operators_say_of_a_node_goes_before_its_agent_and_stays_when_that_begins
 }
 
 #[test]
-fn a17_nobody_gives_a_node_another_label_than_its_join_token() {
+fn a17_labels_from_join_token_cannot_be_changed() {
     let mut env = TestEnv::new();
     env.finalize();
     let bound =
@@ -111,7 +111,7 @@ fn a17_nobody_gives_a_node_another_label_than_its_join_token() {
 }
 
 #[test]
-fn what_devices_cost_is_kept_as_it_was_when_they_were_given() {
+fn device_cost_is_recorded_at_placement_time() {
     const HOUR_MS: u64 = 3_600_000;
     let mut env = TestEnv::with_nodes(2, 2);
     let labels = [("gpu-hour".into(), "2.50EUR".into())].into();
@@ -197,7 +197,7 @@ fn nodes_are_drained_before_their_maintenance_and_opened_after_it() {
 }
 
 #[test]
-fn whoever_opens_or_closes_a_node_by_hand_has_the_last_word() {
+fn manual_eligibility_change_overrides_maintenance() {
     let mut env = TestEnv::with_nodes(2, 0);
     env.finalize();
     for name in ["n1", "n2"] {
@@ -242,7 +242,7 @@ fn how(env: &TestEnv) -> (Eligibility, &str, Option<u64>) {
 }
 
 #[test]
-fn between_two_times_of_maintenance_that_touch_no_node_is_open_for_a_moment() {
+fn node_stays_closed_between_overlapping_maintenance_windows() {
     for begins_itself in [true, false] {
         let mut env = TestEnv::with_nodes(1, 0);
         env.finalize();
@@ -263,7 +263,7 @@ fn between_two_times_of_maintenance_that_touch_no_node_is_open_for_a_moment() {
 }
 
 #[test]
-fn of_two_times_of_maintenance_the_first_says_until_when_a_node_is_to_be_empty() {
+fn earliest_maintenance_window_sets_drain_deadline() {
     let mut env = TestEnv::with_nodes(1, 0);
     env.finalize();
     plan_n1(&mut env, 100_000, 60_000, 100_000, "fan");
@@ -288,7 +288,7 @@ fn of_two_times_of_maintenance_the_first_says_until_when_a_node_is_to_be_empty()
 }
 
 #[test]
-fn maintenance_whose_node_was_opened_by_hand_has_no_say_in_it_any_more() {
+fn manually_overridden_maintenance_window_no_longer_affects_node() {
     let mut env = TestEnv::with_nodes(1, 0);
     env.finalize();
     plan_n1(&mut env, 0, 500_000, 0, "fan");
@@ -302,7 +302,7 @@ fn maintenance_whose_node_was_opened_by_hand_has_no_say_in_it_any_more() {
 }
 
 #[test]
-fn a_node_that_joins_anew_during_its_maintenance_is_closed_like_any_that_comes() {
+fn node_rejoining_during_maintenance_is_drained() {
     let mut env = TestEnv::with_nodes(1, 0);
     env.finalize();
     plan_n1(&mut env, 0, 500_000, 0, "fan");
@@ -319,7 +319,7 @@ fn a_node_that_joins_anew_during_its_maintenance_is_closed_like_any_that_comes()
 }
 
 #[test]
-fn maintenance_that_comes_again_is_planned_anew_when_it_is_over() {
+fn recurring_maintenance_is_rescheduled_when_it_ends() {
     const WEEK: u64 = 7 * 86_400_000;
     let mut env = TestEnv::with_nodes(1, 0);
     env.finalize();
@@ -353,7 +353,7 @@ fn maintenance_that_comes_again_is_planned_anew_when_it_is_over() {
 }
 
 #[test]
-fn maintenance_of_nobody_or_of_the_past_is_refused() {
+fn maintenance_without_matching_nodes_or_in_the_past_is_rejected() {
     let mut env = TestEnv::with_nodes(1, 0);
     env.finalize();
     let label = NodeSelector::Label("rack".into(), "7".into());
@@ -395,7 +395,7 @@ fn preempt(by: &str, victims: &[&str]) -> Command {
 }
 
 #[test]
-fn who_gives_way_has_not_failed_and_its_node_is_kept_for_the_other() {
+fn preemption_is_not_a_failure_and_reserves_node_for_preemptor() {
     let mut env = contended();
     let by = task("two-1/train");
     env.ok(preempt("two-1/train", &["long-1/train.1"]));
@@ -416,7 +416,7 @@ fn who_gives_way_has_not_failed_and_its_node_is_kept_for_the_other() {
 }
 
 #[test]
-fn nobody_gives_way_to_work_of_its_own_class_or_to_what_does_not_wait() {
+fn preemption_requires_queued_task_of_higher_priority() {
     let mut env = contended();
     env.submit(TWO);
     env.resolve();

@@ -42,7 +42,7 @@ fn behind(env: &TestEnv) -> usize {
 }
 
 #[test]
-fn one_behind_another_takes_no_room_and_inherits_that_of_the_one_before() {
+fn prefetched_attempt_uses_no_capacity_until_it_inherits_predecessors() {
     let mut env = begin();
     env.place(&short(0), &["n1"]);
     let second = env.place_behind(&short(1), "many-1/short[0].1");
@@ -74,7 +74,7 @@ fn one_behind_another_takes_no_room_and_inherits_that_of_the_one_before() {
 }
 
 #[test]
-fn one_that_goes_before_its_turn_closes_the_gap() {
+fn releasing_prefetched_attempt_relinks_its_successor() {
     let mut env = begin();
     env.place(&short(0), &["n1"]);
     env.place_behind(&short(1), "many-1/short[0].1");
@@ -95,7 +95,7 @@ fn one_that_goes_before_its_turn_closes_the_gap() {
 }
 
 #[test]
-fn what_ended_and_is_not_released_still_inherits_the_room() {
+fn ended_but_unreleased_prefetched_attempt_still_inherits_capacity() {
     let mut env = begin();
     env.place(&short(0), &["n1"]);
     env.place_behind(&short(1), "many-1/short[0].1");
@@ -108,7 +108,7 @@ fn what_ended_and_is_not_released_still_inherits_the_room() {
 }
 
 #[test]
-fn behind_what_cant_be_killed_nobody_waits() {
+fn prefetched_attempts_behind_unkillable_worker_are_requeued() {
     let mut env = begin();
     env.place(&short(0), &["n1"]);
     env.place_behind(&short(1), "many-1/short[0].1");
@@ -133,7 +133,7 @@ fn behind_what_cant_be_killed_nobody_waits() {
 }
 
 #[test]
-fn a_node_that_is_drained_gives_back_what_only_waits_there() {
+fn draining_node_requeues_prefetched_attempts() {
     let mut env = begin();
     env.place(&short(0), &["n1"]);
     env.place_behind(&short(1), "many-1/short[0].1");
@@ -157,7 +157,7 @@ fn a_node_that_is_drained_gives_back_what_only_waits_there() {
 }
 
 #[test]
-fn on_a_lost_node_the_one_that_waits_is_no_try_and_the_one_that_ran_is() {
+fn node_loss_uses_a_retry_for_running_but_not_prefetched_attempt() {
     let mut env = begin();
     env.place(&short(0), &["n1"]);
     env.place_behind(&short(1), "many-1/short[0].1");
@@ -174,7 +174,7 @@ fn on_a_lost_node_the_one_that_waits_is_no_try_and_the_one_that_ran_is() {
 }
 
 #[test]
-fn what_is_given_back_by_the_leader_is_no_try_and_what_runs_is_not_given_back() {
+fn only_prefetched_attempts_can_be_requeued_and_use_no_retry() {
     let mut env = begin();
     env.place(&short(0), &["n1"]);
     env.place_behind(&short(1), "many-1/short[0].1");
@@ -198,7 +198,7 @@ fn what_is_given_back_by_the_leader_is_no_try_and_what_runs_is_not_given_back() 
 }
 
 #[test]
-fn a_failure_to_prepare_counts_though_its_turn_had_not_come() {
+fn prefetched_attempts_preparation_failure_counts_as_error() {
     let mut env = begin();
     env.place(&short(0), &["n1"]);
     env.place_behind(&short(1), "many-1/short[0].1");
@@ -207,7 +207,7 @@ fn a_failure_to_prepare_counts_though_its_turn_had_not_come() {
 }
 
 #[test]
-fn who_may_wait_behind_whom() {
+fn invalid_prefetch_placements_are_rejected() {
     let mut env = begin();
     let refused = |env: &mut TestEnv, key: &str, before: &str| {
         env.try_place_behind(key, before).expect_err("refused").to_string()
@@ -234,7 +234,7 @@ fn who_may_wait_behind_whom() {
 }
 
 #[test]
-fn f27_a_lost_attempt_is_not_ended_for_one_that_has_no_room() {
+fn f27_lost_attempt_is_not_replaced_by_prefetched_attempt() {
     let mut env = begin();
     env.place(&short(0), &["n1"]);
     env.place(&short(1), &["n2"]);
@@ -248,7 +248,7 @@ fn f27_a_lost_attempt_is_not_ended_for_one_that_has_no_room() {
 }
 
 #[test]
-fn an_agent_one_version_behind_is_given_nothing_that_must_wait() {
+fn prefetch_is_rejected_for_older_agent() {
     let mut env = begin();
     let old = NodeHello { chains: false, ..hello("n1", 2, 2) };
     env.ok(Command::NodeHello(Box::new(old)));

@@ -471,7 +471,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 32, max_shrink_iters: 4_000, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn what_must_hold_holds_after_every_command(draws in prop::collection::vec(any::<Draw>(), steps())) {
+    fn state_invariants_hold_after_every_random_command(draws in prop::collection::vec(any::<Draw>(), steps())) {
         let mut env = play(&draws);
         for model in env.state.models.values() {
             for version in &model.versions {
@@ -517,7 +517,7 @@ const WANTED: &[&str] = &[
 /// Checks that the generator eventually covers everything in `WANTED`. Otherwise the property test
 /// would prove little.
 #[test]
-fn random_sequences_reach_every_corner() {
+fn command_generator_covers_all_expected_cases() {
     use proptest::strategy::ValueTree;
     use proptest::test_runner::{Config, TestRunner};
     let mut seen = std::collections::BTreeMap::<&'static str, u32>::new();

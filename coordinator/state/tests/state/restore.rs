@@ -34,7 +34,7 @@ fn join_token(id: &str) -> Command {
 }
 
 #[test]
-fn a44_no_coordinator_token_or_run_from_before_can_be_taken_for_one_of_now() {
+fn a44_peers_tokens_and_runs_from_before_restore_are_not_confused_with_new_ones() {
     let mut env = TestEnv::with_nodes(2, 1);
     env.ok(set(1));
     env.ok(set(2));
@@ -66,7 +66,7 @@ fn a44_no_coordinator_token_or_run_from_before_can_be_taken_for_one_of_now() {
 /// directory with an unsealed log. A new attempt with the same name would inherit its log and
 /// result.
 #[test]
-fn a44_an_attempt_that_the_group_has_forgotten_keeps_its_name_for_itself() {
+fn a44_attempt_number_still_on_a_node_is_not_reused_after_restore() {
     let mut env = TestEnv::with_nodes(2, 1);
     env.finalize();
     env.submit(TWO);
@@ -107,7 +107,7 @@ fn a44_an_attempt_that_the_group_has_forgotten_keeps_its_name_for_itself() {
 
 /// Gateways record rollbacks in their latches and report revision status, both by revision number.
 #[test]
-fn a44_a_revision_of_now_has_no_number_that_a_gateway_knows_from_before() {
+fn a44_revision_numbers_are_not_reused_after_restore() {
     let mut env = cluster();
     env.finalize();
     serve(&mut env);
@@ -134,7 +134,7 @@ fn a44_a_revision_of_now_has_no_number_that_a_gateway_knows_from_before() {
 }
 
 #[test]
-fn a_state_names_all_that_it_stands_on_in_the_blob_store() {
+fn state_enumerates_all_referenced_blobs() {
     let mut env = TestEnv::with_nodes(1, 1);
     let code = Digest::of(b"code");
     let submission = env.submission(TWO);

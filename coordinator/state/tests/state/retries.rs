@@ -18,7 +18,7 @@ fn failed_run() -> TestEnv {
 }
 
 #[test]
-fn what_failed_and_what_was_skipped_runs_again() {
+fn retry_reruns_failed_and_skipped_tasks() {
     let mut env = failed_run();
     let CommandReply::Tasks(tasks) = env.retry("two-1", None) else { panic!() };
     assert_eq!(tasks.len(), 2);
@@ -34,7 +34,7 @@ fn what_failed_and_what_was_skipped_runs_again() {
 }
 
 #[test]
-fn one_stage_runs_again_with_what_needs_it() {
+fn retrying_a_stage_also_reruns_its_dependents() {
     let mut env = failed_run();
     let CommandReply::Tasks(tasks) = env.retry("two-1", Some("report")) else { panic!() };
     assert_eq!(tasks, [task("two-1/report")]);
@@ -45,7 +45,7 @@ fn one_stage_runs_again_with_what_needs_it() {
 }
 
 #[test]
-fn a_live_run_and_an_unknown_stage_are_refused() {
+fn retry_of_active_run_or_unknown_stage_is_rejected() {
     let mut env = TestEnv::new();
     env.submit(TWO);
     let refused = env.refused(Command::RetryRun(retry("two-1", None)));
@@ -72,7 +72,7 @@ fn the_next_attempt_waits_until_the_one_before_is_released() {
 }
 
 #[test]
-fn a_reference_task_that_failed_runs_again_as_well() {
+fn retry_reruns_failed_reference_task() {
     let mut env = TestEnv::with_nodes(1, 1);
     env.submit(DIGITS);
     for key in ["digits-1/train", "digits-1/eval"] {
@@ -98,7 +98,7 @@ fn a_reference_task_that_failed_runs_again_as_well() {
 }
 
 #[test]
-fn a_run_that_is_about_to_end_gets_no_more_tasks() {
+fn reference_task_cannot_be_added_to_cancelled_run() {
     let mut env = TestEnv::with_nodes(1, 1);
     env.submit(DIGITS);
     env.resolve();

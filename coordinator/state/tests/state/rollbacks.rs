@@ -41,7 +41,7 @@ fn brought_back() -> TestEnv {
 }
 
 #[test]
-fn what_comes_back_serves_however_often_its_replicas_end() {
+fn recreated_revision_keeps_serving_despite_repeated_replica_failures() {
     let mut env = brought_back();
     for number in 1..=8 {
         let attempt = env.place("digits@3/replica[0]", &["n1"]).to_string();
@@ -61,7 +61,7 @@ fn what_comes_back_serves_however_often_its_replicas_end() {
 /// A recreated revision is marked as serving before any replica runs, and its replicas may never
 /// run.
 #[test]
-fn what_comes_back_is_there_already_only_once_it_runs() {
+fn redeploy_reuses_recreated_revision_only_once_a_replica_runs() {
     let again = |env: &mut TestEnv| {
         let stage = format!("{}/serve", promoted(env));
         let Command::Deploy(mut command) = deploy(1, Some(&stage)) else {
@@ -78,7 +78,7 @@ fn what_comes_back_is_there_already_only_once_it_runs() {
 }
 
 #[test]
-fn a_gateway_that_was_cut_off_stops_nothing_when_what_it_went_back_to_is_gone() {
+fn late_gateway_rollback_to_retired_revision_keeps_current_one_serving() {
     let mut env = nothing_warm();
     env.ok(report(2, bad()));
     assert_eq!(states(&env), ["retired", "serving", "starting"]);
@@ -89,7 +89,7 @@ fn a_gateway_that_was_cut_off_stops_nothing_when_what_it_went_back_to_is_gone() 
 }
 
 #[test]
-fn a_gateways_way_back_waits_for_the_revision_that_is_on_its_way() {
+fn gateway_rollback_waits_for_rollout_in_progress() {
     let mut env = nothing_warm();
     rollout(&mut env);
     env.ok(report(2, bad()));
@@ -100,7 +100,7 @@ fn a_gateways_way_back_waits_for_the_revision_that_is_on_its_way() {
 }
 
 #[test]
-fn a_way_back_that_needed_room_never_leads_to_the_bad_one_again() {
+fn rollback_that_freed_capacity_never_returns_to_bad_revision() {
     let mut env = nothing_warm();
     env.ok(back(None));
     env.ok(advance(3, RevisionStep::MakeRoom));
@@ -113,7 +113,7 @@ fn a_way_back_that_needed_room_never_leads_to_the_bad_one_again() {
 }
 
 #[test]
-fn a_rollback_that_was_taken_back_leaves_no_mark_on_what_serves() {
+fn undone_rollback_restores_status_of_serving_version() {
     let mut env = nothing_warm();
     env.ok(back(None));
     assert_eq!((status(&env, 1), status(&env, 2)), (Served, RolledBack));
@@ -126,7 +126,7 @@ fn a_rollback_that_was_taken_back_leaves_no_mark_on_what_serves() {
 }
 
 #[test]
-fn a_rollback_that_was_taken_back_after_it_had_made_room_starts_anew_what_it_had_stopped() {
+fn undone_rollback_recreates_revision_it_stopped_for_capacity() {
     let mut env = nothing_warm();
     env.ok(back(None));
     env.ok(advance(3, RevisionStep::MakeRoom));
@@ -140,7 +140,7 @@ fn a_rollback_that_was_taken_back_after_it_had_made_room_starts_anew_what_it_had
 }
 
 #[test]
-fn a_way_back_that_fails_leaves_the_verdict_on_what_it_was_to_replace() {
+fn failed_rollback_keeps_bad_version_marked_rolled_back() {
     let mut env = nothing_warm();
     env.ok(report(2, bad()));
     env.ok(failed(3));
@@ -152,7 +152,7 @@ fn a_way_back_that_fails_leaves_the_verdict_on_what_it_was_to_replace() {
 }
 
 #[test]
-fn a_way_back_that_made_room_and_fails_leaves_the_verdict_on_what_comes_back() {
+fn failed_rollback_that_freed_capacity_recreates_bad_revision_still_marked() {
     let mut env = nothing_warm();
     env.ok(report(2, bad()));
     env.ok(advance(3, RevisionStep::MakeRoom));
@@ -167,7 +167,7 @@ fn a_way_back_that_made_room_and_fails_leaves_the_verdict_on_what_comes_back() {
 }
 
 #[test]
-fn when_the_revision_fails_that_a_way_back_waited_for_an_earlier_one_is_started() {
+fn pending_rollback_starts_earlier_revision_when_awaited_rollout_fails() {
     let mut env = nothing_warm();
     rollout(&mut env);
     env.ok(report(2, bad()));
@@ -181,7 +181,7 @@ fn when_the_revision_fails_that_a_way_back_waited_for_an_earlier_one_is_started(
 
 /// Given two bad revisions, the one that at least answers requests serves.
 #[test]
-fn what_cannot_start_never_serves_in_place_of_what_was_stopped_for_it() {
+fn revision_that_cannot_start_never_replaces_the_one_stopped_for_it() {
     for what in ["by hand", "by a stage", "another version"] {
         let mut env = nothing_warm();
         env.ok(report(2, bad()));
@@ -204,7 +204,7 @@ fn what_cannot_start_never_serves_in_place_of_what_was_stopped_for_it() {
 }
 
 #[test]
-fn a_cancelled_rollout_that_had_stopped_a_bad_revision_brings_back_the_one_before_that() {
+fn cancelled_rollout_that_stopped_bad_revision_restores_last_good_one() {
     let mut env = nothing_warm();
     rollout(&mut env);
     env.ok(report(2, bad()));
@@ -218,7 +218,7 @@ fn a_cancelled_rollout_that_had_stopped_a_bad_revision_brings_back_the_one_befor
 }
 
 #[test]
-fn a_bad_canary_beside_a_bad_revision_gives_way_to_an_earlier_one() {
+fn bad_canary_and_bad_serving_revision_roll_back_to_earlier_one() {
     let mut env = nothing_warm();
     rollout(&mut env);
     env.ok(advance(3, RevisionStep::Canary));
@@ -233,7 +233,7 @@ fn a_bad_canary_beside_a_bad_revision_gives_way_to_an_earlier_one() {
 
 /// The canary was compared with the revision beside it and was worse.
 #[test]
-fn a_bad_canary_has_its_verdict_also_where_there_is_nothing_good() {
+fn bad_canary_is_rolled_back_even_without_a_good_revision() {
     let mut env = cluster();
     serve(&mut env);
     env.ok(report(1, bad()));
@@ -245,7 +245,7 @@ fn a_bad_canary_has_its_verdict_also_where_there_is_nothing_good() {
 }
 
 #[test]
-fn an_alias_stays_where_all_that_it_could_name_was_rolled_back_from() {
+fn alias_is_unchanged_if_all_fallback_versions_were_rolled_back() {
     let mut env = nothing_warm();
     env.ok(report(2, bad()));
     env.ok(failed(3));
@@ -261,7 +261,7 @@ fn an_alias_stays_where_all_that_it_could_name_was_rolled_back_from() {
 }
 
 #[test]
-fn a_way_back_that_fails_gives_way_to_what_is_warm() {
+fn failed_rollback_falls_back_to_warm_revision() {
     let mut env = nothing_warm();
     serve(&mut env);
     assert_eq!(states(&env), ["retired", "warm", "serving"]);
@@ -272,7 +272,7 @@ fn a_way_back_that_fails_gives_way_to_what_is_warm() {
 }
 
 #[test]
-fn nothing_is_kept_warm_of_a_model_that_was_rolled_back() {
+fn warm_revisions_of_rolled_back_model_are_retired() {
     let mut env = nothing_warm();
     serve(&mut env);
     env.ok(deploy(2, None));
@@ -307,7 +307,7 @@ proptest! {
     /// Applies rollouts, rollbacks and alias moves in random order, and checks the invariants of
     /// rollback status and aliases after each.
     #[test]
-    fn what_was_said_of_a_revision_outlives_whatever_follows(draws in prop::collection::vec(any::<Draw>(), 40)) {
+    fn rollback_and_alias_invariants_hold_under_random_commands(draws in prop::collection::vec(any::<Draw>(), 40)) {
         let mut env = nothing_warm();
         for (kind, a, b) in draws {
             match kind % 8 {

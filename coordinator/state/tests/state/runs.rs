@@ -26,7 +26,7 @@ fn a_run_goes_from_submission_to_its_end() {
 }
 
 #[test]
-fn the_end_of_a_run_follows_from_its_tasks() {
+fn run_outcome_is_derived_from_task_outcomes() {
     let ends = [
         (Outcome::Succeeded, queue(), Outcome::Succeeded, "succeeded"),
         (failure(), Resolution::Skip { reason: "train failed".into() }, failure(), "failed"),
@@ -63,7 +63,7 @@ fn a_task_is_resolved_once_and_not_before_its_needs_have_ended() {
 }
 
 #[test]
-fn workers_run_no_gates_and_the_leader_no_stages() {
+fn gates_resolve_only_to_leader_and_run_stages_only_to_workers() {
     let mut env = TestEnv::new();
     env.submit(DIGITS);
     let refused = env.try_resolve(&task("digits-1/train"), begin()).unwrap_err().to_string();
@@ -75,7 +75,7 @@ fn workers_run_no_gates_and_the_leader_no_stages() {
 }
 
 #[test]
-fn a_restored_task_succeeds_without_an_attempt() {
+fn cached_task_succeeds_without_an_attempt() {
     let mut env = TestEnv::with_nodes(1, 1);
     env.submit(TWO);
     let result = super::common::leaving("two-1/train");
@@ -92,7 +92,7 @@ fn a_restored_task_succeeds_without_an_attempt() {
 }
 
 #[test]
-fn outputs_of_an_attempt_that_failed_are_nobodys() {
+fn failed_attempt_discards_outputs_but_keeps_metrics() {
     let mut env = TestEnv::with_nodes(1, 1);
     env.submit(TWO);
     env.resolve();
@@ -106,7 +106,7 @@ fn outputs_of_an_attempt_that_failed_are_nobodys() {
 }
 
 #[test]
-fn the_first_failure_of_a_matrix_that_says_so_ends_the_rest() {
+fn fail_fast_matrix_cancels_remaining_tasks_on_first_failure() {
     let mut env = TestEnv::with_nodes(1, 0);
     env.submit(GRID);
     env.resolve();
@@ -129,7 +129,7 @@ fn the_first_failure_of_a_matrix_that_says_so_ends_the_rest() {
 }
 
 #[test]
-fn attempts_are_made_again_after_a_wait_that_doubles_until_the_limit() {
+fn retries_use_exponential_backoff_until_retry_limit() {
     let mut env = TestEnv::with_nodes(1, 1);
     env.submit(STUBBORN);
     env.resolve();
@@ -152,7 +152,7 @@ fn attempts_are_made_again_after_a_wait_that_doubles_until_the_limit() {
 }
 
 #[test]
-fn errors_and_failures_are_counted_apart() {
+fn errors_and_failures_have_separate_retry_counts() {
     let mut env = TestEnv::with_nodes(1, 1);
     env.submit(STUBBORN);
     env.resolve();
@@ -166,7 +166,7 @@ fn errors_and_failures_are_counted_apart() {
 }
 
 #[test]
-fn a_result_that_came_with_a_failed_try_is_not_told_of_a_task_that_was_then_restored() {
+fn retry_clears_result_of_failed_attempt() {
     let mut env = TestEnv::with_nodes(1, 1);
     env.submit(TWO);
     env.resolve();
@@ -177,7 +177,7 @@ fn a_result_that_came_with_a_failed_try_is_not_told_of_a_task_that_was_then_rest
 }
 
 #[test]
-fn a_pipeline_that_could_never_end_is_refused() {
+fn pipeline_that_can_never_finish_is_rejected() {
     let mut env = TestEnv::new();
     let mut submission = env.submission(TWO);
     submission.pipeline.stages.clear();
@@ -193,7 +193,7 @@ fn a_pipeline_that_could_never_end_is_refused() {
 }
 
 #[test]
-fn new_work_is_refused_at_the_limits_and_old_work_ends() {
+fn submission_is_rejected_at_run_and_task_limits_until_work_finishes() {
     let mut env = TestEnv::with_nodes(1, 1);
     env.state.limits.live_runs = 2;
     env.state.limits.open_tasks = 7;
@@ -218,7 +218,7 @@ fn new_work_is_refused_at_the_limits_and_old_work_ends() {
 }
 
 #[test]
-fn tasks_of_a_matrix_are_written_by_what_is_new_in_each() {
+fn matrix_tasks_are_delta_encoded() {
     const TASKS: usize = 1_000;
     let numbers: Vec<String> = (0..TASKS).map(|n| n.to_string()).collect();
     let text = format!(

@@ -30,7 +30,7 @@ fn running() -> TestEnv {
 }
 
 #[test]
-fn seals_follow_each_other_without_gap_or_overlap() {
+fn sealed_segments_must_be_contiguous() {
     let mut env = running();
     assert_eq!(env.ok(Command::Seal(seal(0, 10, false))), CommandReply::Sealed(10));
     for (from, to) in [(0, 10), (9, 20), (11, 20), (10, 9), (u64::MAX, 0)] {
@@ -53,7 +53,7 @@ fn seals_follow_each_other_without_gap_or_overlap() {
 }
 
 #[test]
-fn a15_a_log_is_sealed_by_its_own_node_however_old_it_is() {
+fn a15_only_owning_node_can_seal_log_even_of_superseded_attempt() {
     let mut env = running();
     let stranger = SealSegment { node: node("n2"), ..seal(0, 10, false) };
     assert!(matches!(env.refusal(Command::Seal(stranger)), CommandError::Denied { .. }));
@@ -66,7 +66,7 @@ fn a15_a_log_is_sealed_by_its_own_node_however_old_it_is() {
 }
 
 #[test]
-fn an_attempt_is_settled_when_it_is_released_and_its_log_is_whole() {
+fn attempt_settles_when_released_and_log_is_complete() {
     let mut env = running();
     env.ok(Command::Seal(seal(0, 10, false)));
     let mut finish = env.finishing("two-1/train.1", Outcome::Succeeded, Default::default());
@@ -83,7 +83,7 @@ fn an_attempt_is_settled_when_it_is_released_and_its_log_is_whole() {
 /// Found by the simulation: an agent abandons a worker before it starts and completes its empty
 /// log. The agent crashes before reporting the worker, and starts it after restarting.
 #[test]
-fn a_worker_that_was_given_up_and_then_started_has_a_log() {
+fn worker_started_after_its_empty_log_was_completed_keeps_its_log() {
     for end_first in [false, true] {
         let mut env = TestEnv::with_nodes(1, 1);
         env.submit(TWO);
@@ -107,7 +107,7 @@ fn a_worker_that_was_given_up_and_then_started_has_a_log() {
 /// Found by the simulation: a worker starts after its empty log was completed, its node is lost
 /// while it runs, and the attempt is replaced. Its output arrives when the node returns.
 #[test]
-fn a_log_that_was_closed_too_early_is_open_again_until_its_worker_is_released() {
+fn prematurely_completed_log_reopens_until_worker_is_released() {
     let mut env = TestEnv::with_nodes(2, 1);
     let raise = SetVersion { version: STATE_VERSION, principal: "ada".into() };
     env.ok(Command::SetVersion(raise));
@@ -136,7 +136,7 @@ fn a_log_that_was_closed_too_early_is_open_again_until_its_worker_is_released() 
 /// Found by killing shims: the agent reads all of a lost shim's output, completes the log and
 /// forgets the worker. Only then is the attempt's end recorded, without a known log length.
 #[test]
-fn f25_a_log_that_was_closed_before_its_lost_shim_was_noted_stays_closed() {
+fn f25_log_completed_before_shim_loss_is_recorded_stays_complete() {
     for end_first in [false, true] {
         let mut env = running();
         let raise = SetVersion { version: STATE_VERSION, principal: "ada".into() };

@@ -60,7 +60,7 @@ fn bring(env: &mut TestEnv, name: &str) {
 }
 
 #[test]
-fn nodes_go_in_batches_and_each_order_is_told_from_any_other() {
+fn nodes_upgrade_in_batches_with_unique_order_ids() {
     let mut env = three();
     env.ok(begin(&["n1", "n2", "n3"], 2, "new"));
     let taken = env.refused(begin(&["n1"], 1, "newer"));
@@ -87,7 +87,7 @@ fn nodes_go_in_batches_and_each_order_is_told_from_any_other() {
 }
 
 #[test]
-fn one_that_fails_halts_it_and_going_on_asks_that_one_again() {
+fn node_failure_halts_upgrade_and_resume_retries_that_node() {
     let mut env = three();
     env.ok(begin(&["n1", "n2", "n3"], 1, "new"));
     env.ok(step("n1", UpgradeStep::Ask));
@@ -114,7 +114,7 @@ fn one_that_fails_halts_it_and_going_on_asks_that_one_again() {
 }
 
 #[test]
-fn who_has_the_program_or_can_run_none_of_them_is_not_asked() {
+fn upgrade_skips_nodes_already_upgraded_or_without_matching_binary() {
     let mut env = three();
     env.ok(begin(&["n1"], 1, "new"));
     bring(&mut env, "n1");
@@ -142,7 +142,7 @@ fn who_has_the_program_or_can_run_none_of_them_is_not_asked() {
 }
 
 #[test]
-fn a_program_is_for_a_system_and_a_machine_whatever_python_there_is() {
+fn upgrade_binary_matches_os_and_arch_regardless_of_python() {
     let mut env = three();
     env.ok(begin(&["n1"], 1, "new"));
     let mut upgrade = Upgrade::clone(upgrade(&env));
@@ -160,7 +160,7 @@ fn a_program_is_for_a_system_and_a_machine_whatever_python_there_is() {
 }
 
 #[test]
-fn a_state_without_an_upgrade_is_written_as_before() {
+fn state_without_upgrade_omits_field_for_older_versions() {
     let old = runyard_types::encode(&State::default());
     assert!(!old.windows(7).any(|part| part == b"upgrade"), "an older program reads it");
 }

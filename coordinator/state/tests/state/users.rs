@@ -58,7 +58,7 @@ fn opens(env: &TestEnv, id: &str, place: &str) -> Option<Role> {
 }
 
 #[test]
-fn a24_a_token_opens_the_lesser_of_what_its_user_may_and_what_it_was_made_for() {
+fn a24_token_role_is_minimum_of_user_grants_and_token_scope() {
     let mut env = TestEnv::new();
     env.ok(first("one", "ada"));
     assert_eq!(opens(&env, "one", ""), Some(Role::Admin));
@@ -88,7 +88,7 @@ fn a24_a_token_opens_the_lesser_of_what_its_user_may_and_what_it_was_made_for() 
 }
 
 #[test]
-fn a24_nobody_gives_or_takes_what_he_does_not_hold() {
+fn a24_user_cannot_grant_or_revoke_beyond_own_permissions() {
     let mut env = TestEnv::new();
     env.ok(first("one", "ada"));
     env.ok(set("ada", "bob", "vision", Some(Role::Admin)));
@@ -121,7 +121,7 @@ fn a24_nobody_gives_or_takes_what_he_does_not_hold() {
 }
 
 #[test]
-fn the_last_admin_cannot_be_taken_away() {
+fn last_admin_cannot_be_removed_disabled_or_demoted() {
     let mut env = TestEnv::new();
     env.ok(first("one", "ada"));
     env.ok(set("ada", "bob", "vision", Some(Role::Admin)));
@@ -150,7 +150,7 @@ fn the_last_admin_cannot_be_taken_away() {
 
 /// If the token were purged, its coordinator would recreate it from the data directory.
 #[test]
-fn a23_a_revoked_token_that_came_with_a_directory_is_never_forgotten() {
+fn a23_revoked_bootstrap_token_is_never_purged() {
     let mut env = TestEnv::new();
     env.ok(first("one", "ada"));
     // This token is created under a version that did not record its origin.
@@ -163,7 +163,7 @@ fn a23_a_revoked_token_that_came_with_a_directory_is_never_forgotten() {
 }
 
 #[test]
-fn tokens_that_have_been_over_for_a_month_are_let_go_with_new_ones_and_no_others_are() {
+fn issuing_tokens_purges_only_those_invalid_for_a_month() {
     const DAY_MS: u64 = 86_400_000;
     let mut env = TestEnv::new();
     env.finalize();
@@ -210,7 +210,7 @@ fn tokens_that_have_been_over_for_a_month_are_let_go_with_new_ones_and_no_others
 
 /// A state that predates users has only tokens, all of which had full access.
 #[test]
-fn who_had_a_token_before_there_were_users_is_an_admin() {
+fn legacy_token_holders_are_migrated_to_admins() {
     let mut env = TestEnv::new();
     env.ok(first("one", "ada"));
     env.ok(first("two", "bob"));

@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn the_least_recently_used_go_and_the_pinned_stay() {
+    fn cache_evicts_least_recently_used_and_keeps_pinned_objects() {
         let dir = tempfile::tempdir().expect("a directory");
         let cache = BlobCache::open(dir.path(), 1_000_000).expect("opens");
         let first = store(&cache, 1, 300_000);
@@ -277,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_old_goes_until_enough_is_left_and_what_is_held_stays() {
+    fn prune_evicts_old_objects_to_target_size_and_keeps_pinned() {
         let dir = tempfile::tempdir().expect("a directory");
         let cache = BlobCache::open(dir.path(), 2_000_000).expect("opens");
         let all: Vec<_> = (1..=4).map(|seed| store(&cache, seed, 300_000)).collect();
@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cache_is_found_again_with_its_order_and_without_rubbish() {
+    fn reopened_cache_keeps_lru_order_and_drops_partial_files() {
         let dir = tempfile::tempdir().expect("a directory");
         let cache = BlobCache::open(dir.path(), 1_000_000).expect("opens");
         let (old, new) = (store(&cache, 1, 300_000), store(&cache, 2, 300_000));
@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn f41_a_flipped_bit_in_the_cache_is_never_answered() {
+    fn f41_corrupt_cached_chunk_is_dropped_and_never_returned() {
         let dir = tempfile::tempdir().expect("a directory");
         let cache = BlobCache::open(dir.path(), 1_000_000).expect("opens");
         let chunk = Chunk::new(noise(1, 4_000).into());
@@ -334,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn an_object_whose_file_is_gone_is_dropped_and_can_be_kept_anew() {
+    fn cache_entry_with_missing_file_is_dropped_and_can_be_stored_again() {
         let dir = tempfile::tempdir().expect("a directory");
         let cache = BlobCache::open(dir.path(), 1_000_000).expect("opens");
         let chunks = store(&cache, 1, 300_000);
@@ -356,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn a_destination_that_is_full_costs_no_object() {
+    fn full_destination_disk_does_not_evict_cached_object() {
         let dir = tempfile::tempdir().expect("a directory");
         let cache = BlobCache::open(dir.path(), 1_000_000).expect("opens");
         let chunks = store(&cache, 1, 300_000);
@@ -367,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_dropped_and_written_at_once_keeps_its_file() {
+    fn concurrent_eviction_and_rewrite_keeps_object_file() {
         let dir = tempfile::tempdir().expect("a directory");
         // Only three of the eight chunks fit, so each is constantly evicted and rewritten.
         let cache = BlobCache::open(dir.path(), 31_000).expect("opens");

@@ -135,7 +135,7 @@ mod tests {
     use crate::pack::PackBuilder;
 
     #[test]
-    fn a_coordinator_cannot_have_any_other_file_written() {
+    fn local_upload_writes_only_to_the_packs_own_part_file() {
         let dir = tempfile::tempdir().expect("a directory");
         let mut builder = PackBuilder::new().expect("zstd has memory");
         assert!(builder.push(&Chunk::new(b"bytes".to_vec().into())));

@@ -125,7 +125,7 @@ mod tests {
     use crate::testing::noise;
 
     #[test]
-    fn slices_are_all_bytes_from_any_offset_on() {
+    fn pack_slicer_yields_all_bytes_from_any_offset() {
         let sizes = [0, 1, DATA_BYTES, 3, DATA_BYTES * 2 + 5, 0, 9];
         let parts: Vec<Bytes> = sizes.iter().map(|&n| noise(n as u64, n).into()).collect();
         let whole = parts.concat();
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_is_encoded_as_its_type_is() {
+    fn pack_message_encodes_as_upload_pack_request() {
         let request = UploadPackRequest {
             project: "p".into(),
             pack: Bytes::from_static(&[7; 32]),

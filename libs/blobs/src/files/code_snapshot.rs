@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn both_kinds_of_rules_hold_without_git() {
+    fn gitignore_and_runyardignore_apply_outside_git_repository() {
         let dir = tempfile::tempdir().expect("a directory");
         write(
             dir.path(),
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn rules_of_parents_count_inside_git_only() {
+    fn parent_ignore_files_apply_only_inside_git_repository() {
         let dir = tempfile::tempdir().expect("a directory");
         write(dir.path(), &[(".gitignore", "*.log\n"), ("project/a.log", ""), ("project/b", "")]);
         assert_eq!(code(&dir.path().join("project")), ["a.log", "b"]);

@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn links_within_the_code_are_copies_and_others_are_named() {
+    fn internal_symlinks_become_copies_and_others_are_reported() {
         let dir = written(
             &[
                 (".gitignore", ".env\n"),
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn links_in_circles_end() {
+    fn scan_terminates_on_symlink_cycles() {
         let dir = written(&[("a/f", ""), ("b/g", "")], &[("a/b", "../b"), ("b/a", "../a")]);
         let listing = scan_code(dir.path(), ScanLimits::default()).expect("lists");
         let copies = copies(&listing);
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn folders_of_nothing_but_links_do_not_take_for_ever() {
+    fn exponential_symlink_expansion_hits_entry_limit() {
         // Each directory has two links to the next, which makes a billion paths to the last.
         let links: Vec<(String, String)> = (0..30)
             .flat_map(|n| ["a", "b"].map(|name| (format!("d{n}/{name}"), format!("../d{}", n + 1))))
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn a_named_link_is_followed_and_one_in_it_that_leads_out_is_refused() {
+    fn explicit_symlink_is_followed_but_nested_escaping_symlink_is_rejected() {
         let elsewhere = written(&[("v3/x.csv", "1"), ("v3/sub/y", "2")], &[("v3/z.csv", "x.csv")]);
         let real = elsewhere.path().join("v3");
         let to = |name: &str| real.join(name).display().to_string();

@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn a13_no_link_is_followed_by_either_way_of_opening() {
+    fn a13_root_dir_never_follows_symlinks_with_either_open_method() {
         let dir = tempfile::tempdir().expect("a directory");
         let outside = tempfile::tempdir().expect("a directory");
         fs_err::write(outside.path().join("secret"), "s").expect("writes");
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn files_are_created_once_with_their_bit() {
+    fn create_file_is_exclusive_and_sets_executable_bit() {
         use std::os::unix::fs::PermissionsExt as _;
         let dir = tempfile::tempdir().expect("a directory");
         let root = RootDir::create(&dir.path().join("a/b")).expect("creates");

@@ -352,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn a13_what_turns_into_a_link_after_the_listing_is_not_read() {
+    fn a13_path_replaced_by_symlink_after_scan_is_not_read() {
         let dir = tempfile::tempdir().expect("a directory");
         fs_err::create_dir_all(dir.path().join("out/d")).expect("creates");
         fs_err::write(dir.path().join("out/d/f"), "mine").expect("writes");
@@ -365,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn a13_a_folder_swapped_for_a_link_while_collecting_leads_nowhere() {
+    fn a13_directory_swapped_for_symlink_during_scan_is_not_followed() {
         use std::sync::atomic::{AtomicBool, Ordering};
         let dir = tempfile::tempdir().expect("a directory");
         let (inside, link) = (dir.path().join("out/d"), dir.path().join("link"));

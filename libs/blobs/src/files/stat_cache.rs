@@ -127,7 +127,7 @@ mod tests {
     use runyard_types::Digest;
 
     #[test]
-    fn a_change_within_the_clocks_tick_is_not_trusted() {
+    fn stat_within_timestamp_granularity_is_not_trusted() {
         let stat = FileStat { dev: 1, ino: 2, size: 3, modified_ns: 5_000_000_001, changed_ns: 0 };
         let coarse = FileStat { modified_ns: 5_000_000_000, ..stat };
         let at = |ms| UNIX_EPOCH + Duration::from_millis(ms);
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cache_survives_its_file_and_damage_empties_it() {
+    fn stat_cache_round_trips_and_loads_empty_if_corrupt() {
         let dir = tempfile::tempdir().expect("a directory");
         let file = dir.path().join("deep/stat");
         let stat = FileStat { dev: 1, ino: 2, size: 3, modified_ns: 4, changed_ns: 5 };

@@ -62,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn all_of_it_is_written_however_little_is_taken_at_a_time() {
+    fn vectored_write_completes_despite_short_writes() {
         for sizes in [vec![], vec![0], vec![0, 1, 0, 300, 7], vec![3; 1_200]] {
             let data: Vec<Bytes> =
                 sizes.iter().enumerate().map(|(n, &len)| noise(n as u64, len).into()).collect();

@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pack_passes_in_pieces_of_any_size() {
+    fn pack_verifies_in_pieces_of_any_size() {
         let (pack, bytes) = pack(&chunks());
         assert_eq!(pack.entries[1].encoding, ChunkEncoding::Zstd);
         for piece in [1, 7, 300, 4_096, 1 << 20] {
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn f41_no_flipped_byte_and_no_cut_passes() {
+    fn f41_pack_verifier_rejects_flipped_bytes_and_truncation() {
         let (pack, bytes) = pack(&chunks()[..2]);
         for at in 0..bytes.len() {
             let mut bad = bytes.clone();
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn a37_an_index_that_does_not_fit_is_refused_at_once() {
+    fn a37_pack_verifier_rejects_mismatched_index_up_front() {
         let (pack, bytes) = pack(&chunks());
         assert!(PackVerifier::new(&pack.index[1..], pack.size).is_err());
         assert!(PackVerifier::new(&pack.index, pack.size + 1).is_err());

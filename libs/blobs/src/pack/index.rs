@@ -135,7 +135,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(32))]
         #[test]
-        fn what_was_packed_comes_back(sizes in prop::collection::vec((1usize..90_000, any::<bool>()), 0..12)) {
+        fn pack_round_trips_chunks(sizes in prop::collection::vec((1usize..90_000, any::<bool>()), 0..12)) {
             let chunks: Vec<Chunk> = sizes.iter().enumerate().map(|(n, &(len, dull))| {
                 Chunk::new(if dull { vec![n as u8; len] } else { noise(n as u64, len) }.into())
             }).collect();
@@ -145,13 +145,13 @@ mod tests {
         }
 
         #[test]
-        fn a37_no_bytes_make_the_parser_panic(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
+        fn a37_pack_parser_never_panics_on_arbitrary_bytes(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
             let _ = read_all(&bytes);
         }
     }
 
     #[test]
-    fn f41_every_flipped_bit_is_noticed() {
+    fn f41_pack_reader_detects_bit_flips() {
         let chunks = [Chunk::new(noise(1, 300).into()), Chunk::new(vec![b'a'; 400].into())];
         let pack = pack_of(&chunks);
         assert_eq!(pack.entries[1].encoding, ChunkEncoding::Zstd);
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn f41_every_cut_is_noticed() {
+    fn f41_pack_reader_detects_every_truncation() {
         let bytes = pack_of(&[Chunk::new(noise(1, 300).into())]).parts.concat();
         for len in 0..bytes.len() {
             assert!(read_all(&bytes[..len]).is_err(), "a pack cut at {len} was read");
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_pack_takes_no_more() {
+    fn full_pack_rejects_more_chunks() {
         let mut builder = PackBuilder::new().expect("zstd has memory");
         let chunk = Chunk::new(noise(9, 8 << 20).into());
         let taken = (0..9).take_while(|_| builder.push(&chunk)).count();

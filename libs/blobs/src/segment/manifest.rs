@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn segments_follow_each_other() {
+    fn manifest_segments_must_be_contiguous() {
         let part = |from, to| {
             let digest = Digest::of(&[from as u8]);
             SegmentRef { from, to, digest, lines: 1, last_at_ms: 0 }

@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_log_is_read_from_anywhere_and_its_lists_grow_with_it() {
+    fn long_log_is_readable_from_any_offset_and_manifests_grow_linearly() {
         let dir = tempfile::tempdir().expect("a folder");
         let store = LocalStore::open(dir.path()).expect("a store");
         let project = ProjectName::default_project();
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_are_read_no_further_back_than_is_asked_for() {
+    fn manifest_chain_is_read_only_back_to_requested_offset() {
         let dir = tempfile::tempdir().expect("a folder");
         let store = LocalStore::open(dir.path()).expect("a store");
         let project = ProjectName::default_project();

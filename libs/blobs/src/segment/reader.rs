@@ -264,7 +264,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(32))]
         #[test]
-        fn records_come_back_from_any_offset(
+        fn segment_records_round_trip_from_any_offset(
             from in 0u64..1 << 40,
             parts in prop::collection::vec(
                 (prop::collection::vec(any::<u8>(), 0..9_000), any::<u64>(), any::<bool>(), prop_oneof![3 => Just(0u64), 1 => 1u64..99_999]),
@@ -289,7 +289,7 @@ mod tests {
         }
 
         #[test]
-        fn a37_no_bytes_make_the_reader_panic(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
+        fn a37_segment_reader_never_panics_on_arbitrary_bytes(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
             let mut bytes = bytes;
             if bytes.len() > 20 { bytes[..6].copy_from_slice(MAGIC); bytes[6..8].copy_from_slice(&[1, 0]); }
             if let Ok(segment) = Segment::open(bytes.into()) { segment.records_from(0).for_each(drop); }
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn f41_flipped_bits_give_no_other_records() {
+    fn f41_segment_reader_detects_every_bit_flip() {
         let all = records(5, &[(b"one\n".to_vec(), 10, false, 0), (b"two\n".to_vec(), 9, true, 7)]);
         let good = segment(5, &all);
         for bit in 0..good.len() * 8 {
@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gap_is_refused_and_a_tail_is_found() {
+    fn segment_writer_rejects_gap_and_reader_finds_tail() {
         let mut writer = SegmentWriter::new(3).expect("zstd has memory");
         let record = |offset, data: &'static [u8]| SegmentRecord {
             offset,

@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_replaced_often_does_not_drive_out_what_is_kept() {
+    fn frequently_overwritten_action_does_not_evict_other_entries() {
         let dir = tempfile::tempdir().expect("a folder");
         let mut actions = ActionCache::new(dir.path().join("ac"), 64_000);
         for n in 0..20 {
@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_used_stays_and_the_rest_goes() {
+    fn action_cache_keeps_recently_used_entries_and_evicts_the_rest() {
         let dir = tempfile::tempdir().expect("a folder");
         let mut actions = ActionCache::new(dir.path().join("ac"), 64_000);
         for n in 0..1_000 {
@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_cannot_be_read_costs_what_is_in_it() {
+    fn unreadable_action_cache_file_loses_only_its_own_entries() {
         let dir = tempfile::tempdir().expect("a folder");
         let mut actions = ActionCache::new(dir.path().join("ac"), 64 * 100);
         for n in 0..3 {
@@ -345,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn a_torn_tail_costs_what_was_torn() {
+    fn torn_action_cache_tail_loses_only_torn_entries() {
         let dir = tempfile::tempdir().expect("a folder");
         let mut actions = ActionCache::new(dir.path().join("ac"), 1 << 20);
         for n in 0..3 {

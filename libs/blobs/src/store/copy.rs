@@ -143,7 +143,7 @@ mod tests {
     use crate::{Chunk, LocalStore};
 
     #[test]
-    fn a_store_is_copied_while_it_is_written_to_and_the_rest_when_it_is_not() {
+    fn store_copy_runs_during_writes_and_final_pass_copies_the_rest() {
         let root = tempfile::tempdir().expect("a folder");
         let at = |name: &str| root.path().join(name);
         let (from, to, making) = (at("from"), at("to"), at("making"));

@@ -208,7 +208,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_fence_only_rises() {
+    fn write_fence_term_only_increases() {
         let dir = tempfile::tempdir().expect("a folder");
         let raise = |term, peer| WriteClaim::raise(dir.path(), FenceOwner { term, peer });
         let five = raise(5, 1).expect("the first");

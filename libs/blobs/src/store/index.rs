@@ -167,7 +167,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_bytes_are_those_of_the_chunks_that_are_known_each_once() {
+    fn index_size_counts_each_chunk_once() {
         let entry = |name: &[u8], stored| PackEntry {
             id: Digest::of(name),
             offset: 0,

@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn the_old_and_then_the_oldest_go_and_the_busy_stay() {
+    fn sweep_removes_expired_then_oldest_partial_uploads_and_keeps_active() {
         let dir = tempfile::tempdir().expect("a directory");
         let (now, hour) = (SystemTime::now(), Duration::from_secs(3600));
         let ages = [30, 29, 5, 4, 3];
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn many_small_ones_are_bounded_too() {
+    fn sweep_limits_number_of_partial_uploads() {
         let dir = tempfile::tempdir().expect("a directory");
         let now = SystemTime::now();
         for n in 0..COUNT_MAX + 7 {

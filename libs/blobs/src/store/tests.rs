@@ -57,7 +57,7 @@ fn assert_has(store: &LocalStore, kept: &[Digest]) {
 }
 
 #[test]
-fn f12_a_take_over_that_is_killed_at_any_step_loses_nothing() {
+fn f12_store_takeover_killed_at_any_step_loses_no_data() {
     for alone in [false, true] {
         let mut steps = 0;
         loop {
@@ -93,7 +93,7 @@ fn f12_a_take_over_that_is_killed_at_any_step_loses_nothing() {
 }
 
 #[test]
-fn f12_a_journal_that_becomes_a_pack_while_another_takes_over_is_found_there() {
+fn f12_journal_packed_during_takeover_is_found_in_its_pack() {
     let mut was_late = false;
     for step in 0..40 {
         let dir = tempfile::tempdir().expect("a folder");
@@ -133,7 +133,7 @@ fn f12_a_journal_that_becomes_a_pack_while_another_takes_over_is_found_there() {
 
 /// The first attempt recovers one project and fails on another.
 #[test]
-fn f12_a_second_try_to_take_over_leaves_no_writer_that_outlives_the_term() {
+fn f12_retried_takeover_leaves_no_writer_that_outlives_the_term() {
     let names = ["first", "second"].map(|name| ProjectName::new(name).expect("a name"));
     let mut tried = 0;
     for steps in 0.. {
@@ -170,7 +170,7 @@ fn f12_a_second_try_to_take_over_leaves_no_writer_that_outlives_the_term() {
 /// Simulates a power failure after a new project's journal is durable but before its project
 /// directory is.
 #[test]
-fn f12_a_journal_whose_projects_folder_was_lost_is_taken_up() {
+fn f12_journal_is_recovered_when_project_directory_was_lost() {
     let dir = tempfile::tempdir().expect("a folder");
     let one = LocalStore::share(dir.path(), 1).expect("opens");
     one.take_over(1).expect("takes over");
@@ -184,7 +184,7 @@ fn f12_a_journal_whose_projects_folder_was_lost_is_taken_up() {
 
 /// In containers, coordinators often have the same PID and therefore the same temporary file names.
 #[test]
-fn peers_that_take_over_at_once_write_nothing_where_the_other_does() {
+fn concurrent_takeovers_do_not_share_temporary_files() {
     for step in 0.. {
         let dir = tempfile::tempdir().expect("a folder");
         let store = LocalStore::share(dir.path(), 1).expect("opens");

@@ -341,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn a12_a_node_that_is_named_often_is_read_once_and_never_unfolded() {
+    fn a12_shared_tree_node_is_read_once_and_never_expanded() {
         let mut memory = CountingSource::default();
         let root = memory.doubled(60);
         // With 2^60 paths, this terminates only if no path is ever built.
@@ -352,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn a12_the_bytes_of_paths_are_limited_alike_whole_and_walked() {
+    fn a12_path_bytes_limit_is_the_same_for_completeness_check_and_walk() {
         let mut memory = CountingSource::default();
         let root = memory.doubled(8);
         // There are 2^n paths of n components for n from 1 to 8; count their letters and slashes.
@@ -386,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn a12_depth_is_limited_through_what_is_known_already() {
+    fn a12_depth_limit_applies_through_already_visited_nodes() {
         let mut memory = CountingSource::default();
         let (mut low, mut roots) = (memory.dir(&[]), Vec::new());
         for _ in 0..129 {
@@ -413,7 +413,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_that_many_files_share_is_read_once_and_counted_each_time() {
+    fn shared_chunk_list_is_read_once_but_counted_per_file() {
         let mut memory = CountingSource::default();
         let parts: Vec<ChunkRef> = (0..FAN_OUT as u32 * 3)
             .map(|n| ChunkRef { id: Digest::of(&n.to_le_bytes()), len: n + 1 })
@@ -440,7 +440,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_larger_than_a_chunk_is_whole_with_all_its_parts() {
+    fn multi_chunk_directory_is_complete_only_with_all_its_chunks() {
         let mut memory = CountingSource::default();
         let names: Vec<String> = (0..12_000).map(|n| format!("{n:06}")).collect();
         let empty = DirEntryKind::File {
@@ -466,7 +466,7 @@ mod tests {
         /// For nodes that reference earlier nodes arbitrarily, the check agrees with the walk,
         /// which expands the tree.
         #[test]
-        fn a12_the_verdict_is_that_of_the_walk(
+        fn a12_completeness_check_agrees_with_tree_walk(
             nodes in prop::collection::vec(prop::collection::vec((0usize..8, 1usize..40, any::<bool>()), 0..4), 1..8),
             entries in 1u64..200, path_bytes in 0u64..2_000, bytes in 0u64..2_000, depth in 0usize..7,
         ) {

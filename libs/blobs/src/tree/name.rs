@@ -120,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a10_paths_that_leave_are_refused() {
+    fn a10_absolute_parent_nul_and_overlong_paths_are_rejected() {
         for (bad, why) in [
             ("/etc/passwd", "absolute"),
             ("//x", "absolute"),
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn a10_what_looks_encoded_is_just_a_name() {
+    fn a10_percent_encoding_and_backslashes_in_paths_are_literal() {
         // The caller decodes, exactly once. Here `%2e%2e` and backslashes are ordinary characters.
         for odd in ["%2e%2e", "%252e%252e/x", "..\\..\\x", "...", "a;b"] {
             let path = RelPath::parse(odd).expect(odd);

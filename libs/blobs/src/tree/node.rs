@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn a11_evil_nodes_are_refused() {
+    fn a11_malicious_tree_nodes_are_rejected() {
         let raw = |entries: &[DirEntry]| {
             let mut out = vec![PLAIN];
             entries.iter().for_each(|entry| write_entry(entry, &mut out));
@@ -205,7 +205,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a11_no_bytes_make_the_decoder_panic(bytes in prop::collection::vec(any::<u8>(), 0..400), plain: bool) {
+        fn a11_tree_node_decoder_never_panics_on_arbitrary_bytes(bytes in prop::collection::vec(any::<u8>(), 0..400), plain: bool) {
             let mut bytes = bytes;
             if plain && !bytes.is_empty() { bytes[0] = PLAIN; }
             let bytes = Bytes::from(bytes);

@@ -116,7 +116,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(16))]
         #[test]
-        fn a_tree_comes_back_whatever_the_order(
+        fn tree_round_trips_regardless_of_insertion_order(
             names in prop::collection::btree_map("[a-c]{1,2}(/[a-c]{1,2}){0,3}", 0usize..700_000, 0..12),
             turn in 0usize..12,
         ) {
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_larger_than_a_chunk_comes_back() {
+    fn directory_larger_than_a_chunk_round_trips() {
         let mut memory = MemorySource::default();
         let mut builder = TreeBuilder::new();
         for n in 0..12_000 {
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_of_lists_of_lists_comes_back() {
+    fn file_with_nested_chunk_lists_round_trips() {
         let parts: Vec<ChunkRef> = (0..FAN_OUT as u32 + 5)
             .map(|n| ChunkRef { id: Digest::of(&n.to_le_bytes()), len: n + 1 })
             .collect();
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn a12_a_small_tree_cannot_unfold_without_end() {
+    fn a12_exponentially_expanding_tree_hits_entry_limit() {
         let mut memory = MemorySource::default();
         let mut chunks = Vec::new();
         let mut node = crate::tree::encode_dir(&[], &mut chunks).expect("encodes");
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_is_no_directory() {
+    fn tree_builder_rejects_paths_that_collide_with_a_file() {
         let mut builder = TreeBuilder::new();
         builder.file(&path("a"), false, &[]).expect("first");
         assert!(matches!(builder.file(&path("a/b"), false, &[]), Err(TreeError::Duplicate(_))));

@@ -78,7 +78,7 @@ fn readable(path: &Path, aside: &Path) {
 }
 
 #[test]
-fn f41_a_pack_that_cannot_be_judged_now_fails_the_opening_and_stays() {
+fn f41_unreadable_pack_fails_store_open_and_nothing_is_quarantined() {
     let dir = tempfile::tempdir().expect("a directory");
     let (one, two) = (chunks(1, &[3_000]), chunks(2, &[3_000]));
     let (pack, other) = (pack_of(&one), pack_of(&two));
@@ -134,7 +134,7 @@ fn journal(dir: &Path, chunks: &[Chunk]) -> (PathBuf, Vec<usize>) {
 }
 
 #[test]
-fn f41_a_rotten_byte_in_a_journal_costs_its_record_and_none_behind_it() {
+fn f41_corrupt_journal_byte_loses_only_its_own_record() {
     let chunks = chunks(1, &[50, 300, 20]);
     let dir = tempfile::tempdir().expect("a directory");
     let (path, ends) = journal(dir.path(), &chunks);
@@ -165,7 +165,7 @@ fn f41_a_rotten_byte_in_a_journal_costs_its_record_and_none_behind_it() {
 }
 
 #[test]
-fn f41_a_newer_or_unreadable_journal_fails_the_opening_and_stays() {
+fn f41_newer_or_unreadable_journal_fails_store_open_and_is_kept() {
     let dir = tempfile::tempdir().expect("a directory");
     let chunks = chunks(1, &[50, 300]);
     let (path, _) = journal(dir.path(), &chunks);
@@ -187,7 +187,7 @@ fn f41_a_newer_or_unreadable_journal_fails_the_opening_and_stays() {
 }
 
 #[test]
-fn f41_a_chunk_is_not_forgotten_because_reading_failed() {
+fn f41_read_error_does_not_drop_chunk_from_index() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = open(dir.path());
     let chunks = chunks(1, &[3_000, 4_000]);
@@ -214,7 +214,7 @@ fn f41_a_chunk_is_not_forgotten_because_reading_failed() {
 }
 
 #[test]
-fn f41_a_chunk_is_not_forgotten_because_the_folder_was_away() {
+fn f41_unmounted_store_directory_does_not_drop_chunk_from_index() {
     let root = tempfile::tempdir().expect("a directory");
     let [dir, aside] = ["blobs", "aside"].map(|name| root.path().join(name));
     let store = open(&dir);
@@ -235,7 +235,7 @@ fn f41_a_chunk_is_not_forgotten_because_the_folder_was_away() {
 }
 
 #[test]
-fn f41_a_tree_is_not_called_missing_while_a_pack_cannot_be_read() {
+fn f41_tree_is_not_reported_missing_while_a_pack_is_unreadable() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = open(dir.path());
     let mut nodes = Vec::new();
@@ -268,7 +268,7 @@ fn f41_a_tree_is_not_called_missing_while_a_pack_cannot_be_read() {
 }
 
 #[test]
-fn f41_a_damaged_pack_can_be_sent_anew() {
+fn f41_corrupt_pack_can_be_uploaded_again() {
     for read_first in [vec![0], vec![0, 1]] {
         let dir = tempfile::tempdir().expect("a directory");
         let store = open(dir.path());
@@ -299,7 +299,7 @@ fn f41_a_damaged_pack_can_be_sent_anew() {
 }
 
 #[test]
-fn f40_a_part_that_is_not_its_packs_does_not_stop_the_true_sender() {
+fn f40_bad_partial_upload_does_not_block_correct_pack_upload() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut store = open(dir.path());
     store.put_chunks(&project(), chunks(2, &[100])).expect("the project is there");
@@ -321,7 +321,7 @@ fn f40_a_part_that_is_not_its_packs_does_not_stop_the_true_sender() {
 }
 
 #[test]
-fn f40_unfinished_uploads_take_no_more_room_than_they_may() {
+fn f40_partial_uploads_stay_within_their_disk_limit() {
     let dir = tempfile::tempdir().expect("a directory");
     let options = StoreOptions { part_bytes_max: 25_000, ..StoreOptions::default() };
     let store = LocalStore::open_with(dir.path(), options).expect("opens");
@@ -354,7 +354,7 @@ fn f40_unfinished_uploads_take_no_more_room_than_they_may() {
 /// Earlier versions named packs by the SHA-256 of the whole file. Reading a pack must not depend on
 /// its name.
 #[test]
-fn a_pack_by_another_name_is_read_and_stays() {
+fn pack_with_legacy_file_name_is_read_and_kept() {
     let dir = tempfile::tempdir().expect("a directory");
     let chunks = chunks(1, &[3_000, 4_000]);
     let pack = pack_of(&chunks);
@@ -371,7 +371,7 @@ fn a_pack_by_another_name_is_read_and_stays() {
 }
 
 #[test]
-fn a12_a_submitted_tree_is_judged_without_unfolding_it() {
+fn a12_submitted_tree_is_checked_against_limits_without_expanding_it() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = open(dir.path());
     let mut nodes = Vec::new();

@@ -32,7 +32,7 @@ fn damage(path: &PathBuf, at: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bytes_move_through_the_stores_files_and_come_back() {
+async fn local_fast_path_round_trips_data_through_store_files() {
     let (served, from) = beside().await;
     let published = Uploader::new(served.remote.clone()).publish_dir(&from, &path("")).await;
     let published = published.expect("publishes");
@@ -56,7 +56,7 @@ async fn bytes_move_through_the_stores_files_and_come_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn f41_what_is_damaged_in_the_stores_files_never_arrives() {
+async fn f41_local_fast_path_rejects_corrupt_pack_data() {
     let (served, from) = beside().await;
     let upload = Uploader::new(served.remote.clone());
     let root = upload.publish_dir(&from, &path("")).await.expect("publishes").root;
@@ -75,7 +75,7 @@ async fn f41_what_is_damaged_in_the_stores_files_never_arrives() {
 
 /// Covers partial packs left by a writer that died, and partial packs with wrong content.
 #[tokio::test(flavor = "multi_thread")]
-async fn f40_a_pack_that_was_written_in_part_or_wrongly_is_sent_all_the_same() {
+async fn f40_local_upload_succeeds_despite_partial_or_wrong_leftover_pack() {
     let (served, from) = beside().await;
     let upload = Uploader::new(served.remote.clone());
     // Publish to a second store to learn the packs' names.
@@ -105,7 +105,7 @@ async fn f40_a_pack_that_was_written_in_part_or_wrongly_is_sent_all_the_same() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_store_whose_files_cannot_be_used_is_spoken_to_over_the_wire() {
+async fn local_fast_path_falls_back_to_network_when_store_files_are_unusable() {
     let (served, from) = beside().await;
     let upload = Uploader::new(served.remote.clone());
     let root = upload.publish_dir(&from, &path("")).await.expect("publishes").root;
@@ -125,7 +125,7 @@ async fn a_store_whose_files_cannot_be_used_is_spoken_to_over_the_wire() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn beside_the_store_no_file_is_kept_twice() {
+async fn local_fast_path_does_not_duplicate_files_in_cache() {
     let (served, from) = beside().await;
     let upload = Uploader::new(served.remote.clone());
     let root = upload.publish_dir(&from, &path("")).await.expect("publishes").root;

@@ -49,7 +49,7 @@ fn files(dir: &Path) -> Vec<PathBuf> {
 }
 
 #[test]
-fn others_find_small_chunks_once_they_are_settled() {
+fn other_coordinators_see_small_chunks_once_they_are_packed() {
     let dir = tempfile::tempdir().expect("a directory");
     let (writes, reads) = (share(dir.path(), 1), share(dir.path(), 2));
     writes.take_over(1).expect("takes over");
@@ -68,7 +68,7 @@ fn others_find_small_chunks_once_they_are_settled() {
 }
 
 #[test]
-fn f12_a_writer_that_was_overtaken_acknowledges_nothing_and_its_successor_has_all() {
+fn f12_fenced_writer_acknowledges_nothing_and_successor_has_all_data() {
     let dir = tempfile::tempdir().expect("a directory");
     let (old, new) = (share(dir.path(), 1), share(dir.path(), 2));
     let (small, packed, late) = (chunk(1, 900), chunk(2, 40_000), chunk(3, 500));
@@ -111,7 +111,7 @@ fn f12_a_writer_that_was_overtaken_acknowledges_nothing_and_its_successor_has_al
 }
 
 #[test]
-fn a_follower_sees_what_the_leader_packs_and_a_writer_that_resigned_writes_no_more() {
+fn follower_sees_leader_packs_and_resigned_writer_is_fenced() {
     let dir = tempfile::tempdir().expect("a directory");
     let (leader, follower) = (share(dir.path(), 1), share(dir.path(), 2));
     leader.take_over(1).expect("takes over");
@@ -134,7 +134,7 @@ fn a_follower_sees_what_the_leader_packs_and_a_writer_that_resigned_writes_no_mo
 }
 
 #[test]
-fn a_store_goes_from_one_to_several_and_back_with_all_it_has() {
+fn store_keeps_its_data_when_switching_between_standalone_and_shared() {
     let dir = tempfile::tempdir().expect("a directory");
     let (first, second, third) = (chunk(1, 900), chunk(2, 800), chunk(3, 700));
     let alone = LocalStore::open(dir.path()).expect("opens");
@@ -164,7 +164,7 @@ fn a_store_goes_from_one_to_several_and_back_with_all_it_has() {
 
 /// A standalone writer holds the lock and a leader holds the fence. A read-only view needs neither.
 #[test]
-fn a_store_that_is_written_to_can_be_looked_into_and_nothing_changes_there() {
+fn read_only_view_opens_store_in_use_without_modifying_it() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut all = Vec::new();
     for term in [0, 4] {
@@ -195,7 +195,7 @@ fn a_store_that_is_written_to_can_be_looked_into_and_nothing_changes_there() {
 }
 
 #[test]
-fn a_damaged_pack_of_a_shared_store_stays_until_it_is_sent_anew() {
+fn corrupt_pack_in_shared_store_is_kept_until_uploaded_again() {
     let dir = tempfile::tempdir().expect("a directory");
     let (one, two) = (share(dir.path(), 1), share(dir.path(), 2));
     let chunks = [chunk(1, 3_000)];
@@ -222,7 +222,7 @@ fn a_damaged_pack_of_a_shared_store_stays_until_it_is_sent_anew() {
 }
 
 #[test]
-fn f12_an_empty_folder_in_the_place_of_the_shared_one_is_no_new_store() {
+fn f12_empty_mount_point_is_not_treated_as_new_shared_store() {
     let root = tempfile::tempdir().expect("a directory");
     let [dir, aside] = ["shared", "aside"].map(|name| root.path().join(name));
     let (one, two) = (share(&dir, 1), share(&dir, 2));
@@ -249,7 +249,7 @@ fn f12_an_empty_folder_in_the_place_of_the_shared_one_is_no_new_store() {
 }
 
 #[test]
-fn f12_a_leader_whose_folder_is_not_mounted_any_more_makes_no_new_project_below_it() {
+fn f12_leader_creates_no_project_in_unmounted_store_directory() {
     let root = tempfile::tempdir().expect("a directory");
     let [dir, aside] = ["shared", "aside"].map(|name| root.path().join(name));
     let store = share(&dir, 1);
@@ -302,7 +302,7 @@ proptest! {
 
     /// Fenced writers are never notified, and keep trying to write.
     #[test]
-    fn f12_whatever_was_acknowledged_is_at_the_newest_writer(acts in prop::collection::vec(act(), 1..40)) {
+    fn f12_newest_writer_has_every_acknowledged_chunk(acts in prop::collection::vec(act(), 1..40)) {
         let dir = tempfile::tempdir().expect("a directory");
         let mut stores: Vec<LocalStore> = (0..3).map(|peer| share(dir.path(), peer)).collect();
         let mut sending: Vec<Vec<(PackUpload, Chunk)>> = (0..3).map(|_| Vec::new()).collect();
@@ -367,7 +367,7 @@ proptest! {
 /// Large puts keep converting journals to packs, and new projects keep being created, including
 /// during takeovers by another or the same coordinator.
 #[test]
-fn f12_writers_that_take_over_from_each_other_under_load_lose_nothing() {
+fn f12_writer_takeovers_under_load_lose_no_data() {
     const LEN: usize = 3 << 20;
     const TERMS: u64 = 8;
     let dir = tempfile::tempdir().expect("a directory");

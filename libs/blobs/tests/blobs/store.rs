@@ -56,7 +56,7 @@ fn files(dir: &Path, extension: &str) -> Vec<PathBuf> {
 }
 
 #[test]
-fn f40_an_upload_goes_on_after_a_cut_at_every_message() {
+fn f40_pack_upload_resumes_after_interruption_at_any_message() {
     const MESSAGE: usize = 10_000;
     for restart in [false, true] {
         let dir = tempfile::tempdir().expect("a directory");
@@ -106,7 +106,7 @@ fn f40_an_upload_goes_on_after_a_cut_at_every_message() {
 }
 
 #[test]
-fn f40_the_same_pack_from_many_at_once() {
+fn f40_concurrent_uploads_of_the_same_pack_succeed() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = Arc::new(open(dir.path()));
     let chunks = chunks(1, &[200_000; 10]);
@@ -130,7 +130,7 @@ fn f40_the_same_pack_from_many_at_once() {
 }
 
 #[test]
-fn f41_an_upload_that_is_damaged_is_refused_where_it_is_and_begins_anew() {
+fn f41_corrupt_upload_is_rejected_at_the_bad_chunk_and_restarts() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = open(dir.path());
     let chunks = chunks(1, &[9_000, 20_000]);
@@ -165,7 +165,7 @@ fn f41_an_upload_that_is_damaged_is_refused_where_it_is_and_begins_anew() {
 }
 
 #[test]
-fn f40_a_pack_that_is_not_what_it_says_is_never_visible() {
+fn f40_pack_that_fails_verification_is_never_visible() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = open(dir.path());
     let good = chunks(1, &[5_000]);
@@ -196,7 +196,7 @@ fn f40_a_pack_that_is_not_what_it_says_is_never_visible() {
 }
 
 #[test]
-fn f41_damage_at_rest_is_named_counts_as_missing_and_heals() {
+fn f41_corrupt_stored_chunk_is_reported_counts_as_missing_and_heals() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = open(dir.path());
     let chunks = chunks(1, &[3_000, 4_000]);
@@ -222,7 +222,7 @@ fn f41_damage_at_rest_is_named_counts_as_missing_and_heals() {
 }
 
 #[test]
-fn a_run_is_what_lies_side_by_side_and_f41_damage_in_it_is_found() {
+fn read_run_batches_adjacent_chunks_and_f41_detects_corruption() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = open(dir.path());
     let all = chunks(1, &[60_000, 200_000, 4_000, 250_000, 250_000, 250_000, 250_000, 9_000]);
@@ -258,7 +258,7 @@ fn a_run_is_what_lies_side_by_side_and_f41_damage_in_it_is_found() {
 }
 
 #[test]
-fn f41_a_pack_whose_index_is_damaged_is_set_aside() {
+fn f41_pack_with_corrupt_index_is_quarantined() {
     let dir = tempfile::tempdir().expect("a directory");
     let chunks = chunks(1, &[3_000]);
     upload(&open(dir.path()), &pack_of(&chunks)).expect("is whole");
@@ -311,7 +311,7 @@ fn f1_a_crash_at_every_byte_of_a_journal_keeps_what_was_acknowledged() {
 }
 
 #[test]
-fn small_puts_of_many_share_journals_which_become_packs() {
+fn concurrent_small_puts_share_journals_that_become_packs() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = Arc::new(open(dir.path()));
     std::thread::scope(|scope| {
@@ -339,7 +339,7 @@ fn small_puts_of_many_share_journals_which_become_packs() {
 }
 
 #[test]
-fn a_tree_is_there_only_with_all_its_chunks() {
+fn has_tree_requires_every_chunk() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = open(dir.path());
     let files = chunks(1, &[100, 200_000, 50]);
@@ -365,7 +365,7 @@ fn a_tree_is_there_only_with_all_its_chunks() {
 }
 
 #[test]
-fn trees_become_one_unless_two_of_them_want_one_path() {
+fn trees_merge_unless_their_paths_conflict() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = open(dir.path());
     let tree = |seed: u64, files: &[&str], empty: &[&str]| {
@@ -403,7 +403,7 @@ fn trees_become_one_unless_two_of_them_want_one_path() {
 }
 
 #[test]
-fn a_locator_says_where_the_chunks_lie() {
+fn locator_maps_tree_chunks_to_pack_positions() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = open(dir.path());
     let files = chunks(1, &[100, 5_000]);
@@ -422,7 +422,7 @@ fn a_locator_says_where_the_chunks_lie() {
 }
 
 #[test]
-fn action_objects_go_by_last_use_and_survive_a_restart() {
+fn action_cache_evicts_least_recently_used_and_survives_restart() {
     let dir = tempfile::tempdir().expect("a directory");
     let options = StoreOptions { action_bytes_max: 3_300, ..StoreOptions::default() };
     let store = LocalStore::open_with(dir.path(), options).expect("opens");
@@ -449,7 +449,7 @@ fn action_objects_go_by_last_use_and_survive_a_restart() {
 }
 
 #[test]
-fn a_second_process_and_a_foreign_directory_are_refused() {
+fn store_open_rejects_second_process_and_unknown_format() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = open(dir.path());
     assert!(matches!(LocalStore::open(dir.path()), Err(StoreError::InUse(_))));
@@ -460,7 +460,7 @@ fn a_second_process_and_a_foreign_directory_are_refused() {
 }
 
 #[test]
-fn blobs_of_impossible_sizes_are_refused() {
+fn empty_and_oversized_blobs_are_rejected() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = open(dir.path());
     assert!(store.put_blob(&project(), Vec::new()).is_err());

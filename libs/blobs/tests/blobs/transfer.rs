@@ -25,7 +25,7 @@ fn runtime() -> tokio::runtime::Runtime {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 8, failure_persistence: None, ..ProptestConfig::default() })]
     #[test]
-    fn a_tree_of_files_comes_back(
+    fn file_tree_round_trips_through_publish_and_fetch(
         files in prop::collection::btree_map("([e-h]{1,3}/){0,2}[a-d]{1,3}", (0usize..600_000, any::<bool>(), any::<bool>()), 0..10),
         cached: bool,
     ) {
@@ -61,7 +61,7 @@ proptest! {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_percent_changed_sends_little_and_reads_little() {
+async fn republishing_one_percent_change_reads_and_uploads_little() {
     let served = serve().await;
     let from = served.dir.path().join("from");
     let mut large = noise(1, 24 << 20);
@@ -100,7 +100,7 @@ async fn one_percent_changed_sends_little_and_reads_little() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_the_store_lost_is_read_and_sent_again() {
+async fn files_missing_from_store_are_uploaded_despite_stat_cache() {
     let served = serve().await;
     let other = serve().await;
     let from = served.dir.path().join("from");
@@ -115,7 +115,7 @@ async fn what_the_store_lost_is_read_and_sent_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn f40_publishing_survives_a_cut_at_every_message() {
+async fn f40_publish_survives_interruption_at_any_message() {
     let served = serve().await;
     let from = served.dir.path().join("from");
     let upload = Uploader::new(served.remote.clone());
@@ -131,7 +131,7 @@ async fn f40_publishing_survives_a_cut_at_every_message() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn f40_fetching_survives_a_cut_at_every_message() {
+async fn f40_fetch_survives_interruption_at_any_message() {
     let served = serve().await;
     let from = served.dir.path().join("from");
     write(&from, "a", noise(1, 400_000));
@@ -147,7 +147,7 @@ async fn f40_fetching_survives_a_cut_at_every_message() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn f41_bits_flipped_on_the_way_are_fetched_again_or_named() {
+async fn f41_corruption_in_transit_is_refetched_or_reported() {
     let served = serve().await;
     let from = served.dir.path().join("from");
     write(&from, "a", noise(1, 400_000));
@@ -207,7 +207,7 @@ async fn f41_a_flipped_bit_in_the_cache_is_fetched_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn f41_damage_in_the_store_is_a_named_error() {
+async fn f41_fetch_reports_corruption_in_the_store() {
     let served = serve().await;
     let from = served.dir.path().join("from");
     write(&from, "f", noise(1, 2_000_000));
@@ -232,7 +232,7 @@ async fn f41_damage_in_the_store_is_a_named_error() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a11_evil_trees_write_nothing_outside() {
+async fn a11_malicious_trees_cannot_write_outside_the_destination() {
     let served = serve().await;
     let outside = served.dir.path().join("outside");
     fs_err::create_dir(&outside).expect("creates");
@@ -275,7 +275,7 @@ async fn a11_evil_trees_write_nothing_outside() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a11_what_stands_in_the_place_of_a_file_is_neither_followed_nor_written_to() {
+async fn a11_fetch_never_writes_through_existing_link_pipe_or_device() {
     use nix::sys::stat::{Mode, SFlag, makedev, mknod};
     let served = serve().await;
     let (from, key) = (served.dir.path().join("from"), served.dir.path().join("key"));
@@ -302,7 +302,7 @@ async fn a11_what_stands_in_the_place_of_a_file_is_neither_followed_nor_written_
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a11_pipes_and_devices_stay_out_of_trees_and_setuid_bits_and_hard_links_stay_behind() {
+async fn a11_trees_exclude_pipes_devices_setuid_bits_and_hard_links() {
     use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
     let served = serve().await;
     let from = served.dir.path().join("from");
@@ -343,7 +343,7 @@ async fn a11_pipes_and_devices_stay_out_of_trees_and_setuid_bits_and_hard_links_
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a13_outputs_that_are_no_files_are_refused_by_name() {
+async fn a13_publish_rejects_symlink_or_missing_output_and_names_it() {
     let served = serve().await;
     let from = served.dir.path().join("from");
     write(&from, "out/good", "x");
@@ -359,7 +359,7 @@ async fn a13_outputs_that_are_no_files_are_refused_by_name() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn single_files_lists_and_code_become_trees() {
+async fn single_file_path_list_and_code_snapshot_are_published_as_trees() {
     let served = serve().await;
     let from = served.dir.path().join("from");
     for (name, text) in [(".gitignore", "data\n"), ("a.py", "1"), ("data/x", "2"), (".git/c", "3")]
@@ -389,7 +389,7 @@ async fn single_files_lists_and_code_become_trees() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_link_within_the_code_arrives_as_a_copy() {
+async fn code_snapshot_copies_targets_of_internal_symlinks() {
     let served = serve().await;
     let from = served.dir.path().join("from");
     write(&from, "lib/a.py", "shared");
@@ -417,7 +417,7 @@ async fn a_link_within_the_code_arrives_as_a_copy() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn many_publish_the_same_at_once() {
+async fn concurrent_publishes_of_the_same_directory_yield_one_root() {
     let served = serve().await;
     let from = served.dir.path().join("from");
     write(&from, "f", noise(1, 3_000_000));
@@ -430,7 +430,7 @@ async fn many_publish_the_same_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn blobs_of_all_sizes_and_progress() {
+async fn blobs_of_any_size_round_trip_and_progress_is_reported() {
     let served = serve().await;
     for len in [1, 300_000, 5 << 20] {
         let data = noise(len as u64, len);
@@ -457,7 +457,7 @@ async fn blobs_of_all_sizes_and_progress() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a15_a_caller_without_a_grant_learns_nothing() {
+async fn a15_blob_service_reveals_nothing_to_unauthorized_client() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = Arc::new(LocalStore::open(dir.path()).expect("opens"));
     let id = store.put_blob(&project(), b"secret".to_vec()).expect("stores");
@@ -486,7 +486,7 @@ async fn a15_a_caller_without_a_grant_learns_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a12_readers_that_never_read_are_cut_and_make_room() {
+async fn a12_stalled_chunk_readers_are_disconnected_to_free_capacity() {
     use runyard_proto::v1::ReadChunksRequest;
     use runyard_proto::v1::blobs_server::Blobs as _;
     use tokio_stream::StreamExt as _;

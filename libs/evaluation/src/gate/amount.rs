@@ -23,7 +23,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn points_percent_and_plain() {
+    fn amount_parses_points_percentages_and_plain_numbers() {
         assert_eq!(parse_amount("2pt"), Ok(0.02));
         assert_eq!(parse_amount("0.5 %"), Ok(0.005));
         assert_eq!(parse_amount("30"), Ok(30.0));

@@ -345,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_refused_with_its_place() {
+    fn invalid_gate_spec_is_rejected_with_location() {
         assert_eq!(gate(check()).validate(), Ok(()));
         let message = |spec: GateSpec| spec.validate().expect_err("refused").to_string();
         assert_eq!(
@@ -362,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_read_and_written() {
+    fn stat_and_method_names_round_trip() {
         for (text, q) in [("p95", 0.95), ("p99.9", 0.999), ("p57", 0.57)] {
             let stat: Stat = text.parse().expect("a percentile");
             assert!(matches!(stat, Stat::Quantile(value) if (value - q).abs() < 1e-12));

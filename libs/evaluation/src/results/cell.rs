@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_class_however_it_is_written() {
+    fn equivalent_cell_spellings_give_the_same_class_label() {
         let labels = [
             Cell::new(CellKind::Number, "7"),
             Cell::new(CellKind::Number, "7.0"),
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn error_columns_as_people_fill_them() {
+    fn error_column_accepts_common_truthy_and_falsy_values() {
         let marks = |text| Cell::new(CellKind::Untyped, text).marks_error();
         assert!(marks("timeout") && marks("True") && marks("1"));
         assert!(!marks("") && !marks("False") && !marks("nan") && !marks("None") && !marks("0"));

@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pandas_writes_an_index_and_sometimes_a_mark() {
+    fn csv_reader_ignores_pandas_index_column_and_bom() {
         let table = read("r.csv", b"\xef\xbb\xbf,id,correct\n0,a,True\n1,b,False\n").expect("csv");
         assert_eq!(table.columns.keys().collect::<Vec<_>>(), ["correct", "id"]);
         assert_eq!(table.rows, 2);

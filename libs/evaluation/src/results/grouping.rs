@@ -23,7 +23,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_numbered_parts_of_numbered_things() {
+    fn grouping_is_detected_only_for_ids_with_group_and_part_numbers() {
         let ids = |make: &dyn Fn(usize) -> String| (0..60).map(make).collect::<Vec<_>>();
         assert_eq!(looks_grouped(&ids(&|i| format!("doc{}_{}", i / 4, i % 4))), Some(15));
         assert_eq!(looks_grouped(&ids(&|i| format!("gsm8k/{i}"))), None);

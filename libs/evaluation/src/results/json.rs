@@ -118,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a7_python_extremes_are_read() {
+    fn a7_jsonl_reader_accepts_python_nan_and_infinity() {
         let line = r#"{"id":"NaN \"x","a":NaN,"b":-Infinity,"c":1e309,"d":-1e999,"e":[NaN]}"#;
         let table = read_lines("r.jsonl", line.as_bytes()).expect("jsonl");
         let number = |name: &str| table.columns[name][0].number().expect("a number");
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn columns_may_come_and_go() {
+    fn columns_missing_from_jsonl_rows_are_null() {
         let text = "{\"id\":1}\n\n{\"id\":2,\"x\":3}\r\n{\"id\":3}";
         let table = read_lines("r.jsonl", text.as_bytes()).expect("jsonl");
         let kinds: Vec<CellKind> = table.columns["x"].iter().map(|cell| cell.kind).collect();

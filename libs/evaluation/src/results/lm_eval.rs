@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn file_names_as_the_harness_writes_them() {
+    fn task_name_is_parsed_from_lm_eval_sample_file_name() {
         assert_eq!(task("out/m/samples_gsm8k_2024-05-01T12-00-00.123456.jsonl"), Some("gsm8k"));
         assert_eq!(task("samples_arc_easy_2024-05-01T12-00-00.1.jsonl"), Some("arc_easy"));
         assert_eq!(task("samples_mine.jsonl"), None);

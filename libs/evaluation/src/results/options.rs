@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn policies_are_read_as_the_file_writes_them() {
+    fn missing_value_and_error_row_policies_are_parsed() {
         assert_eq!("drop <= 1%".parse(), Ok(Missing::DropUpTo(0.01)));
         assert_eq!("drop<=0.05".parse(), Ok(Missing::DropUpTo(0.05)));
         assert_eq!("refuse".parse(), Ok(Missing::Refuse));

@@ -107,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rows_that_each_bring_a_column_of_their_own_are_refused_before_they_fill_the_memory() {
+    fn column_limit_rejects_rows_that_each_add_a_new_column() {
         let mut table = RawTable::new("rows.jsonl");
         let refused = (0..10_000)
             .find_map(|row| table.push_row([(format!("k{row}"), Cell::null())]).err())

@@ -277,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn a_seed_names_a_stream() {
+    fn bootstrap_interval_is_determined_by_seed() {
         let statistic = RatioOfSums::mean((0..50).map(|i| f64::from(i * i)).collect());
         let of =
             |seed| Bootstrap::of(&statistic, Resamples::Seeded { seed, count: 500 }).interval(0.05);
@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn draws_are_uniform() {
+    fn bootstrap_draws_are_uniform() {
         let (mut random, mut draws, mut seen) = (stream(3), ResampleBuffers::new(7), [0_u32; 7]);
         for _ in 0..10_000 {
             for row in draws.next(&mut random) {
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_is_drawn_whole() {
+    fn bootstrap_resamples_whole_clusters() {
         // With two clusters of opposite sums, every resample has one of three values.
         let statistic = RatioOfSums::ratio(vec![10.0, -10.0], vec![10.0, 10.0]);
         let bootstrap = Bootstrap::of(&statistic, Resamples::Seeded { seed: 1, count: 200 });

@@ -60,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn the_interval_holds_its_level_exactly() {
+    fn quantile_upper_bound_is_the_tightest_that_reaches_confidence_level() {
         // The coverage of the upper bound is `P(X <= k-1)`. It must reach the confidence level, and
         // the next smaller order statistic must not.
         let n = 200;

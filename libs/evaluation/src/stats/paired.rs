@@ -109,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn published_mcnemar_examples() {
+    fn mcnemar_matches_published_examples() {
         let of = |b, c| PairedCounts { both: 3, only_candidate: c, only_champion: b, neither: 2 };
         assert!((of(1, 7).mcnemar().mid_p - 0.0390625).abs() < 1e-12);
         let p = of(12, 4).mcnemar();
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn identical_perfect_models_still_have_a_width() {
+    fn newcombe_interval_has_nonzero_width_for_identical_perfect_models() {
         let table = PairedCounts { both: 50, only_candidate: 0, only_champion: 0, neither: 0 };
         let interval = table.newcombe(0.05);
         assert!(interval.low < -0.04 && interval.high > 0.04, "{interval:?}");

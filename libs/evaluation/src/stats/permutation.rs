@@ -58,13 +58,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn equal_signs_give_the_smallest_p() {
+    fn sign_flip_gives_smallest_p_value_when_all_signs_agree() {
         let outcome = sign_flip(&[0.1, 0.2, 0.3], 0, 1);
         assert_eq!(outcome, SignFlip { p: 0.25, exact: true });
     }
 
     #[test]
-    fn drawn_and_enumerated_agree() {
+    fn sampled_and_exact_sign_flip_p_values_agree() {
         let mut values: Vec<f64> = (0..20).map(|i| f64::from(i % 7) - 2.6).collect();
         let exact = sign_flip(&values, 0, 1).p;
         values.push(0.0);

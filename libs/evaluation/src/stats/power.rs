@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ten_percent_discordance_gives_the_known_figures() {
+    fn mcnemar_mde_matches_known_values_at_ten_percent_discordance() {
         for (n, points) in [(164, 6.9), (500, 4.0), (1000, 2.8), (5000, 1.25)] {
             let mde = mcnemar_mde(n, 0.1, 0.05, 0.8).expect("found") * 100.0;
             assert!((mde - points).abs() < 0.05, "{n}: {mde}");
@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn examples_and_mde_are_inverse() {
+    fn mcnemar_sample_size_and_mde_are_inverses() {
         for (n, discordance) in [(164, 0.1), (899, 0.05), (20_000, 0.3)] {
             let mde = mcnemar_mde(n, discordance, 0.05, 0.8).expect("found");
             let back = mcnemar_examples(mde, discordance, 0.05, 0.8).expect("found");
@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn without_discordance_a_difference_brings_its_own() {
+    fn mcnemar_mde_handles_zero_discordance() {
         let mde = mcnemar_mde(899, 0.0, 0.05, 0.8).expect("found");
         assert!((0.007..0.01).contains(&mde), "{mde}");
         assert_eq!(mcnemar_mde(3, 0.0, 0.05, 0.8), None);

@@ -38,14 +38,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_failure_in_thirty_leaves_eleven_percent() {
+    fn clopper_pearson_upper_bound_for_zero_of_thirty_matches_reference() {
         let interval = clopper_pearson(0, 30, 0.025);
         assert_eq!(interval.low, 0.0);
         assert!((interval.high - 0.1157).abs() < 5e-5, "{}", interval.high);
     }
 
     #[test]
-    fn success_and_failure_are_mirror_images() {
+    fn proportion_intervals_are_symmetric_in_successes_and_failures() {
         for (x, n) in [(0, 5), (1, 7), (40, 41), (17, 899)] {
             for interval in [wilson, clopper_pearson] {
                 let (a, b) = (interval(x, n, 0.05), interval(n - x, n, 0.05));

@@ -107,7 +107,7 @@ mod tests {
     use crate::stats::test_random::Random;
 
     #[test]
-    fn every_step_is_fair_at_the_limit() {
+    fn error_rate_e_value_is_a_martingale_at_the_limit() {
         let mut state = ErrorRate::new(0.05, 0.01);
         for is_error in [true, false, true, true, false, false] {
             let (mut up, mut down) = (state.clone(), state.clone());
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rate_at_the_limit_is_rarely_caught() {
+    fn error_rate_at_the_limit_rarely_raises_false_alarm() {
         let mut random = Random::new(23);
         let crossed = (0..400)
             .filter(|_| {
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn one_error_in_five_is_caught_early_and_late() {
+    fn twenty_percent_error_rate_is_detected_quickly_even_after_healthy_traffic() {
         let mut random = Random::new(29);
         for healthy in [0, 1_000, 20_000] {
             let mut needed: Vec<u32> = (0..51)

@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn is_the_integral_it_says() {
+    fn error_ratio_e_value_matches_closed_form_integral() {
         // One canary error gives ∫_w¹ p dp/(1−w)/w = (1+w)/(2w); one error of the stable revision
         // gives ½.
         let mut one = watch(0.2);
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn is_a_martingale_at_equal_rates() {
+    fn error_ratio_e_value_is_a_martingale_at_equal_rates() {
         let mut state = watch(0.3);
         for from_canary in [true, false, false, true, false] {
             let (mut up, mut down) = (state.clone(), state.clone());
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_weight_multiplies() {
+    fn canary_weight_change_carries_e_value_forward() {
         let mut state = watch(0.2);
         state.observe(true);
         let before = state.e_value();
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn survives_being_written_down() {
+    fn error_ratio_state_round_trips_through_json() {
         let mut state = watch(0.2);
         for i in 0..9 {
             state.observe(i % 3 == 0);

@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn agrees_with_quadrature() {
+    fn beta_upper_tail_agrees_with_quadrature() {
         for (a, b, x) in [
             (1.0, 1.0, 0.2),
             (3.0, 8.0, 0.1),
@@ -85,14 +85,14 @@ mod tests {
     }
 
     #[test]
-    fn does_not_underflow() {
+    fn beta_upper_tail_does_not_underflow() {
         // With a = 1 the integral is (1−x)ᵇ/b.
         let expected = 1e5 * 0.5_f64.ln() - 1e5_f64.ln();
         assert!((ln_beta_upper(1.0, 1e5, 0.5) - expected).abs() < 1e-6);
     }
 
     #[test]
-    fn agrees_with_scipy() {
+    fn beta_upper_tail_agrees_with_scipy() {
         let all: serde_json::Value =
             serde_json::from_str(include_str!("../../tests/reference/reference.json"))
                 .expect("json");

@@ -82,7 +82,7 @@ fn a_model_at_the_margin_rarely_passes() {
 }
 
 #[test]
-fn numbers_of_equal_models_are_rarely_called_worse() {
+fn equal_models_are_rarely_called_worse_on_numeric_metrics() {
     let runs = runs(300);
     let mut random = Random::new(3);
     let (mut by_t, mut by_bca) = (0, 0);
@@ -101,7 +101,7 @@ fn numbers_of_equal_models_are_rarely_called_worse() {
 }
 
 #[test]
-fn intervals_cover_what_they_say() {
+fn confidence_intervals_reach_nominal_coverage() {
     let runs = runs(2000);
     let mut random = Random::new(4);
     let covers = |interval: Interval, truth: f64| interval.low <= truth && truth <= interval.high;
@@ -124,7 +124,7 @@ fn intervals_cover_what_they_say() {
 }
 
 #[test]
-fn the_printed_difference_is_found_four_times_in_five() {
+fn reported_mde_is_detected_with_80_percent_power() {
     let runs = runs(1500);
     // Allow two points plus three standard errors of the simulation.
     let tolerance = 0.02 + 3.0 * (0.16 / f64::from(runs)).sqrt();

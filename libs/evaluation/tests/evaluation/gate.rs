@@ -86,7 +86,7 @@ fn demo() -> GateSpec {
 }
 
 #[test]
-fn the_first_model_is_judged_by_its_bound_alone() {
+fn first_model_is_gated_by_absolute_bound_only() {
     let record = judge(&demo(), &first(), &Against::Nothing);
     assert_eq!(record.verdict, Verdict::Pass);
     let condition = &record.checks[0].conditions[0];
@@ -98,7 +98,7 @@ fn the_first_model_is_judged_by_its_bound_alone() {
 }
 
 #[test]
-fn a_better_model_passes_and_a_worse_one_is_shown_why_not() {
+fn better_model_passes_gate_and_worse_model_fails_with_explanation() {
     let record = judge(&demo(), &better(), &Against::Model(first()));
     assert_eq!(record.verdict, Verdict::Pass, "{:?}", record.reasons);
 
@@ -122,7 +122,7 @@ fn a_better_model_passes_and_a_worse_one_is_shown_why_not() {
 }
 
 #[test]
-fn the_champion_itself_is_no_worse_however_few_examples_there_are() {
+fn champion_passes_against_itself_with_few_examples() {
     let champion = side("digits@1", &rows(50, |i| i < 2));
     let same = Side { label: "digits-7".into(), ..champion.clone() };
     for margin in [0.02, 0.0] {
@@ -139,7 +139,7 @@ fn the_champion_itself_is_no_worse_however_few_examples_there_are() {
 }
 
 #[test]
-fn not_significantly_worse_is_no_pass() {
+fn gate_is_inconclusive_when_neither_worse_nor_provably_within_margin() {
     // With 50 examples, a candidate that is 4 points worse is neither significantly worse nor
     // provably within the margin.
     let champion = Against::Model(side("a", &rows(50, |i| i < 2)));
@@ -154,7 +154,7 @@ fn not_significantly_worse_is_no_pass() {
 }
 
 #[test]
-fn margin_zero_demands_better() {
+fn zero_margin_requires_a_better_candidate() {
     let spec = gate([CheckSpec { margin: Some(0.0), ..accuracy() }]);
     let against = Against::Model(first());
     assert_eq!(judge(&spec, &better(), &against).verdict, Verdict::Pass);
@@ -163,7 +163,7 @@ fn margin_zero_demands_better() {
 }
 
 #[test]
-fn examples_that_do_not_join_cannot_be_tested() {
+fn mismatched_example_ids_give_cannot_test_verdict() {
     let part = |from: usize, to: usize| {
         let rows: String = (from..to).map(|i| format!("e{i:04},1,1\n")).collect();
         side("m", &format!("id,y_true,y_pred\n{rows}"))
@@ -180,7 +180,7 @@ fn examples_that_do_not_join_cannot_be_tested() {
 }
 
 #[test]
-fn other_targets_or_another_evaluation_cannot_be_tested() {
+fn different_targets_or_evaluation_key_give_cannot_test_verdict() {
     let spec = gate([CheckSpec { margin: Some(0.02), ..accuracy() }]);
     let ours = side("m", "id,y_true,y_pred\na,1,1\nb,2,2\nc,3,1\n");
     let theirs = side("old", "id,y_true,y_pred\na,1,1\nb,5,2\nc,3,1\n");
@@ -212,7 +212,7 @@ fn other_targets_or_another_evaluation_cannot_be_tested() {
 }
 
 #[test]
-fn an_evaluation_set_of_one_cannot_be_tested() {
+fn single_example_gives_cannot_test_verdict() {
     let one = side("m", "id,y_true,y_pred\na,1,1\n");
     let record =
         judge(&gate([CheckSpec { min: Some(0.5), ..accuracy() }]), &one, &Against::Nothing);
@@ -251,7 +251,7 @@ fn a7_nan_and_infinite_metrics_cannot_be_tested() {
 }
 
 #[test]
-fn results_that_cannot_be_read_cannot_be_tested() {
+fn unreadable_results_give_cannot_test_verdict() {
     let options = ResultsOptions::default();
     let twice = parse(&[("rows.csv", b"id,correct\na,1\na,0\n")], &options);
     let bad = Side { results: twice.map_err(|error| error.to_string()), ..better() };
@@ -262,7 +262,7 @@ fn results_that_cannot_be_read_cannot_be_tested() {
 }
 
 #[test]
-fn a_metric_is_asked_of_the_files_that_have_it() {
+fn check_uses_only_result_files_that_contain_its_metric() {
     let side = |label: &str, second: &str| {
         let first = rows(200, |i| i % 20 == 0).replace("\ne", "\na");
         let files = [("a.csv", first.as_bytes()), ("b.csv", second.as_bytes())];
@@ -284,7 +284,7 @@ fn a_metric_is_asked_of_the_files_that_have_it() {
 }
 
 #[test]
-fn numbers_without_examples_serve_bounds_only() {
+fn aggregate_metrics_support_only_absolute_bounds() {
     let flat = side("m", "{\"correct\": 0.91}");
     let spec = gate([CheckSpec { min: Some(0.9), ..accuracy() }]);
     let record = judge(&spec, &flat, &Against::Nothing);
@@ -298,7 +298,7 @@ fn numbers_without_examples_serve_bounds_only() {
 }
 
 #[test]
-fn numeric_pairs_take_the_bootstrap_and_show_t_beside() {
+fn paired_numeric_metrics_use_bootstrap_and_also_report_t_interval() {
     let noise = |i: usize| ((i * 7919) % 101) as f64 / 10.0;
     let champion = Against::Model(side("a", &numbers(300, |i| 20.0 + noise(i))));
     let spec = gate([CheckSpec { margin: Some(1.0), ..latency() }]);
@@ -319,7 +319,7 @@ fn numeric_pairs_take_the_bootstrap_and_show_t_beside() {
 }
 
 #[test]
-fn equal_numbers_have_no_variance_to_judge_by() {
+fn zero_variance_differences_give_cannot_test_verdict() {
     let same = side("a", &numbers(50, |i| i as f64));
     let spec = gate([CheckSpec { margin: Some(1.0), ..latency() }]);
     let record = judge(&spec, &same, &Against::Model(twin(&same)));
@@ -328,7 +328,7 @@ fn equal_numbers_have_no_variance_to_judge_by() {
 }
 
 #[test]
-fn percentiles_take_order_statistics() {
+fn percentile_checks_use_order_statistics() {
     let p95 = CheckSpec { stat: Stat::Quantile(0.95), max: Some(300.0), ..latency() };
     let record =
         judge(&gate([p95.clone()]), &side("m", &numbers(300, |i| i as f64)), &Against::Nothing);
@@ -349,7 +349,7 @@ fn percentiles_take_order_statistics() {
 }
 
 #[test]
-fn groups_of_examples_widen_the_interval() {
+fn clustered_examples_widen_the_interval() {
     let grouped = |wrong: &dyn Fn(usize) -> bool| {
         let rows: String =
             (0..400).map(|i| format!("e{i},1,{},q{}\n", u8::from(!wrong(i)), i / 20)).collect();
@@ -369,7 +369,7 @@ fn groups_of_examples_widen_the_interval() {
 }
 
 #[test]
-fn slices_are_judged_one_by_one_and_failures_are_corrected() {
+fn slices_are_tested_separately_with_multiple_testing_correction() {
     let sliced = |wrong: &dyn Fn(usize) -> bool| {
         let rows: String =
             (0..1000).map(|i| format!("e{i},1,{},c{}\n", u8::from(!wrong(i)), i % 10)).collect();
@@ -403,7 +403,7 @@ fn slices_are_judged_one_by_one_and_failures_are_corrected() {
 }
 
 #[test]
-fn a_check_that_only_warns_decides_nothing() {
+fn warn_only_check_does_not_decide_the_verdict() {
     let warn =
         CheckSpec { name: "strict".into(), min: Some(0.999), on_fail: OnFail::Warn, ..accuracy() };
     let spec = gate([CheckSpec { min: Some(0.8), ..accuracy() }, warn.clone()]);
@@ -429,7 +429,7 @@ fn a_missing_or_broken_champion_is_never_a_pass() {
 }
 
 #[test]
-fn the_anchor_bounds_a_chain_of_small_losses() {
+fn anchor_margin_limits_cumulative_regression() {
     let spec = GateSpec { anchor_margin: Some(0.02), ..demo() };
     let (candidate, champion) = (first(), Against::Model(first()));
     let judge = |anchor: Against| {
@@ -451,7 +451,7 @@ fn the_anchor_bounds_a_chain_of_small_losses() {
 }
 
 #[test]
-fn zero_for_an_error_is_not_a_good_latency() {
+fn error_rows_are_not_scored_as_zero_latency() {
     let text = "id,ms,error\na,5,\nb,,timeout\nc,7,\n";
     let spec = gate([CheckSpec { max: Some(30.0), ..latency() }]);
     let record = judge(&spec, &side("m", text), &Against::Nothing);
@@ -463,7 +463,7 @@ fn zero_for_an_error_is_not_a_good_latency() {
 }
 
 #[test]
-fn a_record_is_recomputed_to_the_same_bytes() {
+fn decision_record_is_reproducible_byte_for_byte() {
     let noise = |i: usize| ((i * 7919) % 101) as f64 / 3.0;
     let both = |shift: f64| {
         let rows: String = (0..300)
@@ -496,7 +496,7 @@ fn a_record_is_recomputed_to_the_same_bytes() {
 }
 
 #[test]
-fn one_more_check_moves_no_others_figures() {
+fn adding_a_check_does_not_change_other_checks_intervals() {
     let candidate = side("b", &numbers(100, |i| (i * i % 37) as f64));
     let check = CheckSpec { max: Some(30.0), ..latency() };
     let more = CheckSpec { name: "another".into(), max: Some(20.0), ..latency() };
@@ -510,7 +510,7 @@ fn one_more_check_moves_no_others_figures() {
 }
 
 #[test]
-fn nonsense_rules_and_misfit_methods_are_named() {
+fn invalid_gate_specs_and_inapplicable_methods_are_reported() {
     let input = |spec: &GateSpec| {
         let (candidate, nothing) = (first(), Against::Nothing);
         decide(&GateInput {
@@ -532,7 +532,7 @@ fn nonsense_rules_and_misfit_methods_are_named() {
 }
 
 #[test]
-fn what_users_wrote_cannot_forge_a_report() {
+fn gate_report_escapes_user_supplied_text() {
     let label = "m\u{1b}[31m|<script>\n# pwned";
     let candidate = side(label, &rows(100, |i| i % 3 == 0));
     let record = judge(&demo(), &candidate, &Against::Nothing);

@@ -22,7 +22,7 @@ fn contains(outer: Interval, inner: Interval) -> bool {
 
 proptest! {
     #[test]
-    fn a_smaller_level_gives_a_wider_interval(counts in counts(), x in 0_u64..50, more in 1_u64..50) {
+    fn smaller_alpha_gives_wider_interval(counts in counts(), x in 0_u64..50, more in 1_u64..50) {
         let n = x + more;
         for (wide, narrow) in [(0.01, 0.05), (0.05, 0.2), (0.2, 0.49)] {
             prop_assert!(contains(wilson(x, n, wide), wilson(x, n, narrow)));
@@ -33,7 +33,7 @@ proptest! {
     }
 
     #[test]
-    fn intervals_hold_their_estimate_and_their_range(counts in counts()) {
+    fn newcombe_interval_contains_estimate_and_stays_in_range(counts in counts()) {
         let interval = counts.newcombe(0.05);
         let difference = counts.difference();
         prop_assert!(interval.low <= difference && difference <= interval.high);
@@ -41,7 +41,7 @@ proptest! {
     }
 
     #[test]
-    fn exchanged_models_mirror_everything(counts in counts()) {
+    fn swapping_models_negates_interval_and_keeps_p_value(counts in counts()) {
         let mirrored = PairedCounts {
             only_candidate: counts.only_champion,
             only_champion: counts.only_candidate,
@@ -54,7 +54,7 @@ proptest! {
     }
 
     #[test]
-    fn bootstrap_ends_are_in_order(values in prop::collection::vec(-1e6_f64..1e6, 2..40), seed: u64) {
+    fn bootstrap_bounds_are_ordered_and_within_data_range(values in prop::collection::vec(-1e6_f64..1e6, 2..40), seed: u64) {
         let resamples = Resamples::Seeded { seed, count: 200 };
         let bootstrap = Bootstrap::of(&RatioOfSums::mean(values.clone()), resamples);
         let interval = bootstrap.interval(0.05).interval;
@@ -64,28 +64,28 @@ proptest! {
     }
 
     #[test]
-    fn adjusted_p_never_shrinks(p in prop::collection::vec(0.0_f64..=1.0, 0..20)) {
+    fn holm_adjustment_never_lowers_p_values(p in prop::collection::vec(0.0_f64..=1.0, 0..20)) {
         for (raw, adjusted) in p.iter().zip(holm(&p)) {
             prop_assert!(*raw <= adjusted && adjusted <= 1.0);
         }
     }
 
     #[test]
-    fn no_bytes_bring_the_reader_down(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+    fn results_parser_never_panics_on_arbitrary_bytes(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
         for name in ["r.csv", "r.jsonl", "r.json", "samples_t_2024-01-01.jsonl"] {
             let _ = parse(&[(name, bytes.as_slice())], &ResultsOptions::default());
         }
     }
 
     #[test]
-    fn no_text_like_json_brings_the_reader_down(text in r#"[\[\]{}":,\\ \-0-9eNaInfity]{0,80}"#) {
+    fn results_parser_never_panics_on_json_like_text(text in r#"[\[\]{}":,\\ \-0-9eNaInfity]{0,80}"#) {
         for name in ["r.jsonl", "r.json"] {
             let _ = parse(&[(name, text.as_bytes())], &ResultsOptions::default());
         }
     }
 
     #[test]
-    fn evidence_is_a_finite_positive_number(
+    fn e_values_are_never_nan_or_negative(
         weight in 0.001_f64..0.999,
         looks in prop::collection::vec((0_u64..50, 0_u64..50), 0..30),
     ) {

@@ -46,7 +46,7 @@ fn proportions() {
 }
 
 #[test]
-fn pairs_of_zero_and_one() {
+fn paired_binary_statistics_match_reference() {
     for case in cases("paired") {
         let cell = |i: usize| case["table"][i].as_u64().expect("a count");
         let counts = PairedCounts {
@@ -84,7 +84,7 @@ fn paired_t() {
 }
 
 #[test]
-fn bootstrap_on_given_resamples() {
+fn bootstrap_intervals_match_reference_on_given_resamples() {
     for case in cases("bootstraps") {
         let rows: Vec<Vec<u32>> =
             serde_json::from_value(case["indices"].clone()).expect("a matrix of indices");
@@ -136,7 +136,7 @@ fn clustered_means() {
 }
 
 #[test]
-fn quantiles_and_their_order_statistics() {
+fn quantiles_and_their_intervals_match_reference() {
     for case in cases("quantiles") {
         let mut sorted = numbers(&case["x"]);
         sorted.sort_by(f64::total_cmp);
@@ -152,7 +152,7 @@ fn quantiles_and_their_order_statistics() {
 }
 
 #[test]
-fn quantiles_of_distributions() {
+fn normal_and_student_quantiles_match_reference() {
     let all: Value =
         serde_json::from_str(include_str!("../reference/reference.json")).expect("json");
     let quantiles = &all["distribution_quantiles"];

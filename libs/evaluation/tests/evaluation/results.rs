@@ -28,7 +28,7 @@ fn refusal(name: &str, text: &str) -> String {
 }
 
 #[test]
-fn csv_and_jsonl_mean_the_same() {
+fn csv_and_jsonl_results_parse_to_the_same_table() {
     let csv = table("r.csv", "id,y_true,y_pred,ms,country\nb,1,0,3.5,de\na,7,7,2,fr\n");
     let json = table(
         "r.jsonl",
@@ -44,7 +44,7 @@ fn csv_and_jsonl_mean_the_same() {
 }
 
 #[test]
-fn every_id_alias_and_the_override() {
+fn id_column_is_found_by_alias_or_explicit_option() {
     for id in ["example_id", "id", "doc_id", "sample_id"] {
         assert_eq!(table("r.csv", &format!("{id},correct\n1,1\n2,0\n")).len(), 2);
     }
@@ -58,7 +58,7 @@ fn every_id_alias_and_the_override() {
 }
 
 #[test]
-fn refusals_name_place_and_remedy() {
+fn results_errors_name_location_and_remedy() {
     let message = refusal("r.csv", "correct,x\n1,2\n");
     assert!(message.contains("no column names the example") && message.contains("correct, x"));
     assert!(message.contains("id: COLUMN"));
@@ -132,7 +132,7 @@ fn samples_and_seeds_are_averaged_per_example() {
 }
 
 #[test]
-fn a7_extreme_values_are_kept_as_what_they_are() {
+fn a7_results_keep_nan_and_infinity_and_reject_overlong_ids() {
     let table = table(
         "r.jsonl",
         "{\"id\":1,\"x\":NaN}\n{\"id\":2,\"x\":1e309}\n{\"id\":3,\"x\":-Infinity}",
@@ -176,7 +176,7 @@ fn lm_evaluation_harness_samples_work_unmodified() {
 }
 
 #[test]
-fn mlflow_tables_and_flat_metrics() {
+fn mlflow_tables_and_flat_metrics_are_parsed() {
     let text = r#"{"columns":["id","correct"],"data":[["a",true],["b",false]]}"#;
     assert_eq!(values(&table("eval_results_table.json", text), "correct"), [1.0, 0.0]);
     match read("metrics.json", r#"{"acc":0.9,"name":"x","bad":NaN}"#).expect("understood") {
@@ -193,7 +193,7 @@ fn mlflow_tables_and_flat_metrics() {
 }
 
 #[test]
-fn the_set_digest_sees_ids_and_targets_only() {
+fn set_digest_depends_only_on_ids_and_targets() {
     let of = |text| table("r.csv", text).set_digest();
     let base = of("id,y_true,y_pred\na,1,1\nb,0,0\n");
     assert_eq!(base, of("id,y_true,y_pred,x\nb,0,1,7\na,1,0,8\n"));
@@ -202,7 +202,7 @@ fn the_set_digest_sees_ids_and_targets_only() {
 }
 
 #[test]
-fn check_says_what_was_understood_and_what_can_be_seen() {
+fn results_description_reports_example_count_and_detectable_effect() {
     let mut text = "id,y_true,y_pred,country,doc\n".to_owned();
     for i in 0..164 {
         text.push_str(&format!("{i},1,{},de,[]\n", u8::from(i % 5 != 0)));
@@ -225,7 +225,7 @@ fn check_says_what_was_understood_and_what_can_be_seen() {
 }
 
 #[test]
-fn missing_is_kept_for_the_gate() {
+fn missing_values_are_kept_and_counted_for_the_gate() {
     let options = ResultsOptions { missing: Missing::DropUpTo(0.5), ..ResultsOptions::default() };
     let bytes: &[u8] = b"id,x\na,1.5\nb,\nc,NaN\n";
     let table = rows_of(parse(&[("r.csv", bytes)], &options));

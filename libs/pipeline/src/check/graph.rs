@@ -127,13 +127,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_order_of_the_file_decides_where_needs_do_not() {
+    fn topological_sort_breaks_ties_by_file_order() {
         let needs = [vec![2], vec![], vec![], vec![0, 1]];
         assert_eq!(topological(&needs), Ok(vec![1, 2, 0, 3]));
     }
 
     #[test]
-    fn a2_a_circle_is_named_from_its_first_stage() {
+    fn a2_dependency_cycle_is_reported_from_its_first_stage() {
         // Stage 3 depends on the cycle `0 -> 2 -> 1 -> 0` but is not part of it.
         let needs = [vec![2], vec![0], vec![1], vec![2]];
         assert_eq!(topological(&needs), Err(vec![0, 2, 1]));
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn a2_a_hundred_thousand_stages_in_a_row_need_no_stack() {
+    fn a2_chain_of_100k_stages_sorts_without_stack_overflow() {
         const COUNT: usize = 100_000;
         let chain: Vec<_> =
             (0..COUNT).map(|i| Vec::from_iter((i + 1 < COUNT).then_some(i + 1))).collect();
@@ -153,7 +153,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_graph_is_ordered_or_has_a_true_circle(
+        fn topological_sort_returns_valid_order_or_real_cycle(
             edges in prop::collection::btree_set((0..12_usize, 0..12_usize), 0..30)
         ) {
             let mut needs = vec![Vec::new(); 12];

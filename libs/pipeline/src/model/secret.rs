@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_secret_is_named_like_a_variable() {
+    fn secret_name_must_be_a_valid_unreserved_env_var_name() {
         for name in ["HF_TOKEN", "_x", "a1", &"A".repeat(128)] {
             assert_eq!(SecretName::new(name).expect("a name").as_str(), name);
         }

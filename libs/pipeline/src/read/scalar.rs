@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn a14_host_paths_are_absolute_and_do_not_climb() {
+    fn a14_host_paths_must_be_absolute_without_parent_components() {
         assert_eq!(host_path("/mnt/nas/"), Ok("/mnt/nas".into()));
         for bad in ["mnt", "/", "/a/../b", "//"] {
             assert!(host_path(bad).is_err(), "{bad:?} was accepted");

@@ -19,7 +19,7 @@ fn an_unknown_key_is_underlined_with_a_suggestion() {
 }
 
 #[test]
-fn a_circle_shows_every_edge() {
+fn cycle_diagnostic_shows_every_edge() {
     insta::assert_snapshot!(shown(&with_stages(
         "  prepare:\n    run: x\n    needs: train\n    outputs: { data: d }\n  train:\n    run: x\n    inputs: { data: prepare.data }\n"
     )), @r#"
@@ -37,7 +37,7 @@ fn a_circle_shows_every_edge() {
 }
 
 #[test]
-fn a_fault_in_an_expression_is_underlined_inside_it() {
+fn expression_error_underlines_the_offending_part() {
     insta::assert_snapshot!(shown(&with_task("if: git.branch == \"main\" && git.tga != ''")), @r#"
     error[RY0302]: there is no `git.tga`
       --> runyard.yaml:6:33
@@ -49,7 +49,7 @@ fn a_fault_in_an_expression_is_underlined_inside_it() {
 }
 
 #[test]
-fn what_is_not_built_says_so() {
+fn unimplemented_features_get_a_not_built_diagnostic() {
     insta::assert_snapshot!(shown(&with_task("tune: {}\nresources: { gpu: 0.5 }")), @r#"
     error[RY0904]: `tune` is not built yet
       --> runyard.yaml:6:5
@@ -68,7 +68,7 @@ fn what_is_not_built_says_so() {
 }
 
 #[test]
-fn a_duplicate_shows_both_places() {
+fn duplicate_key_diagnostic_shows_both_locations() {
     insta::assert_snapshot!(shown(&with_task("outputs:\n  model: out\n  model: out2")), @r#"
     error[RY0104]: `model` stands twice in `outputs`
       --> runyard.yaml:8:7
@@ -84,7 +84,7 @@ fn a_duplicate_shows_both_places() {
 }
 
 #[test]
-fn text_that_is_not_yaml_has_a_place() {
+fn yaml_syntax_error_has_a_location() {
     insta::assert_snapshot!(shown("version: 1\nstages:\n  a: [1, 2\n  b: }\n"), @r#"
     error[RY0101]: this is not YAML: illegal placement of ':' indicator
       --> runyard.yaml:4:4
@@ -102,7 +102,7 @@ fn text_that_is_not_yaml_has_a_place() {
 }
 
 #[test]
-fn a_long_line_is_cut_around_the_place() {
+fn pipeline_error_on_long_line_is_truncated_around_its_span() {
     let source = with_task(&format!("env: {{ A: \"{}\", b-c: 1 }}", "x".repeat(400)));
     insta::assert_snapshot!(shown(&source), @r#"
     error[RY0109]: `b-c` is no name of a variable

@@ -13,7 +13,7 @@ const CHURN: &str = include_str!("../files/churn.yaml");
 const DIGITS: &str = include_str!("../files/digits.yaml");
 
 #[test]
-fn the_contracts_example_is_refused_for_what_is_not_built_and_nothing_else() {
+fn churn_example_is_rejected_only_for_unimplemented_features() {
     assert_eq!(
         codes(CHURN),
         [
@@ -79,7 +79,7 @@ fn the_digits_example_parses_whole() {
 }
 
 #[test]
-fn what_runs_keep_survives_json_and_is_canonical() {
+fn pipeline_json_round_trips_and_is_canonical() {
     let pipeline = clean(DIGITS);
     let text = pipeline.to_canonical_json();
     let again: Pipeline = serde_json::from_str(&text).expect("its own JSON");

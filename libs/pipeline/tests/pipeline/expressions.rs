@@ -87,7 +87,7 @@ fn operators_bind_as_in_cel() {
 }
 
 #[test]
-fn names_are_looked_up_and_listed_with_their_places() {
+fn expression_references_are_resolved_and_listed_with_spans() {
     assert_eq!(value("params.lr * 2 == 0.2"), Value::Bool(true));
     assert_eq!(value("git.branch == \"main\" && params[\"epochs\"] >= 10"), Value::Bool(true));
     assert_eq!(value("train.metrics[\"val/acc\"] >= 0.9"), Value::Bool(true));
@@ -107,7 +107,7 @@ fn names_are_looked_up_and_listed_with_their_places() {
 }
 
 #[test]
-fn what_is_undefined_or_of_another_type_is_an_error_and_never_false() {
+fn undefined_names_and_type_mismatches_are_errors_not_false() {
     use ExprErrorKind::{Arithmetic, Limit, Syntax, Type, Undefined};
     for (source, kind, place) in [
         ("params.absent == 1", Undefined, "params.absent"),
@@ -150,7 +150,7 @@ fn what_is_undefined_or_of_another_type_is_an_error_and_never_false() {
 }
 
 #[test]
-fn a7_nan_compares_as_nothing_and_spreads_without_a_panic() {
+fn a7_nan_comparisons_are_false_and_nan_propagates_without_panic() {
     for source in ["> 0", "< 0", "== 0", ">= 0.0"] {
         let source = format!("stages['train-big'].metrics.nan {source}");
         assert_eq!(value(&source), Value::Bool(false), "{source}");
@@ -159,14 +159,14 @@ fn a7_nan_compares_as_nothing_and_spreads_without_a_panic() {
 }
 
 #[test]
-fn what_is_not_needed_is_not_looked_at() {
+fn logical_and_conditional_operators_short_circuit() {
     assert_eq!(value("true || params.absent == 1"), Value::Bool(true));
     assert_eq!(value("false && params.absent == 1"), Value::Bool(false));
     assert_eq!(value("true ? 1 : params.absent"), Value::Int(1));
 }
 
 #[test]
-fn a_condition_implies_success_unless_it_asks() {
+fn condition_implies_success_unless_it_calls_a_status_function() {
     let holds = |source: &str, failed| {
         let env = Names { failed, ..names() };
         Expr::parse(source).expect("an expression").holds(&env)
@@ -181,7 +181,7 @@ fn a_condition_implies_success_unless_it_asks() {
 }
 
 #[test]
-fn types_are_inferred_before_there_are_values() {
+fn expression_types_are_inferred_without_values() {
     let types = |reference: &Reference| match reference {
         Reference::Param(name) if name == "n" => Type::Int,
         Reference::Param(_) => Type::Any,
@@ -201,7 +201,7 @@ fn types_are_inferred_before_there_are_values() {
 }
 
 #[test]
-fn a4_nesting_is_limited_and_chains_are_not_nesting() {
+fn a4_expression_depth_is_limited_and_operator_chains_do_not_count() {
     let nested =
         |open: &str, close: &str, n: usize| format!("{}1{}", open.repeat(n), close.repeat(n));
     for (open, close) in
@@ -230,7 +230,7 @@ fn a4_strings_do_not_grow_without_bound() {
 }
 
 #[test]
-fn a4_substituted_text_is_never_read_again() {
+fn a4_template_substitution_is_not_recursive() {
     let render = |text: &str| Template::parse(text).expect("a text").render(&names());
     assert_eq!(render("lr=${{ params.lr }}, ${{ git.branch }}"), Ok("lr=0.1, main".into()));
     assert_eq!(render("${{ params.evil }}"), Ok("${{ params.lr }}".into()));
@@ -283,7 +283,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 1_000, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn no_text_makes_the_parser_panic(text in "\\PC{0,60}") {
+    fn expression_parser_never_panics_on_arbitrary_text(text in "\\PC{0,60}") {
         if let Err(error) = Expr::parse(&text) {
             prop_assert!(text.get(error.span).is_some());
         }
@@ -291,7 +291,7 @@ proptest! {
     }
 
     #[test]
-    fn no_symbols_make_the_evaluator_panic(text in "[-+*/%<>=!&|?:()\\[\\],.'\"0-9a-e \\\\$\\{\\}]{0,60}") {
+    fn expression_evaluator_never_panics_on_arbitrary_symbols(text in "[-+*/%<>=!&|?:()\\[\\],.'\"0-9a-e \\\\$\\{\\}]{0,60}") {
         if let Ok(expr) = Expr::parse(&text) { let _ = expr.eval(&names()); }
         if let Ok(template) = Template::parse(&text) { let _ = template.render(&names()); }
     }

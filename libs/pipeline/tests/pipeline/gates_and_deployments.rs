@@ -11,7 +11,7 @@ fn gate(block: &str) -> String {
 }
 
 #[test]
-fn gates_judge_an_evaluation_and_promote_what_it_judged() {
+fn gate_stage_parses_checks_and_promotes_the_evaluated_model() {
     let pipeline = clean(&gate(
         "results: eval, against: churn@7, checks: { a: { metric: m, stat: p95, goal: min, max: 30, margin: 0, alpha: 1%, by: country, method: wilson, on-fail: warn } }, correct: bh, inconclusive: ask, promote: { model: train.model, to: churn@champion }",
     ));
@@ -85,7 +85,7 @@ fn gates_judge_an_evaluation_and_promote_what_it_judged() {
 }
 
 #[test]
-fn results_say_where_the_examples_are() {
+fn results_key_parses_files_and_options() {
     let results = |text: &str| task(&format!("results: {text}")).results.expect("results");
     assert_eq!(results("[a.csv, 'b/*.jsonl']").files, ["a.csv", "b/*.jsonl"]);
     let full = results("{ files: a.csv, id: key, error-rows: drop, missing: drop <= 1% }");
@@ -139,7 +139,7 @@ fn deployments_have_one_canary_weight() {
 }
 
 #[test]
-fn a_key_in_a_stage_of_another_kind_is_refused() {
+fn key_of_another_stage_kind_is_rejected() {
     let gate = "gate: { results: e, checks: { a: { metric: m, min: 1 } } }";
     let with = |more: &str| {
         with_stages(&format!("  e: {{ run: x, results: r }}\n  g: {{ {gate}, {more} }}\n"))
@@ -151,7 +151,7 @@ fn a_key_in_a_stage_of_another_kind_is_refused() {
 }
 
 #[test]
-fn a_server_in_a_container_may_have_a_port_and_the_command_of_its_image() {
+fn container_deployment_may_set_port_and_use_image_command() {
     let file = |defaults: &str, stage: &str, deploy: &str| {
         format!(
             "version: 1\nname: t\ndefaults: {{ {defaults} }}\nstages:\n  s: {{ {stage} deploy: {{ name: d, model: m@c, {deploy} }} }}\n"

@@ -64,7 +64,7 @@ fn a1_nesting_of_any_style_is_refused() {
 }
 
 #[test]
-fn a1_a_large_file_is_not_read() {
+fn a1_oversized_pipeline_file_is_rejected() {
     refused_unexpanded(&" ".repeat((1 << 20) + 1), "RY0102");
     assert!(refused("a: 1\n---\nb: 1\n")[0].message.contains("second document"));
     let many = format!("x-a: [{}]", "1,".repeat(500_000));
@@ -72,7 +72,7 @@ fn a1_a_large_file_is_not_read() {
 }
 
 #[test]
-fn a1_duplicate_keys_are_errors_everywhere_all_at_once() {
+fn a1_all_duplicate_keys_are_reported_at_every_level() {
     let source =
         "version: 1\nversion: 1\nname: t\nstages:\n  a: { run: x, run: y }\n  a: { run: z }\n";
     assert_eq!(codes(source), ["RY0104", "RY0104", "RY0104"]);
@@ -81,7 +81,7 @@ fn a1_duplicate_keys_are_errors_everywhere_all_at_once() {
 }
 
 #[test]
-fn a2_circles_selves_and_strangers_are_named() {
+fn a2_cycles_self_dependencies_and_unknown_stages_are_reported() {
     let circle = with_stages(
         "  a: { run: x, needs: c }\n  b: { run: x, needs: a, outputs: { o: o } }\n  c: { run: x, inputs: { i: b.o } }\n",
     );
@@ -96,7 +96,7 @@ fn a2_circles_selves_and_strangers_are_named() {
 }
 
 #[test]
-fn a2_a_long_circle_through_a_file_is_shown_in_part() {
+fn a2_long_cycle_is_abbreviated_in_diagnostic() {
     let mut stages = String::new();
     for i in 0..2_000 {
         let _ = writeln!(stages, "  s{i}: {{ run: x, needs: s{} }}", (i + 1) % 2_000);
@@ -138,7 +138,7 @@ fn a4_expressions_are_bounded_and_never_reach_a_shell() {
 }
 
 #[test]
-fn a6_quantities_out_of_bounds_are_refused_with_their_place() {
+fn a6_out_of_range_quantities_are_rejected_with_location() {
     for (lines, code) in [
         ("resources: { cpu: 9223372036854775808 }", "RY0110"),
         ("resources: { cpu: 0.0005 }", "RY0110"),
@@ -178,7 +178,7 @@ fn a8_names_that_look_alike_are_refused_and_shown_escaped() {
 }
 
 #[test]
-fn a9_a_variable_with_a_nul_is_refused_with_its_place() {
+fn a9_env_value_with_nul_is_rejected_with_location() {
     let found = only(&with_task("env: { A: \"x\\0y\" }"));
     assert!(
         found.starts_with("6:") && found.ends_with("RY0113 `A` holds a NUL character"),
@@ -187,7 +187,7 @@ fn a9_a_variable_with_a_nul_is_refused_with_its_place() {
 }
 
 #[test]
-fn findings_are_capped() {
+fn number_of_diagnostics_is_capped() {
     let mut source = with_task("");
     for i in 0..5_000 {
         let _ = writeln!(source, "    key{i}: 1");
@@ -196,7 +196,7 @@ fn findings_are_capped() {
 }
 
 #[test]
-fn a_thread_with_a_small_stack_reads_the_deepest_file_that_is_allowed() {
+fn deepest_allowed_file_parses_on_a_small_stack() {
     let nested = format!("x-a: {}1{}\n", "[".repeat(62), "]".repeat(62));
     let source =
         format!("{nested}{}", with_task(&format!("if: {}true{}", "(".repeat(32), ")".repeat(32))));
@@ -249,12 +249,12 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 300, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn no_text_makes_parse_panic(text in "\\PC{0,200}") {
+    fn pipeline_parser_never_panics_on_arbitrary_text(text in "\\PC{0,200}") {
         let _ = parse("f", &text);
     }
 
     #[test]
-    fn no_mix_of_the_files_words_makes_parse_panic(text in soup()) {
+    fn pipeline_parser_never_panics_on_random_keywords(text in soup()) {
         if let Err(found) = parse("f", &text) {
             for diagnostic in found {
                 prop_assert!(text.get(diagnostic.labels[0].span.clone()).is_some());
@@ -264,7 +264,7 @@ proptest! {
     }
 
     #[test]
-    fn no_change_of_a_good_file_makes_parse_panic(at in 0_usize..1_500, len in 0_usize..20, new in "\\PC{0,3}") {
+    fn pipeline_parser_never_panics_on_mutated_valid_file(at in 0_usize..1_500, len in 0_usize..20, new in "\\PC{0,3}") {
         let digits = include_str!("../files/digits.yaml");
         let at = at.min(digits.len());
         let end = (at + len).min(digits.len());

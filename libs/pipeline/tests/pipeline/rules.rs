@@ -25,7 +25,7 @@ fn the_top_level_needs_version_name_and_stages() {
 }
 
 #[test]
-fn unknown_keys_are_errors_with_a_suggestion_and_only_x_is_free() {
+fn unknown_keys_are_errors_with_suggestion_unless_x_prefixed() {
     let source = "version: 1\nname: t\nx-note: { a: [1] }\nstages:\n  a: { run: x, x-b: 1, ouputs: {} }\nstage: {}\n";
     let found = refused(source);
     let told: Vec<_> = found.iter().map(|d| (d.message.as_str(), d.help.as_deref())).collect();
@@ -39,13 +39,13 @@ fn unknown_keys_are_errors_with_a_suggestion_and_only_x_is_free() {
 }
 
 #[test]
-fn everything_wrong_is_reported_at_once_in_the_order_of_the_file() {
+fn all_diagnostics_are_reported_at_once_in_file_order() {
     let source = "version: 1\nname: t\nparams: { p: { type: number } }\nstages:\n  a: { run: x, needs: b, timeout: 5 }\n  c: { run: x, if: 'params.q > 1', outputs: { o: ../o } }\n";
     assert_eq!(codes(source), ["RY0501", "RY0113", "RY0201", "RY0110", "RY0302", "RY0111"]);
 }
 
 #[test]
-fn devices_are_whole_and_written_in_four_ways() {
+fn gpu_request_takes_whole_devices_in_four_notations() {
     let gpu = |text: &str| task(&format!("resources: {{ gpu: {text} }}")).resources.gpu;
     assert_eq!(gpu("2"), GpuRequest { count: 2, ..GpuRequest::default() });
     assert_eq!(gpu("H100:4").models, ["H100"]);
@@ -74,7 +74,7 @@ fn devices_are_whole_and_written_in_four_ways() {
 }
 
 #[test]
-fn a_stage_says_what_its_host_must_be() {
+fn stage_host_constraints_and_tolerations_are_parsed() {
     let constraints = |text: &str| task(text).resources.constraints.map(|constraints| *constraints);
     assert_eq!(constraints("resources: { gpu: 1 }"), None);
     let built = "resources: { gpu: { cuda: 12.4, driver: 535.., compute-capability: 7.0..9.0 }, arch: arm64, labels: { disk: [nvme, ssd], rack: 7 } }";
@@ -101,7 +101,7 @@ fn a_stage_says_what_its_host_must_be() {
 }
 
 #[test]
-fn sources_of_inputs() {
+fn input_sources_are_parsed() {
     let stage = |from: &str| task(&format!("inputs: {{ i: {from} }}")).inputs[&name("i")].clone();
     assert_eq!(stage("'file:./data/x.csv'").source, Source::File("data/x.csv".into()));
     let mount = stage("{ from: 'mount:/mnt/nas/', at: d/, digest: false }");
@@ -156,7 +156,7 @@ fn both_forms_of_a_reference_name_an_output() {
 }
 
 #[test]
-fn names_that_become_one_variable_and_paths_within_paths_are_refused() {
+fn colliding_env_var_names_and_nested_paths_are_rejected() {
     assert_eq!(codes(&with_task("inputs: { a-b: 'file:x', a.b: 'file:y' }")), ["RY0204"]);
     assert_eq!(codes(&with_task("matrix: { axes: { a-b: [1], a_b: [1] } }")), ["RY0204"]);
     let params = "version: 1\nname: t\nparams: { a-b: 1, a_b: 2 }\nstages: { a: { run: 'x $RUNYARD_PARAM_A_B' } }\n";
@@ -175,7 +175,7 @@ fn names_that_become_one_variable_and_paths_within_paths_are_refused() {
 }
 
 #[test]
-fn images_are_named_in_full_and_take_the_place_of_a_default_environment() {
+fn image_names_are_fully_qualified_and_override_default_python_env() {
     let image = |stage: &runyard_pipeline::Stage| stage.image.as_ref().map(ToString::to_string);
     let python = Some("docker.io/library/python:3.12".to_owned());
     assert_eq!(image(&task("image: python:3.12")), python);
@@ -221,7 +221,7 @@ fn python_environments() {
 }
 
 #[test]
-fn retries_time_limits_and_the_rest_of_a_task() {
+fn retry_timeout_and_other_task_options_are_parsed() {
     let both = [RetryOn::Error, RetryOn::Failure];
     let short = task("retry: 2").retry;
     assert_eq!((short.max, short.on.into_iter().collect::<Vec<_>>()), (2, both.to_vec()));
@@ -298,7 +298,7 @@ fn checkpoints_have_a_folder_and_sensible_defaults() {
 }
 
 #[test]
-fn a_stage_says_what_becomes_of_it_when_its_devices_are_idle() {
+fn idle_gpu_policy_is_parsed() {
     assert_eq!(task("").idle, None);
     let word = task("resources: { gpu: 1 }\nidle: stop").idle.expect("written");
     assert_eq!(word, Idle { then: WhenIdle::Stop, ..Idle::default() });
@@ -315,7 +315,7 @@ fn a_stage_says_what_becomes_of_it_when_its_devices_are_idle() {
 }
 
 #[test]
-fn exclusive_stages_have_a_lease_and_run_though_nothing_changed() {
+fn exclusive_stages_have_a_lease_and_are_uncached_by_default() {
     let plain = task("");
     assert_eq!((plain.lease, plain.cache), (None, true));
     assert_eq!(task("exclusive: false").lease, None);
@@ -332,7 +332,7 @@ fn exclusive_stages_have_a_lease_and_run_though_nothing_changed() {
 }
 
 #[test]
-fn secrets_are_named_at_the_top_and_given_by_stage() {
+fn secrets_are_declared_at_top_level_and_granted_per_stage() {
     let file = |top: &str, stage: &str| {
         format!("version: 1\nname: t\nsecrets: {top}\nstages:\n  a: {{ run: x, {stage} }}\n")
     };
@@ -371,7 +371,7 @@ fn secrets_are_named_at_the_top_and_given_by_stage() {
 }
 
 #[test]
-fn not_built_keys_of_the_top_level() {
+fn unimplemented_top_level_keys_are_rejected() {
     for (key, code) in [("triggers", "RY0901"), ("concurrency", "RY0903")] {
         let source = format!("{}{key}: {{}}\n", with_task(""));
         assert_eq!(codes(&source), [code], "{key}");
@@ -432,7 +432,7 @@ fn defaults_fill_what_a_stage_leaves_out() {
 }
 
 #[test]
-fn parameters_are_declared_short_or_long() {
+fn parameters_accept_short_and_long_declarations() {
     let file = |params: &str| {
         format!(
             "version: 1\nname: t\nparams: {{ p: {params} }}\nstages: {{ a: {{ run: x, args: flags }} }}\n"
@@ -497,7 +497,7 @@ fn expressions_in_the_file_are_checked_for_names_types_and_needs() {
 }
 
 #[test]
-fn warnings_do_not_refuse() {
+fn warnings_do_not_reject_the_pipeline() {
     let warned = |source: &str| {
         let found = accepted(source).warnings;
         found.iter().map(|d| d.code.to_string()).collect::<Vec<_>>()

@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn what_will_not_do_is_refused_with_the_reason() {
+    fn unsuitable_external_ca_is_rejected_with_reason() {
         let (certificate, key) = root(|_| {});
         let ca = Ca::given(&certificate, &key, now()).expect("it will do");
         assert!(ca.above.is_empty() && ca.permits("gpu.example", now()));
@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn name_constraints_leave_out_hosts_or_all() {
+    fn ca_name_constraints_exclude_hosts_or_reject_the_ca() {
         let only = |names: &[&str]| {
             let permitted = names.iter().map(|name| GeneralSubtree::DnsName((*name).to_owned()));
             let permitted_subtrees = permitted.collect();
@@ -320,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn a_chain_is_put_in_order_and_has_to_be_one() {
+    fn external_ca_chain_is_ordered_and_validated() {
         let top_key = KeyPair::generate().expect("a key");
         let top = params("top", |params| params.is_ca = IsCa::Ca(BasicConstraints::Constrained(1)));
         let top_pem = top.self_signed(&top_key).expect("signed").pem();

@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_are_read_as_people_write_them() {
+    fn common_address_notations_are_parsed() {
         for (text, shown) in [
             ("ci", "ci:7443"),
             ("ci.example.org:9", "ci.example.org:9"),

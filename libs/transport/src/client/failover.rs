@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn f12_a_coordinator_that_fell_silent_is_left_for_one_that_answers() {
+    async fn f12_client_fails_over_from_silent_to_responsive_coordinator() {
         let ca = Ca::create("test", SystemTime::now()).expect("a CA");
         let ((mut first, address), (mut second, other)) =
             (coordinator(&ca).await, coordinator(&ca).await);
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_spare_connection_is_as_old_as_its_handshake_however_long_the_silent_one_was_given() {
+    async fn spare_connection_age_counts_from_its_own_handshake() {
         const SLOW: Duration = Duration::from_millis(100);
         let ca = Ca::create("test", SystemTime::now()).expect("a CA");
         let ((_stopped, silent), (front, slow)) = (stopped().await, stopped().await);
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn one_that_takes_its_time_is_not_left() {
+    async fn client_does_not_fail_over_from_slow_but_live_coordinator() {
         let ca = Ca::create("test", SystemTime::now()).expect("a CA");
         let (mut first, address) = coordinator(&ca).await;
         let (_stopped, other) = stopped().await;
@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn silence_after_what_wants_no_answer_raises_no_doubt() {
+    async fn silence_after_frames_needing_no_response_does_not_trigger_failover() {
         let ca = Ca::create("test", SystemTime::now()).expect("a CA");
         let ((mut first, address), (_stopped, other)) = (coordinator(&ca).await, stopped().await);
         let dialer = dialer(&ca, vec![address, other], LONG);
@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn where_nobody_answers_the_line_stays() {
+    async fn client_keeps_its_connection_when_no_coordinator_responds() {
         let ca = Ca::create("test", SystemTime::now()).expect("a CA");
         let ((_one, first), (_two, second)) = (stopped().await, stopped().await);
         let dialer = dialer(&ca, vec![first, second], Duration::from_millis(200));

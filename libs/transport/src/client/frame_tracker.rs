@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn calls_pings_and_settings_want_an_answer_however_they_are_cut() {
+    fn frame_tracker_detects_frames_needing_a_response_across_split_writes() {
         const WINDOW_UPDATE: u8 = 0x8;
         let parts = [
             (PREFACE.to_vec(), false),

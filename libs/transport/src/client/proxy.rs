@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn neither_this_host_nor_what_is_excepted_is_reached_by_a_proxy() {
+    fn loopback_and_no_proxy_hosts_bypass_the_proxy() {
         let rules =
             Matcher::builder().https("http://proxy:3128").no("example.org,10.0.0.0/8").build();
         for direct in ["localhost", "127.0.0.1:9", "[::1]", "ci.example.org", "10.1.2.3"] {
@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn past_a_proxy_of_another_kind_the_way_is_direct() {
+    fn unsupported_proxy_scheme_falls_back_to_direct_connection() {
         for (proxy, is_used) in [
             ("socks5://proxy:1080", false),
             ("socks5h://proxy:1080", false),
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_proxy_is_asked_for_the_name_and_hands_on_what_follows() {
+    async fn proxy_connect_sends_host_name_and_tunnels_following_bytes() {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("bound");
         let at = format!("http://me:secret@{}", listener.local_addr().expect("an address"));
         let proxy = Proxy::by(&Matcher::builder().https(at).build(), &address("ci.example.com"));

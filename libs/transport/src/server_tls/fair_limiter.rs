@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a38_the_newest_of_a_crowd_is_turned_away_and_places_come_back() {
+    fn a38_fair_limiter_rejects_newcomers_when_full_and_frees_dropped_permits() {
         let crowd = FairLimiter::new(2, 3);
         let ip = |text: &str| text.parse::<IpAddr>().expect("an address");
         let first = crowd.enter(ip("10.0.0.1")).expect("room");
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn a39_any_number_of_loud_projects_leaves_places_for_a_calm_one() {
+    fn a39_busy_projects_always_leave_permits_for_a_quiet_project() {
         const CALM: usize = usize::MAX;
         for loud in 1..=100 {
             let crowd = FairLimiter::new(128, 256);
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn a39_those_who_came_late_get_their_share_as_places_come_back() {
+    fn a39_late_owners_reach_fair_share_as_permits_are_released() {
         let crowd = FairLimiter::new(128, 256);
         let (mut first, mut second) = (grab(&crowd, 1), grab(&crowd, 2));
         assert!(first.len() > 2 * second.len(), "{} and {}", first.len(), second.len());

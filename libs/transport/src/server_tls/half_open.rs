@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn a38_the_whole_table_is_bounded_and_the_oldest_gives_way() {
+    fn a38_full_handshake_table_evicts_the_oldest() {
         let table = HandshakeLimiter::new(100, 3);
         let slots = slots(&table, (1..=6).map(|n| format!("10.0.0.{n}")));
         assert_eq!(kept(&slots), [false, false, false, true, true, true]);
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn a38_whoever_has_said_nothing_gives_way_first() {
+    fn a38_handshakes_without_client_hello_are_evicted_first() {
         let table = HandshakeLimiter::new(100, 3);
         let mut slots = slots(&table, (1..=3).map(|n| format!("10.0.0.{n}")));
         slots[0].greeted();
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a38_a_fleet_of_one_address_that_comes_at_once_does_not_turn_itself_out() {
+    async fn a38_handshake_burst_from_one_address_does_not_evict_itself() {
         let table = HandshakeLimiter::new(2, 3);
         let mut slots = slots(&table, (0..3).map(|_| "10.0.0.1".into()));
         slots.iter_mut().for_each(HandshakePermit::greeted);
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn a38_who_floods_costs_nobody_else_a_place() {
+    fn a38_handshake_flood_does_not_evict_other_addresses() {
         let table = HandshakeLimiter::new(2, 3);
         let mut flood = slots(&table, (0..3).map(|_| "10.0.0.1".into()));
         flood.iter_mut().for_each(HandshakePermit::greeted);
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn a38_one_prefix_of_ipv6_is_one_address() {
+    fn a38_handshake_limiter_counts_an_ipv6_prefix_as_one_address() {
         let table = HandshakeLimiter::new(1, 100);
         let first = table.admit(ip("2001:db8:1:2::1")).expect("a place");
         let other = table.admit(ip("2001:db8:1:3::1")).expect("a place");

@@ -15,7 +15,7 @@ use crate::common::{Group, who};
 const DAY: Duration = Duration::from_secs(86_400);
 
 #[tokio::test]
-async fn f42_an_agent_whose_certificate_is_good_at_another_time_is_let_in_as_that() {
+async fn f42_expired_or_not_yet_valid_agent_certificate_connects_as_expired() {
     let group = Group::start().await;
     let expired = group.agent_at("gpu-7", SystemTime::now() - 31 * DAY);
     let channel = connect_agent(&group.addresses(), &expired).await.expect("connected");
@@ -31,7 +31,7 @@ async fn f42_an_agent_whose_certificate_is_good_at_another_time_is_let_in_as_tha
 }
 
 #[tokio::test]
-async fn f42_an_expired_stranger_stays_a_stranger() {
+async fn f42_expired_certificate_from_foreign_ca_is_rejected() {
     let group = Group::start().await;
     let other = Ca::create("test", SystemTime::now()).expect("a CA");
     let stranger = crate::common::agent_of(&other, "gpu-7", SystemTime::now() - 31 * DAY);
@@ -65,7 +65,7 @@ async fn f42_an_expired_server_is_refused() {
 }
 
 #[tokio::test]
-async fn f42_an_authority_that_has_ended_is_trusted_by_whoever_knows_it() {
+async fn f42_expired_ca_is_still_trusted_by_clients_configured_with_it() {
     let ca = Ca::create("test", SystemTime::now() - CA_LIFETIME - DAY).expect("a CA");
     let shown = ca.issue_server(&[], SystemTime::now()).expect("issued");
     let group = Group::with(ca, Audience::UsersAndAgents, &shown).await;
@@ -79,7 +79,7 @@ async fn f42_an_authority_that_has_ended_is_trusted_by_whoever_knows_it() {
 }
 
 #[tokio::test]
-async fn f21_who_meets_a_certificate_of_another_time_is_told_both_times() {
+async fn f21_not_yet_valid_certificate_error_shows_validity_and_current_time() {
     let group = Group::start().await;
     let ahead = group.ca.issue_server(&[], SystemTime::now() + 3 * DAY).expect("issued");
     group.reloader.replace(&ahead).expect("replaced");
@@ -92,7 +92,7 @@ async fn f21_who_meets_a_certificate_of_another_time_is_told_both_times() {
 }
 
 #[tokio::test]
-async fn f21_coordinators_know_that_a_clock_keeps_them_apart_whichever_of_them_refuses() {
+async fn f21_peers_detect_clock_skew_whichever_side_rejects_the_certificate() {
     let now = SystemTime::now();
     let ca = Ca::create("test", now).expect("a CA");
     let shown = ca.issue_peer(1, now).expect("issued");

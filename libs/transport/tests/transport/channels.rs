@@ -86,7 +86,7 @@ async fn the_next_address_is_tried_and_all_failures_are_named() {
 }
 
 #[tokio::test]
-async fn f12_an_address_that_is_learned_helps_all_clones_when_the_first_is_dead() {
+async fn f12_learned_address_is_shared_by_all_target_clones_for_failover() {
     let group = Group::start().await;
     let (_kept, dead) = dead_address();
     let dead = dead.to_string();
@@ -103,7 +103,7 @@ async fn f12_an_address_that_is_learned_helps_all_clones_when_the_first_is_dead(
 }
 
 #[tokio::test]
-async fn f12_nobody_waits_for_a_silent_address_while_another_one_answers() {
+async fn f12_connect_does_not_wait_for_silent_address_when_another_responds() {
     let group = Group::start().await;
     let mute = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let silent = mute.local_addr().expect("bound").to_string();
@@ -122,7 +122,7 @@ async fn f12_nobody_waits_for_a_silent_address_while_another_one_answers() {
 }
 
 #[tokio::test]
-async fn f18_callers_leave_a_coordinator_that_sends_them_elsewhere() {
+async fn f18_clients_switch_coordinator_when_redirected() {
     let group = Group::start().await;
     let identity = group.ca.issue_server(&["localhost".into()], SystemTime::now()).expect("issued");
     let ca = Ca::from_der(group.ca.certificate(), group.ca.key_der()).expect("the same");
@@ -156,7 +156,7 @@ async fn f18_callers_leave_a_coordinator_that_sends_them_elsewhere() {
 }
 
 #[tokio::test]
-async fn calls_carry_the_token() {
+async fn auth_interceptor_attaches_token_to_requests() {
     let group = Group::start().await;
     let token = UserToken::generate();
     let trust = TrustAnchor::Ca(group.ca.certificate().clone());
@@ -174,7 +174,7 @@ const SETTINGS: u8 = 4;
 const HEADER_TABLE_SIZE: [u8; 2] = [0, 1];
 
 #[tokio::test]
-async fn a_server_keeps_no_headers_for_a_client() {
+async fn client_advertises_zero_hpack_table_size() {
     let ca = Ca::create("test", SystemTime::now()).expect("a CA");
     let identity = ca.issue_server(&["localhost".into()], SystemTime::now()).expect("issued");
     let any = "127.0.0.1:0".parse().expect("an address");
@@ -201,7 +201,7 @@ fn hang() -> JoinRequest {
 }
 
 #[tokio::test]
-async fn a_call_is_given_up_at_its_deadline() {
+async fn request_times_out_at_its_deadline() {
     let group = Group::start().await;
     let trust = TrustAnchor::Pin(group.ca.pin());
     let channel = connect_user(&group.addresses(), trust).await.expect("connected");
@@ -213,7 +213,7 @@ async fn a_call_is_given_up_at_its_deadline() {
 }
 
 #[tokio::test]
-async fn a_broken_connection_is_worth_a_retry_and_replaced() {
+async fn broken_connection_is_retryable_and_reconnects() {
     let group = Group::start().await;
     let (addr, line) = line_to(group.addr).await;
     let trust = TrustAnchor::Pin(group.ca.pin());
@@ -246,7 +246,7 @@ async fn f15_a_silent_connection_is_given_up_within_five_seconds() {
 }
 
 #[tokio::test]
-async fn a_lazy_channel_tells_at_its_first_call() {
+async fn lazy_channel_reports_connect_error_on_first_request() {
     let group = Group::start().await;
     let other = Group::start().await;
     let target =

@@ -73,7 +73,7 @@ async fn pass_on(mut caller: TcpStream, group: &Group) {
 }
 
 #[tokio::test]
-async fn f15_a_dial_that_nobody_waits_for_ends_in_time_and_fails_no_later_call() {
+async fn f15_abandoned_dial_times_out_without_failing_later_requests() {
     a_dial_is_left(async |mut unanswered, _| {
         let _ = unanswered.read_to_end(&mut Vec::new()).await;
     })
@@ -81,15 +81,14 @@ async fn f15_a_dial_that_nobody_waits_for_ends_in_time_and_fails_no_later_call()
 }
 
 #[tokio::test]
-async fn f15_a_connection_that_comes_too_late_for_its_call_is_closed_and_not_kept_for_a_later_one()
-{
+async fn f15_connection_completed_after_its_request_was_abandoned_is_closed() {
     a_dial_is_left(pass_on).await;
 }
 
 /// Pings start only after the HTTP/2 preface, and a link may die between the TLS handshake and the
 /// preface.
 #[tokio::test]
-async fn f15_an_agent_or_a_peer_that_says_nothing_after_its_handshake_is_cut() {
+async fn f15_agent_or_peer_silent_after_tls_handshake_is_disconnected() {
     let group = Group::start().await;
     let agent = ClusterTarget::agent(&group.addresses(), &group.agent("gpu-7")).expect("a target");
     let ca = Ca::create("test", SystemTime::now()).expect("a CA");
@@ -108,7 +107,7 @@ async fn f15_an_agent_or_a_peer_that_says_nothing_after_its_handshake_is_cut() {
 
 /// The client's kernel acknowledges everything, so the server's TCP stack sees nothing wrong.
 #[tokio::test]
-async fn f15_a_caller_that_answers_no_ping_is_cut() {
+async fn f15_client_that_ignores_pings_is_disconnected() {
     const PREFACE_AND_SETTINGS: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
     let group = Group::start().await;
     let user = ClusterTarget::user(&group.addresses(), TrustAnchor::Pin(group.ca.pin()))
@@ -136,7 +135,7 @@ async fn dead_link() -> (TlsStream<TcpStream>, TlsConn) {
 
 /// HTTP/1 has no pings, and a request may stop halfway.
 #[tokio::test]
-async fn f15_each_end_of_a_dead_link_gives_up_though_it_has_nothing_to_say() {
+async fn f15_both_ends_of_an_idle_dead_link_time_out() {
     let (mut client, _its_server) = dead_link().await;
     let (its_client, mut server) = dead_link().await;
     // Otherwise the server would receive the client's keepalive probes, and then its reset.
@@ -150,7 +149,7 @@ async fn f15_each_end_of_a_dead_link_gives_up_though_it_has_nothing_to_say() {
 /// After a ping timeout, the server tries to send its final frames before closing, but its send
 /// buffer is full.
 #[tokio::test]
-async fn f15_a_caller_that_stops_in_the_midst_of_a_long_answer_is_given_up() {
+async fn f15_client_stalled_during_long_response_is_disconnected() {
     let (listener, user) = port().await;
     let endless = tower::service_fn(async |_| {
         let piece = || Ok::<_, Infallible>(Frame::data(Bytes::from_static(&[0; 16 << 10])));

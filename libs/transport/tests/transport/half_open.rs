@@ -28,7 +28,7 @@ async fn time_to_cut(mut stream: TcpStream, begun: Instant, drip: bool) -> Durat
 }
 
 #[tokio::test]
-async fn a38_a_slow_handshake_is_cut_at_its_deadline() {
+async fn a38_slow_tls_handshake_times_out() {
     let group = Group::start().await;
     let begun = Instant::now();
     let silent = TcpStream::connect(group.addr).await.expect("connected");
@@ -42,7 +42,7 @@ async fn a38_a_slow_handshake_is_cut_at_its_deadline() {
 }
 
 #[tokio::test]
-async fn a38_a_flood_of_half_handshakes_keeps_no_agent_out() {
+async fn a38_half_open_handshake_flood_does_not_lock_out_agents() {
     let group = Group::start().await;
     let agent = group.agent("gpu-7");
     let open = connect_agent(&group.addresses(), &agent).await.expect("connected");
@@ -71,7 +71,7 @@ async fn a38_a_flood_of_half_handshakes_keeps_no_agent_out() {
 
 /// Simulates a fleet behind one NAT that has lost its leader.
 #[tokio::test]
-async fn a38_hundreds_of_agents_come_back_from_one_address_at_the_same_moment() {
+async fn a38_hundreds_of_agents_reconnect_at_once_from_one_address() {
     let group = Group::start().await;
     let (agent, addresses) = (group.agent("gpu-7"), group.addresses());
     let back = (0..5 * limits::HALF_OPEN_PER_IP_MAX).map(|_| connect_agent(&addresses, &agent));

@@ -17,7 +17,7 @@ use tokio_rustls::client::TlsStream;
 use crate::common::{Group, LONG, cut_after, who};
 
 #[tokio::test]
-async fn a38_silence_after_the_handshake_is_cut_and_a_few_bytes_do_not_help() {
+async fn a38_connection_without_a_request_times_out_despite_partial_preface() {
     let group = Group::start().await;
     let user = ClusterTarget::user(&group.addresses(), TrustAnchor::Pin(group.ca.pin()))
         .expect("a target");
@@ -46,7 +46,7 @@ async fn idle(stream: TlsStream<TcpStream>) -> Option<SendRequest<Full<Bytes>>> 
 }
 
 #[tokio::test]
-async fn a38_a_crowd_of_users_leaves_room_for_agents_and_gives_its_places_back() {
+async fn a38_user_connection_flood_leaves_capacity_for_agents_and_frees_permits() {
     let room = limits::ListenerLimits::of(raise_descriptor_limit());
     let group = Group::start().await;
     let user = ClusterTarget::user(&group.addresses(), TrustAnchor::Pin(group.ca.pin()))

@@ -32,7 +32,7 @@ async fn a37_a_length_of_4_gib_is_refused_at_its_prefix() {
 }
 
 #[tokio::test]
-async fn a37_compressed_messages_are_not_taken() {
+async fn a37_compressed_messages_are_rejected() {
     let group = Group::start().await;
     let (code, text) = refused(&group, framed(1, &[0x1f, 0x8b, 8, 0]), Some("gzip")).await;
     assert_eq!(code, tonic::Code::Unimplemented as i32, "{text}");
@@ -41,7 +41,7 @@ async fn a37_compressed_messages_are_not_taken() {
 }
 
 #[tokio::test]
-async fn a37_nesting_stops_at_a_hundred() {
+async fn a37_deeply_nested_protobuf_is_rejected() {
     let group = Group::start().await;
     // Nested protobuf groups of field 100. The field is unknown, so the decoder must walk it to
     // skip it.

@@ -55,7 +55,7 @@ fn evil() -> Ca {
 }
 
 #[tokio::test]
-async fn a19_the_right_server_gives_its_ca() {
+async fn a19_fetch_ca_returns_ca_that_matches_the_pin() {
     let group = Group::start().await;
     let token: JoinToken = JoinToken::generate(group.ca.pin()).expose().parse().expect("a token");
     let ca = fetch_ca(&group.addresses(), token.pin).await.expect("fetched");
@@ -77,7 +77,7 @@ async fn a19_another_ca_is_refused_before_anything_is_sent() {
 }
 
 #[tokio::test]
-async fn a19_the_right_ca_behind_a_strange_leaf_is_refused() {
+async fn a19_pinned_ca_with_foreign_leaf_certificate_is_rejected() {
     let mine = evil();
     let mut identity = evil().issue_server(&[], SystemTime::now()).expect("issued");
     // The CA certificate is public, so any server can include it in its chain.
@@ -89,7 +89,7 @@ async fn a19_the_right_ca_behind_a_strange_leaf_is_refused() {
 }
 
 #[tokio::test]
-async fn a19_the_right_chain_without_its_key_is_refused() {
+async fn a19_valid_chain_without_its_private_key_is_rejected() {
     let mine = evil();
     let honest = mine.issue_server(&[], SystemTime::now()).expect("issued");
     let other = evil().issue_server(&[], SystemTime::now()).expect("issued");
@@ -101,7 +101,7 @@ async fn a19_the_right_chain_without_its_key_is_refused() {
 }
 
 #[tokio::test]
-async fn a19_a_known_ca_is_held_to_as_well() {
+async fn a19_client_with_configured_ca_rejects_server_of_another_ca() {
     let mine = evil();
     let identity = evil().issue_server(&[], SystemTime::now()).expect("issued");
     let (addr, finished) = in_the_middle(identity).await;

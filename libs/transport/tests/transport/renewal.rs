@@ -8,7 +8,7 @@ use runyard_transport::{ClusterTarget, TrustAnchor};
 use crate::common::{Group, who};
 
 #[tokio::test]
-async fn f42_a_renewed_certificate_is_shown_by_all_clones_of_a_target() {
+async fn f42_renewed_certificate_is_presented_by_all_target_clones() {
     let group = Group::start().await;
     let expired = group.agent_at("gpu-7", SystemTime::now() - AGENT_LIFETIME * 2);
     let target = ClusterTarget::agent(&group.addresses(), &expired).expect("a target");

@@ -35,7 +35,7 @@ async fn can_call(group: &Group, name: &str, shown: Option<&TlsIdentity>) -> boo
 }
 
 #[tokio::test]
-async fn a20_agents_are_known_by_their_certificate_and_users_are_not_asked() {
+async fn a20_agents_authenticate_by_client_certificate_and_users_need_none() {
     let group = Group::start().await;
     let agent = connect_agent(&group.addresses(), &group.agent("gpu-7")).await.expect("connected");
     assert_eq!(who(agent).await.expect("answered"), "agent gpu-7");
@@ -45,7 +45,7 @@ async fn a20_agents_are_known_by_their_certificate_and_users_are_not_asked() {
 }
 
 #[tokio::test]
-async fn a20_an_agents_certificate_opens_no_other_door() {
+async fn a20_agent_certificate_is_not_accepted_in_other_roles() {
     let group = Group::start().await;
     let folder = tempfile::tempdir().expect("a folder");
     let agent = as_tls(&group.agent("gpu-7"), &group.ca, folder.path());
@@ -76,7 +76,7 @@ async fn peers_port(ca: &Ca) -> Group {
 }
 
 #[tokio::test]
-async fn a20_the_agents_name_takes_agents_only() {
+async fn a20_agent_server_name_accepts_only_agent_certificates() {
     let group = Group::start().await;
     let folder = tempfile::tempdir().expect("a folder");
     let now = SystemTime::now();
@@ -93,7 +93,7 @@ async fn a20_the_agents_name_takes_agents_only() {
 }
 
 #[tokio::test]
-async fn a20_a_peer_does_not_talk_to_a_mere_server() {
+async fn a20_peer_rejects_server_without_peer_certificate() {
     let group = Group::start().await;
     let peer = group.ca.issue_peer(2, SystemTime::now()).expect("issued");
     let refused = ClusterTarget::peer(&group.addresses(), &peer).expect("usable").connect().await;

@@ -36,7 +36,7 @@ async fn a40_tls_1_2_is_refused() {
 }
 
 #[tokio::test]
-async fn a40_plain_http_and_h2c_are_refused_and_told_why() {
+async fn a40_plain_http_and_h2c_are_rejected_with_explanation() {
     let group = Group::start().await;
     for plain in [
         &b"GET / HTTP/1.1\r\nhost: x\r\n\r\n"[..],
@@ -59,7 +59,7 @@ async fn a40_plain_http_and_h2c_are_refused_and_told_why() {
 }
 
 #[tokio::test]
-async fn a40_a_plain_server_is_recognised() {
+async fn a40_client_reports_server_without_tls() {
     let tcp = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let addr = tcp.local_addr().expect("bound").to_string();
     task::spawn("plain-server", async move {

@@ -114,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_time_of_a_line_is_read() {
+    fn log_line_timestamp_is_parsed() {
         let line = "\u{1b}[2m2026-11-23T21:15:18.123456Z\u{1b}[0m DEBUG effect=Start(x)";
         let at = time_of(&plain(line)).expect("a time");
         assert_eq!(at / 1_000_000_000, 1_795_468_518);

@@ -62,7 +62,7 @@ fn named() -> Vec<String> {
 }
 
 #[test]
-fn every_test_that_the_table_of_faults_names_is_there() {
+fn every_test_named_in_the_fault_table_exists() {
     let (tests, named) = (tests(), named());
     assert!(named.len() > 100, "the page is read: {} names", named.len());
     assert!(!tests.contains("collect"), "what is no test is not taken for one");
@@ -81,7 +81,7 @@ fn has_number(name: &str) -> bool {
 }
 
 #[test]
-fn every_test_with_the_number_of_a_fault_is_in_the_table() {
+fn every_numbered_test_is_listed_in_the_fault_table() {
     let named: BTreeSet<String> = named().into_iter().collect();
     let tests = tests();
     let left_out: Vec<&String> = tests.difference(&named).filter(|name| has_number(name)).collect();

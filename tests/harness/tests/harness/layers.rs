@@ -212,7 +212,7 @@ const PURE: &[&str] = &[
 
 /// The README's first command does not name a binary, and the workspace has several.
 #[test]
-fn cargo_run_is_the_command_line() {
+fn cargo_run_defaults_to_the_runyard_cli() {
     let packages = packages();
     let cli = packages.iter().find(|package| package["name"] == "runyard").expect("the CLI");
     assert_eq!(cli["default_run"], "runyard");
@@ -222,7 +222,7 @@ fn cargo_run_is_the_command_line() {
 const FOR_TESTS: [&str; 2] = ["next-version", "planted-bugs"];
 
 #[test]
-fn a43_what_is_only_for_tests_is_in_no_program_by_default() {
+fn a43_test_only_features_are_not_enabled_by_default() {
     let mut known = BTreeSet::new();
     for package in packages() {
         let features = package["features"].as_object().expect("features");
@@ -286,7 +286,7 @@ fn dependencies() -> BTreeMap<String, BTreeSet<String>> {
 }
 
 #[test]
-fn every_arrow_points_the_right_way() {
+fn crate_dependencies_follow_the_allowed_layering() {
     let allowed = allowed();
     let tests = [
         "runyard-fake-driver",
@@ -319,7 +319,7 @@ fn every_arrow_points_the_right_way() {
 }
 
 #[test]
-fn pure_rooms_have_no_io_clock_or_randomness() {
+fn pure_crates_have_no_io_clock_or_randomness_dependencies() {
     let dependencies = dependencies();
     let mut wrong = Vec::new();
     for &name in PURE {

@@ -180,7 +180,7 @@ fn compare<M: SequentialModel>(model: &M, calls: &[M::Call], answers: &[M::Answe
 }
 
 #[test]
-fn of_an_alias() {
+fn checker_agrees_with_brute_force_on_alias_histories() {
     let mut calls = vec![AliasCall::Read, AliasCall::Read, AliasCall::Set(None)];
     let mut answers = vec![
         AliasResponse::Conflict,
@@ -203,7 +203,7 @@ fn of_an_alias() {
 }
 
 #[test]
-fn of_a_run() {
+fn checker_agrees_with_brute_force_on_run_histories() {
     let calls = [
         RunCall::Submit { request: 0 },
         RunCall::Submit { request: 0 },

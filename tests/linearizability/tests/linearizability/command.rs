@@ -29,7 +29,7 @@ fn run(path: &Path) -> (Option<i32>, String) {
 }
 
 #[test]
-fn valid_invalid_and_unreadable_histories_are_told_apart() {
+fn checker_command_distinguishes_valid_invalid_and_unreadable_histories() {
     let folder = tempfile::tempdir().expect("a folder");
     let (code, text) = say(folder.path(), 2);
     assert_eq!((code, text.as_str()), (Some(0), "valid: 3 operations on 1 object\n"));

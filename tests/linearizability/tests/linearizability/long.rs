@@ -39,7 +39,7 @@ fn a_long_history_is_valid() {
 
 /// Injects a stale read, as served by a deposed leader that does not know of its successor.
 #[test]
-fn one_stale_answer_in_a_long_history_is_found() {
+fn checker_finds_one_stale_response_in_a_long_history() {
     for seed in 1..=10 {
         let mut history = workload(seed, true).play();
         let mut dice = Dice(seed);
@@ -81,7 +81,7 @@ fn stale_pair(history: &History, dice: &mut Dice) -> (usize, usize) {
 
 /// This many concurrent writes have too many orders to search.
 #[test]
-fn what_takes_too_long_is_not_guessed() {
+fn checker_reports_timeout_instead_of_guessing_a_verdict() {
     let alias = || "digits@champion".to_owned();
     let event = |client, call, called_at_ns, at_ns, answer| HistoryEvent {
         client,
@@ -105,7 +105,7 @@ fn what_takes_too_long_is_not_guessed() {
 }
 
 #[test]
-fn what_is_recorded_is_read_again() {
+fn recorded_history_round_trips_through_its_file() {
     let folder = tempfile::tempdir().expect("a folder");
     let path = folder.path().join("history.jsonl");
     let recorder = Recorder::create(&path).expect("a new file");

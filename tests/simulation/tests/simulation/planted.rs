@@ -22,7 +22,7 @@ fn is_found(name: &str) -> bool {
 
 #[test]
 #[ignore = "long: searches up to 100 seeds for each planted bug"]
-fn every_planted_bug_is_found_that_shows_soon() {
+fn simulation_finds_every_injected_bug_not_marked_rare() {
     let names = NAMES.into_iter().filter(|name| !RARE.contains(name));
     let missed: Vec<&str> = std::thread::scope(|scope| {
         let looks: Vec<_> = names.map(|name| (name, scope.spawn(move || is_found(name)))).collect();

@@ -18,7 +18,7 @@ fn worker(index: u32) -> WorkerKey {
 /// Three workers are queued for one allocation. The second was abandoned, so the third runs. The
 /// agent then restarts and is sent the second again, whose end has not been reported yet.
 #[test]
-fn a_worker_is_not_started_in_the_room_of_one_behind_it() {
+fn queued_worker_does_not_start_in_allocation_used_by_its_successor() {
     let mut core = AgentCore::new(DesiredSetVersion::default());
     core.step(CoreInput::Found(vec![RecoveredWorker {
         key: worker(3),

@@ -77,7 +77,7 @@ fn one_short_history_replays_identically() {
 /// Runs the same seeds on every machine, regardless of its speed.
 #[test]
 #[ignore = "long: 30 to 300 seeds"]
-fn what_must_hold_holds_under_faults_and_rest_follows() {
+fn invariants_hold_under_faults_and_cluster_converges_for_many_seeds() {
     let mut total = SimSummary::default();
     for seed in 0..SEEDS_MAX * scale() {
         if seed >= SEEDS * scale() && met(&total).iter().all(|(_, times)| *times > 0) {
@@ -95,7 +95,7 @@ fn what_must_hold_holds_under_faults_and_rest_follows() {
 /// coordinator that waits for its disk must not stay leader for long.
 #[test]
 #[ignore = "long: searches seeds until a leader has a slow disk"]
-fn f9_leadership_moves_away_from_a_disk_that_stands_still() {
+fn f9_leadership_moves_away_from_a_stalled_disk() {
     let without = FaultKinds::all_but(FaultKind::Slow);
     for seed in 0..SEEDS_MAX {
         let options = SimOptions { seed, steps: 4_000, without, fault_ms: Some(500), trace: false };
@@ -110,7 +110,7 @@ fn f9_leadership_moves_away_from_a_disk_that_stands_still() {
 
 #[test]
 #[ignore = "long: replays seeds until one has secrets"]
-fn a_seed_replays_to_the_last_byte() {
+fn seed_replays_identically_including_secret_encryption() {
     // Continue up to the first history that encrypts secrets.
     for seed in 4_711..4_711 + SEEDS_MAX {
         let options = SimOptions { seed, steps: 3_000, ..SimOptions::default() };

@@ -410,7 +410,7 @@ mod tests {
     }
 
     #[test]
-    fn a_checkpoint_is_complete_once_it_is_renamed_into_place_or_says_so() {
+    fn checkpoint_is_complete_once_renamed_or_marked_complete() {
         let place = place();
         place.write("old/state", "0");
         let mut shelf = place.begin();
@@ -441,7 +441,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_replaced_while_it_is_read_is_not_what_was_seen() {
+    fn checkpoint_replaced_during_read_is_detected_as_changed() {
         let place = place();
         let mut shelf = place.begin();
         place.write(".a", "1");
@@ -455,7 +455,7 @@ mod tests {
     }
 
     #[test]
-    fn a_later_agent_finds_what_was_completed_meanwhile_and_nothing_half_written() {
+    fn restarted_agent_finds_completed_checkpoints_and_skips_partial_ones() {
         let place = place();
         let mut shelf = place.begin();
         place.write(".a/state", "1");
@@ -489,7 +489,7 @@ mod tests {
     }
 
     #[test]
-    fn a13_a_link_on_the_way_to_the_checkpoints_leads_nowhere() {
+    fn a13_symlink_in_checkpoint_directory_path_is_not_followed() {
         let place = place();
         let mut shelf = place.begin();
         // Mimic the agent's own files, which are also renamed into place.

@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_pinned_stays_though_its_stage_removes_it() {
+    fn pinned_checkpoint_survives_deletion_by_stage() {
         let dir = tempfile::tempdir().expect("a folder");
         let (folder, own) = (dir.path().join("ckpt"), dir.path().join("own"));
         fs::create_dir_all(folder.join("step-1/deep/empty")).expect("made");

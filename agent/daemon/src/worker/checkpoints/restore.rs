@@ -131,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a10_a_checkpoint_whose_name_leads_elsewhere_clears_nothing() {
+    fn a10_checkpoint_name_with_path_traversal_deletes_nothing() {
         let dir = tempfile::tempdir().expect("a folder");
         let (folder, other) = (dir.path().join("work/ckpt"), dir.path().join("other"));
         for path in [&folder.join("step-1/deep"), &other] {

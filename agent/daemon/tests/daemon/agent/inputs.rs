@@ -11,7 +11,7 @@ use crate::common::{self, Group};
 use runyard_testkit::skip;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_mount_is_read_in_place_and_stays_as_it_was() {
+async fn mount_is_read_in_place_and_cannot_be_modified() {
     let group = Group::start().await;
     let data = group.nas().join("data");
     std::fs::create_dir_all(&data).expect("made");
@@ -97,7 +97,7 @@ async fn a_stage_can_not_change_the_python_environment_that_it_shares() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn code_and_inputs_are_placed_and_a_gang_waits_for_its_go() {
+async fn code_and_inputs_are_staged_and_gang_waits_for_start_signal() {
     let group = Group::start().await;
     let agent = group.agent("a");
     let hello = group.wait("a hello", |heard| heard.hellos().first().cloned()).await;

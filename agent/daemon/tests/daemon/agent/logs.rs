@@ -21,7 +21,7 @@ fn live(worker: &str) -> TailRequest {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_folder_stays_until_its_metrics_are_in_the_store_too() {
+async fn worker_directory_is_kept_until_metrics_are_uploaded() {
     let group = Group::start().await;
     let _agent = group.agent("a");
     group.heard.holds_metrics.send_replace(true);
@@ -101,7 +101,7 @@ async fn f45_without_an_inotify_watch_left_stages_run_and_their_logs_are_followe
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_tail_whose_call_is_lost_comes_without_being_asked_for_again() {
+async fn log_tail_is_retried_after_lost_rpc() {
     let group = Group::start().await;
     let _agent = group.agent("a");
     let gate = group.folder.path().join("gate");
@@ -117,7 +117,7 @@ async fn a_tail_whose_call_is_lost_comes_without_being_asked_for_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn readers_that_pause_hold_up_no_seal() {
+async fn stalled_tail_readers_do_not_block_log_sealing() {
     // Small enough that nothing is sealed before the end, but in total more than an unread
     // connection can buffer.
     const BYTES: usize = 7_500_000;
@@ -156,7 +156,7 @@ async fn readers_that_pause_hold_up_no_seal() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_agent_tells_its_own_log_and_what_it_finds_on_its_host() {
+async fn agent_serves_its_own_log_and_host_diagnostics() {
     let group = Group::start().await;
     let _agent = group.agent("a");
     group.wait("a session", |heard| heard.hellos().pop()).await;
@@ -182,7 +182,7 @@ async fn an_agent_tells_its_own_log_and_what_it_finds_on_its_host() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_a_new_leader_asks_for_is_not_answered_to_the_old_one() {
+async fn response_to_new_leader_is_not_sent_to_old_leader() {
     let group = Group::start().await;
     let _agent = group.agent("a");
     for (sessions, ticket) in [(1, "old"), (2, "new")] {
@@ -194,7 +194,7 @@ async fn what_a_new_leader_asks_for_is_not_answered_to_the_old_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn f24_an_end_is_told_when_its_log_is_durable_and_waits_for_no_other() {
+async fn f24_worker_end_is_reported_once_its_own_log_is_durable() {
     let group = Group::start().await;
     let dir = group.state_dir("a");
     std::fs::create_dir_all(&dir).expect("made");

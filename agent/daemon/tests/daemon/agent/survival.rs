@@ -15,7 +15,7 @@ use super::{output, reason, run_when_free, spec};
 use crate::common::{self, Group};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn f24_a_killed_agent_adopts_the_living_and_finishes_the_dead() {
+async fn f24_restarted_agent_adopts_running_workers_and_finalizes_exited_ones() {
     let group = Group::start().await;
     let agent = group.agent("a");
     let gate = group.folder.path().join("gate");
@@ -109,7 +109,7 @@ async fn f24_workers_are_adopted_while_the_engine_of_containers_hangs() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn f24_a_shim_that_cannot_be_looked_at_is_not_taken_for_gone() {
+async fn f24_uninspectable_shim_is_not_treated_as_lost() {
     let group = Group::start().await;
     let agent = group.agent("a");
     let (gate, mark) = (group.folder.path().join("gate"), group.folder.path().join("mark"));
@@ -151,7 +151,7 @@ async fn f24_a_shim_that_cannot_be_looked_at_is_not_taken_for_gone() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn f25_a_worker_whose_shim_was_killed_is_an_error_and_nothing_is_left_of_it() {
+async fn f25_killed_shim_ends_worker_with_error_and_leaves_nothing_behind() {
     let group = Group::start().await;
     let _agent = group.agent("a");
     let pid = group.folder.path().join("pid");
@@ -177,7 +177,7 @@ async fn f25_a_worker_whose_shim_was_killed_is_an_error_and_nothing_is_left_of_i
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_tombstone_stops_and_a_graceful_stop_of_the_agent_does_not() {
+async fn tombstone_stops_worker_but_graceful_agent_shutdown_does_not() {
     let group = Group::start().await;
     let node = "a".parse().expect("a name");
     let mut config = AgentConfig::new(group.state_dir("a"), vec![group.address.clone()], node);
@@ -219,7 +219,7 @@ async fn a_tombstone_stops_and_a_graceful_stop_of_the_agent_does_not() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn f34_an_agent_whose_disk_hangs_falls_silent_and_its_workers_run_on() {
+async fn f34_agent_with_hung_disk_stops_heartbeats_and_workers_keep_running() {
     let group = Group::start().await;
     let _agent = group.agent("a");
     let (gate, lines) = (group.folder.path().join("gate"), group.folder.path().join("lines"));
@@ -300,7 +300,7 @@ async fn ask(gateway: &str) -> Option<TcpStream> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_answer_under_way_outlives_the_stop_of_its_gateways_agent() {
+async fn in_flight_gateway_response_survives_agent_shutdown() {
     let group = Group::start().await;
     let (end, may_end) = watch::channel(false);
     let replica =
@@ -355,7 +355,7 @@ async fn an_answer_under_way_outlives_the_stop_of_its_gateways_agent() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_agent_whose_host_goes_says_so_and_ends_when_the_group_has_all_that_was_there() {
+async fn agent_announces_host_shutdown_and_exits_after_drain() {
     let group = Group::start().await;
     let node = "a".parse().expect("a name");
     let mut config = AgentConfig::new(group.state_dir("a"), vec![group.address.clone()], node);
@@ -388,7 +388,7 @@ async fn an_agent_whose_host_goes_says_so_and_ends_when_the_group_has_all_that_w
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_broken_session_is_opened_anew_and_everything_is_told_again() {
+async fn broken_session_reconnects_and_resends_reports() {
     let group = Group::start().await;
     let _agent = group.agent("a");
     let worker = group.worker("train", "echo x");
@@ -409,7 +409,7 @@ async fn a_broken_session_is_opened_anew_and_everything_is_told_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn f28_late_and_repeated_sets_change_nothing_and_absence_kills_nobody() {
+async fn f28_stale_and_duplicate_desired_sets_are_ignored_and_absence_does_not_kill() {
     let group = Group::start().await;
     let _agent = group.agent("a");
     let gate = group.folder.path().join("gate");

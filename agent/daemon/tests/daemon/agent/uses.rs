@@ -12,7 +12,7 @@ use super::{reason, run_when_free, spec};
 use crate::common::Group;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_a_worker_made_of_its_gpu_outlasts_its_agent_and_its_shim() {
+async fn worker_gpu_usage_survives_agent_restart_and_shim_loss() {
     let group = Group::start().await;
     let node = "a".parse().expect("a name");
     let mut config = AgentConfig::new(group.state_dir("a"), vec![group.address.clone()], node);

@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_commands_are_whole_whatever_the_folders_are_called() {
+    fn join_commands_shell_quote_directory_names() {
         let made = v1::AddPeerResponse {
             token: "ryj_x".into(),
             addresses: vec!["a:7443".into(), "b:7443".into()],

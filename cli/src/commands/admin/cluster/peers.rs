@@ -266,13 +266,13 @@ mod tests {
     }
 
     #[test]
-    fn a_group_that_is_well_fits_into_100_columns() {
+    fn healthy_cluster_status_fits_100_columns() {
         let status = status(vec![peer(1, "leader"), peer(2, "voter"), peer(3, "learner")]);
         insta::assert_snapshot!(shown(&status, 100));
     }
 
     #[test]
-    fn what_differs_and_what_is_under_way_is_shown() {
+    fn cluster_status_shows_peer_differences_and_pending_changes() {
         let mut status = status(vec![peer(1, "leader"), peer(2, "voter"), peer(3, "removed")]);
         let lost = &mut status.peers[1];
         (lost.silent_ms, lost.successor) = (Some(12_000), Some(String::new()));
@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn f10_lists_that_were_broken_are_told_of_for_a_day() {
+    fn f10_read_model_rebuild_is_reported_for_a_day() {
         let mut status = status(vec![peer(1, "leader"), peer(2, "voter")]);
         let id = status.peers[1].id.clone();
         status.peers[1].log_disk.as_mut().expect("it is heard").rebuilt_ms = 3_600_000;
@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn f18_a_second_one_is_said_to_wait_for_a_third() {
+    fn f18_second_peer_is_shown_as_waiting_for_a_third() {
         let mut status = status(vec![peer(1, "leader"), peer(2, "learner")]);
         status.peers[1].waits_for = "a third".into();
         let shown = shown(&status, 140);
@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn f13_what_a_group_without_a_majority_needs_is_said_first() {
+    fn f13_quorum_loss_remedy_is_listed_first() {
         let mut status = status(vec![peer(1, "voter"), peer(2, "voter"), peer(3, "voter")]);
         status.trouble = "no majority: start the others again".into();
         for lost in &mut status.peers[1..] {
@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_is_alone_is_listed_with_what_others_need_to_join() {
+    fn single_coordinator_status_explains_how_to_allow_joins() {
         let mut status = status(vec![peer(1, "leader")]);
         assert!(!told(&status).summary.contains("move-blobs"));
         status.peers[0].address.clear();
@@ -337,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn f42_a_certificate_that_ends_is_told_with_what_helps() {
+    fn f42_expiring_certificate_is_reported_with_remedy() {
         let mut status = status(Vec::new());
         status.ending = vec![v1::EndingCertificate {
             kind: "authority".into(),

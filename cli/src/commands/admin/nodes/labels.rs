@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn labels_are_given_and_taken_back_as_with_kubectl() {
+    fn node_labels_are_added_and_removed_with_kubectl_syntax() {
         let of = |text: &str| labelling(Args { name: "n1".into(), labels: vec![text.into()] });
         assert_eq!(of("disk=nvme").expect("it is one").add, ["disk=nvme"]);
         assert_eq!(of("site=a-").expect("it is one").add, ["site=a-"]);

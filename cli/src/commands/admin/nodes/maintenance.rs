@@ -202,7 +202,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_beginning_is_ahead_or_an_instant() {
+    fn maintenance_start_is_a_duration_or_timestamp() {
         assert_eq!(at("2h", 1_000).expect("parses"), 7_201_000);
         assert_eq!(at("1970-01-01T00:00:02Z", 9).expect("parses"), 2_000);
         let refused = at("tonight", 9).expect_err("is refused").render();

@@ -341,7 +341,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_share_is_a_number_or_a_part() {
+    fn max_unavailable_is_a_count_or_percentage() {
         assert_eq!(share("2"), Ok(MaxUnavailable::Nodes(2)));
         assert_eq!(share("200"), Ok(MaxUnavailable::Nodes(200)));
         assert_eq!(share("25%"), Ok(MaxUnavailable::Percent(25)));
@@ -351,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn the_machine_of_a_program_is_read_from_its_head() {
+    fn binary_platform_is_detected_from_file_header() {
         let dir = tempfile::tempdir().expect("a folder");
         let file = dir.path().join("program");
         let of = |head: &[u8]| {

@@ -181,7 +181,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_end_is_the_last_word_only_before_an_agent_has_worked() {
+    fn agent_exit_is_fatal_only_for_usage_or_auth_error_at_startup() {
         let (usage, auth) =
             (i32::from(CliErrorKind::Usage.code()), i32::from(CliErrorKind::Auth.code()));
         assert_eq!(last_word(usage, false), Some(CliErrorKind::Usage));

@@ -87,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_search_is_read_from_its_lines() {
+    fn demo_search_progress_is_parsed_from_log_lines() {
         let line = "candidate 12/36: C=1 gamma=0.05 accuracy 0.9811, best 0.9822, 3.1 s";
         assert_eq!(candidate(line), Some((12, 36)));
         assert!(is_in_the_middle(line));

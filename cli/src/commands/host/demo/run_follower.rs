@@ -257,7 +257,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_log_read_twice_is_one_log_and_a_gap_is_seen() {
+    fn demo_log_buffer_deduplicates_records_and_detects_gaps() {
         let record = |offset, data: &str| v1::LogRecord {
             offset,
             data: bytes::Bytes::copy_from_slice(data.as_bytes()),
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn a_worker_names_its_stage() {
+    fn stage_name_is_extracted_from_worker_key() {
         assert_eq!(stage_of("digits-2/train.1:0"), "train");
         assert_eq!(stage_of("digits-2/train[3].2:0"), "train");
     }

@@ -66,7 +66,7 @@ fn a_run_with_its_tasks() {
 }
 
 #[test]
-fn a_reason_that_has_no_room_in_its_row_stands_below_it() {
+fn long_task_reason_wraps_below_its_row() {
     let mut run = run();
     run.stages[0].tasks[1].reason =
         "the difference is -8.40 pt: lower than the champion by more than the margin".into();
@@ -78,7 +78,7 @@ fn a_reason_that_has_no_room_in_its_row_stands_below_it() {
 }
 
 #[test]
-fn what_a_run_has_cost_is_told_in_a_line() {
+fn run_view_shows_gpu_time_energy_and_cpu_time() {
     let spent =
         v1::Run { device_ms: 11_520_000, energy_joules: Some(7_560_000), cpu_ms: 90_000, ..run() };
     let text = RunView::new(spent).text(&look()).expect("text");
@@ -86,7 +86,7 @@ fn what_a_run_has_cost_is_told_in_a_line() {
 }
 
 #[test]
-fn what_gpus_cost_is_told_of_the_run_and_of_its_stages() {
+fn run_view_shows_gpu_cost_per_run_and_stage() {
     let euros = |micros| [("EUR".to_owned(), micros)].into();
     let mut run = v1::Run { device_ms: 11_520_000, cost_micros: euros(8_000_000), ..run() };
     run.stages[0].cost_micros = euros(7_500_000);
@@ -108,7 +108,7 @@ fn a_task_shows_its_attempts_and_workers() {
 }
 
 #[test]
-fn of_many_tasks_only_those_are_told_of_that_ask_for_somebody() {
+fn large_run_view_details_only_tasks_needing_attention() {
     let mut run = run();
     let good = run.stages[0].tasks[0].clone();
     run.stages[0].tasks.extend(
@@ -121,7 +121,7 @@ fn of_many_tasks_only_those_are_told_of_that_ask_for_somebody() {
 }
 
 #[test]
-fn a_part_that_is_not_there_is_not_found() {
+fn describing_missing_stage_is_not_found() {
     let target = RunTarget { run: "d-1".into(), rest: "eval".into() };
     assert_eq!(
         RunView::part(run(), &target).expect_err("no eval").kind,
@@ -130,7 +130,7 @@ fn a_part_that_is_not_there_is_not_found() {
 }
 
 #[test]
-fn an_attempt_tells_what_it_went_on_from_and_what_is_lost() {
+fn attempt_shows_resume_checkpoint_and_lost_work() {
     let point = |attempt: &str, step: &str| v1::Checkpoint {
         attempt: attempt.into(),
         step: step.into(),

@@ -185,7 +185,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_serves_and_what_became_of_the_last_rollout_are_told_apart() {
+    fn deployment_view_separates_serving_revision_from_last_rollout() {
         let revision = |number, state: &str, run: &str| v1::Revision {
             number,
             state: state.into(),

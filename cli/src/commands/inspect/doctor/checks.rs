@@ -241,7 +241,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_coordinator_that_is_not_heard_is_no_well_group() {
+    fn doctor_fails_cluster_with_unresponsive_coordinator() {
         let peer = |role: &str, trouble: &str| v1::PeerView {
             id: role.into(),
             role: role.into(),

@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_is_well_and_one_that_is_not() {
+    fn doctor_distinguishes_healthy_and_unhealthy_node() {
         let mut node = v1::Node {
             name: "gpu-01".into(),
             liveness: "ready".into(),

@@ -81,7 +81,7 @@ fn the_screen_at_80_and_140_columns() {
 }
 
 #[test]
-fn what_waits_beside_what_runs_and_for_whom_a_node_is_kept_and_what_serves_is_told() {
+fn top_shows_queued_tasks_taints_and_deployments() {
     let mut sweep = run("churn-9", "train", "running", 60_000);
     sweep.stages[0].reason = "58 tasks queued".into();
     let mut kept = node("gpu-01", &[Some(("churn@3/replica[0].1:0", 0.4))]);
@@ -115,7 +115,7 @@ fn a_node_whose_clock_is_wrong_is_warned_of_and_not_ill() {
 }
 
 #[test]
-fn runs_of_two_projects_with_one_name_are_two() {
+fn top_separates_same_named_runs_of_different_projects() {
     let holders = [Some(("churn-7/train.1:0", 0.9)), Some(("vision/churn-7/train.1:0", 0.8))];
     let mut other = run("churn-7", "train", "running", 60_000);
     (other.project, other.principal) = ("vision".into(), "eve".into());

@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_comes_back_as_it_was() {
+    fn directory_round_trips_through_archive() {
         let here = tempfile::tempdir().expect("a folder");
         let from = here.path().join("from");
         fs_err::create_dir_all(from.join("a/b")).expect("made");
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn what_climbs_or_was_not_asked_for_is_refused() {
+    fn archive_rejects_path_traversal_and_unrequested_entries() {
         let here = tempfile::tempdir().expect("a folder");
         let inner = here.path().join("inner");
         fs_err::create_dir(&inner).expect("made");

@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_colon_leads_into_a_worker() {
+    fn cp_argument_with_colon_is_a_worker_path() {
         let there = |target: &str, path: &str| CopyEndpoint::There {
             target: target.into(),
             path: path.into(),
@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn a_path_has_a_folder_and_a_name() {
+    fn cp_path_splits_into_directory_and_name() {
         for (path, parts) in [
             ("out", (".", "out")),
             ("out/model/", ("out", "model")),

@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_line_is_cut_on_both_sides_of_the_place() {
+    fn long_source_line_is_clipped_on_both_sides_of_span() {
         let text = format!("a: 1\n{}HERE{}\nlast: 1\n", "é".repeat(300), "y".repeat(300));
         let at = text.find("HERE").expect("is there");
         let (out, place) = shown(&text, at..at + 4, 60);
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn wherever_the_place_is_nothing_is_cut_within_a_character() {
+    fn source_clipping_respects_char_boundaries() {
         let text = format!("{}\nx: é\n", "aé".repeat(200));
         for start in (0..=text.len()).filter(|n| text.is_char_boundary(*n)) {
             for columns in [1, 2, 10, 80, 1_000] {

@@ -10,12 +10,12 @@ fn found() -> Vec<Diagnostic> {
 }
 
 #[test]
-fn people_see_file_place_and_the_text_underlined() {
+fn human_diagnostic_shows_file_location_and_underlined_span() {
     insta::assert_snapshot!(human("dir/runyard.yaml", SOURCE, &found()[0], false, 100));
 }
 
 #[test]
-fn a_long_line_is_cut_around_the_place_to_the_terminals_width() {
+fn diagnostic_clips_long_line_to_terminal_width() {
     let wide = "x".repeat(3_000);
     let text = format!(
         "version: 1\nname: demo\nstages:\n  train: {{ run: \"{wide}\", gpu: 4, env: {{ A: \"{wide}\" }} }}\n"
@@ -33,7 +33,7 @@ fn a_long_line_is_cut_around_the_place_to_the_terminals_width() {
 }
 
 #[test]
-fn forges_get_annotations_that_text_cannot_break_out_of() {
+fn github_annotations_escape_message_and_file_name() {
     let mut diagnostic = found().remove(0);
     diagnostic.message = "50%\n::error::fake".into();
     diagnostic.help = None;
@@ -43,14 +43,14 @@ fn forges_get_annotations_that_text_cannot_break_out_of() {
 }
 
 #[test]
-fn programs_get_sarif() {
+fn sarif_output_has_diagnostic_location() {
     let value = sarif("runyard.yaml", &found());
     let region = &value["runs"][0]["results"][0]["locations"][0]["physicalLocation"]["region"];
     assert_eq!(region["startLine"], 6);
 }
 
 #[test]
-fn a35_a_source_cannot_drive_the_terminal_and_spans_keep_their_place() {
+fn a35_diagnostic_source_is_sanitised_without_shifting_spans() {
     let text = "a: \u{1b}]52;c;x\u{7}\u{202e}\nb: é\n";
     let shown = harmless(text);
     assert_eq!(shown.len(), text.len());

@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn each_missing_file_is_told_once_with_its_place() {
+    fn each_missing_file_is_reported_once_with_location() {
         let dir = tempfile::tempdir().expect("tempdir");
         let file = file(dir.path());
         let found = missing(&file, &[], Severity::Warning);

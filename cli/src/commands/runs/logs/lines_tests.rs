@@ -32,7 +32,7 @@ fn all(mut lines: LogFormatter, records: &[v1::LogRecord]) -> String {
 }
 
 #[test]
-fn one_worker_passes_byte_by_byte() {
+fn single_worker_log_passes_through_unchanged() {
     let mut lines = lines();
     assert_eq!(lines.push(&record("d-1/a.1:0", b"no end")), b"no end");
     assert_eq!(lines.push(&record("d-1/a.1:0", b"\xff\x00\n")), b"\xff\x00\n");
@@ -40,7 +40,7 @@ fn one_worker_passes_byte_by_byte() {
 }
 
 #[test]
-fn above_what_is_live_only_whole_lines_are_printed() {
+fn whole_line_mode_buffers_partial_log_lines() {
     let mut lines = lines().whole(true);
     // Unbuffered Python writes the text and its newline separately.
     assert_eq!(lines.push(&record("d-1/a.1:0", b"epoch 1")), b"");
@@ -61,7 +61,7 @@ fn lines_of_several_workers_never_mix() {
 }
 
 #[test]
-fn ranks_and_attempts_are_told_apart() {
+fn log_prefix_distinguishes_ranks_and_attempts() {
     let records = [record("d-1/t[3].2:0", b"x\n"), record("d-1/t[3].2:1", b"y\n")];
     assert_eq!(all(lines(), &records), "x\nt[3].2:1 │ y\n");
 }
@@ -77,7 +77,7 @@ fn run_of(stages: &[(&str, &[&str])]) -> v1::Run {
 }
 
 #[test]
-fn lines_look_the_same_from_the_first_to_the_last() {
+fn log_prefix_format_is_stable_from_first_line() {
     let mut several = lines();
     several.expect(&run_of(&[("a", &["a"]), ("train", &["train[0]", "train[11]"])]), None);
     let records = [
@@ -114,7 +114,7 @@ fn a_colour_that_a_stage_left_on_does_not_reach_the_next_prefix() {
 }
 
 #[test]
-fn labels_leave_out_what_is_always_the_same() {
+fn log_labels_omit_run_first_attempt_and_rank_zero() {
     for (worker, told) in [
         ("d-1/train.1:0", "train"),
         ("d-1/train.2:0", "train.2"),
@@ -127,7 +127,7 @@ fn labels_leave_out_what_is_always_the_same() {
 }
 
 #[test]
-fn times_and_texts() {
+fn log_lines_support_timestamps_and_text_filter() {
     let records = [record("d-1/a.1:0", b"loss 1\nother\nloss 2")];
     let picked = lines().timestamps(true).containing(Some("loss".into()));
     assert_eq!(
@@ -137,14 +137,14 @@ fn times_and_texts() {
 }
 
 #[test]
-fn a_cut_is_told_in_its_place() {
+fn dropped_log_bytes_are_marked_in_place() {
     let cut = v1::LogRecord { cut_bytes: 5_000_000, ..record("d-1/a.1:0", b"") };
     let records = [record("d-1/a.1:0", b"head\n"), cut, record("d-1/a.1:0", b"tail\n")];
     assert_eq!(all(lines(), &records), "head\n… 5 MB of the log were dropped here …\ntail\n");
 }
 
 #[test]
-fn a35_a_log_cannot_drive_the_terminal() {
+fn a35_log_cannot_inject_terminal_escapes() {
     let mut safe = lines();
     safe.sanitise = true;
     let records =
@@ -153,7 +153,7 @@ fn a35_a_log_cannot_drive_the_terminal() {
 }
 
 #[test]
-fn a_line_without_end_is_printed_in_parts() {
+fn overlong_log_line_is_printed_in_parts() {
     let mut lines = lines();
     lines.prefix = PrefixMode::Always;
     let long = vec![b'x'; LINE_MAX + 1];

@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn exactly_the_last_lines_are_left_wherever_records_are_cut() {
+    fn tail_keeps_exactly_last_lines_for_any_record_boundaries() {
         let text = "one\ntwo\nthree\nfour\nfive";
         for lines in 1..=5 {
             let expected: Vec<&str> = text.split('\n').rev().take(lines).collect();
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn little_is_kept_of_much() {
+    fn tail_filter_memory_is_bounded() {
         let mut tail = TailFilter::new(3);
         for _ in 0..10_000 {
             let data = bytes::Bytes::from_static(b"line\n");

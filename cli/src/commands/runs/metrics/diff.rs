@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn series_meet_by_stage_and_name() {
+    fn metrics_diff_joins_series_by_stage_and_name() {
         let target = |run: &str, rest: &str| RunTarget { run: run.into(), rest: rest.into() };
         let a = [series("d-1/train", "loss", &[2.0, 0.5]), series("d-1/train", "old", &[1.0])];
         let b = [series("d-2/train", "loss", &[0.25]), series("d-2/eval", "acc", &[0.9])];

@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn folders_with_odd_names_are_no_trouble() {
+    fn unusual_directory_names_yield_valid_pipeline_names() {
         for (folder, name) in [("/", "run"), ("/a/..", "run"), ("/x/Été 2", "t--2"), ("/_", "run")]
         {
             assert_eq!(folder_name(Path::new(folder)), name, "{folder}");

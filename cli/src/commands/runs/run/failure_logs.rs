@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_last_lines_of_what_failed_are_fetched_and_harmless() {
+    async fn failed_task_log_tail_is_fetched_and_sanitised() {
         let lines: String = (1..=30).map(|n| format!("line {n}\n")).collect();
         let at = lines.len() as u64;
         let mut script = FakeScript::default();
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn a35_no_log_ends_its_block() {
+    fn a35_log_cannot_escape_markdown_code_fence() {
         let end = FailureLogTail { task: "t".into(), text: "```\n## not a heading\n````".into() };
         let shown = end.markdown();
         assert!(shown.contains("\n  `````text\n") && shown.ends_with("\n  `````\n"), "{shown}");
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_without_end_is_cut_to_its_end() {
+    fn overlong_failure_log_line_keeps_its_end() {
         let text = shortened(&"ü".repeat(BYTES_MAX)).expect("not empty");
         assert!(text.starts_with("… ü") && text.len() <= BYTES_MAX + "… ".len());
     }

@@ -93,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a41_credentials_of_a_remote_are_not_told() {
+    fn a41_credentials_are_stripped_from_git_remote_url() {
         for (url, told) in [
             ("https://user:p%40ss@host/a.git", "https://host/a.git"),
             ("https://ghp_secret@host:8443/a", "https://host:8443/a"),
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_repository_is_told_and_another_folder_is_empty() {
+    async fn git_state_is_read_in_repository_and_empty_outside() {
         let dir = tempfile::tempdir().expect("tempdir");
         assert_eq!(state(dir.path()).await, v1::Git::default());
         let run = |arguments: &[&str]| {

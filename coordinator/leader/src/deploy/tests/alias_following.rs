@@ -213,7 +213,7 @@ fn model() -> (runyard_types::ProjectName, ModelName) {
 /// The serving revision is being rolled back and the alias has no better version to return to, so
 /// the alias stays where the user set it.
 #[test]
-fn a_move_by_hand_is_tried_once_and_again_when_it_is_made_again() {
+fn manual_alias_move_triggers_one_rollout_each_time_it_is_made() {
     let mut play = DeployFixture::new(0);
     for version in [1, 2] {
         play.promote(version);
@@ -232,7 +232,7 @@ fn a_move_by_hand_is_tried_once_and_again_when_it_is_made_again() {
 }
 
 #[test]
-fn a_deployment_comes_to_rest_when_nobody_wants_anything_new() {
+fn deployment_converges_after_random_user_actions() {
     for seed in 0..100 {
         let mut play = DeployFixture::new(seed);
         for wish in 0..12 {
@@ -251,7 +251,7 @@ fn a_deployment_comes_to_rest_when_nobody_wants_anything_new() {
 /// A gateway reported a revision as healthy or rolled back, and a restore has since made the
 /// cluster forget that revision.
 #[test]
-fn a44_what_was_said_of_a_forgotten_revision_is_not_taken_for_word_of_a_new_one() {
+fn a44_gateway_report_from_before_restore_does_not_apply_to_new_revision() {
     let mut play = DeployFixture::new(0);
     play.state.version = STATE_VERSION;
     play.promote(1);

@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn ways_are_tried_one_after_the_other_and_running_gangs_are_left_in_peace() {
+    fn paths_are_probed_one_at_a_time_and_skip_running_gangs() {
         let mut env = three();
         let (all, now) = (ways(&env.state), Instant::now());
         assert_eq!(all.len(), 6, "each of three with each, both ways: {all:?}");
@@ -366,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_others_do_not_reach_is_apart_until_they_do() {
+    fn node_is_marked_unreachable_from_peers_until_probes_succeed() {
         let mut env = three();
         let all = ways(&env.state);
         let once = PathProbeResult::after(None, failed("refused"), Instant::now());
@@ -409,7 +409,7 @@ mod tests {
     }
 
     #[test]
-    fn of_nodes_that_fall_apart_as_few_as_possible_are_left_out() {
+    fn partition_excludes_as_few_nodes_as_possible() {
         let env = three();
         let all = ways(&env.state);
         let of = |is_closed: fn(&str, &str) -> bool| -> Vec<String> {

@@ -187,7 +187,7 @@ async fn asked(told: &mut AgentReceiver) -> SurveyRequest {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stage_that_reads_a_mount_is_cached_as_long_as_that_holds_the_same() {
+async fn stage_with_mount_input_is_cached_while_mount_is_unchanged() {
     let mut scene = LookupFixture::new().await;
     let mut told = scene.node("n1", true).await;
     let plan = scene.plan(READS).await;
@@ -236,7 +236,7 @@ async fn a_stage_that_reads_a_mount_is_cached_as_long_as_that_holds_the_same() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_nobody_can_tell_is_no_failure_and_says_why() {
+async fn failed_mount_lookup_queues_task_uncached_with_reason() {
     let mut scene = LookupFixture::new().await;
     let alone = scene.submit(READS).await;
     let unknown = |why: &str| format!("whether `mount:/data/rows` has changed is not known: {why}");
@@ -272,7 +272,7 @@ async fn what_nobody_can_tell_is_no_failure_and_says_why() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_matrix_shares_one_survey_and_a_cancelled_run_wants_none() {
+async fn matrix_shares_one_mount_lookup_and_cancelled_run_abandons_it() {
     let mut scene = LookupFixture::new().await;
     let mut told = scene.node("n1", true).await;
     let many = READS.replace("run: 'true'", "run: 'true', matrix: { axes: { n: [1, 2, 3] } }");
@@ -304,7 +304,7 @@ async fn a_matrix_shares_one_survey_and_a_cancelled_run_wants_none() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn stages_that_come_while_one_looks_share_the_next_look() {
+async fn stages_arriving_during_mount_lookup_share_the_next_lookup() {
     let mut scene = LookupFixture::new().await;
     let mut told = scene.node("n1", true).await;
     let first = scene.submit(READS).await;
@@ -328,7 +328,7 @@ async fn stages_that_come_while_one_looks_share_the_next_look() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_could_not_run_the_stage_says_nothing_of_its_data() {
+async fn mount_lookup_skips_nodes_that_cannot_run_the_stage() {
     let mut scene = LookupFixture::new().await;
     let _small = scene.node_with("n1", true, 1).await;
     let mut large = scene.node_with("n2", true, 8).await;
@@ -340,7 +340,7 @@ async fn a_node_that_could_not_run_the_stage_says_nothing_of_its_data() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nodes_with_disks_of_their_own_must_hold_the_same() {
+async fn node_local_mount_is_cacheable_only_if_identical_on_all_nodes() {
     let mut scene = LookupFixture::new().await;
     let mut first = scene.node("n1", true).await;
     let mut second = scene.node("n2", true).await;
@@ -357,7 +357,7 @@ async fn nodes_with_disks_of_their_own_must_hold_the_same() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_registry_that_one_node_can_not_reach_is_asked_by_another() {
+async fn image_lookup_fails_over_to_another_node_if_registry_is_unreachable() {
     let mut scene = LookupFixture::new().await;
     let mut first = scene.node("n1", true).await;
     let mut second = scene.node("n2", true).await;
@@ -386,7 +386,7 @@ fn knows_its_image(task: &Task) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_could_not_tell_for_a_moment_is_asked_again_for_its_own_image() {
+async fn local_image_lookup_retries_same_node_after_transient_error() {
     let mut scene = LookupFixture::new().await;
     let mut first = scene.node("n1", true).await;
     let mut second = scene.node("n2", true).await;
@@ -400,7 +400,7 @@ async fn a_node_that_could_not_tell_for_a_moment_is_asked_again_for_its_own_imag
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_image_that_was_built_on_nodes_must_be_the_same_on_all() {
+async fn locally_built_image_must_be_identical_on_all_nodes() {
     let mut scene = LookupFixture::new().await;
     let mut first = scene.node("n1", true).await;
     let mut second = scene.node("n2", true).await;

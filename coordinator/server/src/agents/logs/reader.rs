@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn f17_an_agent_whose_call_was_lost_is_asked_anew_and_one_that_came_is_not() {
+    async fn f17_log_tail_request_is_resent_only_if_agent_never_calls_back() {
         let ctx = TestServer::new().await.ctx;
         let (session, mut agent) = mpsc::channel::<Box<ToAgent>>(4);
         let (sink, _reader) = mpsc::channel(4);

@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn notes_of_all_come_in_order_of_time_and_who_fails_is_named() {
+    async fn audit_records_are_merged_by_time_and_failed_peers_are_listed() {
         let all = || {
             let gone = Some(Status::unavailable("gone"));
             vec![

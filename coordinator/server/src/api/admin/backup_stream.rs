@@ -81,7 +81,7 @@ mod tests {
     use crate::testing::TestServer;
 
     #[tokio::test]
-    async fn a_caller_who_takes_nothing_gives_up_his_place_and_is_told_why() {
+    async fn stalled_backup_download_releases_its_permit_and_gets_an_error() {
         let (stage, places) = (TestServer::new().await, Arc::new(Semaphore::new(1)));
         // Make the state large enough for the writer to block partway through it.
         let name = "n".repeat(1 << 20);

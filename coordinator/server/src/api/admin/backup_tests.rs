@@ -20,7 +20,7 @@ use crate::api::fleet::FleetService;
 use crate::testing::TestServer;
 
 #[tokio::test]
-async fn callers_that_do_not_take_their_backups_hold_up_no_more_than_a_few_threads() {
+async fn concurrent_unread_backup_streams_are_limited() {
     let stage = TestServer::new().await;
     let service = FleetService::new(stage.ctx.clone());
     let mut open = Vec::new();
@@ -64,7 +64,7 @@ fn state_in(dir: &Path) -> (State, u64) {
 }
 
 #[tokio::test]
-async fn a44_a_backup_opens_with_its_groups_key_only_and_is_taken_whole_or_not_at_all() {
+async fn a44_restore_requires_cluster_key_and_is_all_or_nothing() {
     let stage = TestServer::new().await;
     let root = tempfile::tempdir().expect("a folder");
     let at = |name: &str| root.path().join(name);
@@ -129,7 +129,7 @@ async fn a44_a_backup_opens_with_its_groups_key_only_and_is_taken_whole_or_not_a
 }
 
 #[tokio::test]
-async fn what_comes_back_opens_with_the_newest_key_alone() {
+async fn restored_backup_needs_only_the_newest_encryption_key() {
     let stage = TestServer::new().await;
     let root = tempfile::tempdir().expect("a folder");
     let at = |name: &str| root.path().join(name);
@@ -169,7 +169,7 @@ async fn what_comes_back_opens_with_the_newest_key_alone() {
 }
 
 #[tokio::test]
-async fn what_broke_off_is_begun_again_and_files_for_another_user_are_not_made() {
+async fn interrupted_restore_can_be_rerun_and_other_users_directory_is_rejected() {
     let stage = TestServer::new().await;
     let root = tempfile::tempdir().expect("a folder");
     let (file, dir) = (root.path().join("backup"), root.path().join("server"));
@@ -201,7 +201,7 @@ async fn what_broke_off_is_begun_again_and_files_for_another_user_are_not_made()
 }
 
 #[tokio::test]
-async fn a_directory_that_is_older_than_sealing_keys_gets_the_one_of_its_group() {
+async fn legacy_data_directory_derives_encryption_key_from_cluster_ca() {
     let root = tempfile::tempdir().expect("a folder");
     let made = init::init(root.path()).expect("a group");
     let (_, ca) = directory::load(root.path()).expect("it loads");

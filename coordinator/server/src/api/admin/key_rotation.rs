@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn whoever_has_the_key_before_opens_nothing_that_is_in_a_later_backup() {
+    async fn old_key_cannot_decrypt_backup_taken_after_rotation() {
         let (stage, service) = stage().await;
         let group = &stage.ctx.group;
         let key =
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_secret_that_is_set_while_another_key_comes_is_sealed_with_that_one() {
+    async fn secret_set_during_key_rotation_is_encrypted_with_new_key() {
         let (stage, service) = stage().await;
         let group = &stage.ctx.group;
         for number in 1..=8 {
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_a_leader_before_has_not_sealed_anew_the_next_one_does() {
+    async fn new_leader_finishes_interrupted_reencryption() {
         let (stage, service) = stage().await;
         set(&stage, &service, "KEY", "hunter22").await;
         assert_eq!(pass(stage.ctx.controller_context()).await.expect("a pass"), Requeue::OnChange);

@@ -210,7 +210,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn data_that_was_perhaps_not_read_is_not_named_by_its_digest() {
+    fn lineage_omits_digest_of_mount_that_may_not_have_been_read() {
         let mut env = StateFixture::new();
         env.node("n1", &["/data"]);
         env.submit(

@@ -176,7 +176,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_part_of_the_nodes_is_one_at_least_and_never_more_than_was_said() {
+    fn upgrade_batch_percentage_rounds_down_to_at_least_one_node() {
         for (nodes, percent, wanted) in
             [(3, 10, 1), (0, 10, 1), (19, 10, 1), (20, 10, 2), (7, 999, 7)]
         {

@@ -161,7 +161,7 @@ mod tests {
     use crate::testing::TestServer;
 
     #[tokio::test]
-    async fn no_old_state_is_kept_for_a_watcher_who_does_not_read() {
+    async fn stalled_event_watcher_does_not_retain_old_state() {
         let stage = TestServer::new().await;
         let (send, _unread) = mpsc::channel(1);
         send.try_send(Ok(Event::default())).expect("there is room for one");

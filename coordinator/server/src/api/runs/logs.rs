@@ -271,7 +271,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_deploy_stage_has_the_logs_of_its_servers() {
+    fn deploy_stage_logs_resolve_to_replica_logs() {
         let mut env = StateFixture::new();
         env.model();
         env.node("n1", &[]);

@@ -235,7 +235,7 @@ mod tests {
     use crate::testing::coordinator;
 
     #[tokio::test]
-    async fn f12_one_that_is_cut_off_tells_nothing_that_may_have_changed() {
+    async fn f12_partitioned_coordinator_rejects_metrics_and_plan_requests() {
         let (ctx, _dir) = coordinator(vec![PeerId(1), PeerId(2)]).await;
         let request = MetricsRequest { target: "digits-1".into(), ..Default::default() };
         let refused = metrics(&ctx, request).await.expect_err("others may know the run");
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_that_is_cut_by_the_end_of_a_segment_is_one_line() {
+    fn metrics_line_split_across_segments_is_parsed_as_one_line() {
         let text =
             "{\"step\":1,\"loss\":0.5}\n{\"step\":2,\"loss\":0.25}\n{\"step\":3,\"loss\":0.125}";
         for cut in 0..=text.len() {
@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn a7_a_series_has_what_is_no_finite_number() {
+    fn a7_metric_series_preserves_non_finite_values() {
         let (mut series, mut lines) = (TaskSeries::default(), Lines::default());
         let text = "{\"loss\":0.5,\"epoch\":1}\n{\"loss\":NaN,\"epoch\":2}\n";
         points(segment(0, 10, text), &mut lines, &mut series).expect("readable");
@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn a39_a_series_without_end_takes_bounded_memory_and_keeps_its_shape_and_its_end() {
+    fn a39_long_metric_series_is_downsampled_evenly_and_keeps_last_point() {
         let mut series = TaskSeries::default();
         for number in 0..100_003_u32 {
             series.put("loss", None, 7, f64::from(number));

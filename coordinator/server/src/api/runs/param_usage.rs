@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_parameter_that_a_script_reads_belongs_to_its_stage_too() {
+    fn parameter_read_by_script_counts_as_used_by_its_stage() {
         let dir = tempfile::tempdir().expect("a folder");
         let store = LocalStore::open(dir.path()).expect("a store");
         let project = ProjectName::default_project();

@@ -269,7 +269,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_short_attempt_takes_as_long_as_its_process_did() {
+    fn short_attempt_duration_matches_process_runtime() {
         let mut env = StateFixture::new();
         env.node("n1", &[]);
         env.submit("version: 1\nname: t\nstages: { a: { run: 'true' } }\n");
@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn f27_an_attempt_that_another_replaced_says_so_and_one_that_was_tried_again_does_not() {
+    fn f27_attempt_reason_distinguishes_superseded_from_retried() {
         let mut env = StateFixture::new();
         env.node("n1", &[]);
         env.node("n2", &[]);

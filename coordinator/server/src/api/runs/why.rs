@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn a_deploy_stage_without_room_is_explained_by_its_replica() {
+    fn why_explains_unschedulable_deploy_stage_by_its_replica() {
         let env = deploying(9);
         for target in ["big-1", "big-1/serve", "digits@1/replica[0]"] {
             let answer = ask(&env, target);
@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn a_deploy_stage_that_failed_names_its_servers_log() {
+    fn why_points_failed_deploy_stage_to_replica_log() {
         let mut env = deploying(0);
         let attempt = env.place("digits@1/replica[0]", &["n1"]);
         let failure = runyard_types::Outcome::Ended {
@@ -335,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn a22_who_has_the_devices_is_named_to_those_who_may_know_of_him() {
+    fn a22_why_names_device_holders_only_to_authorized_users() {
         let mut env = StateFixture::new();
         env.node("n1", &[]);
         env.devices("n1", 1);
@@ -354,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn f33_what_cant_be_ended_is_told_with_its_run_and_to_who_waits_for_its_devices() {
+    fn f33_why_reports_unkillable_worker_to_its_run_and_to_waiting_tasks() {
         let mut env = StateFixture::new();
         env.state.version = STATE_VERSION;
         env.node("n1", &[]);
@@ -398,7 +398,7 @@ mod tests {
     }
 
     #[test]
-    fn who_makes_room_and_for_whom_it_is_made_are_told() {
+    fn why_explains_preemption_to_preemptor_and_victim() {
         let mut env = StateFixture::new();
         env.state.version = STATE_VERSION;
         env.node("n1", &[]);
@@ -420,7 +420,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_waits_behind_more_than_a_pass_considers_is_told_what_is_missing() {
+    fn why_explains_tasks_beyond_scheduling_pass_limit() {
         let mut env = StateFixture::new();
         env.node("n1", &[]);
         env.crowd();
@@ -431,7 +431,7 @@ mod tests {
     }
 
     #[test]
-    fn a_project_that_has_its_gpus_is_told_so_and_who_gives_it_more() {
+    fn why_reports_exhausted_gpu_quota_with_remedy() {
         let mut env = StateFixture::new();
         env.state.version = STATE_VERSION;
         env.node("n1", &[]);
@@ -453,7 +453,7 @@ mod tests {
     }
 
     #[test]
-    fn a24_who_may_not_submit_any_more_is_named_with_what_helps() {
+    fn a24_why_names_user_who_lost_submit_permission_with_remedy() {
         let mut env = StateFixture::new();
         env.state.version = STATE_VERSION;
         env.node("n1", &[]);
@@ -471,7 +471,7 @@ mod tests {
     }
 
     #[test]
-    fn who_has_the_cpus_is_named() {
+    fn why_names_workers_holding_the_cpus() {
         let mut env = StateFixture::new();
         env.node("n1", &[]);
         env.submit(

@@ -113,7 +113,7 @@ mod tests {
         "version: 1\nname: two\nstages:\n  a: { run: x, nodes: 2 }\n  b: { run: x }\n";
 
     #[test]
-    fn one_running_worker_is_meant_or_none() {
+    fn exec_target_resolves_to_at_most_one_running_worker() {
         let mut env = StateFixture::new();
         for name in ["n1", "n2"] {
             env.node(name, &[]);

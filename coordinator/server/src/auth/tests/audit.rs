@@ -60,7 +60,7 @@ impl AccessFixture {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn strangers_make_a_few_lines_whatever_they_send() {
+async fn repeated_unauthenticated_failures_yield_one_audit_record() {
     let world = AccessFixture::new().await;
     for _ in 0..50 {
         let join = JoinRequest { node: "no name\n".to_owned(), ..JoinRequest::default() };
@@ -73,7 +73,7 @@ async fn strangers_make_a_few_lines_whatever_they_send() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_leaves_before_he_was_let_in_has_done_nothing() {
+async fn request_abandoned_before_authorization_is_not_audited() {
     let world = AccessFixture::new().await;
     let token = world.token(None, "").await;
     let never = tokio_stream::pending::<Result<Vec<u8>, std::io::Error>>();
@@ -88,7 +88,7 @@ async fn who_leaves_before_he_was_let_in_has_done_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_was_given_is_noted_and_no_secret() {
+async fn granted_access_is_audited_without_secrets() {
     let world = AccessFixture::new().await;
     let admin = world.stage.token.clone();
     let grant = |project: &str, role: &str| SetUserRequest {
@@ -143,7 +143,7 @@ async fn what_was_given_is_noted_and_no_secret() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_shows_no_token_at_a_route_is_refused_and_not_noted() {
+async fn http_request_without_token_is_rejected_but_not_audited() {
     let world = AccessFixture::new().await;
     let rule = ROUTES.iter().find(|rule| rule.call == "/api/v1/status").expect("a route");
     assert_eq!(world.visit(rule, "", None).await, 401);
@@ -154,7 +154,7 @@ async fn who_shows_no_token_at_a_route_is_refused_and_not_noted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_submission_is_noted_by_the_name_of_its_run() {
+async fn submission_is_audited_with_run_name_as_subject() {
     let world = AccessFixture::new().await;
     let request = runyard_proto::v1::SubmitRequest {
         idempotency_key: ulid::Ulid::generate().to_string(),
@@ -170,7 +170,7 @@ async fn a_submission_is_noted_by_the_name_of_its_run() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_means_another_project_is_told_which_he_may_name() {
+async fn permission_error_suggests_projects_the_user_can_access() {
     let world = AccessFixture::new().await;
     let token = world.token(Some(Role::Submitter), OWN).await;
     let list = runyard_proto::v1::ListRunsRequest::default();

@@ -63,7 +63,7 @@ fn empty(rule: &RpcPolicy, project: &str) -> DynamicMessage {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a21_newcomers_need_a_join_token_for_just_that() {
+async fn a21_join_rpcs_require_join_token_of_matching_kind() {
     let mut world = AccessFixture::new().await;
     let enter = PeerJoinService::new(world.stage.ctx.cluster_context(), vec![1], HOST.to_owned());
     let services = routes::services(&world.stage.ctx).add_service(GroupServer::new(enter));
@@ -108,7 +108,7 @@ async fn a21_newcomers_need_a_join_token_for_just_that() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a21_agents_are_known_by_their_key_and_have_the_blobs_of_their_work() {
+async fn a21_agents_authenticate_by_key_and_access_only_granted_projects_blobs() {
     let world = AccessFixture::new().await;
     let node = world.node("n-1", Digest::of(b"its key")).await;
     let other = agent("n-1".parse().expect("a name"), Digest::of(b"another key"));
@@ -140,7 +140,7 @@ async fn a21_agents_are_known_by_their_key_and_have_the_blobs_of_their_work() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a21_peers_are_told_that_this_is_not_their_port() {
+async fn a21_peer_rpcs_are_rejected_on_the_client_port() {
     let world = AccessFixture::new().await;
     let rules = CALLS.iter().filter(|rule| rule.whom == CallerKind::Peers);
     let mut asked = 0;
@@ -157,7 +157,7 @@ async fn a21_peers_are_told_that_this_is_not_their_port() {
 /// Even an agent may connect without its certificate: only the server name `agent.runyard` requests
 /// one.
 #[tokio::test(flavor = "multi_thread")]
-async fn a20_an_agents_call_without_its_certificate_is_refused_whatever_token_comes_with_it() {
+async fn a20_agent_rpc_without_client_certificate_is_rejected_despite_token() {
     let world = AccessFixture::new().await;
     world.node("n-1", Digest::of(b"its key")).await;
     let admin = world.stage.token.clone();
@@ -179,7 +179,7 @@ fn stranger(last: u8) -> ConnectInfo {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a42_whoever_guesses_is_not_listened_to_and_others_are() {
+async fn a42_token_guessing_is_throttled_without_blocking_other_clients() {
     let world = AccessFixture::new().await;
     let (right, bob) = (world.stage.token.clone(), world.token(Some(Role::Viewer), "").await);
     let ask = async |token: &str, from: u8| {
@@ -224,7 +224,7 @@ async fn a42_whoever_guesses_is_not_listened_to_and_others_are() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a38_calls_that_are_never_said_hold_up_nobody() {
+async fn a38_requests_with_stalled_bodies_do_not_block_other_clients() {
     let world = AccessFixture::new().await;
     // Enough to fill one address's share of admitted requests, which is twice the number of
     // processing permits.

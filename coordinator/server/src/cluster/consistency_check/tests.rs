@@ -25,7 +25,7 @@ fn digests(said: &[(u8, &str)]) -> BTreeMap<u64, Digest> {
 }
 
 #[test]
-fn f11_only_a_majority_of_all_who_vote_can_say_who_is_wrong() {
+fn f11_divergence_verdict_requires_majority_of_voters() {
     let odd = |peers: &[u8]| ConsistencyVerdict::Odd(peers.iter().copied().map(peer).collect());
     for (voters, said, verdict) in [
         (3, vec![(1, "a"), (2, "a"), (3, "a")], ConsistencyVerdict::Equal),
@@ -137,11 +137,11 @@ async fn one_goes_wrong(is_leader: bool) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn f11_a_follower_whose_state_is_another_stops_for_good_and_the_others_go_on() {
+async fn f11_diverged_follower_halts_permanently_and_cluster_continues() {
     one_goes_wrong(false).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn f11_a_leader_whose_state_is_another_stops_for_good_and_the_others_go_on() {
+async fn f11_diverged_leader_halts_permanently_and_cluster_continues() {
     one_goes_wrong(true).await;
 }

@@ -16,7 +16,7 @@ fn links() -> (PeerTransport, tempfile::TempDir) {
 }
 
 #[tokio::test]
-async fn f1_a_peer_whose_port_is_closed_a_moment_after_its_connections_is_known_to_be_gone() {
+async fn f1_peer_is_detected_down_when_port_closes_just_after_its_connections() {
     let (links, _dir) = links();
     let port = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
     links.book().note(2, &port.local_addr().expect("its address").to_string());
@@ -27,7 +27,7 @@ async fn f1_a_peer_whose_port_is_closed_a_moment_after_its_connections_is_known_
 }
 
 #[tokio::test]
-async fn what_waited_for_a_peer_that_has_started_again_is_sent_and_not_given_up() {
+async fn queued_raft_messages_are_retried_when_peer_restarts() {
     let (links, _dir) = links();
     let (send, queue) = mpsc::channel(QUEUE_MAX);
     let mut keep = pin!(links.clone().keep(2, RaftLane::Pulse, queue));
@@ -42,7 +42,7 @@ async fn what_waited_for_a_peer_that_has_started_again_is_sent_and_not_given_up(
 }
 
 #[tokio::test]
-async fn messages_wait_for_the_start_unless_it_will_never_come() {
+async fn inbound_raft_messages_wait_for_startup_unless_it_is_aborted() {
     let (links, _dir) = links();
     let mut waiting = pin!(links.until_inlet());
     assert!(poll!(&mut waiting).is_pending());

@@ -70,7 +70,7 @@ fn note(number: usize) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn f19_a_snapshot_whose_way_is_cut_again_and_again_comes_once() {
+async fn f19_snapshot_transfer_resumes_after_repeated_disconnects() {
     let root = tempfile::tempdir().expect("a folder");
     let (home, blobs) = (root.path().join("1"), root.path().join("blobs"));
     let made = init(&home).expect("a group");

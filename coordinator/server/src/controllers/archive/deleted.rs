@@ -88,7 +88,7 @@ mod tests {
     const TEXT: &str = "version: 1\nname: old\nstages:\n  train: { run: 'true' }\n";
 
     #[tokio::test]
-    async fn a_deleted_run_leaves_the_archive_and_the_others_stay_where_they_are() {
+    async fn deleting_run_removes_only_that_run_from_archive() {
         let stage = TestServer::new().await;
         let (ctx, project) = (&stage.ctx, ProjectName::default_project());
         let principal = "ann".to_owned();

@@ -372,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pass_tells_of_the_champion_and_of_its_bound_and_a_failure_of_what_decided() {
+    fn gate_summary_lists_all_checks_on_pass_and_deciding_check_on_failure() {
         let (verdict, alone) = told(side("digits-1", 20), None, None);
         assert_eq!(verdict, "pass", "{alone}");
         assert!(alone.starts_with("accuracy: the value is 94.99 % ("), "{alone}");
@@ -394,7 +394,7 @@ mod tests {
     }
 
     #[test]
-    fn every_method_that_a_pipeline_may_name_is_known_to_the_judge() {
+    fn gate_evaluator_supports_every_pipeline_method() {
         for method in runyard_pipeline::METHODS {
             assert!(method.parse::<MethodName>().is_ok(), "{method}");
         }

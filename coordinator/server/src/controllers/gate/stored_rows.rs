@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn the_run_that_judged_a_champion_is_wanted_where_its_rows_are_and_it_is_archived() {
+    fn archived_champion_run_is_needed_only_for_stored_results_comparison() {
         for (against, is_wanted) in [(STORED, true), ("{ model: digits@1 }", false)] {
             let mut env = StateFixture::new();
             env.submit(&GATED.replace("AGAINST", against));
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_champions_run_comes_back_from_the_archive_and_is_waited_for() {
+    async fn gate_waits_for_champion_run_to_load_from_archive() {
         let stage = TestServer::new().await;
         let ctx = &stage.ctx;
         let project = ProjectName::default_project();

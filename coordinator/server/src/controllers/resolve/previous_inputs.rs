@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn a_repository_of_any_size_is_kept_and_what_changed_in_it_is_told() {
+    fn cache_key_inputs_of_large_repository_are_stored_and_diffed() {
         let dir = tempfile::tempdir().expect("a folder");
         let store = LocalStore::open(dir.path()).expect("a store");
         let (project, key) = (ProjectName::default_project(), Digest::of(b"key"));
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_kept_before_lists_were_compressed_is_read() {
+    fn legacy_uncompressed_key_inputs_are_readable() {
         let mut kept = StoredKeyInputs::default();
         kept.rebase(&repository(3));
         assert_eq!(unpack(&encode(&kept)), Some(kept));
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn what_tasks_share_is_kept_once_and_each_is_found_again() {
+    fn key_inputs_shared_by_tasks_are_stored_once_and_round_trip() {
         let code = "x".repeat(10_000);
         let of = |seed: &str| components(&[("code", &code), ("seed", seed)]);
         let mut kept = StoredKeyInputs::default();
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn runs_of_a_pipeline_share_a_place_and_tasks_do_not() {
+    fn key_inputs_slot_is_shared_across_runs_but_distinct_per_task() {
         let project = ProjectName::default_project();
         let of = |text: &str| place(&TaskKey::parse(&project, text).expect("a key"));
         assert_eq!(of("d-1/train[3]"), of("d-2/train[3]"));

@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stage_is_told_by_what_becomes_of_its_tasks() {
+    fn stage_prediction_summarizes_task_resolutions() {
         let told = |resolutions: &[Resolution]| {
             let mut counters = StageOutcomeCounts::default();
             resolutions.iter().for_each(|resolution| counters.count(resolution));

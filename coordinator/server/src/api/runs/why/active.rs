@@ -218,7 +218,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn of_a_gang_that_runs_on_hosts_that_do_not_reach_each_other_it_is_told() {
+    fn why_reports_running_gang_on_mutually_unreachable_nodes() {
         let mut env = StateFixture::new();
         env.state.version = STATE_VERSION;
         ["n1", "n2"].into_iter().for_each(|name| env.node(name, &[]));
