@@ -42,7 +42,7 @@ static CONF: CStrPtr = CStrPtr(SETTINGS.as_ptr());
 /// Limits the C library's allocator to one arena. Must be called before any thread starts.
 ///
 /// zstd allocates from the C library and would leave a megabyte in every arena.
-pub(crate) fn share_the_c_heap() {
+pub(crate) fn limit_malloc_arenas() {
     #[cfg(target_env = "gnu")]
     // SAFETY: `mallopt` takes two integers and sets a limit under the library's own lock.
     unsafe {
@@ -55,7 +55,7 @@ pub(crate) fn share_the_c_heap() {
 ///
 /// Agents and coordinators need this because they run for months next to other workloads. A shim
 /// must not call it, because it must not have extra threads.
-pub(crate) fn give_back_at_rest() {
+pub(crate) fn start_jemalloc_background_thread() {
     let begun = max_background_threads::write(1).and_then(|()| background_thread::write(true));
     if let Err(error) = begun {
         tracing::warn!(%error, "free memory is given back only while there is work");

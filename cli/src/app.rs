@@ -106,7 +106,7 @@ const ELSEWHERE: [(&[&str], &str); 9] = [
 /// spelled command.
 fn hint(error: &mut clap::Error, args: &[OsString]) {
     use clap::error::{ContextKind, ContextValue};
-    if let Some(remedy) = misplaced(error, args) {
+    if let Some(remedy) = misplaced_argument_hint(error, args) {
         let remedy = clap::builder::StyledStr::from(remedy);
         error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![remedy]));
         return;
@@ -129,7 +129,7 @@ fn hint(error: &mut clap::Error, args: &[OsString]) {
 
 /// Suggests the right syntax for a file, parameter or command that was given as a positional
 /// argument.
-fn misplaced(error: &clap::Error, args: &[OsString]) -> Option<String> {
+fn misplaced_argument_hint(error: &clap::Error, args: &[OsString]) -> Option<String> {
     use clap::error::{ContextKind, ContextValue, ErrorKind};
     let Some(ContextValue::String(word)) = error.get(ContextKind::InvalidArg) else { return None };
     if error.kind() != ErrorKind::UnknownArgument || word.starts_with('-') {

@@ -26,7 +26,7 @@ fn main() -> ExitCode {
         Ok(app) => app,
         Err(exit) => return ExitCode::from(exit.0),
     };
-    allocator::share_the_c_heap();
+    allocator::limit_malloc_arenas();
     let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {

@@ -46,7 +46,7 @@ impl ServiceNotifier {
     }
 
     /// Starts sending watchdog pings from an async task, if the manager has enabled its watchdog.
-    pub(crate) fn show_life(&self) {
+    pub(crate) fn start_watchdog_pings(&self) {
         let socket = self.socket.as_ref().and_then(|socket| socket.try_clone().ok());
         let Some((socket, patience)) = socket.zip(self.patience) else { return };
         drop(task::spawn("watchdog", async move {

@@ -68,7 +68,7 @@ fn gang_outputs_are_merged_and_conflicting_file_is_reported() {
     assert!(reason.contains("output shards: workers 0 and 1 both left `same`"), "{over}");
 }
 
-/// A fake `torchrun` that implements these flags and rejects all others.
+/// A fake `check_torchrun_stage` that implements these flags and rejects all others.
 const TORCHRUN: &str = r#"#!/bin/sh
 while :; do
   case $1 in

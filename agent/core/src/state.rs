@@ -106,7 +106,7 @@ impl AgentCore {
         // A worker abandoned before an agent restart stays listed until the leader learns of its
         // end. Meanwhile a successor may be using its resources.
         let taken = |(other, w): (&WorkerKey, &TrackedWorker)| {
-            w.takes_room() && self.waits_behind(other, key)
+            w.occupies_resources() && self.waits_behind(other, key)
         };
         is_free && !self.workers.iter().any(taken)
     }
@@ -152,7 +152,7 @@ impl TrackedWorker {
     }
 
     /// Returns whether the worker has processes or is about to start.
-    fn takes_room(&self) -> bool {
+    fn occupies_resources(&self) -> bool {
         !matches!(
             self.step,
             LifecycleStep::Preparing | LifecycleStep::Prepared | LifecycleStep::Released(_)

@@ -145,7 +145,7 @@ impl AgentConfig {
     }
 
     /// Returns the address at which other nodes reach this one, or `127.0.0.1` if it is unknown.
-    pub(crate) fn reached_at(&self) -> &str {
+    pub(crate) fn advertised_address(&self) -> &str {
         self.address.as_deref().unwrap_or("127.0.0.1")
     }
 }

@@ -19,7 +19,7 @@ impl WorkerFailure {
         Self { cause: Cause::Error, reason: reason.into() }
     }
     /// Like [`Self::error`], with the error's whole chain of causes as the message.
-    pub(crate) fn caused(error: &dyn std::error::Error) -> Self {
+    pub(crate) fn with_cause_chain(error: &dyn std::error::Error) -> Self {
         Self::error(chain(error))
     }
     pub(crate) fn outcome(self) -> Outcome {

@@ -259,7 +259,7 @@ mod tests {
     }
 
     /// Returns whether the future is ready on its first poll.
-    fn is_over_at_once(future: std::pin::Pin<&mut impl Future<Output = ()>>) -> bool {
+    fn is_ready_on_first_poll(future: std::pin::Pin<&mut impl Future<Output = ()>>) -> bool {
         let mut context = std::task::Context::from_waker(std::task::Waker::noop());
         future.poll(&mut context).is_ready()
     }
@@ -281,7 +281,7 @@ mod tests {
         board.update_now(&key(2), |report| report.phase = Phase::Released as i32);
         // Ready immediately, without yielding to a timer.
         let first = std::pin::pin!(board.urgent());
-        assert!(is_over_at_once(first), "it waits");
+        assert!(is_ready_on_first_poll(first), "it waits");
         let told = board.take(false).expect("both");
         assert_eq!(told.workers.len(), 2);
         assert_eq!(told.workers[0].phase, Phase::Released as i32);

@@ -63,7 +63,7 @@ fn execute(reconciler: &Reconciler, effect: CoreEffect) -> Option<CoreInput> {
             }
             None
         }
-        CoreEffect::Prepare(key) => with_job(&ctx.registry, &key, |job| {
+        CoreEffect::Prepare(key) => with_worker_handle(&ctx.registry, &key, |job| {
             hold_devices(ctx, job);
             worker::try_prepare_inline(ctx, job).or_else(|| {
                 let (task_ctx, job) = (ctx.clone(), job.clone());
@@ -71,7 +71,7 @@ fn execute(reconciler: &Reconciler, effect: CoreEffect) -> Option<CoreInput> {
                 None
             })
         }),
-        CoreEffect::CancelPrepare(key) => with_job(&ctx.registry, &key, |job| {
+        CoreEffect::CancelPrepare(key) => with_worker_handle(&ctx.registry, &key, |job| {
             job.cancel.cancel();
             None
         }),
@@ -79,27 +79,27 @@ fn execute(reconciler: &Reconciler, effect: CoreEffect) -> Option<CoreInput> {
             reconciler.heartbeat_now.notify_one();
             None
         }
-        CoreEffect::Hold { key, until_ms } => with_job(&ctx.registry, &key, |job| {
+        CoreEffect::Hold { key, until_ms } => with_worker_handle(&ctx.registry, &key, |job| {
             job.set_lease_deadline(until_ms);
             None
         }),
-        CoreEffect::Start(key) => with_job(&ctx.registry, &key, |job| {
+        CoreEffect::Start(key) => with_worker_handle(&ctx.registry, &key, |job| {
             let (task_ctx, job) = (ctx.clone(), job.clone());
             ctx.tasks.spawn("start", async move { worker::start(&task_ctx, &job).await });
             None
         }),
-        CoreEffect::Follow(key) => with_job(&ctx.registry, &key, |job| {
+        CoreEffect::Follow(key) => with_worker_handle(&ctx.registry, &key, |job| {
             follow(ctx, &reconciler.logs, job);
             None
         }),
-        CoreEffect::Stop { key, grace_ms } => with_job(&ctx.registry, &key, |job| {
+        CoreEffect::Stop { key, grace_ms } => with_worker_handle(&ctx.registry, &key, |job| {
             let (paths, job) = (ctx.paths.clone(), job.clone());
             ctx.tasks.spawn("stop", async move {
                 worker::stop(&paths, &job, grace_ms).await;
             });
             None
         }),
-        CoreEffect::Publish { key, stopped } => with_job(&ctx.registry, &key, |job| {
+        CoreEffect::Publish { key, stopped } => with_worker_handle(&ctx.registry, &key, |job| {
             worker::try_publish_inline(ctx, job, stopped).or_else(|| {
                 let (task_ctx, job) = (ctx.clone(), job.clone());
                 ctx.tasks.spawn("publish", async move {
@@ -108,7 +108,7 @@ fn execute(reconciler: &Reconciler, effect: CoreEffect) -> Option<CoreInput> {
                 None
             })
         }),
-        CoreEffect::Hurry(key) => with_job(&ctx.registry, &key, |job| {
+        CoreEffect::Hurry(key) => with_worker_handle(&ctx.registry, &key, |job| {
             job.skip_optional.cancel();
             None
         }),
@@ -141,7 +141,7 @@ fn execute(reconciler: &Reconciler, effect: CoreEffect) -> Option<CoreInput> {
 }
 
 /// Applies `act` to a worker. Does nothing but warn if the worker has been removed.
-fn with_job(
+fn with_worker_handle(
     registry: &WorkerRegistry,
     key: &WorkerKey,
     act: impl FnOnce(&Arc<WorkerHandle>) -> Option<CoreInput>,

@@ -71,8 +71,8 @@ impl DeviceChecker {
             match child.try_wait() {
                 Ok(Some(_)) => break None,
                 Ok(None) if unwanted() => break Some(CheckOutcome::Unwanted),
-                // CPU starvation on the host is not the device's fault, so `hangs` discounts it.
-                Ok(None) if hangs(begun.elapsed(), &child) => {
+                // CPU starvation on the host is not the device's fault, so `has_test_timed_out` discounts it.
+                Ok(None) if has_test_timed_out(begun.elapsed(), &child) => {
                     let took = format!("after {} s", CHECK_TIMEOUT.as_secs());
                     break Some(CheckOutcome::bad(Symptom::CheckHangs, took));
                 }
@@ -116,12 +116,12 @@ impl DeviceChecker {
 }
 
 /// Returns whether a test has timed out, not counting the time it spent waiting for a CPU.
-fn hangs(took: Duration, child: &Child) -> bool {
-    took >= CHECK_TIMEOUT && took >= CHECK_TIMEOUT + starved(child)
+fn has_test_timed_out(took: Duration, child: &Child) -> bool {
+    took >= CHECK_TIMEOUT && took >= CHECK_TIMEOUT + cpu_wait_time(child)
 }
 
 /// Returns how long a process has been runnable without running.
-fn starved(child: &Child) -> Duration {
+fn cpu_wait_time(child: &Child) -> Duration {
     // The second field, in nanoseconds. Kernels without scheduler statistics do not have this file.
     let told = std::fs::read_to_string(format!("/proc/{}/schedstat", child.id())).ok();
     let waited_ns: Option<u64> = told.and_then(|text| text.split_whitespace().nth(1)?.parse().ok());

@@ -15,12 +15,12 @@ const NUMBERS: &str = "/proc/driver/nvidia-caps/mig-minors";
 
 /// Returns the device file of a physical GPU, or nothing if the driver does not report its minor
 /// number.
-pub(crate) fn of_device(device: &Device<'_>) -> Vec<PathBuf> {
+pub(crate) fn gpu_device_files(device: &Device<'_>) -> Vec<PathBuf> {
     device.minor_number().ok().map(file).into_iter().collect()
 }
 
 /// Returns the device files of all physical GPUs in `/dev`, without consulting the driver.
-pub(crate) fn of_all_devices() -> Vec<PathBuf> {
+pub(crate) fn all_gpu_device_files() -> Vec<PathBuf> {
     let is_one = |name: &str| {
         let number = name.strip_prefix("nvidia");
         number.is_some_and(|n| !n.is_empty() && n.bytes().all(|byte| byte.is_ascii_digit()))
@@ -46,7 +46,7 @@ pub(crate) fn of_slice(
     slice: &Device<'_>,
     numbers: &str,
 ) -> Vec<PathBuf> {
-    let mut files = of_device(parent);
+    let mut files = gpu_device_files(parent);
     if let (Ok(device), Some(instance)) = (parent.minor_number(), instance(nvml, slice)) {
         files.extend(keys(numbers, device, instance).into_iter().flatten());
     }

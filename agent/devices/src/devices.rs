@@ -148,11 +148,11 @@ impl DeviceManager {
     /// unusable.
     pub fn open(config: &DevicesConfig) -> Result<Self, DevicesError> {
         let devices = Self::begin(config)?;
-        devices.first_look(FIRST_POLL_TIMEOUT)?;
+        devices.wait_for_first_poll(FIRST_POLL_TIMEOUT)?;
         Ok(devices)
     }
 
-    /// Starts monitoring the devices without waiting for the first poll. Until [`Self::first_look`]
+    /// Starts monitoring the devices without waiting for the first poll. Until [`Self::wait_for_first_poll`]
     /// returns, the only known devices are those for which an earlier agent recorded a fault.
     ///
     /// # Errors
@@ -177,7 +177,7 @@ impl DeviceManager {
         let records = config.records.clone().filter(|_| is_real);
         let known = DeviceRegistry::load(records, logged, now());
         let state = MonitorState {
-            known: if config.beside_agent { known.unkept() } else { known },
+            known: if config.beside_agent { known.without_persistence() } else { known },
             begun: 0,
             done: 0,
             news: 0,
@@ -208,7 +208,7 @@ impl DeviceManager {
     ///
     /// # Errors
     /// Fails if an explicitly configured library is unusable.
-    pub fn first_look(&self, within: Duration) -> Result<(), DevicesError> {
+    pub fn wait_for_first_poll(&self, within: Duration) -> Result<(), DevicesError> {
         let first = self.inner.until(within, |state| state.done > 0);
         match (&self.library, &first.library) {
             (Some(path), Some(why)) => {
@@ -235,7 +235,7 @@ impl DeviceManager {
         let mut files = self.inner.lock().known.files_of_others(own);
         if own.is_empty() {
             // The driver may not have reported the devices yet.
-            files.extend(device_files::of_all_devices());
+            files.extend(device_files::all_gpu_device_files());
             files.sort();
             files.dedup();
         }
@@ -431,7 +431,7 @@ impl MonitorShared {
     }
 
     /// Records that the driver is missing or has been unloaded.
-    pub(crate) fn no_driver(&self, why: &str, library: bool) {
+    pub(crate) fn record_driver_missing(&self, why: &str, library: bool) {
         tracing::debug!(why, "no NVIDIA driver; this node offers no devices");
         self.change(|state| {
             state.library = library.then(|| why.to_owned());

@@ -96,7 +96,7 @@ impl DriverClient {
     }
 
     /// Returns whether `number` identifies the current helper rather than an earlier one.
-    pub(crate) fn is_from(&self, number: u32) -> bool {
+    pub(crate) fn is_current_helper(&self, number: u32) -> bool {
         self.helper.is_some() && number == self.started
     }
 

@@ -21,7 +21,7 @@ pub(crate) struct MemoryInfo {
 pub(crate) fn memory(nvml: &Nvml, device: &Device<'_>) -> Result<MemoryInfo, NvmlError> {
     let told = device.memory_info();
     let told = told.map(|memory| (memory.total, memory.used, Some(ByteSize(memory.reserved))));
-    let (total, used, reserved) = or_older(told, || {
+    let (total, used, reserved) = or_legacy_call(told, || {
         let call = nvml_sym(nvml.lib().nvmlDeviceGetMemoryInfo.as_ref())?;
         let mut told = MaybeUninit::zeroed();
         // SAFETY: the handle belongs to this library and lives as long as `device`. The call writes
@@ -38,16 +38,16 @@ pub(crate) fn memory(nvml: &Nvml, device: &Device<'_>) -> Result<MemoryInfo, Nvm
 
 /// Returns the compute processes on a device.
 pub(crate) fn compute_processes(device: &Device<'_>) -> Result<Vec<ProcessInfo>, NvmlError> {
-    or_older(device.running_compute_processes(), || device.running_compute_processes_v2())
+    or_legacy_call(device.running_compute_processes(), || device.running_compute_processes_v2())
 }
 
 /// Returns the graphics processes on a device.
 pub(crate) fn graphics_processes(device: &Device<'_>) -> Result<Vec<ProcessInfo>, NvmlError> {
-    or_older(device.running_graphics_processes(), || device.running_graphics_processes_v2())
+    or_legacy_call(device.running_graphics_processes(), || device.running_graphics_processes_v2())
 }
 
 /// Returns the first result, or that of `older` if the driver lacks the newer function.
-fn or_older<T>(
+fn or_legacy_call<T>(
     told: Result<T, NvmlError>,
     older: impl FnOnce() -> Result<T, NvmlError>,
 ) -> Result<T, NvmlError> {

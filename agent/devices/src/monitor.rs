@@ -45,7 +45,7 @@ pub(crate) fn run(inner: &MonitorShared, mut source: DeviceSource, inbox: &Recei
             (Ok(MonitorEvent::Stop) | Err(RecvTimeoutError::Disconnected), _) => return,
             (Ok(MonitorEvent::Look), _) => next = Instant::now(),
             (Ok(MonitorEvent::Said(number, said)), DeviceSource::Driver(driver))
-                if driver.is_from(number) =>
+                if driver.is_current_helper(number) =>
             {
                 match said {
                     HelperMessage::Devices(found) => {
@@ -68,12 +68,12 @@ pub(crate) fn run(inner: &MonitorShared, mut source: DeviceSource, inbox: &Recei
                     HelperMessage::Gone { why, library } => {
                         driver.drop_helper();
                         asked = None;
-                        inner.no_driver(&why, library);
+                        inner.record_driver_missing(&why, library);
                     }
                 }
             }
             (Ok(MonitorEvent::Over(number)), DeviceSource::Driver(driver))
-                if driver.is_from(number) =>
+                if driver.is_current_helper(number) =>
             {
                 driver.drop_helper();
                 asked = None;

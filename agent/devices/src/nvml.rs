@@ -122,7 +122,7 @@ impl NvmlReader {
             pci,
             numa_node: address.and_then(|address| address.numa_node(Path::new(pci::DEVICES))),
             nvlink_peers: peers,
-            files: device_files::of_device(device),
+            files: device_files::gpu_device_files(device),
             ..DeviceInfo::default()
         };
         (info, nvlinks)

@@ -140,7 +140,7 @@ impl DeviceRegistry {
     }
 
     /// Disables persistence, so that later changes stay in memory.
-    pub(crate) fn unkept(self) -> Self {
+    pub(crate) fn without_persistence(self) -> Self {
         Self { file: None, ..self }
     }
 
@@ -151,7 +151,7 @@ impl DeviceRegistry {
         in_use: DeviceOccupants,
         at: TimestampMs,
     ) {
-        self.note_users(in_use);
+        self.update_occupants(in_use);
         for (info, sample) in found.iter().filter(|(info, _)| info.slice_of.is_none()) {
             self.records.entry(info.uuid.clone()).or_default().read(sample);
         }
@@ -191,7 +191,7 @@ impl DeviceRegistry {
 
     /// Updates the occupants. A device is busy only after two consecutive samples show an occupant,
     /// because one sample may catch a short-lived process.
-    fn note_users(&mut self, mut in_use: DeviceOccupants) {
+    fn update_occupants(&mut self, mut in_use: DeviceOccupants) {
         in_use.retain(|uuid, _| !self.checking.contains(uuid));
         let is_read = |uuid: &str| {
             self.devices.iter().any(|(info, sample)| info.uuid == uuid && sample.at.get() > 0)

@@ -59,7 +59,7 @@ fn check(cuda: &Cuda) -> SelfTestResult {
     if let Err(refused) = cuda.start() {
         return SelfTestResult::NoCuda { why: refused.to_string() };
     }
-    on_device(cuda).unwrap_or_else(|refused| match is_its_fault(refused.code) {
+    run_device_self_test(cuda).unwrap_or_else(|refused| match is_cuda_device_fault(refused.code) {
         true => SelfTestResult::Failed { why: refused.to_string() },
         false => SelfTestResult::Unchecked { why: refused.to_string() },
     })
@@ -67,13 +67,13 @@ fn check(cuda: &Cuda) -> SelfTestResult {
 
 /// Returns whether a CUDA error code indicates a device fault. Other errors may be caused by other
 /// users of the device or by the installed software.
-fn is_its_fault(code: i32) -> bool {
+fn is_cuda_device_fault(code: i32) -> bool {
     // From `cuda.h`: uncorrectable ECC and NVLink errors, then the errors that a correct kernel
     // hits on a failing device.
     matches!(code, 214 | 220 | 700 | 702 | 714..=719 | 999)
 }
 
-fn on_device(cuda: &Cuda) -> Result<SelfTestResult, CudaError> {
+fn run_device_self_test(cuda: &Cuda) -> Result<SelfTestResult, CudaError> {
     cuda.begin()?;
     let memory = cuda.allocate(BYTES)?;
     let (sent, back) = (cuda.allocate_host(BYTES)?, cuda.allocate_host(BYTES)?);

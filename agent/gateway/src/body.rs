@@ -89,7 +89,7 @@ impl ReplayableBody {
     }
 
     /// Returns whether the body can still be replayed in full for a retry.
-    pub(crate) fn can_repeat(&self) -> bool {
+    pub(crate) fn can_replay_body(&self) -> bool {
         !lock(&self.0).too_long
     }
 

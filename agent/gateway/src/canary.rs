@@ -62,7 +62,7 @@ impl CanaryMonitor {
     }
 
     /// Returns `true` only on the first call, so that a warning is logged once.
-    pub(crate) fn say_once(&mut self) -> bool {
+    pub(crate) fn should_warn_once(&mut self) -> bool {
         !std::mem::replace(&mut self.said, true)
     }
 

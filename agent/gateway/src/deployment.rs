@@ -240,7 +240,7 @@ impl Deployment {
             let revision = &entry.revision;
             let latch = state.latch.as_ref().filter(|latch| {
                 latch.revision == number
-                    && self.shared.latches.may_be_said(&self.project, &self.name)
+                    && self.shared.latches.is_latch_reportable(&self.project, &self.name)
             });
             let counters = &revision.counters;
             let is_ready = revision.is_ready();

@@ -116,7 +116,11 @@ impl LatchStore {
 
     /// Returns whether a deployment's latch may be reported, which requires that writing it has
     /// succeeded or failed.
-    pub(crate) fn may_be_said(&self, project: &ProjectName, deployment: &DeploymentName) -> bool {
+    pub(crate) fn is_latch_reportable(
+        &self,
+        project: &ProjectName,
+        deployment: &DeploymentName,
+    ) -> bool {
         let known = self.lock();
         let key = (project.clone(), deployment.clone());
         known.changed_at.get(&key).is_none_or(|change| *change <= known.tried)
@@ -181,9 +185,9 @@ mod tests {
         let (project, deployment) = (latch(2).project, latch(2).deployment);
         assert_eq!(latches.get(&project, &deployment), None);
         latches.set(latch(2));
-        assert!(!latches.may_be_said(&project, &deployment));
+        assert!(!latches.is_latch_reportable(&project, &deployment));
         latches.write().expect("room on the disk");
-        assert!(latches.may_be_said(&project, &deployment));
+        assert!(latches.is_latch_reportable(&project, &deployment));
         let again = LatchStore::open(folder.path()).expect("its own file");
         assert_eq!(again.get(&project, &deployment), Some(latch(2)));
     }

@@ -147,7 +147,7 @@ impl Proxy {
                         continue;
                     }
                     None => {
-                        not_rescued(&failures);
+                        unmark_rescued_errors(&failures);
                         let why = deployment.why_not();
                         return response::not_ready(deployment.name.as_str(), &why);
                     }
@@ -164,11 +164,11 @@ impl Proxy {
                     let next = is_retriable.then(|| self.next(&exchange, &tried, outgoing, false));
                     let Some(next) = next.flatten() else {
                         if is_error(&answer) {
-                            not_rescued(&failures);
+                            unmark_rescued_errors(&failures);
                         }
                         return self.pass_on(deployment, answer, exchange, on_upgrade.take(), id);
                     };
-                    rescue(&mut exchange, &mut failures);
+                    mark_error_rescued(&mut exchange, &mut failures);
                     tried.push(Arc::clone(&exchange.replica));
                     revision = next;
                     continue;
@@ -183,20 +183,20 @@ impl Proxy {
                 replica = %exchange.replica.replica.task, problem = failed.problem,
                 "a replica failed a request"
             );
-            if failed.unsent && exchange.replica.doubt() {
+            if failed.unsent && exchange.replica.mark_replica_unready() {
                 exchange.revision.status().detail =
                     format!("{}: {}", exchange.replica.replica.task, failed.problem);
                 deployment.readiness_changed();
             }
             match self.next(&exchange, &tried, outgoing, failed.unsent) {
                 Some(next) => {
-                    rescue(&mut exchange, &mut failures);
+                    mark_error_rescued(&mut exchange, &mut failures);
                     tried.push(Arc::clone(&exchange.replica));
                     revision = next;
                 }
                 None => {
                     exchange.failed();
-                    not_rescued(&failures);
+                    unmark_rescued_errors(&failures);
                     deployment.remember(id, &revision, exchange.shares(), true);
                     let error = format!(
                         "revision {} of `{}` gave no answer: {}",
@@ -219,7 +219,7 @@ impl Proxy {
         unsent: bool,
     ) -> Option<Arc<Revision>> {
         let may_repeat = unsent || outgoing.is_idempotent();
-        if tried.len() + 1 >= TRIES_MAX || !may_repeat || !outgoing.body.can_repeat() {
+        if tried.len() + 1 >= TRIES_MAX || !may_repeat || !outgoing.body.can_replay_body() {
             return None;
         }
         // Reload the split, because this failure may just have shifted the traffic.
@@ -258,7 +258,7 @@ impl Proxy {
                 by_user: true,
                 problem: format!("nothing came of the request's body for {waited} s"),
             }),
-            Ok(Err(error)) if is_by_user(&error) => Err(AttemptFailure {
+            Ok(Err(error)) if is_client_body_error(&error) => Err(AttemptFailure {
                 status: StatusCode::BAD_REQUEST,
                 unsent: false,
                 by_user: true,
@@ -311,14 +311,14 @@ impl Proxy {
 /// Records an error that a retry hides from the client. It is marked as rescued before the error
 /// monitor sees it, because the monitor may roll back immediately and report how many requests were
 /// affected.
-fn rescue(exchange: &mut RequestAttempt, failures: &mut Vec<Arc<Revision>>) {
+fn mark_error_rescued(exchange: &mut RequestAttempt, failures: &mut Vec<Arc<Revision>>) {
     exchange.revision.counters.rescued.fetch_add(1, Ordering::Relaxed);
     failures.push(Arc::clone(&exchange.revision));
     exchange.failed();
 }
 
-/// Undoes `rescue` for the earlier attempts, because the client got an error after all.
-fn not_rescued(failures: &[Arc<Revision>]) {
+/// Undoes `mark_error_rescued` for the earlier attempts, because the client got an error after all.
+fn unmark_rescued_errors(failures: &[Arc<Revision>]) {
     for failed in failures {
         failed.counters.rescued.fetch_sub(1, Ordering::Relaxed);
     }
@@ -330,7 +330,7 @@ fn is_error(answer: &Response<Incoming>) -> bool {
 }
 
 /// Returns whether sending failed because reading the client's body failed.
-fn is_by_user(error: &hyper_util::client::legacy::Error) -> bool {
+fn is_client_body_error(error: &hyper_util::client::legacy::Error) -> bool {
     let cause = std::error::Error::source(error);
     cause.and_then(|cause| cause.downcast_ref::<hyper::Error>()).is_some_and(hyper::Error::is_user)
 }

@@ -36,7 +36,7 @@ pub(crate) async fn keep_probing(
     let gone = replica.gone.clone();
     let probing = async {
         loop {
-            become_ready(&deployment, &revision, &replica, &client).await;
+            probe_until_ready(&deployment, &revision, &replica, &client).await;
             replica.set_ready();
             tracing::info!(
                 deployment = %deployment.name, revision = revision.number,
@@ -53,7 +53,7 @@ pub(crate) async fn keep_probing(
     }
 }
 
-async fn become_ready(
+async fn probe_until_ready(
     deployment: &Deployment,
     revision: &Revision,
     replica: &ReplicaState,
@@ -77,7 +77,7 @@ async fn become_ready(
                 }
             }
         }
-        if revision.fail_if_late(Instant::now()) {
+        if revision.fail_if_readiness_timed_out(Instant::now()) {
             tracing::warn!(
                 deployment = %deployment.name, revision = revision.number,
                 detail = revision.status().detail, "revision did not become ready"

@@ -47,7 +47,7 @@ impl ReplicaState {
 
     /// Marks the replica as unready after a connection failure, until it passes another probe.
     /// Returns whether it was ready before.
-    pub(crate) fn doubt(&self) -> bool {
+    pub(crate) fn mark_replica_unready(&self) -> bool {
         let was = self.ready.swap(false, Ordering::AcqRel);
         if was {
             self.doubted.notify_one();

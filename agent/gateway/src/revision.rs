@@ -119,7 +119,7 @@ impl Revision {
 
     /// Marks the revision as failed if its readiness timeout has expired. Returns whether it newly
     /// failed.
-    pub(crate) fn fail_if_late(&self, now: Instant) -> bool {
+    pub(crate) fn fail_if_readiness_timed_out(&self, now: Instant) -> bool {
         let mut status = self.status();
         let within = Duration::from_millis(self.ready.within_ms);
         let late = status.unready_since.is_some_and(|since| now - since >= within);

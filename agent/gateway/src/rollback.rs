@@ -44,7 +44,7 @@ impl Deployment {
             return;
         };
         if !target {
-            if watch.say_once() {
+            if watch.should_warn_once() {
                 tracing::warn!(
                     deployment = %self.name, revision = number, reason = watch.reason(share),
                     "the error watch crossed, but there is no revision to go back to"

@@ -46,7 +46,7 @@ impl Account {
         std::thread::scope(|scope| {
             let thread = std::thread::Builder::new().name("reading".into());
             let reading =
-                thread.spawn_scoped(scope, || self.read_from_now_on().map(|()| work()))?;
+                thread.spawn_scoped(scope, || self.assume_fs_identity().map(|()| work()))?;
             reading.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
         })
     }
@@ -56,8 +56,8 @@ impl Account {
     ///
     /// # Errors
     /// Fails if this process cannot assume the user's identity.
-    pub fn read_from_now_on(&self) -> io::Result<()> {
-        sys::read_as(&self.user)
+    pub fn assume_fs_identity(&self) -> io::Result<()> {
+        sys::set_thread_fs_identity(&self.user)
     }
 }
 

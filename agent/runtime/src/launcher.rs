@@ -20,7 +20,7 @@ use nix::sys::socket::{
 use nix::unistd::pipe2;
 
 use crate::exec_helper;
-use crate::secrets::{SECRETS_MAX, StageSecrets, in_memory};
+use crate::secrets::{SECRETS_MAX, StageSecrets, create_secret_memfd};
 use crate::shim::FREE;
 use crate::spec::IsolationMode;
 use crate::worker::WorkerDir;
@@ -121,7 +121,7 @@ impl Launcher {
     ///
     /// # Errors
     /// Fails if the kernel rejects the move. Shims then stay in the agent's cgroup.
-    pub fn live_in(&self, cgroup: &Path) -> io::Result<()> {
+    pub fn set_shim_cgroup(&self, cgroup: &Path) -> io::Result<()> {
         let home = self.home.get_or_init(|| cgroup.join("cgroup.procs"));
         self.lock().as_ref().map_or(Ok(()), |zygote| zygote.enter(home))
     }
@@ -211,7 +211,7 @@ impl Launcher {
         let line = match idle {
             Some(line) => line,
             None => {
-                let (ours, theirs) = packets()?;
+                let (ours, theirs) = seqpacket_socket_pair()?;
                 fds.insert(0, theirs.as_raw_fd());
                 let mut zygote = self.lock();
                 let sent = send(&zygote.as_ref().ok_or(io::ErrorKind::NotConnected)?.socket, &fds);
@@ -275,7 +275,7 @@ impl Launcher {
 
     fn start_zygote(&self) -> Result<Zygote, LaunchError> {
         let failed = |source| LaunchError::Zygote { binary: self.binary.clone(), source };
-        let (ours, theirs) = packets().map_err(failed)?;
+        let (ours, theirs) = seqpacket_socket_pair().map_err(failed)?;
         let child = self
             .program()
             .arg(ZYGOTE)
@@ -318,7 +318,7 @@ impl Drop for Zygote {
     }
 }
 
-fn packets() -> io::Result<(OwnedFd, OwnedFd)> {
+fn seqpacket_socket_pair() -> io::Result<(OwnedFd, OwnedFd)> {
     let (kind, flags) = (SockType::SeqPacket, SockFlag::SOCK_CLOEXEC);
     Ok(socketpair(AddressFamily::Unix, kind, None, flags)?)
 }
@@ -342,7 +342,7 @@ fn secret_file(secrets: &[(String, String)]) -> Result<Option<OwnedFd>, String> 
     if bytes.len() > SECRETS_MAX {
         return Err(format!("its secrets have {} bytes, 1 MiB fit", bytes.len()));
     }
-    in_memory(bytes).map(Some).map_err(|e| format!("cannot pass its secrets: {e}"))
+    create_secret_memfd(bytes).map(Some).map_err(|e| format!("cannot pass its secrets: {e}"))
 }
 
 #[cfg(test)]

@@ -18,7 +18,8 @@ use crate::sys::{pidfd_open, pidfd_signal};
 /// Returns whether this process has a negative OOM score adjustment, which its children inherit.
 pub(crate) fn is_oom_protected() -> bool {
     static IS_SPARED: OnceLock<bool> = OnceLock::new();
-    let read = || std::fs::read_to_string(oom_score("self")).is_ok_and(|s| s.starts_with('-'));
+    let read =
+        || std::fs::read_to_string(oom_score_adj_path("self")).is_ok_and(|s| s.starts_with('-'));
     *IS_SPARED.get_or_init(read)
 }
 
@@ -27,13 +28,13 @@ pub(crate) fn is_oom_protected() -> bool {
 pub(crate) fn drop_oom_protection(process: impl Display) {
     if is_oom_protected() {
         // The process may have exited.
-        let _ = std::fs::write(oom_score(process), "0");
+        let _ = std::fs::write(oom_score_adj_path(process), "0");
     }
 }
 
 /// Returns the path of a process's OOM score adjustment, which ranges from -1000 (never killed) to
 /// 1000.
-fn oom_score(process: impl Display) -> String {
+fn oom_score_adj_path(process: impl Display) -> String {
     format!("/proc/{process}/oom_score_adj")
 }
 
@@ -168,7 +169,7 @@ pub(crate) fn notify_descendants(of: Pid, signal: Signal) -> usize {
 
 /// Sends a signal to a worker's containerized processes that handle or block it. Returns how many
 /// were signalled.
-pub(crate) fn notify_contained(uid: &str, signal: Signal) -> usize {
+pub(crate) fn notify_container_processes(uid: &str, signal: Signal) -> usize {
     notify(contained(uid, 0), signal)
 }
 
@@ -300,7 +301,7 @@ pub fn kill_marked(uid: &str) {
     for _ in 0..2 {
         for pid in pids() {
             if is_marked(pid, uid)
-                && let Some(handle) = open_marked(pid, uid)
+                && let Some(handle) = open_marked_process(pid, uid)
             {
                 let _ = handle.signal(Signal::SIGKILL);
             }
@@ -311,7 +312,7 @@ pub fn kill_marked(uid: &str) {
 
 /// Opens a handle on a process if it carries the worker's marker. The marker is read *after* the
 /// handle is opened, so an unrelated process that has reused the PID is never hit (F30).
-pub(crate) fn open_marked(pid: i32, uid: &str) -> Option<ProcessHandle> {
+pub(crate) fn open_marked_process(pid: i32, uid: &str) -> Option<ProcessHandle> {
     let handle = ProcessHandle::open(Pid::from_raw(pid)).ok()?;
     is_marked(pid, uid).then_some(handle)
 }

@@ -99,7 +99,7 @@ impl Drop for StageSecrets {
 ///
 /// Unlike a pipe, the file accepts all data before anything reads it. A user who has many pipes
 /// gets new ones that hold only 8 KiB (pipe(7)).
-pub(crate) fn in_memory(mut text: Vec<u8>) -> io::Result<OwnedFd> {
+pub(crate) fn create_secret_memfd(mut text: Vec<u8>) -> io::Result<OwnedFd> {
     let make = |flags| memfd_create(c"runyard-variables", MFdFlags::MFD_CLOEXEC | flags);
     // A host may allow only non-executable memfds (`vm.memfd_noexec`), but kernels before 6.3
     // reject the flag.

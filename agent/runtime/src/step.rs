@@ -70,7 +70,7 @@ pub(crate) fn run(
     let mut lines = LineSplitter { log, part: Vec::new(), tail: VecDeque::new() };
     let went = follow(reader, &mut lines);
     if !matches!(went, Ok(ControlFlow::Continue(()))) {
-        end_all(&mut child);
+        kill_command_process_group(&mut child);
     }
     let status = child.wait().map_err(failed("wait for"))?;
     Ok(match went.map_err(failed("read the output of"))? {
@@ -111,7 +111,7 @@ where
 
 /// Kills the command's process group, which includes children such as the compilers that pip
 /// starts.
-fn end_all(child: &mut Child) {
+fn kill_command_process_group(child: &mut Child) {
     let group = i32::try_from(child.id()).map(Pid::from_raw);
     if !group.is_ok_and(|group| killpg(group, Signal::SIGKILL).is_ok()) {
         // The child may already have exited. The caller waits for it either way.

@@ -60,14 +60,14 @@ pub(crate) fn fork_to_exec(
 ///
 /// Returns `false` if a signal killed it. Our memory may then be inconsistent, and its descriptors
 /// stay open until we exit.
-pub(crate) fn run_beside(
+pub(crate) fn run_in_shared_memory_process(
     _proof: SingleThreaded,
     flags: libc::c_int,
     stack: &mut [u8],
     mut child: &mut dyn FnMut(),
 ) -> io::Result<bool> {
     extern "C" fn begin(child: *mut libc::c_void) -> libc::c_int {
-        // SAFETY: the pointer is to the `child` argument of `run_beside`, which outlives this
+        // SAFETY: the pointer is to the `child` argument of `run_in_shared_memory_process`, which outlives this
         // process and is not used by anything else in the meantime. A panic cannot unwind past this
         // function and aborts the process.
         unsafe { (*child.cast::<&mut dyn FnMut()>())() };
@@ -273,8 +273,8 @@ pub(crate) fn ignore_signals() {
 
 /// Restores the default action of the signals that [`ignore_signals`] ignored and unblocks all
 /// signals, as a newly executed binary expects.
-pub(crate) fn default_signals() {
-    IGNORED.into_iter().for_each(default_signal);
+pub(crate) fn restore_default_signals() {
+    IGNORED.into_iter().for_each(restore_default_signal);
     // SAFETY: the signal set is a valid local variable.
     unsafe {
         let mut none: libc::sigset_t = std::mem::zeroed();
@@ -284,7 +284,7 @@ pub(crate) fn default_signals() {
 }
 
 /// Restores a signal's default action.
-pub(crate) fn default_signal(signal: Signal) {
+pub(crate) fn restore_default_signal(signal: Signal) {
     // SAFETY: `SIG_DFL` installs no handler.
     unsafe { libc::signal(signal as libc::c_int, libc::SIG_DFL) };
 }
@@ -317,7 +317,7 @@ pub(crate) fn set_rlimit(resource: i32, soft: u64, hard: u64) -> io::Result<()> 
 
 /// Gives only the current thread the file system identity of `user`, without root's access to other
 /// users' files.
-pub(crate) fn read_as(user: &UnixUser) -> io::Result<()> {
+pub(crate) fn set_thread_fs_identity(user: &UnixUser) -> io::Result<()> {
     // SAFETY: the pointer and length describe a valid array, which the kernel only reads.
     //
     // This uses the raw system call because libc's wrapper changes all threads.
@@ -340,9 +340,9 @@ pub(crate) fn read_as(user: &UnixUser) -> io::Result<()> {
     set(libc::setfsgid, user.gid).and_then(|()| set(libc::setfsuid, user.uid))
 }
 
-/// Runs `work` as `user`, as with [`read_as`], and then restores the original identity. Only for a
+/// Runs `work` as `user`, as with [`set_thread_fs_identity`], and then restores the original identity. Only for a
 /// single-threaded process that runs as root.
-pub(crate) fn reading_as<T>(
+pub(crate) fn with_fs_identity<T>(
     user: &UnixUser,
     work: impl FnOnce() -> io::Result<T>,
 ) -> io::Result<T> {
@@ -351,6 +351,6 @@ pub(crate) fn reading_as<T>(
         gid: nix::unistd::Gid::effective().as_raw(),
         groups: nix::unistd::getgroups()?.into_iter().map(nix::unistd::Gid::as_raw).collect(),
     };
-    let done = read_as(user).and_then(|()| work());
-    read_as(&root).and(done)
+    let done = set_thread_fs_identity(user).and_then(|()| work());
+    set_thread_fs_identity(&root).and(done)
 }

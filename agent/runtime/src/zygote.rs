@@ -57,7 +57,7 @@ fn serve(proof: SingleThreaded) -> io::Result<()> {
             Ok(true) => {
                 drop(socket);
                 // A keeper waits for its children; the zygote does not.
-                sys::default_signal(Signal::SIGCHLD);
+                sys::restore_default_signal(Signal::SIGCHLD);
                 shim::keep(proof, &line, LaunchRequest::new(&packet, fds));
                 exit_now(0);
             }

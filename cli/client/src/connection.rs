@@ -5,7 +5,7 @@ use std::path::Path;
 
 use runyard_errors::{CliError, CliErrorKind, ErrorContext as _, Result};
 use runyard_transport::token::UserToken;
-use runyard_transport::{ContextStore, CredentialsFile, authorities_from_pem};
+use runyard_transport::{ContextStore, CredentialsFile, trusted_cas_from_pem};
 use runyard_types::Name;
 use rustls::pki_types::CertificateDer;
 
@@ -62,7 +62,7 @@ impl ConnectionConfig {
         };
         let folders = folders && address.is_none();
         let mut connection = match (address, stored) {
-            (None, None) => return Err(no_cluster(paths)),
+            (None, None) => return Err(no_cluster_error(paths)),
             (None, Some(stored)) => Self::of(stored, ca),
             (Some(address), stored) => {
                 let addresses = split_addresses(&address)?;
@@ -93,7 +93,7 @@ impl ConnectionConfig {
             }
         };
         if folders {
-            connection.keep_own_token(global, &var)?;
+            connection.reject_foreign_token(global, &var)?;
         } else if let Some(path) = &global.token_file {
             connection.token = Some(read_token(&files::read_secret(path)?)?);
         } else if let Some(token) = var("RUNYARD_TOKEN") {
@@ -104,7 +104,7 @@ impl ConnectionConfig {
 
     /// Ensures that a cluster named by a directory's config file receives only the token in its own
     /// credentials file. Fails if the user supplied another.
-    fn keep_own_token(
+    fn reject_foreign_token(
         &self,
         global: &GlobalArgs,
         var: &impl Fn(&str) -> Option<String>,
@@ -146,7 +146,7 @@ pub fn read_token(text: &str) -> Result<UserToken> {
 
 /// Reads the cluster's CA certificates from a PEM file. There are two during a CA rotation.
 pub fn read_ca(path: &Path) -> Result<Vec<CertificateDer<'static>>> {
-    authorities_from_pem(&files::read_text(path)?)
+    trusted_cas_from_pem(&files::read_text(path)?)
         .context(CliErrorKind::Usage, || format!("`{}` holds no CA certificate", path.display()))
 }
 
@@ -163,7 +163,7 @@ struct StoredCredentials {
 }
 
 /// Builds the error for when no cluster is configured.
-fn no_cluster(paths: &CliPaths) -> CliError {
+fn no_cluster_error(paths: &CliPaths) -> CliError {
     let mut help =
         "start one with `runyard dev`, or log in with `runyard login HOST:PORT --pin SHA256`"
             .to_owned();

@@ -84,7 +84,7 @@ impl CommandContext {
         if self.global.yes || !asks {
             return Ok(());
         }
-        self.may_ask(question)?;
+        self.check_prompt_allowed(question)?;
         let mut terminal = std::io::stderr().lock();
         // Write errors are ignored: without a prompt, no confirmation arrives.
         let _ = write!(terminal, "{} [y/N] ", runyard_output::plain(question));
@@ -102,7 +102,7 @@ impl CommandContext {
     }
 
     /// Checks that prompting is allowed. Fails under `--no-input`.
-    pub fn may_ask(&self, what: &str) -> Result<()> {
+    pub fn check_prompt_allowed(&self, what: &str) -> Result<()> {
         match self.global.no_input {
             true => Err(CliError::usage(format!("--no-input: cannot ask: {what}"))
                 .help("give the answer by a flag, the environment or stdin; --yes says yes")),

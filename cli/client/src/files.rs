@@ -42,7 +42,7 @@ pub fn read_secret(path: &Path) -> Result<String> {
 }
 
 /// Writes a file atomically. The file has `mode` from its creation.
-pub fn write_whole(path: &Path, text: &str, mode: u32) -> Result<()> {
+pub fn write_file_atomically(path: &Path, text: &str, mode: u32) -> Result<()> {
     use std::io::Write;
     use std::os::unix::fs::OpenOptionsExt;
     let failed = || format!("cannot write `{}`", path.display());
@@ -75,7 +75,7 @@ mod tests {
     fn a41_a_secret_that_others_can_read_is_refused() {
         let dir = tempfile::tempdir().expect("tempdir");
         let path = dir.path().join("token");
-        write_whole(&path, "runyard_1_secret", 0o600).expect("writes");
+        write_file_atomically(&path, "runyard_1_secret", 0o600).expect("writes");
         let mode = fs_err::metadata(&path).expect("exists").permissions().mode();
         assert_eq!(mode & 0o777, 0o600, "created for its owner only");
         assert_eq!(read_secret(&path).expect("is private"), "runyard_1_secret");
@@ -93,10 +93,10 @@ mod tests {
     fn file_write_is_atomic() {
         let dir = tempfile::tempdir().expect("tempdir");
         let missing = dir.path().join("no/such/file");
-        assert!(write_whole(&missing, "x", 0o644).is_err());
+        assert!(write_file_atomically(&missing, "x", 0o644).is_err());
         let path = dir.path().join("a");
-        write_whole(&path, "one", 0o644).expect("writes");
-        write_whole(&path, "two", 0o644).expect("replaces");
+        write_file_atomically(&path, "one", 0o644).expect("writes");
+        write_file_atomically(&path, "two", 0o644).expect("replaces");
         assert_eq!(read_text(&path).expect("reads"), "two");
         assert_eq!(fs_err::read_dir(dir.path()).expect("lists").count(), 1, "no remains");
     }

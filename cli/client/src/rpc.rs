@@ -100,31 +100,31 @@ impl Client {
         }
     }
 
-    fn authorised(&self) -> AuthChannel {
+    fn authenticated_channel(&self) -> AuthChannel {
         InterceptedService::new(self.channel.clone(), self.auth.clone())
     }
 
     /// Returns the service client for runs, logs, events and metrics.
     pub fn runs(&self) -> v1::runs_client::RunsClient<AuthChannel> {
-        v1::runs_client::RunsClient::new(self.authorised())
+        v1::runs_client::RunsClient::new(self.authenticated_channel())
             .max_decoding_message_size(RESPONSE_BYTES_MAX)
     }
 
     /// Returns the service client for models, gates and deployments.
     pub fn models(&self) -> v1::models_client::ModelsClient<AuthChannel> {
-        v1::models_client::ModelsClient::new(self.authorised())
+        v1::models_client::ModelsClient::new(self.authenticated_channel())
             .max_decoding_message_size(RESPONSE_BYTES_MAX)
     }
 
     /// Returns the service client for exec and port forwarding into running workers.
     pub fn workers(&self) -> v1::workers_client::WorkersClient<AuthChannel> {
-        v1::workers_client::WorkersClient::new(self.authorised())
+        v1::workers_client::WorkersClient::new(self.authenticated_channel())
             .max_decoding_message_size(RESPONSE_BYTES_MAX)
     }
 
     /// Returns the service client for nodes, tokens and cluster administration.
     pub fn fleet(&self) -> v1::fleet_client::FleetClient<AuthChannel> {
-        v1::fleet_client::FleetClient::new(self.authorised())
+        v1::fleet_client::FleetClient::new(self.authenticated_channel())
             .max_decoding_message_size(RESPONSE_BYTES_MAX)
     }
 }

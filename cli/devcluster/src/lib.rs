@@ -180,7 +180,7 @@ impl Cluster {
 
     /// Returns the PIDs of the running shims on a node.
     pub fn shims(&self, name: &str) -> Vec<i32> {
-        workers::living_shims(&self.layout.workers(name))
+        workers::running_shim_pids(&self.layout.workers(name))
     }
 
     /// Stops the cluster, continuing after errors.

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use runyard_transport::{CredentialsFile, authorities_from_pem};
+use runyard_transport::{CredentialsFile, trusted_cas_from_pem};
 use serde::Deserialize;
 
 use super::{
@@ -53,7 +53,7 @@ impl Cluster {
         }
         let dir_text = dir.display().to_string();
         let said = self.verb(&["server", "init", "--dir", &dir_text, "-o", "json"])?;
-        let founded: ServerInitOutput = read_answer("server init", &said)?;
+        let founded: ServerInitOutput = parse_command_output("server init", &said)?;
         replace(&self.layout.ca(), &founded.ca_pem)
     }
 
@@ -102,7 +102,7 @@ impl Cluster {
         let (ca, token) = (self.layout.ca(), self.layout.token());
         let credentials = CredentialsFile {
             addresses: vec![self.address()],
-            ca: authorities_from_pem(&read(&ca)?).map_err(|e| damaged(&ca, e.to_string()))?,
+            ca: trusted_cas_from_pem(&read(&ca)?).map_err(|e| damaged(&ca, e.to_string()))?,
             token: Some(
                 read(&token)?
                     .trim()
@@ -144,7 +144,7 @@ impl Cluster {
         command.args(&agent.flags);
         if !dir.join("identity.pem").exists() {
             let said = self.verb(&["token", "create", "agent", &agent.name, "-o", "json"])?;
-            let created: TokenCreateOutput = read_answer("token create", &said)?;
+            let created: TokenCreateOutput = parse_command_output("token create", &said)?;
             // Pass the token in the environment, because every user on the host can read a command
             // line.
             command.env("RUNYARD_JOIN", format!("{}@{}", created.token, self.address()));
@@ -266,7 +266,10 @@ impl Cluster {
     }
 }
 
-fn read_answer<'a, T: Deserialize<'a>>(verb: &str, text: &'a str) -> Result<T, ClusterError> {
+fn parse_command_output<'a, T: Deserialize<'a>>(
+    verb: &str,
+    text: &'a str,
+) -> Result<T, ClusterError> {
     serde_json::from_str(text)
         .map_err(|error| ClusterError::Verb { verb: verb.into(), said: error.to_string() })
 }

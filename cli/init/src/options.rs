@@ -38,7 +38,7 @@ pub(super) fn options(text: &str) -> Vec<ScriptOption> {
     let mut options: Vec<ScriptOption> = Vec::new();
     for call in calls(text) {
         let option = match call.method() {
-            "add_argument" => of_argparse(&call),
+            "add_argument" => parse_argparse_option(&call),
             "option" if is_click(&call) => click(&call, false),
             "argument" if is_click(&call) => click(&call, true),
             _ => None,
@@ -56,7 +56,7 @@ fn is_click(call: &PyCall) -> bool {
 }
 
 /// Parses an `add_argument` call.
-pub(super) fn of_argparse(call: &PyCall) -> Option<ScriptOption> {
+pub(super) fn parse_argparse_option(call: &PyCall) -> Option<ScriptOption> {
     let names = texts(&call.positional);
     let long = names.iter().find(|name| name.starts_with("--"));
     let flag = long.or_else(|| names.iter().find(|name| name.starts_with('-')));

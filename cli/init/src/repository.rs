@@ -81,7 +81,7 @@ pub(super) fn read(root: &Path) -> Repository {
 
 impl Repository {
     /// Returns whether the code snapshot contains `path` or anything under it.
-    pub(super) fn carries(&self, path: &str) -> bool {
+    pub(super) fn snapshot_contains(&self, path: &str) -> bool {
         self.files.has(path) || self.files.has_folder(path)
     }
 

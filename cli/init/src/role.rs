@@ -53,7 +53,7 @@ pub(super) fn role(option: &ScriptOption, writes_model: bool) -> OptionRole {
 }
 
 /// Returns whether an option's name suggests an output path.
-pub(super) fn is_of_output(name: &str) -> bool {
+pub(super) fn is_output_option_name(name: &str) -> bool {
     name.split(['-', '_']).any(|part| OUT.contains(&part))
 }
 
@@ -66,7 +66,7 @@ const ROWS: &[&str] =
     &["rows", "row", "predictions", "prediction", "preds", "pred", "samples", "examples"];
 
 /// Returns whether an option or file name suggests one row per example.
-pub(super) fn is_of_rows(name: &str) -> bool {
+pub(super) fn is_per_example_name(name: &str) -> bool {
     let name = name.rsplit('/').next().unwrap_or_default().to_ascii_lowercase();
     name.split(['-', '_', '.']).any(|part| ROWS.contains(&part))
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use runyard_types::Name;
 
-use crate::options::{OptionType, ScriptOption, of_argparse, options};
+use crate::options::{OptionType, ScriptOption, options, parse_argparse_option};
 use crate::python::{PyCall, PyParameter, PyValue, calls, signature};
 
 /// A subcommand of a script.
@@ -21,12 +21,12 @@ pub(super) struct ScriptSubcommand {
 impl ScriptSubcommand {
     /// Describes an entry point function. It is called directly, so it has no name on the command
     /// line.
-    pub(super) fn of_function(text: &str, function: &str) -> Option<Self> {
+    pub(super) fn describe_entry_point(text: &str, function: &str) -> Option<Self> {
         let decorators =
             text.split(&format!("\ndef {function}(")).next().filter(|before| *before != text)?;
         let begin = decorators.rfind("\n\n").unwrap_or(0);
         let options = match options(&decorators[begin..]) {
-            none if none.is_empty() => own_options(text),
+            none if none.is_empty() => top_level_options(text),
             options => options,
         };
         Some(Self { name: String::new(), function: function.to_owned(), options })
@@ -35,7 +35,7 @@ impl ScriptSubcommand {
 
 /// Returns a script's subcommands, if it has any.
 pub(super) fn subcommands(text: &str) -> Vec<ScriptSubcommand> {
-    let parsers = of_parsers(text);
+    let parsers = find_argparse_subcommands(text);
     if !parsers.is_empty() {
         return parsers;
     }
@@ -54,7 +54,7 @@ pub(super) fn subcommands(text: &str) -> Vec<ScriptSubcommand> {
 
 /// Returns the options of a script without subcommands: its argparse or click options, or the
 /// parameters of the function that Typer or Fire calls.
-pub(super) fn own_options(text: &str) -> Vec<ScriptOption> {
+pub(super) fn top_level_options(text: &str) -> Vec<ScriptOption> {
     let options = options(text);
     if !options.is_empty() || !(text.contains("typer") || text.contains("fire.Fire")) {
         return options;
@@ -66,7 +66,7 @@ pub(super) fn own_options(text: &str) -> Vec<ScriptOption> {
         .into_iter()
         .find(|call| matches!(call.name.as_str(), "typer.run" | "fire.Fire"));
     match called.as_ref().and_then(|call| call.positional.first()) {
-        Some(PyValue::Code(function)) => of_signature(text, function),
+        Some(PyValue::Code(function)) => signature_options(text, function),
         _ => Vec::new(),
     }
 }
@@ -89,7 +89,7 @@ pub(super) fn body<'t>(text: &'t str, function: &str) -> &'t str {
 }
 
 /// Finds argparse subcommands: `p = commands.add_parser("train")` and the arguments added to `p`.
-fn of_parsers(text: &str) -> Vec<ScriptSubcommand> {
+fn find_argparse_subcommands(text: &str) -> Vec<ScriptSubcommand> {
     let mut found: Vec<ScriptSubcommand> = Vec::new();
     let mut by_variable: BTreeMap<String, usize> = BTreeMap::new();
     for call in calls(text) {
@@ -99,10 +99,10 @@ fn of_parsers(text: &str) -> Vec<ScriptSubcommand> {
                 if let Some(variable) = &call.assigned {
                     by_variable.insert(variable.clone(), found.len());
                 }
-                let function = function_of(text, name);
+                let function = guess_subcommand_function(text, name);
                 found.push(ScriptSubcommand { name: name.clone(), function, options: Vec::new() });
             }
-            (_, _, Some(owner)) => found[*owner].options.extend(of_argparse(&call)),
+            (_, _, Some(owner)) => found[*owner].options.extend(parse_argparse_option(&call)),
             _ => {}
         }
     }
@@ -110,7 +110,7 @@ fn of_parsers(text: &str) -> Vec<ScriptSubcommand> {
 }
 
 /// Guesses the function that implements subcommand `name`, by common naming conventions.
-fn function_of(text: &str, name: &str) -> String {
+fn guess_subcommand_function(text: &str, name: &str) -> String {
     let name = name.replace('-', "_");
     let usual = ["", "cmd_", "run_", "do_", "command_"].map(|before| format!("{before}{name}"));
     let usual = usual.into_iter().chain([format!("{name}_model"), format!("{name}_command")]);
@@ -148,18 +148,18 @@ fn subcommand(text: &str, decorators: &str, function: &str) -> Option<ScriptSubc
         _ => function.replace('_', "-"),
     };
     let options = match options(decorators) {
-        none if none.is_empty() => of_signature(text, function),
+        none if none.is_empty() => signature_options(text, function),
         options => options,
     };
     Some(ScriptSubcommand { name, function: function.to_owned(), options })
 }
 
 fn called(text: &str, name: &str, function: &str) -> ScriptSubcommand {
-    let options = of_signature(text, function);
+    let options = signature_options(text, function);
     ScriptSubcommand { name: name.to_owned(), function: function.to_owned(), options }
 }
 
-fn of_signature(text: &str, function: &str) -> Vec<ScriptOption> {
+fn signature_options(text: &str, function: &str) -> Vec<ScriptOption> {
     let is_fire = text.contains("fire.Fire");
     signature(text, function).iter().filter_map(|parameter| option(parameter, is_fire)).collect()
 }
@@ -263,7 +263,7 @@ mod tests {
         assert!(subcommands(typer)[1].options[0].required);
         let (one, _) = typer.split_at(typer.rfind("@app").expect("two"));
         assert!(subcommands(one).is_empty(), "one command of typer has no name");
-        assert_eq!(own_options(one).len(), 2);
+        assert_eq!(top_level_options(one).len(), 2);
         assert!(
             subcommands("@click.command()\n@click.option('--x')\ndef main(x): ...\n").is_empty()
         );
@@ -277,7 +277,7 @@ mod tests {
             shown(&subcommands(&several)),
             ["train=train: --lr --out", "score=score: --model"]
         );
-        let options = own_options(&format!("{text}fire.Fire(train)\n"));
+        let options = top_level_options(&format!("{text}fire.Fire(train)\n"));
         assert_eq!(
             options.iter().map(|o| o.kind).collect::<Vec<_>>(),
             [OptionType::Float, OptionType::Text]

@@ -11,7 +11,7 @@ pub fn report(error: &CliError, json: bool) -> ExitOutcome {
     }
     let text = match json {
         true => format!("{}\n", error.to_json()),
-        false => sanitised(&error.render()),
+        false => escape_error_text(&error.render()),
     };
     // If stderr is closed, there is nowhere to report the failure.
     let _ = std::io::stderr().lock().write_all(text.as_bytes());
@@ -19,6 +19,6 @@ pub fn report(error: &CliError, json: bool) -> ExitOutcome {
 }
 
 /// Escapes control characters, because messages may quote untrusted text.
-fn sanitised(text: &str) -> String {
+fn escape_error_text(text: &str) -> String {
     text.lines().map(|line| format!("{}\n", super::plain(line))).collect()
 }

@@ -88,10 +88,10 @@ mod tests {
     use super::*;
 
     fn all(format: OutputFormat, values: &[Value]) -> String {
-        all_of(0, format, values)
+        render_all_items(0, format, values)
     }
 
-    fn all_of(age_ms: u64, format: OutputFormat, values: &[Value]) -> String {
+    fn render_all_items(age_ms: u64, format: OutputFormat, values: &[Value]) -> String {
         let mut items = StreamingList::new(Some(format), age_ms);
         let mut text: String =
             values.iter().map(|value| items.item(value).expect("a text")).collect();
@@ -114,10 +114,10 @@ mod tests {
     #[test]
     fn stale_list_output_includes_age_ms() {
         for values in [&[][..], &[json!({ "a": 1 })]] {
-            let text = all_of(7, OutputFormat::Json, values);
+            let text = render_all_items(7, OutputFormat::Json, values);
             let document: Value = serde_json::from_str(&text).expect("one document");
             assert_eq!(document["age_ms"], 7, "{text}");
-            assert!(all_of(7, OutputFormat::Yaml, values).contains("\nage_ms: 7\n"));
+            assert!(render_all_items(7, OutputFormat::Yaml, values).contains("\nage_ms: 7\n"));
         }
     }
 

@@ -36,6 +36,8 @@ pub use sanitise::{Sanitiser, plain};
 pub use screen::Screen;
 pub use stage_summary::{remains, waits};
 pub use table::{Cell, Column, Table};
-pub use units::{age, bytes, count, cpus, duration, energy, minute, money, number, percent, time};
+pub use units::{
+    age, bytes, count, cpus, duration, energy, format_money, minute, number, percent, time,
+};
 pub use view::{FormatParser, OutputFormat, Printable, json_of};
-pub use wrap::{fitted, wrapped};
+pub use wrap::{fitted, wrap_text};

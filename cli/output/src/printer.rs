@@ -196,7 +196,7 @@ impl Printer {
     /// document, each part appears under its key; a part with an empty key is merged into the top
     /// level.
     pub fn show_parts(&self, parts: &[(&str, &dyn Printable)]) -> Result<()> {
-        if !self.structured() {
+        if !self.is_structured_format() {
             return parts.iter().try_for_each(|(_, part)| self.show(*part));
         }
         let mut document = serde_json::Map::new();
@@ -227,7 +227,7 @@ impl Printer {
     }
 
     /// Returns whether the format is JSON, JSON Lines, YAML or a template.
-    pub fn structured(&self) -> bool {
+    pub fn is_structured_format(&self) -> bool {
         matches!(
             self.format,
             Some(
@@ -240,7 +240,7 @@ impl Printer {
     }
 
     /// Returns whether the format is anything other than a table for humans.
-    pub fn for_programs(&self) -> bool {
+    pub fn is_machine_readable(&self) -> bool {
         !matches!(self.format, None | Some(OutputFormat::Table | OutputFormat::Wide))
     }
 }

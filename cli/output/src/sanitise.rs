@@ -130,7 +130,7 @@ impl Sanitiser {
                 if after_cr {
                     out.push('\n');
                 }
-                if c == '\t' || !is_harmful(c) {
+                if c == '\t' || !is_unsafe_terminal_char(c) {
                     out.push(c);
                 }
             }
@@ -139,7 +139,7 @@ impl Sanitiser {
 }
 
 /// Returns whether `c` is a control character, or one that reorders or hides text.
-fn is_harmful(c: char) -> bool {
+fn is_unsafe_terminal_char(c: char) -> bool {
     c.is_control()
         || matches!(c, '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{2069}' | '\u{feff}')
 }
@@ -151,7 +151,7 @@ pub fn plain(text: &str) -> String {
     for c in text.chars() {
         match c {
             '\n' | '\t' => out.push(' '),
-            c if is_harmful(c) => out.extend(c.escape_unicode()),
+            c if is_unsafe_terminal_char(c) => out.extend(c.escape_unicode()),
             c => out.push(c),
         }
     }

@@ -4,7 +4,7 @@ use comfy_table::{ColumnConstraint, ContentArrangement, Width, presets};
 
 use crate::look::RenderOptions;
 use crate::sanitise::plain;
-use crate::wrap::wrapped;
+use crate::wrap::wrap_text;
 use crate::{Tone, age, bytes, csv, duration, glyph, minute, time, tone};
 
 /// Spaces between columns, and the indent of overflow lines below a row.
@@ -65,16 +65,16 @@ impl Cell {
         }
     }
     /// Sets the cell's colour.
-    pub fn toned(self, tone: Tone) -> Self {
+    pub fn with_tone(self, tone: Tone) -> Self {
         Self { tone: Some(tone), ..self }
     }
     /// Sets a short form. If the terminal is too narrow, the row shows `brief` and the full text
     /// appears on lines below it.
-    pub fn or_below(self, brief: Self) -> Self {
+    pub fn with_short_form(self, brief: Self) -> Self {
         Self { brief: Some(brief.text), ..self }
     }
     /// Creates a state cell with details in parentheses.
-    pub fn state_and(state: &str, more: &str) -> Self {
+    pub fn state_with_details(state: &str, more: &str) -> Self {
         let mut cell = Self::state(state);
         if !more.is_empty() {
             cell.text = format!("{} ({})", cell.text, plain(more));
@@ -264,7 +264,7 @@ impl Table {
         let cut = self.visible(look, cells).zip(is_brief).filter(|(cell, is_brief)| {
             **is_brief && cell.brief.as_ref().is_some_and(|brief| *brief != cell.text)
         });
-        let lines = cut.flat_map(|(cell, _)| wrapped(&cell.text, room));
+        let lines = cut.flat_map(|(cell, _)| wrap_text(&cell.text, room));
         lines.map(|line| format!("  {line}\n")).collect()
     }
 

@@ -55,7 +55,7 @@ pub fn energy(joules: f64) -> String {
 
 /// Formats amounts, given in millionths per currency, as `8.06 EUR`. Returns `None` if there are
 /// none.
-pub fn money(micros: &BTreeMap<String, u64>) -> Option<String> {
+pub fn format_money(micros: &BTreeMap<String, u64>) -> Option<String> {
     let one = |(currency, micros): (&String, &u64)| match micros.saturating_add(5_000) / 10_000 {
         0 => format!("<0.01 {currency}"),
         cents => format!("{}.{:02} {currency}", cents / 100, cents % 100),
@@ -139,7 +139,9 @@ mod tests {
     #[test]
     fn money_is_rounded_to_cents() {
         let told = |all: &[(&str, u64)]| {
-            money(&all.iter().map(|(currency, micros)| ((*currency).to_owned(), *micros)).collect())
+            format_money(
+                &all.iter().map(|(currency, micros)| ((*currency).to_owned(), *micros)).collect(),
+            )
         };
         assert_eq!(told(&[]), None);
         assert_eq!(told(&[("EUR", 8_064_999)]).as_deref(), Some("8.06 EUR"));

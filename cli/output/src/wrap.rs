@@ -1,7 +1,7 @@
 //! Wraps text to a terminal's width.
 
 /// Wraps text at spaces into lines of at most `width` columns. A longer word gets its own line.
-pub fn wrapped(text: &str, width: usize) -> Vec<String> {
+pub fn wrap_text(text: &str, width: usize) -> Vec<String> {
     let mut lines = vec![String::new()];
     for word in text.split(' ') {
         let line = lines.last_mut().expect("there is always one");
@@ -24,7 +24,7 @@ pub fn fitted(line: &str, width: Option<u16>) -> String {
     let indent = " ".repeat(line.len() - text.len());
     let taken = indent.len() + 2;
     let room = width.map_or(usize::MAX, |width| usize::from(width).saturating_sub(taken));
-    format!("{indent}{}\n", wrapped(text, room).join(&format!("\n{indent}  ")))
+    format!("{indent}{}\n", wrap_text(text, room).join(&format!("\n{indent}  ")))
 }
 
 #[cfg(test)]
@@ -43,13 +43,13 @@ mod tests {
     fn wrapping_breaks_between_words_and_loses_nothing() {
         let text = "start the host anew; if it comes again, have it replaced";
         assert_eq!(
-            wrapped(text, 22),
+            wrap_text(text, 22),
             ["start the host anew;", "if it comes again,", "have it replaced"]
         );
-        assert_eq!(wrapped("a GPU-00000000-0000 b", 8), ["a", "GPU-00000000-0000", "b"]);
+        assert_eq!(wrap_text("a GPU-00000000-0000 b", 8), ["a", "GPU-00000000-0000", "b"]);
         for width in 0..60 {
-            assert_eq!(wrapped(text, width).join(" "), text);
+            assert_eq!(wrap_text(text, width).join(" "), text);
         }
-        assert_eq!(wrapped("", 8), [""]);
+        assert_eq!(wrap_text("", 8), [""]);
     }
 }

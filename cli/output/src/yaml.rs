@@ -23,7 +23,7 @@ fn block(value: &Value, indent: usize, out: &mut String) {
             for item in items {
                 out.push_str(&" ".repeat(indent));
                 out.push('-');
-                item_of(item, indent, out);
+                write_yaml_list_item(item, indent, out);
             }
         }
         other => {
@@ -52,7 +52,7 @@ fn nested(value: &Value, indent: usize, out: &mut String) {
 }
 
 /// Writes a list item. A mapping's first key goes on the same line as the dash.
-fn item_of(value: &Value, indent: usize, out: &mut String) {
+fn write_yaml_list_item(value: &Value, indent: usize, out: &mut String) {
     if is_block(value) {
         let mut text = String::new();
         block(value, indent + 2, &mut text);

@@ -51,7 +51,7 @@ const LINE_BYTES_MAX: usize = 4_095;
 
 /// Prompts for `what` on the terminal and reads one line without echo.
 pub(crate) fn hidden(env: &CommandContext, what: &str) -> Result<String> {
-    env.may_ask(what)?;
+    env.check_prompt_allowed(what)?;
     let input = std::io::stdin();
     let failed = || format!("cannot keep the terminal from showing {what}");
     let before = tcgetattr(&input).context(CliErrorKind::Failed, failed)?;

@@ -17,9 +17,9 @@ use runyard_support::{instant, replace};
 use runyard_types::TimestampMs;
 
 use crate::error::BackupError;
-use crate::format::check_whole;
+use crate::format::verify_backup_file;
 use crate::header::BackupSummary;
-use crate::schedule::superfluous;
+use crate::schedule::backups_to_prune;
 use crate::verify::inspect;
 use crate::write::write;
 
@@ -65,7 +65,7 @@ impl From<ListedBackup> for BackupFile {
 
 /// Returns the backup directory for `dir`, which may be a blob directory, a coordinator's data
 /// directory, or the backup directory itself.
-pub fn backups_of(dir: &Path) -> PathBuf {
+pub fn resolve_backup_dir(dir: &Path) -> PathBuf {
     // If the data directory's blob directory setting is unreadable, look in the data directory
     // itself.
     let shared = remembered(dir).ok().flatten();
@@ -148,7 +148,7 @@ pub fn create_scheduled(
         let saved = TimestampMs(summary.saved_ms.saturating_sub(summary.age_ms));
         Ok(CompletedBackup { due, saved, file: file.clone(), bytes })
     };
-    if let Ok(summary) = check_whole(&path) {
+    if let Ok(summary) = verify_backup_file(&path) {
         return made(summary);
     }
     if !folder.is_dir() {
@@ -163,7 +163,7 @@ pub fn create_scheduled(
     }
     let aside = folder.join(format!("{ASIDE}{}", ulid::Ulid::generate()));
     replace(&path, &aside, |file| write(store, group, view, 0, io::BufWriter::new(file)))?;
-    made(check_whole(&path).map_err(io::Error::other)?)
+    made(verify_backup_file(&path).map_err(io::Error::other)?)
 }
 
 /// Removes old scheduled backups, retaining `keep` of them. Backups of earlier generations are
@@ -173,7 +173,7 @@ pub fn prune(store: &LocalStore, group: &ClusterIdentity, keep: u32) -> Result<(
     // Keep unreadable files: the error may be transient.
     let is_of_now = |one: &ListedBackup| one.order().is_some_and(|at| at.0 == group.generation);
     own.retain(|one| is_own(&one.path) && is_of_now(one));
-    for old in superfluous(&own, keep, |one| check_whole(&one.path).is_ok()) {
+    for old in backups_to_prune(&own, keep, |one| verify_backup_file(&one.path).is_ok()) {
         fs_err::remove_file(&old.path).map_err(BackupError::io(&old.path))?;
         tracing::info!(file = %old.path.display(), "an old backup was removed");
     }
@@ -193,12 +193,12 @@ mod tests {
         let backups = blobs.join(FOLDER);
         fs_err::create_dir_all(&backups).expect("made");
         for named in [&server, &blobs, &backups] {
-            assert_eq!(backups_of(named), backups, "{}", named.display());
+            assert_eq!(resolve_backup_dir(named), backups, "{}", named.display());
         }
         let shared = dir.path().join("shared");
         fs_err::create_dir_all(shared.join(FOLDER)).expect("made");
         remember(&server, &shared).expect("written");
-        assert_eq!(backups_of(&server), shared.join(FOLDER));
-        assert_eq!(backups_of(dir.path()), dir.path());
+        assert_eq!(resolve_backup_dir(&server), shared.join(FOLDER));
+        assert_eq!(resolve_backup_dir(dir.path()), dir.path());
     }
 }

@@ -64,7 +64,7 @@ impl<W: Write> BackupWriter<W> {
         self.put_part()?;
         self.put(&[])?;
         let digest = self.digest.finalize();
-        self.out.write_all(&[*digest.as_bytes(), *key.vouch(&digest).as_bytes()].concat())?;
+        self.out.write_all(&[*digest.as_bytes(), *key.compute_mac(&digest).as_bytes()].concat())?;
         self.out.flush()
     }
 }
@@ -101,9 +101,9 @@ pub(crate) struct BackupTrailer {
 
 impl BackupTrailer {
     /// Verifies the MAC: returns whether a holder of `key` wrote exactly this file.
-    pub(crate) fn is_sealed_by(&self, key: &EncryptionKey) -> bool {
+    pub(crate) fn verify_backup_mac(&self, key: &EncryptionKey) -> bool {
         // Comparison of `blake3::Hash` values is constant-time.
-        key.vouch(&self.digest) == self.seal
+        key.compute_mac(&self.digest) == self.seal
     }
 }
 
@@ -200,7 +200,7 @@ impl BackupReader {
 
 /// Reads a whole backup to verify its checksums and digest, without keeping the state in memory.
 /// Fails if the file is corrupt or truncated.
-pub fn check_whole(path: &Path) -> Result<BackupSummary, BackupError> {
+pub fn verify_backup_file(path: &Path) -> Result<BackupSummary, BackupError> {
     let (header, mut reader) = BackupReader::open(path)?;
     while let BackupPart::State(_) = reader.next()? {}
     Ok(header.summary)
@@ -239,7 +239,7 @@ mod tests {
         loop {
             match reader.next()? {
                 BackupPart::State(part) => state.extend(part),
-                BackupPart::End(ending) => return Ok((state, ending.is_sealed_by(key))),
+                BackupPart::End(ending) => return Ok((state, ending.verify_backup_mac(key))),
             }
         }
     }
@@ -259,7 +259,7 @@ mod tests {
 
         written(&bytes);
         assert_eq!(read(&path, &key).expect("whole"), (state, true));
-        assert_eq!(check_whole(&path).expect("whole"), header().summary);
+        assert_eq!(verify_backup_file(&path).expect("whole"), header().summary);
         let other = EncryptionKey::generate().expect("random bytes");
         assert!(!read(&path, &other).expect("whole").1, "another's seal is none");
 
@@ -267,7 +267,7 @@ mod tests {
             let mut wrong = bytes.clone();
             wrong[at] ^= 4;
             written(&wrong);
-            match check_whole(&path) {
+            match verify_backup_file(&path) {
                 Err(BackupError::Damaged { offset, .. }) => {
                     let near = (at as u64).abs_diff(offset) <= PART_BYTES as u64 + 8;
                     assert!(near, "a flip at {at} is told as {offset}");
@@ -278,10 +278,10 @@ mod tests {
         }
         for length in [0, 7, 12, 400, bytes.len() / 2, bytes.len() - 1] {
             written(&bytes[..length]);
-            assert!(check_whole(&path).is_err(), "cut at {length}");
+            assert!(verify_backup_file(&path).is_err(), "cut at {length}");
         }
         written(&[bytes.as_slice(), b"x"].concat());
-        assert!(check_whole(&path).is_err(), "something follows");
+        assert!(verify_backup_file(&path).is_err(), "something follows");
         // An attacker can recompute the checksums, but not the MAC.
         let mut forged = Vec::new();
         let mut writer = BackupWriter::begin(&mut forged, &header()).expect("written");

@@ -13,9 +13,11 @@ mod schedule;
 mod verify;
 mod write;
 
-pub use directory::{ListedBackup, backups_of, create_scheduled, list, list_in_store, prune};
+pub use directory::{
+    ListedBackup, create_scheduled, list, list_in_store, prune, resolve_backup_dir,
+};
 pub use error::BackupError;
-pub use format::check_whole;
+pub use format::verify_backup_file;
 pub use header::{BackupSummary, StoreSummary};
 pub use restore::{ClusterRecovery, RecoveryReport, RestoreCa, RestoreReport, recover, restore};
 pub use schedule::{BackupAction, next_due};

@@ -25,7 +25,7 @@ struct TwoPeerCluster {
 
 fn start(dir: &Path) -> LockstepPeer<RaftStateMachine> {
     let (identity, _) = directory::load(dir).expect("a group");
-    let group = ClusterId(directory::group_number(&identity.group));
+    let group = ClusterId(directory::cluster_id_number(&identity.group));
     let settings = RaftConfig::new(directory::raft_dir(dir), group, PeerId(identity.peer));
     LockstepPeer::start(settings, Arc::new(OsDisk), RaftStateMachine::new(PublishedState::new()))
         .expect("it starts")

@@ -16,7 +16,7 @@ use runyard_datadir::blob_dir::remember;
 use runyard_datadir::directory;
 use runyard_datadir::error::InitError;
 use runyard_datadir::init::{self, ExternalCa, InitReport, clear_unfinished};
-use runyard_encryption::{EncryptionKey, sealed_with};
+use runyard_encryption::{EncryptionKey, reencrypt_state};
 use runyard_replication::{PublishedState, RaftStateMachine, encode_state};
 
 use crate::error::BackupError;
@@ -89,7 +89,7 @@ pub fn restore(
     dir: &Path,
     authority: RestoreCa<'_>,
 ) -> Result<RestoreReport, BackupError> {
-    init::check_free(dir)?;
+    init::check_no_existing_cluster(dir)?;
     check_owner(dir)?;
     let loaded = LoadedBackup::read(path)?;
     let summary = loaded.header.summary.clone();
@@ -111,7 +111,7 @@ pub fn restore(
             (init::authority(&summary.group, given)?, key)
         }
     };
-    let mut state = sealed_with(&key, &summary.group, loaded.state);
+    let mut state = reencrypt_state(&key, &summary.group, loaded.state);
     state.rebootstrap(None);
     if is_other {
         state.authorities = None;
@@ -123,7 +123,14 @@ pub fn restore(
         remember(dir, Path::new(&summary.store.dir))?;
     }
     let state = encode_state(state);
-    let made = init::found_alone(dir, &summary.group, &ca, &key, generation, Some(&state))?;
+    let made = init::bootstrap_first_coordinator(
+        dir,
+        &summary.group,
+        &ca,
+        &key,
+        generation,
+        Some(&state),
+    )?;
     Ok(RestoreReport { made, generation, summary })
 }
 
@@ -163,7 +170,7 @@ pub fn recover(dir: &Path) -> Result<ClusterRecovery, BackupError> {
     let (identity, _) = directory::load(dir)?;
     check_owner(dir)?;
     directory::check_writable(dir)?;
-    let group = ClusterId(directory::group_number(&identity.group));
+    let group = ClusterId(directory::cluster_id_number(&identity.group));
     let settings = RaftConfig::new(directory::raft_dir(dir), group, PeerId(identity.peer));
     let machine = RaftStateMachine::new(PublishedState::new());
     let mut remains =

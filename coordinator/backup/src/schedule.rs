@@ -42,7 +42,7 @@ pub fn next_due(
 
 /// Returns the backups to prune. Retains `keep` backups (at least one), counting from the newest
 /// intact one, and any damaged ones that are newer.
-pub(crate) fn superfluous<T>(
+pub(crate) fn backups_to_prune<T>(
     newest_first: &[T],
     keep: u32,
     is_whole: impl FnMut(&T) -> bool,
@@ -120,10 +120,14 @@ mod tests {
     #[test]
     fn backup_retention_keeps_newest_intact_and_does_not_count_damaged() {
         let all = [9, 8, 7, 6, 5];
-        assert_eq!(superfluous(&all, 2, |_| true), [7, 6, 5]);
-        assert_eq!(superfluous(&all, 2, |one| *one < 8), [5], "two are damaged and don't count");
-        assert_eq!(superfluous(&all, 0, |_| true), [8, 7, 6, 5]);
-        assert!(superfluous(&all, 2, |_| false).is_empty());
-        assert!(superfluous(&all, 9, |_| true).is_empty());
+        assert_eq!(backups_to_prune(&all, 2, |_| true), [7, 6, 5]);
+        assert_eq!(
+            backups_to_prune(&all, 2, |one| *one < 8),
+            [5],
+            "two are damaged and don't count"
+        );
+        assert_eq!(backups_to_prune(&all, 0, |_| true), [8, 7, 6, 5]);
+        assert!(backups_to_prune(&all, 2, |_| false).is_empty());
+        assert!(backups_to_prune(&all, 9, |_| true).is_empty());
     }
 }

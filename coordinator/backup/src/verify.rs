@@ -114,7 +114,7 @@ impl LoadedBackup {
         };
         let key = &key.named(wanted).ok_or_else(other)?;
         let changed = || BackupError::Changed { path: self.path.clone() };
-        if !self.ending.is_sealed_by(key) {
+        if !self.ending.verify_backup_mac(key) {
             return Err(changed());
         }
         let sealed = hex::decode(&self.header.ca_key).map_err(|_| changed())?;

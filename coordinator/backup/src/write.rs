@@ -3,7 +3,7 @@
 use std::io::{self, Write as _};
 
 use runyard_blobs::LocalStore;
-use runyard_encryption::sealed_with;
+use runyard_encryption::reencrypt_state;
 use runyard_pki::identity::ClusterIdentity;
 use runyard_replication::{StateView, write_state};
 use runyard_support::{VERSION, error_chain, wall_ms};
@@ -21,8 +21,9 @@ pub fn write(
 ) -> io::Result<()> {
     let authorities = group.authorities();
     let ca = &authorities.shown;
-    let key =
-        group.sealing_key_of(&view.state).map_err(|error| io::Error::other(error_chain(&error)))?;
+    let key = group
+        .encryption_key_for_state(&view.state)
+        .map_err(|error| io::Error::other(error_chain(&error)))?;
     let sealed = key.seal(&group.id, ca.key_der()).map_err(io::Error::other)?;
     let header = BackupHeader {
         summary: summary(store, group, view, age_ms, key.id()),
@@ -30,7 +31,7 @@ pub fn write(
         ca_key: hex::encode(sealed),
     };
     let mut writer = BackupWriter::begin(out, &header)?;
-    let state = sealed_with(&key, &group.id, view.state.without_keys());
+    let state = reencrypt_state(&key, &group.id, view.state.without_wrapped_keys());
     write_state(&state, &mut writer).map_err(|error| match error {
         // Return the destination's I/O error itself, without the MessagePack wrapper.
         rmp_serde::encode::Error::InvalidValueWrite(write) => write.into(),

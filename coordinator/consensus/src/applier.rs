@@ -165,7 +165,7 @@ impl<S: StateMachine> Applier<S> {
     }
 
     /// Restores the counters after the last capture could not be saved.
-    pub(crate) fn not_saved(&mut self) {
+    pub(crate) fn record_snapshot_save_failure(&mut self) {
         let (entries, bytes) = std::mem::take(&mut self.captured);
         self.entries_since += entries;
         self.bytes_since += bytes;
@@ -173,7 +173,7 @@ impl<S: StateMachine> Applier<S> {
 
     /// Lets the next capture proceed even without new entries, because the last snapshot is
     /// corrupt.
-    pub(crate) fn not_kept(&mut self) {
+    pub(crate) fn record_snapshot_corruption(&mut self) {
         self.entries_since = self.entries_since.max(1);
     }
 
@@ -233,7 +233,7 @@ mod tests {
                 commit: 0,
                 applied: 0,
                 applied_term: 0,
-                members: Members::of_voters(vec![1]),
+                members: Members::with_only_voters(vec![1]),
                 entries: Vec::new(),
                 snapshot: None,
             };

@@ -101,7 +101,7 @@ pub(crate) fn make(
     let mut voters: Vec<u64> = founding.voters.iter().map(|peer| peer.0).collect();
     voters.sort_unstable();
     voters.dedup();
-    let members = Members::of_voters(voters);
+    let members = Members::with_only_voters(voters);
     let mut items = vec![WalItem::Genesis(members.clone())];
     match state {
         Some(state) => {
@@ -322,7 +322,7 @@ fn choose(
     for mark in recovered.head.snapshots.iter().rev() {
         let file = dir.join(mark.file_name());
         let (offset, what) = match snapshot::load(disk, dir, mark) {
-            Ok(bytes) if recovered.continues(mark.index) => {
+            Ok(bytes) if recovered.has_all_entries_after(mark.index) => {
                 return Ok(Some((mark.clone(), bytes)));
             }
             Ok(_) => (0, "the log does not continue it".to_owned()),
@@ -341,7 +341,7 @@ fn choose(
     }
     match rotten {
         // The WAL has never been compacted, so it holds every entry since bootstrap.
-        _ if recovered.continues(GENESIS_INDEX) => Ok(None),
+        _ if recovered.has_all_entries_after(GENESIS_INDEX) => Ok(None),
         Some(error) => Err(error),
         None => Err(StartError::LostAcknowledged {
             file: dir.to_owned(),
@@ -366,7 +366,8 @@ fn boot(recovered: &RecoveredWal, snapshot: Option<&SnapshotMeta>) -> InitialSta
 fn tidy(disk: &dyn Disk, dir: &Path, named: &[SnapshotMeta]) -> io::Result<()> {
     let newest = named.last().map_or(0, |mark| mark.index);
     // Keep partial downloads that can still be resumed.
-    let is_awaited = |name: &str| snapshot::part_of(name).is_some_and(|index| index > newest);
+    let is_awaited =
+        |name: &str| snapshot::partial_snapshot_index(name).is_some_and(|index| index > newest);
     let names = disk.list(dir)?;
     for name in names.iter().filter(|name| name.ends_with(".tmp") && !is_awaited(name)) {
         disk.remove(&dir.join(name))?;

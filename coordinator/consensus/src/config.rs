@@ -29,7 +29,7 @@ pub type WriteHook = Arc<dyn Fn(Duration) + Send + Sync>;
 pub trait RaftTransport: Send + Sync + 'static {
     /// Sends or drops a message. If the message [offers a
     /// snapshot](OutboundMessage::names_snapshot) and the recipient does not fetch it, the
-    /// transport must call `RaftInputSender::snapshot_sent`.
+    /// transport must call `RaftInputSender::report_snapshot_delivery`.
     fn send(&self, envelope: OutboundMessage);
 
     /// Starts downloading a snapshot from `from` in the background.

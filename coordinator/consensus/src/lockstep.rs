@@ -131,7 +131,7 @@ impl<S: StateMachine> LockstepPeer<S> {
     ///
     /// See [`step`](Self::step).
     pub fn write(&mut self) -> Result<StepEffects<S::Reply>, FatalError> {
-        let synced = self.write_held()?.map(|write| RaftInput::Synced { write });
+        let synced = self.flush_held_writes()?.map(|write| RaftInput::Synced { write });
         self.step(synced)
     }
 
@@ -248,7 +248,7 @@ impl<S: StateMachine> LockstepPeer<S> {
         }
         self.held.extend(outputs.writes);
         if !self.is_slow
-            && let Some(write) = self.write_held()?
+            && let Some(write) = self.flush_held_writes()?
         {
             next.push(RaftInput::Synced { write });
         }
@@ -271,7 +271,7 @@ impl<S: StateMachine> LockstepPeer<S> {
             next.push(RaftInput::Applied { index: applied });
         }
         if outputs.snapshot_damaged {
-            self.applier.not_kept();
+            self.applier.record_snapshot_corruption();
         }
         let is_wanted = outputs.snapshot_wanted || outputs.snapshot_damaged;
         if self.applier.snapshot_due(&self.config) || is_wanted {
@@ -282,7 +282,7 @@ impl<S: StateMachine> LockstepPeer<S> {
 
     /// Writes as many held writes as free space allows. Returns the number of the last one made
     /// durable.
-    fn write_held(&mut self) -> Result<Option<u64>, FatalError> {
+    fn flush_held_writes(&mut self) -> Result<Option<u64>, FatalError> {
         self.log.ensure_reserve()?;
         let mut durable = None;
         let mut named = false;
@@ -316,7 +316,7 @@ impl<S: StateMachine> LockstepPeer<S> {
         let mark = capture.save(self.disk.as_ref(), &self.config.dir)?;
         match &mark {
             Some(mark) => self.applier.saved(mark.bytes),
-            None => self.applier.not_saved(),
+            None => self.applier.record_snapshot_save_failure(),
         }
         Ok(mark.into_iter().map(RaftInput::SnapshotSaved).collect())
     }

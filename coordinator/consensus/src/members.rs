@@ -30,7 +30,7 @@ const MEMBERS_MAX: u32 = 1024;
 
 impl Members {
     /// Creates a membership with the given voters and no learners.
-    pub fn of_voters(voters: Vec<u64>) -> Self {
+    pub fn with_only_voters(voters: Vec<u64>) -> Self {
         Self { voters, ..Self::default() }
     }
 
@@ -40,14 +40,14 @@ impl Members {
     }
 
     /// Returns whether the cluster is in joint consensus, where two majorities are needed.
-    pub fn are_joint(&self) -> bool {
+    pub fn is_joint_consensus(&self) -> bool {
         !self.voters_outgoing.is_empty()
     }
 
     /// Returns the voters that determine the quorum. During joint consensus these are the outgoing
     /// voters, because the change cannot complete without a majority of them.
     pub fn deciding(&self) -> &[u64] {
-        if self.are_joint() { &self.voters_outgoing } else { &self.voters }
+        if self.is_joint_consensus() { &self.voters_outgoing } else { &self.voters }
     }
 
     /// Returns whether `peer` is a voter, including an outgoing one.
@@ -56,7 +56,7 @@ impl Members {
     }
 
     /// Returns whether this is a valid membership. raft-rs panics on an invalid one.
-    pub(crate) fn are_possible(&self) -> bool {
+    pub(crate) fn is_valid_membership(&self) -> bool {
         let Self { voters, learners, voters_outgoing, learners_next, auto_leave } = self;
         let set = |lists: &[&Vec<u64>]| -> Option<BTreeSet<u64>> {
             let all: BTreeSet<u64> = lists.iter().flat_map(|list| list.iter().copied()).collect();
@@ -71,7 +71,7 @@ impl Members {
             && before.is_some()
             && after.is_some()
             && learners_next.iter().all(|id| voters_outgoing.contains(id))
-            && (self.are_joint() || !auto_leave)
+            && (self.is_joint_consensus() || !auto_leave)
     }
 
     /// Returns whether `peer` is a member, either voter or learner.
@@ -145,7 +145,7 @@ mod tests {
             members(&[1, 2, 3], &[4], &[1], &[]),
             members(&[1], &[4], &[1, 2, 3], &[3]),
         ] {
-            assert!(possible.are_possible(), "{possible:?}");
+            assert!(possible.is_valid_membership(), "{possible:?}");
         }
         for impossible in [
             members(&[], &[1], &[], &[]),
@@ -157,7 +157,7 @@ mod tests {
             members(&[1], &[], &[], &[2]),
             Members { auto_leave: true, ..members(&[1], &[], &[], &[]) },
         ] {
-            assert!(!impossible.are_possible(), "{impossible:?}");
+            assert!(!impossible.is_valid_membership(), "{impossible:?}");
         }
     }
 }

@@ -170,7 +170,7 @@ impl<S: StateMachine> RecoveredPeer<S> {
             return Err(StartError::Config { name: "generation", why });
         }
         let (disk, dir) = (self.disk.as_ref(), &self.config.dir);
-        let members = Members::of_voters(vec![self.identity.peer.0]);
+        let members = Members::with_only_voters(vec![self.identity.peer.0]);
         let state = (self.machine.snapshot())();
         let items = begin(disk, dir, generation, members, &state)?;
         self.log.append(&items).map_err(|error| match error {

@@ -96,7 +96,7 @@ pub(crate) fn parse_name(name: &str) -> Option<(bool, u64)> {
 }
 
 /// Returns the snapshot's index if `name` is a partial download.
-pub(crate) fn part_of(name: &str) -> Option<u64> {
+pub(crate) fn partial_snapshot_index(name: &str) -> Option<u64> {
     let whole = format!("{}.snap", name.strip_suffix(".tmp")?);
     parse_name(&whole).filter(|(received, _)| *received).map(|(_, index)| index)
 }
@@ -104,7 +104,10 @@ pub(crate) fn part_of(name: &str) -> Option<u64> {
 /// Returns the paths of the partial downloads in `dir`.
 pub(crate) fn parts(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<PathBuf>> {
     let names = disk.list(dir)?.into_iter();
-    Ok(names.filter(|name| part_of(name).is_some()).map(|name| dir.join(name)).collect())
+    Ok(names
+        .filter(|name| partial_snapshot_index(name).is_some())
+        .map(|name| dir.join(name))
+        .collect())
 }
 
 /// Encodes the file header that precedes the serialized state.
@@ -241,7 +244,7 @@ mod tests {
         let (disk, dir) = (SimDisk::new(), Path::new("/peer"));
         disk.create_dir(dir).expect("a directory");
         let marks: Vec<SnapshotMeta> = [10, 20, 30, 40]
-            .map(|index| SnapshotMeta::of(index, 1, Members::of_voters(vec![7]), b"state"))
+            .map(|index| SnapshotMeta::of(index, 1, Members::with_only_voters(vec![7]), b"state"))
             .into();
         for mark in &marks {
             save(&disk, dir, mark, b"state").expect("saved");

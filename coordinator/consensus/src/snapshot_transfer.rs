@@ -274,7 +274,7 @@ mod tests {
         let (disk, dir) = (SimDisk::new(), PathBuf::from("/peer"));
         disk.create_dir(&dir).expect("a directory");
         let bytes: Vec<u8> = (0..10_000_u32).map(|n| (n * 7) as u8).collect();
-        let mark = SnapshotMeta::of(40, 3, Members::of_voters(vec![1, 2]), &bytes);
+        let mark = SnapshotMeta::of(40, 3, Members::with_only_voters(vec![1, 2]), &bytes);
         (disk, dir, mark, bytes)
     }
 

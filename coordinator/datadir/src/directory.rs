@@ -55,18 +55,18 @@ pub(crate) fn key_path(dir: &Path) -> PathBuf {
     dir.join("ca.key")
 }
 
-pub(crate) fn sealing_path(dir: &Path) -> PathBuf {
+pub(crate) fn encryption_key_path(dir: &Path) -> PathBuf {
     dir.join("sealing.key")
 }
 
-pub(crate) fn authorities_path(dir: &Path) -> PathBuf {
+pub(crate) fn ca_bundle_path(dir: &Path) -> PathBuf {
     dir.join("authorities")
 }
 
 /// Loads the CA bundle, in encrypted form, that this coordinator currently uses. `None` means that
 /// it still uses its initial CA.
-pub fn load_authorities(dir: &Path) -> Result<Option<CaBundle>, InitError> {
-    let path = authorities_path(dir);
+pub fn load_ca_bundle(dir: &Path) -> Result<Option<CaBundle>, InitError> {
+    let path = ca_bundle_path(dir);
     if !path.try_exists().map_err(InitError::io(&path))? {
         return Ok(None);
     }
@@ -78,13 +78,13 @@ pub fn load_authorities(dir: &Path) -> Result<Option<CaBundle>, InitError> {
 }
 
 /// Persists the encryption key for the next start, replacing the previous key file.
-pub fn save_sealing_key(dir: &Path, key: &EncryptionKey) -> Result<(), InitError> {
-    write(&sealing_path(dir), &format!("{}\n", key.expose()))
+pub fn save_encryption_key(dir: &Path, key: &EncryptionKey) -> Result<(), InitError> {
+    write(&encryption_key_path(dir), &format!("{}\n", key.expose()))
 }
 
 /// Persists the CA bundle for the next start.
-pub fn save_authorities(dir: &Path, known: &CaBundle) -> Result<(), InitError> {
-    write(&authorities_path(dir), &hex::encode(encode(known)))
+pub fn save_ca_bundle(dir: &Path, known: &CaBundle) -> Result<(), InitError> {
+    write(&ca_bundle_path(dir), &hex::encode(encode(known)))
 }
 
 /// Removes a file, if present, that an interrupted operation may have left.
@@ -98,7 +98,7 @@ pub(crate) fn forget(path: &Path) -> Result<(), InitError> {
 }
 
 /// Converts a cluster ID to a number.
-pub fn group_number(group: &str) -> u128 {
+pub fn cluster_id_number(group: &str) -> u128 {
     ulid::Ulid::from_string(group).map_or(0, |group| group.0)
 }
 
@@ -155,10 +155,10 @@ pub fn load(dir: &Path) -> Result<(ServerIdentity, Ca), InitError> {
 /// Loads the key that encrypts backups. A data directory that predates the key file gets a key
 /// derived from the CA's key, so that all coordinators of the cluster get the same one.
 pub fn sealing_key(dir: &Path, ca: &Ca) -> Result<EncryptionKey, InitError> {
-    let path = sealing_path(dir);
+    let path = encryption_key_path(dir);
     if !path.try_exists().map_err(InitError::io(&path))? {
-        let key = EncryptionKey::of_older_group(ca.key_der());
-        save_sealing_key(dir, &key)?;
+        let key = EncryptionKey::derive_legacy_key(ca.key_der());
+        save_encryption_key(dir, &key)?;
         return Ok(key);
     }
     let text = runyard_transport::read_secret(&path)

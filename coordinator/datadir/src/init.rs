@@ -12,14 +12,14 @@ use runyard_types::Digest;
 
 use crate::blob_dir;
 use crate::directory::{
-    self, FORMAT, ServerIdentity, authorities_path, forget, group_number, identity_path, key_path,
-    raft_dir, save_authorities, save_sealing_key, sealing_path, write,
+    self, FORMAT, ServerIdentity, ca_bundle_path, cluster_id_number, encryption_key_path, forget,
+    identity_path, key_path, raft_dir, save_ca_bundle, save_encryption_key, write,
 };
 use crate::error::InitError;
 
 /// Removes what an interrupted initialization left in a directory that has no cluster yet.
 pub fn clear_unfinished(dir: &Path) -> Result<(), InitError> {
-    check_free(dir)?;
+    check_no_existing_cluster(dir)?;
     blob_dir::forget(dir)?;
     discard_unstarted(&directory::raft_dir(dir), &OsDisk)
         .map_err(|source| InitError::Log { dir: dir.to_owned(), source })
@@ -73,7 +73,7 @@ impl std::fmt::Debug for PeerBootstrap<'_> {
 }
 
 /// Generates a random, non-zero peer ID.
-pub fn new_peer() -> u64 {
+pub fn generate_peer_id() -> u64 {
     (ulid::Ulid::generate().0 as u64).max(1)
 }
 
@@ -81,11 +81,11 @@ pub fn new_peer() -> u64 {
 pub fn prepare(dir: &Path) -> Result<(), InitError> {
     fs_err::create_dir_all(dir).map_err(InitError::io(dir))?;
     set_private(dir)?;
-    check_free(dir)
+    check_no_existing_cluster(dir)
 }
 
 /// Fails if `dir` already contains a cluster.
-pub fn check_free(dir: &Path) -> Result<(), InitError> {
+pub fn check_no_existing_cluster(dir: &Path) -> Result<(), InitError> {
     match identity_path(dir).exists() {
         true => Err(InitError::Exists { dir: dir.to_owned() }),
         false => Ok(()),
@@ -125,7 +125,7 @@ pub fn authority(group: &str, given: Option<&ExternalCa>) -> Result<Ca, InitErro
 
 /// Creates a single-coordinator cluster in `dir`.
 pub fn init(dir: &Path) -> Result<InitReport, InitError> {
-    init_under(dir, None)
+    init_cluster_with_ca(dir, None)
 }
 
 /// Creates a single-coordinator cluster in `dir`, using the CA `given` if there is one.
@@ -133,19 +133,22 @@ pub fn init(dir: &Path) -> Result<InitReport, InitError> {
 /// # Errors
 /// Fails if `dir` already contains a cluster or is not writable, or if the CA is unusable. Nothing
 /// is created in that case.
-pub fn init_under(dir: &Path, given: Option<&ExternalCa>) -> Result<InitReport, InitError> {
-    check_free(dir)?;
+pub fn init_cluster_with_ca(
+    dir: &Path,
+    given: Option<&ExternalCa>,
+) -> Result<InitReport, InitError> {
+    check_no_existing_cluster(dir)?;
     let group = ulid::Ulid::generate().to_string();
     let ca = authority(&group, given)?;
     prepare(dir)?;
     clear_unfinished(dir)?;
     let sealing_key = EncryptionKey::generate().map_err(|_| InitError::Random)?;
-    found_alone(dir, &group, &ca, &sealing_key, 1, None)
+    bootstrap_first_coordinator(dir, &group, &ca, &sealing_key, 1, None)
 }
 
 /// Initializes `dir` as a cluster's first coordinator and generates the initial admin token.
 /// `state` is the encoded state that the log starts from.
-pub fn found_alone(
+pub fn bootstrap_first_coordinator(
     dir: &Path,
     group: &str,
     ca: &Ca,
@@ -153,7 +156,7 @@ pub fn found_alone(
     generation: u64,
     state: Option<&[u8]>,
 ) -> Result<InitReport, InitError> {
-    let peer = new_peer();
+    let peer = generate_peer_id();
     let token = UserToken::generate();
     let admin_file = dir.join("admin.token");
     write(&admin_file, &token.expose())?;
@@ -174,14 +177,14 @@ pub fn found_alone(
         },
     )?;
     let (group, token, pin) = (group.to_owned(), token.expose(), ca.pin().to_string());
-    Ok(InitReport { group, token, ca_pem, pin, admin_file, sealing_file: sealing_path(dir) })
+    Ok(InitReport { group, token, ca_pem, pin, admin_file, sealing_file: encryption_key_path(dir) })
 }
 
 /// Writes a coordinator's Raft log, keys and identity file. The identity file is written last,
 /// because a directory without it counts as uninitialized.
 pub fn found(dir: &Path, entry: &PeerBootstrap<'_>) -> Result<(), InitError> {
     let founding = BootstrapConfig {
-        group: ClusterId(group_number(entry.group)),
+        group: ClusterId(cluster_id_number(entry.group)),
         peer: PeerId(entry.peer),
         generation: entry.generation,
         voters: entry.founders.iter().copied().map(PeerId).collect(),
@@ -195,10 +198,10 @@ pub fn found(dir: &Path, entry: &PeerBootstrap<'_>) -> Result<(), InitError> {
     };
     made.map_err(|source| InitError::Log { dir: dir.to_owned(), source })?;
     write(&key_path(dir), &hex::encode(entry.ca_key))?;
-    save_sealing_key(dir, entry.sealing_key)?;
+    save_encryption_key(dir, entry.sealing_key)?;
     match entry.authorities {
-        Some(known) => save_authorities(dir, known)?,
-        None => forget(&authorities_path(dir))?,
+        Some(known) => save_ca_bundle(dir, known)?,
+        None => forget(&ca_bundle_path(dir))?,
     }
     let identity = ServerIdentity {
         format: FORMAT,

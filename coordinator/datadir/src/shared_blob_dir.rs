@@ -114,8 +114,10 @@ impl SharedDirSetup<'_> {
             DirOwnership::Coming | DirOwnership::None if !self.is_alone => {
                 return Err(SharedBlobDirError::NotShared { dir: dir.to_owned() });
             }
-            DirOwnership::Coming if has_own => self.move_here(&own, dir)?,
-            DirOwnership::None if has_own && before.is_none() => self.move_here(&own, dir)?,
+            DirOwnership::Coming if has_own => self.copy_local_blobs_to_shared(&own, dir)?,
+            DirOwnership::None if has_own && before.is_none() => {
+                self.copy_local_blobs_to_shared(&own, dir)?
+            }
             DirOwnership::Coming if dir.join(PROJECTS).exists() => {
                 return Err(SharedBlobDirError::Unfinished { own, dir: dir.to_owned() });
             }
@@ -145,7 +147,7 @@ impl SharedDirSetup<'_> {
 
     /// Checks that the coordinator can use its local blob directory `own`: it must contain blobs if
     /// the state references any.
-    pub fn check_own(&self, own: &Path) -> Result<(), SharedBlobDirError> {
+    pub fn check_local_blob_dir(&self, own: &Path) -> Result<(), SharedBlobDirError> {
         match self.has_blobs && !own.join(PROJECTS).exists() {
             true => Err(SharedBlobDirError::Empty { dir: own.to_owned(), before: None }),
             false => Ok(()),
@@ -154,7 +156,7 @@ impl SharedDirSetup<'_> {
 
     /// Copies the coordinator's local blobs to `dir`. An interrupted copy resumes at the next
     /// start.
-    fn move_here(&self, own: &Path, dir: &Path) -> Result<(), SharedBlobDirError> {
+    fn copy_local_blobs_to_shared(&self, own: &Path, dir: &Path) -> Result<(), SharedBlobDirError> {
         tracing::info!(from = %own.display(), to = %dir.display(), "copying the blobs");
         self.claim(dir)?;
         remember(self.home, dir)?;

@@ -6,6 +6,6 @@ mod reencrypt;
 mod sealing_key;
 mod secrets;
 
-pub use reencrypt::{reencrypt, sealed_with};
+pub use reencrypt::{reencrypt, reencrypt_state};
 pub use sealing_key::{EncryptionKey, EncryptionKeyError};
-pub use secrets::{EncryptError, Nonce, nonce, open_secret, seal, seal_by};
+pub use secrets::{EncryptError, Nonce, decrypt_secret, encrypt_secret_with_nonce, nonce, seal};

@@ -35,7 +35,7 @@ pub fn reencrypt(
 ///
 /// Otherwise an old key could decrypt parts of newer backups, and the newest key alone could not.
 /// Values that no key decrypts are left unchanged.
-pub fn sealed_with(key: &EncryptionKey, group: &str, mut state: State) -> State {
+pub fn reencrypt_state(key: &EncryptionKey, group: &str, mut state: State) -> State {
     let (own, number) = (key.alone(), state.sealing_key());
     let known = state.authorities.as_deref();
     let known = known.filter(|known| own.open(group, &known.shown.key.0).is_none());
@@ -44,10 +44,10 @@ pub fn sealed_with(key: &EncryptionKey, group: &str, mut state: State) -> State 
     }
     let secrets = state.secrets.iter().filter_map(|(place, secret)| {
         let (project, name) = place;
-        if secrets::open_secret(&own, project, name, &secret.sealed).is_some() {
+        if secrets::decrypt_secret(&own, project, name, &secret.sealed).is_some() {
             return None;
         }
-        let value = secrets::open_secret(key, project, name, &secret.sealed)?;
+        let value = secrets::decrypt_secret(key, project, name, &secret.sealed)?;
         let sealed = secrets::seal(key, project, name, &value).ok()?;
         Some((place.clone(), Secret { sealed, key: number, ..Secret::clone(secret) }))
     });

@@ -76,7 +76,7 @@ impl EncryptionKey {
 
     /// Derives the key from the CA's private key, for a cluster that predates encryption keys.
     /// Every coordinator derives the same key independently.
-    pub fn of_older_group(ca_key: &[u8]) -> Self {
+    pub fn derive_legacy_key(ca_key: &[u8]) -> Self {
         KeyMaterial(blake3::derive_key("runyard 2026-12-17 sealing key of an older group", ca_key))
             .into()
     }
@@ -143,7 +143,7 @@ impl EncryptionKey {
     pub fn replaced(&self, group: &str) -> Result<(Self, Vec<u8>), EncryptionKeyError> {
         let next = KeyMaterial::generate()?;
         let handed_on = self.seal(&handed_on(group), &next.0)?;
-        Ok((self.clone().followed_by(next), handed_on))
+        Ok((self.clone().with_next_key(next), handed_on))
     }
 
     /// Applies a sequence of wrapped keys from rotations, oldest first, and returns the newest key,
@@ -156,13 +156,13 @@ impl EncryptionKey {
                 key.open(&handed_on(group), sealed).and_then(|next| next.try_into().ok());
             is_newest = next.is_some();
             if let Some(next) = next {
-                key = key.followed_by(KeyMaterial(next));
+                key = key.with_next_key(KeyMaterial(next));
             }
         }
         is_newest.then_some(key)
     }
 
-    fn followed_by(self, next: KeyMaterial) -> Self {
+    fn with_next_key(self, next: KeyMaterial) -> Self {
         if self.all().any(|known| *known == next) {
             return self;
         }
@@ -171,7 +171,7 @@ impl EncryptionKey {
     }
 
     /// Computes a MAC of `digest` under the current key.
-    pub fn vouch(&self, digest: &blake3::Hash) -> blake3::Hash {
+    pub fn compute_mac(&self, digest: &blake3::Hash) -> blake3::Hash {
         blake3::keyed_hash(&self.own.derived("files"), digest.as_bytes())
     }
 }

@@ -40,7 +40,7 @@ pub fn seal(
     name: &SecretName,
     value: &[u8],
 ) -> Result<Ciphertext, EncryptError> {
-    seal_by(nonce()?, key, project, name, value)
+    encrypt_secret_with_nonce(nonce()?, key, project, name, value)
 }
 
 /// Generates a nonce with the OS random number generator. Nonces must not repeat even in a VM
@@ -53,7 +53,7 @@ pub fn nonce() -> Result<Nonce, EncryptError> {
 
 /// Encrypts the value of the secret `name` in `project`. `nonce` must have been generated for this
 /// call only.
-pub fn seal_by(
+pub fn encrypt_secret_with_nonce(
     nonce: Nonce,
     key: &EncryptionKey,
     project: &ProjectName,
@@ -68,7 +68,7 @@ pub fn seal_by(
 
 /// Decrypts a secret's value. Returns `None` unless it was encrypted for this project and name with
 /// the current key or a previous one.
-pub fn open_secret(
+pub fn decrypt_secret(
     key: &EncryptionKey,
     project: &ProjectName,
     name: &SecretName,
@@ -95,19 +95,19 @@ mod tests {
         assert!(!sealed.0.windows(8).any(|part| part == b"hunter22"));
         assert_ne!(sealed, seal(), "no nonce comes twice");
         assert_eq!(
-            open_secret(&key, &here, &token, &sealed).as_deref(),
+            decrypt_secret(&key, &here, &token, &sealed).as_deref(),
             Some(b"hunter22".as_slice())
         );
-        assert_eq!(open_secret(&key, &project("speech"), &token, &sealed), None);
-        assert_eq!(open_secret(&key, &here, &name("KEY"), &sealed), None);
+        assert_eq!(decrypt_secret(&key, &project("speech"), &token, &sealed), None);
+        assert_eq!(decrypt_secret(&key, &here, &name("KEY"), &sealed), None);
         let other = EncryptionKey::generate().expect("random bytes");
-        assert_eq!(open_secret(&other, &here, &token, &sealed), None);
+        assert_eq!(decrypt_secret(&other, &here, &token, &sealed), None);
         for at in 0..sealed.0.len() {
             let mut wrong = sealed.clone();
             wrong.0[at] ^= 1;
-            assert_eq!(open_secret(&key, &here, &token, &wrong), None, "byte {at}");
+            assert_eq!(decrypt_secret(&key, &here, &token, &wrong), None, "byte {at}");
             assert_eq!(
-                open_secret(&key, &here, &token, &Ciphertext(sealed.0[..at].to_vec())),
+                decrypt_secret(&key, &here, &token, &Ciphertext(sealed.0[..at].to_vec())),
                 None
             );
         }

@@ -10,7 +10,7 @@ use runyard_types::{AliasName, ModelName, ProjectName, RunName};
 use tonic::Status;
 
 use crate::archive::format::ArchiveError;
-use crate::archive::read::{events_of, run_at};
+use crate::archive::read::{read_archived_run_events, run_at};
 use crate::archive::replicas::{self, RevisionRef};
 use crate::context::HistoryContext;
 use crate::event_filter::is_about;
@@ -45,7 +45,7 @@ pub async fn load_archived(
     if let Some(run) = name.as_ref().and_then(|name| view.state.run(&project, name)) {
         // A finished run is immutable. Pin it, so that it does not disappear during a long read.
         let tasks = || view.state.tasks_of(run);
-        let made = replicas::made_by(run, tasks());
+        let made = replicas::revisions_created_by(run, tasks());
         let pinned = run.state.is_final().then(|| (Arc::clone(run), tasks().cloned().collect()));
         return put_back(ctx, &project, pinned, made).await;
     }
@@ -160,7 +160,7 @@ async fn bring(
         tracing::error!(%project, run = %name, %error, cause, "an archived run cannot be read");
         Status::data_loss(format!("run {name} is in the archive, and cannot be read: {error}"))
     })?;
-    let made = replicas::made_by(&run, tasks.iter());
+    let made = replicas::revisions_created_by(&run, tasks.iter());
     put_back(ctx, &project, Some((run, tasks)), made).await
 }
 
@@ -216,7 +216,7 @@ pub fn run_events(
     let read = || {
         let known = ctx.read_model.place(project, &run.to_string())?;
         let known = known.ok_or(ReadModelError::NotReady)?;
-        let mut events = events_of(&ctx.store, project, archive, &run, known)?;
+        let mut events = read_archived_run_events(&ctx.store, project, archive, &run, known)?;
         if subject.contains('/') {
             events.retain(|event| is_about(event, subject));
         }

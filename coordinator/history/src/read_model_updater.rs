@@ -67,7 +67,7 @@ async fn index_events(
         let done = tokio::task::spawn_blocking(move || {
             let done = model.catch_up(&source, (&view.state, has_all), &store);
             if let Err(error) = &done {
-                model.mend(error);
+                model.handle_catch_up_error(error);
             }
             done
         });

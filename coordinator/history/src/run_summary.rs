@@ -13,14 +13,14 @@ use runyard_types::StageName;
 pub fn run_summary(state: &State, run: &Run) -> v1::Run {
     let mut view = base(run);
     if view.reason.is_empty() {
-        view.reason = idle_stages(state, run);
+        view.reason = describe_idle_stages(state, run);
     }
     for stage in &run.pipeline.stages {
         let shown = stage_base(run, &stage.name, stage.kind.noun(), &stage.needs);
         let queued = run.stages.get(&stage.name).map_or(0, |progress| progress.queued);
         let reason = match waits_for_approver(state, run, stage) {
             true => "waits for an approver".to_owned(),
-            false => queued_tasks(queued),
+            false => describe_queued_tasks(queued),
         };
         view.stages.extend(shown.map(|shown| v1::Stage { reason, ..shown }));
     }
@@ -30,7 +30,7 @@ pub fn run_summary(state: &State, run: &Run) -> v1::Run {
             waits.map(|stage| format!("{}: {}", stage.name, stage.reason)).collect();
         view.reason = waits.join(", ");
     }
-    note_cost(&mut view, state, run);
+    add_usage_and_cost(&mut view, state, run);
     view
 }
 
@@ -47,7 +47,7 @@ fn waits_for_approver(state: &State, run: &Run, stage: &Stage) -> bool {
 
 /// Describes how many of a stage's tasks are queued, which the stage's state does not show. Empty
 /// if none are.
-fn queued_tasks(count: u32) -> String {
+fn describe_queued_tasks(count: u32) -> String {
     match count {
         0 => String::new(),
         1 => "1 task queued".to_owned(),
@@ -118,10 +118,10 @@ fn failed(run: &Run) -> String {
 }
 
 /// Adds the run's resource usage, its total cost and the cost of each stage to `view`.
-pub fn note_cost(view: &mut v1::Run, state: &State, run: &Run) {
+pub fn add_usage_and_cost(view: &mut v1::Run, state: &State, run: &Run) {
     let over = run.stages.iter().map(|(name, progress)| (name.as_str(), progress.spent.clone()));
     let mut stages: BTreeMap<&str, ResourceUsage> = over.collect();
-    for (stage, attempt) in on_devices(state, run) {
+    for (stage, attempt) in attempts_with_devices(state, run) {
         *stages.entry(stage.as_str()).or_default() += attempt.spent(state.clock.wall);
     }
     for stage in &mut view.stages {
@@ -137,8 +137,8 @@ pub fn note_cost(view: &mut v1::Run, state: &State, run: &Run) {
 }
 
 /// Describes which stages of a run currently leave devices idle. Usually empty.
-fn idle_stages(state: &State, run: &Run) -> String {
-    let idle = on_devices(state, run).filter(|(_, attempt)| idle(attempt).is_some());
+fn describe_idle_stages(state: &State, run: &Run) -> String {
+    let idle = attempts_with_devices(state, run).filter(|(_, attempt)| idle(attempt).is_some());
     let names: BTreeSet<&str> = idle.map(|(stage, _)| stage.as_str()).collect();
     match names.len() {
         0 => String::new(),
@@ -149,7 +149,7 @@ fn idle_stages(state: &State, run: &Run) -> String {
 
 /// Returns a run's active attempts that may hold devices. Stages without devices are skipped, so
 /// that listing a run with many small tasks stays cheap.
-fn on_devices<'a>(
+fn attempts_with_devices<'a>(
     state: &'a State,
     run: &'a Run,
 ) -> impl Iterator<Item = (&'a StageName, &'a Attempt)> {

@@ -44,15 +44,15 @@ impl CacheKeyInputs {
 
     /// Returns the components in the form that is stored to explain later cache misses. Above
     /// `FILES_MAX` files, they are aggregated by directory.
-    pub fn to_keep(&self) -> Cow<'_, Self> {
+    pub fn to_stored_form(&self) -> Cow<'_, Self> {
         match self.0.keys().filter(|name| name.starts_with(FILE)).count() {
             0..=FILES_MAX => Cow::Borrowed(self),
-            _ => Cow::Owned(self.by_folder()),
+            _ => Cow::Owned(self.aggregate_by_directory()),
         }
     }
 
     /// Returns the components with files aggregated by directory, at most two levels deep.
-    fn by_folder(&self) -> Self {
+    fn aggregate_by_directory(&self) -> Self {
         let (mut all, mut folders) = (BTreeMap::new(), BTreeMap::<&str, String>::new());
         for (name, value) in &self.0 {
             let path = name.strip_prefix(FILE).unwrap_or_default();
@@ -72,9 +72,9 @@ impl CacheKeyInputs {
     }
 
     /// Describes each component that differs from `before`.
-    pub fn changed_since(&self, before: &Self) -> Vec<String> {
+    pub fn describe_changes_since(&self, before: &Self) -> Vec<String> {
         let now = match before.0.keys().any(|name| name.starts_with(FOLDER)) {
-            true => Cow::Owned(self.by_folder()),
+            true => Cow::Owned(self.aggregate_by_directory()),
             false => Cow::Borrowed(self),
         };
         let names: std::collections::BTreeSet<&String> =
@@ -105,7 +105,7 @@ pub fn code_files(
     root: Digest,
     stage: &Stage,
 ) -> Result<BTreeMap<String, String>, StoreError> {
-    Ok(code_files_of(&listing(store, project, root)?, stage))
+    Ok(code_files_in_listing(&listing(store, project, root)?, stage))
 }
 
 /// Lists the files of a code snapshot.
@@ -124,7 +124,7 @@ pub fn listing(
 }
 
 /// Like `code_files`, but takes a file listing, for a snapshot that is not in the store.
-pub fn code_files_of(files: &[CodeFile], stage: &Stage) -> BTreeMap<String, String> {
+pub fn code_files_in_listing(files: &[CodeFile], stage: &Stage) -> BTreeMap<String, String> {
     let patterns = &stage.code;
     let requirements = stage_spec::python_environment(stage).map(|python| python.requirements_path);
     let mut builder = GlobSetBuilder::new();
@@ -147,7 +147,7 @@ pub fn code_files_of(files: &[CodeFile], stage: &Stage) -> BTreeMap<String, Stri
             let of_pipeline = path == "runyard.yaml" || path.ends_with(".runyard.yaml");
             patterns.is_empty() && !of_pipeline
                 || set.is_match(path)
-                || requirements.as_deref().is_some_and(|list| belongs_to_list(list, path))
+                || requirements.as_deref().is_some_and(|list| may_affect_requirements(list, path))
         })
         .map(|file| {
             let mut hash = Digest::of(&[u8::from(file.executable)]).to_string();
@@ -164,7 +164,7 @@ pub fn code_files_of(files: &[CodeFile], stage: &Stage) -> BTreeMap<String, Stri
 ///
 /// This goes by name only, because a plan has no file contents. A false positive causes an extra
 /// run, whereas a false negative would restore a result from a different environment.
-fn belongs_to_list(list: &str, path: &str) -> bool {
+fn may_affect_requirements(list: &str, path: &str) -> bool {
     let folder_ends = |path: &str| path.rfind('/').map_or(0, |at| at + 1);
     let (folder, name) = path.split_at(folder_ends(path));
     let list_folder = &list[..folder_ends(list)];
@@ -280,7 +280,7 @@ mod tests {
             ("data/words.txt", false),
             ("reqs/build.py", false),
         ] {
-            assert_eq!(belongs_to_list("reqs/dev.txt", path), counts, "{path}");
+            assert_eq!(may_affect_requirements("reqs/dev.txt", path), counts, "{path}");
         }
     }
 
@@ -312,7 +312,7 @@ mod tests {
         let before = parts(["a", "b"]);
         assert_eq!(before.key(), parts(["a", "b"]).key());
         for now in [parts(["x", "b"]), parts(["a", "x"]), parts(["b", "a"])] {
-            assert_eq!(now.changed_since(&before), ["input data"]);
+            assert_eq!(now.describe_changes_since(&before), ["input data"]);
         }
     }
 
@@ -325,10 +325,10 @@ mod tests {
         let before = mount(false, Some("x"));
         assert_eq!(before.key(), mount(false, Some("x")).key());
         for now in [mount(false, Some("y")), mount(true, Some("x")), mount(false, None)] {
-            assert_eq!(now.changed_since(&before), ["input data"]);
+            assert_eq!(now.describe_changes_since(&before), ["input data"]);
         }
         let unknown = "input data (what it held was not known)";
-        assert_eq!(before.changed_since(&mount(false, None)), [unknown]);
+        assert_eq!(before.describe_changes_since(&mount(false, None)), [unknown]);
 
         let input = |digest| ResolvedInput {
             name: "data".into(),
@@ -357,7 +357,7 @@ mod tests {
         ]);
         assert_ne!(before.key(), after.key());
         assert_eq!(
-            after.changed_since(&before),
+            after.describe_changes_since(&before),
             ["file new.py (new)", "file train.py", "parameter lr (0.1 → 0.2)"]
         );
     }

@@ -37,7 +37,7 @@ pub(crate) fn desired_set(
         let Some((task, attempt)) = state.attempt(&key.attempt) else { continue };
         if let Some(stop) = &attempt.stop {
             // A preempted or evicted worker may save a checkpoint first.
-            let rule = state.checkpoint_of(&key.attempt.task).filter(|_| stop.given_back);
+            let rule = state.stage_checkpoint_config(&key.attempt.task).filter(|_| stop.given_back);
             let save_ms = rule.map_or(0, |rule| rule.grace.0);
             let has_failed = stop.cause == Cause::Error && !stop.given_back;
             let grace = match has_failed && attempt.workers.len() > 1 {
@@ -127,7 +127,7 @@ fn desired_worker(
     let is_gang = attempt.workers.len() > 1;
     let address = |worker: &Worker| {
         let node = state.nodes.get(&worker.node).filter(|_| is_gang);
-        node.map_or("127.0.0.1", |node| node.reached_in(task.network.as_deref())).to_owned()
+        node.map_or("127.0.0.1", |node| node.address_in_network(task.network.as_deref())).to_owned()
     };
     let spec = match &key.attempt.task.parent {
         Parent::Stage { run, .. } => {
@@ -202,7 +202,7 @@ fn stage_spec(
     spec.per_gpu = stage.launch == Launch::PerGpu;
     spec.command = stage_spec::command(run, stage);
     if stage.launch == Launch::Torchrun {
-        spec.argv = stage_spec::by_torchrun(&spec.command);
+        spec.argv = stage_spec::torchrun_argv(&spec.command);
     }
     spec.code_root = run.code_root.map(|root| root.to_string()).unwrap_or_default();
     spec.python = stage_spec::python(stage);

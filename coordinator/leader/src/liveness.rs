@@ -41,24 +41,24 @@ pub fn monitor(live: &LeaderSoftState, state: &State, now: DurationMs) -> Vec<Co
     }
     commands.extend(maintenance::turn(state, now));
     commands.extend(drain::evict(live, state, now));
-    commands.extend(late_gangs(state, now));
+    commands.extend(stop_timed_out_gangs(state, now));
     commands.extend(upgrade::advance(live, state, now));
-    commands.extend(gangs::regather(state, now));
+    commands.extend(gangs::stop_gang_survivors(state, now));
     commands
 }
 
 /// Drops worker and revision reports that are no longer needed.
 pub fn forget(live: &LeaderSoftState, state: &State) {
     // Keep the reports of an unknown attempt, which may be newer than this view.
-    live.retain_workers(|key| {
+    live.retain_worker_reports(|key| {
         state.unsettled.contains(&key.attempt) || state.attempt(&key.attempt).is_none()
     });
-    live.retain_revisions(|key| is_looked_at(state, key));
+    live.retain_revision_reports(|key| needs_gateway_reports(state, key));
 }
 
 /// Returns whether gateway reports for a revision are still needed: it is active, or is one of the
 /// newest revisions, whose statistics are shown.
-fn is_looked_at(state: &State, (project, name, number): &RevisionKey) -> bool {
+fn needs_gateway_reports(state: &State, (project, name, number): &RevisionKey) -> bool {
     let Some(deployment) = state.deployment(project, name) else { return false };
     // The revision may be newer than this view.
     let Some(revision) = deployment.revision(*number) else {
@@ -70,7 +70,7 @@ fn is_looked_at(state: &State, (project, name, number): &RevisionKey) -> bool {
 
 /// Stops gangs whose workers were not all prepared in time, because the prepared workers hold their
 /// devices idle.
-fn late_gangs(state: &State, now: DurationMs) -> impl Iterator<Item = Command> + '_ {
+fn stop_timed_out_gangs(state: &State, now: DurationMs) -> impl Iterator<Item = Command> + '_ {
     state.unsettled.iter().filter_map(move |key| {
         let (_, attempt) = state.attempt(key)?;
         let waits = attempt.outcome.is_none()
@@ -109,7 +109,7 @@ pub fn unapplied_reports<'a>(
             let step = worker.wedged.is_none() && ingest::step(&report, worker.phase).is_some();
             let struck =
                 !report.struck.is_empty() && attempt.outcome.is_none() && attempt.stop.is_none();
-            let saved = checkpoints::has_news(state, &worker_key, attempt, &report);
+            let saved = checkpoints::has_new_checkpoint_info(state, &worker_key, attempt, &report);
             let idle = idle::follows(state, &worker_key, attempt, &report).is_some();
             if ended || gone || step || struck || saved || idle {
                 untold.push((&worker.node, worker_key));
@@ -421,10 +421,10 @@ mod tests {
         let gang = env.place("gang-1/a", &["n1", "n2"]);
         env.place("gang-1/b", &["n1"]);
         // This machine's clock is months ahead of the state's, which must not trigger the timeout.
-        assert_eq!(late_gangs(&env.state, env.state.clock.elapsed).count(), 0);
+        assert_eq!(stop_timed_out_gangs(&env.state, env.state.clock.elapsed).count(), 0);
         env.pass(GANG_MS_MAX);
         // Only the gang times out. The single worker waits for no others.
-        let late: Vec<_> = late_gangs(&env.state, env.state.clock.elapsed).collect();
+        let late: Vec<_> = stop_timed_out_gangs(&env.state, env.state.clock.elapsed).collect();
         let [Command::StopAttempt(stop)] = late.as_slice() else { panic!("{late:?}") };
         assert_eq!((&stop.attempt, stop.cause), (&gang, Cause::Error));
         assert!(stop.reason.contains("not prepared within 30 min"), "{}", stop.reason);
@@ -434,6 +434,6 @@ mod tests {
             let items = vec![(key, WorkerStep::Prepared { port: 0 })];
             env.ok(Command::ReportWorkers(ReportWorkers { node, items }));
         }
-        assert_eq!(late_gangs(&env.state, env.state.clock.elapsed).count(), 0, "it goes");
+        assert_eq!(stop_timed_out_gangs(&env.state, env.state.clock.elapsed).count(), 0, "it goes");
     }
 }

@@ -12,7 +12,7 @@ use tonic::Status;
 /// Returns the released workers of `node` whose logs are incomplete and that are not in `has`, the
 /// set that the agent still has.
 pub fn missing(state: &State, node: &NodeName, has: &BTreeSet<WorkerKey>) -> BTreeSet<WorkerKey> {
-    open_logs(state)
+    workers_with_incomplete_logs(state)
         .filter(|(key, _, worker)| worker.node == *node && !has.contains(key))
         .map(|(key, ..)| key)
         .collect()
@@ -21,7 +21,7 @@ pub fn missing(state: &State, node: &NodeName, has: &BTreeSet<WorkerKey>) -> BTr
 /// Returns the workers in `lost` whose logs can be closed now, and removes those whose logs have
 /// since been completed. The attempt must have ended: a gang's attempt may outlive one worker, and
 /// its result says where the log ends.
-pub fn closable(state: &State, lost: &mut BTreeSet<WorkerKey>) -> Vec<WorkerKey> {
+pub fn closable_lost_logs(state: &State, lost: &mut BTreeSet<WorkerKey>) -> Vec<WorkerKey> {
     lost.retain(|key| state.worker(key).is_some_and(|(_, worker)| is_open(worker)));
     let has_ended =
         |key: &&WorkerKey| state.worker(key).is_some_and(|(attempt, _)| attempt.outcome.is_some());
@@ -29,7 +29,9 @@ pub fn closable(state: &State, lost: &mut BTreeSet<WorkerKey>) -> Vec<WorkerKey>
 }
 
 /// Returns the workers that are released but whose logs are incomplete.
-pub fn open_logs(state: &State) -> impl Iterator<Item = (WorkerKey, &Attempt, &Worker)> {
+pub fn workers_with_incomplete_logs(
+    state: &State,
+) -> impl Iterator<Item = (WorkerKey, &Attempt, &Worker)> {
     let unsettled = state.unsettled.iter().filter_map(|key| Some((key, state.attempt(key)?.1)));
     unsettled
         .flat_map(|(key, attempt)| {

@@ -20,7 +20,7 @@ pub fn allows_two(state: &State, members: &Members) -> bool {
 
 /// Returns each replacement coordinator that has joined, with the command that removes the peer it
 /// replaces.
-pub fn successors(state: &State) -> impl Iterator<Item = (u64, RemovePeer)> {
+pub fn joined_replacement_peers(state: &State) -> impl Iterator<Item = (u64, RemovePeer)> {
     let staying = state.peers.iter().filter(|(_, peer)| !peer.removed);
     staying.filter_map(|(id, peer)| {
         let replacement = peer.replacement.as_ref()?;
@@ -29,12 +29,12 @@ pub fn successors(state: &State) -> impl Iterator<Item = (u64, RemovePeer)> {
     })
 }
 
-/// Returns the completed replacements, in the format of `successors`. A replacement is complete
+/// Returns the completed replacements, in the format of `joined_replacement_peers`. A replacement is complete
 /// once the new peer is a voter, or is a learner and the old peer is not a voter either.
 pub fn replaced_peers(state: &State, members: &Members) -> Vec<(u64, RemovePeer)> {
     let votes = |peer: u64| members.voters.contains(&peer);
     let has_place = |(by, remove): &(u64, RemovePeer)| {
         votes(*by) || (members.learners.contains(by) && !votes(remove.peer))
     };
-    successors(state).filter(has_place).collect()
+    joined_replacement_peers(state).filter(has_place).collect()
 }

@@ -7,8 +7,8 @@ use runyard_state::entity::{Role, Run};
 ///
 /// # Errors
 /// Returns a message that says what the owner lacks and how to proceed.
-pub fn still_deploys(state: &State, run: &Run) -> Result<(), String> {
-    still_may(state, run, Role::Operator).map_err(|lacks| {
+pub fn check_owner_may_deploy(state: &State, run: &Run) -> Result<(), String> {
+    check_owner_has_role(state, run, Role::Operator).map_err(|lacks| {
         format!("{lacks}; an operator goes on with it: `runyard retry {}`", run.name)
     })
 }
@@ -18,12 +18,12 @@ pub fn still_deploys(state: &State, run: &Run) -> Result<(), String> {
 ///
 /// # Errors
 /// Returns a message that says what the owner lacks and how to proceed.
-pub fn still_submits(state: &State, run: &Run) -> Result<(), String> {
+pub fn check_owner_may_submit(state: &State, run: &Run) -> Result<(), String> {
     // At this state version, another user could not take over the run.
-    if !state.knows_who_retried() {
+    if !state.records_retrying_user() {
         return Ok(());
     }
-    still_may(state, run, Role::Submitter).map_err(|lacks| {
+    check_owner_has_role(state, run, Role::Submitter).map_err(|lacks| {
         let (owner, name) = (run.owner(), &run.name);
         let again = match state.users.get(owner) {
             Some(user) if user.disabled => "--enable".to_owned(),
@@ -37,7 +37,7 @@ pub fn still_submits(state: &State, run: &Run) -> Result<(), String> {
 
 /// Checks that the run's owner still has at least `role`. It was checked at submission, but that
 /// may have been days ago.
-fn still_may(state: &State, run: &Run, role: Role) -> Result<(), String> {
+fn check_owner_has_role(state: &State, run: &Run, role: Role) -> Result<(), String> {
     // The state predates users: any token had full access.
     if state.users.is_empty() {
         return Ok(());

@@ -47,7 +47,7 @@ impl PushState {
             return None;
         }
         let both = basis.as_ref().zip(self.made_of.as_ref());
-        let only_gone = both.is_some_and(|(basis, before)| basis.only_lacks(before));
+        let only_gone = both.is_some_and(|(basis, before)| basis.only_removes_workers(before));
         if only_gone && *self.held_ms.get_or_insert(now_ms + GONE_HELD_MS) > now_ms {
             // Check again at the next state change or at `held_ms`.
             return None;
@@ -104,7 +104,7 @@ impl DesiredSetInputs {
     /// Returns whether the set built from these inputs adds no workers to the one built from
     /// `before`, and has nothing that awaits an update: no stop and no gang worker. A prefetched
     /// worker needs no update in order to start.
-    fn only_lacks(&self, before: &Self) -> bool {
+    fn only_removes_workers(&self, before: &Self) -> bool {
         let (Some(node), Some(known)) = (self.nodes.first(), before.nodes.first()) else {
             return false;
         };

@@ -28,7 +28,7 @@ pub enum TaskReadiness {
 ///
 /// # Errors
 /// Returns the cause and reason if the task cannot start.
-pub fn outlook(
+pub fn task_readiness(
     state: &State,
     run: &Run,
     stage: &Stage,

@@ -246,7 +246,12 @@ impl LeaderSoftState {
 
     /// Records the expiry time of the certificate of a node's session, and the CAs that its agent
     /// trusts.
-    pub fn note_certificate(&self, node: &NodeName, until_ms: u64, mut authorities: Vec<String>) {
+    pub fn record_session_certificate(
+        &self,
+        node: &NodeName,
+        until_ms: u64,
+        mut authorities: Vec<String>,
+    ) {
         authorities.sort();
         self.with(|inner| {
             if let Some(contact) = inner.contacts.get_mut(node) {
@@ -275,7 +280,11 @@ impl LeaderSoftState {
 
     /// Returns up to `max` agents whose trusted CAs differ from `authorities` and that have not
     /// been asked to renew in their current session. Marks them as asked.
-    pub fn ask_to_renew(&self, authorities: &[String], max: usize) -> Vec<SessionSender> {
+    pub fn select_agents_for_renewal(
+        &self,
+        authorities: &[String],
+        max: usize,
+    ) -> Vec<SessionSender> {
         self.with(|inner| {
             let behind = inner.contacts.values_mut().filter(|contact| {
                 !contact.is_to_renew
@@ -326,7 +335,7 @@ impl LeaderSoftState {
     /// Records a heartbeat that reached a coordinator that is confirmed to still be the leader.
     /// Returns `false` if the node must send a new hello. That includes a lost node, whose work may
     /// have been replaced.
-    pub fn confirms(&self, state: &State, node: &NodeName, session: u64) -> bool {
+    pub fn record_confirmed_heartbeat(&self, state: &State, node: &NodeName, session: u64) -> bool {
         let is_lost = state.nodes.get(node).is_none_or(|n| n.liveness == Liveness::Lost);
         !is_lost && self.record_heartbeat(node, session)
     }
@@ -404,7 +413,7 @@ impl LeaderSoftState {
         told.and_then(|told| Report::decode(&*told).ok()).unwrap_or_default().devices
     }
 
-    pub(crate) fn set_worker(&self, key: WorkerKey, report: WorkerReport) {
+    pub(crate) fn set_worker_report(&self, key: WorkerKey, report: WorkerReport) {
         self.with(|inner| {
             // Phases only advance: a stale report must not erase a result.
             let overtaken = inner.workers.get(&key).is_some_and(|known| known.phase > report.phase);
@@ -431,7 +440,7 @@ impl LeaderSoftState {
     }
 
     /// Drops the reports of the workers that `keep` rejects.
-    pub(crate) fn retain_workers(&self, keep: impl Fn(&WorkerKey) -> bool) {
+    pub(crate) fn retain_worker_reports(&self, keep: impl Fn(&WorkerKey) -> bool) {
         self.with(|inner| inner.workers.retain(|key, _| keep(key)));
     }
 
@@ -482,11 +491,16 @@ impl LeaderSoftState {
     }
 
     /// Drops the reports of the revisions that `keep` rejects.
-    pub(crate) fn retain_revisions(&self, keep: impl Fn(&RevisionKey) -> bool) {
+    pub(crate) fn retain_revision_reports(&self, keep: impl Fn(&RevisionKey) -> bool) {
         self.with(|inner| inner.revisions.retain(|(key, _), _| keep(key)));
     }
 
-    pub(crate) fn set_revision(&self, node: &NodeName, key: RevisionKey, report: RevisionReport) {
+    pub(crate) fn set_revision_report(
+        &self,
+        node: &NodeName,
+        key: RevisionKey,
+        report: RevisionReport,
+    ) {
         self.with(|inner| drop(inner.revisions.insert((key, node.clone()), report)));
     }
 
@@ -503,7 +517,11 @@ impl LeaderSoftState {
     }
 
     /// Returns the report on a revision that a node's gateway sent in its open session.
-    pub(crate) fn revision_at(&self, node: &NodeName, key: &RevisionKey) -> Option<RevisionReport> {
+    pub(crate) fn node_revision_report(
+        &self,
+        node: &NodeName,
+        key: &RevisionKey,
+    ) -> Option<RevisionReport> {
         self.with(|inner| {
             inner.contacts.get(node)?.session.as_ref()?;
             inner.revisions.get(&(key.clone(), node.clone())).cloned()
@@ -544,10 +562,10 @@ mod tests {
             result,
             ..WorkerReport::default()
         };
-        live.set_worker(key.clone(), at(Phase::Finished, result));
-        live.set_worker(key.clone(), at(Phase::Running, None));
+        live.set_worker_report(key.clone(), at(Phase::Finished, result));
+        live.set_worker_report(key.clone(), at(Phase::Running, None));
         assert!(live.worker(&key).expect("known").result.is_some());
-        live.set_worker(key.clone(), at(Phase::Released, None));
+        live.set_worker_report(key.clone(), at(Phase::Released, None));
         assert_eq!(live.worker(&key).expect("known").phase, Phase::Released as i32);
     }
 
@@ -574,9 +592,9 @@ mod tests {
             (ProjectName::default_project(), deployment, number)
         };
         for number in 1..=3 {
-            live.set_revision(&node, key(number), RevisionReport::default());
+            live.set_revision_report(&node, key(number), RevisionReport::default());
         }
-        live.retain_revisions(|(_, _, number)| *number == 3);
+        live.retain_revision_reports(|(_, _, number)| *number == 3);
         let left = |number| live.revision(&key(number)).len();
         assert_eq!((left(1), left(2), left(3)), (0, 0, 1));
     }

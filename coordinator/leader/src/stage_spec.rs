@@ -69,7 +69,7 @@ exec torchrun --nnodes="$NNODES" --node_rank="$NODE_RANK" --nproc_per_node="$NPR
 
 /// Returns the argv that runs `command` once per device, using the torchrun in the stage's
 /// environment.
-pub(crate) fn by_torchrun(command: &str) -> Vec<String> {
+pub(crate) fn torchrun_argv(command: &str) -> Vec<String> {
     ["/bin/sh", "-c", TORCHRUN, "torchrun", command].map(str::to_owned).into()
 }
 
@@ -119,11 +119,11 @@ pub fn runs_on_coordinator(stage: &Stage) -> bool {
 mod tests {
     use std::process::Command;
 
-    use super::{by_torchrun, names};
+    use super::{names, torchrun_argv};
 
     #[test]
     fn missing_torchrun_logs_a_remedy() {
-        let words = by_torchrun("true");
+        let words = torchrun_argv("true");
         let said = Command::new(&words[0]).args(&words[1..]).env("PATH", "/nowhere").output();
         let said = said.expect("a shell");
         let text = String::from_utf8_lossy(&said.stderr);

@@ -25,7 +25,9 @@ pub(crate) fn advance(live: &LeaderSoftState, state: &State, now: DurationMs) ->
         .filter_map(|(name, node)| {
             let step = match node {
                 NodeUpgrade::Asked(order) => asked(live, upgrade, state, name, order, now),
-                NodeUpgrade::Settling(order) => settling(upgrade, state, name, order, now),
+                NodeUpgrade::Settling(order) => {
+                    step_for_settling_node(upgrade, state, name, order, now)
+                }
                 _ => None,
             };
             Some((name, step?))
@@ -70,7 +72,7 @@ fn asked(
     fail(format!("its agent has not said within {} what came of it", DurationMs(limit)))
 }
 
-fn settling(
+fn step_for_settling_node(
     upgrade: &Upgrade,
     state: &State,
     name: &NodeName,
@@ -149,7 +151,7 @@ fn next<'a>(
 
 /// Returns whether a node has been asked to download a new binary, and so may read from where the
 /// binaries are stored.
-pub fn fetches_program(state: &State, node: &NodeName) -> bool {
+pub fn is_downloading_binary(state: &State, node: &NodeName) -> bool {
     let upgrade = state.upgrade.as_deref();
     upgrade.is_some_and(|upgrade| matches!(upgrade.nodes.get(node), Some(NodeUpgrade::Asked(_))))
 }

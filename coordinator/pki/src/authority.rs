@@ -41,7 +41,7 @@ impl CaSet {
         group: &str,
         key: &EncryptionKey,
     ) -> Result<Self, CaSetError> {
-        match directory::load_authorities(dir)? {
+        match directory::load_ca_bundle(dir)? {
             Some(known) => Self::open(&known, group, key),
             None => Ok(Self::alone(first)),
         }
@@ -58,15 +58,15 @@ impl CaSet {
         group: &str,
         key: &EncryptionKey,
     ) -> Result<Option<Self>, CaSetError> {
-        let Some(known) = self.newer_of(state) else { return Ok(None) };
+        let Some(known) = self.newer_ca_bundle(state) else { return Ok(None) };
         let newer = Self::open(known, group, key)?;
-        directory::save_authorities(dir, known)?;
+        directory::save_ca_bundle(dir, known)?;
         Ok(Some(newer))
     }
 
     /// Returns the state's CA bundle if it is newer than this set. A coordinator that has just
     /// restarted or joined may be ahead of its own state.
-    pub fn newer_of<'a>(&self, state: &'a State) -> Option<&'a entity::CaBundle> {
+    pub fn newer_ca_bundle<'a>(&self, state: &'a State) -> Option<&'a entity::CaBundle> {
         state.authorities.as_deref().filter(|known| known.revision > self.revision)
     }
 

@@ -19,8 +19,11 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(86_400);
 
 /// Returns the CA certificate if it expires soon, and this coordinator's certificates whose renewal
 /// has failed.
-pub fn of_group(group: &ClusterIdentity, now_ms: u64) -> Vec<EndingCertificate> {
-    let authority = group.authorities().newest().first_end();
+pub fn expiring_cluster_certificates(
+    group: &ClusterIdentity,
+    now_ms: u64,
+) -> Vec<EndingCertificate> {
+    let authority = group.authorities().newest().earliest_chain_expiry();
     let authority = authority.filter(|(_, end)| *end < now_ms + AUTHORITY_MS);
     let authority = authority.map(|(name, until_ms)| EndingCertificate {
         kind: "authority".into(),
@@ -58,7 +61,7 @@ pub fn describe(ending: &EndingCertificate, now_ms: u64) -> String {
 pub async fn warn_daily(group: Arc<ClusterIdentity>, stop: CancellationToken) {
     loop {
         let now_ms = wall_ms();
-        for ending in of_group(&group, now_ms) {
+        for ending in expiring_cluster_certificates(&group, now_ms) {
             let (what, remedy) = (describe(&ending, now_ms), &ending.remedy);
             tracing::warn!(name = ending.name, remedy, "{what}");
         }

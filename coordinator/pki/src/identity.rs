@@ -45,11 +45,11 @@ impl ClusterIdentity {
 
     /// Returns the CAs of `state` if they are newer than those that this coordinator uses, and the
     /// current ones otherwise.
-    pub fn authorities_of(&self, state: &State) -> Result<Arc<CaSet>, CaSetError> {
+    pub fn ca_set_for_state(&self, state: &State) -> Result<Arc<CaSet>, CaSetError> {
         let held = self.authorities();
-        match held.newer_of(state) {
+        match held.newer_ca_bundle(state) {
             Some(known) => {
-                let key = self.sealing_key_of(state)?;
+                let key = self.encryption_key_for_state(state)?;
                 CaSet::open(known, &self.id, &key).map(Arc::new)
             }
             None => Ok(held),
@@ -57,13 +57,16 @@ impl ClusterIdentity {
     }
 
     /// Returns the encryption key for `state`.
-    pub fn sealing_key_of(&self, state: &State) -> Result<Arc<EncryptionKey>, CaSetError> {
+    pub fn encryption_key_for_state(
+        &self,
+        state: &State,
+    ) -> Result<Arc<EncryptionKey>, CaSetError> {
         self.sealer.key_of(&self.id, state)
     }
 
     /// Encrypts a CA's private key for storage in `state`.
     pub fn seal(&self, state: &State, ca: &Ca) -> Result<entity::StoredCa, tonic::Status> {
-        let key = self.sealing_key_of(state);
+        let key = self.encryption_key_for_state(state);
         let key = key.map_err(|error| tonic::Status::internal(error_chain(&error)))?;
         let key = key.seal(&self.id, ca.key_der());
         let key = key.map_err(|error| tonic::Status::internal(error.to_string()))?;
@@ -77,7 +80,7 @@ pub struct ClusterIdentity {
     /// The trusted CAs; see [`authorities`](Self::authorities).
     pub authorities: ArcSwap<CaSet>,
     /// The key that encrypts stored secrets and backups; see
-    /// [`sealing_key_of`](Self::sealing_key_of).
+    /// [`encryption_key_for_state`](Self::encryption_key_for_state).
     pub sealer: EncryptionKeyStore,
     pub id: String,
     pub peer: u64,

@@ -35,7 +35,7 @@ impl EncryptionKeyStore {
             let handed_on = keys.handed_on.iter().map(|one| one.0.as_slice());
             let newest = key.follow(group, handed_on).ok_or(CaSetError::OtherKey)?;
             if newest != **key {
-                directory::save_sealing_key(&self.dir, &newest)?;
+                directory::save_encryption_key(&self.dir, &newest)?;
                 *key = newest.into();
             }
             *number = keys.number;

@@ -5,7 +5,7 @@ use runyard_state::{Command, RevisionStep};
 
 /// Returns whether a command may use the WAL's reserve: it ends work, releases resources or records
 /// what happened.
-pub(crate) fn may_use(command: &Command) -> bool {
+pub(crate) fn may_use_wal_reserve(command: &Command) -> bool {
     match command {
         Command::CancelRun(_)
         | Command::ReportWorkers(_)
@@ -43,7 +43,7 @@ pub(crate) fn may_use(command: &Command) -> bool {
         | Command::StepUpgrade(_) => true,
         Command::SetUser(command) => command.disabled == Some(true),
         Command::AdvanceRevision(step) => step.to == RevisionStep::Retire,
-        Command::Once(once) => may_use(&once.command),
+        Command::Once(once) => may_use_wal_reserve(&once.command),
         Command::SubmitRun(_)
         | Command::RetryRun(_)
         | Command::ResolveTasks(_)

@@ -16,5 +16,6 @@ pub use clock_skew::{ClockReading, ClockSkewDetector, OFF_MS_MAX, describe_skew}
 pub use replicated_state::{ConsensusHandle, ProposalError, ReplicatedState};
 pub use state_machine::consistency_check::{ConsistencySnapshots, state_digest};
 pub use state_machine::{
-    PublishedState, RaftStateMachine, StateView, encode_state, too_new, write_state,
+    PublishedState, RaftStateMachine, StateView, encode_state, unsupported_version_message,
+    write_state,
 };

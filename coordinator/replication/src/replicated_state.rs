@@ -142,7 +142,7 @@ impl ReplicatedState {
 
     /// Returns an upper bound on the time since this peer last had contact with a leader.
     pub fn leaderless_ms(&self) -> u64 {
-        self.published.unled().as_millis() as u64
+        self.published.leaderless_duration().as_millis() as u64
     }
 
     /// Returns the histogram of the time taken to apply entries on this peer.
@@ -188,20 +188,20 @@ impl ReplicatedState {
         commands: Vec<Command>,
     ) -> Result<Vec<ApplyResult>, ProposalError> {
         let mut answers = Vec::new();
-        let ends_only = commands.iter().all(disk_reserve::may_use);
+        let ends_only = commands.iter().all(disk_reserve::may_use_wal_reserve);
         // `SetVersion` needs its own entry, because an older binary would apply the commands after
         // it differently.
         let is_alone = commands.iter().any(|command| matches!(command, Command::SetVersion(_)));
         for commands in entries(&commands)? {
-            self.may_propose(ends_only)?;
-            answers.extend(self.propose_with_others(commands, is_alone).await?);
+            self.check_accepts_proposals(ends_only)?;
+            answers.extend(self.propose_batched(commands, is_alone).await?);
         }
         Ok(answers)
     }
 
     /// Checks that this peer accepts proposals now. `ends_only` says that the commands may use the
     /// disk reserve.
-    fn may_propose(&self, ends_only: bool) -> Result<(), ProposalError> {
+    fn check_accepts_proposals(&self, ends_only: bool) -> Result<(), ProposalError> {
         let status = self.consensus.status();
         // The state's time comes from the leader, so no entry is timestamped before this peer's
         // term has started its clock.
@@ -221,7 +221,7 @@ impl ReplicatedState {
     }
 
     /// Proposes encoded commands in one entry, batched with those of concurrent callers.
-    async fn propose_with_others(
+    async fn propose_batched(
         &self,
         commands: Vec<Vec<u8>>,
         is_alone: bool,
@@ -229,7 +229,7 @@ impl ReplicatedState {
         let (answer, receive) = oneshot::channel();
         let caller = QueuedProposal { commands, is_alone, answer };
         if self.gather.add(caller).map_err(ProposalError::Propose)? {
-            self.clone().propose_gathered();
+            self.clone().propose_next_batch();
         }
         receive.await.map_err(|_| ProposalError::Stopping)?.map_err(|error| self.denied(error))
     }
@@ -237,7 +237,7 @@ impl ReplicatedState {
     /// Proposes the queued commands as one entry, and proposes the next batch when it completes.
     /// The completion callback does that itself, because waking another thread would cost a lone
     /// caller more than its change does.
-    fn propose_gathered(self) {
+    fn propose_next_batch(self) {
         // The reserve may have space for each proposal separately but not for all of them together.
         let bytes_max = match self.consensus.status().disk {
             DiskState::Ready => GATHERED_BYTES_MAX,
@@ -259,7 +259,7 @@ impl ReplicatedState {
                 replicated.gather.refuse(error);
             }
             batcher::answer(callers, done);
-            replicated.propose_gathered();
+            replicated.propose_next_batch();
         };
         self.consensus.propose(entry, Box::new(done));
     }
@@ -288,16 +288,16 @@ impl ReplicatedState {
             commands: Vec::new(),
         };
         self.put(encode(&entry)).await.map_err(|error| self.denied(error))?;
-        Ok(self.marked_snapshots().take_newest())
+        Ok(self.consistency_snapshots().take_newest())
     }
 
-    pub fn marked_snapshots(&self) -> &ConsistencySnapshots {
+    pub fn consistency_snapshots(&self) -> &ConsistencySnapshots {
         &self.published.marks
     }
 
     /// Injects a fault: the next entry makes this peer's state diverge from the others'.
     #[cfg(feature = "fault-injection")]
-    pub fn go_wrong(&self) {
+    pub fn inject_divergence(&self) {
         self.published.goes_wrong.store(true, std::sync::atomic::Ordering::Relaxed);
     }
 
@@ -308,7 +308,7 @@ impl ReplicatedState {
 
     /// Returns how far this peer's clock is ahead of the others', if a majority show it to be
     /// wrong.
-    pub fn wrong_clock(&self) -> Option<i64> {
+    pub fn detected_clock_skew(&self) -> Option<i64> {
         let (members, clocks) = (self.consensus.status().members, self.clocks());
         clocks.wrong(&members.voters, clocks.now())
     }

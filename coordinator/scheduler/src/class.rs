@@ -156,7 +156,7 @@ impl DemandClass {
                 .filter_map(|(name, bytes)| Some((view.number(name)?, bytes.get())))
                 .collect(),
         };
-        class.where_it_could_start(view)
+        class.relax_avoidance_if_infeasible(view)
     }
 
     /// Returns whether `device` meets the requirements, regardless of whether it is free.
@@ -168,7 +168,7 @@ impl DemandClass {
 
     /// Clears the nodes to avoid, and then the devices, if the task could not run anywhere else.
     /// Failing again is better than waiting forever.
-    fn where_it_could_start(mut self, view: &ClusterView<'_>) -> Self {
+    fn relax_avoidance_if_infeasible(mut self, view: &ClusterView<'_>) -> Self {
         let avoids =
             |class: &Self| !class.avoid_nodes.is_empty() || !class.avoid_devices.is_empty();
         if avoids(&self) && reserve::nodes_for(view, &self, |_| true).is_none() {

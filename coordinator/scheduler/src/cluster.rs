@@ -94,13 +94,13 @@ pub struct WorkerAllocation {
 impl Node {
     /// Returns the external address if the node is behind NAT and has no network labels. The
     /// address is then the only indication of which nodes can reach it.
-    pub(crate) fn unnamed_nat(&self) -> Option<&str> {
+    pub(crate) fn unlabelled_nat_address(&self) -> Option<&str> {
         self.behind.as_deref().filter(|_| self.networks.is_empty())
     }
 
     /// Returns the network to assume if the node has no network labels. Each NAT counts as a
     /// separate network.
-    pub fn unnamed_network(&self) -> &str {
+    pub fn implicit_network(&self) -> &str {
         self.behind.as_deref().unwrap_or(DEFAULT_NETWORK)
     }
 }

@@ -65,11 +65,11 @@ impl<'a> HostAttributes<'a> {
                 return Some(HostMismatch::Label);
             }
         }
-        self.untolerated(wanted).next().map(|_| HostMismatch::Taint)
+        self.untolerated_taints(wanted).next().map(|_| HostMismatch::Taint)
     }
 
     /// Returns the host's taints that `wanted` does not tolerate.
-    pub(crate) fn untolerated(self, wanted: &Resources) -> impl Iterator<Item = &'a Taint> {
+    pub(crate) fn untolerated_taints(self, wanted: &Resources) -> impl Iterator<Item = &'a Taint> {
         self.taints.iter().filter(|taint| !wanted.tolerates(taint))
     }
 

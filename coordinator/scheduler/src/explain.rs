@@ -9,7 +9,7 @@ use crate::constraints::DeviceFilter;
 use crate::format::{cpus, list};
 use crate::pass::SchedulingPass;
 use crate::reason::count_reasons;
-use crate::suggestion::{SuggestedChange, cheapest};
+use crate::suggestion::{SuggestedChange, cheapest_suggestion};
 use crate::{ClusterSnapshot, Demand, Node, PassOptions, Placement, ReasonCount};
 
 /// The outcome of a scheduling pass for one demand, with the reasons.
@@ -64,7 +64,7 @@ pub fn explain(
     if let Some((ahead, &unplaced)) = waiting.find(|(_, u)| pass.queue[u.demand].key == *task) {
         explanation.position = Some(ahead + 1);
         explanation.reasons = count_reasons(&pass, unplaced);
-        explanation.change = cheapest(&pass, unplaced);
+        explanation.change = cheapest_suggestion(&pass, unplaced);
     }
     Some(explanation)
 }

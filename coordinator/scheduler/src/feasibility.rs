@@ -53,7 +53,7 @@ impl fmt::Display for NodeExclusions {
 /// Checks whether `nodes` workers, each needing `resources`, could ever be placed, ignoring node
 /// availability and current allocations. A failure is a warning at submission, or an error with
 /// `--strict`.
-pub fn ever_fits(
+pub fn check_ever_schedulable(
     cluster: &ClusterSnapshot,
     resources: &Resources,
     nodes: u32,
@@ -67,7 +67,7 @@ pub fn ever_fits(
         any += 1;
         let networks: BTreeSet<&str> = node.networks.iter().map(String::as_str).collect();
         if networks.is_empty() {
-            *on.entry(node.unnamed_network()).or_default() += 1;
+            *on.entry(node.implicit_network()).or_default() += 1;
         }
         for network in networks {
             *on.entry(network).or_default() += 1;
@@ -161,7 +161,7 @@ fn in_the_way(node: &Node, amounts: &Resources, resources: &Resources) -> (Strin
             )
         }
         Some(HostMismatch::Taint) => {
-            let taints = terms.untolerated(resources).map(ToString::to_string);
+            let taints = terms.untolerated_taints(resources).map(ToString::to_string);
             let taints = list(&taints.collect::<Vec<_>>());
             (
                 format!("is tainted {taints}"),

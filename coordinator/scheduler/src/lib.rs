@@ -35,7 +35,7 @@ pub use cluster::{
 };
 pub use demand::{Demand, PassOptions};
 pub use explain::{Explanation, NodeSummary, explain};
-pub use feasibility::{NodeExclusions, Unschedulable, ever_fits};
+pub use feasibility::{NodeExclusions, Unschedulable, check_ever_schedulable};
 pub use pass::schedule;
 pub use plan::{Placement, Reservation, SchedulingPlan, WaitingDemand, WorkerPlacement};
 pub use preempt::{PreemptibleAttempt, Preemption, PreemptionCost, preempt};

@@ -116,17 +116,17 @@ impl NodeGroups {
         if self.kinds.is_empty() {
             self.kinds = vec![None; view.nodes.len()];
             for number in 0..view.nodes.len() {
-                self.sort_in(view, number);
+                self.regroup_node(view, number);
             }
         } else {
             for &number in &view.touched[self.read_to..] {
-                self.sort_in(view, number);
+                self.regroup_node(view, number);
             }
         }
         self.read_to = view.touched.len();
     }
 
-    fn sort_in(&mut self, view: &ClusterView<'_>, number: usize) {
+    fn regroup_node(&mut self, view: &ClusterView<'_>, number: usize) {
         let kind = NodeShape::of(&view.nodes[number]);
         if kind == self.kinds[number] {
             return;

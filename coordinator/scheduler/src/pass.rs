@@ -103,7 +103,7 @@ impl<'a> SchedulingPass<'a> {
             // A demand over its quota gets no node reservation, because it could not use the nodes.
             if !pass.quotas.admits(&queue[demand]) {
                 pass.waiting.push(UnplacedDemand { demand, class, behind, is_over_quota: true });
-                pass.keep_quota(demand, entry, limits);
+                pass.reserve_remaining_quota(demand, entry, limits);
                 continue;
             }
             match pass.nodes_for(entry, &typical) {
@@ -204,12 +204,17 @@ impl<'a> SchedulingPass<'a> {
     /// Reserves the rest of the project's quota for the demand if it has waited long enough and
     /// could start once other tasks finish. If it could not, the reservation would block later
     /// demands for nothing.
-    fn keep_quota(&mut self, demand: usize, entry: &mut ClassEntry, limits: &PassOptions) {
+    fn reserve_remaining_quota(
+        &mut self,
+        demand: usize,
+        entry: &mut ClassEntry,
+        limits: &PassOptions,
+    ) {
         let wanted = &self.queue[demand];
         let waited = limits.now_ms.saturating_sub(wanted.since_ms);
         if waited < limits.reserve_after_ms
             || entry.unreservable
-            || !self.quotas.may_keep_rest(wanted)
+            || !self.quotas.should_reserve_remaining_quota(wanted)
         {
             return;
         }

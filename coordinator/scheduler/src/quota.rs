@@ -46,7 +46,7 @@ impl<'a> QuotaTracker<'a> {
     /// Returns whether reserving the remaining quota would help a demand that was not admitted. It
     /// helps if the quota is not already fully reserved and will suffice once everything but
     /// deployment replicas has finished.
-    pub(crate) fn may_keep_rest(&self, demand: &Demand) -> bool {
+    pub(crate) fn should_reserve_remaining_quota(&self, demand: &Demand) -> bool {
         self.0.get(&demand.key.project).is_some_and(|share| {
             let GpuQuota { served, most, .. } = share.quota;
             share.kept < most && served.saturating_add(gpus_of(demand)) <= most

@@ -236,9 +236,9 @@ impl fmt::Display for WaitReason {
                     lasts.div_ceil(60_000)
                 )
             }
-            Self::Cordoned { reason } => with_words(f, "cordoned", reason),
-            Self::Draining { reason } => with_words(f, "draining", reason),
-            Self::Unwell { reason } => with_words(f, "no new work", reason),
+            Self::Cordoned { reason } => write_with_detail(f, "cordoned", reason),
+            Self::Draining { reason } => write_with_detail(f, "draining", reason),
+            Self::Unwell { reason } => write_with_detail(f, "no new work", reason),
             Self::Unreachable => f.write_str("unreachable"),
             Self::Lost => f.write_str("lost"),
             Self::Reconciling => f.write_str("not reconciled yet (just back)"),
@@ -279,7 +279,7 @@ impl fmt::Display for WaitReason {
     }
 }
 
-fn with_words(f: &mut fmt::Formatter<'_>, what: &str, words: &str) -> fmt::Result {
+fn write_with_detail(f: &mut fmt::Formatter<'_>, what: &str, words: &str) -> fmt::Result {
     if words.is_empty() { f.write_str(what) } else { write!(f, "{what} ({words})") }
 }
 
@@ -346,9 +346,10 @@ pub(crate) fn count_reasons(
                 | Availability::Draining(why)
                 | Availability::Unwell(why),
             ) => why.as_str(),
-            (Some(Blocker::Tainted), _) => {
-                view.terms[node.terms].untolerated(resources).next().map_or("", Taint::as_str)
-            }
+            (Some(Blocker::Tainted), _) => view.terms[node.terms]
+                .untolerated_taints(resources)
+                .next()
+                .map_or("", Taint::as_str),
             (Some(Blocker::Apart), _) => {
                 let wanted = pass.queue[unplaced.demand].network.as_deref();
                 node.apart.get(wanted.unwrap_or_default()).map_or("", String::as_str)

@@ -72,7 +72,7 @@ fn names(nodes: &[NodeName]) -> String {
 
 /// Returns the cheapest change that would help, evaluated against the state of the nodes after the
 /// pass.
-pub(crate) fn cheapest(
+pub(crate) fn cheapest_suggestion(
     pass: &SchedulingPass<'_>,
     unplaced: UnplacedDemand,
 ) -> Option<SuggestedChange> {
@@ -83,18 +83,18 @@ pub(crate) fn cheapest(
     let resources = &pass.queue[unplaced.demand].resources;
     let finder = SuggestionFinder { pass, class, resources, behind: unplaced.behind };
     finder
-        .uncordon()
-        .or_else(|| finder.less_cpu())
-        .or_else(|| finder.less_memory())
-        .or_else(|| finder.other_models())
-        .or_else(|| finder.fewer_devices())
+        .suggest_uncordon()
+        .or_else(|| finder.suggest_less_cpu())
+        .or_else(|| finder.suggest_less_memory())
+        .or_else(|| finder.suggest_other_device_models())
+        .or_else(|| finder.suggest_fewer_devices())
         .or_else(|| {
             let to = largest_gang(pass, unplaced);
             (to > 0 && to < class.gang).then_some(SuggestedChange::FewerNodes { to })
         })
-        .or_else(|| finder.tolerate())
+        .or_else(|| finder.suggest_toleration())
         .or_else(|| finder.wait())
-        .or_else(|| finder.update_driver())
+        .or_else(|| finder.suggest_driver_update())
 }
 
 struct SuggestionFinder<'f, 'p> {
@@ -114,7 +114,7 @@ impl SuggestionFinder<'_, '_> {
         first_gang(&self.pass.view, class, numbers)
     }
 
-    fn uncordon(&self) -> Option<SuggestedChange> {
+    fn suggest_uncordon(&self) -> Option<SuggestedChange> {
         let cordoned = |number: usize| {
             let node = &self.pass.view.nodes[number];
             matches!(node.availability, Availability::Cordoned(_))
@@ -129,21 +129,28 @@ impl SuggestionFinder<'_, '_> {
         })
     }
 
-    fn less_cpu(&self) -> Option<SuggestedChange> {
+    fn suggest_less_cpu(&self) -> Option<SuggestedChange> {
         let without = DemandClass { cpu: 0, ..self.class.clone() };
-        let to = self.lowered(&without, |number| self.pass.view.nodes[number].cpu_free)?;
+        let to = self
+            .largest_schedulable_amount(&without, |number| self.pass.view.nodes[number].cpu_free)?;
         (to < self.class.cpu).then_some(SuggestedChange::LessCpu { to: CpuMilli(to) })
     }
 
-    fn less_memory(&self) -> Option<SuggestedChange> {
+    fn suggest_less_memory(&self) -> Option<SuggestedChange> {
         let without = DemandClass { memory: 0, ..self.class.clone() };
-        let to = self.lowered(&without, |number| self.pass.view.nodes[number].memory_free)?;
+        let to = self.largest_schedulable_amount(&without, |number| {
+            self.pass.view.nodes[number].memory_free
+        })?;
         (to < self.class.memory).then_some(SuggestedChange::LessMemory { to: ByteSize(to) })
     }
 
     /// Returns the largest per-node amount of a resource with which the gang could start now.
     /// `free` gives a node's free amount, and `without` is the class with that request set to zero.
-    fn lowered(&self, without: &DemandClass, free: impl Fn(usize) -> u64) -> Option<u64> {
+    fn largest_schedulable_amount(
+        &self,
+        without: &DemandClass,
+        free: impl Fn(usize) -> u64,
+    ) -> Option<u64> {
         let mut ranked: Vec<usize> = (0..self.pass.view.nodes.len())
             .filter(|&number| free(number) > 0 && self.blockers(number, without).is_empty())
             .collect();
@@ -152,7 +159,7 @@ impl SuggestionFinder<'_, '_> {
         gang.into_iter().map(free).min()
     }
 
-    fn other_models(&self) -> Option<SuggestedChange> {
+    fn suggest_other_device_models(&self) -> Option<SuggestedChange> {
         let view = &self.pass.view;
         let any = DemandClass { models: vec![true; view.kinds.len()], ..self.class.clone() };
         if self.class.devices == 0 || any.models == self.class.models {
@@ -171,7 +178,7 @@ impl SuggestionFinder<'_, '_> {
         })
     }
 
-    fn fewer_devices(&self) -> Option<SuggestedChange> {
+    fn suggest_fewer_devices(&self) -> Option<SuggestedChange> {
         (1..self.class.devices).rev().find_map(|to| {
             let fewer = DemandClass { devices: to, ..self.class.clone() };
             self.gang(&fewer, |number| self.blockers(number, &fewer).is_empty())
@@ -179,19 +186,19 @@ impl SuggestionFinder<'_, '_> {
         })
     }
 
-    fn tolerate(&self) -> Option<SuggestedChange> {
+    fn suggest_toleration(&self) -> Option<SuggestedChange> {
         let view = &self.pass.view;
         let bars = self.class.bars.iter().map(|bar| bar.filter(|bar| *bar != HostMismatch::Taint));
         let tolerant = DemandClass { bars: bars.collect(), ..self.class.clone() };
         let gang = self.gang(&tolerant, |number| self.blockers(number, &tolerant).is_empty())?;
-        let taints = gang
-            .iter()
-            .flat_map(|&number| view.terms[view.nodes[number].terms].untolerated(self.resources));
+        let taints = gang.iter().flat_map(|&number| {
+            view.terms[view.nodes[number].terms].untolerated_taints(self.resources)
+        });
         let taints: BTreeSet<&Taint> = taints.collect();
         Some(SuggestedChange::Tolerate { taints: taints.into_iter().cloned().collect() })
     }
 
-    fn update_driver(&self) -> Option<SuggestedChange> {
+    fn suggest_driver_update(&self) -> Option<SuggestedChange> {
         let view = &self.pass.view;
         let mut any_driver = self.resources.clone();
         any_driver.constrain(|constraints| {

@@ -78,7 +78,7 @@ impl<'a> ClusterView<'a> {
         let mut terms = Interner::default();
         let mut networks = Interner::default();
         let mut behind: BTreeMap<&str, usize> = BTreeMap::new();
-        for nat in cluster.nodes.values().filter_map(Node::unnamed_nat) {
+        for nat in cluster.nodes.values().filter_map(Node::unlabelled_nat_address) {
             *behind.entry(nat).or_default() += 1;
         }
         let nodes = cluster
@@ -99,7 +99,7 @@ impl<'a> ClusterView<'a> {
                 let mut on: Vec<usize> =
                     node.networks.iter().map(|n| networks.place(n.as_str())).collect();
                 if on.is_empty() {
-                    on.push(networks.place(node.unnamed_network()));
+                    on.push(networks.place(node.implicit_network()));
                 }
                 NodeState {
                     name,
@@ -110,7 +110,7 @@ impl<'a> ClusterView<'a> {
                     memory_free: node.memory.saturating_sub(node.memory_used).get(),
                     devices,
                     networks: on,
-                    behind_one_nat: node.unnamed_nat().map_or(0, |nat| behind[nat]),
+                    behind_one_nat: node.unlabelled_nat_address().map_or(0, |nat| behind[nat]),
                     apart: &node.apart,
                     mounts: &node.mounts,
                     containers: node.containers,

@@ -44,11 +44,11 @@ pub use config::ServerConfig;
 pub use controllers::gate::child_process::gate_child_main;
 pub use runyard_backup::{
     BackupError, BackupSummary, BlobCheckReport, ClusterRecovery, ListedBackup, RecoveryReport,
-    RestoreCa, RestoreReport, StoreSummary, VerifiedBackup, backups_of, check_whole, inspect, list,
-    recover, restore, verify,
+    RestoreCa, RestoreReport, StoreSummary, VerifiedBackup, inspect, list, recover,
+    resolve_backup_dir, restore, verify, verify_backup_file,
 };
 pub use runyard_datadir::error::InitError;
-pub use runyard_datadir::init::{ExternalCa, InitReport, init, init_under};
+pub use runyard_datadir::init::{ExternalCa, InitReport, init, init_cluster_with_ca};
 pub use runyard_datadir::shared_blob_dir::SharedBlobDirError;
 pub use runyard_leader::node_timeouts::{NodeTimeoutError, NodeTimeouts};
 pub use runyard_pki::error::CaSetError;

@@ -26,7 +26,7 @@ pub(crate) fn with_key(
 ) -> Result<Command, Status> {
     let view = replicated.local_view();
     view.state.admits(&command).map_err(|refusal| refused(&refusal))?;
-    Ok(match key.filter(|_| view.state.remembers_answers()) {
+    Ok(match key.filter(|_| view.state.caches_command_replies()) {
         Some(key) => Command::Once(Box::new(IdempotentCommand { key: key.digest(), command })),
         None => command,
     })
@@ -40,5 +40,5 @@ pub(crate) async fn already_applied(
 ) -> Result<bool, Status> {
     let Some(key) = key else { return Ok(false) };
     let view = replicated.linearizable_view().await.map_err(status)?;
-    Ok(view.state.has_answered(&key.digest()))
+    Ok(view.state.has_cached_reply(&key.digest()))
 }

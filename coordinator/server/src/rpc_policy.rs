@@ -152,7 +152,7 @@ impl RpcPolicy {
     const fn audited(self) -> Self {
         Self { is_audited: true, ..self }
     }
-    const fn giving_back(self) -> Self {
+    const fn exempt_from_memory_limit(self) -> Self {
         Self { gives_back: true, ..self }
     }
     const fn long(self) -> Self {
@@ -200,7 +200,7 @@ pub(crate) const CALLS: &[RpcPolicy] = &[
     users("/runyard.v1.Runs/Get", Viewer, RoleScope::Project).stale_read(),
     users("/runyard.v1.Runs/List", Viewer, RoleScope::Project).follower_read(),
     users("/runyard.v1.Runs/Cancel", Submitter, RoleScope::Project)
-        .giving_back()
+        .exempt_from_memory_limit()
         .subject_field(2)
         .audited()
         .audit_fields(&[AuditField::Text(3, "reason")]),
@@ -238,12 +238,12 @@ pub(crate) const CALLS: &[RpcPolicy] = &[
     users("/runyard.v1.Models/ListDeployments", Viewer, RoleScope::Project).stale_read(),
     users("/runyard.v1.Models/GetDeployment", Viewer, RoleScope::Project).stale_read(),
     users("/runyard.v1.Models/Rollback", Operator, RoleScope::Project)
-        .giving_back()
+        .exempt_from_memory_limit()
         .subject_field(2)
         .audited()
         .audit_fields(&[AuditField::Number(3, "to_revision"), AuditField::Text(4, "reason")]),
     users("/runyard.v1.Models/RemoveDeployment", Operator, RoleScope::Project)
-        .giving_back()
+        .exempt_from_memory_limit()
         .subject_field(2)
         .audited(),
     blobs("/runyard.v1.Blobs/FindMissing", Viewer),
@@ -258,7 +258,10 @@ pub(crate) const CALLS: &[RpcPolicy] = &[
         .subject_field(2)
         .audited()
         .long(),
-    RpcPolicy::new("/runyard.v1.Fleet/Status", ANY_USER).stale_read().for_recovery().giving_back(),
+    RpcPolicy::new("/runyard.v1.Fleet/Status", ANY_USER)
+        .stale_read()
+        .for_recovery()
+        .exempt_from_memory_limit(),
     users("/runyard.v1.Fleet/ListNodes", Viewer, RoleScope::Somewhere).stale_read(),
     users("/runyard.v1.Fleet/GetNode", Viewer, RoleScope::Somewhere).stale_read(),
     users("/runyard.v1.Fleet/CheckNode", Operator, RoleScope::All).subject_field(1),
@@ -276,7 +279,7 @@ pub(crate) const CALLS: &[RpcPolicy] = &[
         ]),
     users("/runyard.v1.Fleet/GetUpgrade", Viewer, RoleScope::Somewhere).stale_read(),
     users("/runyard.v1.Fleet/SteerUpgrade", Admin, RoleScope::All)
-        .giving_back()
+        .exempt_from_memory_limit()
         .subject_field(1)
         .audited()
         .audit_fields(&[AuditField::Text(2, "reason")]),
@@ -314,12 +317,12 @@ pub(crate) const CALLS: &[RpcPolicy] = &[
         .audited()
         .audit_fields(&[AuditField::Number(1, "number")]),
     users("/runyard.v1.Fleet/RemoveNode", Operator, RoleScope::All)
-        .giving_back()
+        .exempt_from_memory_limit()
         .subject_field(1)
         .audited()
         .audit_fields(&[AuditField::Flag(2, "force")]),
     users("/runyard.v1.Fleet/StopOrphan", Operator, RoleScope::All)
-        .giving_back()
+        .exempt_from_memory_limit()
         .subject_field(2)
         .audited()
         .audit_fields(&[AuditField::Text(1, "node"), AuditField::Text(3, "reason")]),
@@ -333,7 +336,7 @@ pub(crate) const CALLS: &[RpcPolicy] = &[
         ]),
     users("/runyard.v1.Fleet/ListTokens", Admin, RoleScope::ProjectOrAll(1)).follower_read(),
     users("/runyard.v1.Fleet/RevokeToken", Admin, RoleScope::ProjectOrAll(2))
-        .giving_back()
+        .exempt_from_memory_limit()
         .subject_field(1)
         .audited(),
     users("/runyard.v1.Fleet/ListUsers", Admin, RoleScope::ProjectOrAll(1)).stale_read(),
@@ -342,13 +345,13 @@ pub(crate) const CALLS: &[RpcPolicy] = &[
         .audited()
         .audit_fields(&[AuditField::Text(3, "role"), AuditField::Flag(4, "disabled")]),
     users("/runyard.v1.Fleet/RemoveUser", Admin, RoleScope::All)
-        .giving_back()
+        .exempt_from_memory_limit()
         .subject_field(1)
         .audited(),
     users("/runyard.v1.Fleet/ListSecrets", Submitter, RoleScope::Project).stale_read(),
     users("/runyard.v1.Fleet/SetSecret", Admin, RoleScope::Project).subject_field(2).audited(),
     users("/runyard.v1.Fleet/RemoveSecret", Admin, RoleScope::Project)
-        .giving_back()
+        .exempt_from_memory_limit()
         .subject_field(2)
         .audited(),
     users("/runyard.v1.Fleet/RotateSealingKey", Admin, RoleScope::All).audited(),
@@ -388,12 +391,12 @@ pub(crate) const CALLS: &[RpcPolicy] = &[
         AuditField::Flag(3, "off"),
     ]),
     users("/runyard.v1.Fleet/RemovePeer", Admin, RoleScope::All)
-        .giving_back()
+        .exempt_from_memory_limit()
         .subject_field(1)
         .audited()
         .audit_fields(&[AuditField::Flag(2, "two")]),
     users("/runyard.v1.Fleet/TransferLeader", Admin, RoleScope::All)
-        .giving_back()
+        .exempt_from_memory_limit()
         .subject_field(1)
         .audited()
         .audit_fields(&[AuditField::Text(2, "to")]),
@@ -434,7 +437,7 @@ pub(crate) const ROUTES: &[RpcPolicy] = &[
     RpcPolicy::new("/icon.svg", CallerKind::Everybody),
     RpcPolicy::new("/login", CallerKind::Everybody).audited(),
     RpcPolicy::new("/logout", CallerKind::Everybody),
-    users("/metrics", Viewer, RoleScope::All).giving_back(),
+    users("/metrics", Viewer, RoleScope::All).exempt_from_memory_limit(),
     RpcPolicy::new("/api/v1/status", ANY_USER),
     users("/api/v1/runs", Viewer, RoleScope::Project),
     users("/api/v1/runs/{run}", Viewer, RoleScope::Project),

@@ -59,7 +59,7 @@ impl TestServer {
 
     /// Starts a coordinator from `state`. The blobs that it references must be in `blobs` under
     /// `dir`.
-    pub(crate) async fn going_on(state: State, dir: tempfile::TempDir) -> Self {
+    pub(crate) async fn start_with_state(state: State, dir: tempfile::TempDir) -> Self {
         Self::with(coordinator_in(dir, vec![PeerId(1)], Some(state)).await).await
     }
 
@@ -100,7 +100,7 @@ impl TestServer {
         let written = written.expect("written");
         let view = self.ctx.replicated.linearizable_view().await.expect("it leads");
         let archive = ArchiveRuns {
-            copies: view.state.copy_of(&project, runs),
+            copies: view.state.archived_runs_digest(&project, runs),
             project,
             runs: runs.to_vec(),
             events_to: (0, 0),
@@ -114,7 +114,7 @@ impl TestServer {
     }
 
     /// Changes the state, and waits until the previous version has been dropped.
-    pub(crate) async fn until_state_is_let_go(&self) {
+    pub(crate) async fn wait_for_old_state_dropped(&self) {
         let before = Arc::downgrade(&self.ctx.replicated.local_view().state);
         self.submit("a change").await;
         let let_go = async {

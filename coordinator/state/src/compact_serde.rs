@@ -36,7 +36,7 @@ pub(crate) mod tasks {
     }
 
     /// Returns a copy of `before` with the given index, label, matrix values and content key.
-    fn like(
+    fn copy_task_with(
         before: &Task,
         index: Option<u32>,
         label: String,
@@ -56,7 +56,8 @@ pub(crate) mod tasks {
             let is_plain = task.attempts.is_empty() && is_default(&task.result);
             let before = before.replace(task).filter(|_| is_plain);
             let is_like = before.is_some_and(|before| {
-                like(before, key.index, label.clone(), values_in.clone(), *content_key) == **task
+                copy_task_with(before, key.index, label.clone(), values_in.clone(), *content_key)
+                    == **task
             });
             match is_like {
                 true => TaskRow::Like(key.index, label, values_in, *content_key),
@@ -95,7 +96,7 @@ pub(crate) mod tasks {
                     }
                     (TaskRow::Whole(task), None) => task,
                     (TaskRow::Like(index, label, values, content_key), Some(before)) => {
-                        like(before, index, label, values, content_key)
+                        copy_task_with(before, index, label, values, content_key)
                     }
                     (TaskRow::Like(..), None) => {
                         return Err(A::Error::custom("the first task is like none before it"));

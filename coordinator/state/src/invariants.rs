@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use runyard_types::{AttemptKey, NodeName, Parent, TaskKey, WorkerKey};
 
-use crate::apply::{check_quotas, check_users};
+use crate::apply::{check_task_count_invariant, check_users};
 use crate::entity::{
     AllocatedResources, Deployment, Revision, RevisionState, StageProgress, TaskState,
     VersionStatus, WorkerPhase,
@@ -20,16 +20,16 @@ pub struct StateViolation(pub String);
 pub fn check_invariants(state: &State) -> Vec<StateViolation> {
     let mut found = Vec::new();
     check_allocations(state, &mut found);
-    check_chains(state, &mut found);
+    check_prefetch_chains(state, &mut found);
     check_tasks(state, &mut found);
-    check_lost(state, &mut found);
-    check_rooms(state, &mut found);
+    check_replaceable_attempts(state, &mut found);
+    check_preemption_reservations(state, &mut found);
     check_runs(state, &mut found);
     check_deployments(state, &mut found);
     check_aliases(state, &mut found);
     check_archives(state, &mut found);
     check_users(state, |what| found.push(StateViolation(what)));
-    check_quotas(state, |what| found.push(StateViolation(what)));
+    check_task_count_invariant(state, |what| found.push(StateViolation(what)));
     found
 }
 
@@ -95,7 +95,7 @@ fn check_allocations(state: &State, found: &mut Vec<StateViolation>) {
 
 /// Checks that each prefetched attempt waits for an unreleased single-worker attempt with the same
 /// resources on the same node, and that the node's `next` map agrees.
-fn check_chains(state: &State, found: &mut Vec<StateViolation>) {
+fn check_prefetch_chains(state: &State, found: &mut Vec<StateViolation>) {
     let mut next: BTreeMap<&NodeName, BTreeMap<AttemptKey, AttemptKey>> = BTreeMap::new();
     for task in state.tasks.values() {
         for attempt in task.attempts.iter().filter(|attempt| !attempt.is_released()) {
@@ -219,7 +219,7 @@ fn check_checkpoints(state: &State, task: &crate::entity::Task, found: &mut Vec<
             )));
         }
     }
-    let keep = state.checkpoint_of(key).map_or(0, |rule| rule.keep as usize);
+    let keep = state.stage_checkpoint_config(key).map_or(0, |rule| rule.keep as usize);
     if kept > keep {
         found.push(StateViolation(format!("{kept} checkpoints of {key} are kept, not {keep}")));
     }
@@ -227,7 +227,7 @@ fn check_checkpoints(state: &State, task: &crate::entity::Task, found: &mut Vec<
 
 /// Checks that each replaceable attempt is live, has no stop request and has a worker on a lost
 /// node.
-fn check_lost(state: &State, found: &mut Vec<StateViolation>) {
+fn check_replaceable_attempts(state: &State, found: &mut Vec<StateViolation>) {
     for key in state.replaceable.keys() {
         let task = state.tasks.get(key).filter(|task| task.state == TaskState::Active);
         let last = task.and_then(|task| task.attempts.last());
@@ -242,7 +242,7 @@ fn check_lost(state: &State, found: &mut Vec<StateViolation>) {
 }
 
 /// Checks that only queued tasks have preemption reservations.
-fn check_rooms(state: &State, found: &mut Vec<StateViolation>) {
+fn check_preemption_reservations(state: &State, found: &mut Vec<StateViolation>) {
     for key in state.rooms.keys().filter(|key| !state.queued.contains(*key)) {
         found.push(StateViolation(format!(
             "others leave their places to {key}, which does not wait"
@@ -357,13 +357,17 @@ fn check_deployments(state: &State, found: &mut Vec<StateViolation>) {
         }) {
             found.push(StateViolation(format!("{name} serves a revision that was rolled back")));
         }
-        check_verdicts(state, deployment, found);
+        check_rollback_invariants(state, deployment, found);
     }
 }
 
 /// Checks that a rolled-back revision is marked as `leaving` until a better one replaces it.
 /// Otherwise, neither the serving revision nor the gateways' fallback may have a rolled-back model.
-fn check_verdicts(state: &State, deployment: &Deployment, found: &mut Vec<StateViolation>) {
+fn check_rollback_invariants(
+    state: &State,
+    deployment: &Deployment,
+    found: &mut Vec<StateViolation>,
+) {
     let name = &deployment.name;
     if let Some(bad) = deployment.leaving {
         let standing = deployment.serving.or(deployment.made_room);

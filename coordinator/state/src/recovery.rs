@@ -43,7 +43,7 @@ impl State {
             .map(|token| token.id.clone())
             .collect();
         for id in joins {
-            self.end_token(&id, |token| token.revoked = true);
+            self.invalidate_token(&id, |token| token.revoked = true);
         }
         let numbers: Vec<_> = self.numbers.iter().map(|(key, last)| (key.clone(), *last)).collect();
         for (key, last) in numbers {
@@ -52,13 +52,13 @@ impl State {
         self.numbers_floor = self.numbers_floor.saturating_add(RUNS_LOST_MAX);
         // Gated on the state version: a follower with an older binary would drop the floor and
         // assign different numbers after its upgrade.
-        if self.tells_attempts_apart() {
+        if self.skips_forgotten_numbers() {
             let newest = self.deployments.values().map(|deployment| deployment.newest()).max();
             let newest = newest.unwrap_or(0).max(self.revisions_floor);
             self.revisions_floor = newest.saturating_add(REVISIONS_LOST_MAX);
         }
-        self.wait_for_leases();
-        self.wait_for_hellos();
+        self.delay_exclusive_tasks();
+        self.mark_ready_nodes_unreachable();
         // Backups from before the re-bootstrap are not copies of this state.
         self.backups = BackupStatus::default();
         // The upgrade's later progress is unknown, and its binary may no longer be in the blob
@@ -68,7 +68,7 @@ impl State {
 
     /// Marks all ready nodes as unreachable, so that nothing is placed on a node until it has
     /// reported its workers.
-    fn wait_for_hellos(&mut self) {
+    fn mark_ready_nodes_unreachable(&mut self) {
         let (now, has_leases) = (self.clock.elapsed, self.has_leases());
         let is_heard = |name: &&NodeName| self.nodes[*name].liveness == Liveness::Ready;
         let heard: Vec<NodeName> = self.nodes.keys().filter(is_heard).cloned().collect();
@@ -82,21 +82,24 @@ impl State {
 
     /// Returns whether the cluster was ever re-bootstrapped, so that nodes may be running work that
     /// the state does not know.
-    pub(crate) fn may_have_forgotten(&self) -> bool {
-        self.numbers_floor > 0 && self.tells_attempts_apart()
+    pub(crate) fn was_rebootstrapped(&self) -> bool {
+        self.numbers_floor > 0 && self.skips_forgotten_numbers()
     }
 
     /// Returns the attempts of `workers` that the state lost in a re-bootstrap.
-    pub(crate) fn forgotten_of(&self, workers: &[WorkerKey]) -> BTreeSet<AttemptKey> {
+    pub(crate) fn attempts_lost_in_rebootstrap(
+        &self,
+        workers: &[WorkerKey],
+    ) -> BTreeSet<AttemptKey> {
         let keys = workers.iter().map(|worker| &worker.attempt);
-        let forgotten = keys.filter(|key| self.may_have_forgotten() && self.attempt(key).is_none());
+        let forgotten = keys.filter(|key| self.was_rebootstrapped() && self.attempt(key).is_none());
         forgotten.cloned().collect()
     }
 
     /// Returns the number for a deployment's next revision, skipping any that may have been lost in
     /// a re-bootstrap.
     pub(crate) fn next_revision(&self, deployment: &Deployment) -> u32 {
-        let floor = if self.tells_attempts_apart() { self.revisions_floor } else { 0 };
+        let floor = if self.skips_forgotten_numbers() { self.revisions_floor } else { 0 };
         deployment.newest().max(floor) + 1
     }
 
@@ -105,7 +108,7 @@ impl State {
     /// attempt's.
     pub fn next_attempt(&self, task: &Task) -> AttemptKey {
         let mut next = AttemptKey { task: task.key.clone(), number: task.newest() + 1 };
-        if self.may_have_forgotten() {
+        if self.was_rebootstrapped() {
             while self.nodes.values().any(|node| node.forgotten.contains(&next)) {
                 next.number += 1;
             }

@@ -99,7 +99,7 @@ pub struct State {
     pub models: RedBlackTreeMapSync<(ProjectName, ModelName), Arc<Model>>,
     pub deployments: RedBlackTreeMapSync<(ProjectName, DeploymentName), Arc<Deployment>>,
     pub tokens: RedBlackTreeMapSync<String, Token>,
-    /// Users by name. Empty in a state that predates users; see [`State::adopt_users`].
+    /// Users by name. Empty in a state that predates users; see [`State::migrate_legacy_token_holders`].
     #[serde(default)]
     pub users: RedBlackTreeMapSync<String, User>,
     /// All current and former coordinators. Empty if the cluster has only ever had one.
@@ -276,7 +276,7 @@ impl State {
     /// and their events are numbered consecutively.
     pub fn apply(&mut self, index: u64, at: EntryTimestamp, command: Command) -> ApplyResult {
         self.clock.advance(at);
-        self.count_tasks_of_older();
+        self.backfill_task_counts();
         // Find the newest event number assigned, even if that event has since been removed.
         let newest = self.events.last().map_or(self.events_floor, |(number, _)| *number);
         let next = if newest.0 == index && newest > (0, 0) { newest.1 + 1 } else { 0 };
@@ -371,7 +371,7 @@ impl State {
     /// Returns whether no attempt of the task blocks the next one by holding resources. A worker on
     /// a lost node does not block, because it is fenced. Nor does an unkillable worker, which keeps
     /// its own devices. Exclusive stages are stricter; see `holding`.
-    pub fn is_let_go(&self, task: &Task) -> bool {
+    pub fn has_no_blocking_attempt(&self, task: &Task) -> bool {
         self.holding(task).is_none()
     }
 

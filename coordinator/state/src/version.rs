@@ -154,12 +154,12 @@ impl State {
     }
 
     /// Returns whether runs record who retried them.
-    pub fn knows_who_retried(&self) -> bool {
+    pub fn records_retrying_user(&self) -> bool {
         self.version >= V3
     }
 
     /// Returns whether replicas can be archived and runs can be deleted.
-    pub fn archives_all(&self) -> bool {
+    pub fn supports_replica_archive_and_run_delete(&self) -> bool {
         self.version >= V3
     }
 
@@ -170,38 +170,38 @@ impl State {
 
     /// Returns whether device changes during a session, and the device utilization of attempts, are
     /// recorded.
-    pub fn hears_devices(&self) -> bool {
+    pub fn records_device_updates(&self) -> bool {
         self.version >= V3
     }
 
     /// Returns whether attempts record the cost of their devices.
-    pub(crate) fn notes_prices(&self) -> bool {
+    pub(crate) fn records_device_costs(&self) -> bool {
         self.version >= V3
     }
 
     /// Returns whether stages may run in containers and nodes report their container runtime.
-    pub fn runs_containers(&self) -> bool {
+    pub fn supports_container_stages(&self) -> bool {
         self.version >= V3
     }
 
     /// Returns whether attempts can be evicted.
-    pub fn evicts(&self) -> bool {
+    pub fn supports_eviction(&self) -> bool {
         self.version >= V3
     }
 
     /// Returns whether nodes may report an end time.
-    pub fn knows_ends_of_nodes(&self) -> bool {
+    pub fn supports_node_end_times(&self) -> bool {
         self.version >= V3
     }
 
     /// Returns whether node reachability details and the results of connectivity probes are
     /// recorded.
-    pub fn knows_ways_between_nodes(&self) -> bool {
+    pub fn records_node_connectivity(&self) -> bool {
         self.version >= V3
     }
 
     /// Returns whether nodes can have taints.
-    pub fn has_taints(&self) -> bool {
+    pub fn supports_taints(&self) -> bool {
         self.version >= V3
     }
 
@@ -217,7 +217,7 @@ impl State {
 
     /// Returns whether the numbers of forgotten attempts and revisions are skipped, and the workers
     /// of such attempts are stopped.
-    pub(crate) fn tells_attempts_apart(&self) -> bool {
+    pub(crate) fn skips_forgotten_numbers(&self) -> bool {
         self.version >= V3
     }
 
@@ -228,7 +228,7 @@ impl State {
     }
 
     /// Returns whether an empty, incomplete seal reopens a completed log.
-    pub(crate) fn takes_ends_back(&self) -> bool {
+    pub(crate) fn supports_log_reopening(&self) -> bool {
         self.version >= V3
     }
 
@@ -239,17 +239,17 @@ impl State {
     }
 
     /// Returns whether tokens record when they became invalid and are eventually purged.
-    pub(crate) fn forgets_tokens(&self) -> bool {
+    pub(crate) fn purges_invalid_tokens(&self) -> bool {
         self.version >= V3
     }
 
     /// Returns whether replies are cached, which makes retried commands idempotent.
-    pub fn remembers_answers(&self) -> bool {
+    pub fn caches_command_replies(&self) -> bool {
         self.version >= V3
     }
 
     /// Returns whether a failed deploy stage reports which revision serves instead.
-    pub(crate) fn tells_what_serves(&self) -> bool {
+    pub(crate) fn reports_serving_revision(&self) -> bool {
         self.version >= V3
     }
 

@@ -185,7 +185,7 @@ async fn one_way(
     sizes: Sizes,
 ) -> Result<(), Failure> {
     let remote = serve(Arc::new(LocalStore::open(at.join("store"))?)).await?;
-    let remote = if wire { remote.over_wire() } else { remote };
+    let remote = if wire { remote.without_local_fast_path() } else { remote };
     let upload = Uploader::new(remote.clone()).with_stat_cache(at.join("stat"));
     let mut root = None;
     warm(sizes.bytes);

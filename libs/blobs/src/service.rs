@@ -99,7 +99,7 @@ impl BlobService {
 
     /// Sets the idle timeout for upload and download streams. The default is one minute.
     #[must_use]
-    pub fn with_silence(mut self, silence: Duration) -> Self {
+    pub fn with_stream_idle_timeout(mut self, silence: Duration) -> Self {
         self.silence = silence;
         self
     }
@@ -118,7 +118,7 @@ impl BlobService {
     }
 
     fn stream(&self, project: &ProjectName) -> Result<FairPermit<ProjectName>, Status> {
-        self.streams.enter_as(project.clone()).ok_or_else(|| {
+        self.streams.try_acquire_for_owner(project.clone()).ok_or_else(|| {
             busy(format!(
                 "project {project} has its share of the blob transfers that are served at once; try again in a moment"
             ))

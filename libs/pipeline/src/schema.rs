@@ -14,7 +14,7 @@ use serde_json::Value;
 pub fn schema() -> Value {
     let settings = SchemaSettings::draft07();
     let schema = settings
-        .with_transform(transform::RecursiveTransform(free_keys))
+        .with_transform(transform::RecursiveTransform(allow_extension_keys))
         .into_generator()
         .into_root_schema_for::<File>();
     let mut value = schema.to_value();
@@ -25,7 +25,7 @@ pub fn schema() -> Value {
 }
 
 /// Allows `x-*` keys in every map that has a fixed set of keys.
-fn free_keys(schema: &mut Schema) {
+fn allow_extension_keys(schema: &mut Schema) {
     if schema.get("additionalProperties") == Some(&Value::Bool(false)) {
         schema.insert("patternProperties".into(), serde_json::json!({ "^x-": true }));
     }

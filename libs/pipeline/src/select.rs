@@ -34,7 +34,7 @@ pub enum SelectError {
 }
 
 /// Returns the stages whose outputs, results, metrics or values `stage` uses.
-fn takes_from(stage: &Stage) -> BTreeSet<StageName> {
+fn data_dependencies(stage: &Stage) -> BTreeSet<StageName> {
     let mut from = BTreeSet::new();
     for input in stage.inputs.values() {
         if let Source::Output { stage, .. } = &input.source {
@@ -102,7 +102,7 @@ impl Pipeline {
         // Stages are in topological order, so one reverse pass finds all of them.
         for stage in self.stages.iter().rev() {
             if taken.contains(&stage.name) {
-                taken.extend(takes_from(stage).into_iter().filter(|from| {
+                taken.extend(data_dependencies(stage).into_iter().filter(|from| {
                     self.stage(from.as_str()).is_some_and(|from| from.run.is_some())
                 }));
             }

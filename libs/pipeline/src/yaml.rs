@@ -93,7 +93,7 @@ fn scan_error(source: &str, error: &ScanError) -> YamlError {
     let start = offset(source, error.marker());
     let span = start..(start + 1).min(source.len());
     if matches!(error.kind(), granit_parser::ErrorKind::RecursionLimitExceeded) {
-        return too_complex(span);
+        return too_complex_error(span);
     }
     // Strip the position from the library's message, because the diagnostic's label already shows
     // it.
@@ -112,7 +112,7 @@ fn syntax(span: Range<usize>, message: impl Into<String>) -> YamlError {
     YamlError { code: Code::Syntax, message: message.into(), span }
 }
 
-fn too_complex(span: Range<usize>) -> YamlError {
+fn too_complex_error(span: Range<usize>) -> YamlError {
     let message = format!(
         "the file is nested too deeply or expands too far: at most {DEPTH_MAX} levels, {NODES_MAX} values and {TEXT_BYTES_MAX} bytes, with what aliases repeat"
     );
@@ -175,7 +175,7 @@ impl YamlTreeBuilder {
                 Err(syntax(span, "a second document begins here; a pipeline file has one"))
             }
             Event::Scalar(text, style, anchor, tag) => {
-                let is_text = text_tag(tag.as_deref(), &span)?;
+                let is_text = is_string_tag(tag.as_deref(), &span)?;
                 let before = self.cost;
                 self.charge(TreeSize { nodes: 1, bytes: text.len() }, &span)?;
                 let is_plain = style == ScalarStyle::Plain && !is_text;
@@ -187,11 +187,11 @@ impl YamlTreeBuilder {
                 )
             }
             Event::SequenceStart(_, anchor, tag) => {
-                text_tag(tag.as_deref(), &span)?;
+                is_string_tag(tag.as_deref(), &span)?;
                 self.begin(span, anchor, CollectionItems::List(Vec::new()))
             }
             Event::MappingStart(_, anchor, tag) => {
-                text_tag(tag.as_deref(), &span)?;
+                is_string_tag(tag.as_deref(), &span)?;
                 let parts =
                     CollectionItems::Map { entries: Vec::new(), merged: Vec::new(), key: None };
                 self.begin(span, anchor, parts)
@@ -207,7 +207,7 @@ impl YamlTreeBuilder {
         self.cost.nodes = self.cost.nodes.saturating_add(cost.nodes);
         self.cost.bytes = self.cost.bytes.saturating_add(cost.bytes);
         if self.cost.nodes > NODES_MAX || self.cost.bytes > TEXT_BYTES_MAX {
-            return Err(too_complex(span.clone()));
+            return Err(too_complex_error(span.clone()));
         }
         Ok(())
     }
@@ -219,7 +219,7 @@ impl YamlTreeBuilder {
         parts: CollectionItems,
     ) -> Result<(), YamlError> {
         if self.open.len() >= DEPTH_MAX {
-            return Err(too_complex(span));
+            return Err(too_complex_error(span));
         }
         let before = self.cost;
         self.charge(TreeSize { nodes: 1, bytes: 0 }, &span)?;
@@ -245,7 +245,7 @@ impl YamlTreeBuilder {
         };
         let (cost, height) = (anchored.cost, anchored.height);
         if self.open.len() + height > DEPTH_MAX {
-            return Err(too_complex(span));
+            return Err(too_complex_error(span));
         }
         let before = self.cost;
         // Charge the budget before copying.
@@ -300,7 +300,7 @@ impl YamlTreeBuilder {
 }
 
 /// Returns whether a tag forces a scalar to be a string. Rejects tags outside the YAML core schema.
-fn text_tag(tag: Option<&Tag>, span: &Range<usize>) -> Result<bool, YamlError> {
+fn is_string_tag(tag: Option<&Tag>, span: &Range<usize>) -> Result<bool, YamlError> {
     let Some(tag) = tag else { return Ok(false) };
     if tag.is_yaml_core_schema() {
         return Ok(tag.is_yaml_core_schema_tag("str"));

@@ -57,7 +57,7 @@ impl MetricFamily<'_> {
     }
 
     /// Adds the buckets, sum and count of a histogram.
-    pub fn durations(&mut self, labels: &[(&str, &str)], all: &Histogram) -> &mut Self {
+    pub fn add_histogram_samples(&mut self, labels: &[(&str, &str)], all: &Histogram) -> &mut Self {
         for (bound, count) in all.buckets() {
             let bound = if bound.is_finite() { bound.to_string() } else { "+Inf".to_owned() };
             let mut labels = labels.to_vec();
@@ -115,7 +115,7 @@ mod tests {
         let mut again = Histogram::short();
         again.add(0.002);
         let mut family = all.histogram("a_seconds", "A.");
-        family.durations(&[], &took).durations(&[("b", "c")], &again);
+        family.add_histogram_samples(&[], &took).add_histogram_samples(&[("b", "c")], &again);
         let text = all.into_text();
         for line in [
             "a_seconds_bucket{le=\"0.01\"} 1",

@@ -152,7 +152,7 @@ impl Ca {
     }
     /// Returns the subject and expiry time of the certificate in the CA's chain that expires first.
     /// The time is in milliseconds since the Unix epoch.
-    pub fn first_end(&self) -> Option<(String, u64)> {
+    pub fn earliest_chain_expiry(&self) -> Option<(String, u64)> {
         let ends = self.chain().filter_map(|certificate| {
             let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
             Some((parsed.subject().to_string(), CertValidity::of(certificate).ok()?.not_after_ms))
@@ -185,11 +185,11 @@ impl Ca {
     /// Returns whether clients would accept a server certificate that includes `host`. If name
     /// constraints forbid one name, the whole certificate is rejected.
     pub fn permits(&self, host: &str, now: SystemTime) -> bool {
-        if !self.chain().any(external::is_constrained) {
+        if !self.chain().any(external::has_name_constraints) {
             return true;
         }
         let trial = self.issue_server(&[host.to_owned()], now);
-        trial.is_ok_and(|trial| external::trusts(self, &trial, now).is_ok())
+        trial.is_ok_and(|trial| external::verify_server_trusted(self, &trial, now).is_ok())
     }
 
     /// Returns the CA certificate followed by those of its issuers.
@@ -215,12 +215,12 @@ impl Ca {
         node: &NodeName,
         now: SystemTime,
     ) -> Result<AgentCertificate, CaError> {
-        self.sign_agent_for(request, node, now, AGENT_LIFETIME)
+        self.sign_agent_with_lifetime(request, node, now, AGENT_LIFETIME)
     }
 
     /// Signs an agent certificate like `sign_agent`, but with `lifetime` instead of
     /// [`AGENT_LIFETIME`].
-    pub fn sign_agent_for(
+    pub fn sign_agent_with_lifetime(
         &self,
         request: &[u8],
         node: &NodeName,

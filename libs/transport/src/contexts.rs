@@ -9,7 +9,7 @@ use rustls::pki_types::CertificateDer;
 use serde::{Deserialize, Serialize};
 
 use crate::token::{TokenError, UserToken};
-use crate::{PemError, SecretFileError, authorities_from_pem, read_secret, write_secret};
+use crate::{PemError, SecretFileError, read_secret, trusted_cas_from_pem, write_secret};
 
 /// An error from reading or writing a context.
 #[derive(Debug, thiserror::Error)]
@@ -89,7 +89,7 @@ impl CredentialsFile {
                 source.set_input(None);
                 ContextError::Malformed { path: shown(), source }
             })?;
-        let ca = authorities_from_pem(&stored.ca)
+        let ca = trusted_cas_from_pem(&stored.ca)
             .map_err(|source| ContextError::Ca { path: shown(), source })?;
         let token = stored
             .token
@@ -125,7 +125,7 @@ impl ContextStore {
     }
 
     /// Returns the user's store: `$XDG_CONFIG_HOME/runyard`, or else `$HOME/.config/runyard`.
-    pub fn of_user() -> Result<Self, ContextError> {
+    pub fn user_context_store() -> Result<Self, ContextError> {
         Self::from_environment(std::env::var_os("XDG_CONFIG_HOME"), std::env::var_os("HOME"))
     }
 

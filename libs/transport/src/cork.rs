@@ -21,7 +21,12 @@ pub(crate) struct Cork(Option<Instant>);
 impl Cork {
     /// Returns `Ready` if a write of `bytes` may proceed at `now`. Otherwise reschedules the task
     /// behind the other ready tasks, and the next poll succeeds.
-    pub(crate) fn poll_open(&mut self, cx: &Context<'_>, bytes: usize, now: Instant) -> Poll<()> {
+    pub(crate) fn poll_write_allowed(
+        &mut self,
+        cx: &Context<'_>,
+        bytes: usize,
+        now: Instant,
+    ) -> Poll<()> {
         let is_busy = self.0.take().is_some_and(|last| now.duration_since(last) < BUSY);
         if is_busy && bytes < ENOUGH_BYTES {
             cx.waker().wake_by_ref();
@@ -62,7 +67,7 @@ mod tests {
         let (mut cork, mut now) = (Cork::default(), Instant::now());
         let mut waits = |after, bytes| {
             now += after;
-            let open = cork.poll_open(&Context::from_waker(&waker), bytes, now);
+            let open = cork.poll_write_allowed(&Context::from_waker(&waker), bytes, now);
             open.is_pending() || cork.note(open, now).is_pending()
         };
         assert!(!waits(Duration::ZERO, 100), "the first");
@@ -81,7 +86,7 @@ mod tests {
         let (mut cork, now) = (Cork::default(), Instant::now());
         let _ = cork.note(Poll::Ready(()), now);
         for _ in 0..10 {
-            if cork.poll_open(&Context::from_waker(&waker), 100, now).is_ready() {
+            if cork.poll_write_allowed(&Context::from_waker(&waker), 100, now).is_ready() {
                 let _ = cork.note(Poll::<()>::Pending, now);
             }
         }

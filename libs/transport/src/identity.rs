@@ -105,7 +105,7 @@ impl AgentKey {
     /// Returns a signing request (PKCS #10, DER) that only proves possession of the key. The
     /// coordinator chooses the name in the certificate.
     pub fn signing_request(&self) -> Result<Vec<u8>, IdentityError> {
-        request_of(&self.0)
+        build_signing_request(&self.0)
     }
 
     /// Combines the key with the certificate issued for it.
@@ -124,7 +124,7 @@ fn key_pair(key: &PrivateKeyDer<'_>) -> Result<KeyPair, IdentityError> {
     KeyPair::from_pkcs8_der_and_sign_algo(&der, &PKCS_ECDSA_P256_SHA256).map_err(IdentityError::Key)
 }
 
-fn request_of(key: &KeyPair) -> Result<Vec<u8>, IdentityError> {
+fn build_signing_request(key: &KeyPair) -> Result<Vec<u8>, IdentityError> {
     CertificateParams::default()
         .serialize_request(key)
         .map(|request| request.der().to_vec())
@@ -216,7 +216,7 @@ impl AgentIdentity {
     /// Returns a signing request for renewing the certificate. The key stays the same, because the
     /// cluster identifies the node by it.
     pub fn signing_request(&self) -> Result<Vec<u8>, IdentityError> {
-        request_of(&key_pair(&self.key)?)
+        build_signing_request(&key_pair(&self.key)?)
     }
 
     /// Returns this identity with a renewed certificate for the same key and node.

@@ -36,7 +36,7 @@ pub use contexts::{ContextStore, CredentialsFile};
 pub use descriptors::{descriptor_limit, raise_descriptor_limit};
 pub use identity::{AgentIdentity, AgentKey, TlsIdentity};
 pub use ownership::explain_denied;
-pub use pem::{PemError, authorities_from_pem, certificate_from_pem, certificate_to_pem};
+pub use pem::{PemError, certificate_from_pem, certificate_to_pem, trusted_cas_from_pem};
 pub use pin::{CaPin, PinError};
 pub use request_key::RequestKey;
 pub use role::{CertRole, CertRoleError};

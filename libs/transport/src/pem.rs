@@ -22,7 +22,7 @@ pub fn certificate_from_pem(text: &str) -> Result<CertificateDer<'static>, PemEr
 
 /// Reads the CA certificates to trust from PEM text: one, or two during CA rotation. Their issuers
 /// are omitted, because other certificates that those sign must not be trusted here.
-pub fn authorities_from_pem(text: &str) -> Result<Vec<CertificateDer<'static>>, PemError> {
+pub fn trusted_cas_from_pem(text: &str) -> Result<Vec<CertificateDer<'static>>, PemError> {
     let all = certificates(text)?;
     let first = all.first().ok_or(PemError::Missing("CERTIFICATE"))?;
     let others = all.iter().zip(&all[1..]).filter(|(before, one)| !has_signed(one, before));
@@ -100,11 +100,11 @@ mod tests {
         let made = || Ca::create("test", SystemTime::now()).expect("a CA").certificate().clone();
         let (one, next) = (made(), made());
         let text = certificate_to_pem(&one) + &certificate_to_pem(&next);
-        assert_eq!(authorities_from_pem(&text).expect("read"), [one.clone(), next]);
+        assert_eq!(trusted_cas_from_pem(&text).expect("read"), [one.clone(), next]);
         // A self-signed certificate counts as the issuer of its own copy.
         let above = certificate_to_pem(&one).repeat(2);
-        assert_eq!(authorities_from_pem(&above).expect("read"), [one]);
-        assert!(matches!(authorities_from_pem("none"), Err(PemError::Missing("CERTIFICATE"))));
+        assert_eq!(trusted_cas_from_pem(&above).expect("read"), [one]);
+        assert!(matches!(trusted_cas_from_pem("none"), Err(PemError::Missing("CERTIFICATE"))));
     }
 
     #[test]

@@ -39,7 +39,7 @@ pub fn not_executed(why: impl Into<String>) -> Status {
 /// Returns whether a failed request had no effect, because it was rejected up front or never sent.
 /// If so, even a non-idempotent request may be retried.
 pub fn is_not_executed(status: &Status) -> bool {
-    status.metadata().contains_key(NOT_EXECUTED_KEY) || is_unconnected(status)
+    status.metadata().contains_key(NOT_EXECUTED_KEY) || is_connect_failure(status)
 }
 
 /// A retry policy with exponential backoff. Each delay is drawn from the upper half of its range
@@ -109,7 +109,7 @@ pub fn classify(status: &Status) -> RetryDecision {
         Code::ResourceExhausted if after.is_some() => RetryDecision::Retry { after },
         // tonic uses these codes for a broken connection. When a server sends them, they have no
         // source error.
-        Code::Unknown | Code::Internal | Code::Cancelled if is_transport(status) => {
+        Code::Unknown | Code::Internal | Code::Cancelled if is_transport_failure(status) => {
             RetryDecision::Retry { after: None }
         }
         _ => RetryDecision::Final,
@@ -118,7 +118,7 @@ pub fn classify(status: &Status) -> RetryDecision {
 
 /// Returns whether the failure came from the connection rather than from the server or the caller's
 /// own deadline, which tonic also reports as a transport error.
-pub fn is_transport(status: &Status) -> bool {
+pub fn is_transport_failure(status: &Status) -> bool {
     let broken = |error: &(dyn std::error::Error + 'static)| {
         // A stream that breaks midway yields a hyper error, because h2 hides the cause from the
         // error chain.
@@ -131,7 +131,7 @@ pub fn is_transport(status: &Status) -> bool {
 
 /// Returns whether the request failed because no connection could be established, as opposed to a
 /// broken connection.
-pub fn is_unconnected(status: &Status) -> bool {
+pub fn is_connect_failure(status: &Status) -> bool {
     causes(status).any(|error| error.is::<tonic::ConnectError>())
 }
 

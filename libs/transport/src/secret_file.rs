@@ -61,7 +61,7 @@ pub fn write_secret(path: &Path, text: &str) -> Result<(), SecretFileError> {
     let name = path.file_name().ok_or_else(|| SecretFileError::NotText { path: path.into() })?;
     let aside =
         folder.join(format!(".{}.{:016x}.new", name.to_string_lossy(), rand::random::<u64>()));
-    let written = write_aside(&aside, text).and_then(|()| fs_err::rename(&aside, path));
+    let written = write_temp_secret_file(&aside, text).and_then(|()| fs_err::rename(&aside, path));
     if let Err(error) = written {
         // Best-effort cleanup. The original error is the one to report.
         let _ = fs_err::remove_file(&aside);
@@ -71,7 +71,7 @@ pub fn write_secret(path: &Path, text: &str) -> Result<(), SecretFileError> {
     Ok(())
 }
 
-fn write_aside(aside: &Path, text: &str) -> io::Result<()> {
+fn write_temp_secret_file(aside: &Path, text: &str) -> io::Result<()> {
     let mut file =
         fs_err::OpenOptions::new().write(true).create_new(true).mode(0o600).open(aside)?;
     file.write_all(text.as_bytes())?;

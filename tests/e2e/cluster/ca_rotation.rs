@@ -7,7 +7,7 @@ use runyard_harness::{HaCluster, wait_for, write_files};
 use runyard_proto::peer::CertificatesRequest;
 use runyard_proto::peer::peer_client::PeerClient;
 use runyard_transport::ca::Ca;
-use runyard_transport::{ClusterTarget, TlsIdentity, authorities_from_pem};
+use runyard_transport::{ClusterTarget, TlsIdentity, trusted_cas_from_pem};
 use serde_json::Value;
 
 use super::{BINARY, OVER};
@@ -42,7 +42,7 @@ fn take_authorities(group: &HaCluster) -> String {
 /// Returns how many coordinators accept a peer certificate issued by `ca`.
 fn fooled(group: &HaCluster, ca: &Ca) -> usize {
     let pem = std::fs::read_to_string(group.root().join("ca.pem")).expect("read");
-    let client_roots = authorities_from_pem(&pem).expect("certificates");
+    let client_roots = trusted_cas_from_pem(&pem).expect("certificates");
     let identity = ca.issue_peer(77, SystemTime::now()).expect("issued");
     let identity = TlsIdentity { client_roots, ..identity };
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");

@@ -13,7 +13,7 @@ use runyard_proto::v1;
 use runyard_proto::v1::fleet_client::FleetClient;
 use runyard_proto::v1::models_client::ModelsClient;
 use runyard_proto::v1::runs_client::RunsClient;
-use runyard_transport::retry::is_unconnected;
+use runyard_transport::retry::is_connect_failure;
 use runyard_transport::{
     AuthInterceptor, ClusterTarget, RequestKey, TrustAnchor, certificate_from_pem,
 };
@@ -378,7 +378,7 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 /// Classifies an error status: a refusal is a definite response, while a lost call has an unknown
 /// outcome.
 fn understood(call: &Call, status: &Status) -> Told {
-    if is_unconnected(status) {
+    if is_connect_failure(status) {
         return Told::Failed(status.to_string());
     }
     // This describes the contacted coordinator, and says nothing about what the leader did with the

@@ -336,7 +336,7 @@ impl HaCluster {
 
     /// Returns the number of live shims on a node.
     pub fn shims(&self, node: &str) -> usize {
-        workers::living_shims(&self.home(node).join("workers")).len()
+        workers::running_shim_pids(&self.home(node).join("workers")).len()
     }
 
     /// Sends a signal to a process.

@@ -1,5 +1,5 @@
 //! Simulates manual moves of the alias that gates promote to, and checks that a protected alias
-//! moves only as DESIGN §6.10 allows.
+//! moves only as docs/design/testing.md allows.
 
 use runyard_state::entity::{Alias, GateVerdict, Model};
 use runyard_state::{Command, DecideGate, SetAlias, State};

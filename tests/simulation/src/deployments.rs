@@ -1,4 +1,4 @@
-//! Checks that the served model changes only as DESIGN §6.10 allows: to a model that passed a gate,
+//! Checks that the served model changes only as docs/design/testing.md allows: to a model that passed a gate,
 //! for a user who may deploy; by following a manually overridden alias; or back to a revision that
 //! has served.
 

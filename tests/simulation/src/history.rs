@@ -72,7 +72,7 @@ impl AppliedHistory {
     /// cluster lost.
     pub(crate) fn rebootstrap(&mut self, index: u64, state: State) {
         self.made.retain(|uid, run| has_run(&state, *uid, run));
-        self.answers.retain(|key, _| state.has_answered(key));
+        self.answers.retain(|key, _| state.has_cached_reply(key));
         self.states.clear();
         self.applied.clear();
         self.ended = FinalCheckpoints::default();

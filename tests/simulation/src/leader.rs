@@ -227,7 +227,7 @@ impl SimServer {
         let Some(leader) = &self.leader else { return };
         let session = leader.sessions.get(&node).filter(|session| session.number == number);
         let Some(session) = session else { return };
-        let answer = match leader.live.confirms(&view.state, &node, session.id) {
+        let answer = match leader.live.record_confirmed_heartbeat(&view.state, &node, session.id) {
             true => ToAgent::Confirmed { session: number, sent },
             false => ToAgent::Reconnect,
         };
@@ -296,7 +296,7 @@ impl SimServer {
         report: Report,
     ) -> Result<(), FatalError> {
         if let Some(leader) = &self.leader {
-            leader::note_revisions(&leader.live, node, report.revisions);
+            leader::record_revision_reports(&leader.live, node, report.revisions);
         }
         self.take_in(turn, node, report.workers)?;
         let view = self.view();
@@ -360,7 +360,7 @@ impl SimServer {
             if session.lost.is_empty() || turn.now < session.since + LOST_MS {
                 continue;
             }
-            for worker in leader::closable(&view.state, &mut session.lost) {
+            for worker in leader::closable_lost_logs(&view.state, &mut session.lost) {
                 let Some((_, known)) = view.state.worker(&worker) else { continue };
                 let to = known.log.to;
                 let (node, channel) = (name.clone(), SealChannel::Log);

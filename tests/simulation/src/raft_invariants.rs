@@ -162,7 +162,7 @@ impl RaftInvariants {
     pub(crate) fn rebootstrap(&mut self, index: u64, id: PeerId) {
         self.before.clear();
         self.committed.clear();
-        self.members = (index, Members::of_voters(vec![id.0]));
+        self.members = (index, Members::with_only_voters(vec![id.0]));
     }
 
     /// Returns whether a peer is a member of the cluster, voting or not.

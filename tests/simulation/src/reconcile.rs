@@ -138,7 +138,7 @@ fn resolution(
     stage: &Stage,
     task: &Task,
 ) -> Result<Resolution, (Cause, String)> {
-    let inputs = match leader::outlook(state, run, stage, task)? {
+    let inputs = match leader::task_readiness(state, run, stage, task)? {
         TaskReadiness::Is(resolution) => return Ok(resolution),
         TaskReadiness::Runs(inputs) => inputs,
     };

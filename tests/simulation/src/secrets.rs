@@ -1,4 +1,4 @@
-//! Checks the guarantees for secrets in DESIGN §6.11: plaintext values appear only where they are
+//! Checks the guarantees for secrets in docs/design/testing.md: plaintext values appear only where they are
 //! set and where they are delivered, and every coordinator can decrypt the latest value.
 
 use std::collections::BTreeMap;
@@ -127,7 +127,7 @@ impl SecretsDelivery {
             Parent::Stage { run, stage } => {
                 let run = state.run(&key.task.project, run)?;
                 let may =
-                    !state.knows_who_retried() || has_role(state, run.owner(), Role::Submitter);
+                    !state.records_retrying_user() || has_role(state, run.owner(), Role::Submitter);
                 Some(run.pipeline.stage(stage.as_str()).filter(|_| may)?.secrets.iter().collect())
             }
             Parent::Revision { deployment, revision } => {
@@ -195,7 +195,7 @@ impl SecretHistory {
     pub(crate) fn check_opens(&self, index: u64, state: &State) -> Result<(), String> {
         let mut opened = SecretValues::new();
         for ((project, name), secret) in state.secrets.iter() {
-            let value = runyard_encryption::open_secret(&key(), project, name, &secret.sealed);
+            let value = runyard_encryption::decrypt_secret(&key(), project, name, &secret.sealed);
             let value =
                 value.ok_or_else(|| format!("the secret {name} does not open at {index}"))?;
             opened.insert(name.to_string(), value);

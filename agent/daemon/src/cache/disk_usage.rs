@@ -6,7 +6,7 @@ use runyard_runtime::environment::bytes_on_disk;
 use runyard_types::ByteSize;
 
 use super::CacheContext;
-use crate::host::{disk_of, used_bytes};
+use crate::host::{file_system_device, used_bytes};
 
 /// Maximum number of consumers listed.
 const LISTED_MAX: usize = 5;
@@ -19,13 +19,13 @@ pub(crate) fn largest_disk_users(ctx: &CacheContext) -> String {
     let mut sizes: Vec<(String, u64)> =
         workers.map(|(worker, folders)| (worker, size(folders))).collect();
     sizes.push(("the cache of code and inputs".into(), ctx.stores.files.bytes()));
-    let own = disk_of(&ctx.paths.root);
+    let own = file_system_device(&ctx.paths.root);
     let environments = ctx.stores.environments.folder();
-    if disk_of(environments) == own {
+    if file_system_device(environments) == own {
         sizes.push(("Python environments".into(), bytes_on_disk(environments)));
     }
     if let Ok(engine) = ctx.stores.containers.engine()
-        && engine.store().and_then(disk_of) == own
+        && engine.store().and_then(file_system_device) == own
     {
         // Layers shared by several images count for each. The figure is only a hint for pruning.
         let (images, _) = ctx.stores.images.all(&engine);

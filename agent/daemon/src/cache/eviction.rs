@@ -9,7 +9,7 @@ use runyard_types::ImageRef;
 use super::CacheContext;
 use super::inventory::ms;
 use crate::fault::chain;
-use crate::host::disk_of;
+use crate::host::file_system_device;
 use crate::stores::LocalStores;
 
 /// An unused environment or image. These are few and are evicted one by one; code and input files
@@ -69,7 +69,7 @@ pub(crate) fn enforce_limits(ctx: &CacheContext) {
 /// Evicts entries of all kinds to free space on the state directory's disk. `missing` returns the
 /// bytes still to be freed, if any. Blocks, possibly for a long time if the container engine hangs.
 pub(crate) fn free_disk_space(ctx: &CacheContext, missing: impl Fn() -> Option<u64>) {
-    let own = disk_of(&ctx.paths.root);
+    let own = file_system_device(&ctx.paths.root);
     let files = |before: u64| {
         // Removing a file that a workspace shares frees no space, so measure again after each pass.
         while let Some(bytes) = missing() {
@@ -79,7 +79,7 @@ pub(crate) fn free_disk_space(ctx: &CacheContext, missing: impl Fn() -> Option<u
             }
         }
     };
-    for (used_ms, one) in idle(ctx, |folder| disk_of(folder) == own) {
+    for (used_ms, one) in idle(ctx, |folder| file_system_device(folder) == own) {
         files(used_ms);
         if missing().is_none() {
             return;

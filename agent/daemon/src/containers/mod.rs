@@ -131,7 +131,7 @@ impl ContainerManager {
     /// known. Picks up upgrades made since the last probe. Blocks.
     pub(crate) fn check(&self, devices: Option<&DeviceManager>) -> HostCheck {
         let known = self.engine.borrow().clone();
-        let now = known.map(ContainerEngine::looked_through);
+        let now = known.map(ContainerEngine::refresh_vulnerabilities);
         self.engine.send_if_modified(|known| {
             let is_news = now.is_ok() && *known != now;
             if is_news {
@@ -162,7 +162,7 @@ fn check_engine(engine: &ContainerEngine, has_gpus: bool, cdi_folders: &[&str]) 
     let mut found = engine.describe();
     let mut remedies: Vec<String> =
         engine.vulnerable_runtimes().iter().map(VulnerableRuntime::remedy).collect();
-    if has_gpus && !cdi::describes_gpus(cdi_folders) {
+    if has_gpus && !cdi::has_gpu_cdi_spec(cdi_folders) {
         let (kind, folders) = (cdi::GPU_KIND, cdi_folders.join(" or "));
         found.push_str(&format!("; without GPUs: no CDI specification of {kind} is in {folders}"));
         let generate = "nvidia-ctk cdi generate --output=/etc/cdi/nvidia.yaml";
@@ -177,7 +177,7 @@ fn check_engine(engine: &ContainerEngine, has_gpus: bool, cdi_folders: &[&str]) 
 fn fault(error: &ImagePullError) -> WorkerFailure {
     match error.is_users() {
         true => WorkerFailure::failure(chain(error)),
-        false => WorkerFailure::caused(error),
+        false => WorkerFailure::with_cause_chain(error),
     }
 }
 

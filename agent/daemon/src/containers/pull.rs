@@ -82,7 +82,7 @@ impl ContainerManager {
     }
 
     /// Returns the default command of an image. Call [`Self::ensure_image`] first.
-    pub(crate) async fn image_program(
+    pub(crate) async fn image_entrypoint(
         &self,
         requester: &PullRequester,
         image: &ImageRef,

@@ -28,7 +28,7 @@ pub(crate) struct DiskThroughput {
 /// Returns a message for the user on any other I/O error, or if the data read back differs.
 pub(crate) fn measure(dir: &Path) -> Result<Option<DiskThroughput>, String> {
     let path = dir.join(format!("probe-{:x}.disk", rand::random::<u64>()));
-    let done = on_disk(&path);
+    let done = measure_disk_throughput(&path);
     let _ = std::fs::remove_file(&path);
     match done {
         Ok(speed) => Ok(Some(speed)),
@@ -37,7 +37,7 @@ pub(crate) fn measure(dir: &Path) -> Result<Option<DiskThroughput>, String> {
     }
 }
 
-fn on_disk(path: &Path) -> std::io::Result<DiskThroughput> {
+fn measure_disk_throughput(path: &Path) -> std::io::Result<DiskThroughput> {
     let words = (0..BYTES as u32 / 4).flat_map(|n| n.wrapping_mul(2_654_435_761).to_le_bytes());
     let written: Vec<u8> = words.collect();
     let begun = Instant::now();

@@ -38,7 +38,9 @@ pub(super) fn check(devices: &DeviceManager, beside_agent: bool) -> HostCheck {
     let samples = if beside_agent { devices.samples() } else { Vec::new() };
     let is_given = |device: &DeviceInfo| {
         matches!(device.health, HealthStatus::Busy(_))
-            && samples.iter().any(|sample| sample.uuid == device.uuid && is_of_workers(sample))
+            && samples
+                .iter()
+                .any(|sample| sample.uuid == device.uuid && is_used_only_by_workers(sample))
     };
     let odd: Vec<String> = all.iter().filter(|device| !is_given(device)).filter_map(odd).collect();
     if !odd.is_empty() {
@@ -74,7 +76,7 @@ pub(super) async fn compute(devices: &Arc<DeviceManager>) {
 }
 
 /// Summarizes the latest GPU self-tests. Returns `None` if there are none.
-pub(super) fn computed(devices: &DeviceManager) -> Option<HostCheck> {
+pub(super) fn self_test_summary(devices: &DeviceManager) -> Option<HostCheck> {
     const NAME: &str = "GPU checks";
     let (all, checks) = (devices.inventory(), devices.checks());
     let known: Vec<_> =
@@ -123,7 +125,7 @@ fn told(past: &[DeviceErrorCount]) -> HostCheck {
 }
 
 /// Returns whether the device is in use, and only by worker processes.
-fn is_of_workers(sample: &DeviceSample) -> bool {
+fn is_used_only_by_workers(sample: &DeviceSample) -> bool {
     let mark = format!("{MARK}=").into_bytes();
     let is_worker = |process: &DeviceProcess| {
         match std::fs::read(format!("/proc/{}/environ", process.pid)) {

@@ -76,7 +76,7 @@ pub fn open_files() -> HostCheck {
 
 /// Returns advice on how to enable the isolation that this host lacks. `setting` reads a sysctl by
 /// name.
-pub(super) fn more_isolation(
+pub(super) fn isolation_advice(
     found: &Isolation,
     setting: impl Fn(&str) -> Option<String>,
 ) -> String {
@@ -133,7 +133,7 @@ pub(super) fn folder(dir: &Path) -> Option<HostCheck> {
 }
 
 /// Checks the size of `/dev/shm`, the shared memory for a stage's processes.
-pub(super) fn shared_memory() -> HostCheck {
+pub(super) fn check_shared_memory() -> HostCheck {
     const NAME: &str = "shared memory";
     let size = statvfs("/dev/shm").map(|fs| fs.blocks().saturating_mul(fs.fragment_size()));
     match size {
@@ -188,7 +188,7 @@ mod tests {
             };
             Some(value.to_owned())
         };
-        let said = more_isolation(&found(false, false, ""), ubuntu);
+        let said = isolation_advice(&found(false, false, ""), ubuntu);
         let command = "`sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0 user.max_user_namespaces=15000`";
         assert!(said.contains(command), "{said}");
         for (root, pid_namespace, missing, words) in [
@@ -198,7 +198,7 @@ mod tests {
             (true, true, "device limits: EPERM", "--privileged"),
             (false, true, "device limits: EPERM", "as root"),
         ] {
-            let said = more_isolation(&found(root, pid_namespace, missing), ubuntu);
+            let said = isolation_advice(&found(root, pid_namespace, missing), ubuntu);
             assert!(said.contains(words) && !said.contains("sysctl"), "{said}");
             assert_eq!(said.contains("control group"), missing.starts_with("cgroup"), "{said}");
         }

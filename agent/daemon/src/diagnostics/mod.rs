@@ -73,10 +73,10 @@ pub async fn look(dir: &Path) -> Vec<HostCheck> {
     let memory = memory.and_then(|text| serde_json::from_slice::<PersistedAgentState>(&text).ok());
     checks.extend(stage_users(memory.map(|memory| memory.stage_users).unwrap_or_default()).await);
     match devices {
-        Ok(devices) => checks.extend(on_gpus(devices, true).await),
+        Ok(devices) => checks.extend(run_gpu_checks(devices, true).await),
         Err(unusable) => checks.push(unusable),
     }
-    checks.push(host::shared_memory());
+    checks.push(host::check_shared_memory());
     checks
 }
 
@@ -91,7 +91,7 @@ pub(crate) async fn handle_check_request(ctx: &Arc<DiagnosticsContext>, request:
     let (dir, agent) = (ctx.paths.root.clone(), ctx.clone());
     let (containers, gpus, python, disk, network) = tokio::join!(
         blocking("containers", move || agent.containers.check(Some(&agent.devices))),
-        on_gpus(ctx.devices.clone(), false),
+        run_gpu_checks(ctx.devices.clone(), false),
         python(),
         blocking("disk speed", move || disk::check(&dir)),
         network::check(ctx.client.channels.bulk()),
@@ -101,7 +101,7 @@ pub(crate) async fn handle_check_request(ctx: &Arc<DiagnosticsContext>, request:
     checks.push(python);
     checks.extend(host::folder(&ctx.paths.root));
     checks.extend([disk, network]);
-    checks.push(host::shared_memory());
+    checks.push(host::check_shared_memory());
     checks.push(open_files());
     checks.extend(stage_users(ctx.config.stage_users.names()).await);
     let (folders, users) = (ctx.config.mounts.clone(), ctx.config.stage_users.clone());
@@ -118,13 +118,13 @@ pub(crate) async fn handle_check_request(ctx: &Arc<DiagnosticsContext>, request:
 
 /// Self-tests the idle GPUs and returns the checks of GPU health, self-test results and past
 /// errors.
-async fn on_gpus(devices: Arc<DeviceManager>, beside_agent: bool) -> Vec<HostCheck> {
+async fn run_gpu_checks(devices: Arc<DeviceManager>, beside_agent: bool) -> Vec<HostCheck> {
     gpus::compute(&devices).await;
     let one = devices.clone();
     let checked = blocking("GPUs", move || gpus::check(&one, beside_agent)).await;
     let one = devices.clone();
     let past = tokio::task::spawn_blocking(move || gpus::past(&one)).await.ok().flatten();
-    std::iter::once(checked).chain(gpus::computed(&devices)).chain(past).collect()
+    std::iter::once(checked).chain(gpus::self_test_summary(&devices)).chain(past).collect()
 }
 
 /// Timeout for one check. A driver or file server that takes longer is considered hung.
@@ -171,7 +171,7 @@ fn isolation(found: &Isolation) -> HostCheck {
         missing => HostCheck::warn(
             "isolation",
             format!("{promise}; without: {}", missing.join("; ")),
-            host::more_isolation(found, host::setting),
+            host::isolation_advice(found, host::setting),
         ),
     }
 }

@@ -82,7 +82,7 @@ async fn begin(ctx: &Arc<ExecContext>, request: &EnterRequest) -> Result<ExecStr
     let job = job.ok_or_else(|| format!("nothing of {} is here any more", request.worker))?;
     let (one, paths) = (job.clone(), ctx.paths.clone());
     let worker = blocking(move || {
-        let shim = one.shim(&paths).map_err(|error| WorkerFailure::caused(&error))?;
+        let shim = one.shim(&paths).map_err(|error| WorkerFailure::with_cause_chain(&error))?;
         let running =
             shim.filter(|worker| worker.state().is_ok_and(|now| now == WorkerDirState::Running));
         let worker = running
@@ -90,7 +90,7 @@ async fn begin(ctx: &Arc<ExecContext>, request: &EnterRequest) -> Result<ExecStr
         // A worker that deliberately has no isolation is only the client of something isolated, so
         // entering it would give access to the bare host. Containers are the exception: they are
         // entered through the engine.
-        let spec = worker.spec().map_err(|error| WorkerFailure::caused(&error))?;
+        let spec = worker.spec().map_err(|error| WorkerFailure::with_cause_chain(&error))?;
         match spec.isolation {
             IsolationMode::None if one.spec().image.is_empty() => {
                 Err(WorkerFailure::failure(format!("{} has no room that can be entered", one.key)))

@@ -12,7 +12,7 @@ use tokio::process::{Child, Command};
 use super::terminal::AsyncTerminal;
 use super::{ExecContext, ExecStreams, OutputSource};
 use crate::fault::chain;
-use crate::worker::{WorkerHandle, client_environment, engine_of, exec_env_dir};
+use crate::worker::{WorkerHandle, client_environment, exec_env_dir, worker_container_engine};
 
 /// The signals that users may send. Any other would kill the process that forwards signals rather
 /// than the command.
@@ -55,7 +55,8 @@ pub(super) fn command(
     }
     // The shim of a container worker only runs the engine's client, a host process, so enter
     // through the engine.
-    let engine = engine_of(&ctx.paths, &ctx.containers, job).map_err(|fault| fault.reason)?;
+    let engine =
+        worker_container_engine(&ctx.paths, &ctx.containers, job).map_err(|fault| fault.reason)?;
     let shim = worker.spec().map_err(|error| chain(&error))?;
     let visit = ContainerExec {
         uid: &job.uid,

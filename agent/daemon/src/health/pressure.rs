@@ -56,7 +56,7 @@ pub(crate) async fn watch_pressure(
             tokio::task::spawn_blocking(move || disk_full_reason(&one.paths.root, was_short)).await;
         // Update only on a transition, so the message keeps the figures from that moment.
         if let Ok(Some(now)) = looked
-            && !eviction.may_help(&cache, now.is_empty(), was_short)
+            && !eviction.evict_before_reporting(&cache, now.is_empty(), was_short)
             && now.is_empty() != short.is_empty()
         {
             (short, largest) = (now, String::new());
@@ -85,7 +85,12 @@ struct EvictionTask(Option<(Instant, JoinHandle<()>)>);
 impl EvictionTask {
     /// Starts an eviction pass if the disk is full and one is due. Returns whether to delay
     /// reporting the pressure because the pass may still relieve it.
-    fn may_help(&mut self, cache: &Arc<CacheContext>, has_room: bool, is_told: bool) -> bool {
+    fn evict_before_reporting(
+        &mut self,
+        cache: &Arc<CacheContext>,
+        has_room: bool,
+        is_told: bool,
+    ) -> bool {
         if has_room {
             self.0.take_if(|(_, work)| work.is_finished());
             return false;
@@ -110,6 +115,8 @@ impl EvictionTask {
 /// Returns a message if the disk is too full for new work, an empty string if it is not, or `None`
 /// if its usage cannot be read.
 fn disk_full_reason(root: &Path, was_short: bool) -> Option<String> {
-    let Some(short) = DiskUsage::of(root)?.shortage(was_short) else { return Some(String::new()) };
+    let Some(short) = DiskUsage::of(root)?.shortage_message(was_short) else {
+        return Some(String::new());
+    };
     Some(format!("its disk is full: {short} in {}", root.display()))
 }

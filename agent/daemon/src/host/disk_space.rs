@@ -13,7 +13,7 @@ const FREE_INODES_MIN: u64 = 10_000;
 const SMALL_DISK_DIVISOR: u64 = 20;
 
 /// Returns the device number of the file system that holds `dir`.
-pub(crate) fn disk_of(dir: &Path) -> Option<u64> {
+pub(crate) fn file_system_device(dir: &Path) -> Option<u64> {
     dir.metadata().map(|meta| meta.dev()).ok()
 }
 
@@ -57,11 +57,11 @@ impl DiskUsage {
     /// Returns the bytes to free before a shortage ends: 1 if only inodes are lacking, `None` if
     /// nothing is.
     pub(crate) fn missing(&self) -> Option<u64> {
-        self.shortage(true)?;
+        self.shortage_message(true)?;
         Some(self.needs(true).0.saturating_sub(self.bytes.1).max(1))
     }
 
-    pub(crate) fn shortage(&self, was_short: bool) -> Option<String> {
+    pub(crate) fn shortage_message(&self, was_short: bool) -> Option<String> {
         let ((_, bytes), (all, inodes)) = (self.bytes, self.inodes);
         let (needed, needed_inodes) = self.needs(was_short);
         if bytes < needed {
@@ -82,9 +82,12 @@ mod tests {
     #[test]
     fn disk_pressure_covers_bytes_and_inodes_with_hysteresis() {
         let disk = |free, inodes| DiskUsage { bytes: (1 << 40, free), inodes: (1_000_000, inodes) };
-        assert_eq!(disk(FREE_BYTES_MIN, FREE_INODES_MIN).shortage(false), None);
-        assert!(disk(FREE_BYTES_MIN, FREE_INODES_MIN).shortage(true).is_some(), "not at once");
-        assert_eq!(disk(2 * FREE_BYTES_MIN, 2 * FREE_INODES_MIN).shortage(true), None);
+        assert_eq!(disk(FREE_BYTES_MIN, FREE_INODES_MIN).shortage_message(false), None);
+        assert!(
+            disk(FREE_BYTES_MIN, FREE_INODES_MIN).shortage_message(true).is_some(),
+            "not at once"
+        );
+        assert_eq!(disk(2 * FREE_BYTES_MIN, 2 * FREE_INODES_MIN).shortage_message(true), None);
         assert_eq!(disk(2 * FREE_BYTES_MIN, 2 * FREE_INODES_MIN).missing(), None);
         assert_eq!(disk(FREE_BYTES_MIN, 2 * FREE_INODES_MIN).missing(), Some(FREE_BYTES_MIN));
         assert_eq!(
@@ -92,12 +95,13 @@ mod tests {
             Some(1),
             "any file is an inode"
         );
-        let told = disk(FREE_BYTES_MIN - 1, FREE_INODES_MIN).shortage(false).expect("short");
+        let told =
+            disk(FREE_BYTES_MIN - 1, FREE_INODES_MIN).shortage_message(false).expect("short");
         assert!(told.contains("needed") && !told.contains("inodes"), "{told}");
-        let told = disk(FREE_BYTES_MIN, 7).shortage(false).expect("short");
+        let told = disk(FREE_BYTES_MIN, 7).shortage_message(false).expect("short");
         assert_eq!(told, "7 inodes free, 10000 needed");
         let small = DiskUsage { bytes: (64 << 20, 60 << 20), inodes: (0, 0) };
-        assert_eq!(small.shortage(true), None, "a part of a small disk will do");
-        assert!(DiskUsage { bytes: (64 << 20, 0), ..small }.shortage(false).is_some());
+        assert_eq!(small.shortage_message(true), None, "a part of a small disk will do");
+        assert!(DiskUsage { bytes: (64 << 20, 0), ..small }.shortage_message(false).is_some());
     }
 }

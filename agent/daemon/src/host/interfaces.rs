@@ -23,7 +23,7 @@ pub(crate) fn interfaces() -> Vec<(String, IpAddr)> {
 
 /// Returns the name of the interface that has `address`, an IP address or host name. May block on
 /// name resolution.
-pub(crate) fn with_address(address: &str) -> Option<String> {
+pub(crate) fn interface_with_address(address: &str) -> Option<String> {
     let wanted: Vec<IpAddr> = (address, 0).to_socket_addrs().ok()?.map(|one| one.ip()).collect();
     let mut all = interfaces().into_iter();
     all.find(|(_, address)| wanted.contains(address)).map(|(name, _)| name)
@@ -39,9 +39,9 @@ mod tests {
         let [local, other]: [IpAddr; 2] =
             ["127.0.0.1", "203.0.113.1"].map(|ip| ip.parse().expect("an address"));
         let (name, _) = all.iter().find(|(_, address)| *address == local).expect("the loopback");
-        assert_eq!(with_address("127.0.0.1").as_ref(), Some(name));
-        assert_eq!(with_address("localhost").as_ref(), Some(name));
+        assert_eq!(interface_with_address("127.0.0.1").as_ref(), Some(name));
+        assert_eq!(interface_with_address("localhost").as_ref(), Some(name));
         assert!(all.iter().all(|(_, address)| *address != other), "that is for documents");
-        assert_eq!(with_address("203.0.113.1"), None);
+        assert_eq!(interface_with_address("203.0.113.1"), None);
     }
 }

@@ -7,8 +7,8 @@ mod interfaces;
 mod memory;
 
 pub(crate) use async_fd::readable;
-pub(crate) use disk_space::{DiskUsage, disk_of, free_bytes, used_bytes};
+pub(crate) use disk_space::{DiskUsage, file_system_device, free_bytes, used_bytes};
 pub(crate) use fsync::sync;
 pub use fsync::{SyncFile, SyncScope};
-pub(crate) use interfaces::{interfaces, with_address};
+pub(crate) use interfaces::{interface_with_address, interfaces};
 pub use memory::host_memory_bytes;

@@ -153,7 +153,9 @@ impl LogShipper {
     /// complete and acknowledged.
     async fn seal(&mut self, over: bool) -> Result<bool, SegmentSealError> {
         // The shim recorded an empty log, so there is nothing to read.
-        if over && self.at == 0 && self.status_in_order().is_some_and(|status| status.log_end == 0)
+        if over
+            && self.at == 0
+            && self.natural_exit_status().is_some_and(|status| status.log_end == 0)
         {
             return Ok(true);
         }
@@ -169,7 +171,14 @@ impl LogShipper {
             let ShipBatch { part, ended } = round;
             let sealed = match part {
                 Some(part) => {
-                    upload::ship(&self.ctx, &self.job.key, Channel::Log, &part, ended).await
+                    upload::upload_and_seal_segment(
+                        &self.ctx,
+                        &self.job.key,
+                        Channel::Log,
+                        &part,
+                        ended,
+                    )
+                    .await
                 }
                 None if ended => return self.close().await,
                 None => return Ok(false),
@@ -195,14 +204,14 @@ impl LogShipper {
     /// Marks the log complete at the sealed offset. A worker that exited normally with an empty log
     /// says so in its report, which saves an RPC.
     async fn close(&mut self) -> Result<bool, SegmentSealError> {
-        if self.at == 0 && self.status_in_order().is_some() {
+        if self.at == 0 && self.natural_exit_status().is_some() {
             return Ok(true);
         }
         upload::close(&self.ctx, &self.job.key, Channel::Log, self.at).await.map(|_| true)
     }
 
     /// Returns the exit status if the worker exited on its own.
-    fn status_in_order(&self) -> Option<runyard_runtime::ExitStatus> {
+    fn natural_exit_status(&self) -> Option<runyard_runtime::ExitStatus> {
         let status = self.job.status(&self.ctx.paths).ok().flatten()?;
         (status.reason == runyard_runtime::ExitReason::Exit).then_some(status)
     }
@@ -214,7 +223,7 @@ impl LogShipper {
         let status = match self.job.status(&self.ctx.paths) {
             Ok(status) => status,
             // The status holds the log's length; ending the log without it could truncate it.
-            Err(error @ WorkerError::Io(_)) => return Err(WorkerFailure::caused(&error)),
+            Err(error @ WorkerError::Io(_)) => return Err(WorkerFailure::with_cause_chain(&error)),
             // A corrupt status will not recover, so take the length from the spool itself.
             Err(_) => None,
         };
@@ -233,7 +242,9 @@ impl LogShipper {
             .update_later(&self.job.key, |report| report.log_end = report.log_end.max(to));
         let spool = self.spool.clone();
         let pruned = blocking(move || {
-            SpoolReader::open(spool).prune(prune_to).map_err(|error| WorkerFailure::caused(&error))
+            SpoolReader::open(spool)
+                .prune(prune_to)
+                .map_err(|error| WorkerFailure::with_cause_chain(&error))
         });
         if let Err(fault) = pruned.await {
             tracing::warn!(worker = %self.job.key, reason = fault.reason, "spool not pruned");
@@ -261,16 +272,16 @@ fn read(
             true => reader.poll_final(room, log_end),
             false => reader.poll_new(room),
         };
-        let records = records.map_err(|error| WorkerFailure::caused(&error))?;
+        let records = records.map_err(|error| WorkerFailure::with_cause_chain(&error))?;
         if records.is_empty() {
             break;
         }
         for record in records.into_iter().map(record) {
             bytes += record.data.len();
-            draft.push(&record).map_err(|error| WorkerFailure::caused(&error))?;
+            draft.push(&record).map_err(|error| WorkerFailure::with_cause_chain(&error))?;
         }
     }
-    let part = draft.finish().map_err(|error| WorkerFailure::caused(&error))?;
+    let part = draft.finish().map_err(|error| WorkerFailure::with_cause_chain(&error))?;
     // The end is final only once the writer has gone.
     Ok((ShipBatch { part, ended: over && reader.ended() }, reader))
 }

@@ -92,7 +92,9 @@ impl MetricsShipper {
             let end = self.read_to + bytes.len() as u64;
             self.keep(&bytes, sealed);
             self.read_to = end;
-            if self.waiting_bytes >= SEGMENT_BYTES && self.seal_waiting(false).await.is_err() {
+            if self.waiting_bytes >= SEGMENT_BYTES
+                && self.seal_pending_records(false).await.is_err()
+            {
                 return false;
             }
         }
@@ -133,12 +135,12 @@ impl MetricsShipper {
     async fn seal(&mut self, over: bool) -> Result<(), SegmentSealError> {
         let due = self.waiting_since.is_some_and(|since| since.elapsed() >= SEAL_AFTER);
         if over && self.read_to > 0 || due {
-            return self.seal_waiting(over).await;
+            return self.seal_pending_records(over).await;
         }
         Ok(())
     }
 
-    async fn seal_waiting(&mut self, last: bool) -> Result<(), SegmentSealError> {
+    async fn seal_pending_records(&mut self, last: bool) -> Result<(), SegmentSealError> {
         let (ctx, key) = (&self.ctx, &self.job.key);
         let records = std::mem::take(&mut self.waiting);
         (self.waiting_bytes, self.waiting_since) = (0, None);
@@ -154,7 +156,9 @@ impl MetricsShipper {
             }
         };
         let sealed = match part {
-            Some(part) => upload::ship(ctx, key, Channel::Metrics, &part, last).await?,
+            Some(part) => {
+                upload::upload_and_seal_segment(ctx, key, Channel::Metrics, &part, last).await?
+            }
             None if last => upload::close(ctx, key, Channel::Metrics, from).await?,
             None => return Ok(()),
         };

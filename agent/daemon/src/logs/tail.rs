@@ -66,7 +66,7 @@ async fn feed(ctx: &Arc<TailContext>, request: &TailRequest, send: mpsc::Sender<
         return;
     }
     if request.system {
-        return feed_agent_log(&ctx.agent_log, request, send).await;
+        return stream_agent_log(&ctx.agent_log, request, send).await;
     }
     let Some(job) = find(&ctx.registry, request) else { return };
     let mut tail = LogTailer { at: request.from, job, reader: None };
@@ -97,7 +97,7 @@ async fn feed(ctx: &Arc<TailContext>, request: &TailRequest, send: mpsc::Sender<
 }
 
 /// Streams the agent's own log.
-async fn feed_agent_log(
+async fn stream_agent_log(
     log: &AgentLogBuffer,
     request: &TailRequest,
     send: mpsc::Sender<TailChunk>,
@@ -162,7 +162,7 @@ enum TailAction {
 
 impl LogTailer {
     async fn read(&mut self, paths: &AgentPaths) -> Result<TailBatch, WorkerFailure> {
-        let shim = self.job.shim(paths).map_err(|error| WorkerFailure::caused(&error))?;
+        let shim = self.job.shim(paths).map_err(|error| WorkerFailure::with_cause_chain(&error))?;
         let Some(worker) = shim else {
             return Ok(TailBatch { records: Vec::new(), next: TailAction::End });
         };
@@ -189,15 +189,16 @@ struct TailRead {
 }
 
 fn read(worker: &WorkerDir, mut reader: SpoolReader) -> Result<TailRead, WorkerFailure> {
-    let mut records = reader.poll_new(READ_BYTES).map_err(|error| WorkerFailure::caused(&error))?;
+    let mut records =
+        reader.poll_new(READ_BYTES).map_err(|error| WorkerFailure::with_cause_chain(&error))?;
     if records.is_empty() && !reader.ended() {
         // Check whether the worker has ended only now, since that costs more than reading the
         // spool.
-        let state = worker.state().map_err(|error| WorkerFailure::caused(&error))?;
+        let state = worker.state().map_err(|error| WorkerFailure::with_cause_chain(&error))?;
         if matches!(state, WorkerDirState::Released | WorkerDirState::Lost { .. }) {
             let end = worker.status().ok().flatten().map(|status| status.log_end);
             let last = reader.poll_final(READ_BYTES, end);
-            records = last.map_err(|error| WorkerFailure::caused(&error))?;
+            records = last.map_err(|error| WorkerFailure::with_cause_chain(&error))?;
         }
     }
     let lost = |body: &RecordBody| matches!(body, RecordBody::Cut { reason: CutReason::Lost, .. });

@@ -82,7 +82,7 @@ impl SegmentBuilder {
 
 /// Uploads a segment and has it sealed, retrying for as long as the cluster is unavailable. Returns
 /// the sealed offset.
-pub(super) async fn ship(
+pub(super) async fn upload_and_seal_segment(
     ctx: &LogContext,
     key: &WorkerKey,
     channel: Channel,

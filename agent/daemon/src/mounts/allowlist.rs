@@ -4,7 +4,10 @@ use std::path::{Path, PathBuf};
 
 /// Returns the canonical path of a mount if it is under an allowed directory, or else the reason
 /// for rejecting it.
-pub(crate) fn real_path(wanted: &Path, allowed: &[PathBuf]) -> Result<PathBuf, String> {
+pub(crate) fn canonical_allowed_path(
+    wanted: &Path,
+    allowed: &[PathBuf],
+) -> Result<PathBuf, String> {
     let shown = wanted.display();
     let refused = |why: String| format!("this node does not give `mount:{shown}`: {why}");
     let remedy = format!(

@@ -21,7 +21,7 @@ use runyard_runtime::Account;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-pub(crate) use allowlist::real_path;
+pub(crate) use allowlist::canonical_allowed_path;
 use single_flight::{ScanQueues, ScanResultSender, ScanTicket};
 pub(crate) use single_flight::{ScanResult, ScanTarget};
 use walk::WalkProgress;
@@ -85,14 +85,14 @@ impl MountScanner {
 
     /// Runs the requested scan, then any scans requested in the meantime.
     fn scan(&self, mount: &ScanTarget, seen: &WalkProgress, asked: ScanResultSender) {
-        if let Some(Err(error)) = mount.user.as_ref().map(Account::read_from_now_on) {
+        if let Some(Err(error)) = mount.user.as_ref().map(Account::assume_fs_identity) {
             tracing::warn!(%error, "a mount is looked into as the agent's own user");
         }
         let mut asked = Some(asked);
         while let Some(one) = asked {
             let wanted = || one.receiver_count() > 0;
             if wanted() {
-                let found = real_path(&mount.path, &self.allowed).and_then(|root| {
+                let found = canonical_allowed_path(&mount.path, &self.allowed).and_then(|root| {
                     walk::find(&root, mount.content, seen, &wanted).map_err(|error| chain(&error))
                 });
                 one.send_replace(Some(found));

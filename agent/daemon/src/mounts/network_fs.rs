@@ -30,7 +30,7 @@ pub(super) fn has(path: &Path) -> bool {
 }
 
 /// Returns whether an open directory is on a network file system.
-pub(super) fn has_open(folder: impl AsFd) -> bool {
+pub(super) fn is_open_dir_on_network_fs(folder: impl AsFd) -> bool {
     fstatfs(folder).is_ok_and(|found| is_server(&found))
 }
 

@@ -219,14 +219,15 @@ impl MountWalker<'_> {
                 let below = below.map_err(|errno| self.unreadable(path, errno))?;
                 // The directory may be the mount point of another file system.
                 if self.shared && now.device != self.device {
-                    (self.shared, self.device) = (network_fs::has_open(&below), now.device);
+                    (self.shared, self.device) =
+                        (network_fs::is_open_dir_on_network_fs(&below), now.device);
                 }
                 return Ok(Some(below));
             }
             S_IFLNK => {
                 let target = readlinkat(dir, name.as_c_str());
                 let target = target.map_err(|errno| self.unreadable(path, errno))?;
-                self.stays_inside(path)?;
+                self.check_symlink_inside_tree(path)?;
                 self.field(target.as_bytes());
             }
             S_IFREG if self.content => self.bytes(dir, name, path)?,
@@ -273,7 +274,7 @@ impl MountWalker<'_> {
 
     /// Rejects a symlink whose target is outside the tree. A dangling symlink is allowed, and only
     /// its text counts.
-    fn stays_inside(&self, path: &Path) -> Result<(), WalkError> {
+    fn check_symlink_inside_tree(&self, path: &Path) -> Result<(), WalkError> {
         let link = self.root.join(path);
         match link.canonicalize() {
             Ok(real) if real.starts_with(self.root) => Ok(()),

@@ -13,7 +13,7 @@ use crate::config::AgentConfig;
 use crate::containers::ContainerManager;
 use crate::error::AgentError;
 use crate::session::StaticInventory;
-use crate::state_dir::{AgentPaths, open_to};
+use crate::state_dir::{AgentPaths, grant_stage_user_access};
 use crate::worker::{ProcessHost, WorkspacePool};
 
 /// The host resources that take blocking calls to open.
@@ -31,7 +31,7 @@ impl HostServices {
         // Set up cgroups before starting any child process, which would otherwise have to be moved
         // too.
         let cgroups = match &config.workers_cgroup {
-            Some(beside) => CgroupLayout::detect_beside(beside),
+            Some(beside) => CgroupLayout::detect_with_sibling_cgroup(beside),
             None => CgroupLayout::detect(),
         };
         // The container engine and the GPU driver are slow to respond, so probe them in the
@@ -49,7 +49,7 @@ impl HostServices {
             None => Launcher::from_this_binary()?,
         };
         if let Some(cgroup) = &cgroups.shims
-            && let Err(error) = launcher.live_in(cgroup)
+            && let Err(error) = launcher.set_shim_cgroup(cgroup)
         {
             tracing::warn!(%error, cgroup = %cgroup.display(), "shims stay in the agent's cgroup");
         }
@@ -59,7 +59,8 @@ impl HostServices {
         let isolation = Isolation::probe_with(&launcher, &probe, cgroups)?;
         let users = &config.stage_users;
         if users.has_accounts() {
-            open_to(paths, users).map_err(AgentError::io("open to stages", &paths.root))?;
+            grant_stage_user_access(paths, users)
+                .map_err(AgentError::io("open to stages", &paths.root))?;
         }
         for account in users.accounts() {
             let path = paths.spaces();

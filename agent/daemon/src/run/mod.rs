@@ -71,7 +71,7 @@ pub async fn run(mut config: AgentConfig, stop: CancellationToken) -> Result<(),
     };
     memory.save(&paths)?;
     if config.address.is_none() {
-        config.address = Some(session::own_address(&addresses));
+        config.address = Some(session::local_route_address(&addresses));
     }
     let target = ClusterTarget::agent(&addresses, &identity)?;
     let host = blocking({
@@ -88,7 +88,7 @@ pub async fn run(mut config: AgentConfig, stop: CancellationToken) -> Result<(),
         None => None,
     };
     let (inbox, inputs) = ReconcilerInbox::channel();
-    let core = AgentCore::new(paths.load_position());
+    let core = AgentCore::new(paths.load_desired_set_version());
     let (tasks, watchdog) = TaskSpawner::start(stop.child_token())
         .map_err(AgentError::io("start the control thread of", &paths.root))?;
     let agent = Components {
@@ -186,7 +186,7 @@ fn wait_for_probes(
     let begun = Instant::now();
     containers.wait_for_first_probe(within(containers::FIRST_PROBE_TIMEOUT));
     let left = within(FIRST_POLL_TIMEOUT).saturating_sub(begun.elapsed());
-    Ok(devices.first_look(left)?)
+    Ok(devices.wait_for_first_poll(left)?)
 }
 
 /// Starts the heartbeat thread, the monitors whose results the session reports, and the session.

@@ -40,7 +40,7 @@ impl StaticInventory {
     /// Builds the full inventory message for the leader.
     pub(crate) fn wire(&self, ctx: &SessionContext) -> wire::Inventory {
         let config = &ctx.config;
-        let address = config.reached_at().to_owned();
+        let address = config.advertised_address().to_owned();
         let gateway = ctx.gateway.as_ref().map(|gateway| {
             let at = gateway.address();
             match at.ip().is_unspecified() {
@@ -92,7 +92,7 @@ fn isolation(ctx: &SessionContext) -> String {
 }
 
 /// Returns the local address of the route to the coordinators, without sending any packet to them.
-pub(crate) fn own_address(addresses: &[String]) -> String {
+pub(crate) fn local_route_address(addresses: &[String]) -> String {
     let found = addresses.iter().find_map(|text| {
         let text = text.trim().trim_start_matches("https://").trim_end_matches('/');
         let with_port = format!("{text}:7443");
@@ -112,8 +112,8 @@ mod tests {
     #[test]
     fn host_memory_and_own_address_are_detected() {
         assert!(host_memory_bytes() > 64 << 20);
-        assert_eq!(own_address(&["127.0.0.1:7443".into()]), "127.0.0.1");
-        assert!(!own_address(&["https://localhost:1/".into()]).is_empty());
-        assert_eq!(own_address(&[]), "127.0.0.1");
+        assert_eq!(local_route_address(&["127.0.0.1:7443".into()]), "127.0.0.1");
+        assert!(!local_route_address(&["https://localhost:1/".into()]).is_empty());
+        assert_eq!(local_route_address(&[]), "127.0.0.1");
     }
 }

@@ -32,28 +32,28 @@ pub(crate) async fn identity(
     let path = paths.identity();
     if path.exists() {
         let identity = AgentIdentity::load(&path)?;
-        note_pins(memory, &identity);
+        record_ca_pins(memory, &identity);
         check(config, paths, memory, &identity)?;
-        forget_key(paths);
+        remove_join_key(paths);
         return Ok(JoinedIdentity { addresses: addresses(config, memory), identity });
     }
     let identity = join(config, paths, memory).await?;
-    note_pins(memory, &identity);
+    record_ca_pins(memory, &identity);
     memory.save(paths)?;
     identity.save(&path)?;
-    forget_key(paths);
+    remove_join_key(paths);
     tracing::info!(node = %identity.node(), "joined");
     Ok(JoinedIdentity { addresses: addresses(config, memory), identity })
 }
 
 /// Removes the temporary join key, which is now part of the identity. If the agent exits just
 /// before this, its next start removes the key.
-fn forget_key(paths: &AgentPaths) {
+fn remove_join_key(paths: &AgentPaths) {
     let _ = fs_err::remove_file(paths.joining());
 }
 
 /// Adds the identity's CA pins to `memory`. They are persisted with the next session.
-fn note_pins(memory: &mut PersistedAgentState, identity: &AgentIdentity) {
+fn record_ca_pins(memory: &mut PersistedAgentState, identity: &AgentIdentity) {
     memory.pins.extend(identity.pins().iter().map(ToString::to_string));
 }
 
@@ -166,9 +166,9 @@ mod tests {
         let identity = key.with_certificate(signed.certificate, old.certificate().clone());
         let mut memory = PersistedAgentState::load(&dir.paths).expect("a beginning");
         let identity = identity.expect("it fits");
-        note_pins(&mut memory, &identity);
+        record_ca_pins(&mut memory, &identity);
         let identity = identity.trusting(vec![new.certificate().clone()]).expect("a certificate");
-        note_pins(&mut memory, &identity);
+        record_ca_pins(&mut memory, &identity);
         let mut config = AgentConfig::new(folder.path().into(), Vec::new(), node);
         for (ca, is_known) in [(&old, true), (&new, true), (&other, false)] {
             config.join = Some(JoinToken::generate(ca.pin()));

@@ -91,7 +91,7 @@ pub(crate) async fn renew_periodically(
         };
         tokio::select! {
             // Cancel-safe: a timer and a watched value.
-            () = wait_due(&ctx, validity, rand::random()) => {}
+            () = wait_until_renewal_due(&ctx, validity, rand::random()) => {}
             _ = renewals.changed() => continue,
         }
         let pause = match renew_once(&ctx, &target, &identity).await {
@@ -163,7 +163,8 @@ async fn renew_once(
     let unusable = |error: IdentityError| RenewalError::Refused(chain(&error));
     let csr_der = identity.signing_request().map_err(unusable)?.into();
     let request = retry::request(RenewRequest { csr_der }, RPC_TIMEOUT);
-    let answer = AgentClient::new(target.lazy()).renew(request).await.map_err(classified)?;
+    let answer =
+        AgentClient::new(target.lazy()).renew(request).await.map_err(classify_renewal_error)?;
     let answer = answer.into_inner();
     let certificate = answer.certificate_der.to_vec().into();
     let authorities = answer.authorities_der.iter().map(|one| one.to_vec().into()).collect();
@@ -194,7 +195,7 @@ async fn renew_once(
     Ok(renewed)
 }
 
-fn classified(status: Status) -> RenewalError {
+fn classify_renewal_error(status: Status) -> RenewalError {
     match status.code() {
         Code::PermissionDenied
         | Code::Unauthenticated
@@ -225,7 +226,7 @@ fn is_early(validity: CertValidity) -> bool {
 
 /// Waits until renewal is due: on schedule, or because the certificate is not yet valid and there
 /// is no session.
-async fn wait_due(ctx: &RenewalContext, validity: CertValidity, jitter: u32) {
+async fn wait_until_renewal_due(ctx: &RenewalContext, validity: CertValidity, jitter: u32) {
     let at_ms = due_ms(validity, jitter);
     loop {
         let left = Duration::from_millis(at_ms.saturating_sub(clock::utc_ms()));
@@ -263,12 +264,12 @@ mod tests {
     fn renewal_distinguishes_rejection_from_unreachable_cluster() {
         for code in [Code::PermissionDenied, Code::Unauthenticated, Code::Unimplemented] {
             assert!(
-                matches!(classified(Status::new(code, "no")), RenewalError::Refused(no) if no == "no")
+                matches!(classify_renewal_error(Status::new(code, "no")), RenewalError::Refused(no) if no == "no")
             );
         }
         for code in [Code::Unavailable, Code::DeadlineExceeded, Code::ResourceExhausted] {
             assert!(
-                matches!(classified(Status::new(code, "")), RenewalError::Unreached(_)),
+                matches!(classify_renewal_error(Status::new(code, "")), RenewalError::Unreached(_)),
                 "{code:?}"
             );
         }

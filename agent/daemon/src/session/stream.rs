@@ -68,7 +68,7 @@ pub(crate) async fn run(mut session: CoordinatorSession) {
         let ended = session.once(&mut opened).await;
         session.ctx.client.connected.send_replace(false);
         session.beats.send_replace(None);
-        failed = in_a_row(failed, opened.as_ref().map(Instant::elapsed));
+        failed = consecutive_failures(failed, opened.as_ref().map(Instant::elapsed));
         match ended {
             Ok(why) => tracing::info!(why, "the session ended"),
             Err(status) => tracing::info!(%status, failed, "no session"),
@@ -80,7 +80,7 @@ pub(crate) async fn run(mut session: CoordinatorSession) {
 
 /// Returns the count of consecutive failures after an attempt. `open` is how long its session
 /// lasted, if one was opened.
-fn in_a_row(failed: u32, open: Option<Duration>) -> u32 {
+fn consecutive_failures(failed: u32, open: Option<Duration>) -> u32 {
     if open.is_some_and(|open| open >= BACKOFF_RESET_AFTER) { 0 } else { failed }
 }
 
@@ -147,7 +147,7 @@ impl CoordinatorSession {
         if let Err(error) = self.memory.save(&ctx.paths) {
             tracing::warn!(%error, "the session counter is not kept");
         }
-        let seen = ctx.paths.load_position();
+        let seen = ctx.paths.load_desired_set_version();
         Hello {
             node: ctx.config.node.to_string(),
             boot_id: clock::boot_id(),
@@ -220,7 +220,7 @@ impl CoordinatorSession {
         let DecodedDesiredSet { set, specs, saves } = parse_desired_set(set);
         // The core makes the same check in memory. Repeat it here so that the specs and routes of a
         // stale set are ignored too.
-        if set.at < ctx.paths.load_position() {
+        if set.at < ctx.paths.load_desired_set_version() {
             tracing::warn!(at = ?set.at, "a set that is older than one obeyed; passed over");
             return;
         }
@@ -341,9 +341,13 @@ mod tests {
 
     #[test]
     fn reconnect_backoff_resets_after_session_of_a_few_seconds() {
-        assert_eq!(in_a_row(6, Some(Duration::from_secs(2))), 0);
-        assert_eq!(in_a_row(6, Some(Duration::from_millis(100))), 6, "it was sent away");
-        assert_eq!(in_a_row(6, None), 6, "however long it has waited for its answer");
+        assert_eq!(consecutive_failures(6, Some(Duration::from_secs(2))), 0);
+        assert_eq!(
+            consecutive_failures(6, Some(Duration::from_millis(100))),
+            6,
+            "it was sent away"
+        );
+        assert_eq!(consecutive_failures(6, None), 6, "however long it has waited for its answer");
     }
 
     #[test]

@@ -86,7 +86,7 @@ impl AgentPaths {
         self.root.join(AGENT_FILE)
     }
     /// Returns the highest desired-set version applied, or the initial version if none is known.
-    pub(crate) fn load_position(&self) -> DesiredSetVersion {
+    pub(crate) fn load_desired_set_version(&self) -> DesiredSetVersion {
         self.position.get()
     }
     /// Records the highest desired-set version applied.
@@ -153,7 +153,7 @@ impl StateDir {
             Err((_, nix::errno::Errno::EWOULDBLOCK)) => return Err(AgentError::Locked(root)),
             Err((_, errno)) => return Err(AgentError::io("lock", &path)(errno.into())),
         };
-        check_place(&root)?;
+        reject_copied_state_dir(&root)?;
         let path = root.join("position");
         let position = PositionFile::open(&path).map_err(AgentError::io("open", &path))?;
         let paths = AgentPaths { root, position: Arc::new(position) };
@@ -166,7 +166,10 @@ impl StateDir {
 
 /// Sets permissions so that stages of other users can reach their own files. They can traverse the
 /// parent directories but not list them, so they find only paths whose names they know.
-pub(crate) fn open_to(paths: &AgentPaths, users: &StageUsers) -> std::io::Result<()> {
+pub(crate) fn grant_stage_user_access(
+    paths: &AgentPaths,
+    users: &StageUsers,
+) -> std::io::Result<()> {
     let mode = |path: &Path, mode| fs::set_permissions(path, Permissions::from_mode(mode));
     for account in users.accounts() {
         let (home, user) = (paths.home(account, users), &account.user);
@@ -189,7 +192,7 @@ pub(crate) fn open_to(paths: &AgentPaths, users: &StageUsers) -> std::io::Result
 /// Rejects a copy of another state directory on this host, because a worker that looks dead in the
 /// copy may be alive in the original under the same name. A copy on another host, or from before a
 /// reboot, cannot harm running workers; the cluster must then detect two agents acting as one node.
-fn check_place(root: &Path) -> Result<(), AgentError> {
+fn reject_copied_state_dir(root: &Path) -> Result<(), AgentError> {
     use std::os::unix::fs::MetadataExt as _;
     let metadata = fs::metadata(root).map_err(AgentError::io("look at", root))?;
     let now = DirIdentity {
@@ -236,7 +239,7 @@ impl PersistedAgentState {
         let mut workers = fs::read_dir(&spaces).map_err(AgentError::io("look into", &spaces))?;
         // A pooled directory belongs to no worker.
         let is_one = |entry: std::io::Result<fs::DirEntry>| {
-            entry.map_or(true, |entry| !is_spare(&entry.file_name()))
+            entry.map_or(true, |entry| !is_non_worker_dir(&entry.file_name()))
         };
         if workers.any(is_one) {
             return Err(AgentError::Forgotten { path, spaces, why });
@@ -256,7 +259,7 @@ impl PersistedAgentState {
 
 /// Returns whether a directory name belongs to no worker: the directory is pooled for reuse, or
 /// partly created or removed.
-pub(crate) fn is_spare(name: &std::ffi::OsStr) -> bool {
+pub(crate) fn is_non_worker_dir(name: &std::ffi::OsStr) -> bool {
     name.as_encoded_bytes().starts_with(b".")
 }
 
@@ -264,7 +267,7 @@ pub(crate) fn is_spare(name: &std::ffi::OsStr) -> bool {
 /// contents are present.
 fn replace_durably(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
     let aside = path.with_extension("new");
-    write_own(&aside, bytes)?.sync_all()?;
+    write_owner_only_file(&aside, bytes)?.sync_all()?;
     fs::rename(&aside, path)?;
     match path.parent() {
         Some(folder) => fs::File::open(folder)?.sync_all(),
@@ -276,11 +279,11 @@ fn replace_durably(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
 /// workers.
 pub(crate) fn replace(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
     let aside = path.with_extension("new");
-    write_own(&aside, bytes)?;
+    write_owner_only_file(&aside, bytes)?;
     fs::rename(&aside, path)
 }
 
-fn write_own(path: &Path, bytes: &[u8]) -> std::io::Result<fs::File> {
+fn write_owner_only_file(path: &Path, bytes: &[u8]) -> std::io::Result<fs::File> {
     let mut options = fs::OpenOptions::new();
     let mut file = options.write(true).create(true).truncate(true).mode(0o600).open(path)?;
     file.write_all(bytes)?;
@@ -334,12 +337,12 @@ mod tests {
     fn agent_state_persists_and_missing_state_falls_back_to_default() {
         let folder = tempfile::tempdir().expect("a folder");
         let dir = StateDir::open(folder.path()).expect("free");
-        assert_eq!(dir.paths.load_position(), DesiredSetVersion::default());
+        assert_eq!(dir.paths.load_desired_set_version(), DesiredSetVersion::default());
         let at = DesiredSetVersion { generation: 2, index: 77 };
         dir.paths.save_position(at).expect("written");
         drop(dir);
         let dir = StateDir::open(folder.path()).expect("free again");
-        assert_eq!(dir.paths.load_position(), at);
+        assert_eq!(dir.paths.load_desired_set_version(), at);
         let mut memory = PersistedAgentState::load(&dir.paths).expect("a beginning");
         memory.session_counter = 9;
         memory.save(&dir.paths).expect("written");

@@ -10,10 +10,10 @@ use runyard_runtime::workspace::remove_all;
 use runyard_runtime::{WorkerDir, WorkerDirState, WorkerError};
 use runyard_types::{ProjectName, WorkerKey};
 
-use super::handle::{AdoptedWorker, shim_at, uid};
+use super::handle::{AdoptedWorker, open_shim_dir, uid};
 use super::{WorkerContext, directory, publish};
 use crate::fault::chain;
-use crate::state_dir::{AgentPaths, is_spare};
+use crate::state_dir::{AgentPaths, is_non_worker_dir};
 
 /// Scans all worker directories, registers their workers and returns the state of each. A worker
 /// that never started is removed; it is prepared again if it is still wanted.
@@ -21,7 +21,7 @@ pub(crate) fn scan(ctx: &WorkerContext) -> std::io::Result<Vec<RecoveredWorker>>
     let mut found = Vec::new();
     for entry in fs_err::read_dir(ctx.paths.spaces())? {
         let path = entry?.path();
-        if path.file_name().is_some_and(is_spare) {
+        if path.file_name().is_some_and(is_non_worker_dir) {
             continue;
         }
         // A read error is fatal: without the spec, the directory's worker is unknown, and failing
@@ -41,7 +41,7 @@ pub(crate) fn scan(ctx: &WorkerContext) -> std::io::Result<Vec<RecoveredWorker>>
             None => remove(&path),
         }
     }
-    remove_strays(&ctx.paths)?;
+    remove_stray_shim_dirs(&ctx.paths)?;
     Ok(found)
 }
 
@@ -53,7 +53,7 @@ fn remove(folder: &Path) {
 
 /// Removes shim directories that have no worker directory, which are left if the agent dies just
 /// after creating one.
-fn remove_strays(paths: &AgentPaths) -> std::io::Result<()> {
+fn remove_stray_shim_dirs(paths: &AgentPaths) -> std::io::Result<()> {
     let Ok(all) = WorkerDir::scan(&paths.workers()) else { return Ok(()) };
     for worker in all {
         // If the check fails, assume that the directory exists.
@@ -74,7 +74,7 @@ fn remove_strays(paths: &AgentPaths) -> std::io::Result<()> {
 
 /// Returns `true` unless the shim in this directory is known to be dead or absent.
 fn may_live(shim: &Path) -> bool {
-    match shim_at(shim).and_then(|shim| shim.map(|one| one.state()).transpose()) {
+    match open_shim_dir(shim).and_then(|shim| shim.map(|one| one.state()).transpose()) {
         Ok(
             None
             | Some(WorkerDirState::Prepared | WorkerDirState::Released | WorkerDirState::Lost { .. }),
@@ -98,7 +98,7 @@ fn step(
     path: &Path,
     wanted: wire::DesiredWorker,
 ) -> Option<RecoveredStep> {
-    let shim = shim_at(&ctx.paths.workers().join(uid(&ctx.registry.agent_id, key)));
+    let shim = open_shim_dir(&ctx.paths.workers().join(uid(&ctx.registry.agent_id, key)));
     let (worker, state) =
         match shim.and_then(|shim| shim.map(|one| Ok((one.state()?, one))).transpose()) {
             Ok(None) => return None,
@@ -129,7 +129,7 @@ fn step(
     let spec = worker.as_ref().and_then(|worker| worker.spec().ok());
     // Pin the environment again: the previous agent's lock ended with its process.
     let mut shown = spec.iter().flat_map(|spec| &spec.read_only);
-    job.keep_environment(shown.find_map(|(path, _)| ctx.stores.environments.pin(path)));
+    job.set_environment_pin(shown.find_map(|(path, _)| ctx.stores.environments.pin(path)));
     let spec_port = spec.and_then(|spec| port_of(&spec));
     let kept = directory::load_report(path);
     // Use the start time that the shim recorded, since the directory's files may predate the
@@ -186,5 +186,5 @@ fn port_of(spec: &runyard_runtime::WorkerSpec) -> Option<u32> {
 pub(crate) fn is_expired(paths: &AgentPaths, uid: &str) -> bool {
     const RETENTION: std::time::Duration = std::time::Duration::from_secs(24 * 3600);
     let (folder, shim) = (paths.spaces().join(uid), paths.workers().join(uid));
-    directory::unchanged_for(&folder, &shim).is_some_and(|age| age >= RETENTION)
+    directory::time_since_last_write(&folder, &shim).is_some_and(|age| age >= RETENTION)
 }

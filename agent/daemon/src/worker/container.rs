@@ -15,7 +15,7 @@ use runyard_runtime::container::{BindMount, ContainerEngine, ContainerSpec, Netw
 use runyard_runtime::{Account, CgroupLimits, ExitReason, ExitStatus, IsolationMode, WorkerSpec};
 use runyard_types::ImageRef;
 
-use super::env_vars::{listens_on, own_port};
+use super::env_vars::{fixed_container_port, server_bind_address};
 use super::prepare::PreparedWorker;
 use super::start::{PIDS_MAX, share};
 use super::{WorkerContext, WorkerHandle, directory};
@@ -55,15 +55,15 @@ pub(super) fn shim_spec(
 ) -> Result<WorkerSpec, WorkerFailure> {
     let engine = ctx.stores.containers.engine()?;
     let space = job.workspace(&ctx.paths);
-    let other = other_user(ctx, job, prepared);
+    let other = root_squash_user(ctx, job, prepared);
     if let Some(account) = other {
         tracing::info!(worker = %job.key, user = account.name, "a file server refuses root one of its mounts");
-        space.give_to(&account.user).map_err(|error| WorkerFailure::caused(&error))?;
+        space.give_to(&account.user).map_err(|error| WorkerFailure::with_cause_chain(&error))?;
         introduce(&mut inner, &account.name);
     }
     let own = BindMount { path: job.folder(&ctx.paths).join(directory::SPACE), read_only: false };
     let doors = BindMount { path: exec_env_dir(&ctx.paths, job), read_only: true };
-    fs_err::create_dir_all(&doors.path).map_err(|error| WorkerFailure::caused(&error))?;
+    fs_err::create_dir_all(&doors.path).map_err(|error| WorkerFailure::with_cause_chain(&error))?;
     let mounts = prepared.mounts.iter();
     // Symlinks in the workspace point to host paths, so mount each at the same path in the
     // container.
@@ -72,9 +72,9 @@ pub(super) fn shim_spec(
     let memory_bytes = spec.resources.as_ref().map_or(0, |resources| resources.memory_bytes);
     let is_real = |uuid: &&String| !ctx.devices.is_simulated(uuid);
     let cgroups = ctx.host.isolation.cgroups.plan(&job.uid, &limits, true);
-    let network = own_port(&spec).map_or(NetworkMode::Host, |port| NetworkMode::Own {
+    let network = fixed_container_port(&spec).map_or(NetworkMode::Host, |port| NetworkMode::Own {
         port,
-        at: SocketAddrV4::new(listens_on(ctx.config.reached_at()), prepared.port),
+        at: SocketAddrV4::new(server_bind_address(ctx.config.advertised_address()), prepared.port),
     });
     let work = space.work();
     let container = ContainerSpec {
@@ -97,7 +97,8 @@ pub(super) fn shim_spec(
         shm_bytes: host_memory_bytes() / 2,
         cgroups: (&cgroups, &job.folder(&ctx.paths).join("hooks")),
     };
-    let argv = engine.command(&container).map_err(|error| WorkerFailure::caused(&error))?;
+    let argv =
+        engine.command(&container).map_err(|error| WorkerFailure::with_cause_chain(&error))?;
     Ok(WorkerSpec {
         argv,
         env: client_environment(),
@@ -114,18 +115,18 @@ pub(super) fn shim_spec(
 /// Returns the project's stage user if the container must run as that user. Containers normally run
 /// as root, which can install anything, but a file server may deny root access to a mount (root
 /// squash).
-fn other_user<'a>(
+fn root_squash_user<'a>(
     ctx: &'a WorkerContext,
     job: &WorkerHandle,
     prepared: &PreparedWorker,
 ) -> Option<&'a Account> {
     let mounts = || prepared.mounts.iter().map(|(host, _)| host);
-    ctx.stage_user(job).filter(|_| mounts().any(|path| refuses_root(path)))
+    ctx.stage_user(job).filter(|_| mounts().any(|path| has_root_squash(path)))
 }
 
 /// Returns whether a file system treats root as an ordinary user. Denied write access counts too,
 /// because a world-readable directory may still contain files that root cannot read.
-fn refuses_root(path: &Path) -> bool {
+fn has_root_squash(path: &Path) -> bool {
     let refused = |what| access(path, what) == Err(Errno::EACCES);
     refused(AccessFlags::R_OK) || refused(AccessFlags::W_OK)
 }
@@ -211,14 +212,16 @@ pub(super) fn status(seen: ExitStatus, began: bool, told: Option<ContainerExitIn
 }
 
 /// Returns the engine that runs the worker's container.
-pub(crate) fn engine_of(
+pub(crate) fn worker_container_engine(
     paths: &AgentPaths,
     containers: &ContainerManager,
     job: &WorkerHandle,
 ) -> Result<ContainerEngine, WorkerFailure> {
-    let shim = job.shim(paths).map_err(|error| WorkerFailure::caused(&error))?;
-    let spec =
-        shim.map(|shim| shim.spec()).transpose().map_err(|error| WorkerFailure::caused(&error))?;
+    let shim = job.shim(paths).map_err(|error| WorkerFailure::with_cause_chain(&error))?;
+    let spec = shim
+        .map(|shim| shim.spec())
+        .transpose()
+        .map_err(|error| WorkerFailure::with_cause_chain(&error))?;
     match spec.and_then(|spec| ContainerEngine::of_command(&spec.argv)) {
         Some(engine) => Ok(engine),
         None => containers.engine(),
@@ -232,14 +235,15 @@ pub(super) fn told(
     containers: &ContainerManager,
     job: &WorkerHandle,
 ) -> Option<ContainerExitInfo> {
-    let has_daemon = engine_of(paths, containers, job).is_ok_and(|engine| engine.has_daemon());
+    let has_daemon =
+        worker_container_engine(paths, containers, job).is_ok_and(|engine| engine.has_daemon());
     let ran_out_of_memory = job.folder(paths).join(directory::OOM).exists();
     has_daemon.then_some(ContainerExitInfo { ran_out_of_memory })
 }
 
 /// Removes a worker's container, first recording whether it ran out of memory.
 fn remove(ctx: &WorkerContext, job: &WorkerHandle) -> Result<(), WorkerFailure> {
-    let engine = engine_of(&ctx.paths, &ctx.stores.containers, job)?;
+    let engine = worker_container_engine(&ctx.paths, &ctx.stores.containers, job)?;
     // If the query fails, either the container is gone or the engine is down, in which case the
     // removal fails too.
     if engine.has_daemon() && engine.ran_out_of_memory(&job.uid).unwrap_or(false) {
@@ -248,7 +252,7 @@ fn remove(ctx: &WorkerContext, job: &WorkerHandle) -> Result<(), WorkerFailure> 
             tracing::warn!(worker = %job.key, %error, "that memory had run out is not noted");
         }
     }
-    engine.remove(&job.uid).map_err(|error| WorkerFailure::caused(&error))
+    engine.remove(&job.uid).map_err(|error| WorkerFailure::with_cause_chain(&error))
 }
 
 /// Removes a worker's container, retrying until it is gone. Not needed if podman exited normally,
@@ -259,8 +263,8 @@ pub(super) async fn clear(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>) {
         status.reason == ExitReason::Exit
             && status.code.is_some_and(|code| !CLIENTS_OWN.contains(&code))
     };
-    let has_daemon =
-        engine_of(&ctx.paths, &ctx.stores.containers, job).is_ok_and(|engine| engine.has_daemon());
+    let has_daemon = worker_container_engine(&ctx.paths, &ctx.stores.containers, job)
+        .is_ok_and(|engine| engine.has_daemon());
     if !has_daemon && status.as_ref().is_some_and(is_clean) {
         return;
     }

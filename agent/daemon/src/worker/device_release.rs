@@ -30,7 +30,7 @@ const ERROR_REPORT_DELAY: Duration = Duration::from_millis(300);
 ///
 /// At this point no process of the worker is visible, but the driver may know of more, or of memory
 /// that has no owner.
-pub(super) async fn wait_until_empty(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>) {
+pub(super) async fn wait_until_devices_free(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>) {
     let uuids = job.spec().devices.clone();
     if uuids.iter().all(|uuid| ctx.devices.is_simulated(uuid)) {
         return;

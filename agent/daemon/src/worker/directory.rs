@@ -20,7 +20,7 @@ use runyard_runtime::workspace::{Workspace, WorkspaceFingerprint, remove_all};
 use runyard_runtime::{WorkerDir, WorkerError};
 use tokio::sync::mpsc::UnboundedReceiver;
 
-use super::directory_pool::own_file;
+use super::directory_pool::write_file_hidden_from_stages;
 use super::{WorkerContext, WorkerHandle, WorkspacePool};
 use crate::fault::{WorkerFailure, chain};
 use crate::state_dir::replace;
@@ -37,7 +37,7 @@ const USES: &str = "uses";
 /// Takes a pooled directory for the worker. Also returns the fingerprint that later shows whether
 /// the workspace was modified. Returns `None` if the pool has none or `folder` already exists.
 /// Costs one write and one rename, less than a handoff to another thread.
-pub(super) fn take_spare(
+pub(super) fn take_pooled_directory(
     spares: &WorkspacePool,
     folder: &Path,
     wanted: &DesiredWorker,
@@ -60,8 +60,8 @@ pub(super) fn make(folder: &Path, wanted: &DesiredWorker) -> Result<Workspace, W
     }
     // No fsync: a worker that never ran is prepared again, and a worker that ran is never
     // restarted.
-    own_file(&folder.join(WORKER), &wanted.encode_to_vec()).map_err(failed)?;
-    Workspace::create(&folder.join(SPACE)).map_err(|error| WorkerFailure::caused(&error))
+    write_file_hidden_from_stages(&folder.join(WORKER), &wanted.encode_to_vec()).map_err(failed)?;
+    Workspace::create(&folder.join(SPACE)).map_err(|error| WorkerFailure::with_cause_chain(&error))
 }
 
 /// Reads the desired spec from a worker's directory. Returns `None` if it is not a worker's
@@ -99,7 +99,7 @@ pub(super) fn load_device_usage(folder: &Path) -> WorkerDeviceUsage {
 
 /// Returns the time since the last write to the worker's `folder` or its `shim` directory. That
 /// write normally happens when the worker ends.
-pub(super) fn unchanged_for(folder: &Path, shim: &Path) -> Option<Duration> {
+pub(super) fn time_since_last_write(folder: &Path, shim: &Path) -> Option<Duration> {
     let spool = shim.join("spool");
     let segments = std::fs::read_dir(&spool).into_iter().flatten().flatten();
     let kept = [folder.join(REPORT), folder.join(WORKER), shim.join("status"), spool];
@@ -157,7 +157,7 @@ fn remove(ctx: &WorkerContext, job: &WorkerHandle) {
             tracing::warn!(uid, error = chain(&error), "a worker's folder stays");
         }
     }
-    let is_kept = match job.take_marks() {
+    let is_kept = match job.take_workspace_fingerprint() {
         Some(marks) if cleared => ctx.host.workspace_pool.take_back(&folder, marks),
         Some(_) => {
             ctx.host.workspace_pool.lost();
@@ -196,7 +196,8 @@ mod tests {
             file.set_modified(SystemTime::now() - DAY * days).expect("its own file");
         };
         [&paths[0], &shim.join("spool")].into_iter().for_each(|path| age(path, 9));
-        let days = || unchanged_for(&folder, &shim).map(|age| age.as_secs() / DAY.as_secs());
+        let days =
+            || time_since_last_write(&folder, &shim).map(|age| age.as_secs() / DAY.as_secs());
         // The worker ran for nine days and has just ended.
         assert_eq!(days(), Some(0));
         age(&paths[2], 2);

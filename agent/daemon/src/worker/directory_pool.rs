@@ -16,7 +16,7 @@ use fs_err::os::unix::fs::OpenOptionsExt as _;
 use runyard_runtime::workspace::{Workspace, WorkspaceFingerprint};
 
 use super::directory::{SPACE, WORKER};
-use crate::state_dir::is_spare;
+use crate::state_dir::is_non_worker_dir;
 
 /// Number of directories created at startup.
 const SPARES_MIN: usize = 16;
@@ -55,7 +55,7 @@ impl WorkspacePool {
     pub(crate) fn open(root: &Path, once: bool) -> io::Result<Self> {
         for entry in fs::read_dir(root)? {
             let entry = entry?;
-            if is_spare(&entry.file_name()) {
+            if is_non_worker_dir(&entry.file_name()) {
                 let _ = fs::remove_dir_all(entry.path());
             }
         }
@@ -75,7 +75,8 @@ impl WorkspacePool {
         let spare = {
             let mut inner = self.lock();
             let now = SystemTime::now();
-            let settled = inner.free.iter().position(|spare| spare.marks.are_settled(now));
+            let settled =
+                inner.free.iter().position(|spare| spare.marks.has_stable_timestamps(now));
             let Some(at) = settled else {
                 inner.wanted = (inner.wanted + 1).min(SPARES_MAX);
                 return None;
@@ -115,7 +116,7 @@ impl WorkspacePool {
         let same = Workspace::open(&folder.join(SPACE)).marks().is_ok_and(|now| now == marks);
         // With `once`: another stage of the same user may still have one of its subdirectories
         // open.
-        if self.once || !same || !holds_no_more(folder).unwrap_or(false) {
+        if self.once || !same || !has_only_spec_and_workspace(folder).unwrap_or(false) {
             return false;
         }
         // Erase the spec now rather than at the next use, since it contains the worker's
@@ -168,12 +169,12 @@ impl WorkspacePool {
 
 fn make(path: &Path) -> io::Result<WorkspaceFingerprint> {
     fs::create_dir(path)?;
-    own_file(&path.join(WORKER), b"")?;
+    write_file_hidden_from_stages(&path.join(WORKER), b"")?;
     Workspace::create(&path.join(SPACE)).map_err(io::Error::other)?.marks()
 }
 
 /// Writes a file that stages cannot read, since it reveals another stage's command and environment.
-pub(super) fn own_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
+pub(super) fn write_file_hidden_from_stages(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut options = fs::OpenOptions::new();
     let mut file = options.write(true).create_new(true).mode(0o600).open(path)?;
     file.write_all(bytes)
@@ -181,7 +182,7 @@ pub(super) fn own_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
 
 /// Returns whether the worker's directory holds only its spec, as a regular file, and its
 /// workspace.
-fn holds_no_more(folder: &Path) -> io::Result<bool> {
+fn has_only_spec_and_workspace(folder: &Path) -> io::Result<bool> {
     for entry in fs::read_dir(folder)? {
         let entry = entry?;
         let name = entry.file_name();

@@ -43,7 +43,7 @@ pub(super) fn variables(
     let is_given = |name: &str| GIVEN.iter().any(|prefix| name.starts_with(prefix));
     let (given, own): (Vec<_>, Vec<_>) =
         spec.env.iter().map(|(k, v)| (k.clone(), v.clone())).partition(|(k, _)| is_given(k));
-    let own = with_sources(own, &prepared.sources)?;
+    let own = prepend_python_path(own, &prepared.sources)?;
     let of_host = match here.user {
         _ if here.container => Cow::Owned(network_environment()),
         Some((name, home)) => Cow::Owned(user_environment(name, home)),
@@ -77,7 +77,7 @@ pub(super) fn variables(
         add("RUNYARD_DEVICES", spec.devices.join(",").into());
     }
     if let Some(serve) = &spec.serve {
-        let ports = (own_port(spec), prepared.port);
+        let ports = (fixed_container_port(spec), prepared.port);
         for (name, value) in replica(serve, prepared.model.as_deref(), ports, here) {
             add(name, value);
         }
@@ -119,7 +119,7 @@ fn network_environment() -> Vec<(OsString, OsString)> {
 }
 
 /// Prepends the code's own package directories to the stage's `PYTHONPATH`.
-fn with_sources(
+fn prepend_python_path(
     mut own: Vec<(String, String)>,
     sources: &[PathBuf],
 ) -> Result<Vec<(String, String)>, WorkerFailure> {
@@ -145,7 +145,7 @@ fn gang(spec: &WorkerSpec, prepared: &PreparedWorker, here: &NodeEnvContext<'_>)
         master_addr: if alone { "127.0.0.1".into() } else { here.master_addr.to_owned() },
         master_port: if alone { prepared.port } else { here.master_port },
         processes_per_node: processes(spec),
-        interface: if alone { None } else { host::with_address(here.own_addr) },
+        interface: if alone { None } else { host::interface_with_address(here.own_addr) },
         // The `RANKS` script sets it for each process.
         local_rank: None,
     }
@@ -158,14 +158,14 @@ pub(super) fn processes(spec: &WorkerSpec) -> u32 {
 
 /// Returns the bind address for servers on this node. A node that is reached only over loopback
 /// binds only to loopback.
-pub(super) fn listens_on(address: &str) -> Ipv4Addr {
+pub(super) fn server_bind_address(address: &str) -> Ipv4Addr {
     let is_local = address == "localhost"
         || address.parse::<IpAddr>().is_ok_and(|address| address.is_loopback());
     if is_local { Ipv4Addr::LOCALHOST } else { Ipv4Addr::UNSPECIFIED }
 }
 
 /// Returns the fixed port of a server whose container has its own network.
-pub(super) fn own_port(spec: &WorkerSpec) -> Option<u16> {
+pub(super) fn fixed_container_port(spec: &WorkerSpec) -> Option<u16> {
     let serve = spec.serve.as_ref().filter(|_| !spec.image.is_empty())?;
     u16::try_from(serve.port).ok().filter(|port| *port > 0)
 }
@@ -173,12 +173,12 @@ pub(super) fn own_port(spec: &WorkerSpec) -> Option<u16> {
 fn replica(
     serve: &Serve,
     model: Option<&Path>,
-    (own_port, port): (Option<u16>, u16),
+    (fixed_container_port, port): (Option<u16>, u16),
     here: &NodeEnvContext<'_>,
 ) -> Vec<(&'static str, OsString)> {
-    let (host, port) = match own_port {
+    let (host, port) = match fixed_container_port {
         Some(own) => (Ipv4Addr::UNSPECIFIED, own),
-        None => (listens_on(here.address), port),
+        None => (server_bind_address(here.address), port),
     };
     let mut all: Vec<(&'static str, OsString)> = vec![
         ("HOST", host.to_string().into()),
@@ -338,7 +338,7 @@ mod tests {
         assert_eq!(text(&env, "MASTER_ADDR").as_deref(), Some("10.0.0.7"));
         assert_eq!(text(&env, "MASTER_PORT").as_deref(), Some("99"));
         assert_eq!(text(&env, "NODE_RANK").as_deref(), Some("1"));
-        let interface = host::with_address(own_addr);
+        let interface = host::interface_with_address(own_addr);
         assert!(interface.is_some());
         assert_eq!(text(&env, "NCCL_SOCKET_IFNAME"), interface);
         assert_eq!(text(&env, "GLOO_SOCKET_IFNAME"), interface);

@@ -144,7 +144,7 @@ impl WorkerHandle {
     pub(crate) fn wanted(&self) -> Arc<wire::DesiredWorker> {
         self.with(|inner| inner.wanted.clone())
     }
-    pub(super) fn set_wanted(&self, wanted: Arc<wire::DesiredWorker>) {
+    pub(super) fn set_desired_spec(&self, wanted: Arc<wire::DesiredWorker>) {
         self.with(|inner| inner.wanted = wanted);
     }
     /// Returns the key of the worker's Python environment, if it has one.
@@ -173,13 +173,13 @@ impl WorkerHandle {
     pub(crate) fn take_prepared(&self) -> Option<PreparedWorker> {
         self.with(|inner| inner.prepared.take())
     }
-    pub(crate) fn keep_environment(&self, environment: Option<(String, EnvironmentPin)>) {
+    pub(crate) fn set_environment_pin(&self, environment: Option<(String, EnvironmentPin)>) {
         self.with(|inner| inner.environment = environment);
     }
-    pub(crate) fn set_marks(&self, marks: Option<WorkspaceFingerprint>) {
+    pub(crate) fn set_workspace_fingerprint(&self, marks: Option<WorkspaceFingerprint>) {
         self.with(|inner| inner.marks = marks);
     }
-    pub(crate) fn take_marks(&self) -> Option<WorkspaceFingerprint> {
+    pub(crate) fn take_workspace_fingerprint(&self) -> Option<WorkspaceFingerprint> {
         self.with(|inner| inner.marks.take())
     }
     pub(crate) fn set_adopted(&self, adopted: AdoptedWorker) {
@@ -216,7 +216,7 @@ impl WorkerHandle {
     /// Opens the shim's directory. Returns `None` only if it certainly does not exist. After a
     /// transient error (out of descriptors, a disk glitch), it may still hold a live shim.
     pub(crate) fn shim(&self, paths: &AgentPaths) -> Result<Option<WorkerDir>, WorkerError> {
-        shim_at(&self.shim_path(paths))
+        open_shim_dir(&self.shim_path(paths))
     }
     /// Records that the worker will certainly write nothing more. Called by the supervising task.
     pub(crate) fn set_finished(&self) {
@@ -282,7 +282,7 @@ impl WorkerHandle {
 }
 
 /// Opens the shim directory at `path`. Returns `None` only if it does not exist.
-pub(crate) fn shim_at(path: &Path) -> Result<Option<WorkerDir>, WorkerError> {
+pub(crate) fn open_shim_dir(path: &Path) -> Result<Option<WorkerDir>, WorkerError> {
     match WorkerDir::adopt(path) {
         Ok(worker) => Ok(Some(worker)),
         Err(WorkerError::Io(error)) if error.kind() == ErrorKind::NotFound => Ok(None),

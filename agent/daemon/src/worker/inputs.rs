@@ -9,7 +9,7 @@ use runyard_runtime::workspace::Workspace;
 use super::prepare::{digest, downloader, refused};
 use super::{WorkerContext, WorkerHandle};
 use crate::fault::{WorkerFailure, blocking};
-use crate::mounts::real_path;
+use crate::mounts::canonical_allowed_path;
 
 /// The inputs placed in a workspace.
 #[derive(Debug, Default)]
@@ -32,7 +32,7 @@ pub(super) async fn place(
         let path = if input.mount.is_empty() {
             tree(ctx, job, input, space).await?
         } else {
-            no_output_in(input, &spec.outputs)?;
+            reject_output_in_mount(input, &spec.outputs)?;
             let (host, path) = mount(ctx, job, input, space).await?;
             placed.mounts.push((host, path.clone()));
             path
@@ -70,7 +70,7 @@ async fn tree(
         .await
         .map_err(|error| refused(&what, &error))?;
     let at = at(input)?;
-    through_no_link(&input.name, &at, &space.work())?;
+    reject_symlink_in_path(&input.name, &at, &space.work())?;
     let (folder, path) = target(&tree, &at, &input.at, &space.work());
     downloader
         .fetch_tree(&tree, &RelPath::default(), &folder)
@@ -131,7 +131,7 @@ async fn mount(
         true => None,
         false => {
             let at = at(input)?;
-            through_no_link(&name, &at, &space.work())?;
+            reject_symlink_in_path(&name, &at, &space.work())?;
             Some(space.work().join(at.as_str()))
         }
     };
@@ -162,7 +162,7 @@ async fn mount(
 
 /// Rejects an output path inside a mount: the stage cannot write there, and the host's files there
 /// are not the stage's output.
-fn no_output_in(input: &Input, outputs: &[OutputSpec]) -> Result<(), WorkerFailure> {
+fn reject_output_in_mount(input: &Input, outputs: &[OutputSpec]) -> Result<(), WorkerFailure> {
     if input.at.is_empty() {
         return Ok(());
     }
@@ -187,7 +187,11 @@ fn no_output_in(input: &Input, outputs: &[OutputSpec]) -> Result<(), WorkerFailu
 
 /// Rejects an `at` path that is or passes through a symlink. Files placed there would be written to
 /// the link's target, which for a mount is a host directory.
-pub(super) fn through_no_link(name: &str, at: &RelPath, work: &Path) -> Result<(), WorkerFailure> {
+pub(super) fn reject_symlink_in_path(
+    name: &str,
+    at: &RelPath,
+    work: &Path,
+) -> Result<(), WorkerFailure> {
     let mut path = work.to_path_buf();
     for part in at.as_str().split('/') {
         path.push(part);
@@ -204,7 +208,8 @@ pub(super) fn through_no_link(name: &str, at: &RelPath, work: &Path) -> Result<(
 }
 
 fn check_mount(name: &str, wanted: &Path, allowed: &[PathBuf]) -> Result<PathBuf, WorkerFailure> {
-    real_path(wanted, allowed).map_err(|why| WorkerFailure::error(format!("input `{name}`: {why}")))
+    canonical_allowed_path(wanted, allowed)
+        .map_err(|why| WorkerFailure::error(format!("input `{name}`: {why}")))
 }
 
 #[cfg(test)]
@@ -244,7 +249,8 @@ mod tests {
         fs_err::create_dir_all(work.join("plain/deep")).expect("made");
         fs_err::create_dir_all(host.join("sub")).expect("made");
         fs_err::os::unix::fs::symlink(&host, work.join("plain/data")).expect("linked");
-        let check = |at: &str| through_no_link("x", &RelPath::parse(at).expect("a path"), &work);
+        let check =
+            |at: &str| reject_symlink_in_path("x", &RelPath::parse(at).expect("a path"), &work);
         for good in ["plain", "plain/deep", "plain/deep/new/er", "new"] {
             check(good).expect(good);
         }
@@ -267,10 +273,10 @@ mod tests {
             vec![OutputSpec { name: "model".into(), path: path.into(), ..OutputSpec::default() }]
         };
         for (at, path) in [("", "data"), ("data", "out"), ("data", "data2/x"), ("a/data", "a")] {
-            no_output_in(&mount(at), &out(path)).expect(path);
+            reject_output_in_mount(&mount(at), &out(path)).expect(path);
         }
         for (at, path) in [("data", "data"), ("data/", "data/"), ("data", "data/out/w")] {
-            let fault = no_output_in(&mount(at), &out(path)).expect_err(path);
+            let fault = reject_output_in_mount(&mount(at), &out(path)).expect_err(path);
             for word in ["output `model`", "input `nas`", "mount:/mnt/nas"] {
                 assert!(fault.reason.contains(word), "{}", fault.reason);
             }

@@ -28,7 +28,7 @@ pub(crate) async fn renew_lease(paths: &AgentPaths, job: &Arc<WorkerHandle>) {
         let tell = move || match shim.deadline(at) {
             // The shim has exited; the supervising task reports that.
             Err(_) if !shim.is_alive().unwrap_or(true) => Ok(()),
-            told => told.map_err(|error| WorkerFailure::caused(&error)),
+            told => told.map_err(|error| WorkerFailure::with_cause_chain(&error)),
         };
         if let Err(fault) = blocking(tell).await {
             tracing::warn!(worker = %job.key, reason = fault.reason, "its lease is not renewed");

@@ -34,7 +34,7 @@ mod watcher;
 
 pub(crate) use adoption::{is_expired, scan};
 pub(crate) use checkpoints::{checkpoint_before_time_limit, watch_checkpoints};
-pub(crate) use container::{client_environment, engine_of, exec_env_dir};
+pub(crate) use container::{client_environment, exec_env_dir, worker_container_engine};
 pub(crate) use context::{ProcessHost, WorkerContext};
 pub(crate) use device_usage::DeviceUsageRecorder;
 pub(crate) use directory::clean_up_directories;

@@ -67,7 +67,10 @@ pub(super) fn outcome(status: &ExitStatus, spec: &WorkerSpec, asked: bool) -> Ou
 
 /// Adjusts an outcome for device errors during the run: a failure on a faulty device counts as a
 /// system error.
-pub(super) fn blamed(outcome: Outcome, shown: Option<(WorkloadImpact, String)>) -> Outcome {
+pub(super) fn adjust_for_device_errors(
+    outcome: Outcome,
+    shown: Option<(WorkloadImpact, String)>,
+) -> Outcome {
     match (outcome, shown) {
         (
             Outcome::Ended { cause: Cause::Failure, reason },
@@ -87,7 +90,11 @@ pub(super) fn blamed(outcome: Outcome, shown: Option<(WorkloadImpact, String)>) 
 /// Adjusts the outcome of a stage that was asked to save a checkpoint and exit. A preempted or
 /// evicted stage is unfinished and resumes elsewhere. A stage that exited because of its timeout
 /// has used up its time.
-pub(super) fn as_asked(outcome: Outcome, asked: Option<SaveReason>, spec: &WorkerSpec) -> Outcome {
+pub(super) fn adjust_for_save_request(
+    outcome: Outcome,
+    asked: Option<SaveReason>,
+    spec: &WorkerSpec,
+) -> Outcome {
     match (asked, outcome) {
         (Some(SaveReason::ForItsPlace), _) => Outcome::Ended {
             cause: Cause::Cancelled,
@@ -135,7 +142,7 @@ fn fault(status: &ExitStatus, spec: &WorkerSpec, asked: bool) -> Option<WorkerFa
         return Some(WorkerFailure::error(format!("its shim failed: {error}")));
     }
     if status.oom() {
-        return Some(WorkerFailure::failure(out_of_memory(status, spec)));
+        return Some(WorkerFailure::failure(oom_message(status, spec)));
     }
     match (status.code, status.signal) {
         (Some(0), _) => None,
@@ -175,7 +182,7 @@ fn exited(code: i32) -> String {
     }
 }
 
-fn out_of_memory(status: &ExitStatus, spec: &WorkerSpec) -> String {
+fn oom_message(status: &ExitStatus, spec: &WorkerSpec) -> String {
     // Docker does not report the peak.
     let peak = Some(status.peak_memory_bytes).filter(|bytes| *bytes > 0).map(size);
     let asked = spec.resources.as_ref().map_or(0, |resources| resources.memory_bytes);
@@ -279,7 +286,10 @@ mod tests {
     #[test]
     fn f37_gpu_fault_makes_failure_an_infra_error_and_application_xid_is_reported() {
         let failed = || Outcome::Ended { cause: Cause::Failure, reason: "exit status 1".into() };
-        let said = |outcome, work| match blamed(outcome, Some((work, "GPU 0: XID".into()))) {
+        let said = |outcome, work| match adjust_for_device_errors(
+            outcome,
+            Some((work, "GPU 0: XID".into())),
+        ) {
             Outcome::Ended { cause, reason } => (cause, reason),
             Outcome::Succeeded => panic!("it ended otherwise"),
         };
@@ -295,10 +305,13 @@ mod tests {
         let stopped = Outcome::Ended { cause: Cause::Cancelled, reason: "asked to".into() };
         assert_eq!(said(stopped, WorkloadImpact::Stopped), (Cause::Cancelled, "asked to".into()));
         assert_eq!(
-            blamed(Outcome::Succeeded, Some((WorkloadImpact::Stopped, "XID".into()))),
+            adjust_for_device_errors(
+                Outcome::Succeeded,
+                Some((WorkloadImpact::Stopped, "XID".into()))
+            ),
             Outcome::Succeeded
         );
-        assert_eq!(blamed(failed(), None), failed());
+        assert_eq!(adjust_for_device_errors(failed(), None), failed());
     }
 
     #[test]

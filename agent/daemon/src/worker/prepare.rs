@@ -57,15 +57,16 @@ pub(crate) fn try_prepare_inline(ctx: &WorkerContext, job: &WorkerHandle) -> Opt
     let Ok(None) = job.shim(&ctx.paths) else { return None };
     let (port, listener) = port(&spec, job.wanted().master_port).ok()?;
     let folder = job.folder(&ctx.paths);
-    let (_, marks) = directory::take_spare(&ctx.host.workspace_pool, &folder, &job.wanted())?;
-    job.set_marks(Some(marks));
-    Some(is_prepared(
+    let (_, marks) =
+        directory::take_pooled_directory(&ctx.host.workspace_pool, &folder, &job.wanted())?;
+    job.set_workspace_fingerprint(Some(marks));
+    Some(mark_worker_prepared(
         job,
         PreparedWorker { port, holds_port: listener, ..PreparedWorker::default() },
     ))
 }
 
-fn is_prepared(job: &WorkerHandle, prepared: PreparedWorker) -> CoreInput {
+fn mark_worker_prepared(job: &WorkerHandle, prepared: PreparedWorker) -> CoreInput {
     let spec = job.spec();
     let told = spec.serve.is_some() || spec.nnodes > 1;
     let port = if told { prepared.port } else { 0 };
@@ -80,12 +81,12 @@ pub(crate) async fn prepare(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>) {
     // Cancel-safe: whatever a dropped preparation leaves is removed with the worker's directory.
     // Only an environment build cannot be dropped; it checks the token itself.
     let prepared = tokio::select! {
-        prepared = materialise(ctx, job) => prepared,
+        prepared = materialise_workspace(ctx, job) => prepared,
         () = job.cancel.cancelled() => Err(stop),
     };
     match prepared {
         Ok(prepared) => {
-            ctx.inbox.send_input(is_prepared(job, prepared)).await;
+            ctx.inbox.send_input(mark_worker_prepared(job, prepared)).await;
         }
         Err(fault) => {
             tracing::info!(worker = %key, reason = fault.reason, "not prepared");
@@ -95,15 +96,15 @@ pub(crate) async fn prepare(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>) {
     }
 }
 
-async fn materialise(
+async fn materialise_workspace(
     ctx: &Arc<WorkerContext>,
     job: &Arc<WorkerHandle>,
 ) -> Result<PreparedWorker, WorkerFailure> {
     let spec = job.spec();
     let (folder, wanted) = (job.folder(&ctx.paths), job.wanted());
-    let old_shim = job.shim(&ctx.paths).map_err(|error| WorkerFailure::caused(&error))?;
+    let old_shim = job.shim(&ctx.paths).map_err(|error| WorkerFailure::with_cause_chain(&error))?;
     let quick = match old_shim {
-        None => directory::take_spare(&ctx.host.workspace_pool, &folder, &wanted),
+        None => directory::take_pooled_directory(&ctx.host.workspace_pool, &folder, &wanted),
         Some(_) => None,
     };
     let (space, marks) = match quick {
@@ -113,14 +114,14 @@ async fn materialise(
                 // A shim directory without a shim means that an agent died between creating it and
                 // starting the shim.
                 if let Some(shim) = old_shim {
-                    shim.remove().map_err(|error| WorkerFailure::caused(&error))?;
+                    shim.remove().map_err(|error| WorkerFailure::with_cause_chain(&error))?;
                 }
                 directory::make(&folder, &wanted).map(|space| (space, None))
             })
             .await?
         }
     };
-    job.set_marks(marks);
+    job.set_workspace_fingerprint(marks);
     let mut prepared = match needs_fetching(&spec) {
         true => {
             let (agent, one, own) = (ctx.clone(), job.clone(), space.clone());
@@ -143,7 +144,7 @@ async fn materialise(
         let containers = &ctx.stores.containers;
         containers.ensure_image(&ctx.stores.images, &requester, &image).await?;
         if spec.command.is_empty() && spec.argv.is_empty() {
-            prepared.program = Some(containers.image_program(&requester, &image).await?);
+            prepared.program = Some(containers.image_entrypoint(&requester, &image).await?);
         }
     }
     let (port, listener) = port(&spec, job.wanted().master_port)?;

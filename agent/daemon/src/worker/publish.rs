@@ -178,7 +178,7 @@ fn ended(
         return Err(WorkerFailure::error(format!("shim lost: {why}")));
     }
     // This reads one small file, which is not worth a blocking thread.
-    let status = job.status(&ctx.paths).map_err(|error| WorkerFailure::caused(&error))?;
+    let status = job.status(&ctx.paths).map_err(|error| WorkerFailure::with_cause_chain(&error))?;
     let status = status.ok_or_else(|| WorkerFailure::error("shim lost: it left no status"))?;
     let status = match spec.image.is_empty() {
         true => status,
@@ -204,9 +204,9 @@ fn ended(
             Outcome::Ended { .. } => report.struck.clone_from(words),
         }
     }
-    let ended = outcome::blamed(ended, struck);
+    let ended = outcome::adjust_for_device_errors(ended, struck);
     let asked = spec.checkpoints.as_ref().and_then(|_| checkpoints::asked(&job.folder(&ctx.paths)));
-    Ok(outcome::as_asked(ended, asked, spec))
+    Ok(outcome::adjust_for_save_request(ended, asked, spec))
 }
 
 /// Reads the stage's metrics, output values and summary into `report`.
@@ -326,7 +326,7 @@ async fn outputs(
             .map_err(|error| WorkerFailure::failure(format!("{what}: `path`: {error}")))?;
         let work = space.work();
         let publish = async move |to: Uploader| to.publish_dir(&work, &path).await;
-        let tree = until_stored(ctx, job, &what, publish).await?;
+        let tree = retry_until_stored(ctx, job, &what, publish).await?;
         published.push(wire(&output.name, &output.kind, &tree));
     }
     if let Some(tree) = results_of(ctx, job, spec, &space).await? {
@@ -347,7 +347,9 @@ async fn results_of(
         }
         let folder = space.results();
         let publish = async move |to: Uploader| to.publish_dir(&folder, &RelPath::default()).await;
-        return until_stored(ctx, job, "the files in $RUNYARD_RESULTS", publish).await.map(Some);
+        return retry_until_stored(ctx, job, "the files in $RUNYARD_RESULTS", publish)
+            .await
+            .map(Some);
     }
     if !spec.collect_results {
         return Ok(None);
@@ -368,13 +370,13 @@ async fn results_of(
     }
     let work = space.work();
     let publish = async move |to: Uploader| to.publish_paths(&work, &found).await;
-    until_stored(ctx, job, "the results files", publish).await.map(Some)
+    retry_until_stored(ctx, job, "the results files", publish).await.map(Some)
 }
 
 /// Retries an upload until it succeeds. Waits out a cluster outage indefinitely, but a failing
 /// store with a reachable cluster for only ten minutes. Each attempt holds a transfer permit; the
 /// pauses between attempts do not.
-pub(super) async fn until_stored<W>(
+pub(super) async fn retry_until_stored<W>(
     ctx: &WorkerContext,
     job: &WorkerHandle,
     what: &str,

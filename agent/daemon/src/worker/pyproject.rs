@@ -68,7 +68,7 @@ impl Project {
             }
             let has = |(name, _): &(&String, _)| normal(name) == normal(extra);
             for line in self.extras.iter().find(has).into_iter().flat_map(|(_, lines)| lines) {
-                match self.own_extras(line) {
+                match self.self_referential_extras(line) {
                     Some(more) => open.extend(more),
                     None => all.push(line),
                 }
@@ -79,7 +79,7 @@ impl Project {
 
     /// Returns the extras of a requirement that refers to the project itself, such as
     /// `own-name[plot]`.
-    fn own_extras<'l>(&self, line: &'l str) -> Option<Vec<&'l str>> {
+    fn self_referential_extras<'l>(&self, line: &'l str) -> Option<Vec<&'l str>> {
         let (name, rest) = line.split_once('[')?;
         let (extras, _) = rest.split_once(']')?;
         (normal(name) == normal(&self.name)).then(|| extras.split(',').map(str::trim).collect())

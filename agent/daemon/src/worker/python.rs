@@ -44,7 +44,7 @@ pub(super) async fn environment(
         let users = &ctx.config.stage_users;
         let builder = ctx.stage_user(&job);
         let builder = builder.map(|user| (user.clone(), ctx.paths.home(user, users)));
-        let environments = ctx.stores.environments.clone().built_by(builder);
+        let environments = ctx.stores.environments.clone().with_build_user(builder);
         let wanted = requirements(&environments, &python, &work)?;
         let Requirements { list, constraints, sources } = wanted;
         let some = |text: &str| (!text.is_empty()).then(|| text.to_owned());
@@ -90,7 +90,7 @@ pub(super) async fn environment(
 fn fault(error: &EnvironmentError) -> WorkerFailure {
     match error {
         EnvironmentError::Step { .. } => WorkerFailure::failure(chain(error)),
-        _ => WorkerFailure::caused(error),
+        _ => WorkerFailure::with_cause_chain(error),
     }
 }
 
@@ -123,7 +123,7 @@ fn requirements(
                 .map_err(|why| WorkerFailure::failure(format!("`python: {path}`: {why}")))?;
             let folder = work.join(path).parent().map_or_else(|| work.into(), Path::to_path_buf);
             let exported = environments.export_uv_lock(&folder).map_err(|error| fault(&error))?;
-            requirements::of_lock(work, path, &exported)
+            requirements::parse_lock_export(work, path, &exported)
         }
         _ => requirements::read(work, path),
     };

@@ -52,7 +52,7 @@ impl WorkerRegistry {
     ) -> Arc<WorkerHandle> {
         let mut jobs = self.lock();
         if let Some(job) = jobs.get(key) {
-            job.set_wanted(wanted);
+            job.set_desired_spec(wanted);
             return job.clone();
         }
         let uid = uid(&self.agent_id, key);

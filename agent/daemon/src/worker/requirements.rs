@@ -46,7 +46,11 @@ pub(super) fn of_text(work: &Path, text: &str) -> Result<Requirements, String> {
 }
 
 /// Parses requirements that were exported from the lock file at `path`.
-pub(super) fn of_lock(work: &Path, path: &str, text: &str) -> Result<Requirements, String> {
+pub(super) fn parse_lock_export(
+    work: &Path,
+    path: &str,
+    text: &str,
+) -> Result<Requirements, String> {
     let base = folder_of(path);
     let mut reader = RequirementsReader { base, is_locked: true, ..RequirementsReader::new(work) };
     reader.lines(text, base, RequirementsKind::Requirements)?;
@@ -163,7 +167,7 @@ impl<'a> RequirementsReader<'a> {
                 self.push(line, RequirementsKind::Requirements);
             }
         } else if lies_there("setup.py") || lies_there("setup.cfg") {
-            self.old_project(folder)?;
+            self.check_legacy_project(folder)?;
         } else {
             return Err(format!(
                 "there is no Python project in `{folder}`: neither pyproject.toml nor setup.py; \
@@ -176,7 +180,7 @@ impl<'a> RequirementsReader<'a> {
     /// Checks a project without `pyproject.toml`. Finding its dependencies would mean running its
     /// code, so it is accepted only if it declares none. Many such projects list everything in the
     /// requirements file.
-    fn old_project(&mut self, folder: &str) -> Result<(), String> {
+    fn check_legacy_project(&mut self, folder: &str) -> Result<(), String> {
         for name in ["setup.py", "setup.cfg"] {
             let file = within(folder, name)?;
             if self.work.join(&file).exists() && self.text(&file)?.contains("install_requires") {
@@ -319,7 +323,7 @@ mod tests {
             ("app/libs/y/pyproject.toml", project),
         ]);
         let exported = "-e .\n-e ./libs/y\nsix==1.17.0 \\\n    --hash=sha256:00\n";
-        let found = of_lock(code.path(), "app/uv.lock", exported).expect("read");
+        let found = parse_lock_export(code.path(), "app/uv.lock", exported).expect("read");
         assert_eq!(found.list, "six==1.17.0     --hash=sha256:00\n");
         assert_eq!(found.sources, ["app/src", "app/libs/y"]);
     }

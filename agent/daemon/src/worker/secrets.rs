@@ -93,7 +93,7 @@ fn fault(status: &Status) -> WorkerFailure {
 }
 
 /// Wraps a command to disable core dumps, which would write the secrets to the working directory.
-pub(super) fn without_dumps(argv: Vec<OsString>) -> Vec<OsString> {
+pub(super) fn disable_core_dumps(argv: Vec<OsString>) -> Vec<OsString> {
     let shell = ["/bin/sh", "-c", "ulimit -c 0 && exec \"$@\"", "runyard-stage"];
     shell.into_iter().map(OsString::from).chain(argv).collect()
 }
@@ -105,7 +105,7 @@ mod tests {
     #[test]
     fn a27_stage_with_secrets_has_core_dumps_disabled_and_argv_preserved() {
         let words = ["/bin/sh", "-c", "ulimit -c; ulimit -Hc; echo \"$1\"", "x", "a 'b' $HOME"];
-        let argv = without_dumps(words.map(OsString::from).to_vec());
+        let argv = disable_core_dumps(words.map(OsString::from).to_vec());
         let said = std::process::Command::new(&argv[0]).args(&argv[1..]).output().expect("runs");
         assert_eq!(String::from_utf8_lossy(&said.stdout), "0\n0\na 'b' $HOME\n");
     }

@@ -71,20 +71,26 @@ fn launch(
     if !job.spec().devices.is_empty() {
         // The agent may have only just started. The first device poll establishes which devices
         // belong to others and which are real.
-        ctx.devices.first_look(DRIVER_TIMEOUT).map_err(|error| WorkerFailure::caused(&error))?;
+        ctx.devices
+            .wait_for_first_poll(DRIVER_TIMEOUT)
+            .map_err(|error| WorkerFailure::with_cause_chain(&error))?;
     }
     let spec = shim_spec(ctx, job, &prepared)?;
     close(ctx, job, spec.user.as_ref())?;
-    let worker = ctx.host.shim_pool.create(&spec).map_err(|error| WorkerFailure::caused(&error))?;
+    let worker = ctx
+        .host
+        .shim_pool
+        .create(&spec)
+        .map_err(|error| WorkerFailure::with_cause_chain(&error))?;
     ctx.registry.watcher.watch(&worker);
-    job.keep_environment(prepared.built.take().map(|built| (built.key, built.pin)));
+    job.set_environment_pin(prepared.built.take().map(|built| (built.key, built.pin)));
     // Release the port so that the stage can bind it.
     drop(prepared);
     ctx.host.launcher.launch(worker.path(), secrets.pairs()).map_err(|error| match error {
         LaunchError::Refused { why, .. } => {
             WorkerFailure::error(format!("its shim refused to start: {why}"))
         }
-        other => WorkerFailure::caused(&other),
+        other => WorkerFailure::with_cause_chain(&other),
     })
 }
 
@@ -98,14 +104,14 @@ fn close(
     match user {
         Some(user) => {
             let space = job.workspace(&ctx.paths);
-            space.give_to(user).map_err(|error| WorkerFailure::caused(&error))
+            space.give_to(user).map_err(|error| WorkerFailure::with_cause_chain(&error))
         }
         // Root can still enter, on the host or for a container, inside which other users may use
         // the workspace too.
         None if ctx.config.stage_users.has_accounts() => {
             let folder = job.folder(&ctx.paths);
             fs_err::set_permissions(folder, Permissions::from_mode(0o700))
-                .map_err(|error| WorkerFailure::caused(&error))
+                .map_err(|error| WorkerFailure::with_cause_chain(&error))
         }
         None => Ok(()),
     }
@@ -125,7 +131,7 @@ fn shim_spec(
     let here = NodeEnvContext {
         private_tmp: ctx.host.isolation.private_tmp || image.is_some(),
         container: image.is_some(),
-        address: ctx.config.reached_at(),
+        address: ctx.config.advertised_address(),
         user: account.map(|account| account.name.as_str()).zip(home.as_deref()),
         own_addr: &wanted.own_addr,
         master_addr: &wanted.master_addr,
@@ -137,7 +143,7 @@ fn shim_spec(
     let argv = prepared.program.as_ref().map_or_else(|| argv(&spec), |own| own.argv.clone());
     let (argv, direct) = match spec.secrets.is_empty() {
         true => (argv, direct(&spec)),
-        false => (secrets::without_dumps(argv), Vec::new()),
+        false => (secrets::disable_core_dumps(argv), Vec::new()),
     };
     let limits = limits(&ctx.host.isolation, &spec);
     let shim = match &image {

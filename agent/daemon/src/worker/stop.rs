@@ -31,11 +31,11 @@ pub(crate) async fn stop(paths: &AgentPaths, job: &Arc<WorkerHandle>, grace_ms: 
                 Ok((_, Ok(()))) => return,
                 Ok((now, Err(error))) => {
                     silence = now;
-                    WorkerFailure::caused(&error)
+                    WorkerFailure::with_cause_chain(&error)
                 }
                 Err(fault) => fault,
             },
-            Err(error) => WorkerFailure::caused(&error),
+            Err(error) => WorkerFailure::with_cause_chain(&error),
         };
         tracing::warn!(worker = %job.key, reason = fault.reason, "it can't be stopped yet");
         tokio::time::sleep(STOP_RETRY_INTERVAL).await;

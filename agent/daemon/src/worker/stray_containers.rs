@@ -6,7 +6,7 @@ use runyard_runtime::WorkerDirState;
 use runyard_runtime::container::ContainerEngine;
 
 use super::WorkerRegistry;
-use super::handle::shim_at;
+use super::handle::open_shim_dir;
 use crate::fault::{WorkerFailure, blocking};
 use crate::state_dir::AgentPaths;
 
@@ -20,12 +20,12 @@ pub(crate) async fn remove_stray_containers(registry: Arc<WorkerRegistry>, paths
         let removed = blocking(move || {
             let all = engine
                 .containers_of(&registry.agent_id)
-                .map_err(|error| WorkerFailure::caused(&error))?;
+                .map_err(|error| WorkerFailure::with_cause_chain(&error))?;
             for uid in
                 all.into_iter().filter(|uid| !registry.contains_uid(uid) && !may_live(&paths, uid))
             {
                 tracing::info!(uid, "a container that no worker has; removed");
-                engine.remove(&uid).map_err(|error| WorkerFailure::caused(&error))?;
+                engine.remove(&uid).map_err(|error| WorkerFailure::with_cause_chain(&error))?;
             }
             Ok(())
         });
@@ -37,7 +37,7 @@ pub(crate) async fn remove_stray_containers(registry: Arc<WorkerRegistry>, paths
 
 /// Returns whether an unreleased worker with this uid exists, or its state cannot be read.
 fn may_live(paths: &AgentPaths, uid: &str) -> bool {
-    let shim = shim_at(&paths.workers().join(uid));
+    let shim = open_shim_dir(&paths.workers().join(uid));
     match shim.and_then(|shim| shim.map(|one| one.state()).transpose()) {
         Ok(None | Some(WorkerDirState::Released)) => false,
         Ok(Some(_)) | Err(_) => true,

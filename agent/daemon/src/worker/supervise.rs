@@ -48,7 +48,7 @@ pub(crate) async fn supervise(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>)
             }
             Ok(Some((WorkerDirState::Released, _))) => break,
             Ok(Some((WorkerDirState::Lost { rebooted }, worker))) => {
-                clear_away(ctx, job, worker, rebooted).await;
+                kill_orphaned_processes(ctx, job, worker, rebooted).await;
                 break;
             }
             Ok(Some((WorkerDirState::Finished, worker))) => {
@@ -76,7 +76,7 @@ pub(crate) async fn supervise(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>)
                 if matches!(worker.is_dying(), Ok(true))
                     && finished.get_or_insert_with(Instant::now).elapsed() >= WEDGED_AFTER
                 {
-                    job.set_lost(why_lost(&worker));
+                    job.set_lost(worker_lost_reason(&worker));
                     wedged(ctx, job, look.remains(&worker).await).await;
                 }
             }
@@ -94,19 +94,19 @@ pub(crate) async fn supervise(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>)
     }
     job.set_finished();
     if !job.spec().devices.is_empty() {
-        device_release::wait_until_empty(ctx, job).await;
+        device_release::wait_until_devices_free(ctx, job).await;
     }
     ctx.outbox.update_later(&job.key, |report| report.wedged.clear());
     ctx.inbox.send_input(CoreInput::Ended { key: job.key.clone() }).await;
 }
 
-fn why_lost(worker: &WorkerDir) -> String {
+fn worker_lost_reason(worker: &WorkerDir) -> String {
     let unknown = || "its shim was lost (killed, or crashed) while it ran".to_owned();
     worker.killed().unwrap_or_else(unknown)
 }
 
 /// Kills the processes left by a shim that died without writing a status.
-async fn clear_away(
+async fn kill_orphaned_processes(
     ctx: &Arc<WorkerContext>,
     job: &Arc<WorkerHandle>,
     worker: WorkerDir,
@@ -114,14 +114,15 @@ async fn clear_away(
 ) {
     job.set_lost(match rebooted {
         true => "the machine went down while it ran".to_owned(),
-        false => why_lost(&worker),
+        false => worker_lost_reason(&worker),
     });
     let begun = Instant::now();
     let mut look = StuckProcessProbe::default();
     loop {
         let one = worker.clone();
-        let work =
-            move || one.clean_up(CLEANUP_TIMEOUT).map_err(|error| WorkerFailure::caused(&error));
+        let work = move || {
+            one.clean_up(CLEANUP_TIMEOUT).map_err(|error| WorkerFailure::with_cause_chain(&error))
+        };
         let mut left = std::pin::pin!(blocking(work));
         let left = loop {
             match tokio::time::timeout(WEDGED_AFTER, &mut left).await {

@@ -57,7 +57,7 @@ impl SyncBatcher {
             *ended = own;
             Ok(())
         };
-        blocking(move || all().map_err(|error| WorkerFailure::caused(&error))).await
+        blocking(move || all().map_err(|error| WorkerFailure::with_cause_chain(&error))).await
     }
 
     /// Returns once the worker's output is durable. A sync error is only logged and the end is
@@ -68,7 +68,7 @@ impl SyncBatcher {
             let (shim, own) = (job.shim_path(paths), job.folder(paths));
             let sync = self.sync;
             let files = move || sync_files(sync, &shim, &own);
-            blocking(move || files().map_err(|error| WorkerFailure::caused(&error))).await
+            blocking(move || files().map_err(|error| WorkerFailure::with_cause_chain(&error))).await
         };
         // Cancel-safe: an abandoned sync continues, and other callers share it.
         let done = tokio::select! {

@@ -29,7 +29,7 @@ pub struct CgroupLayout {
     pub writable: BTreeMap<String, PathBuf>,
     /// Controllers that exist but that the agent cannot use, with the reason.
     pub refused: BTreeMap<String, String>,
-    /// The cgroup for shims, if they do not share the agent's. See [`crate::Launcher::live_in`].
+    /// The cgroup for shims, if they do not share the agent's. See [`crate::Launcher::set_shim_cgroup`].
     pub shims: Option<PathBuf>,
 }
 
@@ -53,7 +53,7 @@ impl CgroupLayout {
     ///
     /// This is needed because a service manager cannot restart the agent in a cgroup that still
     /// delegates controllers to running workers.
-    pub fn detect_beside(beside: &str) -> Self {
+    pub fn detect_with_sibling_cgroup(beside: &str) -> Self {
         Self::look(Some(beside))
     }
 
@@ -63,16 +63,17 @@ impl CgroupLayout {
         if layout.version == CgroupHierarchy::V2
             && let Some(beside) = beside
         {
-            layout.move_beside(beside);
+            layout.use_sibling_cgroup(beside);
         }
-        layout.try_writing();
+        layout.retain_writable_controllers();
         if layout.version == CgroupHierarchy::V2
             && let Some(dir) = layout.writable.get("v2").cloned()
         {
             let handed = match &layout.shims {
                 // The process that keeps this cgroup alive for us is in it, and must move to the
                 // leaf first.
-                Some(leaf) => vacate(&dir, leaf).and_then(|()| hand_down(&dir)),
+                Some(leaf) => move_processes_to_leaf(&dir, leaf)
+                    .and_then(|()| enable_subtree_controllers(&dir)),
                 None => settle(&dir),
             };
             let words = |file| std::fs::read_to_string(dir.join(file)).unwrap_or_default();
@@ -124,7 +125,7 @@ impl CgroupLayout {
         layout
     }
 
-    fn move_beside(&mut self, name: &str) {
+    fn use_sibling_cgroup(&mut self, name: &str) {
         let Some(own) = self.writable.remove("v2") else { return };
         let dir = own.with_file_name(name);
         if dir.is_dir() {
@@ -140,7 +141,7 @@ impl CgroupLayout {
     }
 
     /// Keeps only the controllers in which a directory can be created.
-    fn try_writing(&mut self) {
+    fn retain_writable_controllers(&mut self) {
         let name = format!("runyard-probe-{}", std::process::id());
         let refused = &mut self.refused;
         self.writable.retain(|controller, path| {
@@ -211,7 +212,9 @@ fn settle(dir: &Path) -> Result<(), String> {
     let leaf = dir.join(AGENT);
     enter(&leaf, &std::process::id().to_string())?;
     // Try without moving other processes first: the root cgroup may, and must, keep some.
-    hand_down(dir).or_else(|_| vacate(dir, &leaf).and_then(|()| hand_down(dir)))
+    enable_subtree_controllers(dir).or_else(|_| {
+        move_processes_to_leaf(dir, &leaf).and_then(|()| enable_subtree_controllers(dir))
+    })
 }
 
 /// Moves a process into `leaf`, creating it if needed. v2 forbids processes in a cgroup that
@@ -225,7 +228,7 @@ fn enter(leaf: &Path, pid: &str) -> Result<(), String> {
     std::fs::write(&procs, pid).map_err(said(&procs))
 }
 
-fn vacate(dir: &Path, leaf: &Path) -> Result<(), String> {
+fn move_processes_to_leaf(dir: &Path, leaf: &Path) -> Result<(), String> {
     let procs = dir.join("cgroup.procs");
     let there = std::fs::read_to_string(&procs).map_err(said(&procs))?;
     // Ignore errors for processes that have exited in the meantime. `docker exec` and `podman exec`
@@ -236,7 +239,7 @@ fn vacate(dir: &Path, leaf: &Path) -> Result<(), String> {
     if left.is_empty() { Ok(()) } else { moved.into_iter().collect() }
 }
 
-fn hand_down(dir: &Path) -> Result<(), String> {
+fn enable_subtree_controllers(dir: &Path) -> Result<(), String> {
     let control = dir.join("cgroup.subtree_control");
     // Enable the controllers one by one, so that an unavailable one does not block the others.
     let given = ["+memory", "+pids", "+cpu"].map(|c| std::fs::write(&control, c));
@@ -351,13 +354,13 @@ mod tests {
             ..CgroupLayout::default()
         };
         let mut without = layout();
-        without.move_beside("workers.service");
+        without.use_sibling_cgroup("workers.service");
         assert!(!without.limits("memory") && without.plan("u", &limits(), true).is_empty());
         assert!(without.refused["memory"].contains("workers.service"), "{without:?}");
         let workers = slice.path().join("workers.service");
         std::fs::create_dir(&workers).expect("made");
         let mut with = layout();
-        with.move_beside("workers.service");
+        with.use_sibling_cgroup("workers.service");
         assert_eq!(with.shims, Some(workers.join("runyard-shims")));
         let plan = with.plan("u", &limits(), false);
         assert_eq!(plan, [("v2".to_string(), workers.join("runyard-u"))]);

@@ -10,16 +10,16 @@ pub const FOLDERS: [&str; 2] = ["/etc/cdi", "/var/run/cdi"];
 
 /// Returns whether any of `folders` contains a CDI specification for GPUs. Unreadable files are
 /// ignored, because an engine could not use them either. Blocks.
-pub fn describes_gpus(folders: &[impl AsRef<Path>]) -> bool {
+pub fn has_gpu_cdi_spec(folders: &[impl AsRef<Path>]) -> bool {
     let files = folders.iter().flat_map(std::fs::read_dir).flatten().flatten();
     let is_read = |path: &Path| path.extension().is_some_and(|end| end == "json" || end == "yaml");
     let specifications = files.map(|file| file.path()).filter(|path| is_read(path));
-    specifications.flat_map(fs_err::read_to_string).any(|text| is_of_gpus(&text))
+    specifications.flat_map(fs_err::read_to_string).any(|text| is_gpu_cdi_spec(&text))
 }
 
 /// Checks the token after `kind`, which works for both JSON and YAML. Validating the rest is left
 /// to the engine.
-fn is_of_gpus(text: &str) -> bool {
+fn is_gpu_cdi_spec(text: &str) -> bool {
     let lines = text.lines().filter(|line| !line.trim_start().starts_with('#'));
     let words = lines.flat_map(|line| line.split(|c: char| " \t\"':,{}".contains(c)));
     let words: Vec<&str> = words.filter(|word| !word.is_empty()).collect();
@@ -42,7 +42,7 @@ mod tests {
             let dir = tempfile::tempdir().expect("a folder");
             fs_err::write(dir.path().join(name), text).expect("written");
             let folders = [dir.path().join("absent"), dir.path().to_owned()];
-            assert_eq!(describes_gpus(&folders), counts, "{name}");
+            assert_eq!(has_gpu_cdi_spec(&folders), counts, "{name}");
         }
     }
 }

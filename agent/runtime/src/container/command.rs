@@ -187,7 +187,7 @@ impl ContainerEngine {
         for BindMount { path, read_only } in &container.binds {
             line.mount(path, path, *read_only)?;
             // The engine makes only the top-level mount read-only, so add each submount.
-            for inside in mounted_below(path, &mounts).into_iter().filter(|_| *read_only) {
+            for inside in mount_points_below(path, &mounts).into_iter().filter(|_| *read_only) {
                 line.mount(&inside, &inside, true)?;
             }
         }
@@ -288,7 +288,7 @@ impl ArgvBuilder {
 }
 
 /// Returns the mount points strictly below `path`, given the contents of `/proc/self/mountinfo`.
-fn mounted_below(path: &Path, mounts: &str) -> Vec<PathBuf> {
+fn mount_points_below(path: &Path, mounts: &str) -> Vec<PathBuf> {
     let points = mounts.lines().filter_map(|line| line.split(' ').nth(4)).map(unescaped);
     points.filter(|point| point != path && point.starts_with(path)).collect()
 }
@@ -350,7 +350,7 @@ mod tests {
     use super::*;
 
     fn engine(kind: EngineKind) -> ContainerEngine {
-        ContainerEngine::of_test(kind)
+        ContainerEngine::fake_engine(kind)
     }
 
     fn words(
@@ -461,7 +461,7 @@ mod tests {
     fn nested_mounts_with_spaces_in_path_are_found() {
         let mounts = "22 1 0:1 / / rw - ext4 a rw\n23 22 0:2 / /data rw - nfs b rw\n\
                       24 23 0:3 / /data/a\\040b rw - nfs c rw\n25 22 0:4 / /data2 rw - nfs d rw\n";
-        assert_eq!(mounted_below(Path::new("/data"), mounts), [PathBuf::from("/data/a b")]);
+        assert_eq!(mount_points_below(Path::new("/data"), mounts), [PathBuf::from("/data/a b")]);
     }
 
     #[test]

@@ -105,9 +105,9 @@ impl ContainerEngine {
     pub fn find() -> Result<Self, EngineUnavailable> {
         let mut missing = EngineUnavailable::Absent;
         for (kind, name) in NAMES {
-            let Some(program) = on_path(name) else { continue };
-            match Self::ask_what(kind, program) {
-                Ok(engine) => return Ok(engine.looked_through()),
+            let Some(program) = find_on_path(name) else { continue };
+            match Self::query_engine_info(kind, program) {
+                Ok(engine) => return Ok(engine.refresh_vulnerabilities()),
                 // Keep podman's error: if both are installed, podman is the intended engine.
                 Err(why) if missing == EngineUnavailable::Absent => {
                     missing = EngineUnavailable::Broken { program: name.to_owned(), why };
@@ -120,7 +120,7 @@ impl ContainerEngine {
 
     /// Refreshes the list of vulnerable runtimes by querying their current versions.
     #[must_use]
-    pub fn looked_through(self) -> Self {
+    pub fn refresh_vulnerabilities(self) -> Self {
         Self {
             vulnerable_runtimes: vulnerabilities::vulnerable_runtimes(self.runtime.as_deref()),
             ..self
@@ -144,7 +144,7 @@ impl ContainerEngine {
 
     /// Returns all installed engines without querying them, like [`Self::of_command`].
     pub fn all() -> Vec<Self> {
-        let found = NAMES.into_iter().filter_map(|(kind, name)| Some((kind, on_path(name)?)));
+        let found = NAMES.into_iter().filter_map(|(kind, name)| Some((kind, find_on_path(name)?)));
         found.map(|(kind, program)| Self::unasked(kind, program)).collect()
     }
 
@@ -164,7 +164,7 @@ impl ContainerEngine {
         }
     }
 
-    fn ask_what(kind: EngineKind, program: PathBuf) -> Result<Self, String> {
+    fn query_engine_info(kind: EngineKind, program: PathBuf) -> Result<Self, String> {
         let mut engine = Self::unasked(kind, program);
         let template = match kind {
             EngineKind::Podman => {
@@ -197,13 +197,13 @@ impl ContainerEngine {
         (engine.version, engine.cgroups, engine.store) = (version, cgroups, Some(store.into()));
         if kind == EngineKind::Podman {
             let known = INITS.iter().map(PathBuf::from).find(|path| is_executable(path));
-            let named = || ["catatonit", "tini", "dumb-init"].into_iter().find_map(on_path);
+            let named = || ["catatonit", "tini", "dumb-init"].into_iter().find_map(find_on_path);
             engine.init = known.or_else(named);
             let told = |what| lines.iter().find_map(|line| line.strip_prefix(what));
             engine.images = told("images:").map(PathBuf::from);
             engine.runtime = told("runtime:").map(PathBuf::from);
         } else {
-            engine.runtime = on_path("runc");
+            engine.runtime = find_on_path("runc");
         }
         Ok(engine)
     }
@@ -301,7 +301,7 @@ impl ContainerEngine {
         let podman = Self::all().into_iter().find(|one| one.kind == EngineKind::Podman)?;
         let words = ["unshare", "rm", "-rf", "--"].map(OsStr::new);
         let words = words.into_iter().chain([folder.as_os_str()]);
-        Some(podman.ask_within(REMOVE_TIMEOUT, words).map(drop))
+        Some(podman.run_engine_command(REMOVE_TIMEOUT, words).map(drop))
     }
 
     /// Returns the UIDs of an agent's workers that have a container, running or not.
@@ -318,11 +318,11 @@ impl ContainerEngine {
         &self,
         arguments: impl IntoIterator<Item = A>,
     ) -> Result<Vec<String>, EngineError> {
-        self.ask_within(COMMAND_TIMEOUT, arguments)
+        self.run_engine_command(COMMAND_TIMEOUT, arguments)
     }
 
     /// Runs an engine command with the timeout `limit` and returns its output lines.
-    pub(super) fn ask_within<A: AsRef<OsStr>>(
+    pub(super) fn run_engine_command<A: AsRef<OsStr>>(
         &self,
         limit: Duration,
         arguments: impl IntoIterator<Item = A>,
@@ -373,7 +373,7 @@ impl ContainerEngine {
 #[cfg(test)]
 impl ContainerEngine {
     /// Returns a fake engine for tests.
-    pub(super) fn of_test(kind: EngineKind) -> Self {
+    pub(super) fn fake_engine(kind: EngineKind) -> Self {
         Self {
             kind,
             program: "/usr/bin/engine".into(),
@@ -396,7 +396,7 @@ pub(super) fn last_line(said: &str) -> &str {
     lines.into_iter().find(|line| !line.is_empty()).unwrap_or("it said nothing")
 }
 
-pub(super) fn on_path(name: &str) -> Option<PathBuf> {
+pub(super) fn find_on_path(name: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH")?;
     std::env::split_paths(&path).map(|folder| folder.join(name)).find(|path| is_executable(path))
 }

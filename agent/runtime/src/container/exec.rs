@@ -76,7 +76,7 @@ impl ContainerEngine {
         static COUNT: AtomicU64 = AtomicU64::new(0);
         let name = format!("{}-{}", std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
         let door = visit.doors.join(&name);
-        open_door(&door, visit.user, variables(visit))?;
+        create_env_fifo(&door, visit.user, variables(visit))?;
         let visitors = ExecProcesses(format!("{}{name}/", ExecProcesses::of(visit.agent).0));
         let mut command = Command::new(self.program());
         command.args(["exec", "--interactive"]).env_clear().envs(client);
@@ -116,7 +116,7 @@ impl ExecProcesses {
 
 /// Creates a named pipe at `door` that delivers `text` to its first reader. Only its owner (`user`,
 /// if given) and root can read it.
-fn open_door(door: &Path, user: Option<(u32, u32)>, text: Vec<u8>) -> io::Result<()> {
+fn create_env_fifo(door: &Path, user: Option<(u32, u32)>, text: Vec<u8>) -> io::Result<()> {
     // An earlier agent with the same PID may have left a pipe of this name.
     let _ = std::fs::remove_file(door);
     nix::unistd::mkfifo(door, Mode::S_IRUSR | Mode::S_IWUSR)?;
@@ -135,13 +135,13 @@ fn open_door(door: &Path, user: Option<(u32, u32)>, text: Vec<u8>) -> io::Result
 }
 
 fn hand_over(door: &Path, mut text: Vec<u8>) -> io::Result<()> {
-    let given = first_reader(door).and_then(|mut pipe| pipe.write_all(&text));
+    let given = wait_for_fifo_reader(door).and_then(|mut pipe| pipe.write_all(&text));
     text.fill(0);
     std::hint::black_box(&mut text);
     given
 }
 
-fn first_reader(door: &Path) -> io::Result<File> {
+fn wait_for_fifo_reader(door: &Path) -> io::Result<File> {
     let until = Instant::now() + START_TIMEOUT;
     // A blocking open could wait forever.
     let flags = OFlag::O_NONBLOCK.bits();
@@ -219,8 +219,9 @@ mod tests {
             has_terminal: false,
         };
         let client = vec![("PATH".into(), "/usr/bin:/bin".into())];
-        let (command, _) =
-            ContainerEngine::of_test(EngineKind::Podman).exec(&visit, client).expect("a command");
+        let (command, _) = ContainerEngine::fake_engine(EngineKind::Podman)
+            .exec(&visit, client)
+            .expect("a command");
         let words: Vec<_> = command.get_args().map(ToOwned::to_owned).collect();
         let seen = |word: &OsString| word.to_string_lossy().into_owned();
         assert!(!words.iter().any(|word| seen(word).contains("secret")), "{words:?}");

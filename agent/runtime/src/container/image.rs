@@ -116,7 +116,7 @@ impl ContainerEngine {
     pub fn image_bytes(&self, image: &ImageRef) -> Result<Option<u64>, ImagePullError> {
         let name = image.to_string();
         let asked = ["image", "inspect", "--format", "{{.Size}}", &name];
-        let lines = match self.ask_within(IMAGE_SIZE_TIMEOUT, asked) {
+        let lines = match self.run_engine_command(IMAGE_SIZE_TIMEOUT, asked) {
             Ok(lines) => lines,
             Err(error) => {
                 return match self.why(image, &error) {

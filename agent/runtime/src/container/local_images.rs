@@ -29,7 +29,8 @@ impl LocalImageCache {
     ) -> Result<Digest, ImagePullError> {
         // Cache only local images, because a registry may have moved the tag. Take the stamp before
         // the query, so that a concurrent change invalidates the result.
-        let written = if image.registry() == "localhost" { engine.images_written() } else { None };
+        let written =
+            if image.registry() == "localhost" { engine.image_store_stamp() } else { None };
         if written.is_none() {
             return engine.digest(image, log);
         }
@@ -52,7 +53,7 @@ impl LocalImageCache {
 impl ContainerEngine {
     /// Returns a stamp that changes whenever a local image is created, tagged or removed. Returns
     /// `None` if that cannot be detected.
-    fn images_written(&self) -> Option<FileStamp> {
+    fn image_store_stamp(&self) -> Option<FileStamp> {
         let file = self.images.as_ref()?.metadata().ok()?;
         Some((file.ino(), file.mtime(), file.mtime_nsec(), file.size()))
     }
@@ -74,7 +75,7 @@ mod tests {
         std::fs::write(&program, script).expect("written");
         std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o755))
             .expect("changed");
-        let mut engine = ContainerEngine::of_test(EngineKind::Podman);
+        let mut engine = ContainerEngine::fake_engine(EngineKind::Podman);
         (engine.program, engine.images) = (program, Some(images.clone()));
         let names = LocalImageCache::default();
         let asked = || std::fs::read(&calls).map_or(0, |calls| calls.len());

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use super::engine::on_path;
+use super::engine::find_on_path;
 use crate::step;
 
 /// Timeout for `--version`, which normally returns immediately.
@@ -85,7 +85,8 @@ impl VulnerableRuntime {
     /// Returns instructions for upgrading to a fixed version.
     pub fn remedy(&self) -> String {
         let (package, newest) = (self.program.package, self.holes[0]);
-        let mended: Vec<String> = newest.mended.iter().map(|version| dotted(*version)).collect();
+        let mended: Vec<String> =
+            newest.mended.iter().map(|version| format_runtime_version(*version)).collect();
         format!(
             "`apt-get install --only-upgrade {package}` or `dnf upgrade {package}` for {} or newer, unless your distribution has \
              mended the old one: {}",
@@ -98,7 +99,7 @@ impl VulnerableRuntime {
 impl fmt::Display for VulnerableRuntime {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let names: Vec<&str> = self.holes.iter().map(|hole| hole.names).collect();
-        let (program, version) = (self.program.name, dotted(self.version));
+        let (program, version) = (self.program.name, format_runtime_version(self.version));
         write!(f, "{program} {version} may let an image out ({})", names.join(", "))
     }
 }
@@ -108,7 +109,7 @@ impl fmt::Display for VulnerableRuntime {
 pub(super) fn vulnerable_runtimes(runtime: Option<&Path>) -> Vec<VulnerableRuntime> {
     let [runc, toolkit] = &PROGRAMS;
     let runtime = runtime.filter(|path| path.ends_with(runc.name)).map(Path::to_path_buf);
-    let found = [(runc, runtime), (toolkit, on_path(toolkit.name))];
+    let found = [(runc, runtime), (toolkit, find_on_path(toolkit.name))];
     let look = |(program, path): (_, Option<PathBuf>)| leak(program, &first_line(&path?)?);
     found.into_iter().filter_map(look).collect()
 }
@@ -134,7 +135,7 @@ fn leak(program: &'static RuntimeAdvisories, said: &str) -> Option<VulnerableRun
     (!holes.is_empty()).then_some(VulnerableRuntime { program, version, holes })
 }
 
-fn dotted(version: RuntimeVersion) -> String {
+fn format_runtime_version(version: RuntimeVersion) -> String {
     version.map(|number| number.to_string()).join(".")
 }
 

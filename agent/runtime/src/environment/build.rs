@@ -10,7 +10,7 @@ use std::time::{Duration, SystemTime};
 
 use nix::fcntl::{Flock, FlockArg};
 
-use super::tool::{PythonInterpreter, find_python_of, find_uv};
+use super::tool::{PythonInterpreter, find_python_for_user, find_uv};
 use super::{EnvironmentError, EnvironmentSpec};
 use crate::account::Account;
 use crate::spec::UnixUser;
@@ -56,7 +56,7 @@ impl EnvironmentCache {
     /// packages can run their code. Only that user's environments are then looked up. Finished
     /// environments are read-only for stages, even those that run as the same user. Requires root.
     #[must_use]
-    pub fn built_by(self, builder: Option<(Account, PathBuf)>) -> Self {
+    pub fn with_build_user(self, builder: Option<(Account, PathBuf)>) -> Self {
         Self { builder, ..self }
     }
 
@@ -81,7 +81,7 @@ impl EnvironmentCache {
         mut log: impl FnMut(&str) -> ControlFlow<()>,
     ) -> Result<BuiltEnvironment, EnvironmentError> {
         let user = self.builder.as_ref().map(|(builder, _)| &builder.user);
-        let python = find_python_of(spec.python.as_deref(), user)?;
+        let python = find_python_for_user(spec.python.as_deref(), user)?;
         let host_index = std::env::var("PIP_INDEX_URL").unwrap_or_default();
         let interpreter = format!("{} {}", python.version, python.path.display());
         let key = spec.key(&interpreter, &host_index, user.map(|user| user.uid));

@@ -21,12 +21,12 @@ pub struct PythonInterpreter {
 /// Finds an interpreter for a version such as `3.11` or `3.11.7`, or the host's `python3` if
 /// `wanted` is `None`.
 pub fn find_python(wanted: Option<&str>) -> Result<PythonInterpreter, EnvironmentError> {
-    find_python_of(wanted, None)
+    find_python_for_user(wanted, None)
 }
 
 /// Like `find_python`, but only among the interpreters that `user` can run. Root's own may be in a
 /// home directory that others cannot access.
-pub(super) fn find_python_of(
+pub(super) fn find_python_for_user(
     wanted: Option<&str>,
     user: Option<&UnixUser>,
 ) -> Result<PythonInterpreter, EnvironmentError> {

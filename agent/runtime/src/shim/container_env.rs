@@ -9,7 +9,7 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
 
-use crate::secrets::{StageSecrets, in_memory};
+use crate::secrets::{StageSecrets, create_secret_memfd};
 
 /// Returns an in-memory file with the variables and secrets as shell `export` lines. Returns `None`
 /// if `inner` is empty, in which case secrets are passed in the environment.
@@ -28,7 +28,7 @@ pub(super) fn input(
         let at = pair.iter().position(|b| *b == b'=').unwrap_or(pair.len());
         export(&mut text, &pair[..at], pair.get(at + 1..).unwrap_or_default());
     }
-    in_memory(text).map(Some)
+    create_secret_memfd(text).map(Some)
 }
 
 /// Appends a shell line that exports one variable, with the value quoted.

@@ -37,17 +37,17 @@ impl ContainerProcesses {
             return None;
         }
         let is_init = processes::is_init(*first);
-        let first = processes::open_marked(first.as_raw(), uid)?;
+        let first = processes::open_marked_process(first.as_raw(), uid)?;
         first.signal(Signal::SIGSTOP).ok()?;
         let mut this = Self { uid: uid.to_owned(), since, first, is_init, others: Vec::new() };
-        this.tell_others();
+        this.terminate_other_processes();
         Some(this)
     }
 
     /// Returns whether the other processes have exited. If so, also terminates the first process.
     pub(super) fn is_over(&mut self) -> bool {
         // They may have started new processes since they were signalled.
-        if !self.others.iter().all(ProcessHandle::has_ended) || self.tell_others() {
+        if !self.others.iter().all(ProcessHandle::has_ended) || self.terminate_other_processes() {
             return false;
         }
         match self.is_init {
@@ -58,10 +58,11 @@ impl ContainerProcesses {
     }
 
     /// Sends SIGTERM to all processes but the first. Returns `false` if there are none.
-    fn tell_others(&mut self) -> bool {
+    fn terminate_other_processes(&mut self) -> bool {
         let others = processes::contained(&self.uid, self.since).into_iter().skip(1);
-        self.others =
-            others.filter_map(|pid| processes::open_marked(pid.as_raw(), &self.uid)).collect();
+        self.others = others
+            .filter_map(|pid| processes::open_marked_process(pid.as_raw(), &self.uid))
+            .collect();
         self.others.iter().for_each(tell);
         !self.others.is_empty()
     }

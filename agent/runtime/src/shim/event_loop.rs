@@ -161,11 +161,11 @@ impl<'a> ShimLoop<'a> {
         loop {
             let now = boottime_ms();
             self.control.bind_if_due(now);
-            self.keep_time(now);
-            self.share_if_due(now, &mut group);
+            self.enforce_deadlines(now);
+            self.apply_cpu_weight_if_due(now, &mut group);
             let share_in = self.share_at.map(|at| at.saturating_sub(now));
             let mut tick = [self.control.due_in(now), self.time_left(now), share_in];
-            if self.alone || (self.ended.is_some() && !self.has_grace()) {
+            if self.alone || (self.ended.is_some() && !self.is_in_grace_period()) {
                 let until = *drain_until.get_or_insert(now + DRAIN_MS);
                 let is_read = now >= until && reads >= DRAIN_READS_MIN;
                 if (self.outputs.is_empty() && self.alone) || is_read {
@@ -181,7 +181,7 @@ impl<'a> ShimLoop<'a> {
         let status = self.finish(&group);
         // Do this after writing the status, because inspecting a process that is stuck in the
         // kernel may block.
-        self.kill_elsewhere();
+        self.kill_container_processes();
         self.release(&group, &signals, buffer);
         status
     }
@@ -290,8 +290,8 @@ impl<'a> ShimLoop<'a> {
         if control_ready {
             // Check deadlines first. A renewal must not undo a deadline that passed while the
             // machine was suspended.
-            self.keep_time(boottime_ms());
-            self.obey();
+            self.enforce_deadlines(boottime_ms());
+            self.handle_control_commands();
         }
     }
 
@@ -311,7 +311,7 @@ impl<'a> ShimLoop<'a> {
                 }
             }
         }
-        if self.ended.is_some() && !self.has_grace() {
+        if self.ended.is_some() && !self.is_in_grace_period() {
             self.level.signal_all(Signal::SIGKILL);
         }
     }
@@ -362,7 +362,7 @@ impl<'a> ShimLoop<'a> {
         self.read_at = Some(Instant::now());
     }
 
-    fn obey(&mut self) {
+    fn handle_control_commands(&mut self) {
         let mut commands = Vec::new();
         let state = if self.ended.is_some() { "ended" } else { "running" };
         let answer = format!("ok {} {} {state}", self.pid, self.spool.offset());
@@ -400,7 +400,7 @@ impl<'a> ShimLoop<'a> {
     /// Kills the container's processes. If a daemon started them, they are not the shim's
     /// descendants and can outlive the client, and nothing else would kill them while the agent is
     /// down.
-    fn kill_elsewhere(&self) {
+    fn kill_container_processes(&self) {
         if self.is_client() {
             processes::kill_marked(&self.spec.uid);
         }
@@ -409,14 +409,14 @@ impl<'a> ShimLoop<'a> {
     /// Returns whether a stop's grace period is running. It continues after the main process exits,
     /// since that may be just a shell that SIGTERM ended immediately. For a container, it ends with
     /// the client.
-    fn has_grace(&self) -> bool {
+    fn is_in_grace_period(&self) -> bool {
         !self.is_client() && self.kill_at.is_some_and(|at| boottime_ms() < at)
     }
 
     /// Sends SIGTERM now and schedules SIGKILL after the grace period. A second call can only
     /// shorten that period.
     fn stop(&mut self, reason: ExitReason, grace_ms: u64) {
-        if self.ended.is_some() && !self.has_grace() {
+        if self.ended.is_some() && !self.is_in_grace_period() {
             return;
         }
         let kill_at = boottime_ms().saturating_add(grace_ms);
@@ -438,7 +438,7 @@ impl<'a> ShimLoop<'a> {
 
     /// Enforces the timeout, the lease deadline and the end of the grace period. All times use the
     /// boot-time clock, which includes time spent suspended.
-    fn keep_time(&mut self, now: u64) {
+    fn enforce_deadlines(&mut self, now: u64) {
         if self.ended.is_some() {
             return;
         }
@@ -455,13 +455,13 @@ impl<'a> ShimLoop<'a> {
         }
         if due(self.kill_at) {
             self.level.signal_all(Signal::SIGKILL);
-            self.kill_elsewhere();
+            self.kill_container_processes();
         } else if self.contained.as_mut().is_some_and(ContainerProcesses::is_over) {
             self.contained = None;
         }
     }
 
-    fn share_if_due(&mut self, now: u64, group: &mut WorkerCgroups) {
+    fn apply_cpu_weight_if_due(&mut self, now: u64, group: &mut WorkerCgroups) {
         if self.share_at.take_if(|at| *at <= now).is_some() && self.ended.is_none() {
             let (cgroups, limits) = (&self.spec.cgroups, &self.spec.limits);
             let stage = || processes::descendants(Pid::this());
@@ -469,7 +469,7 @@ impl<'a> ShimLoop<'a> {
         }
     }
 
-    /// Returns the milliseconds until [`Self::keep_time`] must run again, or `None` if no timer is
+    /// Returns the milliseconds until [`Self::enforce_deadlines`] must run again, or `None` if no timer is
     /// set.
     fn time_left(&self, now: u64) -> Option<u64> {
         let next = match self.kill_at {

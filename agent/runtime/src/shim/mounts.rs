@@ -19,7 +19,7 @@ const NOTHING: Option<&str> = None;
 /// Prepares new PID and mount namespaces for a stage. This mounts a new `/proc`, which would
 /// otherwise show the wrong processes or none. On failure, returns a status word for the missing
 /// feature.
-pub(super) fn separate() -> Result<(), String> {
+pub(super) fn prepare_stage_namespaces() -> Result<(), String> {
     // Slave propagation: later host mounts, such as automounts and new disks, still appear here,
     // while ours stay private.
     let flags = MsFlags::MS_REC | MsFlags::MS_SLAVE;
@@ -79,7 +79,7 @@ fn close(devices: &[PathBuf]) -> io::Result<()> {
     for device in devices {
         let closed = handle(device)
             .and_then(|file| bind(&file, device))
-            .and_then(|()| read_only::restrict(device, MsFlags::MS_NODEV));
+            .and_then(|()| read_only::restrict_mount_tree(device, MsFlags::MS_NODEV));
         match closed {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             other => result = result.and(other),
@@ -93,7 +93,7 @@ fn close(devices: &[PathBuf]) -> io::Result<()> {
 /// grace period.
 fn limit_pids(limit: u64) -> io::Result<()> {
     // In earlier kernels, `pid_max` applies to the whole host.
-    if !kernel_is_since(6, 14) {
+    if !is_kernel_at_least(6, 14) {
         return Err(io::ErrorKind::Unsupported.into());
     }
     // PID 1 is init, and `pid_max` is exclusive, hence the addition of 2.
@@ -102,7 +102,7 @@ fn limit_pids(limit: u64) -> io::Result<()> {
     file.write_all(text.as_bytes())
 }
 
-fn kernel_is_since(major: u32, minor: u32) -> bool {
+fn is_kernel_at_least(major: u32, minor: u32) -> bool {
     let Ok(names) = nix::sys::utsname::uname() else { return false };
     let release = names.release().to_string_lossy().into_owned();
     let mut parts = release.split(|c: char| !c.is_ascii_digit()).map(str::parse::<u32>);
@@ -133,7 +133,8 @@ fn private_tmp(spec: &WorkerSpec, tmp: &Path) -> io::Result<()> {
     // The stage must be able to traverse the directories that lead to kept paths, whatever its
     // user.
     let own = umask(Mode::from_bits_truncate(0o022));
-    let result = cover(&tmp_fd, &mut covered).and_then(|()| bind_back(&kept));
+    let result =
+        mount_private_tmp(&tmp_fd, &mut covered).and_then(|()| rebind_preserved_paths(&kept));
     umask(own);
     if result.is_err() {
         for place in covered {
@@ -144,7 +145,7 @@ fn private_tmp(spec: &WorkerSpec, tmp: &Path) -> io::Result<()> {
     result
 }
 
-fn cover(tmp: &File, covered: &mut Vec<&'static str>) -> io::Result<()> {
+fn mount_private_tmp(tmp: &File, covered: &mut Vec<&'static str>) -> io::Result<()> {
     for place in ["/tmp", "/var/tmp"] {
         if Path::new(place).is_dir() {
             bind(tmp, Path::new(place))?;
@@ -154,7 +155,7 @@ fn cover(tmp: &File, covered: &mut Vec<&'static str>) -> io::Result<()> {
     Ok(())
 }
 
-fn bind_back(kept: &[(PathBuf, File)]) -> io::Result<()> {
+fn rebind_preserved_paths(kept: &[(PathBuf, File)]) -> io::Result<()> {
     for (path, fd) in kept {
         if fd.metadata()?.is_dir() {
             std::fs::create_dir_all(path)?;

@@ -53,14 +53,14 @@ pub(super) fn run(
 ) -> io::Result<bool> {
     let ids = (Uid::effective(), Gid::effective());
     let mut missing = Vec::new();
-    for &level in NamespaceLevel::ladder(isolate) {
+    for &level in NamespaceLevel::fallback_levels(isolate) {
         let mut refused = None;
-        let ended = sys::run_beside(proof, level.flags(), stack, &mut || {
+        let ended = sys::run_in_shared_memory_process(proof, level.flags(), stack, &mut || {
             // The host's `/proc` is still mounted at this point.
             let pid = host_pid();
             match level.settle(ids) {
                 Ok(()) => {
-                    missing.extend(level.separate_ipc().err());
+                    missing.extend(level.unshare_ipc_namespace().err());
                     shim(ShimSetup { level, missing: std::mem::take(&mut missing), pid });
                 }
                 Err(why) => refused = Some(why),
@@ -110,7 +110,7 @@ fn reap_all() -> bool {
 
 impl NamespaceLevel {
     /// Returns the levels to try, best first.
-    fn ladder(isolate: IsolationMode) -> &'static [Self] {
+    fn fallback_levels(isolate: IsolationMode) -> &'static [Self] {
         match isolate {
             IsolationMode::Auto if Uid::effective().is_root() => {
                 &[Self::Root, Self::User, Self::Bare]
@@ -145,7 +145,7 @@ impl NamespaceLevel {
         if self == Self::User {
             map_ids(ids).map_err(|e| self.refused(&e))?;
         }
-        mounts::separate()
+        mounts::prepare_stage_namespaces()
     }
 
     /// Gives the stage its own shared memory, semaphores and message queues. System V IPC objects
@@ -154,7 +154,7 @@ impl NamespaceLevel {
     ///
     /// This is a separate step because a kernel may lack IPC namespaces, and the other namespaces
     /// are still useful.
-    fn separate_ipc(self) -> Result<(), String> {
+    fn unshare_ipc_namespace(self) -> Result<(), String> {
         if self == Self::Bare {
             return Ok(());
         }

@@ -27,7 +27,7 @@ pub(super) struct ReadOnlyMount {
 pub(super) fn open(all: &[(PathBuf, PathBuf)], user: Option<&UnixUser>) -> Vec<ReadOnlyMount> {
     let open = |host: &Path| match (handle(host), user) {
         (Err(e), Some(user)) if e.kind() == io::ErrorKind::PermissionDenied => {
-            sys::reading_as(user, || handle(host))
+            sys::with_fs_identity(user, || handle(host))
         }
         (opened, _) => opened,
     };
@@ -60,7 +60,7 @@ impl ReadOnlyMount {
         let is_folder = host.metadata()?.is_dir();
         let link = make_room(&self.place, is_folder)?;
         let shown = bind(&host, &self.place).and_then(|()| {
-            let fixed = restrict(&self.place, MsFlags::MS_RDONLY);
+            let fixed = restrict_mount_tree(&self.place, MsFlags::MS_RDONLY);
             if fixed.is_err() {
                 // Fall back to the symlink rather than leave a writable mount that looks read-only.
                 let _ = umount2(&self.place, MntFlags::MNT_DETACH);
@@ -106,17 +106,17 @@ fn make_room(place: &Path, folder: bool) -> io::Result<Option<PathBuf>> {
 
 /// Applies a restricting flag (`MS_RDONLY`, `MS_NODEV`) to the mount at `place` and all its
 /// submounts.
-pub(super) fn restrict(place: &Path, flag: MsFlags) -> io::Result<()> {
+pub(super) fn restrict_mount_tree(place: &Path, flag: MsFlags) -> io::Result<()> {
     let path = CString::new(place.as_os_str().as_bytes())?;
     // These flags have the same values as the attributes of `mount_setattr`. Fall back on any
     // error: the call does not exist before Linux 5.12, and a seccomp filter may return an
     // arbitrary errno.
-    sys::restrict_mount(&path, flag.bits()).or_else(|_| one_by_one(place, flag))
+    sys::restrict_mount(&path, flag.bits()).or_else(|_| remount_each_submount(place, flag))
 }
 
 /// Applies `flag` by remounting each mount at or below `place`. Existing flags are repeated,
 /// because omitting them would clear them, which the kernel rejects in a user namespace (`EPERM`).
-fn one_by_one(place: &Path, flag: MsFlags) -> io::Result<()> {
+fn remount_each_submount(place: &Path, flag: MsFlags) -> io::Result<()> {
     let place = place.canonicalize()?;
     let table = std::fs::read("/proc/thread-self/mountinfo")?;
     for (point, flags) in table.split(|b| *b == b'\n').filter_map(line) {
@@ -212,7 +212,7 @@ mod tests {
             let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
             mount(Some("x"), &host.join("sub"), Some("tmpfs"), flags, NOTHING).expect("mounted");
             bind(&handle(&host).expect("open"), &place).expect("bound");
-            one_by_one(&place, MsFlags::MS_RDONLY).expect("made read-only");
+            remount_each_submount(&place, MsFlags::MS_RDONLY).expect("made read-only");
             refused(place.join("x"));
             refused(place.join("sub/x"));
             std::fs::write(host.join("sub/x"), "x").expect("the host's own is as it was");

@@ -75,7 +75,7 @@ impl StageCommand<'_> {
             sys::set_rlimit(*resource, *soft, *hard)
                 .map_err(|e| format!("cannot set resource limit {resource} to {soft}: {e}"))?;
         }
-        sys::default_signals();
+        sys::restore_default_signals();
         if let Some(stdin) = &self.stdin {
             nix::unistd::dup2_stdin(stdin).map_err(|e| format!("standard input: {e}"))?;
         }

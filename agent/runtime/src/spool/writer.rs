@@ -71,7 +71,7 @@ impl SpoolWriter {
         }
         self.rotate_if_due();
         let len = payload.len() as u64;
-        let said = self.say_unsaid(at_ms);
+        let said = self.write_pending_disk_cut(at_ms);
         let h = header(self.offset, at_ms, stream, RecordKind::Data, payload);
         if said.and_then(|()| self.append(&h, payload)).is_err() {
             let (from, lost) = self.unsaid.unwrap_or((self.offset, 0));
@@ -84,12 +84,12 @@ impl SpoolWriter {
     /// Writes the end record. Returns `true` if everything, including pending cuts, is in the
     /// spool.
     pub fn finish(&mut self, at_ms: u64) -> bool {
-        let said = self.say_unsaid(at_ms);
+        let said = self.write_pending_disk_cut(at_ms);
         let h = header(self.offset, at_ms, OutputStream::Shim, RecordKind::End, &[]);
         said.and_then(|()| self.append(&h, &[])).is_ok()
     }
 
-    fn say_unsaid(&mut self, at_ms: u64) -> io::Result<()> {
+    fn write_pending_disk_cut(&mut self, at_ms: u64) -> io::Result<()> {
         let Some((from, len)) = self.unsaid else { return Ok(()) };
         let payload = len.to_le_bytes();
         let kind = RecordKind::Cut(CutReason::Disk);
@@ -155,7 +155,7 @@ impl SpoolWriter {
             let path = segment_path(&self.dir, start);
             // A segment that the agent has already shipped and pruned does not count as dropped.
             if path.exists() {
-                self.say_quota_cut(start, end);
+                self.record_quota_cut(start, end);
                 let _ = std::fs::remove_file(path);
                 self.dropped += end - start;
             }
@@ -164,7 +164,7 @@ impl SpoolWriter {
 
     /// Records a quota cut before its segment is removed. The cut file holds one record, which is
     /// extended in place. Readers consult it only for offsets that they cannot find.
-    fn say_quota_cut(&mut self, start: u64, end: u64) {
+    fn record_quota_cut(&mut self, start: u64, end: u64) {
         let from = self.quota_cut.map_or(start, |(from, _)| from);
         self.quota_cut = Some((from, end - from));
         let payload = (end - from).to_le_bytes();

@@ -59,26 +59,26 @@ impl WorkerDir {
     /// Returns whether the shim has been killed, by anything, but the worker is not yet lost
     /// because one of its processes has not exited.
     pub fn is_dying(&self) -> Result<bool, WorkerError> {
-        Ok(self.shim_by_number()?.is_some_and(processes::is_dying))
+        Ok(self.verified_shim_pid()?.is_some_and(processes::is_dying))
     }
 
     /// Returns the PID of the stage's main process, while it and its shim are alive.
     pub(crate) fn main(&self) -> Result<Option<i32>, WorkerError> {
-        Ok(self.shim_by_number()?.and_then(processes::first_child))
+        Ok(self.verified_shim_pid()?.and_then(processes::first_child))
     }
 
     /// Returns a handle on the shim, if it is alive.
     fn shim(&self) -> Result<Option<ProcessHandle>, WorkerError> {
-        let Some(pid) = self.shim_by_number()? else { return Ok(None) };
+        let Some(pid) = self.verified_shim_pid()? else { return Ok(None) };
         // If the PID still belongs to the shim after the handle was opened, the handle refers to
         // the shim.
         let Ok(handle) = ProcessHandle::open(Pid::from_raw(pid)) else { return Ok(None) };
-        Ok(self.shim_by_number()?.map(|_| handle))
+        Ok(self.verified_shim_pid()?.map(|_| handle))
     }
 
     /// Returns the shim's PID if it still belongs to the shim. The start time is compared to detect
     /// PID reuse (F30).
-    pub(super) fn shim_by_number(&self) -> Result<Option<i32>, WorkerError> {
+    pub(super) fn verified_shim_pid(&self) -> Result<Option<i32>, WorkerError> {
         let claim = self.claim()?.filter(|claim| claim.boot_id == boot_id());
         Ok(claim.and_then(|claim| {
             let pid = claim.pid.cast_signed();

@@ -213,7 +213,7 @@ impl WorkerDir {
             }
             // Wait on the socket rather than on a new inotify instance. Closing one waits for all
             // CPUs, which takes about ten milliseconds.
-            if !self.until_hung_up(left.min(POLL_INTERVAL)) {
+            if !self.wait_for_shim_hangup(left.min(POLL_INTERVAL)) {
                 std::thread::sleep(left.min(Duration::from_micros(200)));
             }
         }
@@ -241,7 +241,7 @@ impl WorkerDir {
                 // If the keeper was killed too, or there was none, the lock was released before the
                 // rest of the namespace died. Some of those processes may be unidentifiable, so
                 // wait for the shim, which as PID 1 exits last.
-                known.extend(self.shim_by_number()?);
+                known.extend(self.verified_shim_pid()?);
             }
             // Normally the kernel has killed everything by now. Scanning all processes is expensive
             // on a busy host, so that case needs only one scan.

@@ -62,7 +62,8 @@ impl WorkerDirPool {
             return WorkerDir::create(&self.root, spec);
         };
         let path = self.root.join(&spec.uid);
-        let filled = open_own(&spare.join("spec")).and_then(|mut f| f.write_all(&spec.encode()));
+        let filled = open_without_following_symlinks(&spare.join("spec"))
+            .and_then(|mut f| f.write_all(&spec.encode()));
         match filled.and_then(|()| std::fs::rename(&spare, &path)) {
             Ok(()) => Ok(WorkerDir { path, uid: spec.uid.clone() }),
             Err(_) => {
@@ -106,7 +107,7 @@ impl WorkerDirPool {
 }
 
 fn hold(lock: &Path) -> Option<Flock<File>> {
-    let file = open_own(lock).ok()?;
+    let file = open_without_following_symlinks(lock).ok()?;
     Flock::lock(file, FlockArg::LockExclusiveNonblock).ok()
 }
 
@@ -119,10 +120,13 @@ fn empty(path: &Path, lock: &File) -> io::Result<bool> {
     let spool = path.join("spool");
     let segment = match names(&spool)?.as_slice() {
         [] => None,
-        [one] if one == FIRST_SEGMENT => Some(open_own(&spool.join(one))?),
+        [one] if one == FIRST_SEGMENT => Some(open_without_following_symlinks(&spool.join(one))?),
         _ => return Ok(false),
     };
-    let (spec, status) = (open_own(&path.join("spec"))?, open_own(&path.join("status"))?);
+    let (spec, status) = (
+        open_without_following_symlinks(&path.join("spec"))?,
+        open_without_following_symlinks(&path.join("status"))?,
+    );
     for file in [Some(lock), Some(&spec), Some(&status), segment.as_ref()].into_iter().flatten() {
         if !is_plain(file)? {
             return Ok(false);
@@ -152,7 +156,7 @@ fn names(folder: &Path) -> io::Result<Vec<String>> {
 }
 
 /// Opens a file without following symlinks.
-fn open_own(path: &Path) -> io::Result<File> {
+fn open_without_following_symlinks(path: &Path) -> io::Result<File> {
     let mut options = OpenOptions::new();
     options.read(true).write(true).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(path)
 }

@@ -59,9 +59,9 @@ impl WorkerDir {
     pub fn notify(&self, signal: &str) -> Result<usize, WorkerError> {
         let signal: Signal = format!("SIG{signal}").parse().map_err(io::Error::from)?;
         if !self.spec()?.inner.is_empty() {
-            return Ok(processes::notify_contained(self.uid(), signal));
+            return Ok(processes::notify_container_processes(self.uid(), signal));
         }
-        let shim = self.shim_by_number()?;
+        let shim = self.verified_shim_pid()?;
         Ok(shim.map_or(0, |pid| processes::notify_descendants(Pid::from_raw(pid), signal)))
     }
 
@@ -76,7 +76,7 @@ impl WorkerDir {
 
     /// Blocks until the shim closes its socket, for at most `patience`. Returns `false` immediately
     /// if the shim is not listening yet or any more.
-    pub(super) fn until_hung_up(&self, patience: Duration) -> bool {
+    pub(super) fn wait_for_shim_hangup(&self, patience: Duration) -> bool {
         let Ok(mut stream) = self.connect() else { return false };
         let waited = stream.set_read_timeout(Some(patience.max(Duration::from_millis(1))));
         // The shim never writes unprompted, so the read ends only on its exit or on timeout.
@@ -110,7 +110,7 @@ impl WorkerDir {
     }
 
     fn exchange(&self, command: &str) -> io::Result<String> {
-        let mut stream = self.connect_to_living()?;
+        let mut stream = self.connect_to_live_shim()?;
         stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
         stream.set_write_timeout(Some(RESPONSE_TIMEOUT))?;
         stream.write_all(format!("{command}\n").as_bytes())?;
@@ -122,7 +122,7 @@ impl WorkerDir {
     }
 
     /// Connects to the shim, waiting for the socket if the shim has only just started.
-    fn connect_to_living(&self) -> io::Result<UnixStream> {
+    fn connect_to_live_shim(&self) -> io::Result<UnixStream> {
         let give_up = Instant::now() + BIND_TIMEOUT;
         loop {
             match self.connect() {

@@ -69,7 +69,7 @@ impl InodeFingerprint {
 impl WorkspaceFingerprint {
     /// Returns whether any change at or after `now` is certain to be detected, because the last
     /// change is too old to share its timestamp.
-    pub fn are_settled(&self, now: SystemTime) -> bool {
+    pub fn has_stable_timestamps(&self, now: SystemTime) -> bool {
         let now = now.duration_since(UNIX_EPOCH).unwrap_or_default();
         self.0.iter().all(|mark| {
             let (seconds, nanos) = mark.changed;
@@ -93,8 +93,8 @@ mod tests {
     fn settled(root: &Path) -> (Workspace, WorkspaceFingerprint) {
         let space = Workspace::create(root).expect("made");
         let marks = space.marks().expect("marks");
-        assert!(!marks.are_settled(UNIX_EPOCH), "a clock that was set back");
-        while !marks.are_settled(SystemTime::now()) {
+        assert!(!marks.has_stable_timestamps(UNIX_EPOCH), "a clock that was set back");
+        while !marks.has_stable_timestamps(SystemTime::now()) {
             std::thread::sleep(Duration::from_millis(1));
         }
         (space, marks)

@@ -27,7 +27,7 @@ pub fn remove_all(folder: &Path) -> io::Result<()> {
     };
     let mut done = remove();
     if is_denied(&done) {
-        open_up(folder);
+        restore_owner_permissions(folder);
         done = remove();
     }
     if is_denied(&done)
@@ -39,7 +39,7 @@ pub fn remove_all(folder: &Path) -> io::Result<()> {
 }
 
 /// Restores the owner's permissions on all directories under `folder` that the current user owns.
-fn open_up(folder: &Path) {
+fn restore_owner_permissions(folder: &Path) {
     // Work through an open descriptor, so that anything swapped in at this path is not modified.
     let flags = libc::O_PATH | libc::O_DIRECTORY | libc::O_NOFOLLOW;
     let held = std::fs::File::options().read(true).custom_flags(flags).open(folder);
@@ -52,7 +52,7 @@ fn open_up(folder: &Path) {
     }
     let Ok(entries) = std::fs::read_dir(&inside) else { return };
     let folders = entries.flatten().filter(|one| one.file_type().is_ok_and(|kind| kind.is_dir()));
-    folders.for_each(|one| open_up(&one.path()));
+    folders.for_each(|one| restore_owner_permissions(&one.path()));
 }
 
 #[cfg(test)]

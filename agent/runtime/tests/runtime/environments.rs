@@ -236,9 +236,10 @@ fn uv_lock_is_exported_as_stage_user_ignoring_local_config() {
     let nobody = Account::find("nobody").expect("the list of users");
     let nobody = nobody.filter(|_| nix::unistd::Uid::effective().is_root());
     let builder = nobody.map(|nobody| (nobody, root.path().join("home")));
-    for (cache, is_other_user) in
-        [(cache.clone(), false), (cache.clone().built_by(builder.clone()), builder.is_some())]
-    {
+    for (cache, is_other_user) in [
+        (cache.clone(), false),
+        (cache.clone().with_build_user(builder.clone()), builder.is_some()),
+    ] {
         let list = match cache.export_uv_lock(root.path()) {
             Err(EnvironmentError::NoUv) if is_other_user => {
                 return skip("no uv on the PATH that the user `nobody` can read");
@@ -252,7 +253,7 @@ fn uv_lock_is_exported_as_stage_user_ignoring_local_config() {
     if builder.is_some() {
         let closed = std::os::unix::fs::PermissionsExt::from_mode(0o600);
         std::fs::set_permissions(root.path().join("uv.lock"), closed).expect("closed");
-        let read = cache.built_by(builder).export_uv_lock(root.path());
+        let read = cache.with_build_user(builder).export_uv_lock(root.path());
         assert!(matches!(read, Err(EnvironmentError::Lock(_))), "root has read it: {read:?}");
     }
 }

@@ -60,7 +60,7 @@ impl FakeCoordinator {
 
     /// Also serves the script over TLS, like a real coordinator. Returns the settings to connect
     /// with.
-    pub async fn over_tls(&self, token: &UserToken) -> ConnectionConfig {
+    pub async fn serve_over_tls(&self, token: &UserToken) -> ConnectionConfig {
         let now = std::time::SystemTime::now();
         let ca = Ca::create("test", now).expect("a CA");
         let identity = ca.issue_server(&["localhost".into()], now).expect("an identity");

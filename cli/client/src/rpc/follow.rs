@@ -63,17 +63,24 @@ impl Client {
     /// Follows a run's state and log.
     pub fn follow(&self, run: &str) -> RunUpdateStream {
         let (sender, receiver) = mpsc::channel(QUEUE);
-        let tasks = vec![self.spawn_state(run, sender.clone()), self.spawn_log(run, sender)];
+        let tasks = vec![
+            self.spawn_state_follower(run, sender.clone()),
+            self.spawn_log_follower(run, sender),
+        ];
         RunUpdateStream { receiver, tasks }
     }
 
     /// Follows a run's state only.
     pub fn follow_state(&self, run: &str) -> RunUpdateStream {
         let (sender, receiver) = mpsc::channel(QUEUE);
-        RunUpdateStream { receiver, tasks: vec![self.spawn_state(run, sender)] }
+        RunUpdateStream { receiver, tasks: vec![self.spawn_state_follower(run, sender)] }
     }
 
-    fn spawn_state(&self, run: &str, sender: mpsc::Sender<Result<RunUpdate>>) -> JoinHandle<()> {
+    fn spawn_state_follower(
+        &self,
+        run: &str,
+        sender: mpsc::Sender<Result<RunUpdate>>,
+    ) -> JoinHandle<()> {
         let (client, run) = (self.clone(), run.to_owned());
         task::spawn("follow-state", async move {
             if let Err(error) = watch(&client, &run, &sender).await {
@@ -83,7 +90,11 @@ impl Client {
         })
     }
 
-    fn spawn_log(&self, run: &str, sender: mpsc::Sender<Result<RunUpdate>>) -> JoinHandle<()> {
+    fn spawn_log_follower(
+        &self,
+        run: &str,
+        sender: mpsc::Sender<Result<RunUpdate>>,
+    ) -> JoinHandle<()> {
         let target = run.to_owned();
         let request =
             v1::LogsRequest { target, follow: true, together: true, ..Default::default() };

@@ -60,7 +60,7 @@ impl Client {
     /// `/STAGE` and `[INDEX]` or `[LABEL]`.
     pub async fn target(&self, text: &str) -> Result<RunTarget> {
         let (head, rest) = text.split_once('/').unwrap_or((text, ""));
-        let run = self.run_named(head).await?;
+        let run = self.resolve_run_name(head).await?;
         let rest = match label(rest) {
             None => rest.to_owned(),
             Some((stage, label, tail)) => {
@@ -71,7 +71,7 @@ impl Client {
         Ok(RunTarget { run, rest })
     }
 
-    async fn run_named(&self, head: &str) -> Result<String> {
+    async fn resolve_run_name(&self, head: &str) -> Result<String> {
         if is_run_name(head) {
             return Ok(head.to_owned());
         }

@@ -105,7 +105,7 @@ impl Client {
     }
 
     /// Returns the exit code for a run's state.
-    pub async fn exit_of(&self, run: &v1::Run) -> Result<ExitOutcome> {
+    pub async fn run_exit_outcome(&self, run: &v1::Run) -> Result<ExitOutcome> {
         Ok(match run.state.as_str() {
             "succeeded" => ExitOutcome::OK,
             "cancelled" => ExitOutcome::of(CliErrorKind::Cancelled),

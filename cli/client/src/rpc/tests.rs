@@ -168,7 +168,7 @@ async fn wait_timeout_is_pending_and_run_states_map_to_exit_codes() {
         [("succeeded", 0), ("failed", 1), ("error", 1), ("cancelled", 2), ("running", 8)]
     {
         assert_eq!(
-            fake.client.exit_of(&run("d-1", state)).await.expect("known"),
+            fake.client.run_exit_outcome(&run("d-1", state)).await.expect("known"),
             ExitOutcome(code)
         );
     }
@@ -230,7 +230,7 @@ async fn refused_connection_is_unreachable_error() {
 #[tokio::test]
 async fn client_waits_for_single_local_coordinator_to_restart() {
     let fake = FakeCoordinator::start(FakeScript::default()).await;
-    let connection = fake.over_tls(&UserToken::generate()).await;
+    let connection = fake.serve_over_tls(&UserToken::generate()).await;
     let served = connection.addresses[1].clone();
     // No other test binds a port on this address.
     let free = TcpListener::bind("127.0.0.9:0").await.expect("binds");
@@ -256,7 +256,7 @@ async fn client_waits_for_single_local_coordinator_to_restart() {
 async fn client_trusts_only_cluster_ca_and_tries_all_addresses() {
     let fake = FakeCoordinator::start(FakeScript::default()).await;
     let token = UserToken::generate();
-    let connection = fake.over_tls(&token).await;
+    let connection = fake.serve_over_tls(&token).await;
     let client = Client::connect(&connection, "default").await.expect("the second address answers");
     client.submit(v1::SubmitRequest::default()).await.expect("works");
     assert_eq!(fake.script().authorization, [format!("Bearer {}", token.expose())]);

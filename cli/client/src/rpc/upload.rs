@@ -38,7 +38,7 @@ impl From<PublishedTree> for UploadedTree {
 
 impl Client {
     /// Uploads the code in `folder`, except files excluded by `.gitignore` or `.runyardignore`.
-    pub async fn send_code(
+    pub async fn upload_code_snapshot(
         &self,
         folder: &Path,
         paths: &CliPaths,
@@ -74,7 +74,7 @@ impl Client {
             progress.line(&format!("● file:{path} is a link to {}", real.display()));
         }
         let uploader = self.uploader("sending", "input", &folder, path, paths, progress)?;
-        let sent = uploader.1.publish_named(&named).await;
+        let sent = uploader.1.publish_user_path(&named).await;
         uploader.0.finish();
         let published =
             sent.map_err(|error| transfer(error, &format!("cannot send `file:{path}`")))?;
@@ -82,7 +82,7 @@ impl Client {
     }
 
     /// Uploads a binary for agents to upgrade to.
-    pub async fn send_program(
+    pub async fn upload_agent_binary(
         &self,
         file: &Path,
         paths: &CliPaths,
@@ -92,7 +92,7 @@ impl Client {
         let file = fs_err::canonicalize(file)
             .context(CliErrorKind::NotFound, || format!("there is no file `{}`", file.display()))?;
         let uploader = client.uploader("sending", "program", &file, "", paths, progress)?;
-        let sent = uploader.1.publish_named(&file).await;
+        let sent = uploader.1.publish_user_path(&file).await;
         uploader.0.finish();
         let published =
             sent.map_err(|error| transfer(error, &format!("cannot send `{}`", file.display())))?;
@@ -119,7 +119,7 @@ impl Client {
         let fetched = downloader.fetch(root, &part).await;
         bar.finish();
         let put = match fetched {
-            Ok(_) => put_in_place(&part, place, replace),
+            Ok(_) => move_download_into_place(&part, place, replace),
             Err(error) => Err(transfer(error, &format!("cannot fetch `{}`", place.display()))),
         };
         if put.is_err() {
@@ -204,7 +204,7 @@ fn committed(folder: &Path, path: &str) -> Option<&'static str> {
     })
 }
 
-fn put_in_place(part: &Path, place: &Path, replace: bool) -> Result<()> {
+fn move_download_into_place(part: &Path, place: &Path, replace: bool) -> Result<()> {
     if let Ok(there) = place.symlink_metadata() {
         if !replace {
             let error = format!("`{}` is there already", place.display());

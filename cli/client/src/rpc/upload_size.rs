@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use runyard_blobs::files::{ScanLimits, scan_code, scan_named};
+use runyard_blobs::files::{ScanLimits, scan_code, scan_user_path};
 use runyard_blobs::{MeasuredTree, TransferError};
 use runyard_errors::Result;
 use runyard_output::Progress;
@@ -21,16 +21,17 @@ pub fn source_size<'p>(folder: &Path, inputs: impl IntoIterator<Item = &'p Strin
     })?;
     let mut bytes = code.bytes();
     for path in inputs {
-        let input = scan_named(&named(&folder, path)?, ScanLimits::default()).map_err(|error| {
-            transfer(TransferError::File(error), &format!("cannot read `file:{path}`"))
-        })?;
+        let input =
+            scan_user_path(&named(&folder, path)?, ScanLimits::default()).map_err(|error| {
+                transfer(TransferError::File(error), &format!("cannot read `file:{path}`"))
+            })?;
         bytes += input.bytes();
     }
     Ok(bytes)
 }
 
 impl Client {
-    /// Measures the code that `send_code` would upload.
+    /// Measures the code that `upload_code_snapshot` would upload.
     pub async fn measure_code(
         &self,
         folder: &Path,
@@ -57,7 +58,7 @@ impl Client {
         let folder = whole(folder)?;
         let named = named(&folder, path)?;
         let (bar, uploader) = self.uploader("reading", "input", &folder, path, paths, progress)?;
-        let measured = uploader.measure_named(&named).await;
+        let measured = uploader.measure_user_path(&named).await;
         bar.finish();
         measured.map_err(|error| transfer(error, &format!("cannot read `file:{path}`")))
     }

@@ -140,7 +140,7 @@ impl<'a> PipelineComposer<'a> {
         let mut names = BTreeSet::new();
         for absent in &self.repository.absent {
             if written.iter().any(|write| is_around(write, &absent.path)) {
-                let name = yaml::new_name(&absent.path, &mut names);
+                let name = yaml::allocate_unique_name(&absent.path, &mut names);
                 self.made.push((name, absent.path.clone()));
             }
         }

@@ -100,7 +100,7 @@ pub(super) fn name(path: &str) -> String {
 }
 
 /// Like `name`, but appends a number if the name is in `taken`, and adds the result to `taken`.
-pub(super) fn new_name(path: &str, taken: &mut BTreeSet<String>) -> String {
+pub(super) fn allocate_unique_name(path: &str, taken: &mut BTreeSet<String>) -> String {
     let name = name(path);
     let numbered = (2..).map(|number| format!("{name}-{number}"));
     let free = std::iter::once(name.clone()).chain(numbered).find(|name| !taken.contains(name));

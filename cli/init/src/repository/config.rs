@@ -77,7 +77,7 @@ pub(super) fn of(
         .filter(|path| (path.ends_with(".yaml") || path.ends_with(".yml")) && files.has(path))
         .map(str::to_owned)
         .collect();
-    paths.extend(of_hydra(files, &script.path, text));
+    paths.extend(hydra_config_file(files, &script.path, text));
     paths.sort();
     paths.dedup();
     let mut configured = ConfiguredPaths::default();
@@ -88,7 +88,7 @@ pub(super) fn of(
 }
 
 /// Returns the main config file of `@hydra.main(config_path="conf", config_name="config")`.
-fn of_hydra(files: &RepositoryFiles, script: &str, text: &str) -> Option<String> {
+fn hydra_config_file(files: &RepositoryFiles, script: &str, text: &str) -> Option<String> {
     let calls = calls(text);
     let main = calls.iter().find(|call| call.name == "hydra.main")?;
     let word = |name: &str| match main.keyword(name) {
@@ -151,6 +151,9 @@ mod tests {
     fn hydra_config_is_resolved_relative_to_script() {
         let text = "@hydra.main(version_base=None, config_path='../conf', config_name='config')\ndef main(cfg): ...\n";
         let files = RepositoryFiles::of(["conf/config.yaml", "src/train.py"]);
-        assert_eq!(of_hydra(&files, "src/train.py", text).as_deref(), Some("conf/config.yaml"));
+        assert_eq!(
+            hydra_config_file(&files, "src/train.py", text).as_deref(),
+            Some("conf/config.yaml")
+        );
     }
 }

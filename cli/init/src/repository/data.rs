@@ -116,10 +116,10 @@ fn data(root: &Path, path: String, repository: &Repository) -> Option<DataPath> 
     let real = full.canonicalize().ok()?;
     let metadata = real.metadata().ok()?;
     let (bytes, like_data) = match metadata.is_dir() {
-        true => weigh(&real),
-        false => (metadata.len(), has_data_ending(&full)),
+        true => measure_data_dir(&real),
+        false => (metadata.len(), has_data_extension(&full)),
     };
-    let named = repository.scripts().any(|script| script.speaks_of(&path));
+    let named = repository.scripts().any(|script| script.references_data_path(&path));
     if path.matches('/').count() > 1 && !named {
         return None;
     }
@@ -153,7 +153,7 @@ pub(super) fn absent(root: &Path, repository: &Repository) -> Vec<MissingData> {
         });
         for path in defaults.chain(&script.reads) {
             let path = path.trim_start_matches("./").trim_end_matches('/');
-            let is_data = path.contains('/') || has_data_ending(Path::new(path));
+            let is_data = path.contains('/') || has_data_extension(Path::new(path));
             let of_a_model =
                 path.rsplit_once('.').is_some_and(|(_, end)| MODEL_ENDINGS.contains(&end));
             if is_relative(path)
@@ -175,13 +175,13 @@ pub(crate) fn within(path: &str, folder: &str) -> bool {
     path.strip_prefix(folder).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
-fn has_data_ending(path: &Path) -> bool {
+fn has_data_extension(path: &Path) -> bool {
     let ending = path.extension().unwrap_or_default().to_string_lossy().to_ascii_lowercase();
     DATA_ENDINGS.contains(&ending.as_str())
 }
 
 /// Returns a directory's size in bytes, and whether any file in it looks like data.
-fn weigh(folder: &Path) -> (u64, bool) {
+fn measure_data_dir(folder: &Path) -> (u64, bool) {
     let (mut bytes, mut like_data, mut left) = (0u64, false, ENTRIES_MAX);
     let mut folders: Vec<PathBuf> = vec![folder.to_owned()];
     while let Some(folder) = folders.pop() {
@@ -193,7 +193,7 @@ fn weigh(folder: &Path) -> (u64, bool) {
                 folders.push(entry.path());
             } else if metadata.is_file() {
                 bytes = bytes.saturating_add(metadata.len());
-                like_data |= has_data_ending(&entry.path());
+                like_data |= has_data_extension(&entry.path());
             }
         }
         if left == 0 {

@@ -92,7 +92,7 @@ impl Environment {
 
     /// Returns the suffix that a custom `PYTHONPATH` needs to keep the environment's source
     /// directories.
-    pub(super) fn rest_of_path(&self) -> &'static str {
+    pub(super) fn python_path_suffix(&self) -> &'static str {
         if self.sources.is_empty() { "" } else { ":\"$PYTHONPATH\"" }
     }
 }

@@ -73,7 +73,7 @@ impl RepositoryFiles {
     /// Returns the directory that provides a top-level `module` imported by a script in `folder`.
     /// Like Python, checks `folder` first, then the repository's source directories. Returns `None`
     /// for an installed module.
-    pub(super) fn source_of(&self, module: &str, folder: &str) -> Option<String> {
+    pub(super) fn module_source_dir(&self, module: &str, folder: &str) -> Option<String> {
         let mut candidates = vec![folder.to_owned()];
         candidates.extend(SOURCES.map(str::to_owned));
         candidates.into_iter().find(|source| {

@@ -5,7 +5,7 @@ use std::path::Path;
 use super::environment::Environment;
 use super::files::{RepositoryFiles, folder_of};
 use super::invocations::{DocumentedCommand, invocations};
-use super::launch::{for_shell, launch};
+use super::launch::{launch, quote_path_for_shell};
 use super::script::{Script, read_text};
 use crate::python::calls;
 use crate::subcommands::{ScriptSubcommand, subcommands};
@@ -93,7 +93,7 @@ impl<'a> ScriptFinder<'a> {
         let by_call = called.filter_map(|invocations| self.called(job, invocations)).next();
         by_call
             .or_else(|| self.named(job))
-            .or_else(|| self.with_commands(job))
+            .or_else(|| self.find_script_by_subcommand(job))
             .or_else(|| (job == ScriptPurpose::Train).then(|| self.main()).flatten())
     }
 
@@ -108,7 +108,7 @@ impl<'a> ScriptFinder<'a> {
         };
         let command = match (commands.is_empty(), function) {
             (false, _) => Some(commands.into_iter().find(is_meant)?),
-            (true, Some(function)) => ScriptSubcommand::of_function(&text, function),
+            (true, Some(function)) => ScriptSubcommand::describe_entry_point(&text, function),
             (true, None) => None,
         };
         Some(self.understood(&invocations.script, text, launch, command, &invocations.arguments))
@@ -116,7 +116,7 @@ impl<'a> ScriptFinder<'a> {
 
     fn named(&self, job: ScriptPurpose) -> Option<Script> {
         let mut found: Vec<(usize, usize, &str)> = Vec::new();
-        for path in self.files.python().into_iter().filter(|path| !is_aside(path)) {
+        for path in self.files.python().into_iter().filter(|path| !is_auxiliary_file(path)) {
             let stem = stem(path);
             let exact = job.names().iter().position(|name| *name == stem);
             // Also match names like `train_resnet.py` and `01-train.py`, except for `Prepare`,
@@ -134,7 +134,7 @@ impl<'a> ScriptFinder<'a> {
         found.into_iter().find_map(|(_, _, path)| {
             let text = read_text(self.root, path)?;
             if !subcommands(&text).is_empty() {
-                return self.command_of(job, path, text);
+                return self.script_for_subcommand(job, path, text);
             }
             let application =
                 || (job == ScriptPurpose::Serve).then(|| self.application(path, &text)).flatten();
@@ -151,26 +151,36 @@ impl<'a> ScriptFinder<'a> {
             |name: &str| calls.iter().find(|call| call.method() == name)?.assigned.as_deref();
         let named = |variable: &str| format!("{}:{variable}", launch.module);
         let server = match (made("FastAPI").or_else(|| made("Starlette")), made("Flask")) {
-            (Some(variable), _) => format!("uvicorn {}", for_shell(&named(variable))),
-            (None, Some(variable)) => format!("flask --app {} run", for_shell(&named(variable))),
+            (Some(variable), _) => format!("uvicorn {}", quote_path_for_shell(&named(variable))),
+            (None, Some(variable)) => {
+                format!("flask --app {} run", quote_path_for_shell(&named(variable)))
+            }
             (None, None) => return None,
         };
         Some(format!("{} -m {server} --host \"$HOST\" --port \"$PORT\"", launch.python))
     }
 
-    fn with_commands(&self, job: ScriptPurpose) -> Option<Script> {
-        let files = self.files.python().into_iter().filter(|path| !is_aside(path)).take(READ_MAX);
-        files.into_iter().find_map(|path| self.command_of(job, path, read_text(self.root, path)?))
+    fn find_script_by_subcommand(&self, job: ScriptPurpose) -> Option<Script> {
+        let files =
+            self.files.python().into_iter().filter(|path| !is_auxiliary_file(path)).take(READ_MAX);
+        files
+            .into_iter()
+            .find_map(|path| self.script_for_subcommand(job, path, read_text(self.root, path)?))
     }
 
-    fn command_of(&self, job: ScriptPurpose, path: &str, text: String) -> Option<Script> {
+    fn script_for_subcommand(
+        &self,
+        job: ScriptPurpose,
+        path: &str,
+        text: String,
+    ) -> Option<Script> {
         let command = subcommands(&text).into_iter().find(|command| job.is_named(&command.name))?;
         let launch = self.launch(path, &text, None)?;
         Some(self.understood(path, text, launch, Some(command), &[]))
     }
 
     fn main(&self) -> Option<Script> {
-        let files = self.files.python().into_iter().filter(|path| !is_aside(path));
+        let files = self.files.python().into_iter().filter(|path| !is_auxiliary_file(path));
         files.filter(|path| MAINS.contains(&stem(path))).find_map(|path| {
             let text = read_text(self.root, path)?;
             let launch = self.launch(path, &text, None)?;
@@ -238,7 +248,7 @@ fn stem(path: &str) -> &str {
     path.rsplit('/').next().unwrap_or_default().trim_end_matches(".py")
 }
 
-fn is_aside(path: &str) -> bool {
+fn is_auxiliary_file(path: &str) -> bool {
     let stem = stem(path);
     folder_of(path).split('/').any(|folder| ASIDE.contains(&folder) || folder.starts_with('.'))
         || stem.starts_with("test_")

@@ -30,13 +30,14 @@ pub(super) fn invocations(root: &Path, files: &RepositoryFiles) -> Vec<Documente
     let text = |names: &[&str]| {
         String::from_utf8_lossy(&read(names).unwrap_or_default()).replace("\\\n", " ")
     };
-    let mut invocations = of_make(&text(&["Makefile", "makefile", "GNUmakefile"]), files);
-    invocations.extend(of_project(&text(&["pyproject.toml"]), files));
+    let mut invocations =
+        parse_makefile_commands(&text(&["Makefile", "makefile", "GNUmakefile"]), files);
+    invocations.extend(parse_pyproject_scripts(&text(&["pyproject.toml"]), files));
     invocations.extend(of_text(&text(&["README.md", "README.rst", "README.txt", "README"]), files));
     invocations
 }
 
-fn of_make(text: &str, files: &RepositoryFiles) -> Vec<DocumentedCommand> {
+fn parse_makefile_commands(text: &str, files: &RepositoryFiles) -> Vec<DocumentedCommand> {
     let (mut invocations, mut target) = (Vec::new(), "");
     for line in text.lines() {
         match line.strip_prefix('\t') {
@@ -53,7 +54,7 @@ fn of_make(text: &str, files: &RepositoryFiles) -> Vec<DocumentedCommand> {
 }
 
 /// Extracts `[project.scripts]` or `[tool.poetry.scripts]`.
-fn of_project(text: &str, files: &RepositoryFiles) -> Vec<DocumentedCommand> {
+fn parse_pyproject_scripts(text: &str, files: &RepositoryFiles) -> Vec<DocumentedCommand> {
     let table: toml::Table = toml::from_str(text).unwrap_or_default();
     let at = |path: &[&str]| path.iter().try_fold(&table, |table, key| table.get(*key)?.as_table());
     let scripts = at(&["project", "scripts"]).or_else(|| at(&["tool", "poetry", "scripts"]));
@@ -140,7 +141,7 @@ mod tests {
         let text = "PY := python3\n.PHONY: train\ntrain: data\n\t@echo hi && CUDA_VISIBLE_DEVICES=0 python -m churn.train --out 'my models' > log\n\
                     eval:\n\tuv run $(PYTHON_INTERPRETER) ./tools/eval.py $(DATA)\n\tpython missing.py\n";
         assert_eq!(
-            shown(&of_make(text, &files())),
+            shown(&parse_makefile_commands(text, &files())),
             ["train:src/churn/train.py --out,my models", "eval:tools/eval.py $(DATA)"]
         );
     }
@@ -148,7 +149,7 @@ mod tests {
     #[test]
     fn script_invocations_are_found_in_pyproject_and_readme() {
         let text = "[project.scripts]\nchurn-train = 'churn.train:main'\nother = 'numpy:x'\n";
-        let invocations = of_project(text, &files());
+        let invocations = parse_pyproject_scripts(text, &files());
         assert_eq!(shown(&invocations), ["churn-train:src/churn/train.py "]);
         assert_eq!(invocations[0].function.as_deref(), Some("main"));
         let text = "Run `python train.py lr=1` or\n\n    $ python3 tools/eval.py --x 1 # slow\n\npython is nice\n";

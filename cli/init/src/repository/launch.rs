@@ -45,13 +45,13 @@ pub(super) fn launch(
         let source = package_source(folder, files);
         let module = path.strip_prefix(source).unwrap_or(path).trim_start_matches('/');
         let module = module.trim_end_matches(".py").trim_end_matches("/__main__").replace('/', ".");
-        (Some(source.to_owned()), format!("-m {}", for_shell(&module)), module)
+        (Some(source.to_owned()), format!("-m {}", quote_path_for_shell(&module)), module)
     } else {
-        let elsewhere = imports(text).filter_map(|module| files.source_of(module, folder));
+        let elsewhere = imports(text).filter_map(|module| files.module_source_dir(module, folder));
         let module = path.trim_end_matches(".py").replace('/', ".");
         (
             elsewhere.into_iter().find(|source| source != folder),
-            for_shell(path).into_owned(),
+            quote_path_for_shell(path).into_owned(),
             module,
         )
     };
@@ -63,7 +63,11 @@ pub(super) fn launch(
     let python = match (found, source) {
         (false, Some(source)) => {
             let source = if source.is_empty() { "." } else { &source };
-            format!("PYTHONPATH={}{} {python}", for_shell(source), environment.rest_of_path())
+            format!(
+                "PYTHONPATH={}{} {python}",
+                quote_path_for_shell(source),
+                environment.python_path_suffix()
+            )
         }
         _ => python.to_owned(),
     };
@@ -71,7 +75,7 @@ pub(super) fn launch(
 }
 
 /// Quotes a path as a single shell word, if necessary.
-pub(super) fn for_shell(path: &str) -> Cow<'_, str> {
+pub(super) fn quote_path_for_shell(path: &str) -> Cow<'_, str> {
     let plain = |c: char| c.is_alphanumeric() || "/._-+@,=:".contains(c);
     match path.chars().all(plain) {
         true => path.into(),

@@ -10,8 +10,8 @@ use super::find::ScriptFinder;
 use crate::argv::arguments;
 use crate::options::{OptionType, ScriptOption};
 use crate::python::{PyCall, PyValue, calls, constants, path, strings};
-use crate::role::is_of_output;
-use crate::subcommands::{ScriptSubcommand, body, own_options};
+use crate::role::is_output_option_name;
+use crate::subcommands::{ScriptSubcommand, body, top_level_options};
 
 /// The result of analysing a script.
 #[derive(Debug, Clone, Default)]
@@ -67,14 +67,14 @@ impl Script {
         }
         let mut options = match &command {
             Some(command) => command.options.clone(),
-            None => own_options(&text),
+            None => top_level_options(&text),
         };
         if options.is_empty() && command.is_none() {
             options = arguments(&text);
         }
         let rest = tell(&mut options, given);
         let places = rest.windows(2).filter(|pair| {
-            pair[0].strip_prefix("--").is_some_and(is_of_output) && is_relative(&pair[1])
+            pair[0].strip_prefix("--").is_some_and(is_output_option_name) && is_relative(&pair[1])
         });
         let lent = places.map(|pair| pair[1].clone()).collect();
         let mut script = Self {
@@ -112,7 +112,7 @@ impl Script {
 
     /// Returns whether the script refers to the data at `path`, directly or through its partly
     /// tracked parent directory.
-    pub(crate) fn speaks_of(&self, path: &str) -> bool {
+    pub(crate) fn references_data_path(&self, path: &str) -> bool {
         let folder = folder_of(path);
         self.mentions(path) || folder.contains('/') && self.mentions(folder)
     }
@@ -176,20 +176,20 @@ fn tell(options: &mut [ScriptOption], given: &[String]) -> Vec<String> {
 fn modules(root: &Path, files: &RepositoryFiles, path: &str, text: &str) -> Vec<String> {
     let mut seen: BTreeSet<String> = BTreeSet::from([path.to_owned()]);
     let mut texts: Vec<String> = Vec::new();
-    let mut todo = imported(files, folder_of(path), text);
+    let mut todo = resolve_imported_files(files, folder_of(path), text);
     while let Some(path) = todo.pop() {
         if texts.len() == MODULES_MAX || !seen.insert(path.clone()) {
             continue;
         }
         let Some(text) = read_text(root, &path) else { continue };
-        todo.extend(imported(files, folder_of(&path), &text));
+        todo.extend(resolve_imported_files(files, folder_of(&path), &text));
         texts.push(text);
     }
     texts
 }
 
 /// Resolves `import a.b` and `from a import b` to repository files.
-fn imported(files: &RepositoryFiles, folder: &str, text: &str) -> Vec<String> {
+fn resolve_imported_files(files: &RepositoryFiles, folder: &str, text: &str) -> Vec<String> {
     let mut found = Vec::new();
     for line in text.lines().map(str::trim_start) {
         let (module, names) = match (line.strip_prefix("import "), line.strip_prefix("from ")) {
@@ -350,7 +350,7 @@ pd.read_csv(Path("data") / "x.csv")
     fn given_arguments_become_defaults() {
         let text = "p.add_argument('data')\np.add_argument('--config', required=True)\np.add_argument('--n', type=int)\n\
                     p.add_argument('--fast', action='store_true')\n";
-        let mut options = own_options(text);
+        let mut options = top_level_options(text);
         let given = ["--fast", "in.csv", "--config=c.yaml", "--n", "$(N)"].map(str::to_owned);
         assert!(tell(&mut options, &given).is_empty());
         let told: Vec<_> =

@@ -7,7 +7,7 @@ use runyard_errors::{ExitOutcome, Result};
 use runyard_output::{Cell, Column, RenderOptions, Table, json_of, plain};
 use runyard_proto::v1;
 
-use super::user::named_project;
+use super::user::explicit_project_flag;
 use crate::commands::list::{IndexedList, ListItem};
 use crate::commands::runs::logs::past;
 
@@ -87,10 +87,10 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         call: args.call,
         // Filter by the `--project` flag only: a configured default project would hide cluster-wide
         // entries.
-        in_project: named_project(env),
+        in_project: explicit_project_flag(env),
         subject: args.about,
         result: result.to_owned(),
-        limit: limit(args.limit, env.printer.structured()),
+        limit: limit(args.limit, env.printer.is_structured_format()),
         group: true,
     };
     let client = env.reader().await?;

@@ -137,7 +137,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             });
             env.printer.answer(&value)?;
             let as_of = time(summary.saved_ms.saturating_sub(summary.age_ms));
-            if !env.printer.structured() {
+            if !env.printer.is_structured_format() {
                 let text = format!(
                     "group        {}\ngeneration   {}\nas of        {}\ndirectory    {shown}\npin          {}\nadmin token  {} (mode 0600; keep it)\n",
                     made.group,
@@ -211,7 +211,7 @@ fn unknown(pin: &str, is_open: bool) -> String {
 
 /// Prints a backup's summary. The fields of `more` are added to structured output.
 fn show(summary: &BackupSummary, more: Value, env: &CommandContext) -> Result<()> {
-    if env.printer.structured() {
+    if env.printer.is_structured_format() {
         let mut value = json!(summary);
         if let (Some(fields), Value::Object(more)) = (value.as_object_mut(), more) {
             fields.extend(more);
@@ -252,7 +252,7 @@ fn text(summary: &BackupSummary) -> String {
 /// Prints the result of `backup verify`. The exit code is 1 if blobs are missing.
 fn verdict(verified: &VerifiedBackup, env: &CommandContext) -> Result<ExitOutcome> {
     let missing = verified.blobs.as_ref().map_or(0, |blobs| blobs.missing);
-    if env.printer.structured() {
+    if env.printer.is_structured_format() {
         env.printer.answer(&json!(verified))?;
     } else {
         env.printer.data(text(&verified.summary).as_bytes())?;

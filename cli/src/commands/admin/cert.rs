@@ -122,7 +122,7 @@ async fn renew(env: &CommandContext, rotate: RotateArgs) -> Result<()> {
     }
     let give_up = Instant::now() + RENEWAL_TIMEOUT;
     for (name, before_ms) in asked {
-        wait_renewed(&client, name, before_ms, give_up).await?;
+        wait_for_cert_renewal(&client, name, before_ms, give_up).await?;
     }
     let mut renewed = list(env, &client).await?;
     renewed.all.retain(|one| {
@@ -159,7 +159,12 @@ async fn ask(client: &Client, name: String, peer: String) -> Result<u64> {
 }
 
 /// Waits until the node has opened a session with a certificate that expires after `before_ms`.
-async fn wait_renewed(client: &Client, name: &str, before_ms: u64, give_up: Instant) -> Result<()> {
+async fn wait_for_cert_renewal(
+    client: &Client,
+    name: &str,
+    before_ms: u64,
+    give_up: Instant,
+) -> Result<()> {
     loop {
         let node = retry(|| {
             let (mut fleet, name) = (client.fleet(), name.to_owned());
@@ -220,7 +225,7 @@ impl Printable for CertificateList {
                 Cell::time(look, one.until_ms),
                 Cell::with_raw(short(&one.authority), &one.authority),
                 // Never drop the full fingerprint: `login --pin` needs all of it.
-                Cell::new(&one.fingerprint).or_below(Cell::new(short(&one.fingerprint))),
+                Cell::new(&one.fingerprint).with_short_form(Cell::new(short(&one.fingerprint))),
             ]);
         }
         table

@@ -130,7 +130,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         }
         NodesCommand::Cordon { name, reason } => {
             let node = set(&client, request(&name, "cordoned", &reason, None)).await?;
-            if env.printer.structured() {
+            if env.printer.is_structured_format() {
                 env.printer.show(&crate::commands::inspect::describe::NodeView(node.clone()))?;
             }
             env.printer.note(&format!("{} is cordoned: nothing more is placed there", node.name));
@@ -145,7 +145,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         NodesCommand::Upgrade(args) => return upgrade::run(*args, &client, env).await,
         NodesCommand::Uncordon { name } => {
             let node = set(&client, request(&name, "open", "", None)).await?;
-            if env.printer.structured() {
+            if env.printer.is_structured_format() {
                 env.printer.show(&crate::commands::inspect::describe::NodeView(node.clone()))?;
             }
             env.printer.note(&format!("{} is open", node.name));
@@ -154,9 +154,9 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         NodesCommand::Label(args) => labels::run(args, &client, env).await?,
         NodesCommand::Maintenance(args) => return maintenance::run(args, &client, env).await,
         NodesCommand::Taint { name, taints } => {
-            let request = tainting(name, &taints)?;
+            let request = build_taint_request(name, &taints)?;
             let taints = |node: &v1::Node| node.taints.clone();
-            check_there(&client, &request.name, "taint", taints, &request.remove).await?;
+            check_node_has_keys(&client, &request.name, "taint", taints, &request.remove).await?;
             let node = client
                 .write(|client| {
                     let (mut fleet, request) = (client.fleet(), request.clone());
@@ -164,7 +164,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                 })
                 .await
                 .map_err(unknown)?;
-            if env.printer.structured() {
+            if env.printer.is_structured_format() {
                 env.printer.show(&crate::commands::inspect::describe::NodeView(node.clone()))?;
             }
             env.printer.note(&match node.taints.as_slice() {
@@ -196,7 +196,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                     async move { fleet.stop_orphan(request).await }
                 })
                 .await?;
-            if env.printer.structured() {
+            if env.printer.is_structured_format() {
                 env.printer.show(&crate::commands::inspect::describe::NodeView(node.clone()))?;
             }
             env.printer.note(&format!("{} is asked to stop", request.worker));
@@ -254,7 +254,7 @@ fn unknown(error: CliError) -> CliError {
 
 /// Checks that the node has every key that is to be removed, so that a misspelled key is not
 /// silently ignored. `what` is "taint" or "label", and `of` returns the node's taints or labels.
-async fn check_there(
+async fn check_node_has_keys(
     client: &Client,
     name: &str,
     what: &str,
@@ -280,7 +280,7 @@ fn lacks(name: &str, what: &str, all: &[String], keys: &[String]) -> Option<CliE
 
 /// Parses taint arguments as kubectl does: `KEY=VALUE` and `KEY` add a taint, and `KEY-` removes
 /// one. A `:NoSchedule` suffix, the only supported effect, is accepted.
-fn tainting(name: String, taints: &[String]) -> Result<v1::TaintNodeRequest> {
+fn build_taint_request(name: String, taints: &[String]) -> Result<v1::TaintNodeRequest> {
     let mut request = v1::TaintNodeRequest { name, ..Default::default() };
     let plain = |text: &str| text.strip_suffix(":NoSchedule").unwrap_or(text).to_owned();
     for text in taints {
@@ -331,7 +331,7 @@ async fn drain(
             }
         }
     };
-    if env.printer.structured() {
+    if env.printer.is_structured_format() {
         env.printer.show(&crate::commands::inspect::describe::NodeView(node.clone()))?;
     }
     if is_empty(&node) {
@@ -403,20 +403,20 @@ impl Printable for NodeList {
             table.row([
                 Cell::new(&node.name),
                 Cell::state(&node.liveness),
-                Cell::state_and(&node.eligibility, &closed_for(node))
-                    .or_below(Cell::state(&node.eligibility)),
+                Cell::state_with_details(&node.eligibility, &eligibility_reason_and_taints(node))
+                    .with_short_form(Cell::state(&node.eligibility)),
                 match node.health.as_str() {
                     "" | "ok" => match warned(node) {
                         Some(why) => Cell::new(format!("! {why}"))
-                            .toned(Tone::Waiting)
-                            .or_below(Cell::new("! warn")),
+                            .with_tone(Tone::Waiting)
+                            .with_short_form(Cell::new("! warn")),
                         None => Cell::state("ok"),
                     },
-                    ill => {
-                        Cell::new(format!("✗ {ill}")).toned(Tone::Bad).or_below(Cell::new("✗ ill"))
-                    }
+                    ill => Cell::new(format!("✗ {ill}"))
+                        .with_tone(Tone::Bad)
+                        .with_short_form(Cell::new("✗ ill")),
                 },
-                Cell::new(gpus(&node.devices)).or_below(Cell::new(held(&node.devices))),
+                Cell::new(gpus(&node.devices)).with_short_form(Cell::new(held(&node.devices))),
                 Cell::with_raw(
                     format!("{}/{}", cpus(node.cpu_milli_used), cpus(node.cpu_milli)),
                     format!("{}/{}", node.cpu_milli_used, node.cpu_milli),
@@ -430,7 +430,7 @@ impl Printable for NodeList {
                 Cell::new(&node.version),
                 Cell::new(&node.address),
                 Cell::new(&node.gateway),
-                Cell::new(known_by(node).join(",")),
+                Cell::new(node_label_strings(node).join(",")),
             ]);
         }
         table
@@ -438,12 +438,12 @@ impl Printable for NodeList {
 }
 
 /// Returns a node's labels as `KEY=VALUE` strings.
-pub(crate) fn known_by(node: &v1::Node) -> Vec<String> {
+pub(crate) fn node_label_strings(node: &v1::Node) -> Vec<String> {
     node.labels.iter().map(|(key, value)| format!("{key}={value}")).collect()
 }
 
 /// Returns the operator's reason for the node's eligibility, followed by its taints.
-fn closed_for(node: &v1::Node) -> String {
+fn eligibility_reason_and_taints(node: &v1::Node) -> String {
     let tainted = (!node.taints.is_empty()).then(|| format!("tainted {}", node.taints.join(", ")));
     let reason = Some(node.reason.clone()).filter(|reason| !reason.is_empty());
     reason.into_iter().chain(tainted).collect::<Vec<_>>().join("; ")

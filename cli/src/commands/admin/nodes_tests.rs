@@ -105,7 +105,7 @@ fn a_node_whose_clock_is_wrong_is_warned_of_and_not_ill() {
 
 #[test]
 fn taints_use_kubectl_syntax_and_support_only_no_schedule() {
-    let of = |text: &str| tainting("n1".into(), &[text.to_owned()]);
+    let of = |text: &str| build_taint_request("n1".into(), &[text.to_owned()]);
     let put = |text| of(text).expect("it is one").add;
     assert_eq!(put("dedicated=vision"), ["dedicated=vision"]);
     assert_eq!(put("dedicated=vision:NoSchedule"), ["dedicated=vision"]);
@@ -130,7 +130,7 @@ fn removing_missing_taint_is_rejected() {
 #[test]
 fn node_taints_are_shown_with_eligibility_reason() {
     let node = v1::Node { taints: vec!["dedicated=vision".into()], ..node() };
-    assert_eq!(closed_for(&node), "new fan; tainted dedicated=vision");
+    assert_eq!(eligibility_reason_and_taints(&node), "new fan; tainted dedicated=vision");
 }
 
 #[test]

@@ -147,7 +147,7 @@ impl ListItem for v1::Quota {
             let used = quota.stored_bytes_used;
             let stored = match quota.stored_bytes {
                 Some(most) if used >= most => {
-                    Cell::with_raw(format!("{} (full)", bytes(used)), used).toned(Tone::Bad)
+                    Cell::with_raw(format!("{} (full)", bytes(used)), used).with_tone(Tone::Bad)
                 }
                 _ => Cell::bytes(used),
             };

@@ -10,7 +10,7 @@ use runyard_transport::token::{JoinToken, UserToken};
 use runyard_types::{Price, Taint};
 use serde_json::{Value, json};
 
-use super::user::{RoleArg, named_project};
+use super::user::{RoleArg, explicit_project_flag};
 use crate::commands::list::IndexedList;
 use crate::commands::value_parsers::parse_duration;
 
@@ -125,7 +125,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                 name: user.unwrap_or(name),
                 ttl_ms: expires.map_or(0, |ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX)),
                 project: if kind == TokenKindArg::User {
-                    named_project(env)
+                    explicit_project_flag(env)
                 } else {
                     String::new()
                 },
@@ -135,16 +135,17 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             create(&client, env, kind, request).await?;
         }
         TokenCommand::Ls => {
-            let answer = list(&client, named_project(env)).await?;
+            let answer = list(&client, explicit_project_flag(env)).await?;
             env.printer
                 .show(&TokenList(IndexedList { index: answer.index, items: answer.items }))?;
         }
         TokenCommand::Revoke { id } => {
-            let listed = list(&client, named_project(env)).await?.items;
+            let listed = list(&client, explicit_project_flag(env)).await?.items;
             let id = whole(id_of(&id), &listed)?;
             env.confirm(&format!("make token {id} worthless, for whoever uses it?"))?;
             let revoked = client.write(|client| {
-                let (mut fleet, id, project) = (client.fleet(), id.clone(), named_project(env));
+                let (mut fleet, id, project) =
+                    (client.fleet(), id.clone(), explicit_project_flag(env));
                 async move { fleet.revoke_token(v1::RevokeTokenRequest { id, project }).await }
             });
             revoked.await.map_err(|error| match error.kind {
@@ -206,10 +207,10 @@ async fn create(
         }
         _ => error,
     })?;
-    if is_narrowed(&request) {
-        check_narrowed(client, &request, &created.id).await?;
+    if has_token_restrictions(&request) {
+        verify_token_restrictions(client, &request, &created.id).await?;
     }
-    if env.printer.structured() {
+    if env.printer.is_structured_format() {
         return env.printer.answer(&json_of("CreateTokenResponse", &created)?);
     }
     env.printer.data(format!("{}\n", created.token).as_bytes())?;
@@ -226,17 +227,21 @@ async fn create(
     Ok(())
 }
 
-fn is_narrowed(request: &v1::CreateTokenRequest) -> bool {
+fn has_token_restrictions(request: &v1::CreateTokenRequest) -> bool {
     !request.role.is_empty() || !request.project.is_empty() || request.binding.is_some()
 }
 
 /// Verifies that a new token has the requested restrictions, and revokes it before it is printed if
 /// not. An older coordinator ignores the restrictions and creates an unrestricted token.
-async fn check_narrowed(client: &Client, request: &v1::CreateTokenRequest, id: &str) -> Result<()> {
+async fn verify_token_restrictions(
+    client: &Client,
+    request: &v1::CreateTokenRequest,
+    id: &str,
+) -> Result<()> {
     let listed = list(client, request.project.clone()).await;
     let wrong = match listed {
         Ok(listed)
-            if listed.items.iter().any(|made| made.id == id && is_as_asked(request, made)) =>
+            if listed.items.iter().any(|made| made.id == id && has_requested_restrictions(request, made)) =>
         {
             return Ok(());
         }
@@ -258,7 +263,7 @@ async fn check_narrowed(client: &Client, request: &v1::CreateTokenRequest, id: &
     })
 }
 
-fn is_as_asked(request: &v1::CreateTokenRequest, made: &v1::TokenInfo) -> bool {
+fn has_requested_restrictions(request: &v1::CreateTokenRequest, made: &v1::TokenInfo) -> bool {
     made.role == request.role && made.project == request.project && made.binding == request.binding
 }
 
@@ -373,10 +378,13 @@ mod tests {
             project: project.into(),
             ..v1::TokenInfo::default()
         };
-        assert!(is_narrowed(&request) && !is_narrowed(&v1::CreateTokenRequest::default()));
-        assert!(is_as_asked(&request, &made("viewer", "vision")));
+        assert!(
+            has_token_restrictions(&request)
+                && !has_token_restrictions(&v1::CreateTokenRequest::default())
+        );
+        assert!(has_requested_restrictions(&request, &made("viewer", "vision")));
         // An older coordinator lists the token without its restrictions.
-        assert!(!is_as_asked(&request, &made("", "")));
-        assert!(!is_as_asked(&request, &made("viewer", "")));
+        assert!(!has_requested_restrictions(&request, &made("", "")));
+        assert!(!has_requested_restrictions(&request, &made("viewer", "")));
     }
 }

@@ -73,7 +73,7 @@ impl RoleArg {
 
 /// Returns the value of `--project`, or an empty string. A project set by a directory's settings or
 /// the environment is ignored, so that it never determines where a role is granted.
-pub(super) fn named_project(env: &CommandContext) -> String {
+pub(super) fn explicit_project_flag(env: &CommandContext) -> String {
     env.settings().0.project.clone().unwrap_or_default()
 }
 
@@ -88,7 +88,7 @@ pub(crate) fn roles(grants: &[v1::Grant]) -> String {
 
 /// Runs a `runyard user` subcommand.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
-    let project = named_project(env);
+    let project = explicit_project_flag(env);
     match args.verb {
         UserCommand::Ls => {
             let client = env.reader().await?;

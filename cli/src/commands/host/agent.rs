@@ -25,10 +25,10 @@ use tokio::sync::watch;
 use self::reexec::ReexecRequest;
 pub(super) use self::reexec::{current_binary, exec_binary};
 use self::status_file::AgentProcessInfo;
-pub(crate) use self::upgrade::version_of;
+pub(crate) use self::upgrade::probe_binary_version;
 use super::server::state_dir;
 use super::signals;
-use crate::allocator::give_back_at_rest;
+use crate::allocator::start_jemalloc_background_thread;
 use crate::commands::value_parsers::{parse_duration, parse_size};
 use crate::hardening::keep_memory_private;
 use crate::logging::start_daemon_logging;
@@ -128,7 +128,7 @@ struct AgentRunArgs {
     cache: ByteSize,
     /// Evict cached code, inputs, Python environments and stage images that have been unused for
     /// this long: a duration, or `never`
-    #[arg(long, value_name = "AGE", value_parser = or_never, default_value = "90d")]
+    #[arg(long, value_name = "AGE", value_parser = parse_duration_or_never, default_value = "90d")]
     cache_age: OptionalDuration,
     /// Directory for Python environments; agents on one host may share it [default: in the agent's
     /// directory]
@@ -169,7 +169,7 @@ fn cpus(text: &str) -> Result<CpuMilli, String> {
 #[derive(Debug, Clone, Copy)]
 struct OptionalDuration(Option<Duration>);
 
-fn or_never(text: &str) -> Result<OptionalDuration, String> {
+fn parse_duration_or_never(text: &str) -> Result<OptionalDuration, String> {
     match text {
         "never" => Ok(OptionalDuration(None)),
         text => parse_duration(text).map(|after| OptionalDuration(Some(after))),
@@ -177,7 +177,7 @@ fn or_never(text: &str) -> Result<OptionalDuration, String> {
 }
 
 fn gpu_checks(text: &str) -> Result<OptionalDuration, String> {
-    match or_never(text)? {
+    match parse_duration_or_never(text)? {
         OptionalDuration(Some(every)) if every < GPU_CHECKS_MIN => {
             Err(format!("{GPU_CHECKS_MIN:?} at least, or `never`"))
         }
@@ -204,18 +204,18 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     // Workers are not the agent's children, so they keep running however it exits.
     let stop = signals::stop_on_signals(true)?;
     let reexec_request = ReexecRequest::on_signal(stop.clone())?;
-    let leave = supervise::leave_on_signal()?;
+    let leave = supervise::drain_on_signal()?;
     let takes_upgrades = !offer.no_upgrades;
     let mut config = AgentConfig { log, leave, ..config(offer)? };
     config.upgrades = takes_upgrades.then(|| remote_upgrade::take(config.state_dir.clone()));
     let manager = ServiceNotifier::from_environment();
-    manager.show_life();
+    manager.start_watchdog_pings();
     let running = AgentProcessInfo::now(reexec_request.program());
     drop(task::spawn(
         "phase",
         tell(manager, running, config.phase.subscribe(), config.state_dir.clone()),
     ));
-    give_back_at_rest();
+    start_jemalloc_background_thread();
     runyard_daemon::run(config, stop).await.map_err(explain)?;
     reexec_request.exec_if_requested()?;
     Ok(ExitOutcome::OK)
@@ -243,7 +243,7 @@ async fn tell(
 
 /// Returns the directory of this host's agent, unless there is none or `--dir` put it elsewhere. Of
 /// several, prefers a running agent, then this user's own.
-pub(crate) fn own_dir() -> Option<PathBuf> {
+pub(crate) fn find_local_agent_dir() -> Option<PathBuf> {
     let named = std::env::var_os("RUNYARD_AGENT_DIR").filter(|dir| !dir.is_empty());
     let usual = || [Some(INSTALLED.into()), state_dir("agent").ok()];
     let all = named.map_or_else(usual, |dir| [Some(dir.into()), None]);
@@ -264,7 +264,7 @@ fn config(args: AgentRunArgs) -> Result<AgentConfig> {
     })?;
     let (join, addresses) = match &args.join {
         Some(text) => {
-            let (token, addresses) = split_join(text, "agent")?;
+            let (token, addresses) = parse_join_argument(text, "agent")?;
             (Some(token), addresses)
         }
         None => (None, Vec::new()),
@@ -303,7 +303,7 @@ fn config(args: AgentRunArgs) -> Result<AgentConfig> {
 
 /// Parses `TOKEN@HOST:PORT[,HOST:PORT]`. `who` is `agent` or `peer`. Errors do not contain the
 /// token.
-pub(super) fn split_join(text: &str, who: &str) -> Result<(JoinToken, Vec<String>)> {
+pub(super) fn parse_join_argument(text: &str, who: &str) -> Result<(JoinToken, Vec<String>)> {
     let help = format!("write TOKEN@HOST:PORT with a token of `runyard token create {who}`");
     let (token, addresses) = text
         .trim()
@@ -440,12 +440,12 @@ mod tests {
         let secret = "5a".repeat(20);
         let token = format!("ry1.{}.0123456789abcdef.{secret}", "00".repeat(32));
         for bad in [token.clone(), format!("{}@h:1", &token[1..]), format!("{token}@nowhere")] {
-            let error = split_join(&bad, "agent").expect_err("is refused").render();
+            let error = parse_join_argument(&bad, "agent").expect_err("is refused").render();
             assert!(!error.contains(&secret), "{error}");
         }
         if let Ok(parsed) = token.parse::<JoinToken>() {
             let (read, addresses) =
-                split_join(&format!("{token}@a:7443,b:7443"), "agent").expect("reads");
+                parse_join_argument(&format!("{token}@a:7443,b:7443"), "agent").expect("reads");
             assert_eq!(read.hash(), parsed.hash());
             assert_eq!(addresses, ["a:7443", "b:7443"]);
         } else {

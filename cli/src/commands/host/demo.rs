@@ -22,7 +22,7 @@ use runyard_proto::v1;
 use tokio_util::sync::CancellationToken;
 
 use super::dev::agents;
-use super::dev::handle::{DevClusterHandle, cluster_error, nodes_ready};
+use super::dev::handle::{DevClusterHandle, cluster_error, wait_for_ready_nodes};
 use super::signals;
 use context::{DemoContext, MODEL};
 use narrator::Narrator;
@@ -152,7 +152,7 @@ async fn story(
     let file = files::write(dir).await?;
     handle.try_with(Cluster::start).await?;
     let client = handle.client(env).await?;
-    let nodes = nodes_ready(&client, AGENTS as usize, NODES_READY_TIMEOUT).await?;
+    let nodes = wait_for_ready_nodes(&client, AGENTS as usize, NODES_READY_TIMEOUT).await?;
     let status = retry(|| {
         let mut fleet = client.fleet();
         async move { fleet.status(v1::StatusRequest {}).await }

@@ -15,7 +15,7 @@ use runyard_proto::v1;
 use tokio_util::sync::CancellationToken;
 
 use super::signals;
-use handle::{DevClusterHandle, nodes_ready};
+use handle::{DevClusterHandle, wait_for_ready_nodes};
 
 /// How often the processes are checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -82,7 +82,8 @@ async fn keep(
         () = stop.cancelled() => return Ok(()),
     };
     let client = handle.client(env).await?;
-    let nodes = nodes_ready(&client, usize::from(args.agents), NODES_READY_TIMEOUT).await?;
+    let nodes =
+        wait_for_ready_nodes(&client, usize::from(args.agents), NODES_READY_TIMEOUT).await?;
     local_config::write(handle, env).await?;
     tell(handle, &client, env, &nodes, &adopted).await?;
     loop {
@@ -172,7 +173,7 @@ async fn tell(
         ));
     }
     text.push_str(&format!("directory    {}\n", root.display()));
-    if env.printer.structured() {
+    if env.printer.is_structured_format() {
         let names: Vec<&str> = nodes.iter().map(|node| node.name.as_str()).collect();
         env.printer.answer(&serde_json::json!({
             "address": address,

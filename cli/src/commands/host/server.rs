@@ -12,9 +12,9 @@ use runyard_server::{
 };
 use runyard_types::{ByteSize, DurationMs};
 
-use super::agent::{current_binary, exec_binary, split_join};
+use super::agent::{current_binary, exec_binary, parse_join_argument};
 use super::signals;
-use crate::allocator::give_back_at_rest;
+use crate::allocator::start_jemalloc_background_thread;
 use crate::commands::value_parsers::parse_size;
 use crate::hardening::keep_memory_private;
 use crate::logging::start_daemon_logging;
@@ -150,9 +150,10 @@ pub(super) fn state_dir(what: &str) -> Result<PathBuf> {
 }
 
 fn init(dir: &Path, given: Option<&ExternalCa>, env: &CommandContext) -> Result<ExitOutcome> {
-    let made = runyard_server::init_under(dir, given).map_err(|error| explain(error.into()))?;
+    let made =
+        runyard_server::init_cluster_with_ca(dir, given).map_err(|error| explain(error.into()))?;
     let dir = dir.display();
-    if env.printer.structured() {
+    if env.printer.is_structured_format() {
         let value = serde_json::json!({
             "group": made.group,
             "pin": made.pin,
@@ -184,10 +185,10 @@ fn init(dir: &Path, given: Option<&ExternalCa>, env: &CommandContext) -> Result<
 }
 
 async fn enter(dir: &Path, join: &str, env: &CommandContext) -> Result<ExitOutcome> {
-    let (token, addresses) = split_join(join, "peer")?;
+    let (token, addresses) = parse_join_argument(join, "peer")?;
     let entered = runyard_server::enter(dir, &token, &addresses).await.map_err(refused)?;
     let (dir, peer) = (dir.display(), format!("{:016x}", entered.peer));
-    if env.printer.structured() {
+    if env.printer.is_structured_format() {
         let value =
             serde_json::json!({ "group": entered.group, "peer": peer, "dir": dir.to_string() });
         env.printer.answer(&value)?;
@@ -212,9 +213,9 @@ async fn serve(args: ServeArgs, env: &CommandContext) -> Result<ExitOutcome> {
     let next = current_binary()?;
     let mut hosts = args.hosts;
     if hosts.is_empty() {
-        hosts = own_hosts(args.listen);
+        hosts = advertised_host_names(args.listen);
     }
-    give_back_at_rest();
+    start_jemalloc_background_thread();
     let config = ServerConfig {
         dir: dir.clone(),
         listen: args.listen,
@@ -227,7 +228,7 @@ async fn serve(args: ServeArgs, env: &CommandContext) -> Result<ExitOutcome> {
     };
     let manager = ServiceNotifier::from_environment();
     // After a re-exec, the service manager already expects watchdog pings.
-    manager.show_life();
+    manager.start_watchdog_pings();
     let started = runyard_server::start(config, stop).await.map_err(explain)?;
     announce(&dir, &started)?;
     manager.ready(&format!("serving on {}", started.address));
@@ -273,7 +274,7 @@ fn announce(dir: &Path, started: &RunningServer) -> Result<()> {
 
 /// Returns the names under which others may reach this host: the listen address if it is specific,
 /// otherwise the outbound address, the host name and loopback.
-fn own_hosts(listen: SocketAddr) -> Vec<String> {
+fn advertised_host_names(listen: SocketAddr) -> Vec<String> {
     if !listen.ip().is_unspecified() {
         return vec![listen.ip().to_string()];
     }

@@ -6,7 +6,7 @@ mod serving;
 
 pub(crate) use node::NodeView;
 pub(crate) use run_view::{RunView, commit};
-pub(crate) use serving::{DeploymentView, ModelView, last_rollout};
+pub(crate) use serving::{DeploymentView, ModelView, describe_failed_rollout};
 
 use runyard_client::{Client, CommandContext};
 use runyard_errors::{CliError, CliErrorKind, ExitOutcome, Result};

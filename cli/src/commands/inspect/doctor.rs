@@ -6,7 +6,7 @@ mod node;
 
 use runyard_client::{CommandContext, once};
 use runyard_errors::{CliErrorKind, ExitOutcome, Result};
-use runyard_output::{Cell, Column, Printable, RenderOptions, Table, glyph, plain, wrapped};
+use runyard_output::{Cell, Column, Printable, RenderOptions, Table, glyph, plain, wrap_text};
 use runyard_proto::v1::{self, HostCheck};
 use serde_json::Value;
 
@@ -76,10 +76,10 @@ impl Printable for HostCheckList {
         let gap = format!("\n{:1$}", "", width + 4);
         let mut out = String::new();
         for check in &self.0.items {
-            let found = wrapped(&plain(&check.found), room).join(&gap);
+            let found = wrap_text(&plain(&check.found), room).join(&gap);
             out.push_str(&format!("{} {:width$}  {found}\n", glyph(&check.state), check.name));
             if !check.remedy.is_empty() {
-                let remedy = wrapped(&plain(&check.remedy), room).join(&format!("{gap}  "));
+                let remedy = wrap_text(&plain(&check.remedy), room).join(&format!("{gap}  "));
                 out.push_str(&format!("  {:width$}  → {remedy}\n", ""));
             }
         }

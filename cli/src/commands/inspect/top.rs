@@ -22,7 +22,7 @@ pub(crate) struct Args {
 /// Runs `runyard top`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let printer = &env.printer;
-    if args.once || !printer.stdout_tty || printer.for_programs() || printer.quiet {
+    if args.once || !printer.stdout_tty || printer.is_machine_readable() || printer.quiet {
         printer.show(&FleetSnapshot::read(&env.reader().await?).await?)?;
         return Ok(ExitOutcome::OK);
     }

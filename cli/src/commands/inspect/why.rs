@@ -7,7 +7,7 @@ use std::time::Duration;
 use runyard_client::{Client, CommandContext, RunTarget, is_run_name};
 use runyard_errors::{CliErrorKind, ExitOutcome, Result};
 use runyard_output::{
-    Cell, Column, Printable, RenderOptions, Table, glyph, json_of, plain, wrapped,
+    Cell, Column, Printable, RenderOptions, Table, glyph, json_of, plain, wrap_text,
 };
 use runyard_proto::v1;
 use serde_json::{Value, json};
@@ -226,7 +226,7 @@ impl TaskExplanation {
         let task = plain(&why.task);
         let mut out = format!("{} {task}{more}: {}\n", glyph(&why.state), plain(&why.state));
         let room = look.width.map_or(usize::MAX, |width| usize::from(width).max(40) - 2);
-        for line in why.sentence.lines().flat_map(|line| wrapped(&plain(line), room)) {
+        for line in why.sentence.lines().flat_map(|line| wrap_text(&plain(line), room)) {
             out.push_str(&format!("  {line}\n"));
         }
         if !self.last_lines.is_empty() {

@@ -5,7 +5,7 @@ use runyard_errors::{ExitOutcome, Result};
 
 use super::remote_command::WorkerTargetArgs;
 use crate::commands::runs::logs;
-use crate::commands::runs::run::remote_code;
+use crate::commands::runs::run::remote_exit_code;
 use crate::commands::runs::watch::ended;
 
 /// Arguments of `runyard attach`.
@@ -53,5 +53,5 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     for stage in &mut run.stages {
         stage.tasks.retain(|task| target.covers(&task.key));
     }
-    Ok(remote_code(&run).map_or(ExitOutcome::OK, ExitOutcome))
+    Ok(remote_exit_code(&run).map_or(ExitOutcome::OK, ExitOutcome))
 }

@@ -33,7 +33,7 @@ pub(crate) struct Args {
 /// Runs `runyard exec`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let Args { place, interactive, tty, env: given, command } = args;
-    if interactive && tty && !remote_command::is_at_terminal() {
+    if interactive && tty && !remote_command::is_stdin_terminal() {
         return Err(
             CliError::usage("stdin is no terminal").help("leave -t out, or call it from one")
         );

@@ -162,7 +162,7 @@ fn size() -> TerminalSize {
 }
 
 /// Returns `true` if stdin is a terminal.
-pub(crate) fn is_at_terminal() -> bool {
+pub(crate) fn is_stdin_terminal() -> bool {
     std::io::stdin().is_terminal()
 }
 

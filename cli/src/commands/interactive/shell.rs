@@ -62,7 +62,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         let client = env.client().await?;
         return enter(&client, &WorkerTargetArgs { target, rank: args.rank }).await;
     }
-    let source = RunSourceArgs::of_script("shell", args.room, waiting(args.idle)?);
+    let source = RunSourceArgs::for_adhoc_script("shell", args.room, waiting(args.idle)?);
     let file = source.load(env)?;
     let client = env.client().await?;
     let progress = Progress::new(&env.printer);
@@ -110,7 +110,7 @@ async fn wait(client: &Client, progress: &Progress, run: &str) -> Result<()> {
 }
 
 async fn enter(client: &Client, place: &WorkerTargetArgs) -> Result<ExitOutcome> {
-    let streams = StdioOptions { input: true, terminal: remote_command::is_at_terminal() };
+    let streams = StdioOptions { input: true, terminal: remote_command::is_stdin_terminal() };
     let shell = ["/bin/sh", "-c", SHELL].map(str::to_owned).to_vec();
     remote_command::run(client, place, shell, BTreeMap::new(), streams).await
 }

@@ -6,7 +6,7 @@ use runyard_output::{Cell, Column, RenderOptions, Table};
 use runyard_proto::v1;
 use serde_json::json;
 
-use crate::commands::inspect::describe::{DeploymentView, last_rollout};
+use crate::commands::inspect::describe::{DeploymentView, describe_failed_rollout};
 use crate::commands::list::{IndexedList, ListItem};
 
 /// Arguments of `runyard deploy`.
@@ -119,7 +119,7 @@ impl ListItem for v1::Deployment {
                 Cell::new(model.unwrap_or_else(|| deployment.model.clone())),
                 Cell::new(deployment.revisions.iter().map(|r| r.requests).sum::<u64>()),
                 Cell::new(deployment.revisions.iter().map(|r| r.errors).sum::<u64>()),
-                Cell::new(last_rollout(deployment).unwrap_or_default()),
+                Cell::new(describe_failed_rollout(deployment).unwrap_or_default()),
                 Cell::new(deployment.addresses.join(",")),
             ]);
         }

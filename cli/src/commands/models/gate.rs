@@ -79,7 +79,7 @@ async fn decide(
     });
     let gate = decided.await?;
     env.printer.note(&format!("{}: {}", plain(&gate.task), plain(&gate.decision)));
-    if env.printer.structured() {
+    if env.printer.is_structured_format() {
         env.printer.show(&GateOutput(gate))?;
     }
     env.printer.next(&format!("runyard gate show {target}"));

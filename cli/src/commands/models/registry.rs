@@ -71,7 +71,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                 Some(version) => format!("{model}@{alias} is version {version}"),
                 None => format!("{model}@{alias} is removed"),
             });
-            if env.printer.structured() {
+            if env.printer.is_structured_format() {
                 env.printer.show(&ModelView(moved))?;
             }
             env.printer.next(&format!("runyard models get {model}"));

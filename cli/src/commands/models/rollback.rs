@@ -36,7 +36,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     });
     let deployment = rolled_back.await?;
     env.printer.note(&told(&before, &deployment));
-    if env.printer.structured() {
+    if env.printer.is_structured_format() {
         env.printer.show(&DeploymentView(deployment))?;
     }
     env.printer.next(&format!("runyard deploy get {}", args.name));

@@ -14,7 +14,7 @@ pub(crate) struct Args {
 /// Runs `runyard explain`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let Some(code) = args.code else {
-        if env.printer.structured() {
+        if env.printer.is_structured_format() {
             let pages = runyard_pipeline::codes();
             let items: Vec<Value> = pages.iter().filter_map(|code| page(code.as_str())).collect();
             env.printer.answer(&json!({ "index": 0, "items": items }))?;
@@ -29,7 +29,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         return Ok(ExitOutcome::OK);
     };
     match runyard_pipeline::explain(&code) {
-        Some(_) if env.printer.structured() => {
+        Some(_) if env.printer.is_structured_format() => {
             env.printer.answer(&page(&code).unwrap_or_default())?;
             Ok(ExitOutcome::OK)
         }

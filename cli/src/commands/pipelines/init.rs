@@ -7,7 +7,7 @@ use runyard_errors::{CliError, CliErrorKind, ErrorContext as _, ExitOutcome, Res
 use runyard_output::{count, plain};
 
 use super::pipeline_file::DEFAULT_NAME;
-use crate::commands::runs::run::folder_name;
+use crate::commands::runs::run::pipeline_name_for_dir;
 
 /// Arguments of `runyard init`.
 #[derive(Debug, clap::Args)]
@@ -31,7 +31,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     let root = fs_err::canonicalize(&args.dir).context(CliErrorKind::NotFound, || {
         format!("there is no folder `{}`", args.dir.display())
     })?;
-    let name = args.name.clone().unwrap_or_else(|| folder_name(&root));
+    let name = args.name.clone().unwrap_or_else(|| pipeline_name_for_dir(&root));
     runyard_types::PipelineName::new(&name)
         .map_err(|error| CliError::usage(error.to_string()).help("give another with --name"))?;
     let file = root.join(DEFAULT_NAME);
@@ -45,15 +45,15 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     }
     let generated = runyard_init::generate(&root, &name);
     check(&generated.text)?;
-    if args.dry_run && !env.printer.structured() {
+    if args.dry_run && !env.printer.is_structured_format() {
         env.printer.data(generated.text.as_bytes())?;
     }
     if !args.dry_run {
-        files::write_whole(&file, &generated.text, 0o644)?;
+        files::write_file_atomically(&file, &generated.text, 0o644)?;
         env.printer.note(&format!("✓ wrote {}", shown(&file)));
         if let Some(ignore) = &generated.ignore_text {
             let path = root.join(runyard_init::IGNORE_FILE_NAME);
-            files::write_whole(&path, ignore, 0o644)?;
+            files::write_file_atomically(&path, ignore, 0o644)?;
             env.printer.note(&format!("✓ wrote {}", shown(&path)));
         }
     }

@@ -78,7 +78,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                     bytes(item.output.bytes),
                     count(item.output.files, "file")
                 ));
-                if !env.printer.for_programs() {
+                if !env.printer.is_machine_readable() {
                     env.printer.data(format!("{}\n", place.display()).as_bytes())?;
                 }
                 fetched.push(json!({

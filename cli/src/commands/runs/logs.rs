@@ -124,7 +124,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     let mut waiting = None;
     if let Some(target) = &target {
         let run = client.run(&target.run).await?;
-        check_writes(&run, target)?;
+        check_target_has_log(&run, target)?;
         waiting = (follow && waits(&run)).then(|| target.run.clone());
         let named = |stage: &&v1::Stage| Some(stage.name.as_str()) == target.stage();
         if let Some(stage) = run.stages.iter().find(named)
@@ -144,7 +144,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             printed?;
             ExitOutcome::OK
         }
-        never = tell_why(&client, env, waiting) => match never {},
+        never = print_wait_reasons(&client, env, waiting) => match never {},
         // Cancel-safe: reading logs changes nothing.
         _ = tokio::signal::ctrl_c() => ExitOutcome::of(CliErrorKind::Interrupted),
     };
@@ -154,7 +154,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
 
 /// Fails if the target is a gate, which runs no process and so has no log. The hint points to
 /// `gate show`.
-fn check_writes(run: &v1::Run, target: &RunTarget) -> Result<()> {
+fn check_target_has_log(run: &v1::Run, target: &RunTarget) -> Result<()> {
     let is_gate =
         |stage: &v1::Stage| Some(stage.name.as_str()) == target.stage() && stage.kind == "gate";
     match run.stages.iter().any(is_gate) {
@@ -167,7 +167,7 @@ fn check_writes(run: &v1::Run, target: &RunTarget) -> Result<()> {
 }
 
 /// Prints why a run is waiting, for as long as all of it is. Never returns.
-async fn tell_why(
+async fn print_wait_reasons(
     client: &Client,
     env: &CommandContext,
     waiting: Option<String>,
@@ -305,8 +305,9 @@ mod tests {
         };
         let stages = vec![stage("train", "task"), stage("gate", "gate")];
         let run = v1::Run { stages, ..Default::default() };
-        let of =
-            |rest: &str| check_writes(&run, &RunTarget { run: "d-1".into(), rest: rest.into() });
+        let of = |rest: &str| {
+            check_target_has_log(&run, &RunTarget { run: "d-1".into(), rest: rest.into() })
+        };
         assert!(of("").is_ok() && of("train").is_ok());
         let refused = of("gate").expect_err("it writes nothing").render();
         assert!(refused.contains("runyard gate show d-1/gate"), "{refused}");

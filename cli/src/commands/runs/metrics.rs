@@ -57,7 +57,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         (Some(MetricsCommand::Diff(args)), _) => return diff::run(args, &client, env).await,
         (None, target) => client.target(target.as_deref().unwrap_or_default()).await?.key(),
     };
-    let points = args.points.unwrap_or(match env.printer.for_programs() {
+    let points = args.points.unwrap_or(match env.printer.is_machine_readable() {
         true => POINTS_ALL,
         false => POINTS_TABLE,
     });
@@ -76,7 +76,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             ))
             .help(format!("`runyard metrics {target}` lists what it has")));
         }
-        if args.watch && env.printer.stdout_tty && !env.printer.for_programs() {
+        if args.watch && env.printer.stdout_tty && !env.printer.is_machine_readable() {
             env.printer.data(b"\x1b[H\x1b[J")?;
         }
         let csv = env.printer.format == Some(OutputFormat::Csv);

@@ -33,14 +33,14 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     let client = if args.watch { env.client().await? } else { env.reader().await? };
     loop {
         let (index, items) = client.list(args.all, args.limit).await?;
-        if args.watch && env.printer.stdout_tty && !env.printer.for_programs() {
+        if args.watch && env.printer.stdout_tty && !env.printer.is_machine_readable() {
             // Move the cursor to the top left and clear the screen.
             env.printer.data(b"\x1b[H\x1b[J")?;
         }
         let waits = items.iter().find(|run| run.state == "queued").map(|run| run.name.clone());
         env.printer.show(&RunList { list: IndexedList { index, items }, all: args.all })?;
         if !args.watch {
-            if let Some(run) = waits.filter(|_| !env.printer.for_programs()) {
+            if let Some(run) = waits.filter(|_| !env.printer.is_machine_readable()) {
                 env.printer.next(&format!("runyard why {run}"));
             }
             return Ok(ExitOutcome::OK);

@@ -33,7 +33,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     let run = if answer.run.is_empty() { target.run.clone() } else { answer.run };
     env.printer.answer(&json!({ "run": run, "tasks": answer.tasks }))?;
     if run != target.run {
-        if !env.printer.structured() {
+        if !env.printer.is_structured_format() {
             env.printer.data(format!("{}\n", runyard_output::plain(&run)).as_bytes())?;
         }
         let old = &target.run;
@@ -41,7 +41,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         env.printer.next(&format!("runyard logs {run}"));
         return Ok(ExitOutcome::OK);
     }
-    for task in answer.tasks.iter().filter(|_| !env.printer.structured()) {
+    for task in answer.tasks.iter().filter(|_| !env.printer.is_structured_format()) {
         env.printer.data(format!("{}\n", runyard_output::plain(task)).as_bytes())?;
     }
     match answer.tasks.is_empty() {

@@ -18,7 +18,7 @@ use runyard_output::{Progress, json_of, plain, remains};
 use runyard_proto::v1;
 use ulid::Ulid;
 
-pub(crate) use adhoc::{folder_name, shell_line};
+pub(crate) use adhoc::{pipeline_name_for_dir, shell_line};
 pub(crate) use attach::{AttachOutcome, attached};
 pub(crate) use source::{AdhocResourceArgs, RunSourceArgs};
 pub(crate) use submission::{UploadEstimate, planned, submission};
@@ -83,7 +83,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     let run = submitted.run.clone();
     if args.detach {
         progress.clear();
-        if env.printer.structured() {
+        if env.printer.is_structured_format() {
             env.printer.answer(&json_of("SubmitResponse", &submitted)?)?;
             return Ok(ExitOutcome::OK);
         }
@@ -92,13 +92,13 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         return Ok(ExitOutcome::OK);
     }
     if let Some(state) = &args.wait_for {
-        if !env.printer.structured() {
+        if !env.printer.is_structured_format() {
             env.printer.data(format!("{run}\n").as_bytes())?;
         }
         let target = RunTarget { run, rest: String::new() };
         return watch::until(&client, env, &progress, &target, state, args.timeout).await;
     }
-    let logs = !args.wait && !env.printer.for_programs();
+    let logs = !args.wait && !env.printer.is_machine_readable();
     let over = match attach::attach(&client, env, &progress, &run, logs, args.timeout).await? {
         attach::AttachOutcome::Over(run) => *run,
         attach::AttachOutcome::Detached(exit) => return Ok(exit),
@@ -140,7 +140,7 @@ async fn finish(
     run: v1::Run,
 ) -> Result<ExitOutcome> {
     debug_assert!(is_finished(&run.state), "attaching ends with the run");
-    if args.wait || env.printer.for_programs() {
+    if args.wait || env.printer.is_machine_readable() {
         let report = report::RunReport::collect(client, run.clone()).await?;
         env.printer.show(&report)?;
     } else {
@@ -153,11 +153,11 @@ async fn finish(
         env.printer.next(&next(&run));
     }
     if args.exit_status
-        && let Some(code) = remote_code(&run)
+        && let Some(code) = remote_exit_code(&run)
     {
         return Ok(ExitOutcome(code));
     }
-    client.exit_of(&run).await
+    client.run_exit_outcome(&run).await
 }
 
 /// Returns the most useful command to suggest after a run: list its deployment, explain its
@@ -173,7 +173,7 @@ fn next(run: &v1::Run) -> String {
 
 /// Returns the exit status of the first failed worker in the tasks' latest attempts, or 0 if none
 /// failed. Signal `n` maps to `128 + n`. Returns `None` if no status is available.
-pub(crate) fn remote_code(run: &v1::Run) -> Option<u8> {
+pub(crate) fn remote_exit_code(run: &v1::Run) -> Option<u8> {
     let tasks = run.stages.iter().flat_map(|stage| &stage.tasks);
     let workers =
         tasks.filter_map(|task| task.attempts.last()).flat_map(|attempt| &attempt.workers);

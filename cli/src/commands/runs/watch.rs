@@ -96,11 +96,11 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     };
     env.printer.show(&crate::commands::inspect::describe::RunView::new(over.clone()))?;
     if args.exit_status
-        && let Some(code) = super::run::remote_code(&over)
+        && let Some(code) = super::run::remote_exit_code(&over)
     {
         return Ok(ExitOutcome(code));
     }
-    client.exit_of(&over).await
+    client.run_exit_outcome(&over).await
 }
 
 /// Waits until a run, stage or task reaches the state `wanted`. Fails if it finishes without doing

@@ -30,7 +30,7 @@ pub(crate) struct Args {
 /// Runs `runyard completions`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let script = script(args.shell);
-    if env.printer.structured() {
+    if env.printer.is_structured_format() {
         let text = String::from_utf8_lossy(&script);
         let shell = format!("{:?}", args.shell).to_ascii_lowercase();
         let answer = serde_json::json!({ "shell": shell, "script": text });

@@ -42,7 +42,7 @@ pub(super) struct ElectionTimer {
 impl ElectionTimer {
     pub(super) fn new(seed: u64, peer: u64, ticks: usize) -> Self {
         Self {
-            seed: mix(seed ^ mix(peer)),
+            seed: splitmix64_finalize(seed ^ splitmix64_finalize(peer)),
             ticks: ticks.max(1),
             seen: (0, StateRole::Follower, 0),
             changes: 0,
@@ -130,13 +130,13 @@ impl ElectionTimer {
         if doubled == 0 {
             return 0;
         }
-        let draw = mix(self.seed.wrapping_add(self.changes)) % self.ticks as u64;
+        let draw = splitmix64_finalize(self.seed.wrapping_add(self.changes)) % self.ticks as u64;
         self.ticks * ((1 << doubled) - 1) + draw as usize
     }
 }
 
 /// The SplitMix64 finalizer (Steele, Lea, Flood 2014).
-pub(super) fn mix(seed: u64) -> u64 {
+pub(super) fn splitmix64_finalize(seed: u64) -> u64 {
     let z = seed.wrapping_add(0x9e37_79b9_7f4a_7c15);
     let z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);

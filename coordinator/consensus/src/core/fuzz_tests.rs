@@ -10,7 +10,7 @@ use raft::eraftpb::{
 
 use super::{
     ApplyItem, CoreConfig, InitialState, MembershipChange, RaftCore, RaftInput, RaftOutputs,
-    elections::mix, tail,
+    elections::splitmix64_finalize, tail,
 };
 use crate::{ids::PeerId, members::Members, snapshot::SnapshotMeta};
 
@@ -41,7 +41,7 @@ struct FuzzRng(u64);
 impl FuzzRng {
     fn below(&mut self, limit: u64) -> u64 {
         self.0 = self.0.wrapping_add(1);
-        mix(self.0) % limit
+        splitmix64_finalize(self.0) % limit
     }
 
     fn one_in(&mut self, count: u64) -> bool {
@@ -62,7 +62,7 @@ impl FuzzRng {
 
     fn members(&mut self) -> Members {
         let mut some = |most| (0..self.below(most)).map(|_| self.below(5)).collect::<Vec<_>>();
-        let plain = Members { learners: some(2), ..Members::of_voters(some(5)) };
+        let plain = Members { learners: some(2), ..Members::with_only_voters(some(5)) };
         let learners_next = some(2);
         match self.below(4) {
             0 => plain,
@@ -72,7 +72,7 @@ impl FuzzRng {
                 auto_leave: self.one_in(2),
                 ..plain
             },
-            _ => Members::of_voters(vec![1, 2, 3]),
+            _ => Members::with_only_voters(vec![1, 2, 3]),
         }
     }
 
@@ -185,10 +185,10 @@ impl PendingIo {
 
 fn begin(dice: &mut FuzzRng) -> RaftCore {
     let members = match dice.below(4) {
-        0 => Members::of_voters(vec![1]),
-        1 => Members::of_voters(vec![1, 2]),
-        2 => Members { learners: vec![2], ..Members::of_voters(vec![1]) },
-        _ => Members::of_voters(vec![1, 2, 3]),
+        0 => Members::with_only_voters(vec![1]),
+        1 => Members::with_only_voters(vec![1, 2]),
+        2 => Members { learners: vec![2], ..Members::with_only_voters(vec![1]) },
+        _ => Members::with_only_voters(vec![1, 2, 3]),
     };
     let boot = InitialState {
         term: 3,
@@ -204,7 +204,7 @@ fn begin(dice: &mut FuzzRng) -> RaftCore {
 }
 
 fn live(seed: u64) -> u64 {
-    let mut dice = FuzzRng(mix(seed));
+    let mut dice = FuzzRng(splitmix64_finalize(seed));
     let (mut core, mut work) =
         (begin(&mut dice), PendingIo { handed: 1, applied: 1, ..PendingIo::default() });
     let mut heard = 0;

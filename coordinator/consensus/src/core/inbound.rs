@@ -32,7 +32,7 @@ impl RaftCore {
             MessageType::MsgAppend if self.is_full() => {}
             MessageType::MsgTimeoutNow if !self.may_stand() => {}
             MessageType::MsgSnapshot => self.offer(message, out),
-            MessageType::MsgHeartbeat => self.hear_shared(message),
+            MessageType::MsgHeartbeat => self.handle_heartbeat_replicated_index(message),
             _ => self.step_raft(message),
         }
     }
@@ -51,7 +51,7 @@ impl RaftCore {
     /// Handles a snapshot offer. The message only identifies the file, so it is passed to raft-rs
     /// once the file has been downloaded.
     fn offer(&mut self, message: Message, out: &mut RaftOutputs) {
-        match tail::mark_of(message.get_snapshot()) {
+        match tail::parse_snapshot_meta(message.get_snapshot()) {
             Some(mark) if mark.index > self.raw.raft.raft_log.committed => {
                 let from = PeerId(message.from);
                 let before = self.offered.take();
@@ -76,7 +76,7 @@ impl RaftCore {
                 }
             }
             // This peer already has those entries. raft-rs responds with its position.
-            Some(mark) if self.can_follow(&mark) => self.step_raft(message),
+            Some(mark) if self.is_snapshot_consistent_with_log(&mark) => self.step_raft(message),
             Some(_) => self.refuse(&message, "its snapshot is not of our log", out),
             None => self.refuse(&message, "its snapshot's name is garbled", out),
         }
@@ -91,7 +91,7 @@ impl RaftCore {
     }
 
     /// Starts a leadership transfer to `successor`, or to any suitable voter if it is `None`.
-    pub(super) fn begin_to_hand_over(&mut self, successor: Option<u64>) {
+    pub(super) fn begin_leadership_transfer(&mut self, successor: Option<u64>) {
         self.successor = successor;
         self.hand_over_until = self.ticks + HAND_OVER_TICKS;
         self.hand_over();

@@ -130,8 +130,8 @@ impl MembershipTracker {
             return Err(ProposeError::not_leader(raw.raft.leader_id));
         }
         // Check first, because raft-rs replaces a change that it rejects with an empty entry.
-        let is_next = members.are_joint() == steps.is_empty();
-        if raw.raft.has_pending_conf() || !is_next || !self.is_settled(raw, members) {
+        let is_next = members.is_joint_consensus() == steps.is_empty();
+        if raw.raft.has_pending_conf() || !is_next || !self.is_last_change_settled(raw, members) {
             return Err(ProposeError::Busy);
         }
         let proposed = match *steps {
@@ -154,9 +154,9 @@ impl MembershipTracker {
 
     /// Returns whether a majority knows that the last change is committed and the minimum interval
     /// has passed.
-    fn is_settled(&self, raw: &RawNode<LogTail>, members: &Members) -> bool {
+    fn is_last_change_settled(&self, raw: &RawNode<LogTail>, members: &Members) -> bool {
         let (index, at) = self.last;
-        if index == 0 || (members.voters.len() < 2 && !members.are_joint()) {
+        if index == 0 || (members.voters.len() < 2 && !members.is_joint_consensus()) {
             return true;
         }
         let knows = |id: &&u64| {
@@ -179,7 +179,7 @@ impl MembershipTracker {
             self.learners.clear();
             return;
         }
-        if members.are_joint() {
+        if members.is_joint_consensus() {
             // Retried at every tick until it succeeds.
             let _ = self.change(raw, members, &[]);
         }

@@ -176,7 +176,7 @@ impl RaftCore {
             backlog: VecDeque::new(),
         };
         core.settle();
-        core.lead_alone().map_err(|error| {
+        core.campaign_if_sole_member().map_err(|error| {
             FatalError::Broken(format!("a group of one has no leader: {error}"))
         })?;
         Ok(core)
@@ -199,10 +199,10 @@ impl RaftCore {
         }
         // The last remaining member receives no ticks, so it would never start an election
         // otherwise.
-        if let Err(error) = self.lead_alone() {
+        if let Err(error) = self.campaign_if_sole_member() {
             tracing::error!(%error, "a group of one has no leader");
         }
-        if leads_new_term(&self.raw) {
+        if has_committed_in_own_term(&self.raw) {
             self.reads.ask(&mut self.raw);
         }
         while self.raw.has_ready() {
@@ -258,7 +258,7 @@ impl RaftCore {
     /// Slows down the leader's quorum check. raft-rs steps down after one election timeout without
     /// hearing from a majority. On a slow link, retransmitting a lost packet takes longer than that
     /// and delays all messages behind it.
-    fn forbear(&mut self) {
+    fn slow_down_quorum_check(&mut self) {
         let (steps, of) = QUORUM_TICKS;
         if self.leads() && self.ticks % of >= steps {
             let elapsed = &mut self.raw.raft.election_elapsed;
@@ -289,7 +289,7 @@ impl RaftCore {
 
     /// Campaigns if this peer is the only member. A peer with unapplied membership changes may not
     /// actually be alone.
-    fn lead_alone(&mut self) -> raft::Result<()> {
+    fn campaign_if_sole_member(&mut self) -> raft::Result<()> {
         if self.alone() && !self.leads() && self.may_stand() {
             self.raw.campaign()?;
             self.settle();
@@ -323,7 +323,7 @@ impl RaftCore {
                 self.ticks += 1;
                 if self.leads() || self.may_stand() {
                     self.raw.tick();
-                    self.forbear();
+                    self.slow_down_quorum_check();
                 } else {
                     // Keep counting the leader's silence, so that this peer can still vote for
                     // another candidate.
@@ -359,7 +359,7 @@ impl RaftCore {
             RaftInput::Synced { write } => self.synced(write, out),
             RaftInput::Applied { index } => self.applied(index),
             RaftInput::SnapshotSaved(mark) => {
-                self.raw.mut_store().snapshot_saved(&mark);
+                self.raw.mut_store().record_saved_snapshot(&mark);
                 // Write the commit index first: the WAL must not record a snapshot beyond its
                 // recorded commit index.
                 let log = &self.raw.raft.raft_log;
@@ -372,7 +372,7 @@ impl RaftCore {
             }
             RaftInput::SnapshotReceived { index } => {
                 if let Some((mark, message)) = self.offered.take_if(|(mark, _)| mark.index == index)
-                    && self.can_follow(&mark)
+                    && self.is_snapshot_consistent_with_log(&mark)
                 {
                     self.step_raft(message);
                 }
@@ -398,14 +398,14 @@ impl RaftCore {
             }
             RaftInput::Abstain(abstains) => self.abstains = abstains,
             RaftInput::AllowTwo(allows) => self.membership.allow_two(allows),
-            RaftInput::HandOver => self.begin_to_hand_over(None),
-            RaftInput::HandOverTo(peer) => self.begin_to_hand_over(Some(peer.0)),
+            RaftInput::HandOver => self.begin_leadership_transfer(None),
+            RaftInput::HandOverTo(peer) => self.begin_leadership_transfer(Some(peer.0)),
         }
     }
 }
 
 /// Returns whether this peer is a leader that has committed an entry in its own term. Only such a
 /// leader can confirm reads.
-fn leads_new_term(raw: &RawNode<LogTail>) -> bool {
+fn has_committed_in_own_term(raw: &RawNode<LogTail>) -> bool {
     raw.raft.state == StateRole::Leader && raw.raft.commit_to_current_term()
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use raft::{RawNode, ReadState, StateRole};
 
-use super::{io::RaftResponse, leads_new_term, tail::LogTail};
+use super::{has_committed_in_own_term, io::RaftResponse, tail::LogTail};
 use crate::error::ReadError;
 
 /// Maximum number of reads waiting for a leader or a majority.
@@ -75,8 +75,8 @@ impl ReadIndexQueue {
             let lost = std::mem::take(&mut self.asked).into_values();
             self.waiting.extend(lost.flat_map(|question| question.reads));
         }
-        let heard =
-            leads_new_term(raw) || (raft.state == StateRole::Follower && raft.leader_id != 0);
+        let heard = has_committed_in_own_term(raw)
+            || (raft.state == StateRole::Follower && raft.leader_id != 0);
         if !heard || (self.waiting.is_empty() && !self.is_late) {
             return;
         }
@@ -87,9 +87,13 @@ impl ReadIndexQueue {
         raw.read_index(self.context(self.counter));
     }
 
-    pub(super) fn confirmed(&mut self, states: Vec<ReadState>, answers: &mut Vec<RaftResponse>) {
+    pub(super) fn complete_confirmed_reads(
+        &mut self,
+        states: Vec<ReadState>,
+        answers: &mut Vec<RaftResponse>,
+    ) {
         for state in states {
-            let Some(counter) = self.counter_of(&state.request_ctx) else { continue };
+            let Some(counter) = self.read_context_counter(&state.request_ctx) else { continue };
             let later = self.asked.split_off(&(counter + 1));
             let index = state.index;
             for (id, _) in
@@ -131,7 +135,7 @@ impl ReadIndexQueue {
         [self.peer, self.incarnation, counter].iter().flat_map(|n| n.to_le_bytes()).collect()
     }
 
-    fn counter_of(&self, context: &[u8]) -> Option<u64> {
+    fn read_context_counter(&self, context: &[u8]) -> Option<u64> {
         let (prefix, counter) = context.split_at_checked(16)?;
         let counter = u64::from_le_bytes(counter.try_into().ok()?);
         (prefix == &self.context(counter)[..16]).then_some(counter)

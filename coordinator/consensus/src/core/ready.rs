@@ -20,7 +20,7 @@ impl RaftCore {
                     self.told.by(&message);
                     out.send_append(message, self.config.max_append_bytes);
                 }
-                MessageType::MsgHeartbeat => out.send(&self.tell_shared(message)),
+                MessageType::MsgHeartbeat => out.send(&self.attach_replicated_index(message)),
                 _ => out.send(&message),
             }
         }
@@ -37,7 +37,7 @@ impl RaftCore {
         }
         if !ready.snapshot().is_empty() {
             // The metadata was encoded by `tail::name` and validated when the snapshot was offered.
-            if let Some(mut mark) = tail::mark_of(ready.snapshot()) {
+            if let Some(mut mark) = tail::parse_snapshot_meta(ready.snapshot()) {
                 mark.received = true;
                 self.raw.mut_store().restore(&mark);
                 self.members = Arc::new(mark.members.clone());
@@ -60,12 +60,12 @@ impl RaftCore {
             self.write(items, out);
         }
         self.apply(ready.take_committed_entries(), out);
-        self.reads.confirmed(ready.take_read_states(), &mut out.answers);
+        self.reads.complete_confirmed_reads(ready.take_read_states(), &mut out.answers);
 
         let number = ready.number();
         let mut messages = ready.take_persisted_messages();
         if self.synced < self.written {
-            messages.retain_mut(|message| !self.say_at_once(message, out));
+            messages.retain_mut(|message| !self.send_without_waiting_for_disk(message, out));
         }
         self.raw.advance_append_async(ready);
         bytes += (messages.len() * size_of::<Message>()) as u64;
@@ -104,7 +104,7 @@ impl RaftCore {
     /// Sends `message` without waiting for the disk if it promises nothing about durable state, and
     /// returns whether it did. The leader must hear from its followers even while they are busy
     /// writing.
-    fn say_at_once(&self, message: &mut Message, out: &mut RaftOutputs) -> bool {
+    fn send_without_waiting_for_disk(&self, message: &mut Message, out: &mut RaftOutputs) -> bool {
         match message.get_msg_type() {
             // The reported commit index gates membership changes, so it must not be reported before
             // it would survive a restart.
@@ -220,7 +220,7 @@ impl RaftCore {
         }
         self.raw.advance_apply_to(index);
         self.restoring = self.restoring.filter(|restoring| *restoring > index);
-        self.forget_shared();
+        self.evict_replicated_entries();
     }
 }
 
@@ -251,7 +251,7 @@ mod tests {
             commit: 1,
             applied: 1,
             applied_term: 1,
-            members: Members::of_voters(voters),
+            members: Members::with_only_voters(voters),
             entries,
             snapshot: None,
         };
@@ -465,7 +465,7 @@ mod tests {
 
     /// Offers `core` a snapshot at `index` and reports it as downloaded.
     fn receive(core: &mut RaftCore, index: u64) -> RaftOutputs {
-        let mark = SnapshotMeta::of(index, 2, Members::of_voters(vec![1, 2, 3]), b"state");
+        let mark = SnapshotMeta::of(index, 2, Members::with_only_voters(vec![1, 2, 3]), b"state");
         let mut message = Message { from: 2, to: 1, term: 2, ..Message::default() };
         message.set_msg_type(MessageType::MsgSnapshot);
         message.set_snapshot(tail::name(&mark));

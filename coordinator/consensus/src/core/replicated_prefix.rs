@@ -19,12 +19,12 @@ impl RaftCore {
     }
 
     /// Adds the fully replicated index to a leader's heartbeat.
-    pub(super) fn tell_shared(&mut self, heartbeat: Message) -> Message {
-        self.forget_shared();
+    pub(super) fn attach_replicated_index(&mut self, heartbeat: Message) -> Message {
+        self.evict_replicated_entries();
         Message { index: self.shared(), ..heartbeat }
     }
 
-    pub(super) fn hear_shared(&mut self, mut heartbeat: Message) {
+    pub(super) fn handle_heartbeat_replicated_index(&mut self, mut heartbeat: Message) {
         let shared = std::mem::take(&mut heartbeat.index);
         // Sanity check: an index that all members have must be in this peer's log too.
         let is_true =
@@ -32,15 +32,15 @@ impl RaftCore {
         self.step_raft(heartbeat);
         if is_true && shared > self.shared {
             self.shared = shared;
-            self.forget_shared();
+            self.evict_replicated_entries();
         }
     }
 
     /// Evicts fully replicated entries from memory. Unapplied entries are kept, because they have
     /// yet to be read.
-    pub(super) fn forget_shared(&mut self) {
+    pub(super) fn evict_replicated_entries(&mut self) {
         let shared = self.shared().min(self.applied);
-        self.raw.mut_store().forget_until(shared);
+        self.raw.mut_store().drop_entries_through(shared);
     }
 }
 
@@ -64,7 +64,7 @@ mod tests {
                     commit: 1,
                     applied: 1,
                     applied_term: 1,
-                    members: Members::of_voters(vec![1, 2, 3]),
+                    members: Members::with_only_voters(vec![1, 2, 3]),
                     entries: Vec::new(),
                     snapshot: None,
                 };

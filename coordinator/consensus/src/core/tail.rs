@@ -65,7 +65,7 @@ impl LogTail {
     }
 
     /// Drops the entries up to and including `index`, but remembers the last one's term.
-    pub(super) fn forget_until(&mut self, index: u64) {
+    pub(super) fn drop_entries_through(&mut self, index: u64) {
         while self.entries.front().is_some_and(|first| first.index <= index) {
             if let Some(first) = self.entries.pop_front() {
                 self.before = (first.index, first.term);
@@ -75,13 +75,13 @@ impl LogTail {
 
     /// Records a new snapshot and drops the entries up to the previous one. A peer that needs them
     /// is sent the new snapshot.
-    pub(super) fn snapshot_saved(&mut self, mark: &SnapshotMeta) {
+    pub(super) fn record_saved_snapshot(&mut self, mark: &SnapshotMeta) {
         // A newer snapshot may have been received in the meantime.
         if self.snapshot.as_ref().is_some_and(|known| known.index >= mark.index) {
             return;
         }
         if let Some(older) = self.snapshot.replace(mark.clone()) {
-            self.forget_until(older.index);
+            self.drop_entries_through(older.index);
         }
     }
 
@@ -180,13 +180,13 @@ pub(super) fn name(mark: &SnapshotMeta) -> Snapshot {
 
 /// Extracts the metadata from a raft-rs `Snapshot`. Returns `None` if it is malformed or
 /// inconsistent.
-pub(super) fn mark_of(snapshot: &Snapshot) -> Option<SnapshotMeta> {
+pub(super) fn parse_snapshot_meta(snapshot: &Snapshot) -> Option<SnapshotMeta> {
     let mut mark = SnapshotMeta::decode(&mut FieldReader::new(&snapshot.data)).ok()?;
     let metadata = snapshot.get_metadata();
     let members = Members::from_raft(metadata.get_conf_state());
     let same =
         (mark.index, mark.term) == (metadata.index, metadata.term) && mark.members == members;
-    let same = same && mark.members.are_possible();
+    let same = same && mark.members.is_valid_membership();
     mark.received = true;
     same.then_some(mark)
 }

@@ -79,7 +79,7 @@ impl RaftCore {
 
     /// Returns whether a snapshot is consistent with the local committed log: at the commit index
     /// itself, the terms must match.
-    pub(super) fn can_follow(&self, mark: &SnapshotMeta) -> bool {
+    pub(super) fn is_snapshot_consistent_with_log(&self, mark: &SnapshotMeta) -> bool {
         let log = &self.raw.raft.raft_log;
         mark.index != log.committed || log.match_term(mark.index, mark.term)
     }

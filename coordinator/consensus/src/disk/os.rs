@@ -26,11 +26,11 @@ const DESCRIPTOR_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Calls `open`, retrying for up to `within` while file descriptors are exhausted, which is not a
 /// disk failure. `open` must return raw OS errors: those from `fs-err` carry no errno.
-fn open_soon<T>(within: Duration, open: impl Fn() -> io::Result<T>) -> io::Result<T> {
+fn open_with_fd_retry<T>(within: Duration, open: impl Fn() -> io::Result<T>) -> io::Result<T> {
     let begun = Instant::now();
     loop {
         match open() {
-            Err(error) if lacks_descriptor(&error) && begun.elapsed() < within => {
+            Err(error) if is_fd_exhaustion(&error) && begun.elapsed() < within => {
                 thread::sleep(DESCRIPTOR_RETRY_INTERVAL);
             }
             opened => return opened,
@@ -43,7 +43,7 @@ const ENFILE: i32 = 23;
 /// This process's limit on open files has been reached.
 const EMFILE: i32 = 24;
 
-fn lacks_descriptor(error: &io::Error) -> bool {
+fn is_fd_exhaustion(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(EMFILE | ENFILE))
 }
 
@@ -98,14 +98,14 @@ impl Disk for OsDisk {
     fn create(&self, path: &Path) -> io::Result<Box<dyn DiskFile>> {
         let mut options = File::options();
         options.read(true).write(true).create(true).truncate(true).mode(0o600);
-        let file = open_soon(DESCRIPTOR_TIMEOUT, || options.open(path))?;
+        let file = open_with_fd_retry(DESCRIPTOR_TIMEOUT, || options.open(path))?;
         Ok(Box::new(OsFile(file)))
     }
 
     fn open(&self, path: &Path) -> io::Result<Box<dyn DiskFile>> {
         let mut options = File::options();
         options.read(true).write(true);
-        let file = open_soon(DESCRIPTOR_TIMEOUT, || options.open(path))?;
+        let file = open_with_fd_retry(DESCRIPTOR_TIMEOUT, || options.open(path))?;
         Ok(Box::new(OsFile(file)))
     }
 
@@ -119,7 +119,7 @@ impl Disk for OsDisk {
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
-        for entry in open_soon(DESCRIPTOR_TIMEOUT, || dir.read_dir())? {
+        for entry in open_with_fd_retry(DESCRIPTOR_TIMEOUT, || dir.read_dir())? {
             names.push(entry?.file_name().to_string_lossy().into_owned());
         }
         names.sort();
@@ -127,7 +127,7 @@ impl Disk for OsDisk {
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        open_soon(DESCRIPTOR_TIMEOUT, || File::options().read(true).open(dir))?.sync_all()
+        open_with_fd_retry(DESCRIPTOR_TIMEOUT, || File::options().read(true).open(dir))?.sync_all()
     }
 }
 
@@ -190,7 +190,7 @@ mod tests {
         let tries = Cell::new(0);
         let refuse = |number: i32, times: u32| {
             tries.set(0);
-            open_soon(Duration::from_secs(60), || {
+            open_with_fd_retry(Duration::from_secs(60), || {
                 tries.set(tries.get() + 1);
                 if tries.get() > times { Ok(()) } else { Err(io::Error::from_raw_os_error(number)) }
             })
@@ -199,8 +199,9 @@ mod tests {
         assert_eq!(tries.get(), 3);
         let denied = refuse(13, 2).expect_err("it will not get better");
         assert_eq!((denied.kind(), tries.get()), (io::ErrorKind::PermissionDenied, 1));
-        let never =
-            open_soon(Duration::ZERO, || Err::<(), _>(io::Error::from_raw_os_error(ENFILE)));
-        assert!(lacks_descriptor(&never.expect_err("none came")));
+        let never = open_with_fd_retry(Duration::ZERO, || {
+            Err::<(), _>(io::Error::from_raw_os_error(ENFILE))
+        });
+        assert!(is_fd_exhaustion(&never.expect_err("none came")));
     }
 }

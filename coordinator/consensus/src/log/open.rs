@@ -71,7 +71,8 @@ pub(crate) fn sequences(disk: &dyn Disk, dir: &Path) -> Result<Vec<u64>, StartEr
             return Err(StartError::Io { what: "listing", path: dir.to_owned(), source });
         }
     };
-    let mut found: Vec<u64> = names.iter().filter_map(|name| segment::sequence_of(name)).collect();
+    let mut found: Vec<u64> =
+        names.iter().filter_map(|name| segment::parse_segment_sequence(name)).collect();
     found.sort_unstable();
     Ok(found)
 }

@@ -204,7 +204,7 @@ mod tests {
             ..Entry::default()
         };
         let all = vec![
-            WalItem::Genesis(Members::of_voters(vec![1, 2])),
+            WalItem::Genesis(Members::with_only_voters(vec![1, 2])),
             WalItem::Started { incarnation: 4 },
             WalItem::Generation(9),
             WalItem::Vote { term: 3, vote: 2 },
@@ -215,7 +215,7 @@ mod tests {
                 term: 2,
                 bytes: 10,
                 digest: [3; 32],
-                members: Members::of_voters(vec![1]),
+                members: Members::with_only_voters(vec![1]),
                 received: true,
             }),
         ];

@@ -145,7 +145,7 @@ impl RecoveredWal {
     }
 
     /// Returns whether the log holds every entry from `index + 1` to its end.
-    pub(crate) fn continues(&self, index: u64) -> bool {
+    pub(crate) fn has_all_entries_after(&self, index: u64) -> bool {
         match self.entries.first() {
             Some(first) => first.index <= index + 1 && index <= self.last_index(),
             None => index == self.last_index(),
@@ -169,7 +169,12 @@ mod tests {
         }
         let terms: Vec<_> = log.entries.iter().map(|e| (e.index, e.term)).collect();
         assert_eq!(terms, [(2, 1), (3, 2)]);
-        assert!(log.continues(1) && log.continues(3) && !log.continues(0) && !log.continues(4));
+        assert!(
+            log.has_all_entries_after(1)
+                && log.has_all_entries_after(3)
+                && !log.has_all_entries_after(0)
+                && !log.has_all_entries_after(4)
+        );
     }
 
     #[test]
@@ -193,9 +198,9 @@ mod tests {
     #[test]
     fn wal_metadata_round_trips_through_its_items() {
         let mut head = WalMetadata::default();
-        head.note(&WalItem::Genesis(Members::of_voters(vec![3])));
+        head.note(&WalItem::Genesis(Members::with_only_voters(vec![3])));
         for index in [4, 8, 12] {
-            let members = Members::of_voters(vec![3]);
+            let members = Members::with_only_voters(vec![3]);
             head.note(&WalItem::Snapshot(SnapshotMeta {
                 index,
                 members,
@@ -209,7 +214,7 @@ mod tests {
     }
 
     fn received(index: u64, term: u64) -> WalItem {
-        let members = Members::of_voters(vec![3]);
+        let members = Members::with_only_voters(vec![3]);
         WalItem::Snapshot(SnapshotMeta {
             index,
             term,
@@ -231,7 +236,11 @@ mod tests {
             log.add(item).expect("possible");
         }
         assert_eq!(indexes(&log), [(600, 2), (601, 2)]);
-        assert!(!log.continues(100) && log.continues(599) && log.continues(601));
+        assert!(
+            !log.has_all_entries_after(100)
+                && log.has_all_entries_after(599)
+                && log.has_all_entries_after(601)
+        );
         assert!(log.add(entry(99, 3)).is_err(), "older than what was received");
     }
 
@@ -244,6 +253,6 @@ mod tests {
         assert_eq!((indexes(&log), log.last_index()), (vec![], 3));
         log.add(entry(4, 2)).expect("possible");
         assert_eq!(indexes(&log), [(4, 2)]);
-        assert!(log.continues(3) && !log.continues(2));
+        assert!(log.has_all_entries_after(3) && !log.has_all_entries_after(2));
     }
 }

@@ -101,7 +101,7 @@ pub(crate) fn file_name(sequence: u64) -> String {
 }
 
 /// Parses the sequence number from a segment's file name. Returns `None` for other names.
-pub(crate) fn sequence_of(name: &str) -> Option<u64> {
+pub(crate) fn parse_segment_sequence(name: &str) -> Option<u64> {
     let digits = name.strip_suffix(".log")?;
     (digits.len() == 16 && digits.bytes().all(|b| b.is_ascii_digit()))
         .then(|| digits.parse().ok())?
@@ -162,9 +162,9 @@ mod tests {
 
     #[test]
     fn only_segment_file_names_parse_as_sequence_numbers() {
-        assert_eq!(sequence_of(&file_name(42)), Some(42));
+        assert_eq!(parse_segment_sequence(&file_name(42)), Some(42));
         for name in ["reserve.log", "42.log", "0000000000000042.tmp", "000000000000004x.log"] {
-            assert_eq!(sequence_of(name), None, "{name}");
+            assert_eq!(parse_segment_sequence(name), None, "{name}");
         }
     }
 }

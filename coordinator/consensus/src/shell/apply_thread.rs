@@ -92,7 +92,7 @@ impl<S: StateMachine> ApplyThread<S> {
             }
             ApplyMessage::SnapshotNow { anew } => {
                 if anew {
-                    self.applier.not_kept();
+                    self.applier.record_snapshot_corruption();
                 }
                 self.save_snapshot();
             }
@@ -104,7 +104,7 @@ impl<S: StateMachine> ApplyThread<S> {
                         self.raft.leave(DriverMessage::Input(RaftInput::SnapshotSaved(mark)));
                     }
                     None => {
-                        self.applier.not_saved();
+                        self.applier.record_snapshot_save_failure();
                         self.save_again_at = Some(Instant::now() + SNAPSHOT_RETRY_INTERVAL);
                     }
                 }
@@ -179,7 +179,7 @@ impl<S: StateMachine> ApplyThread<S> {
             Ok(helper) => self.saving = Some(helper),
             Err(error) => {
                 tracing::warn!(%error, "no thread to save a snapshot; trying again");
-                self.applier.not_saved();
+                self.applier.record_snapshot_save_failure();
                 self.save_again_at = Some(Instant::now() + SNAPSHOT_RETRY_INTERVAL);
             }
         }

@@ -264,9 +264,9 @@ impl<R: Send + 'static> RaftDriver<R> {
         }
     }
 
-    fn hand_to_apply(&mut self, all: Vec<ApplyItem>) {
+    fn send_to_applier(&mut self, all: Vec<ApplyItem>) {
         if !all.is_empty() {
-            let batch = all.into_iter().map(|what| self.with_pending(what)).collect();
+            let batch = all.into_iter().map(|what| self.pair_with_pending_proposal(what)).collect();
             self.apply.push(ApplyMessage::Batch(batch));
         }
     }
@@ -279,7 +279,7 @@ impl<R: Send + 'static> RaftDriver<R> {
         // leader is waiting for them.
         let mut apply = outputs.apply;
         if self.core.role() == RaftRole::Leader {
-            self.hand_to_apply(std::mem::take(&mut apply));
+            self.send_to_applier(std::mem::take(&mut apply));
         }
         if let Some(transport) = &self.config.transport {
             for envelope in outputs.messages {
@@ -292,7 +292,7 @@ impl<R: Send + 'static> RaftDriver<R> {
             self.state.queued += bytes;
             self.log.push(LogThreadMessage::Write(write));
         }
-        self.hand_to_apply(apply);
+        self.send_to_applier(apply);
         for answer in outputs.answers {
             match answer {
                 RaftResponse::Refused { id, error } => {
@@ -332,7 +332,10 @@ impl<R: Send + 'static> RaftDriver<R> {
 
     /// Pairs a committed item with the proposal waiting for it. A membership change is already
     /// complete at this point, so its caller is notified here.
-    fn with_pending(&mut self, what: ApplyItem) -> (ApplyItem, Option<PendingProposal<R>>) {
+    fn pair_with_pending_proposal(
+        &mut self,
+        what: ApplyItem,
+    ) -> (ApplyItem, Option<PendingProposal<R>>) {
         let pending = match &what {
             ApplyItem::Entry {
                 proposal: Some(id), body: EntryPayload::Members(members), ..

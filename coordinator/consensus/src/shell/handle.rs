@@ -73,11 +73,11 @@ impl PeerThreads {
         let serve =
             move || raft.serve(driver).map_err(|WorkerPanicked| panicked("a step of the core"));
         self.raft = Some(spawn("raft", end.clone(), serve)?);
-        self.begin_writer("raft-log", end, move || log.run())?;
-        self.begin_writer("raft-apply", end, move || apply.run())
+        self.spawn_writer_thread("raft-log", end, move || log.run())?;
+        self.spawn_writer_thread("raft-apply", end, move || apply.run())
     }
 
-    fn begin_writer(
+    fn spawn_writer_thread(
         &mut self,
         name: &'static str,
         end: &FatalCallback,
@@ -233,13 +233,13 @@ impl<R: Send + 'static> RaftHandle<R> {
 
     /// Transfers leadership to `peer`, if this peer is the leader. `peer` must be an active voter
     /// and catch up within a second.
-    pub fn hand_over_to(&self, peer: PeerId) {
+    pub fn transfer_leadership_to(&self, peer: PeerId) {
         self.raft.leave(DriverMessage::Input(RaftInput::HandOverTo(peer)));
     }
 
     /// Sets whether this peer abstains from leadership. An abstaining peer neither campaigns nor
     /// accepts a transfer. A current leader remains leader until it calls `hand_over`.
-    pub fn abstain(&self, abstains: bool) {
+    pub fn set_abstaining(&self, abstains: bool) {
         self.raft.leave(DriverMessage::Input(RaftInput::Abstain(abstains)));
     }
 
@@ -371,7 +371,7 @@ impl RaftInputSender {
     }
 
     /// Reports whether the snapshot offered to `to` arrived. Idempotent.
-    pub fn snapshot_sent(&self, to: PeerId, arrived: bool) {
+    pub fn report_snapshot_delivery(&self, to: PeerId, arrived: bool) {
         (self.0)(RaftInput::SnapshotSent { to, arrived });
     }
 }

@@ -76,7 +76,7 @@ impl<R: Send + 'static> LogThread<R> {
                         self.held_to = write.number;
                         self.held.extend(write.items);
                     }
-                    LogThreadMessage::ReserveMade(made) => self.reserve_made(made)?,
+                    LogThreadMessage::ReserveMade(made) => self.handle_reserve_allocation(made)?,
                 }
             }
             self.write()?;
@@ -100,7 +100,7 @@ impl<R: Send + 'static> LogThread<R> {
                 Err(AppendError::Fatal(fatal)) => return Err(fatal),
                 Err(AppendError::NoRoom { written }) => {
                     self.held.drain(..written);
-                    self.say_room();
+                    self.report_disk_space();
                 }
             }
             if named {
@@ -152,7 +152,7 @@ impl<R: Send + 'static> LogThread<R> {
         }
     }
 
-    fn reserve_made(&mut self, made: io::Result<()>) -> Result<(), FatalError> {
+    fn handle_reserve_allocation(&mut self, made: io::Result<()>) -> Result<(), FatalError> {
         self.making_reserve = None;
         match made {
             Ok(()) => (self.log.reserve, self.refused) = (true, false),
@@ -163,11 +163,11 @@ impl<R: Send + 'static> LogThread<R> {
             }
             Err(error) => return Err(FatalError::new("making a segment in", &self.log.dir, error)),
         }
-        self.say_room();
+        self.report_disk_space();
         Ok(())
     }
 
-    fn say_room(&self) {
+    fn report_disk_space(&self) {
         self.raft.leave(self.room());
     }
 

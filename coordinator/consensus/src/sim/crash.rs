@@ -42,7 +42,7 @@ pub(super) fn after(world: &SimFileSystem, plan: &CrashMode) -> SimFileSystem {
     for op in &world.name_ops {
         let keep = match plan {
             CrashMode::KeepNothing => false,
-            CrashMode::Seeded(_) => coin.toss(),
+            CrashMode::Seeded(_) => coin.flip_coin(),
             CrashMode::KeepAll | CrashMode::Bytes(_) | CrashMode::Sectors(_) => true,
         };
         if keep {
@@ -68,7 +68,7 @@ pub(super) fn after(world: &SimFileSystem, plan: &CrashMode) -> SimFileSystem {
                 CrashMode::Bytes(count) => count.saturating_sub(passed).min(piece.len()),
                 CrashMode::Sectors(mask) if sector < 64 && mask >> sector & 1 == 1 => piece.len(),
                 CrashMode::Sectors(_) => 0,
-                CrashMode::Seeded(_) => piece.len() * usize::from(coin.toss()),
+                CrashMode::Seeded(_) => piece.len() * usize::from(coin.flip_coin()),
             };
             if keep > 0 {
                 put(file, offset, &piece[..keep]);
@@ -77,10 +77,10 @@ pub(super) fn after(world: &SimFileSystem, plan: &CrashMode) -> SimFileSystem {
             sector += 1;
         }
     }
-    survivors(world, names, bytes)
+    file_system_after_crash(world, names, bytes)
 }
 
-fn survivors(
+fn file_system_after_crash(
     world: &SimFileSystem,
     names: BTreeMap<std::path::PathBuf, u64>,
     mut bytes: BTreeMap<u64, Vec<u8>>,
@@ -111,7 +111,7 @@ fn survivors(
 struct CrashRng(u64);
 
 impl CrashRng {
-    fn toss(&mut self) -> bool {
+    fn flip_coin(&mut self) -> bool {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;
         z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

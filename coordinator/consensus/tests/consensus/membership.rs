@@ -128,7 +128,7 @@ fn f18_resizing_between_one_and_three_peers_tolerates_loss_of_any_non_leader() {
     net.change(3, MembershipChange::Remove(net.members[others[0]].id));
     net.rounds_until("its leave", |net| {
         let members = net.members[leader].peer.as_ref().map(|peer| peer.status().members);
-        members.is_some_and(|members| !members.are_joint())
+        members.is_some_and(|members| !members.is_joint_consensus())
     });
     net.kill(others[0]);
     net.kill(others[1]);

@@ -62,7 +62,7 @@ pub(super) const CLOCKS_MS: u64 = 10 * 60_000;
 ///
 /// Scans everything that was archived while the run was in the state. The run's last events were
 /// archived together with it and precede it in the log.
-pub(crate) fn events_of(
+pub(crate) fn read_archived_run_events(
     store: &LocalStore,
     project: &ProjectName,
     archive: &Archive,
@@ -78,7 +78,7 @@ pub(crate) fn events_of(
         }
     }
     let mut found = Vec::new();
-    each_in(store, project, archive, from..offset + 1, |_, part| {
+    for_each_record_in_span(store, project, archive, from..offset + 1, |_, part| {
         if let ArchiveRecord::Event(event) = part
             && event.kind.run() == Some(run)
         {
@@ -90,7 +90,7 @@ pub(crate) fn events_of(
 }
 
 /// Visits, in order, the records of all segments that overlap `span`, starting at `span.start`.
-pub(super) fn each_in<E: From<ArchiveError>>(
+pub(super) fn for_each_record_in_span<E: From<ArchiveError>>(
     store: &LocalStore,
     project: &ProjectName,
     archive: &Archive,
@@ -99,7 +99,7 @@ pub(super) fn each_in<E: From<ArchiveError>>(
 ) -> Result<(), E> {
     let from = span.start;
     for segment in segments_in(store, project, archive, span)? {
-        each_of(store, project, &segment, from, &mut visit)?;
+        for_each_record_in_segment(store, project, &segment, from, &mut visit)?;
     }
     Ok(())
 }
@@ -117,7 +117,7 @@ pub(crate) fn segments_in(
 }
 
 /// Visits the records of `segment` in order, starting at offset `from`.
-pub(crate) fn each_of<E: From<ArchiveError>>(
+pub(crate) fn for_each_record_in_segment<E: From<ArchiveError>>(
     store: &LocalStore,
     project: &ProjectName,
     segment: &SegmentRef,

@@ -25,7 +25,7 @@ pub(crate) fn revision(text: &str) -> Option<RevisionRef> {
 
 /// Returns the revisions that a run's deploy stages created. The logs of those stages are the logs
 /// of the replicas.
-pub(crate) fn made_by<'a>(
+pub(crate) fn revisions_created_by<'a>(
     run: &Run,
     tasks: impl Iterator<Item = &'a Arc<Task>>,
 ) -> Vec<RevisionRef> {

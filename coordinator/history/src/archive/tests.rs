@@ -9,7 +9,7 @@ use runyard_test_state::StateFixture;
 use runyard_types::{Outcome, ProjectName, RunName, TimestampMs};
 
 use super::format::ArchiveError;
-use super::read::{each_in, run_at};
+use super::read::{for_each_record_in_span, run_at};
 use super::rewrite::rewrite;
 use super::write::append;
 
@@ -55,7 +55,7 @@ fn archive_reads_back_across_segments_from_any_offset() {
         let from = skipped.checked_sub(1).map_or(0, |before| ends[before]);
         let mut places: Vec<u64> = Vec::new();
         let mut count = 0;
-        each_in(&store, &project, &archive, from..u64::MAX, |place, part| {
+        for_each_record_in_span(&store, &project, &archive, from..u64::MAX, |place, part| {
             count += 1;
             if let ArchiveRecord::Run(run) = part {
                 assert_eq!(run, past[(skipped + places.len()) % 3].0);
@@ -98,7 +98,7 @@ fn run_larger_than_one_blob_is_archived_across_several() {
         append(&store, &project, &archive, all, 7).expect("written");
     let archive = Archive { manifest: Some(manifest), end, ..archive };
     let mut places = Vec::new();
-    each_in(&store, &project, &archive, 0..u64::MAX, |place, part| {
+    for_each_record_in_span(&store, &project, &archive, 0..u64::MAX, |place, part| {
         if matches!(part, ArchiveRecord::Run(_)) {
             places.push(place);
         }
@@ -125,7 +125,7 @@ fn deleting_archived_runs_leaves_gaps_and_preserves_offsets() {
     }
     let read = |archive: &Archive| {
         let mut all = Vec::new();
-        each_in(&store, &project, archive, 0..u64::MAX, |offset, part| {
+        for_each_record_in_span(&store, &project, archive, 0..u64::MAX, |offset, part| {
             all.push((offset, part.run().expect("a run").number));
             Ok::<_, ArchiveError>(())
         })

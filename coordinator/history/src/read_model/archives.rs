@@ -16,7 +16,7 @@ use super::progress::ReadModelMeta;
 use super::row::RunRow;
 use super::write::{BATCH, ReadModelBatch};
 use crate::archive::format::ArchiveError;
-use crate::archive::read::{each_of, segments_in};
+use crate::archive::read::{for_each_record_in_segment, segments_in};
 
 /// Interval between retries of corrupt or lost blobs.
 pub(crate) const RETRY_INTERVAL: Duration = Duration::from_secs(60);
@@ -126,7 +126,7 @@ impl ArchiveImporter<'_> {
         let Self { db, meta, state, store, .. } = self;
         let mut batch = ReadModelBatch::new(db, meta.clone());
         let mut parts = 0;
-        each_of(store, project, segment, from, |offset, part| {
+        for_each_record_in_segment(store, project, segment, from, |offset, part| {
             if parts == BATCH {
                 let full = std::mem::replace(
                     &mut batch,
@@ -140,8 +140,8 @@ impl ArchiveImporter<'_> {
                 // A deleted run stays in the archive until the archive is rewritten.
                 ArchiveRecord::Run(run) if state.is_archived(project, &run.name) => {
                     let key = keys::run(project, run.created_at.0, run.uid);
-                    batch.forget_events(project, &run.name);
-                    batch.run(project, &RunRow::of_archived(&run, offset), key)
+                    batch.remove_archived_run_events(project, &run.name);
+                    batch.run(project, &RunRow::for_archived_run(&run, offset), key)
                 }
                 ArchiveRecord::Run(_) | ArchiveRecord::Task(_) | ArchiveRecord::Replica(_) => {
                     Ok(())

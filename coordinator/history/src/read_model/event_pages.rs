@@ -221,7 +221,7 @@ fn signs(events: &[Arc<Event>]) -> Vec<u8> {
     let mut signs = BTreeSet::new();
     for kind in events.iter().map(|event| &event.kind) {
         let run = kind.run().map(ToString::to_string);
-        signs.extend([run, own_subject(kind)].iter().flatten().map(|subject| sign(subject)));
+        signs.extend([run, non_run_subject(kind)].iter().flatten().map(|subject| sign(subject)));
     }
     signs.into_iter().flatten().collect()
 }
@@ -231,7 +231,7 @@ fn has(signs: &[u8], is_wanted: impl Fn(&SubjectHash) -> bool) -> bool {
 }
 
 /// Returns an event's subject, unless that is a part of the event's run.
-fn own_subject(kind: &EventKind) -> Option<String> {
+fn non_run_subject(kind: &EventKind) -> Option<String> {
     let is_of_run = kind.run().is_some() && !matches!(kind, EventKind::VersionRegistered { .. });
     (!is_of_run).then(|| kind.subject())
 }

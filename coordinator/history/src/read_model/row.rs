@@ -41,7 +41,7 @@ impl RunRow {
         }
     }
 
-    pub(super) fn of_archived(run: &Run, offset: u64) -> Self {
+    pub(super) fn for_archived_run(run: &Run, offset: u64) -> Self {
         // An empty state is enough: a finished run's cost is recorded in its stages, so no task is
         // read.
         let summary = run_summary::run_summary(&State::default(), run).encode_to_vec();

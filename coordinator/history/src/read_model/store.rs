@@ -77,7 +77,7 @@ impl ReadModel {
         };
         match open(dir) {
             Ok(db) => model.with(|writer| writer.db = Some(db)),
-            Err(error) => model.mend(&error),
+            Err(error) => model.handle_catch_up_error(&error),
         }
         model
     }
@@ -166,7 +166,7 @@ impl ReadModel {
 
     /// Handles an error from `catch_up`. Rebuilds the read model only if its own files are at
     /// fault.
-    pub(crate) fn mend(&self, error: &ReadModelError) {
+    pub(crate) fn handle_catch_up_error(&self, error: &ReadModelError) {
         match error {
             ReadModelError::Archive(error) => {
                 let error = error_chain(error);
@@ -195,7 +195,7 @@ impl ReadModel {
                 error = error_chain(error), dir = %self.dir.display(), aside = %aside.display(),
                 "the read model is broken; it is set aside and rebuilt, nothing else is affected"
             );
-            remove_old_asides(&self.dir);
+            prune_quarantined_databases(&self.dir);
             if self.dir.exists()
                 && let Err(error) = fs_err::rename(&self.dir, &aside)
             {
@@ -315,11 +315,11 @@ fn has_room(dir: &Path) -> bool {
     let has_some = statvfs(there).map_or(true, |found| {
         found.blocks_available().saturating_mul(found.fragment_size()) >= ROOM_BYTES
     });
-    has_some && try_room(&there.join(".room")).is_ok()
+    has_some && probe_free_space(&there.join(".room")).is_ok()
 }
 
 /// Writes `ROOM_BYTES` to a temporary file, which is removed even if the write fails.
-fn try_room(path: &Path) -> io::Result<()> {
+fn probe_free_space(path: &Path) -> io::Result<()> {
     let mut file = fs_err::File::create(path)?;
     fs_err::remove_file(path)?;
     io::copy(&mut io::repeat(0).take(ROOM_BYTES), &mut file)?;
@@ -411,7 +411,7 @@ fn aside(dir: &Path) -> PathBuf {
 
 /// Removes old corrupt databases to make way for one more, so that repeated corruption cannot fill
 /// the disk with copies.
-fn remove_old_asides(dir: &Path) {
+fn prune_quarantined_databases(dir: &Path) {
     let (Some(parent), Some(name)) = (dir.parent(), dir.file_name()) else { return };
     let prefix = format!("{}.broken-", name.to_string_lossy());
     let Ok(entries) = fs_err::read_dir(parent) else { return };

@@ -125,7 +125,7 @@ impl ReadModelFixture {
         let written = append(&self.store, &project, &archive, parts, at_ms).expect("it is written");
         let runs: Vec<RunName> = over.iter().map(|run| run.name.clone()).collect();
         let events_to = state.events.last().map_or((0, 0), |(number, _)| *number);
-        let (from, copies) = (archive.end, state.copy_of(&project, &runs));
+        let (from, copies) = (archive.end, state.archived_runs_digest(&project, &runs));
         let command = ArchiveRuns {
             project,
             runs: runs.clone(),

@@ -10,7 +10,7 @@ use super::query::{EventQueryResult, RunQuery};
 use super::row::RunRow;
 use super::store::{self, ReadModel};
 use super::testing::ReadModelFixture;
-use crate::archive::read::{events_of, run_at};
+use crate::archive::read::{read_archived_run_events, run_at};
 
 type QueryResults = (EventQueryResult, EventQueryResult, Vec<RunRow>, Vec<RunRow>);
 
@@ -268,7 +268,7 @@ fn f10_corrupt_truncated_or_deleted_read_model_is_rebuilt_identically() {
                 Some(bytes) => std::fs::write(damaged.join(&name), bytes).expect("it is written"),
             }
             let model = ReadModel::open(&damaged);
-            let was_rebuilt = world.recover(&model) || aside_count(keep.path()) > 0;
+            let was_rebuilt = world.recover(&model) || quarantined_database_count(keep.path()) > 0;
             rebuilt += u32::from(was_rebuilt);
             tried += 1;
             assert_eq!(answers(&model, &world), before, "{} was damaged", name.display());
@@ -283,7 +283,7 @@ fn f10_corrupt_truncated_or_deleted_read_model_is_rebuilt_identically() {
     assert!(tried > 15 && rebuilt > 3, "{rebuilt} of {tried} were rebuilt");
 }
 
-fn aside_count(dir: &Path) -> usize {
+fn quarantined_database_count(dir: &Path) -> usize {
     let entries = std::fs::read_dir(dir).expect("the folder").flatten();
     entries.filter(|entry| entry.file_name().to_string_lossy().contains("broken-")).count()
 }
@@ -305,7 +305,7 @@ fn f10_lost_read_model_rows_are_detected_and_corrupt_copies_are_bounded() {
         drop(db);
         let model = ReadModel::open(&dir);
         // Once space is available again, queries must no longer report a full disk.
-        model.mend(&ReadModelError::Full);
+        model.handle_catch_up_error(&ReadModelError::Full);
         let found = world.catch_up(&model).expect_err("a row is missing");
         assert!(found.to_string().contains("pages of events where"), "{found}");
         assert!(
@@ -314,7 +314,7 @@ fn f10_lost_read_model_rows_are_detected_and_corrupt_copies_are_bounded() {
         );
         assert!(world.recover(&model));
         assert_eq!(answers(&model, &world), before);
-        assert_eq!(aside_count(keep.path()), 1);
+        assert_eq!(quarantined_database_count(keep.path()), 1);
     }
 }
 
@@ -327,9 +327,13 @@ fn f8_read_model_treats_full_disk_as_transient_not_corruption() {
     world.catch_up(&model).expect("it follows");
     let before = answers(&model, &world);
     let no_room = sled::Error::Io(std::io::ErrorKind::StorageFull.into());
-    model.mend(&no_room.into());
+    model.handle_catch_up_error(&no_room.into());
     assert_eq!(answers(&model, &world), before, "it answers meanwhile");
-    assert_eq!((aside_count(keep.path()), model.rebuilt_ms()), (0, 0), "nothing was broken");
+    assert_eq!(
+        (quarantined_database_count(keep.path()), model.rebuilt_ms()),
+        (0, 0),
+        "nothing was broken"
+    );
     // Simulate an exhausted quota: the disk reports free space but rejects writes.
     fs_err::create_dir(dir.join(".room")).expect("made");
     let full = world.catch_up(&model).expect_err("nothing can be written");
@@ -339,7 +343,11 @@ fn f8_read_model_treats_full_disk_as_transient_not_corruption() {
     world.history(5);
     world.catch_up(&model).expect("there is room here");
     assert_eq!(answers(&model, &world).2.len(), 10);
-    assert_eq!((aside_count(keep.path()), model.rebuilt_ms()), (0, 0), "its rows were whole");
+    assert_eq!(
+        (quarantined_database_count(keep.path()), model.rebuilt_ms()),
+        (0, 0),
+        "its rows were whole"
+    );
 }
 
 #[test]
@@ -358,7 +366,11 @@ fn briefly_held_lock_does_not_trigger_read_model_rebuild() {
     let model = ReadModel::open(&dir);
     late.join().expect("it lets go");
     world.catch_up(&model).expect("the rows are whole");
-    assert_eq!((aside_count(keep.path()), model.rebuilt_ms()), (0, 0), "nothing was broken");
+    assert_eq!(
+        (quarantined_database_count(keep.path()), model.rebuilt_ms()),
+        (0, 0),
+        "nothing was broken"
+    );
 }
 
 #[test]
@@ -391,7 +403,7 @@ fn rebuilt_read_model_includes_archived_runs() {
         let place = model.place(&world.project, &name.to_string()).expect("an answer");
         let known = place.expect("it is archived");
         let archive = &world.state.archives[&world.project];
-        let told = events_of(&world.store, &world.project, archive, name, known);
+        let told = read_archived_run_events(&world.store, &world.project, archive, name, known);
         let told: Vec<_> = told.expect("read").iter().map(|event| event.kind.name()).collect();
         assert!(told.starts_with(&["run.submitted"]) && told.contains(&"run.finished"), "{told:?}");
         let (run, tasks) =

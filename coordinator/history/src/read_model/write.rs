@@ -130,7 +130,7 @@ impl<'a> ReadModelBatch<'a> {
 
     /// Removes a deleted run and its events.
     fn forget(&mut self, project: &ProjectName, run: &RunName) -> Result<(), ReadModelError> {
-        self.forget_events(project, run);
+        self.remove_archived_run_events(project, run);
         let name = keys::name(project, &run.to_string());
         if let Some(key) = self.db.get(&name)? {
             self.rows.remove(name);
@@ -141,7 +141,7 @@ impl<'a> ReadModelBatch<'a> {
     }
 
     /// Removes the events of an archived run.
-    pub(super) fn forget_events(&mut self, project: &ProjectName, run: &RunName) {
+    pub(super) fn remove_archived_run_events(&mut self, project: &ProjectName, run: &RunName) {
         self.gone.entry(project.clone()).or_default().insert(run.clone());
     }
 

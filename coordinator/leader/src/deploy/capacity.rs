@@ -12,7 +12,7 @@ use runyard_state::entity::{Deployment, Eligibility, Liveness, Revision, Revisio
 use runyard_state::{AdvanceRevision, Command, EventKind, RevisionStep, State};
 use runyard_types::{DeploymentName, DurationMs, Parent, ProjectName, Resources, TaskKey};
 
-use super::may_go;
+use super::can_retire_warm_revision;
 use crate::scheduling::demands::{demand, demands};
 use crate::scheduling::placement::{cluster, emptied, without};
 use crate::soft_state::LeaderSoftState;
@@ -54,7 +54,9 @@ fn retire(
     });
     let mut warm: Vec<(&Arc<Deployment>, &Revision)> = warm.collect();
     warm.sort_by_key(|(_, revision)| revision.since);
-    warm.retain(|(deployment, revision)| may_go(live, state, deployment, revision));
+    warm.retain(|(deployment, revision)| {
+        can_retire_warm_revision(live, state, deployment, revision)
+    });
     let limits = PassOptions { now_ms: state.clock.wall.0, ..PassOptions::default() };
     warm.into_iter().find_map(|(deployment, revision)| {
         let then =
@@ -90,7 +92,7 @@ fn replace(
         if !queue.iter().any(|demand| is_of(&demand.key, deployment, rolling.number)) {
             return None;
         }
-        let copies = |revision: &Revision| copies_of(deployment, revision);
+        let copies = |revision: &Revision| replica_demands(deployment, revision);
         let is_early = now.0.saturating_sub(rolling.since.0) < TIMEOUT.0;
         let all = if is_early { whole(state, now) } else { emptied(cluster(state)) };
         if fit(&all, &[copies(serving), copies(rolling)].concat()) {
@@ -107,7 +109,7 @@ fn replace(
 }
 
 /// Returns a warning for the submitter if the fleet cannot fit two revisions of the deployment.
-pub fn no_room_for_both(
+pub fn rollout_capacity_warning(
     state: &State,
     project: &ProjectName,
     stage: &Stage,
@@ -118,14 +120,14 @@ pub fn no_room_for_both(
     let next = deployment.newest() + 1;
     let in_container = stage.image.is_some();
     let new = copies(deployment, next, &stage.resources, in_container, deploy.replicas);
-    let old = copies_of(deployment, serving);
+    let old = replica_demands(deployment, serving);
     // Use only the current capacity, because unavailable nodes may never return.
     let fleet = emptied(cluster(state));
     // A revision that does not fit even alone is reported like any other stage that does not fit.
     if !fit(&fleet, &new) || fit(&fleet, &[old, new].concat()) {
         return None;
     }
-    let measured = match last_start(state, project, &deploy.name) {
+    let measured = match last_startup_duration(state, project, &deploy.name) {
         Some(took) => {
             format!(": the last start took {took}, and so would a rollback, which is a cold one")
         }
@@ -139,7 +141,11 @@ pub fn no_room_for_both(
 
 /// Returns how long the most recent revision to become ready took to start, if the state still has
 /// its events.
-fn last_start(state: &State, project: &ProjectName, name: &DeploymentName) -> Option<DurationMs> {
+fn last_startup_duration(
+    state: &State,
+    project: &ProjectName,
+    name: &DeploymentName,
+) -> Option<DurationMs> {
     let mut ready = None;
     for event in state.events.values().rev().filter(|event| event.project.as_ref() == Some(project))
     {
@@ -170,7 +176,7 @@ fn last_start(state: &State, project: &ProjectName, name: &DeploymentName) -> Op
 }
 
 /// Returns a scheduler demand for each of a revision's replicas, whether or not they exist.
-fn copies_of(deployment: &Deployment, revision: &Revision) -> Vec<Demand> {
+fn replica_demands(deployment: &Deployment, revision: &Revision) -> Vec<Demand> {
     let spec = &revision.spec;
     copies(deployment, revision.number, &spec.resources, spec.image.is_some(), spec.replicas)
 }
@@ -347,7 +353,7 @@ mod tests {
         env
     }
 
-    fn let_take(env: &mut StateFixture, eligibility: Eligibility) {
+    fn set_fixture_eligibility(env: &mut StateFixture, eligibility: Eligibility) {
         env.ok(Command::SetEligibility(SetEligibility {
             node: "n2".parse().expect("a name"),
             eligibility,
@@ -369,7 +375,7 @@ mod tests {
         node.devices[0].unhealthy = Some("Xid 79".into());
     }
 
-    fn makes_room(env: &StateFixture) -> bool {
+    fn frees_capacity(env: &StateFixture) -> bool {
         made(env).is_some_and(|(revision, step, _)| (revision, step) == (2, RevisionStep::MakeRoom))
     }
 
@@ -378,14 +384,14 @@ mod tests {
         for what in ["cordoned", "lost", "broken"] {
             let mut env = spare();
             match what {
-                "cordoned" => let_take(&mut env, Eligibility::Cordoned),
+                "cordoned" => set_fixture_eligibility(&mut env, Eligibility::Cordoned),
                 "lost" => lose(&mut env),
                 _ => break_device(&mut env),
             }
             env.deploy(1, None);
             assert_eq!(made(&env), None, "{what} a moment ago");
             env.pass(TIMEOUT.0);
-            assert!(makes_room(&env), "{what} for long: {:?}", made(&env));
+            assert!(frees_capacity(&env), "{what} for long: {:?}", made(&env));
         }
     }
 
@@ -395,11 +401,11 @@ mod tests {
         lose(&mut env);
         env.pass(TIMEOUT.0);
         env.deploy(1, None);
-        assert!(makes_room(&env), "lost long before: {:?}", made(&env));
+        assert!(frees_capacity(&env), "lost long before: {:?}", made(&env));
         let mut env = spare();
-        let_take(&mut env, Eligibility::Draining);
+        set_fixture_eligibility(&mut env, Eligibility::Draining);
         env.deploy(1, None);
-        assert!(makes_room(&env), "being emptied: {:?}", made(&env));
+        assert!(frees_capacity(&env), "being emptied: {:?}", made(&env));
     }
 
     #[test]
@@ -409,7 +415,7 @@ mod tests {
         let stage = &pipeline.stages[0];
         let runyard_pipeline::StageKind::Deploy(deploy) = &stage.kind else { panic!("{stage:?}") };
         let told = |env: &StateFixture| {
-            no_room_for_both(&env.state, &ProjectName::default_project(), stage, deploy)
+            rollout_capacity_warning(&env.state, &ProjectName::default_project(), stage, deploy)
         };
         let warning = told(&serving(1)).expect("a warning");
         assert!(

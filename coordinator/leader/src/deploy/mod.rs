@@ -95,7 +95,7 @@ fn follow(state: &State, deployment: &Deployment) -> Option<Command> {
         model_root: version.root,
         // If a secret was deleted, keep the old references: the replicas then fail with an error
         // that names it.
-        secrets: secrets_now(state, &deployment.project, serving.spec.secrets.keys())
+        secrets: current_secret_revisions(state, &deployment.project, serving.spec.secrets.keys())
             .unwrap_or_else(|_| serving.spec.secrets.clone()),
         ..serving.spec.clone()
     };
@@ -123,7 +123,7 @@ fn begin(read: ReadText<'_>, state: &State, key: &TaskKey) -> Option<Command> {
     {
         return None;
     }
-    let made = permissions::still_deploys(state, run)
+    let made = permissions::check_owner_may_deploy(state, run)
         .and_then(|()| spec(read, state, run, stage, deploy, task));
     match made {
         Ok(spec) => Some(Command::Deploy(Box::new(Deploy {
@@ -139,7 +139,7 @@ fn begin(read: ReadText<'_>, state: &State, key: &TaskKey) -> Option<Command> {
 }
 
 /// Returns the current revision number of each named secret.
-fn secrets_now<'a>(
+fn current_secret_revisions<'a>(
     state: &State,
     project: &ProjectName,
     names: impl Iterator<Item = &'a SecretName>,
@@ -199,7 +199,7 @@ fn spec(
         port: deploy.port,
         command: deploy.run.clone(),
         env: variables,
-        secrets: secrets_now(state, &run.project, stage.secrets.iter())?,
+        secrets: current_secret_revisions(state, &run.project, stage.secrets.iter())?,
         resources: stage.resources.clone(),
         replicas: deploy.replicas,
         ready_path: deploy.ready.path.clone(),
@@ -260,7 +260,7 @@ fn judge(
     }
     match revision.state {
         RevisionState::Starting => {
-            if let Some(reason) = broken_replica(state, deployment, revision) {
+            if let Some(reason) = permanent_replica_failure(state, deployment, revision) {
                 return (report(RevisionOutcome::Failed { reason }), None);
             }
             if let Some(failed) = reports.iter().find(|report| report.failed) {
@@ -281,7 +281,7 @@ fn judge(
             (ready.then(|| advance(to)).flatten(), Some(1_000))
         }
         RevisionState::Canary => {
-            if let Some(reason) = broken_replica(state, deployment, revision) {
+            if let Some(reason) = permanent_replica_failure(state, deployment, revision) {
                 let affected = errors;
                 return (report(RevisionOutcome::RolledBack { reason, affected }), None);
             }
@@ -306,8 +306,8 @@ fn judge(
                 .revisions
                 .iter()
                 .any(|other| other.number > revision.number && other.state == RevisionState::Warm);
-            let over =
-                elapsed >= revision.spec.keep_warm.0 && may_go(live, state, deployment, revision);
+            let over = elapsed >= revision.spec.keep_warm.0
+                && can_retire_warm_revision(live, state, deployment, revision);
             let over = over || newer;
             (over.then(|| advance(RevisionStep::Retire)).flatten(), Some(1_000))
         }
@@ -318,7 +318,7 @@ fn judge(
 /// Returns whether a warm revision can be retired because every gateway reports its successor as
 /// healthy. A gateway that has rolled back on its own, and not reported that yet, sends all its
 /// traffic to the warm revision.
-fn may_go(
+fn can_retire_warm_revision(
     live: &LeaderSoftState,
     state: &State,
     deployment: &Deployment,
@@ -335,12 +335,17 @@ fn may_go(
         .values()
         .filter(|node| !node.gateway.is_empty() && node.liveness != Liveness::Lost);
     gateways.all(|node| {
-        live.revision_at(&node.name, &key).is_some_and(|said| said.ready && !said.rolled_back)
+        live.node_revision_report(&node.name, &key)
+            .is_some_and(|said| said.ready && !said.rolled_back)
     })
 }
 
 /// Returns the reason if one of the revision's replicas has ended permanently.
-fn broken_replica(state: &State, deployment: &Deployment, revision: &Revision) -> Option<String> {
+fn permanent_replica_failure(
+    state: &State,
+    deployment: &Deployment,
+    revision: &Revision,
+) -> Option<String> {
     state
         .replicas(&deployment.project, &deployment.name, revision.number)
         .find(|task| task.state.is_final())

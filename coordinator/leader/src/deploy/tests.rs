@@ -141,7 +141,7 @@ fn said(number: u32) -> RevisionReport {
 
 fn say(live: &LeaderSoftState, deployment: &Deployment, report: RevisionReport) {
     let key = (deployment.project.clone(), deployment.name.clone(), report.revision);
-    live.set_revision(&gateway(), key, report);
+    live.set_revision_report(&gateway(), key, report);
 }
 
 /// Returns the command that is due for a revision long after its last change.

@@ -77,7 +77,7 @@ pub(super) fn told(
 
 /// Calls `told` for the other workers of a gang whose attempt ends with worker `key`, because their
 /// last checkpoints may not be committed yet.
-pub(super) fn told_by_others(
+pub(super) fn ingest_gang_checkpoints(
     ctx: &impl LeaderContext,
     state: &State,
     key: &WorkerKey,
@@ -92,7 +92,7 @@ pub(super) fn told_by_others(
 }
 
 /// Returns whether a report has checkpoint information that is not in the state yet.
-pub(crate) fn has_news(
+pub(crate) fn has_new_checkpoint_info(
     state: &State,
     key: &WorkerKey,
     attempt: &Attempt,
@@ -186,12 +186,12 @@ pub fn complaint(
             again.step
         ));
     }
-    never_whole(attempt, reports).filter(|_| progress.last.is_none())
+    incomplete_checkpoints_warning(attempt, reports).filter(|_| progress.last.is_none())
 }
 
 /// Returns a warning if there are several checkpoints but none that all workers saved. With only
 /// one checkpoint, the other workers may be about to save their parts.
-fn never_whole(attempt: &Attempt, reports: &[WorkerReport]) -> Option<String> {
+fn incomplete_checkpoints_warning(attempt: &Attempt, reports: &[WorkerReport]) -> Option<String> {
     let mut told = BTreeSet::new();
     for (rank, report) in reports.iter().enumerate() {
         told.extend(report.checkpoints.iter().map(|saved| (saved.step.as_str(), rank)));

@@ -42,7 +42,7 @@ pub fn hello(
     seen_at: Option<IpAddr>,
 ) -> Result<NodeHello, Status> {
     let inventory = hello.inventory.clone().unwrap_or_default();
-    let reach = match state.knows_ways_between_nodes() {
+    let reach = match state.records_node_connectivity() {
         true => reach(state, &node, &inventory, seen_at),
         false => NodeReachability::default(),
     };
@@ -67,15 +67,15 @@ pub fn hello(
         reach,
         platform: inventory.platform,
         mounts: inventory.mounts,
-        containers: match state.runs_containers() {
+        containers: match state.supports_container_stages() {
             true => size_limits::reason(&inventory.containers),
             false => String::new(),
         },
-        until: (inventory.until_ms > 0 && state.knows_ends_of_nodes())
+        until: (inventory.until_ms > 0 && state.supports_node_end_times())
             .then_some(TimestampMs(inventory.until_ms)),
         // Drop malformed taints, which no toleration could match. The agent has already validated
         // them.
-        taints: match state.has_taints() {
+        taints: match state.supports_taints() {
             true => inventory.taints.iter().filter_map(|taint| taint.parse().ok()).collect(),
             false => Default::default(),
         },

@@ -19,7 +19,7 @@ pub fn named(state: &State, devices: &[Device]) -> Vec<NodeDevice> {
         let is_well = device.health.is_empty() || device.health == "ok";
         let mut unhealthy = (!is_well).then(|| size_limits::reason(&device.health));
         let mut busy = (!device.busy.is_empty()).then(|| size_limits::reason(&device.busy));
-        if !state.hears_devices() {
+        if !state.records_device_updates() {
             unhealthy = unhealthy.or(busy.take().map(|user| format!("busy ({user})")));
         }
         NodeDevice {
@@ -31,9 +31,13 @@ pub fn named(state: &State, devices: &[Device]) -> Vec<NodeDevice> {
             unhealthy,
             busy,
             sign: Some(&device.sign)
-                .filter(|sign| !sign.is_empty() && state.hears_devices())
+                .filter(|sign| !sign.is_empty() && state.records_device_updates())
                 .map(|sign| size_limits::reason(sign)),
-            versions: if state.hears_devices() { versions(device) } else { Default::default() },
+            versions: if state.records_device_updates() {
+                versions(device)
+            } else {
+                Default::default()
+            },
         }
     };
     // Skip a device whose instances (such as MIG slices) are offered instead of it.
@@ -55,7 +59,7 @@ fn versions(device: &Device) -> DeviceVersions {
 
 /// Returns the device usage that an attempt's workers sent in their final reports.
 pub(super) fn used(state: &State, reports: &[WorkerReport]) -> Vec<DeviceUse> {
-    if !state.hears_devices() {
+    if !state.records_device_updates() {
         return Vec::new();
     }
     let uses = (0..).zip(reports).flat_map(|(rank, report)| {

@@ -20,7 +20,7 @@ pub(crate) fn follows(
     let runs = worker.phase == WorkerPhase::Running && report.phase == Phase::Running as i32;
     let is_news = worker.idle.is_some() == report.idle.is_empty();
     let is_wanted = attempt.outcome.is_none() && attempt.stop.is_none();
-    if !(state.hears_devices() && runs && is_news && is_wanted) {
+    if !(state.records_device_updates() && runs && is_news && is_wanted) {
         return None;
     }
     let reason = size_limits::reason(&report.idle);

@@ -17,10 +17,14 @@ use crate::session;
 use crate::soft_state::LeaderSoftState;
 
 /// Records a node's gateway reports on revisions.
-pub fn note_revisions(live: &LeaderSoftState, node: &NodeName, reports: Vec<RevisionReport>) {
+pub fn record_revision_reports(
+    live: &LeaderSoftState,
+    node: &NodeName,
+    reports: Vec<RevisionReport>,
+) {
     for report in reports {
         if let Some(key) = session::revision_key(&report) {
-            live.set_revision(node, key, report);
+            live.set_revision_report(node, key, report);
         }
     }
 }
@@ -70,7 +74,7 @@ pub fn ingest_reports(
             continue;
         }
         ctx.live().grant(node, &key.attempt.task.project);
-        ctx.live().set_worker(key.clone(), report.clone());
+        ctx.live().set_worker_report(key.clone(), report.clone());
         // A prefetched worker has run, so its predecessors are gone. Their final reports arrive in
         // this batch or soon after, and the liveness monitor then ingests this report again.
         if attempt.after.is_some() && has_run(&report) && !has_room(&view.state, attempt, &gone) {
@@ -102,8 +106,13 @@ pub fn ingest_reports(
             match finish(ctx, &view.state, &key, attempt) {
                 Some(FinishAction::Now(finish)) => {
                     let state = &view.state;
-                    let others =
-                        checkpoints::told_by_others(ctx, state, &key, attempt, &mut commands);
+                    let others = checkpoints::ingest_gang_checkpoints(
+                        ctx,
+                        state,
+                        &key,
+                        attempt,
+                        &mut commands,
+                    );
                     // A finished attempt accepts no more checkpoints. If another attempt may resume
                     // from them, wait until all are recorded; the liveness monitor ingests this
                     // report again.
@@ -299,7 +308,7 @@ mod tests {
     }
 
     /// Returns how a gang of two finishes after both workers are released with these reports.
-    fn end_of_gang(told: [WorkerReport; 2]) -> Box<FinishAttempt> {
+    fn finish_gang_with_reports(told: [WorkerReport; 2]) -> Box<FinishAttempt> {
         let mut env = StateFixture::new();
         env.node("n1", &[]);
         env.node("n2", &[]);
@@ -340,7 +349,7 @@ mod tests {
     #[test]
     fn f43_gang_workers_that_never_started_end_with_empty_complete_logs() {
         let never_began = || WorkerReport { exit: None, ..ended("error", "", 0) };
-        let end = end_of_gang([never_began(), never_began()]);
+        let end = finish_gang_with_reports([never_began(), never_began()]);
         assert_eq!(end.log_ends, [0, 0], "there is nothing that its agent could close");
     }
 
@@ -351,17 +360,17 @@ mod tests {
             ..ended("cancelled", "worker 1 ended: exit status 1", 2)
         };
         let failed = || ended("failure", "exit status 1", 1);
-        let end = end_of_gang([stopped("GPU 0: XID 79"), failed()]);
+        let end = finish_gang_with_reports([stopped("GPU 0: XID 79"), failed()]);
         let outcome = Outcome::Ended { cause: Cause::Error, reason: "GPU 0: XID 79".into() };
         assert_eq!((end.outcome, end.decisive), (outcome, Some(0)));
-        let end = end_of_gang([stopped(""), failed()]);
+        let end = finish_gang_with_reports([stopped(""), failed()]);
         let outcome = Outcome::Ended { cause: Cause::Failure, reason: "exit status 1".into() };
         assert_eq!((end.outcome, end.decisive), (outcome, Some(1)));
     }
 
     /// Returns how a gang finishes when its two workers publish different contents for `output`.
-    fn end_with_two(output: &str) -> Box<FinishAttempt> {
-        end_of_gang(["one", "other"].map(|bytes| {
+    fn finish_gang_with_conflicting_output(output: &str) -> Box<FinishAttempt> {
+        finish_gang_with_reports(["one", "other"].map(|bytes| {
             let root = Digest::of(bytes.as_bytes()).to_string();
             let output = Output { name: output.into(), root, ..Output::default() };
             WorkerReport { outputs: vec![output], ..ended("", "", 1) }
@@ -371,7 +380,7 @@ mod tests {
     #[test]
     fn gang_model_and_results_outputs_come_from_first_worker() {
         for output in ["model", "results"] {
-            let end = end_with_two(output);
+            let end = finish_gang_with_conflicting_output(output);
             assert_eq!(end.outcome, Outcome::Succeeded, "{output}");
             assert_eq!(end.result.outputs[output].root, Digest::of(b"one"));
         }
@@ -379,7 +388,7 @@ mod tests {
 
     #[test]
     fn conflicting_gang_output_fails_attempt_and_names_both_workers() {
-        let end = end_with_two("rows");
+        let end = finish_gang_with_conflicting_output("rows");
         assert!(end.result.outputs.is_empty());
         match end.outcome {
             Outcome::Ended { cause: Cause::Failure, reason } => {

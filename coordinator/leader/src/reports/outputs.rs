@@ -33,7 +33,7 @@ pub(super) fn gather(
     let project = &task.project;
     let mut outputs = BTreeMap::new();
     for (name, mut parts) in left {
-        parts.retain(|(rank, _)| *rank == 0 || is_of_all(state, task, &name));
+        parts.retain(|(rank, _)| *rank == 0 || is_collected_from_all_workers(state, task, &name));
         for (_, part) in &parts {
             check(ctx, project, &name, part.root)?;
         }
@@ -60,7 +60,7 @@ pub(super) fn gather(
 /// Otherwise only the first worker's part counts, although others may have published one too: by
 /// writing to `$RUNYARD_RESULTS` in a stage that is not an evaluation, or because an older
 /// coordinator asked them to.
-fn is_of_all(state: &State, task: &TaskKey, output: &str) -> bool {
+fn is_collected_from_all_workers(state: &State, task: &TaskKey, output: &str) -> bool {
     let stage = || {
         let run = state.run(&task.project, task.run()?)?;
         run.pipeline.stage(state.tasks.get(task)?.stage.as_ref()?.as_str())

@@ -117,8 +117,8 @@ pub fn leaving(
     let runs: Vec<(Arc<Run>, Vec<Arc<Task>>)> =
         own.map(|run| (Arc::clone(run), state.tasks_of(run).cloned().collect())).collect();
     let names: Vec<RunName> = runs.iter().map(|(run, _)| run.name.clone()).collect();
-    let copies = state.copy_of(&project, &names);
-    let all = state.archives_all();
+    let copies = state.archived_runs_digest(&project, &names);
+    let all = state.supports_replica_archive_and_run_delete();
     Some(ArchiveBatch { project, archive, runs, copies, events, events_to, replicas, all })
 }
 

@@ -51,7 +51,7 @@ struct ArchivableReplicas<'a> {
 
 /// Returns the replicas to archive from every project that has accumulated enough attempts.
 pub(super) fn old(state: &State, stuck: &BTreeSet<ProjectName>) -> Vec<ReplicaToArchive> {
-    if !state.archives_all() {
+    if !state.supports_replica_archive_and_run_delete() {
         return Vec::new();
     }
     let mut found: BTreeMap<&ProjectName, ArchivableReplicas<'_>> = BTreeMap::new();
@@ -65,7 +65,7 @@ pub(super) fn old(state: &State, stuck: &BTreeSet<ProjectName>) -> Vec<ReplicaTo
             own.into_iter().flatten()
         });
         for task in tasks {
-            if let Some(to) = state.replica_may_leave(task) {
+            if let Some(to) = state.last_archivable_attempt(task) {
                 let own = found.entry(project).or_default();
                 let going = task.attempts.iter().filter(|attempt| attempt.number <= to);
                 own.attempts += going.count();
@@ -76,7 +76,7 @@ pub(super) fn old(state: &State, stuck: &BTreeSet<ProjectName>) -> Vec<ReplicaTo
     let enough = found.into_values().filter(|own| own.attempts >= ATTEMPTS_BATCH);
     let each = enough.flat_map(|own| own.replicas.into_iter().take(REPLICAS_MAX));
     let replica = |(task, to): (&Arc<Task>, u32)| {
-        let copy = state.copy_of_attempts(task, to);
+        let copy = state.archived_attempts_digest(task, to);
         ReplicaToArchive { task: Arc::clone(task), to, copy }
     };
     each.map(replica).collect()

@@ -11,7 +11,7 @@ use runyard_state::entity::{ResolvedSource, Task};
 use runyard_types::{DurationMs, Parent, STAGE_GRACE, TaskKey};
 
 use super::failed_placements::failed_placements;
-use crate::permissions::still_submits;
+use crate::permissions::check_owner_may_submit;
 
 /// Maximum number of tasks considered in one pass. Considering more would only delay the result.
 const DEMANDS_MAX: usize = 4_096;
@@ -49,7 +49,7 @@ pub(crate) fn demands(state: &State, now: DurationMs, of_stage_max: usize) -> De
 
 /// Returns the whole queue as one pass would consider it, always including `task` if it may be
 /// placed now.
-pub fn queue_with(state: &State, now: DurationMs, task: &TaskKey) -> Vec<Demand> {
+pub fn queue_including_task(state: &State, now: DurationMs, task: &TaskKey) -> Vec<Demand> {
     gather(state, now, usize::MAX, Some(task)).list
 }
 
@@ -65,7 +65,11 @@ fn gather(
     let mut first = state.queued.first().cloned();
     while let Some(key) = first {
         let mut taken = 0;
-        let mut left = if is_let(state, &key) { room_of(state, &key) } else { Some(0) };
+        let mut left = if owner_may_run_tasks(state, &key) {
+            remaining_parallelism(state, &key)
+        } else {
+            Some(0)
+        };
         let last = TaskKey { index: Some(u32::MAX), ..key.clone() };
         for key in state.queued.range(key..=last.clone()) {
             if taken >= of_stage_max {
@@ -78,7 +82,7 @@ fn gather(
                 next = Some(next.map_or(wait, |other| other.min(wait)));
                 continue;
             }
-            if !task.attempts.is_empty() && !state.is_let_go(task) {
+            if !task.attempts.is_empty() && !state.has_no_blocking_attempt(task) {
                 continue;
             }
             match &mut left {
@@ -93,7 +97,9 @@ fn gather(
     }
     // Add tasks whose attempt is lost. They count as running until a replacement is placed.
     let lost = state.replaceable.keys().filter_map(|key| state.tasks.get(key));
-    let lost = lost.filter(|task| state.is_let_go(task) && is_let(state, &task.key));
+    let lost = lost.filter(|task| {
+        state.has_no_blocking_attempt(task) && owner_may_run_tasks(state, &task.key)
+    });
     ready.extend(lost.map(|task| (0, task)));
     ready.sort_by_key(urgency);
     if ready.len() > DEMANDS_MAX {
@@ -117,7 +123,7 @@ fn gather(
         for demand in &mut found.list {
             let Some(room) = state.rooms.get(&demand.key) else { continue };
             demand.promised.clone_from(&room.nodes);
-            demand.is_made_room = state.is_being_made(room);
+            demand.is_made_room = state.is_preemption_in_progress(room);
         }
     }
     found.next = next.map(Duration::from_millis);
@@ -158,22 +164,22 @@ fn share<'a>(
 
 /// Returns whether the owner of the task's run may still run tasks. Replicas do not depend on who
 /// deployed them.
-pub(super) fn is_let(state: &State, key: &TaskKey) -> bool {
+pub(super) fn owner_may_run_tasks(state: &State, key: &TaskKey) -> bool {
     let run = key.run().and_then(|run| state.run(&key.project, run));
-    run.is_none_or(|run| still_submits(state, run).is_ok())
+    run.is_none_or(|run| check_owner_may_submit(state, run).is_ok())
 }
 
 /// Returns how many more of the stage's tasks its parallelism limit allows to run, or `None` if
 /// there is no limit.
-fn room_of(state: &State, key: &TaskKey) -> Option<u32> {
+fn remaining_parallelism(state: &State, key: &TaskKey) -> Option<u32> {
     let Parent::Stage { run, .. } = &key.parent else { return None };
     let task = state.tasks.get(key)?;
     let run = state.run(&key.project, run)?;
     let max = run.pipeline.stage(task.stage.as_ref()?.as_str())?.matrix.as_ref()?.max_parallel?;
-    Some(max.saturating_sub(active_of(state, key)))
+    Some(max.saturating_sub(active_stage_task_count(state, key)))
 }
 
-fn active_of(state: &State, key: &TaskKey) -> u32 {
+fn active_stage_task_count(state: &State, key: &TaskKey) -> u32 {
     let Parent::Stage { run, stage } = &key.parent else { return 0 };
     let progress = state.run(&key.project, run).and_then(|run| run.stages.get(stage));
     progress.map_or(0, |progress| progress.active)

@@ -24,7 +24,7 @@ type DrainedRevisions<'a> = Vec<(&'a ProjectName, &'a Parent)>;
 
 /// Returns commands that evict the workers that are due to leave draining nodes.
 pub(crate) fn evict(live: &LeaderSoftState, state: &State, now: DurationMs) -> Vec<Command> {
-    if !state.evicts() {
+    if !state.supports_eviction() {
         return Vec::new();
     }
     let draining = state.nodes.values().filter(|node| node.eligibility == Eligibility::Draining);
@@ -78,7 +78,8 @@ fn evict_from<'a>(
 pub fn evict_all(state: &State, node: &Node) -> Vec<Command> {
     let why = node.trouble.as_deref().unwrap_or("its host is about to go");
     let reason = format!("node {}: {why}", node.name);
-    let staying = node.workers.iter().filter(|key| state.evicts() && !is_leaving(state, key));
+    let staying =
+        node.workers.iter().filter(|key| state.supports_eviction() && !is_leaving(state, key));
     let evict =
         |key: &WorkerKey| EvictAttempt { attempt: key.attempt.clone(), reason: reason.clone() };
     staying.map(|key| Command::EvictAttempt(evict(key))).collect()
@@ -107,7 +108,7 @@ fn fate(live: &LeaderSoftState, state: &State, key: &WorkerKey) -> DrainAction {
     if attempt.stop.is_some() {
         return DrainAction::Stays("it was asked to leave");
     }
-    if attempt.started_at.is_none() || state.checkpoint_of(&task.key).is_some() {
+    if attempt.started_at.is_none() || state.stage_checkpoint_config(&task.key).is_some() {
         return DrainAction::Leaves;
     }
     let Parent::Revision { deployment, revision } = &task.key.parent else {
@@ -267,7 +268,7 @@ mod tests {
         let deployment = "digits".parse().expect("a name");
         let key = (ProjectName::default_project(), deployment, 2);
         let report = RevisionReport { revision: 2, ready_replicas, ..Default::default() };
-        live.set_revision(&n1(), key, report);
+        live.set_revision_report(&n1(), key, report);
     }
 
     fn named(asked: &[EvictAttempt]) -> Vec<String> {

@@ -8,14 +8,14 @@ use runyard_state::entity::{Attempt, Task, WorkerPhase};
 use runyard_state::{Command, State, StopAttempt};
 use runyard_types::{AttemptKey, Cause, DurationMs};
 
-use super::demands::{demand, demands, is_let};
+use super::demands::{demand, demands, owner_may_run_tasks};
 use super::placement::{OF_STAGE_MAX, cluster, give_back};
 
 /// Stops the survivors of at most one gang, because two gangs might be counting on the same
 /// capacity.
-pub(crate) fn regather(state: &State, now: DurationMs) -> Option<Command> {
+pub(crate) fn stop_gang_survivors(state: &State, now: DurationMs) -> Option<Command> {
     let mut lost = state.replaceable.iter().filter_map(|(key, reason)| {
-        let task = state.tasks.get(key).filter(|task| is_let(state, &task.key))?;
+        let task = state.tasks.get(key).filter(|task| owner_may_run_tasks(state, &task.key))?;
         // Anything left of an older attempt has already been asked to stop.
         let rest = state.holding(task).filter(|attempt| attempt.outcome.is_none())?;
         Some((task, rest, reason))
@@ -91,15 +91,15 @@ mod tests {
     fn f27_lost_gang_survivors_are_stopped_only_when_replacement_gang_fits() {
         let (mut env, other) = lost();
         let now = env.state.clock.elapsed;
-        assert_eq!(regather(&env.state, now), None, "n3 is taken: the rest may run on");
+        assert_eq!(stop_gang_survivors(&env.state, now), None, "n3 is taken: the rest may run on");
         env.finish(other, Outcome::Succeeded, 0, Default::default());
-        let Some(Command::StopAttempt(stop)) = regather(&env.state, now) else {
+        let Some(Command::StopAttempt(stop)) = stop_gang_survivors(&env.state, now) else {
             panic!("n2, which it has, and n3 would do");
         };
         assert_eq!(stop.attempt.to_string(), "gang-1/a.1");
         env.ok(Command::StopAttempt(stop));
         let ended = &env.state.tasks[&task("gang-1/a")];
         assert!(ended.attempts[0].outcome.is_some(), "nobody waits for n1 any more");
-        assert_eq!(regather(&env.state, now), None);
+        assert_eq!(stop_gang_survivors(&env.state, now), None);
     }
 }

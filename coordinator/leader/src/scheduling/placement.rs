@@ -233,7 +233,9 @@ pub fn cluster(state: &State) -> ClusterSnapshot {
                 taints: node.all_taints().into_iter().cloned().collect(),
                 labels: node.all_labels(),
                 left_ms: node.until.map(|until| until.since(state.clock.wall).0),
-                closes_ms: state.closes_at(node).map(|at| at.since(state.clock.wall).0),
+                closes_ms: state
+                    .next_maintenance_deadline(node)
+                    .map(|at| at.since(state.clock.wall).0),
                 tenants: Vec::new(),
             };
             (node.name.clone(), entry)
@@ -251,7 +253,10 @@ fn apart(node: &entity::Node) -> BTreeMap<String, String> {
     let wanted = std::iter::once(None).chain(node.networks.iter().map(|name| Some(name.as_str())));
     wanted
         .filter_map(|network| {
-            Some((network.unwrap_or_default().to_owned(), node.apart_in(network)?.clone()))
+            Some((
+                network.unwrap_or_default().to_owned(),
+                node.gang_unreachable_reason(network)?.clone(),
+            ))
         })
         .collect()
 }
@@ -264,7 +269,7 @@ fn gpu_quotas(state: &State) -> BTreeMap<ProjectName, GpuQuota> {
     if quotas.peek().is_none() {
         return BTreeMap::new();
     }
-    let (held, served) = (state.gpus_held(), state.gpus_served());
+    let (held, served) = (state.gpus_held(), state.replica_gpus_by_project());
     let count = |gpus: &BTreeMap<&ProjectName, u32>, project: &ProjectName| {
         gpus.get(project).copied().unwrap_or(0)
     };

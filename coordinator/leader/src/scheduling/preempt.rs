@@ -29,7 +29,7 @@ pub(super) fn make_room(
     fleet: &ClusterSnapshot,
     queue: &[Demand],
 ) -> Option<Vec<Command>> {
-    if !state.evicts() {
+    if !state.supports_eviction() {
         return None;
     }
     let class = |key: &TaskKey| {

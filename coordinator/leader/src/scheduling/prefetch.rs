@@ -72,7 +72,7 @@ pub(super) fn overdue(state: &State, now: DurationMs) -> Vec<Command> {
             if had_room < TIMEOUT.as_millis() as u64 {
                 continue;
             }
-            for key in behind_one(node, line.head) {
+            for key in attempts_queued_behind(node, line.head) {
                 if state.attempt(key).is_none_or(|(_, attempt)| attempt.stop.is_some()) {
                     continue;
                 }
@@ -94,11 +94,11 @@ pub(super) fn overdue(state: &State, now: DurationMs) -> Vec<Command> {
 
 /// Returns how many tasks like `task` may wait for one allocation.
 fn depth(state: &State, task: &Task) -> usize {
-    if took_less(state, task, MOMENT_MS) { CHAIN_MAX } else { DEPTH }
+    if recent_tasks_shorter_than(state, task, MOMENT_MS) { CHAIN_MAX } else { DEPTH }
 }
 
 /// Returns whether the recent tasks of the task's stage took less than `ms`.
-fn took_less(state: &State, task: &Task, ms: u64) -> bool {
+fn recent_tasks_shorter_than(state: &State, task: &Task, ms: u64) -> bool {
     let Parent::Stage { run, stage } = &task.key.parent else { return false };
     state
         .run(&task.key.project, run)
@@ -115,7 +115,7 @@ fn may_wait(state: &State, task: &Task) -> bool {
     // not just a prefetch.
     let is_queued = !state.replaceable.contains_key(&task.key);
     is_queued
-        && took_less(state, task, SHORT_MS)
+        && recent_tasks_shorter_than(state, task, SHORT_MS)
         && task.nodes == 1
         && task.resources.gpu.count == 0
         && !picky
@@ -137,7 +137,7 @@ fn ends(
     // at once.
     let usable = |node: &Node| {
         node.chains
-            && node.takes_work()
+            && node.accepts_new_work()
             && node.until.is_none()
             && !reserved.contains(&node.name)
             && node.all_taints().into_iter().all(|taint| task.resources.tolerates(taint))
@@ -192,14 +192,17 @@ fn lines<'a>(state: &'a State, node: &'a Node) -> impl Iterator<Item = AttemptCh
     node.workers.iter().filter_map(move |worker| {
         let head = &worker.attempt;
         let (_, room) = state.attempt(head).filter(|(_, attempt)| attempt.after.is_none())?;
-        let (waits, last) =
-            behind_one(node, head).fold((0, head), |(waits, _), behind| (waits + 1, behind));
+        let (waits, last) = attempts_queued_behind(node, head)
+            .fold((0, head), |(waits, _), behind| (waits + 1, behind));
         Some(AttemptChain { head, room, waits, last })
     })
 }
 
 /// Returns the attempts that wait behind `key`, in order.
-fn behind_one<'a>(node: &'a Node, key: &'a AttemptKey) -> impl Iterator<Item = &'a AttemptKey> {
+fn attempts_queued_behind<'a>(
+    node: &'a Node,
+    key: &'a AttemptKey,
+) -> impl Iterator<Item = &'a AttemptKey> {
     std::iter::successors(node.next.get(key), |behind| node.next.get(*behind)).take(CHAIN_MAX)
 }
 

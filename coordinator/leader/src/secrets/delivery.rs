@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use runyard_encryption::{EncryptionKey, open_secret};
+use runyard_encryption::{EncryptionKey, decrypt_secret};
 use runyard_pipeline::SecretName;
 use runyard_proto::agent::Secret;
 use runyard_state::State;
@@ -11,7 +11,7 @@ use runyard_state::entity::WorkerPhase;
 use runyard_types::{NodeName, Parent, WorkerKey};
 use tonic::Status;
 
-use crate::permissions::still_submits;
+use crate::permissions::check_owner_may_submit;
 
 /// Limit on the total size of one stage's secrets. The pipe that delivers them holds slightly more.
 const BYTES_MAX: usize = 1_000_000;
@@ -27,7 +27,7 @@ pub fn secrets_for(
     worker: &WorkerKey,
     key: impl FnOnce() -> Result<Arc<EncryptionKey>, Status>,
 ) -> Result<Vec<Secret>, Status> {
-    let names = granted(state, node, worker)?;
+    let names = authorized_secret_names(state, node, worker)?;
     let key = key()?;
     open(&key, state, worker, &names)
 }
@@ -35,7 +35,7 @@ pub fn secrets_for(
 /// Returns the names of the secrets that a node may receive for a worker. The node must be about to
 /// start the worker, the stage must name the secrets (A15, A16), and the run's owner must still be
 /// allowed to submit to the project (A24).
-fn granted(
+fn authorized_secret_names(
     state: &State,
     node: &NodeName,
     key: &WorkerKey,
@@ -58,7 +58,7 @@ fn granted(
         Parent::Stage { run, .. } => {
             let run = state.run(project, run);
             // The owner may have lost the role since the task was placed.
-            run.map_or(Ok(()), |run| still_submits(state, run))
+            run.map_or(Ok(()), |run| check_owner_may_submit(state, run))
                 .map_err(Status::failed_precondition)?;
             let stage = run
                 .zip(task)
@@ -89,7 +89,7 @@ fn open(
                 "project {project} has no secret {name} any more; {remedy}"
             ))
         })?;
-        let value = open_secret(key, project, name, &known.sealed).ok_or_else(|| {
+        let value = decrypt_secret(key, project, name, &known.sealed).ok_or_else(|| {
             Status::failed_precondition(format!(
                 "the secret {name} was sealed with another key than the group has now; {remedy}"
             ))
@@ -129,7 +129,7 @@ mod tests {
         env.submit(TWO);
         let first = |attempt: &AttemptKey| WorkerKey { attempt: attempt.clone(), rank: 0 };
         let ask = |env: &StateFixture, node: &str, key: &WorkerKey| {
-            let names = granted(&env.state, &node.parse().expect("a name"), key);
+            let names = authorized_secret_names(&env.state, &node.parse().expect("a name"), key);
             let names = names.map_err(|status| status.code())?;
             Ok::<_, Code>(names.iter().map(ToString::to_string).collect::<Vec<_>>())
         };
@@ -169,7 +169,7 @@ mod tests {
         let worker = WorkerKey { attempt: env.place("two-1/a", &["n1"]), rank: 0 };
         let mut ask = |disabled| {
             env.submitter(Role::Submitter, disabled);
-            granted(&env.state, &"n1".parse().expect("a name"), &worker)
+            authorized_secret_names(&env.state, &"n1".parse().expect("a name"), &worker)
         };
         assert_eq!(ask(false).expect("he may").len(), 1);
         let refused = ask(true).expect_err("he is gone");

@@ -1,6 +1,6 @@
 //! Validates a new secret and builds the command that stores it encrypted.
 
-use runyard_encryption::{EncryptionKey, Nonce, seal_by};
+use runyard_encryption::{EncryptionKey, Nonce, encrypt_secret_with_nonce};
 use runyard_pipeline::SecretName;
 use runyard_state::{SetSecret, State};
 use runyard_types::ProjectName;
@@ -52,7 +52,7 @@ pub fn set_secret(
     principal: String,
 ) -> Result<SetSecret, Status> {
     check(value)?;
-    let sealed = seal_by(nonce, key, &project, &name, value);
+    let sealed = encrypt_secret_with_nonce(nonce, key, &project, &name, value);
     let sealed = sealed.map_err(|error| Status::internal(error.to_string()))?;
     Ok(SetSecret { project, name, sealed, key: state.sealing_key(), principal })
 }

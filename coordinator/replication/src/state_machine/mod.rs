@@ -77,14 +77,14 @@ impl PublishedState {
     }
 
     /// Records whether a leader is currently known.
-    pub fn note_leader(&self, is_known: bool) {
+    pub fn record_leader_known(&self, is_known: bool) {
         let mut lost = self.lost.lock().unwrap_or_else(PoisonError::into_inner);
         *lost = if is_known { None } else { Some(lost.unwrap_or_else(Instant::now)) };
         self.was_led.fetch_or(is_known, Ordering::Relaxed);
     }
 
     /// Returns an upper bound on the time since this peer last had contact with a leader.
-    pub(crate) fn unled(&self) -> Duration {
+    pub(crate) fn leaderless_duration(&self) -> Duration {
         let lost = *self.lost.lock().unwrap_or_else(PoisonError::into_inner);
         UNNOTICED_MAX + lost.map_or(Duration::ZERO, |at| at.elapsed())
     }
@@ -94,10 +94,10 @@ impl PublishedState {
     pub(crate) fn age(&self) -> Duration {
         let is_lost = self.lost.lock().unwrap_or_else(PoisonError::into_inner).is_some();
         if !is_lost || self.was_led.load(Ordering::Relaxed) {
-            return self.unled();
+            return self.leaderless_duration();
         }
         let newest_ms = self.view().state.clock.newest.0;
-        Duration::from_millis(wall_ms().saturating_sub(newest_ms)).max(self.unled())
+        Duration::from_millis(wall_ms().saturating_sub(newest_ms)).max(self.leaderless_duration())
     }
 
     pub(crate) fn took(&self) -> MutexGuard<'_, Histogram> {
@@ -151,7 +151,7 @@ pub fn encode_state(state: State) -> Vec<u8> {
 }
 
 /// Returns an error message if this binary does not support the state version `version`.
-pub fn too_new(version: u32) -> Option<String> {
+pub fn unsupported_version_message(version: u32) -> Option<String> {
     (version > STATE_VERSION).then(|| {
         format!(
             "the state has version {version}, and this is version {} of runyard, which knows up to {STATE_VERSION}; start the version that wrote it, or a newer one. {WAY_BACK}",
@@ -230,7 +230,7 @@ impl StateMachine for RaftStateMachine {
             if let Command::HaltPeer(halt) = command
                 && halt.peer == self.own
             {
-                return Err(gone_wrong(halt));
+                return Err(divergence_error(halt));
             }
         }
         self.next = Some(entry);
@@ -297,14 +297,14 @@ impl StateMachine for RaftStateMachine {
             )));
         }
         self.state = form.state;
-        self.state.adopt_users();
+        self.state.migrate_legacy_token_holders();
         Ok(())
     }
 }
 
 /// Returns the error that permanently halts a diverged peer. Any of its responses could be wrong,
 /// and its snapshots hold the same state.
-fn gone_wrong(halt: &HaltPeer) -> CannotApply {
+fn divergence_error(halt: &HaltPeer) -> CannotApply {
     let HaltPeer { peer, index } = halt;
     CannotApply(format!(
         "at entry {index} the state of this coordinator was not that of the others, which go on without it. `runyard cluster replace {peer:016x}` puts a new one in its place; keep this directory for whoever looks for the cause"
@@ -331,10 +331,10 @@ mod tests {
         machine.apply(1, &[]);
         machine.publish(1);
         let year = Duration::from_secs(365 * 86_400);
-        published.note_leader(false);
-        assert!(published.age() > year && published.unled() < year);
-        published.note_leader(true);
-        published.note_leader(false);
+        published.record_leader_known(false);
+        assert!(published.age() > year && published.leaderless_duration() < year);
+        published.record_leader_known(true);
+        published.record_leader_known(false);
         assert!(published.age() < year, "it has all that was known to that leader");
     }
 

@@ -224,7 +224,7 @@ fn could_start(cluster: &ClusterSnapshot, demand: &Demand, kept: &[NodeName]) ->
             && node.cpu.0.saturating_sub(node.cpu_used.0) >= wanted.cpu.0
             && node.memory.0.saturating_sub(node.memory_used.0) >= wanted.memory.0;
         let networks: BTreeSet<String> = match node.networks.is_empty() {
-            true => [node.unnamed_network().to_owned()].into(),
+            true => [node.implicit_network().to_owned()].into(),
             false => node.networks.iter().cloned().collect(),
         };
         for network in networks.into_iter().filter(|_| good) {
@@ -381,7 +381,7 @@ proptest! {
                     availability: Availability::Open, apart: BTreeMap::new(), left_ms: None, closes_ms: None, ..node.clone() })
             }).collect(), ..ClusterSnapshot::default() };
             let alone = Demand { network: None, avoid: BTreeSet::new(), mounts: Vec::new(), container: false, ..demand.clone() };
-            let fits = runyard_scheduler::ever_fits(&cluster, &alone.resources, alone.nodes);
+            let fits = runyard_scheduler::check_ever_schedulable(&cluster, &alone.resources, alone.nodes);
             let placed = schedule(&empty, std::slice::from_ref(&alone), &LIMITS).placements;
             prop_assert_eq!(fits.is_ok(), !placed.is_empty());
         }

@@ -52,7 +52,7 @@ struct DiskSpace {
 }
 
 impl DiskSpace {
-    fn takes_packs(self) -> bool {
+    fn has_space_for_packs(self) -> bool {
         self.free >= PACK_BYTES_MAX.min(self.all / PART)
     }
 }
@@ -60,13 +60,13 @@ impl DiskSpace {
 #[cfg(test)]
 impl DiskMonitor {
     /// Returns a monitor that reports a full blob disk.
-    pub(crate) fn without_room_for_blobs() -> Self {
+    pub(crate) fn with_full_blob_disk() -> Self {
         let space = DiskSpace { all: 1 << 40, free: 0 };
         Self { blobs: Mutex::new(Some((space, Instant::now()))), ..Self::default() }
     }
 
     /// Returns a monitor whose blob directory last responded `silent` ago.
-    pub(crate) fn with_blobs_silent_for(silent: Duration) -> Self {
+    pub(crate) fn with_blob_dir_unresponsive_for(silent: Duration) -> Self {
         let at = Instant::now().checked_sub(silent).expect("the host is up for longer");
         let space = DiskSpace { all: 1 << 40, free: 1 << 40 };
         Self { blobs: Mutex::new(Some((space, at))), ..Self::default() }
@@ -107,7 +107,7 @@ impl DiskMonitor {
     /// Returns the status of the blob disk.
     pub(crate) fn blobs(&self) -> Option<DiskRoom> {
         let (space, at) = seen(&self.blobs)?;
-        let state = match space.takes_packs() {
+        let state = match space.has_space_for_packs() {
             _ if at.elapsed() > SILENT_MAX => AWAY,
             true => OK,
             false => FULL,
@@ -162,8 +162,9 @@ mod tests {
     #[test]
     fn f12_blob_disk_is_reported_unreachable_when_probe_stalls() {
         for (silent, state) in [(Duration::ZERO, OK), (SILENT_MAX * 2, AWAY)] {
-            let room =
-                DiskMonitor::with_blobs_silent_for(silent).blobs().expect("it was looked at");
+            let room = DiskMonitor::with_blob_dir_unresponsive_for(silent)
+                .blobs()
+                .expect("it was looked at");
             assert_eq!(room.state, state);
         }
     }
@@ -176,7 +177,7 @@ mod tests {
             (64 << 20, 4 << 20, true),
             (64 << 20, 3 << 20, false),
         ] {
-            assert_eq!(DiskSpace { all, free }.takes_packs(), takes, "{free} of {all}");
+            assert_eq!(DiskSpace { all, free }.has_space_for_packs(), takes, "{free} of {all}");
         }
     }
 }

@@ -11,7 +11,9 @@ const PAGE_BYTES: u64 = 4_096;
 pub(crate) fn limit() -> u64 {
     let machine = fs_err::read_to_string("/proc/meminfo").ok().and_then(|text| total(&text));
     let groups = fs_err::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    let limits = groups.lines().filter_map(|line| narrowest(Path::new("/sys/fs/cgroup"), line));
+    let limits = groups
+        .lines()
+        .filter_map(|line| lowest_cgroup_memory_limit(Path::new("/sys/fs/cgroup"), line));
     limits.chain(machine).min().unwrap_or(ASSUMED_BYTES)
 }
 
@@ -24,7 +26,7 @@ fn total(meminfo: &str) -> Option<u64> {
 
 /// Returns the lowest memory limit between the cgroup named by a line of `/proc/self/cgroup` and
 /// the root.
-fn narrowest(root: &Path, line: &str) -> Option<u64> {
+fn lowest_cgroup_memory_limit(root: &Path, line: &str) -> Option<u64> {
     let (_, rest) = line.split_once(':')?;
     let (controllers, group) = rest.split_once(':')?;
     let (root, file) = match controllers {
@@ -72,7 +74,7 @@ mod tests {
             ("3:cpu,cpuacct:/x/y", None),
             ("garbled", None),
         ] {
-            assert_eq!(narrowest(dir.path(), line), expected, "{line}");
+            assert_eq!(lowest_cgroup_memory_limit(dir.path(), line), expected, "{line}");
         }
         assert_eq!(total("MemTotal:       16 kB\nMemFree: 1 kB\n"), Some(16 << 10));
         let (limit, used) = (limit(), used().expect("Linux says it"));

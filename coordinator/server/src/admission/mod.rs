@@ -114,8 +114,8 @@ impl AdmissionControl {
     ///
     /// # Errors
     /// `ResourceExhausted`, with a retry delay.
-    pub(crate) fn open_stream(&self, user: &str) -> Result<FairPermit<String>, Status> {
-        self.streams.enter_as(user.to_owned()).ok_or_else(|| {
+    pub(crate) fn acquire_stream_permit(&self, user: &str) -> Result<FairPermit<String>, Status> {
+        self.streams.try_acquire_for_owner(user.to_owned()).ok_or_else(|| {
             self.count("too many open logs and events");
             busy(format!(
                 "so many logs and events are open at this coordinator that {user} gets no further one; end some (`logs -f`, `events -f`, `run`), or give it more memory"
@@ -199,16 +199,17 @@ mod tests {
     #[test]
     fn a38_streams_are_limited_per_user_and_permits_are_released() {
         let load = AdmissionControl::within(0);
-        let open =
-            |user: &'static str| std::iter::from_fn(|| load.open_stream(user).ok()).take(10_000);
+        let open = |user: &'static str| {
+            std::iter::from_fn(|| load.acquire_stream_permit(user).ok()).take(10_000)
+        };
         let eves: Vec<_> = open("eve").collect();
         assert_eq!(eves.len() as u64, STREAMS_MIN / 2);
-        sent_away(load.open_stream("eve"));
+        sent_away(load.acquire_stream_permit("eve"));
         let others: Vec<_> = open("ada").chain(open("bob")).collect();
         assert!((eves.len() + others.len()) as u64 <= STREAMS_MIN);
-        load.open_stream("cy").expect("who has none gets one");
+        load.acquire_stream_permit("cy").expect("who has none gets one");
         drop(eves);
-        load.open_stream("eve").expect("they are free again");
+        load.acquire_stream_permit("eve").expect("they are free again");
     }
 
     #[tokio::test]

@@ -9,7 +9,7 @@ use super::disks::{AWAY, DiskMonitor, FULL};
 
 /// Returns one line for each certificate that expires soon.
 fn endings(group: &ClusterIdentity, now_ms: u64) -> String {
-    let ending = expiry::of_group(group, now_ms);
+    let ending = expiry::expiring_cluster_certificates(group, now_ms);
     ending.iter().map(|one| expiry::describe(one, now_ms) + "\n").collect()
 }
 
@@ -61,9 +61,9 @@ mod tests {
         let ctx = TestServer::new().await.ctx;
         let ready = |disks: &DiskMonitor| readiness(&ctx.replicated.status(), disks, &ctx.group);
         assert_eq!(ready(&DiskMonitor::default()).as_deref(), Ok("ok\n"));
-        let told = ready(&DiskMonitor::without_room_for_blobs()).expect("it is ready");
+        let told = ready(&DiskMonitor::with_full_blob_disk()).expect("it is ready");
         assert!(told.starts_with("ok\n") && told.contains("disk of the blobs is full"), "{told}");
-        let told = ready(&DiskMonitor::with_blobs_silent_for(Duration::from_secs(60)));
+        let told = ready(&DiskMonitor::with_blob_dir_unresponsive_for(Duration::from_secs(60)));
         let told = told.expect("it is ready");
         assert!(told.contains("folder of the blobs is out of reach"), "{told}");
     }
@@ -72,7 +72,7 @@ mod tests {
     async fn f42_readiness_probe_reports_expiring_ca() {
         let ctx = TestServer::new().await.ctx;
         let group = &ctx.group;
-        let (_, end) = group.authorities().shown.first_end().expect("it has one");
+        let (_, end) = group.authorities().shown.earliest_chain_expiry().expect("it has one");
         assert_eq!(endings(group, wall_ms()), "");
         let told = endings(group, end - 86_400_000);
         assert_eq!(told, "the certificate of the group's authority ends in 24 hours\n");

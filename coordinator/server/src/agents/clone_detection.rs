@@ -49,7 +49,7 @@ impl CloneDetector {
     }
 
     /// Accepts the process `nonce` as `node` from now on.
-    pub(super) fn believe(&mut self, node: &NodeName, nonce: u64) {
+    pub(super) fn accept_agent_process(&mut self, node: &NodeName, nonce: u64) {
         self.believed.insert(node.clone(), nonce);
     }
 
@@ -83,7 +83,7 @@ impl CloneDetector {
 }
 
 /// Cordons a node that two agents claim to be, naming both in the reason. Running work continues.
-pub(super) async fn cordon(
+pub(super) async fn cordon_cloned_node(
     ctx: &SessionContext,
     node: &NodeName,
     one: &AgentProcess,

@@ -115,7 +115,7 @@ pub(crate) async fn run(ctx: ConnectivityContext, stop: CancellationToken) {
 /// Probes one path if any is due. Returns the delay until the next pass.
 async fn pass(ctx: &ConnectivityContext) -> Duration {
     let view = ctx.replicated.local_view();
-    if !view.state.knows_ways_between_nodes() {
+    if !view.state.records_node_connectivity() {
         return POLL_INTERVAL;
     }
     let can = |node: &NodeName| ctx.live.session(node).map(|session| session.capabilities.meet);

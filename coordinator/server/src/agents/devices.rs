@@ -18,9 +18,11 @@ pub(super) async fn note(
 ) -> Result<(), Status> {
     let view = ctx.replicated.local_view();
     let state = &view.state;
-    let Some(node) = state.nodes.get(name).filter(|_| state.hears_devices()) else { return Ok(()) };
+    let Some(node) = state.nodes.get(name).filter(|_| state.records_device_updates()) else {
+        return Ok(());
+    };
     let devices = named(state, devices);
-    if is_same(&node.devices, &node.with_devices(devices.clone())) {
+    if is_same(&node.devices, &node.apply_device_limit(devices.clone())) {
         return Ok(());
     }
     let set = SetDevices { node: name.clone(), devices };

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
-use runyard_leader::reports::ingest::{IngestedReports, ingest_reports, note_revisions, releases};
+use runyard_leader::reports::ingest::{
+    IngestedReports, ingest_reports, record_revision_reports, releases,
+};
 use runyard_leader::reports::{convert, orphans};
 use runyard_leader::scheduling::drain;
 use runyard_proto::agent::{NodeHealth, Phase, Report, WorkerReport};
@@ -51,7 +53,7 @@ pub(crate) fn merge_reports(reports: impl IntoIterator<Item = Report>) -> Report
 }
 
 /// Returns whether `report` says only that workers are preparing, running or publishing.
-pub(crate) fn only_begins(report: &Report) -> bool {
+pub(crate) fn has_only_progress_updates(report: &Report) -> bool {
     let begins = |worker: &WorkerReport| {
         let begun = [Phase::Preparing as i32, Phase::Running as i32, Phase::Publishing as i32];
         begun.contains(&worker.phase) && worker.wedged.is_empty() && worker.struck.is_empty()
@@ -70,7 +72,7 @@ pub(crate) async fn ingest(
     // Device readings arrive from every node each second and need not wake the reconcilers, which
     // read device health from the replicated state.
     let is_news = report != Report::default();
-    let refused = ingest_host(ctx, node, devices, report.health.as_ref()).await;
+    let refused = ingest_host_health(ctx, node, devices, report.health.as_ref()).await;
     if let Err(error) = ingest_work(ctx, node, report).await {
         // The liveness monitor retries the worker reports.
         tracing::warn!(%node, %error, "a report could not be taken in");
@@ -82,7 +84,7 @@ pub(crate) async fn ingest(
 }
 
 /// Records the health of a host and its devices. Returns whatever could not be committed.
-async fn ingest_host(
+async fn ingest_host_health(
     ctx: &ReportContext,
     node: &NodeName,
     devices: Vec<Device>,
@@ -108,7 +110,7 @@ async fn ingest_host(
 
 /// Applies the parts of a report that concern the node's workers and revisions.
 async fn ingest_work(ctx: &ReportContext, node: &NodeName, report: Report) -> Result<(), Status> {
-    note_revisions(&ctx.live, node, report.revisions);
+    record_revision_reports(&ctx.live, node, report.revisions);
     ingest_workers(ctx, node, report.workers).await?;
     // Evict after applying the worker reports, so that workers that already ended do not count as
     // evicted. The node's health is already recorded, so nothing new is placed there.
@@ -116,7 +118,7 @@ async fn ingest_work(ctx: &ReportContext, node: &NodeName, report: Report) -> Re
         evict_all(ctx, node).await?;
     }
     orphans::note(&ctx.live, &ctx.replicated.local_view().state, node, &report.orphans);
-    super::orphans::propose_changes(ctx, node).await
+    super::orphans::propose_orphan_changes(ctx, node).await
 }
 
 /// Proposes the reason why `node` should get no new work, if it has changed.
@@ -153,7 +155,7 @@ pub(super) async fn ingest_hello(
 ) -> Result<(), Status> {
     ctx.live.clear_orphans(node);
     ingest_workers(ctx, node, reports).await?;
-    super::orphans::propose_changes(ctx, node).await
+    super::orphans::propose_orphan_changes(ctx, node).await
 }
 
 pub(crate) async fn ingest_workers(
@@ -269,7 +271,8 @@ mod tests {
                 env.ok(Command::ReportWorkers(ReportWorkers { node: n1(), items }));
             }
             let stage =
-                TestServer::going_on(env.state, tempfile::tempdir().expect("a folder")).await;
+                TestServer::start_with_state(env.state, tempfile::tempdir().expect("a folder"))
+                    .await;
             let root = store_tree(&stage.ctx);
             let (place, _) =
                 stage.ctx.store.place(&worker.attempt.task.project, &root).expect("it is there");
@@ -306,7 +309,8 @@ mod tests {
     async fn a10_checkpoint_name_with_path_traversal_is_ignored() {
         let mut env = StateFixture::new();
         let worker = alone(&mut env);
-        let stage = TestServer::going_on(env.state, tempfile::tempdir().expect("a folder")).await;
+        let stage =
+            TestServer::start_with_state(env.state, tempfile::tempdir().expect("a folder")).await;
         let root = store_tree(&stage.ctx).to_string();
         let said =
             |(step, saved_ms)| SavedCheckpoint { root: root.clone(), ..saved(0, step, saved_ms) };
@@ -370,7 +374,8 @@ mod tests {
             env.pass(100_000);
             let second = WorkerKey { attempt: env.place("g-1/a", &["n1"]), rank: 0 };
             let stage =
-                TestServer::going_on(env.state, tempfile::tempdir().expect("a folder")).await;
+                TestServer::start_with_state(env.state, tempfile::tempdir().expect("a folder"))
+                    .await;
             if is_stored {
                 store_tree(&stage.ctx);
             }

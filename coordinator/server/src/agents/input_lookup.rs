@@ -138,7 +138,7 @@ impl FingerprintLookups {
 
     /// Drops the lookups of stages that are no longer waiting, so that a stage that runs again gets
     /// a fresh lookup.
-    pub(crate) fn keep_waiting(&self, state: &State) {
+    pub(crate) fn retain_waiting_lookups(&self, state: &State) {
         self.with(|asked| asked.retain(|(stage, _), _| state.resolvable.contains(stage)));
     }
 
@@ -229,7 +229,7 @@ async fn settle(
         // Cancel-safe: on its next progress report, the agent is told that the result is no longer
         // needed.
         _ = nobody => return question,
-        found = nodes::find_out(ctx, &question) => found,
+        found = nodes::look_up_input_fingerprint(ctx, &question) => found,
     };
     let survey = match found {
         Ok(found) => LookupStatus::Found(found),

@@ -58,7 +58,7 @@ pub(super) async fn seal(
             last_at_ms: wall_ms(),
         };
         let pushed = match sealed.manifest.filter(|_| chains_lists) {
-            Some(stored) => manifest.push_behind(stored, segment, request.last),
+            Some(stored) => manifest.append_chained_segment(stored, segment, request.last),
             None => manifest.push(segment, request.last),
         };
         pushed.map_err(|e| Status::failed_precondition(e.to_string()))?;
@@ -120,7 +120,7 @@ mod tests {
         env.queue("long-1/a", Vec::new());
         let worker = WorkerKey { attempt: env.place("long-1/a", &["n1"]), rank: 0 };
         let dir = tempfile::tempdir().expect("a folder");
-        let stage = TestServer::going_on(env.state, dir).await;
+        let stage = TestServer::start_with_state(env.state, dir).await;
         let ctx = &stage.ctx;
         let project = worker.attempt.task.project.clone();
         for number in 0..LINES {

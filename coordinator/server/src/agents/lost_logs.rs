@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use runyard_blobs::segment::{SegmentManifest, SegmentRecord, SegmentWriter};
-use runyard_leader::logs::{closable, open_logs};
+use runyard_leader::logs::{closable_lost_logs, workers_with_incomplete_logs};
 use runyard_leader::soft_state::SessionSender;
 use runyard_proto::agent::{Channel, SealRequest};
 use runyard_state::State;
@@ -28,8 +28,8 @@ use crate::grpc_status;
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Seals the logs of finished workers on removed nodes, which can send no more output.
-pub(crate) async fn close_removed(ctx: &ReportContext, state: &State) {
-    for (key, attempt, worker) in open_logs(state) {
+pub(crate) async fn seal_logs_of_removed_nodes(ctx: &ReportContext, state: &State) {
+    for (key, attempt, worker) in workers_with_incomplete_logs(state) {
         if state.nodes.contains_key(&worker.node) || attempt.outcome.is_none() {
             continue;
         }
@@ -61,7 +61,7 @@ pub(super) async fn settle(
         if ctx.live.session(&node).is_none_or(|newest| newest.id != session) {
             return;
         }
-        for key in closable(&view.state, &mut lost) {
+        for key in closable_lost_logs(&view.state, &mut lost) {
             let Some((attempt, worker)) = view.state.worker(&key) else { continue };
             let why = format!("node {node} no longer has it");
             match close(&ctx, &node, &key, attempt, worker, &why).await {

@@ -8,7 +8,10 @@ use super::context::ReportContext;
 use crate::grpc_status::status;
 
 /// Proposes the node's orphan list if it differs from the stored one.
-pub(super) async fn propose_changes(ctx: &ReportContext, node: &NodeName) -> Result<(), Status> {
+pub(super) async fn propose_orphan_changes(
+    ctx: &ReportContext,
+    node: &NodeName,
+) -> Result<(), Status> {
     if let Some(command) = news(&ctx.live, &ctx.replicated.local_view().state, node) {
         ctx.replicated.propose(command).await.map_err(status)?;
     }
@@ -57,7 +60,7 @@ mod tests {
             ..WorkerReport::default()
         };
         ingest_workers(&stage.ctx.report_context(), &n2, vec![report]).await.expect("it is heard");
-        propose_changes(&stage.ctx.report_context(), &n2).await.expect("it is listed");
+        propose_orphan_changes(&stage.ctx.report_context(), &n2).await.expect("it is listed");
         let view = stage.ctx.replicated.local_view();
         let node = view.state.nodes.get(&n2).expect("a node");
         let listed: Vec<String> = node.orphans.keys().map(ToString::to_string).collect();

@@ -24,7 +24,7 @@ pub(super) async fn give(
     // A deposed leader may not know which node owns the attempt now, so use a linearizable read.
     let view = ctx.replicated.linearizable_view().await.map_err(status)?;
     let key = || {
-        let key = ctx.group.sealing_key_of(&view.state);
+        let key = ctx.group.encryption_key_for_state(&view.state);
         key.map_err(|error| Status::internal(error_chain(&error)))
     };
     let answer = secrets_for(&view.state, &node, &worker, key);

@@ -76,7 +76,7 @@ impl AgentService {
         let info = ConnectInfo::of(request);
         match info.filter(|info| !info.is_over(wall_ms())) {
             Some(ConnectInfo { identity: ClientIdentity::Agent { .. }, .. }) => Ok(node),
-            _ => Err(authentication::certificate_over(&node)),
+            _ => Err(authentication::certificate_expired_error(&node)),
         }
     }
 
@@ -119,8 +119,8 @@ impl Agent for AgentService {
     ) -> Result<Response<ToAgentStream>, Status> {
         let node = self.node(&request)?;
         let seen_at = ConnectInfo::of(&request).map(|info| info.peer_addr.ip().to_canonical());
-        let caller = StreamOwner::of_connection(request.extensions())
-            .ok_or_else(|| authentication::certificate_over(&node))?;
+        let caller = StreamOwner::connection_owner(request.extensions())
+            .ok_or_else(|| authentication::certificate_expired_error(&node))?;
         let mut incoming = request.into_inner();
         let first = incoming
             .next()
@@ -143,7 +143,7 @@ impl Agent for AgentService {
         let address = seen_at.as_ref().map_or_else(String::new, ToString::to_string);
         let process =
             AgentProcess { nonce: hello.process_nonce, address, boot_id: hello.boot_id.clone() };
-        self.look_for_clones(&node, process).await;
+        self.detect_cloned_agents(&node, process).await;
         let nonce = hello.process_nonce;
         let rival = self.rival(&node, nonce);
         let (send, receive) = mpsc::channel(32);
@@ -156,7 +156,7 @@ impl Agent for AgentService {
         let session = self.ctx.live.open_session(&node, send.clone(), can);
         self.ctx.live.set_health(&node, hello.health.unwrap_or_default());
         if let StreamOwner::Agent { not_after_ms: Some(until_ms), .. } = &caller {
-            self.ctx.live.note_certificate(&node, *until_ms, hello.authorities);
+            self.ctx.live.record_session_certificate(&node, *until_ms, hello.authorities);
         }
         if send
             .send(Box::new(welcome(&self.ctx.replicated, &self.ctx.group, session)))
@@ -191,7 +191,8 @@ impl Agent for AgentService {
         let request = request.into_inner();
         // A deposed leader must not confirm heartbeats, so use a linearizable read.
         let view = self.ctx.replicated.linearizable_view().await.map_err(status)?;
-        let is_known = |session| self.ctx.live.confirms(&view.state, &node, session);
+        let is_known =
+            |session| self.ctx.live.record_confirmed_heartbeat(&view.state, &node, session);
         let known = request.session.parse().is_ok_and(is_known);
         if known {
             self.ctx.live.set_clock(&node, request.clock_ahead_ms);
@@ -355,7 +356,7 @@ impl AgentService {
     /// Applies the hello's worker reports, then starts receiving reports and pushing desired sets.
     async fn begin(&self, opened: AcceptedSession, workers: Vec<WorkerReport>) {
         let AcceptedSession { node, session, nonce, caller, has, send, incoming } = opened;
-        self.clones().believe(&node, nonce);
+        self.clones().accept_agent_process(&node, nonce);
         if let Err(error) = ingest::ingest_hello(&self.ctx.report_context(), &node, workers).await {
             // The liveness monitor retries them.
             tracing::warn!(%node, %error, "the hello's workers could not be taken in");
@@ -377,16 +378,16 @@ impl AgentService {
         ));
         drop(task::spawn(
             "session-reports",
-            take_reports(self.ctx.clone(), node, session, caller, incoming),
+            receive_agent_reports(self.ctx.clone(), node, session, caller, incoming),
         ));
     }
 
     /// Records the new session, and cordons the node if two agents are alternating as it.
-    async fn look_for_clones(&self, node: &NodeName, process: AgentProcess) {
+    async fn detect_cloned_agents(&self, node: &NodeName, process: AgentProcess) {
         let now_ms = self.begun.elapsed().as_millis() as u64;
         let noted = self.clones().note(node, now_ms, process);
         if let Some((one, other)) = noted {
-            clone_detection::cordon(&self.ctx, node, &one, &other).await;
+            clone_detection::cordon_cloned_node(&self.ctx, node, &one, &other).await;
         }
     }
 }
@@ -403,7 +404,7 @@ fn told(message: Result<FromAgent, Status>) -> Result<(usize, Option<Report>), S
 }
 
 /// Receives and applies a node's reports, in batches, until its session ends.
-async fn take_reports(
+async fn receive_agent_reports(
     ctx: SessionContext,
     node: NodeName,
     session: u64,
@@ -440,7 +441,7 @@ async fn take_reports(
             }
             // Batch further reports into the same log entry. A worker that just started may finish
             // soon.
-            let until = match waiting.iter().all(ingest::only_begins) {
+            let until = match waiting.iter().all(ingest::has_only_progress_updates) {
                 true => first + BEGUN_HELD,
                 false => taken_in.map_or(first, |at| at + between(&ctx, &node)),
             };

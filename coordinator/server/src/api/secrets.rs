@@ -45,7 +45,7 @@ pub(super) async fn set(
     let place = (names::project(&request.project)?, name(&request.name)?);
     loop {
         let view = ctx.replicated.local_view();
-        let key = ctx.group.sealing_key_of(&view.state);
+        let key = ctx.group.encryption_key_for_state(&view.state);
         let key = key.map_err(|error| Status::internal(error_chain(&error)))?;
         let nonce =
             runyard_encryption::nonce().map_err(|error| Status::internal(error.to_string()))?;

@@ -47,7 +47,7 @@ fn place(text: &str) -> Result<Option<ProjectName>, Status> {
     if text.is_empty() { Ok(None) } else { names::project(text).map(Some) }
 }
 
-fn user_name(text: &str) -> Result<(), Status> {
+fn validate_user_name(text: &str) -> Result<(), Status> {
     Name::new(text).map(drop).map_err(|error| Status::invalid_argument(error.to_string()))
 }
 
@@ -63,7 +63,7 @@ pub(super) fn grants(grants: &Grants) -> Vec<Grant> {
 fn shown(user: &entity::User, project: Option<&ProjectName>) -> User {
     let held = match project {
         None => grants(&user.grants),
-        Some(_) => grants(&user.grants.narrowed(None, project)),
+        Some(_) => grants(&user.grants.restricted_to(None, project)),
     };
     User {
         name: user.name.clone(),
@@ -91,7 +91,7 @@ pub(super) async fn set_user(
     principal: Principal,
     request: SetUserRequest,
 ) -> Result<User, Status> {
-    user_name(&request.name)?;
+    validate_user_name(&request.name)?;
     let project = place(&request.project)?;
     let place = project.clone();
     let grant = match request.role.as_str() {
@@ -127,7 +127,7 @@ pub(super) async fn create_token(
             let token = UserToken::of(&call);
             let (id, ttl) =
                 (token.id.as_str().to_owned(), Some(request.ttl_ms).filter(|ms| *ms > 0));
-            user_name(&request.name)?;
+            validate_user_name(&request.name)?;
             let role = match request.role.as_str() {
                 "" => None,
                 text => Some(role(text)?),

@@ -137,7 +137,7 @@ impl Workers for WorkersService {
             Some(What::Port(port)) => format!("port {port}"),
             None => return Err(Status::invalid_argument("neither a command nor a port is named")),
         };
-        let seat = self.open.enter_as(principal.name.clone()).ok_or_else(|| {
+        let seat = self.open.try_acquire_for_owner(principal.name.clone()).ok_or_else(|| {
             busy("too many ways into workers are open; close some, or try again in a moment")
         })?;
         principal.told.say(format!("{} on node {}: {what}", place.worker, place.node));

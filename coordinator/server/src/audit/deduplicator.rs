@@ -53,12 +53,12 @@ impl DedupKey {
         self.result == "ok"
     }
 
-    fn is_stranger(&self) -> bool {
+    fn is_unauthenticated(&self) -> bool {
         self.user.is_empty()
     }
 
     /// Returns the coarser key that is used once the limit on distinct records is reached.
-    fn in_short(self) -> Self {
+    fn coarser_key(self) -> Self {
         let is_change = self.is_change();
         let Self { user, call, result, .. } = self;
         let short = Self { user, ..Self::default() };
@@ -93,7 +93,7 @@ impl AuditDeduplicator {
     pub(super) fn take(&mut self, record: AuditRecord, now: Instant) -> Option<AuditRecord> {
         let mut key = DedupKey::of(&record);
         if !self.known.contains_key(&key) && !self.has_room(&key, now) {
-            key = key.in_short();
+            key = key.coarser_key();
         }
         if let Some(known) = self.known.get_mut(&key) {
             known.times = known.times.saturating_add(1);
@@ -101,7 +101,7 @@ impl AuditDeduplicator {
             return None;
         }
         if !key.is_change() {
-            self.refusals[usize::from(key.is_stranger())] += 1;
+            self.refusals[usize::from(key.is_unauthenticated())] += 1;
         }
         self.order.push_back(key.clone());
         self.known.insert(key, DedupEntry { since: now, last: record.clone(), times: 0 });
@@ -112,8 +112,8 @@ impl AuditDeduplicator {
     /// the daily limit.
     fn has_room(&mut self, key: &DedupKey, now: Instant) -> bool {
         if !key.is_change() {
-            let most = if key.is_stranger() { STRANGERS_MAX } else { KNOWN_MAX };
-            return self.refusals[usize::from(key.is_stranger())] < most;
+            let most = if key.is_unauthenticated() { STRANGERS_MAX } else { KNOWN_MAX };
+            return self.refusals[usize::from(key.is_unauthenticated())] < most;
         }
         if self.day.is_none_or(|day| now.duration_since(day) >= DAY) {
             (self.day, self.changes) = (Some(now), BTreeMap::new());
@@ -150,7 +150,7 @@ impl AuditDeduplicator {
     fn first(&mut self) -> Option<AuditRecord> {
         let key = self.order.pop_front()?;
         if !key.is_change() {
-            self.refusals[usize::from(key.is_stranger())] -= 1;
+            self.refusals[usize::from(key.is_unauthenticated())] -= 1;
         }
         counted(self.known.remove(&key)?)
     }

@@ -29,7 +29,7 @@ pub(crate) enum AuditOutcome {
 impl AuditOutcome {
     /// Derives the outcome from gRPC response headers, which carry the status if the response has
     /// no message.
-    pub(crate) fn of_call(headers: &HeaderMap) -> Self {
+    pub(crate) fn for_grpc_response(headers: &HeaderMap) -> Self {
         Status::from_header_map(headers).map_or(Self::Ok, |status| Self::of(&status))
     }
 
@@ -49,7 +49,7 @@ impl AuditOutcome {
         }
     }
 
-    pub(crate) fn of_route(status: StatusCode) -> Self {
+    pub(crate) fn for_http_status(status: StatusCode) -> Self {
         let reason = || status.canonical_reason().unwrap_or_default().to_ascii_lowercase();
         match status {
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Self::Refused(reason()),
@@ -195,18 +195,19 @@ mod tests {
 
     #[test]
     fn audit_outcome_distinguishes_denials_from_failures() {
-        let of = |status: Status| AuditOutcome::of_call(status.into_http::<()>().headers());
+        let of =
+            |status: Status| AuditOutcome::for_grpc_response(status.into_http::<()>().headers());
         assert_eq!(of(Status::permission_denied("no: ü")), AuditOutcome::Refused("no: ü".into()));
         assert_eq!(of(Status::unauthenticated("who?")), AuditOutcome::Refused("who?".into()));
         assert_eq!(of(Status::not_found("x")), AuditOutcome::Failed("x".into()));
         let file = Status::invalid_argument("runyard.yaml:3: no such key\n3 | password: hunter2");
         let AuditOutcome::Failed(noted) = of(file) else { panic!("it failed") };
         assert_eq!(noted, "invalid argument: runyard.yaml:3: no such key");
-        assert_eq!(AuditOutcome::of_call(&HeaderMap::new()), AuditOutcome::Ok);
+        assert_eq!(AuditOutcome::for_grpc_response(&HeaderMap::new()), AuditOutcome::Ok);
         assert_eq!(
-            AuditOutcome::of_route(StatusCode::FORBIDDEN),
+            AuditOutcome::for_http_status(StatusCode::FORBIDDEN),
             AuditOutcome::Refused("forbidden".into())
         );
-        assert_eq!(AuditOutcome::of_route(StatusCode::OK), AuditOutcome::Ok);
+        assert_eq!(AuditOutcome::for_http_status(StatusCode::OK), AuditOutcome::Ok);
     }
 }

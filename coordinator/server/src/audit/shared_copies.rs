@@ -23,12 +23,12 @@ const TOGETHER: Duration = Duration::from_secs(1);
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Returns the directory under `store` that mirrors coordinator `peer`'s audit log.
-pub(crate) fn beside_blobs(store: &Path, peer: u64) -> PathBuf {
+pub(crate) fn audit_mirror_dir(store: &Path, peer: u64) -> PathBuf {
     store.join(FOLDER).join(format!("{peer:016x}"))
 }
 
 /// Mirrors `audit` to the directory `to` until `stop` is cancelled, then makes a final copy.
-pub(crate) fn copy_continuously(
+pub(crate) fn mirror_audit_log(
     audit: &AuditLog,
     to: PathBuf,
     stop: CancellationToken,
@@ -197,7 +197,7 @@ mod tests {
     #[tokio::test]
     async fn audit_log_is_mirrored_to_blob_directory_and_outlives_coordinator() {
         let (own, store) = (tempfile::tempdir().expect("a folder"), store());
-        let to = beside_blobs(store.path(), 7);
+        let to = audit_mirror_dir(store.path(), 7);
         let note = |audit: &AuditLog, message: &str| {
             let (at_ms, result) = (wall_ms(), "ok".to_owned());
             audit.note(AuditRecord {
@@ -210,8 +210,7 @@ mod tests {
         for life in ["first", "second"] {
             let audit = AuditLog::open(own.path().join("audit")).expect("a thread");
             let stop = CancellationToken::new();
-            let keeping =
-                task::spawn("copies", copy_continuously(&audit, to.clone(), stop.clone()));
+            let keeping = task::spawn("copies", mirror_audit_log(&audit, to.clone(), stop.clone()));
             note(&audit, life);
             let copied = async {
                 while messages(&to).last().is_none_or(|last| last != life) {
@@ -233,7 +232,7 @@ mod tests {
     #[test]
     fn recreated_audit_file_is_appended_to_mirror_without_duplicates() {
         let dir = store();
-        let (from, to) = (dir.path().join("own"), beside_blobs(dir.path(), 7));
+        let (from, to) = (dir.path().join("own"), audit_mirror_dir(dir.path(), 7));
         fs_err::create_dir_all(&from).expect("a folder");
         let file = path(&from, &(files::day(wall_ms()), 0));
         // Each iteration simulates a restart. The coordinator loses its directory before the second
@@ -264,7 +263,7 @@ mod tests {
             fs_err::create_dir_all(folder).expect("a folder");
         }
         let mut copying =
-            AuditLogMirror { from, to: beside_blobs(&store, 7), done: BTreeMap::new() };
+            AuditLogMirror { from, to: audit_mirror_dir(&store, 7), done: BTreeMap::new() };
         copying.catch_up().expect_err("it is away");
         fs_err::remove_dir(store).expect("it is empty still");
     }
@@ -272,8 +271,8 @@ mod tests {
     #[test]
     fn interrupted_audit_mirror_resumes_and_prunes_expired_files() {
         let dir = store();
-        let (from, to) = (dir.path().join("own"), beside_blobs(dir.path(), 7));
-        let gone = beside_blobs(dir.path(), 8);
+        let (from, to) = (dir.path().join("own"), audit_mirror_dir(dir.path(), 7));
+        let gone = audit_mirror_dir(dir.path(), 8);
         for folder in [&from, &to, &gone] {
             fs_err::create_dir_all(folder).expect("a folder");
         }

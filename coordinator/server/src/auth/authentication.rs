@@ -30,7 +30,7 @@ pub(crate) struct Principal {
 
 /// Returns the current permissions of the token with ID `token`. Used by streaming responses,
 /// during which permissions may change.
-pub(crate) fn grants_now(state: &State, token: &str) -> Grants {
+pub(crate) fn current_token_grants(state: &State, token: &str) -> Grants {
     state.tokens.get(token).map(|token| state.grants_of(token)).unwrap_or_default()
 }
 
@@ -40,15 +40,18 @@ pub(crate) fn user<T>(
     request: &Request<T>,
 ) -> Result<Principal, Status> {
     let told = request.extensions().get::<AuditDetails>().cloned().unwrap_or_default();
-    let principal = user_of(&replicated.local_view().state, request.metadata())?;
+    let principal = authenticate_metadata(&replicated.local_view().state, request.metadata())?;
     let key = RequestKey::of(request.metadata(), &principal.token)?;
     Ok(Principal { told, key, ..principal })
 }
 
 /// Authenticates the bearer token in `metadata`.
-pub(crate) fn user_of(state: &State, metadata: &MetadataMap) -> Result<Principal, Status> {
+pub(crate) fn authenticate_metadata(
+    state: &State,
+    metadata: &MetadataMap,
+) -> Result<Principal, Status> {
     let value = metadata.get("authorization").and_then(|value| value.to_str().ok());
-    user_by_header(state, value.ok_or_else(no_token)?)
+    authenticate_header(state, value.ok_or_else(missing_token_error)?)
 }
 
 /// Authenticates an `Authorization` header value for the middleware. Invalid tokens are
@@ -63,7 +66,7 @@ pub(crate) fn admit(
     let id = token.as_ref().map_or("", |token| token.id.as_str());
     ctx.auth_failures.check(from, id)?;
     let state = &ctx.replicated.local_view().state;
-    let found = user_by_header(state, value);
+    let found = authenticate_header(state, value);
     match &found {
         Ok(_) => ctx.auth_failures.record_success(from, id),
         // An expired or revoked token with the right secret is not a guess; its owner has just not
@@ -74,12 +77,12 @@ pub(crate) fn admit(
     found
 }
 
-pub(super) fn no_token() -> Status {
+pub(super) fn missing_token_error() -> Status {
     Status::unauthenticated("no token was sent; run `runyard login`, or set RUNYARD_TOKEN")
 }
 
 /// Authenticates the token in an `Authorization` header value.
-pub(crate) fn user_by_header(state: &State, value: &str) -> Result<Principal, Status> {
+pub(crate) fn authenticate_header(state: &State, value: &str) -> Result<Principal, Status> {
     // Use one message for every failure, so as not to reveal whether a token exists.
     let refused = || {
         Status::unauthenticated(
@@ -106,7 +109,7 @@ fn verify_token<'a>(state: &'a State, token: &UserToken) -> Option<&'a Token> {
 }
 
 /// Returns the error for an agent whose certificate expired while its connection was open.
-pub(crate) fn certificate_over(node: &NodeName) -> Status {
+pub(crate) fn certificate_expired_error(node: &NodeName) -> Status {
     Status::unauthenticated(format!(
         "the certificate of node {node} is over, or not good yet by this coordinator's clock; it can only be renewed with it"
     ))

@@ -146,7 +146,7 @@ pub(crate) fn sees(grants: &Grants, event: &Event) -> bool {
 
 /// Checks that the caller may run `pipeline`. Stages that move an alias or deploy require the
 /// operator role. Gates are no protection here, because the submitter writes the pipeline file.
-pub(crate) fn may_run(
+pub(crate) fn authorize_pipeline_run(
     state: &State,
     principal: &Principal,
     project: &ProjectName,

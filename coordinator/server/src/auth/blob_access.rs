@@ -2,7 +2,7 @@
 
 use runyard_blobs::{BlobAccess, LocalStore};
 use runyard_leader::soft_state::LeaderSoftState;
-use runyard_leader::upgrade::fetches_program;
+use runyard_leader::upgrade::is_downloading_binary;
 use runyard_proto::PROGRAMS_PROJECT;
 use runyard_replication::ReplicatedState;
 use runyard_support::wall_ms;
@@ -11,7 +11,7 @@ use runyard_types::ProjectName;
 use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Status};
 
-use super::authentication::{certificate_over, user_of};
+use super::authentication::{authenticate_metadata, certificate_expired_error};
 use crate::admission::storage_quota::check_stored;
 
 /// Checks that the caller may access a project's blobs. A node must have work in the project. A
@@ -31,7 +31,7 @@ pub(crate) fn blobs(
         info
     {
         if info.is_over(wall_ms()) {
-            return Err(certificate_over(node));
+            return Err(certificate_expired_error(node));
         }
         let known = view.state.nodes.get(node).filter(|known| known.fingerprint == *fingerprint);
         let Some(known) = known else {
@@ -41,7 +41,7 @@ pub(crate) fn blobs(
             || live.is_granted(node, project);
         let fetches = project.as_str() == PROGRAMS_PROJECT
             && access == BlobAccess::Read
-            && fetches_program(&view.state, node);
+            && is_downloading_binary(&view.state, node);
         if works || fetches {
             return Ok(());
         }
@@ -49,7 +49,7 @@ pub(crate) fn blobs(
             "node {node} has no work in project {project}"
         )));
     }
-    user_of(&view.state, metadata)?;
+    authenticate_metadata(&view.state, metadata)?;
     // The quota applies only to users: running work may always store its logs and results.
     if access == BlobAccess::Write { check_stored(replicated, store, project) } else { Ok(()) }
 }

@@ -49,24 +49,24 @@ impl AuthFailureLimiter {
     /// # Errors
     /// `ResourceExhausted`, with a retry delay.
     pub(crate) fn check(&self, from: Option<IpAddr>, id: &str) -> Result<(), Status> {
-        from.map_or(Ok(()), |ip| self.listen_at(ip, id, Instant::now()))
+        from.map_or(Ok(()), |ip| self.check_limit_at(ip, id, Instant::now()))
     }
 
     /// Records a successful authentication.
     pub(crate) fn record_success(&self, from: Option<IpAddr>, id: &str) {
         if let Some(ip) = from {
-            self.right_at(ip, id, Instant::now());
+            self.record_success_at(ip, id, Instant::now());
         }
     }
 
     /// Records an unknown token or a wrong secret.
     pub(crate) fn record_failure(&self, from: Option<IpAddr>, id: &str) {
         if let Some(ip) = from {
-            self.wrong_at(ip, id, Instant::now());
+            self.record_failure_at(ip, id, Instant::now());
         }
     }
 
-    fn listen_at(&self, ip: IpAddr, id: &str, now: Instant) -> Result<(), Status> {
+    fn check_limit_at(&self, ip: IpAddr, id: &str, now: Instant) -> Result<(), Status> {
         let all = self.lock();
         let Some(shown) = all.get(&network_of(ip)) else { return Ok(()) };
         let left = shown.forgotten.saturating_duration_since(now);
@@ -78,7 +78,7 @@ impl AuthFailureLimiter {
         ))
     }
 
-    fn right_at(&self, ip: IpAddr, id: &str, now: Instant) {
+    fn record_success_at(&self, ip: IpAddr, id: &str, now: Instant) {
         let mut all = self.lock();
         let Some(shown) = entry(&mut all, network_of(ip), now) else { return };
         if shown.at_home.iter().any(|known| known == id) {
@@ -90,7 +90,7 @@ impl AuthFailureLimiter {
         shown.at_home.push(id.to_owned());
     }
 
-    fn wrong_at(&self, ip: IpAddr, id: &str, now: Instant) {
+    fn record_failure_at(&self, ip: IpAddr, id: &str, now: Instant) {
         let mut all = self.lock();
         let Some(shown) = entry(&mut all, network_of(ip), now) else { return };
         // Remove the exemption, so that knowing a token's ID does not allow unlimited guesses at
@@ -136,24 +136,24 @@ mod tests {
     fn a42_repeated_auth_failures_throttle_only_that_address() {
         let (auth_failures, begun) = (AuthFailureLimiter::default(), Instant::now());
         let (office, home): (IpAddr, IpAddr) = ([10, 0, 0, 1].into(), [10, 0, 0, 2].into());
-        let hears = |ip, id, now| auth_failures.listen_at(ip, id, now).is_ok();
-        auth_failures.right_at(office, "ada", begun);
+        let hears = |ip, id, now| auth_failures.check_limit_at(ip, id, now).is_ok();
+        auth_failures.record_success_at(office, "ada", begun);
         for _ in 0..FREE {
             assert!(hears(office, "guess", begun));
-            auth_failures.wrong_at(office, "guess", begun);
+            auth_failures.record_failure_at(office, "guess", begun);
         }
         assert!(!hears(office, "guess", begun) && !hears(office, "bob", begun));
         assert!(hears(office, "ada", begun), "she was let in from there before");
         assert!(hears(home, "bob", begun));
         // A wrong secret for a known ID removes its exemption.
-        auth_failures.wrong_at(office, "ada", begun);
+        auth_failures.record_failure_at(office, "ada", begun);
         assert!(!hears(office, "ada", begun));
         // However many failures there were, the block ends soon; then one attempt is allowed at a
         // time.
-        (0..1_000).for_each(|_| auth_failures.wrong_at(office, "guess", begun));
+        (0..1_000).for_each(|_| auth_failures.record_failure_at(office, "guess", begun));
         let soon = begun + FORGOTTEN_IN;
         assert!(hears(office, "bob", soon));
-        auth_failures.wrong_at(office, "guess", soon);
+        auth_failures.record_failure_at(office, "guess", soon);
         assert!(!hears(office, "bob", soon));
         assert!(hears(office, "bob", begun + FORGOTTEN_IN * (FREE + 1)));
     }
@@ -163,11 +163,11 @@ mod tests {
         let (auth_failures, now) = (AuthFailureLimiter::default(), Instant::now());
         let address = |n: usize| IpAddr::from(u32::try_from(n).expect("small").to_be_bytes());
         for n in 0..2 * ADDRESSES_MAX {
-            auth_failures.right_at(address(n), "ada", now);
+            auth_failures.record_success_at(address(n), "ada", now);
         }
         assert!(auth_failures.lock().len() <= ADDRESSES_MAX);
         for n in 0..2 * AT_HOME_MAX {
-            auth_failures.right_at(address(1), &n.to_string(), now);
+            auth_failures.record_success_at(address(1), &n.to_string(), now);
         }
         assert_eq!(auth_failures.lock()[&address(1)].at_home.len(), AT_HOME_MAX);
     }

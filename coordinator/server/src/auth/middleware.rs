@@ -18,7 +18,7 @@ use serde::Deserialize;
 use tokio::sync::OwnedSemaphorePermit;
 use tonic::{Code, Status};
 
-use super::authentication::{self, Principal, user_by_header};
+use super::authentication::{self, Principal, authenticate_header};
 use super::authorization::{AuthzContext, AuthzScope};
 use super::context::AuthContext;
 use super::revocation::{self, StreamOwner};
@@ -79,7 +79,7 @@ async fn call(
         // If the certificate is invalid from the start, the service rejects the request or allows a
         // renewal.
         CallerKind::Agents | CallerKind::UsersAndAgents(_) => {
-            Ok(StreamOwner::of_connection(request.extensions())
+            Ok(StreamOwner::connection_owner(request.extensions())
                 .filter(|caller| caller.check(&ctx.replicated, wall_ms()).is_ok()))
         }
         CallerKind::Newcomers | CallerKind::Everybody => Ok(None),
@@ -104,7 +104,7 @@ async fn call(
     };
     let status = Status::from_header_map(response.headers());
     answered(status.map_or(Code::Ok, |status| status.code()));
-    note.end(&ctx.audit, &AuditOutcome::of_call(response.headers()));
+    note.end(&ctx.audit, &AuditOutcome::for_grpc_response(response.headers()));
     response
 }
 
@@ -146,18 +146,19 @@ async fn visit(
         request.extensions_mut().insert(pass);
     }
     let response = next.run(request).await;
-    if let Some(principal) = logged_in(&ctx, response.headers()) {
+    if let Some(principal) = login_cookie_user(&ctx, response.headers()) {
         (note.user, note.token) = (principal.name, principal.token);
     }
-    note.end(&ctx.audit, &AuditOutcome::of_route(response.status()));
+    note.end(&ctx.audit, &AuditOutcome::for_http_status(response.status()));
     response
 }
 
 /// Returns the user whose login cookie this response sets, if any.
-fn logged_in(ctx: &AuthContext, headers: &HeaderMap) -> Option<Principal> {
+fn login_cookie_user(ctx: &AuthContext, headers: &HeaderMap) -> Option<Principal> {
     let mut given = HeaderMap::new();
     given.insert(COOKIE, headers.get(SET_COOKIE)?.clone());
-    user_by_header(&ctx.replicated.local_view().state, &credentials::credentials(&given).ok()?).ok()
+    authenticate_header(&ctx.replicated.local_view().state, &credentials::credentials(&given).ok()?)
+        .ok()
 }
 
 fn is_agent(extensions: &Extensions) -> bool {
@@ -206,7 +207,7 @@ async fn user(
     note: &mut PendingAuditRecord,
 ) -> Result<StreamOwner, Status> {
     let header = request.headers().get(AUTHORIZATION).and_then(|value| value.to_str().ok());
-    let header = header.ok_or_else(authentication::no_token)?;
+    let header = header.ok_or_else(authentication::missing_token_error)?;
     // Authenticate before reading any of the body.
     let principal = authentication::admit(ctx, request.extensions(), header)?;
     note.user.clone_from(&principal.name);

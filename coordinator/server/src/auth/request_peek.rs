@@ -20,7 +20,7 @@ const BODY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns the first message (empty if there is none) and a body that replays the entire request.
 pub(super) async fn message(body: Body) -> Result<(Bytes, Body), Status> {
-    message_within(body, BODY_TIMEOUT).await
+    read_message_with_timeout(body, BODY_TIMEOUT).await
 }
 
 /// Buffers the entire body of a unary request.
@@ -35,7 +35,7 @@ pub(super) async fn whole(body: Body) -> Result<Body, Status> {
     })
 }
 
-async fn message_within(body: Body, limit: Duration) -> Result<(Bytes, Body), Status> {
+async fn read_message_with_timeout(body: Body, limit: Duration) -> Result<(Bytes, Body), Status> {
     let late =
         |_| Status::deadline_exceeded(format!("the first message did not come within {limit:?}"));
     tokio::time::timeout(limit, read(body)).await.map_err(late)?
@@ -259,7 +259,8 @@ mod tests {
         use tokio_stream::StreamExt as _;
         let begun = tokio_stream::iter([Ok::<_, std::io::Error>(vec![0, 0, 0])]);
         let body = Body::from_stream(begun.chain(tokio_stream::pending()));
-        let late = message_within(body, Duration::from_millis(10)).await.expect_err("too late");
+        let late =
+            read_message_with_timeout(body, Duration::from_millis(10)).await.expect_err("too late");
         assert_eq!(late.code(), tonic::Code::DeadlineExceeded);
     }
 }

@@ -34,7 +34,7 @@ pub(crate) enum StreamOwner {
 
 impl StreamOwner {
     /// Returns the agent that owns the connection, if any.
-    pub(crate) fn of_connection(extensions: &Extensions) -> Option<Self> {
+    pub(crate) fn connection_owner(extensions: &Extensions) -> Option<Self> {
         let info = extensions.get::<ConnectInfo>()?;
         let ClientIdentity::Agent { node, fingerprint } = &info.identity else { return None };
         let (node, fingerprint) = (node.clone(), *fingerprint);
@@ -208,14 +208,14 @@ mod tests {
             (ClientIdentity::Anonymous, false),
         ] {
             let mut extensions = Extensions::new();
-            assert_eq!(StreamOwner::of_connection(&extensions), None);
+            assert_eq!(StreamOwner::connection_owner(&extensions), None);
             extensions.insert(ConnectInfo { peer_addr, identity, not_after_ms: Some(7) });
             let expected = known.then(|| StreamOwner::Agent {
                 node: node.clone(),
                 fingerprint,
                 not_after_ms: Some(7),
             });
-            assert_eq!(StreamOwner::of_connection(&extensions), expected);
+            assert_eq!(StreamOwner::connection_owner(&extensions), expected);
         }
     }
 }

@@ -19,7 +19,7 @@ use tonic::{Code, Status};
 
 use super::context::ClusterContext;
 use super::health::PeerHealth;
-use super::membership::want_two;
+use super::membership::set_allow_two_voters;
 use crate::admission::disks::OK;
 use crate::grpc_status::status;
 
@@ -68,18 +68,18 @@ fn silence_ms(replicated: &ReplicatedState, status: &PeerStatus, peer: u64) -> O
     Some(awaited_ms).filter(|ms| *ms > SILENT_MS && PeerId(peer) != status.identity.peer)
 }
 
-fn is_led(status: &PeerStatus) -> bool {
+fn has_known_leader(status: &PeerStatus) -> bool {
     status.role == RaftRole::Leader || status.leader.is_some()
 }
 
 /// Returns a message with remedies if this peer cannot reach a quorum. Returns `None` if there is a
 /// leader or one can be elected.
-pub(crate) fn no_majority(replicated: &ReplicatedState) -> Option<String> {
+pub(crate) fn quorum_loss_message(replicated: &ReplicatedState) -> Option<String> {
     let status = replicated.status();
     let voters = &status.members.voters;
     let is_heard = |id: &&u64| silence_ms(replicated, &status, **id).is_none();
     let heard = voters.iter().filter(is_heard).count();
-    (!is_led(&status) && heard <= voters.len() / 2).then(|| {
+    (!has_known_leader(&status) && heard <= voters.len() / 2).then(|| {
         format!(
             "no majority: this coordinator hears {heard} of the {} that vote, itself included, and nothing can be changed; start the others again, or mend the way to them; only if they are lost for good, `runyard cluster recover` lets it go on alone",
             voters.len()
@@ -156,15 +156,15 @@ pub(crate) fn views(ctx: &ClusterContext) -> Vec<PeerView> {
             address: peer.address.clone(),
             addresses: peer.addresses.clone(),
             version: peer.version.clone(),
-            state_version: peer.known_version(),
+            state_version: peer.max_state_version(),
             clock_off_ms: off_ms.filter(|_| !peer.removed && silent_ms.is_none()),
             trouble: match silent_ms {
                 _ if !peer.removed && is_put_back(*id) => put_back(&place),
                 Some(silent_ms) if is_untimely(*id) => untimely(silent_ms),
                 // A coordinator announces its addresses as soon as it starts.
                 Some(_) if peer.addresses.is_empty() => NOT_STARTED.to_owned(),
-                Some(silent_ms) if is_led(&status) => lost(silent_ms, &place),
-                // The remedy is given once for the whole cluster; see `no_majority`.
+                Some(silent_ms) if has_known_leader(&status) => lost(silent_ms, &place),
+                // The remedy is given once for the whole cluster; see `quorum_loss_message`.
                 Some(silent_ms) => format!("it has not been heard for {} s", silent_ms / 1_000),
                 None => trouble(peer, off_ms.unwrap_or_default(), health, &place),
             },
@@ -288,7 +288,7 @@ pub(crate) async fn remove(
             "coordinator {id} can't leave now: {why}"
         )));
     }
-    want_two(ctx, wants_two, &principal).await?;
+    set_allow_two_voters(ctx, wants_two, &principal).await?;
     ctx.replicated.propose(command).await.map_err(status)?;
     let left = async {
         while ctx.replicated.status().members.has(PeerId(peer)) {
@@ -331,7 +331,7 @@ fn transfer_to(ctx: &ClusterContext, peer: u64) -> Result<(), Status> {
         }
         Some(view) if !view.trouble.is_empty() => Err(refused(&view.trouble)),
         Some(_) => {
-            ctx.replicated.consensus().hand_over_to(PeerId(peer));
+            ctx.replicated.consensus().transfer_leadership_to(PeerId(peer));
             Ok(())
         }
     }
@@ -389,7 +389,7 @@ mod tests {
         let [own] = listed.as_slice() else { panic!("{listed:?}") };
         assert_eq!((own.role.as_str(), own.trouble.as_str()), ("leader", ""));
         assert_eq!((&own.addresses, own.behind), (&ctx.group.addresses, Some(0)));
-        assert_eq!(no_majority(&ctx.replicated), None);
+        assert_eq!(quorum_loss_message(&ctx.replicated), None);
     }
 
     #[tokio::test]
@@ -397,7 +397,8 @@ mod tests {
         let mut state = State::default();
         let known = Peer { addresses: vec!["b:7443".to_owned()], ..Peer::default() };
         state.peers.insert_mut(2, known);
-        let stage = TestServer::going_on(state, tempfile::tempdir().expect("a folder")).await;
+        let stage =
+            TestServer::start_with_state(state, tempfile::tempdir().expect("a folder")).await;
         let (mut ctx, home) = (stage.ctx, tempfile::tempdir().expect("a folder"));
         let now = SystemTime::now();
         let ca = Ca::create("test", now).expect("a CA");

@@ -49,7 +49,7 @@ pub(crate) async fn announce(
         // announces that.
         let is_told = known.is_some_and(|known| {
             known.halted_at == 0
-                && (&known.address, &known.addresses, &known.version, known.known_version())
+                && (&known.address, &known.addresses, &known.version, known.max_state_version())
                     == (&own.address, &addresses, &version, STATE_VERSION)
         });
         drop(view);

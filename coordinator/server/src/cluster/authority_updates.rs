@@ -57,7 +57,8 @@ async fn take_over(
     is_shown: bool,
 ) -> Result<(), String> {
     let (held, state) = (group.authorities(), Arc::clone(&replicated.local_view().state));
-    let sealing_key = group.sealing_key_of(&state).map_err(|error| error_chain(&error))?;
+    let sealing_key =
+        group.encryption_key_for_state(&state).map_err(|error| error_chain(&error))?;
     let newer = held.newer(&state, dir, &group.id, &sealing_key);
     match newer.map_err(|error| error_chain(&error))? {
         Some(newer) => group.authorities.store(Arc::new(newer)),
@@ -148,7 +149,7 @@ mod tests {
     #[tokio::test]
     async fn agent_certificate_check_is_requeued_soon_until_leader_loads_new_cas() {
         let folder = tempfile::tempdir().expect("a folder");
-        let stage = TestServer::going_on(CaRotationFixture::new().state(1), folder).await;
+        let stage = TestServer::start_with_state(CaRotationFixture::new().state(1), folder).await;
         let again = pass(stage.ctx.controller_context()).await.expect("it leads");
         // Under the old CAs no agent looks outdated, so the next pass would otherwise be scheduled
         // late.

@@ -65,7 +65,7 @@ impl ListenerCertificate {
     }
 
     /// Renews the certificate if it is due at `now`. Returns whether it was renewed.
-    pub(crate) fn tend(
+    pub(crate) fn renew_certificate_if_due(
         &mut self,
         authorities: &CaSet,
         now: SystemTime,
@@ -95,7 +95,7 @@ impl ListenerCertificate {
         if let CertificateSubject::Peer(links) = &self.holder {
             links.show(identity);
             if self.held.trusted.iter().any(|pin| !held.trusted.contains(pin)) {
-                self.reloader.end_roaming();
+                self.reloader.close_roaming_connections();
             }
         }
         (self.validity, self.held) = (validity, held);
@@ -154,7 +154,7 @@ pub(crate) async fn run(
         let now = SystemTime::now();
         let tended = match std::mem::replace(&mut answered, asked) < asked {
             true => certificate.renew(&group.authorities(), now).map(|()| true),
-            false => certificate.tend(&group.authorities(), now),
+            false => certificate.renew_certificate_if_due(&group.authorities(), now),
         };
         let trouble = match tended {
             Ok(true) => {
@@ -222,16 +222,31 @@ mod tests {
             ListenerCertificate::new(CertificateSubject::Server(hosts), reloader, &old)
                 .expect("readable");
         let ca = CaSet::alone(ca);
-        assert!(!certificate.tend(&ca, now - DAY * 2).expect("tended"), "too early");
+        assert!(
+            !certificate.renew_certificate_if_due(&ca, now - DAY * 2).expect("tended"),
+            "too early"
+        );
         assert_eq!(shown(&target).await, old.chain[0].to_vec());
-        assert!(certificate.tend(&ca, now).expect("tended"), "less than a third is left");
+        assert!(
+            certificate.renew_certificate_if_due(&ca, now).expect("tended"),
+            "less than a third is left"
+        );
         let new = CertificateDer::from(shown(&target).await);
         let (was, is) = (validity(&old).expect("dates"), CertValidity::of(&new).expect("dates"));
         assert!(is.not_after_ms >= was.not_after_ms + 2 * 130 * 86_400_000, "{was:?} {is:?}");
-        assert!(!certificate.tend(&ca, now + DAY).expect("tended"), "it is new");
-        assert!(certificate.tend(&ca, now + 4_000 * DAY).expect("tended"), "a clock that jumped");
-        assert!(certificate.tend(&ca, now).expect("tended"), "it is put right");
-        assert!(!certificate.tend(&ca, now + DAY).expect("tended"), "and all is as before");
+        assert!(
+            !certificate.renew_certificate_if_due(&ca, now + DAY).expect("tended"),
+            "it is new"
+        );
+        assert!(
+            certificate.renew_certificate_if_due(&ca, now + 4_000 * DAY).expect("tended"),
+            "a clock that jumped"
+        );
+        assert!(certificate.renew_certificate_if_due(&ca, now).expect("tended"), "it is put right");
+        assert!(
+            !certificate.renew_certificate_if_due(&ca, now + DAY).expect("tended"),
+            "and all is as before"
+        );
     }
 
     #[tokio::test]
@@ -256,7 +271,10 @@ mod tests {
         let holder = CertificateSubject::Peer(links.clone());
         let mut certificate = ListenerCertificate::new(holder, reloader, &old).expect("readable");
         let ca = CaSet::alone(ca);
-        assert!(certificate.tend(&ca, now).expect("tended"), "less than a third is left");
+        assert!(
+            certificate.renew_certificate_if_due(&ca, now).expect("tended"),
+            "less than a third is left"
+        );
         let shows = links.identity().chain[0].to_vec();
         assert_ne!(shows, old.chain[0].to_vec());
         let other = ca.issue_peer(4, now).expect("issued");

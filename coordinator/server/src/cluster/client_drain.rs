@@ -33,7 +33,7 @@ pub(crate) async fn run(
     links: PeerTransport,
     stop: CancellationToken,
 ) {
-    let admit = |are_served| door.admit_roaming(are_served);
+    let admit = |are_served| door.set_serve_roaming_clients(are_served);
     let answers = |leader| {
         let links = links.clone();
         async move { links.answers(leader).await }
@@ -42,7 +42,7 @@ pub(crate) async fn run(
         // Cancel-safe: admission is set again below, or the listener is stopping too.
         () = follow(admit, leaders, links.silent(), answers) => {}
         () = stop.cancelled() => {}
-        () = links.left().cancelled() => door.admit_roaming(false),
+        () = links.left().cancelled() => door.set_serve_roaming_clients(false),
     }
 }
 
@@ -128,7 +128,7 @@ mod tests {
 
     /// Simulates a failed forwarded request, and returns whether clients are still served after the
     /// leader is probed.
-    async fn is_served_after_a_broken_call(does_answer: bool) -> bool {
+    async fn is_served_after_failed_forward(does_answer: bool) -> bool {
         let (_leaders, led) = watch::channel(LeaderInfo { term: 1, peer: Some(1), is_own: false });
         let (silent, (served, mut admitted)) = (watch::Sender::new(Some(1)), watch::channel(true));
         let mut heard = silent.subscribe();
@@ -145,7 +145,7 @@ mod tests {
 
     #[tokio::test]
     async fn failed_forward_drains_clients_only_if_leader_is_unresponsive() {
-        assert!(is_served_after_a_broken_call(true).await);
-        assert!(!is_served_after_a_broken_call(false).await);
+        assert!(is_served_after_failed_forward(true).await);
+        assert!(!is_served_after_failed_forward(false).await);
     }
 }

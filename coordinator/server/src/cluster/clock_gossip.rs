@@ -63,10 +63,10 @@ impl ClockGossipReceiver {
     }
 
     fn judge(&self) {
-        let wrong = self.replicated.wrong_clock();
+        let wrong = self.replicated.detected_clock_skew();
         let consensus = self.replicated.consensus();
         if self.is_wrong.swap(wrong.is_some(), Ordering::Relaxed) != wrong.is_some() {
-            consensus.abstain(wrong.is_some());
+            consensus.set_abstaining(wrong.is_some());
             match wrong {
                 Some(off_ms) => tracing::error!(
                     "the clock of this coordinator is {}: it leaves leading to them until its clock is right; see whether NTP works on this host",

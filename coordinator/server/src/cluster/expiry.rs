@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use runyard_leader::soft_state::LeaderSoftState;
-use runyard_pki::expiry::{DAY_MS, of_group};
+use runyard_pki::expiry::{DAY_MS, expiring_cluster_certificates};
 use runyard_pki::identity::ClusterIdentity;
 use runyard_proto::v1::EndingCertificate;
 use runyard_replication::ReplicatedState;
@@ -22,7 +22,8 @@ pub(crate) fn ends(
 ) -> Vec<(&'static str, String, u64)> {
     let authorities = group.authorities();
     // Deduplicate by name, because a metrics scraper would reject two series with the same labels.
-    let ends: BTreeMap<String, u64> = authorities.all().filter_map(Ca::first_end).collect();
+    let ends: BTreeMap<String, u64> =
+        authorities.all().filter_map(Ca::earliest_chain_expiry).collect();
     let mut all: Vec<_> = ends.into_iter().map(|(name, end)| ("authority", name, end)).collect();
     let (own, name) = (group.certificates.all(), format!("{:016x}", group.peer));
     all.extend(own.into_iter().map(|(kind, held)| (kind, name.clone(), held.until_ms)));
@@ -53,7 +54,7 @@ pub(crate) fn ending(
     grants: &Grants,
     now_ms: u64,
 ) -> Vec<EndingCertificate> {
-    let mut ending = of_group(group, now_ms);
+    let mut ending = expiring_cluster_certificates(group, now_ms);
     if grants.highest().is_none() {
         return ending;
     }

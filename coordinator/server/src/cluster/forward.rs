@@ -110,7 +110,7 @@ impl LeaderForwarder {
             return Ok(known.take(lane));
         }
         let open = || self.links.channel(leader);
-        let one = || self.links.channel_for(leader, UNREAD_MAX);
+        let one = || self.links.streaming_channel_to_peer(leader, UNREAD_MAX);
         let shared = || Ok::<_, Status>([one()?, one()?, one()?, one()?]);
         let (channels, slow) = ([open()?, open()?, open()?], [shared()?, shared()?, shared()?]);
         let new = LeaderChannels { leader, address, identity, channels, slow, streams: 0 };

@@ -95,16 +95,16 @@ impl PeerHealthTable {
 
     /// Returns a peer's health, or `None` if it has not reported recently.
     pub(super) fn of(&self, peer: u64, now: Instant) -> Option<PeerHealth> {
-        self.lately(peer, now, |last| last.health.clone())
+        self.read_recent_health(peer, now, |last| last.health.clone())
     }
 
     /// Returns whether a peer reports that it is able to lead. `None` if it does not report that,
     /// or has not reported recently.
     pub(super) fn can_lead(&self, peer: u64, now: Instant) -> Option<bool> {
-        self.lately(peer, now, |last| last.can_lead)?
+        self.read_recent_health(peer, now, |last| last.can_lead)?
     }
 
-    fn lately<T>(
+    fn read_recent_health<T>(
         &self,
         peer: u64,
         now: Instant,

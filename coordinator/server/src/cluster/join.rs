@@ -98,7 +98,7 @@ pub async fn join(
     let known: BTreeMap<u64, String> =
         answer.peers.into_iter().map(|known| (known.peer, known.address)).collect();
     // A cluster that predates encryption keys derives this same key from its CA key.
-    let older = EncryptionKey::of_older_group(&answer.ca_key_der);
+    let older = EncryptionKey::derive_legacy_key(&answer.ca_key_der);
     let sealing_key = EncryptionKey::parse(&answer.sealing_key).unwrap_or(older);
     let ca_pem = match answer.ca_pem {
         // Older versions send a single CA certificate rather than a chain.
@@ -136,7 +136,7 @@ pub async fn join(
 }
 
 /// Derives the joining peer's ID from its idempotency key, so that retries get the same ID.
-fn peer_of(key: &RequestKey) -> u64 {
+fn derive_peer_id(key: &RequestKey) -> u64 {
     let digest = key.digest();
     digest.as_bytes().iter().take(8).fold(0, |id, byte| id << 8 | u64::from(*byte)).max(1)
 }
@@ -172,16 +172,16 @@ impl PeerJoinService {
     ) -> Result<Response<EnterResponse>, Status> {
         let view = self.ctx.replicated.local_view();
         let came_in = |key: &RequestKey| {
-            let peer = peer_of(key);
+            let peer = derive_peer_id(key);
             // A peer that has announced its address has evidently received the response.
             let waits =
                 view.state.peers.get(&peer).is_some_and(|p| !p.removed && p.address.is_empty());
             waits
                 && token.used_by == Some(JoinedMember::Peer(peer))
-                && view.state.has_answered(&key.digest())
+                && view.state.has_cached_reply(&key.digest())
         };
         match key.filter(came_in) {
-            Some(key) if !token.revoked => self.welcome(peer_of(&key)),
+            Some(key) if !token.revoked => self.welcome(derive_peer_id(&key)),
             _ => Err(self.door.alarm(token, visitor)),
         }
     }
@@ -194,9 +194,9 @@ impl PeerJoinService {
             known.map(|(id, peer)| (*id, peer.address.clone())).collect();
         peers.insert(self.ctx.group.peer, self.address.clone());
         let group = &self.ctx.group;
-        let authorities = group.authorities_of(&view.state);
+        let authorities = group.ca_set_for_state(&view.state);
         let authorities = authorities.map_err(|error| Status::internal(error.to_string()))?;
-        let sealing_key = group.sealing_key_of(&view.state);
+        let sealing_key = group.encryption_key_for_state(&view.state);
         let sealing_key = sealing_key.map_err(|error| Status::internal(error.to_string()))?;
         Ok(Response::new(EnterResponse {
             group: group.id.clone(),
@@ -236,7 +236,7 @@ impl Group for PeerJoinService {
                 request.version
             )));
         }
-        let peer = key.as_ref().map_or_else(init::new_peer, peer_of);
+        let peer = key.as_ref().map_or_else(init::generate_peer_id, derive_peer_id);
         let (token, secret_hash) = (shown.id.as_str().to_owned(), shown.hash);
         let command = Command::EnterPeer(JoinPeer { peer, token, secret_hash });
         if let Err(denied) =

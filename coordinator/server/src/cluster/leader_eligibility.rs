@@ -34,7 +34,7 @@ pub(crate) struct LeaderEligibility(PeerTransport);
 impl LeaderEligibility {
     /// Creates the monitor for a peer that has just opened the blob store, and so is able to lead.
     pub(crate) fn new(links: PeerTransport) -> Self {
-        links.note_able(Instant::now());
+        links.record_able_to_lead(Instant::now());
         Self(links)
     }
 
@@ -53,7 +53,7 @@ impl LeaderEligibility {
                 Ok(Ok(())) => {
                     failed = 0;
                     if self.has_room() {
-                        self.0.note_able(began);
+                        self.0.record_able_to_lead(began);
                     }
                 }
                 Ok(Err(error)) => {
@@ -89,7 +89,7 @@ impl LeaderEligibility {
     ///
     /// Does so only if another peer is able to lead: if the file server itself is down, a new
     /// leader would do no better.
-    pub(crate) async fn give_way(&self, able: impl Fn() -> Instant) -> Infallible {
+    pub(crate) async fn step_down_when_ineligible(&self, able: impl Fn() -> Instant) -> Infallible {
         let mut tries = 0;
         loop {
             // A full WAL disk rejects work immediately and is unlikely to recover soon, so there is
@@ -99,7 +99,7 @@ impl LeaderEligibility {
                 sleep_until(due.min(Instant::now() + POLL_INTERVAL)).await;
                 continue;
             }
-            let able = self.able_others().await;
+            let able = self.other_eligible_voters().await;
             // Rotate through the candidates, because the previous one may not have caught up.
             let next = able.get(tries % able.len().max(1));
             if let (Some(next), Some(consensus)) = (next, self.0.consensus()) {
@@ -107,24 +107,24 @@ impl LeaderEligibility {
                 tracing::warn!(
                     "this coordinator can't use the group's folder of blobs, or its own disk is full, and another one can lead: that one is to"
                 );
-                consensus.hand_over_to(*next);
+                consensus.transfer_leadership_to(*next);
             }
             sleep(STEP_DOWN_INTERVAL).await;
         }
     }
 
     /// Returns the other voters that are able to lead.
-    async fn able_others(&self) -> Vec<PeerId> {
+    async fn other_eligible_voters(&self) -> Vec<PeerId> {
         let Some(consensus) = self.0.consensus() else { return Vec::new() };
         let (own, members) = (self.0.own().peer, consensus.status().members);
         drop(consensus);
         let asked = in_turn(own, &members.voters)
             .into_iter()
-            .map(|id| async move { self.is_able(id).await.then_some(PeerId(id)) });
+            .map(|id| async move { self.is_eligible_to_lead(id).await.then_some(PeerId(id)) });
         join_all(asked).await.into_iter().flatten().collect()
     }
 
-    async fn is_able(&self, peer: u64) -> bool {
+    async fn is_eligible_to_lead(&self, peer: u64) -> bool {
         if let Some(can_lead) = self.0.told().can_lead(peer, Instant::now()) {
             return can_lead;
         }

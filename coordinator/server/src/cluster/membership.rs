@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use runyard_consensus::{MembershipChange, PeerId, ProposeError};
-use runyard_leader::membership::{allows_two, replaced_peers, successors};
+use runyard_leader::membership::{allows_two, joined_replacement_peers, replaced_peers};
 use runyard_replication::ReplicatedState;
 use runyard_state::{Command, SetSettings};
 use tokio::sync::oneshot;
@@ -60,7 +60,9 @@ pub(crate) async fn run(ctx: ClusterContext, stop: CancellationToken) {
         }
         // Keep polling while a replacement is pending: its promotion to voter does not change the
         // replicated state.
-        if due.is_none() && successors(&replicated.local_view().state).next().is_none() {
+        if due.is_none()
+            && joined_replacement_peers(&replicated.local_view().state).next().is_none()
+        {
             tokio::select! {
                 // Both branches are cancel-safe.
                 () = stop.cancelled() => return,
@@ -71,7 +73,7 @@ pub(crate) async fn run(ctx: ClusterContext, stop: CancellationToken) {
 }
 
 /// Stores whether the admin allows a cluster with exactly two voters.
-pub(crate) async fn want_two(
+pub(crate) async fn set_allow_two_voters(
     ctx: &ClusterContext,
     wants: bool,
     principal: &str,
@@ -149,8 +151,9 @@ mod tests {
         let stage = TestServer::new().await;
         let index = || stage.ctx.replicated.local_view().index;
         let before = index();
-        let refused =
-            want_two(&stage.ctx.cluster_context(), true, "ada").await.expect_err("it is too early");
+        let refused = set_allow_two_voters(&stage.ctx.cluster_context(), true, "ada")
+            .await
+            .expect_err("it is too early");
         assert!(refused.message().contains("cluster finalize"), "{refused}");
         assert_eq!(index(), before);
     }

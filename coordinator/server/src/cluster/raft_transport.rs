@@ -22,7 +22,7 @@ use runyard_proto::peer::peer_client::PeerClient;
 use runyard_proto::peer::{self, ReachRequest};
 use runyard_replication::{ClockSkewDetector, ConsensusHandle, ReplicatedState};
 use runyard_transport::limits::MESSAGE_BYTES_MAX;
-use runyard_transport::retry::{is_cert_time_error, is_transport, is_unconnected};
+use runyard_transport::retry::{is_cert_time_error, is_connect_failure, is_transport_failure};
 use runyard_transport::{ClusterTarget, TlsIdentity, task};
 use tokio::net::TcpStream;
 use tokio::runtime::Handle;
@@ -173,7 +173,7 @@ impl PeerTransport {
 
     /// Waits for consensus to start and returns the sender for Raft input. Returns `None` if it
     /// will never start.
-    pub(super) async fn until_inlet(&self) -> Option<&RaftInputSender> {
+    pub(super) async fn wait_for_raft_input_sender(&self) -> Option<&RaftInputSender> {
         if self.inlet().is_none() {
             self.0.put_back.run_until_cancelled(self.0.attached.cancelled()).await?;
         }
@@ -211,8 +211,12 @@ impl PeerTransport {
 
     /// Returns a new channel to `peer` for streams paced by their readers. Up to `unread` stalled
     /// streams do not block the others.
-    pub(super) fn channel_for(&self, peer: u64, unread: u32) -> Result<Channel, Status> {
-        Ok(self.target(&self.address(peer)?)?.lazy_for(unread))
+    pub(super) fn streaming_channel_to_peer(
+        &self,
+        peer: u64,
+        unread: u32,
+    ) -> Result<Channel, Status> {
+        Ok(self.target(&self.address(peer)?)?.lazy_for_slow_readers(unread))
     }
 
     pub(super) fn channel_to(&self, address: &str) -> Result<Channel, Status> {
@@ -235,8 +239,11 @@ impl PeerTransport {
     }
 
     /// Returns a client for snapshot transfers, which tolerates arbitrarily slow links.
-    pub(super) fn patient_client(&self, peer: u64) -> Result<PeerClient<Channel>, Status> {
-        let channel = self.target(&self.address(peer)?)?.lazy_patient();
+    pub(super) fn snapshot_transfer_client(
+        &self,
+        peer: u64,
+    ) -> Result<PeerClient<Channel>, Status> {
+        let channel = self.target(&self.address(peer)?)?.lazy_for_bulk_transfers();
         Ok(PeerClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX))
     }
 
@@ -245,7 +252,7 @@ impl PeerTransport {
     pub(super) async fn answers(&self, peer: u64) -> bool {
         let Ok(mut client) = self.client(peer) else { return false };
         match timeout(ANSWER_MAX, client.reach(ReachRequest {})).await {
-            Ok(Err(status)) => !is_transport(&status),
+            Ok(Err(status)) => !is_transport_failure(&status),
             Ok(Ok(_)) => true,
             Err(_) => false,
         }
@@ -257,7 +264,7 @@ impl PeerTransport {
     }
 
     /// Records that this peer was able to lead at time `at`.
-    pub(super) fn note_able(&self, at: Instant) {
+    pub(super) fn record_able_to_lead(&self, at: Instant) {
         *locked(&self.0.able) = at;
     }
 
@@ -275,7 +282,7 @@ impl PeerTransport {
     }
 
     /// Records that `peer` has just fetched a snapshot chunk.
-    pub(super) fn note_fetching(&self, peer: u64) {
+    pub(super) fn record_snapshot_fetch(&self, peer: u64) {
         locked(&self.0.fetching).insert(peer, Instant::now());
     }
 
@@ -290,18 +297,18 @@ impl PeerTransport {
     }
 
     /// Records that `peer`'s process has exited.
-    pub(super) fn note_gone(&self, peer: u64) {
+    pub(super) fn record_peer_exit(&self, peer: u64) {
         locked(&self.0.gone).insert(peer);
     }
 
     /// Records that `peer` has sent a hello.
-    pub(super) fn note_back(&self, peer: u64) {
+    pub(super) fn record_peer_hello(&self, peer: u64) {
         locked(&self.0.gone).remove(&peer);
-        self.note_untimely(peer, false);
+        self.set_cert_time_error(peer, false);
     }
 
     /// Signals that a peer has started, so that broken connections are retried immediately.
-    pub(super) fn note_started(&self) {
+    pub(super) fn notify_peer_started(&self) {
         self.0.started.send_replace(());
     }
 
@@ -313,7 +320,7 @@ impl PeerTransport {
 
     /// Sets or clears `peer`'s certificate time error. Returns `true` if the error is new and
     /// should be logged.
-    fn note_untimely(&self, peer: u64, is_untimely: bool) -> bool {
+    fn set_cert_time_error(&self, peer: u64, is_untimely: bool) -> bool {
         let mut untimely = locked(&self.0.untimely);
         if is_untimely {
             return untimely.insert(peer);
@@ -353,18 +360,18 @@ impl PeerTransport {
     }
 
     /// Waits until another peer reports that this peer's disk was rolled back.
-    pub(crate) async fn until_put_back(&self) {
+    pub(crate) async fn wait_for_rollback_report(&self) {
         self.0.put_back.cancelled().await;
     }
 
     /// Handles another peer's rejection, which is permanent if it reports a removal or a disk
     /// rollback.
-    fn heed(&self, refusal: &Status) {
+    fn handle_peer_rejection(&self, refusal: &Status) {
         if removed_members::is_refusal(refusal.metadata().as_ref()) {
             self.note_left();
         }
         if rollback_detection::is_refusal(refusal.metadata()) && !self.0.put_back.is_cancelled() {
-            self.0.heard.note_put_back(refusal.message());
+            self.0.heard.record_disk_rollback(refusal.message());
             // Stop sending from here on, so that none of this peer's votes can count.
             self.0.put_back.cancel();
             self.0.heard.save();
@@ -384,13 +391,13 @@ impl PeerTransport {
         });
         // Errors from unreachable peers have no effect.
         for refusal in join_all(greeted).await.into_iter().filter_map(Result::err) {
-            self.heed(&refusal);
+            self.handle_peer_rejection(&refusal);
         }
     }
 
     /// Probes a peer after its stream failed. A refused connection means that its process has
     /// exited, which reveals the failure long before a timeout would.
-    async fn look_after(&self, peer: u64) {
+    async fn probe_failed_peer(&self, peer: u64) {
         let Some(address) = self.0.book.address(peer) else { return self.unreachable(peer) };
         let knock = async || {
             let tried = timeout(CONNECT_MAX, TcpStream::connect(&address)).await;
@@ -406,12 +413,12 @@ impl PeerTransport {
         // The TLS alert about a certificate does not always arrive, so keep the flag for as long as
         // the port accepts connections.
         if tried != Ok(Ok(())) {
-            self.note_untimely(peer, false);
+            self.set_cert_time_error(peer, false);
         }
         if tried != Ok(Err(ErrorKind::ConnectionRefused)) {
             return self.unreachable(peer);
         }
-        self.note_gone(peer);
+        self.record_peer_exit(peer);
         if let Some(inlet) = self.inlet() {
             inlet.gone(PeerId(peer));
         }
@@ -455,19 +462,19 @@ impl PeerTransport {
             match self.stream((peer, lane), first, &mut queue).await {
                 Ok(()) => return,
                 Err(status) => {
-                    self.heed(&status);
+                    self.handle_peer_rejection(&status);
                     if opened.elapsed() > RETRY_INTERVAL_MAX {
                         pause = RETRY_INTERVAL;
                         // A connect timeout also takes this long, but only the loss of an
                         // established stream is logged again.
-                        if !is_unconnected(&status) {
+                        if !is_connect_failure(&status) {
                             is_told = false;
                         }
                     }
                     // Use only the heartbeat lane, which is always active.
                     let is_news = lane == RaftLane::Pulse
                         && is_cert_time_error(&status)
-                        && self.note_untimely(peer, true);
+                        && self.set_cert_time_error(peer, true);
                     // Log once per outage. Also log a new certificate time error, which shows only
                     // on reconnecting.
                     if !is_told || is_news {
@@ -482,7 +489,7 @@ impl PeerTransport {
             {
                 pulse.cancel();
             }
-            self.look_after(peer).await;
+            self.probe_failed_peer(peer).await;
             if timeout(pause, started.changed()).await.is_ok() {
                 // If this is the peer that started, it serves no clients until it hears from its
                 // leader, so send the queued heartbeats right away.

@@ -131,7 +131,7 @@ impl PeerProgressStore {
 
     /// Records that this coordinator's disk was rolled back. Durable once it is
     /// [saved](Self::save).
-    pub(super) fn note_put_back(&self, why: &str) {
+    pub(super) fn record_disk_rollback(&self, why: &str) {
         let mut known = self.known();
         known.kept.put_back = Some(why.to_owned());
         known.is_newer = true;
@@ -218,7 +218,7 @@ mod tests {
     fn f6_disk_rollback_flag_persists_until_new_cluster_generation() {
         let dir = tempfile::tempdir().expect("a folder");
         let logs = PeerProgressStore::open(dir.path(), 1);
-        logs.note_put_back("it has less");
+        logs.record_disk_rollback("it has less");
         logs.save();
         assert_eq!(
             PeerProgressStore::open(dir.path(), 1).put_back().as_deref(),

@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt as _;
 
-use super::admin::no_majority;
+use super::admin::quorum_loss_message;
 use super::context::ClusterContext;
 use super::follower_reads::FollowerReads;
 use super::forward::LeaderForwarder;
@@ -229,7 +229,7 @@ impl LeaderRouter {
                 removed_member_response.unwrap_or_else(|| {
                     unavailable_not_executed(
                         is_grpc,
-                        no_majority(&self.replicated).as_deref().unwrap_or(why),
+                        quorum_loss_message(&self.replicated).as_deref().unwrap_or(why),
                     )
                 })
             }
@@ -346,10 +346,10 @@ mod tests {
     /// Returns the router of one of two peers, which has never heard from the other.
     async fn switch() -> (LeaderRouter, tempfile::TempDir) {
         let (ctx, dir) = coordinator(vec![PeerId(1), PeerId(2)]).await;
-        (switch_of(&ctx, dir.path()), dir)
+        (build_leader_router(&ctx, dir.path()), dir)
     }
 
-    fn switch_of(ctx: &ServerContext, dir: &Path) -> LeaderRouter {
+    fn build_leader_router(ctx: &ServerContext, dir: &Path) -> LeaderRouter {
         let own = LocalPeer { group: 7, generation: 1, peer: 1, address: String::new() };
         let ca = Ca::create("test", SystemTime::now()).expect("a CA");
         let identity = ca.issue_peer(own.peer, SystemTime::now()).expect("issued");
@@ -368,7 +368,7 @@ mod tests {
         for before in [RequestRoute::Unavailable("nobody leads"), RequestRoute::Forward(2)] {
             switch.take(before);
             // The leader's exit is detected before a new leader is elected.
-            switch.links.note_gone(2);
+            switch.links.record_peer_exit(2);
             let next = async {
                 switch.take(RequestRoute::Unavailable("this one takes over"));
                 tokio::task::yield_now().await;
@@ -384,7 +384,7 @@ mod tests {
     #[tokio::test]
     async fn metrics_are_served_locally_regardless_of_leader_and_require_token() {
         let (stage, dir) = (TestServer::new().await, tempfile::tempdir().expect("a folder"));
-        let switch = switch_of(&stage.ctx, dir.path());
+        let switch = build_leader_router(&stage.ctx, dir.path());
         let ask = async |token: &str| {
             let call = Request::get("/metrics").header("authorization", format!("Bearer {token}"));
             switch.answer(call.body(Body::empty()).expect("a request")).await

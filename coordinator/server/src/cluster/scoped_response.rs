@@ -18,15 +18,15 @@ pub(super) fn is_grpc(headers: &HeaderMap) -> bool {
 
 /// Returns a retryable error response. The request may already have taken effect.
 pub(super) fn unavailable(is_grpc: bool, why: &str) -> Response<Body> {
-    for_now(is_grpc, Status::unavailable(why))
+    temporary_error_response(is_grpc, Status::unavailable(why))
 }
 
 /// Returns a retryable error response which states that the request was not executed.
 pub(super) fn unavailable_not_executed(is_grpc: bool, why: &str) -> Response<Body> {
-    for_now(is_grpc, not_executed(why))
+    temporary_error_response(is_grpc, not_executed(why))
 }
 
-fn for_now(is_grpc: bool, status: Status) -> Response<Body> {
+fn temporary_error_response(is_grpc: bool, status: Status) -> Response<Body> {
     if is_grpc {
         return status.into_http();
     }

@@ -68,7 +68,7 @@ impl PeerService {
         let is_removed = has_left(&self.replicated, peer);
         let judge = |before| self.links.own().judge(hello, peer, before, is_removed);
         self.links.heard().greet(peer, judge)?;
-        self.links.note_back(peer);
+        self.links.record_peer_hello(peer);
         self.links.book().note(peer, &hello.address);
         Ok(())
     }
@@ -116,7 +116,7 @@ impl Peer for PeerService {
         while let Some(envelope) = envelopes.message().await? {
             // This peer may still be greeting the others at startup. Wait rather than reject,
             // because the caller would back off.
-            let inlet = self.links.until_inlet().await;
+            let inlet = self.links.wait_for_raft_input_sender().await;
             let inlet = inlet.ok_or_else(|| Status::unavailable("it takes no part"))?;
             // The caller may have been removed since its hello without knowing it, because no peer
             // sends it anything.
@@ -133,7 +133,7 @@ impl Peer for PeerService {
         }
         // A stream with only a hello is the greeting that a peer sends at startup.
         if received == 0 {
-            self.links.note_started();
+            self.links.notify_peer_started();
         }
         Ok(Response::new(Delivered { received }))
     }
@@ -164,8 +164,10 @@ impl Peer for PeerService {
     ) -> Result<Response<StateDigest>, Status> {
         self.caller(&request)?;
         let index = request.get_ref().index;
-        let marked =
-            timeout(MARK_MAX, self.replicated.marked_snapshots().take(index)).await.ok().flatten();
+        let marked = timeout(MARK_MAX, self.replicated.consistency_snapshots().take(index))
+            .await
+            .ok()
+            .flatten();
         let marked = marked.ok_or_else(|| {
             Status::unavailable(format!("there is no copy of the state at entry {index} here"))
         })?;

@@ -71,7 +71,8 @@ async fn transfer(
 ) -> (Option<SnapshotDownload>, Result<(), Status>) {
     let request =
         SnapshotRequest { mark: download.mark().to_bytes().into(), offset: download.arrived() };
-    let opened = async { Ok(links.patient_client(from)?.snapshot(request).await?.into_inner()) };
+    let opened =
+        async { Ok(links.snapshot_transfer_client(from)?.snapshot(request).await?.into_inner()) };
     let mut chunks = match opened.await {
         Ok(chunks) => chunks,
         Err(status) => return (Some(download), Err(status)),
@@ -146,7 +147,7 @@ fn read(
 ) -> std::io::Result<()> {
     loop {
         let data = file.read(offset, CHUNK)?;
-        links.note_fetching(to);
+        links.record_snapshot_fetch(to);
         offset += data.len() as u64;
         let is_over = data.is_empty();
         // A send error means that the peer disconnected. It will resume later.
@@ -169,6 +170,6 @@ pub(super) async fn watch(links: PeerTransport, peer: u64) {
     }
     if let Some(inlet) = links.inlet() {
         // This has no effect if the snapshot was already installed.
-        inlet.snapshot_sent(PeerId(peer), false);
+        inlet.report_snapshot_delivery(PeerId(peer), false);
     }
 }

@@ -102,7 +102,7 @@ pub(crate) async fn begin(replicated: &ReplicatedState) {
 pub(crate) fn known(state: &State) -> (u32, u32) {
     let peers = state.peers.values().filter(|peer| !peer.removed && !peer.address.is_empty());
     peers.fold((STATE_VERSION, STATE_VERSION), |(all, one), peer| {
-        (all.min(peer.known_version()), one.max(peer.known_version()))
+        (all.min(peer.max_state_version()), one.max(peer.max_state_version()))
     })
 }
 

@@ -23,11 +23,11 @@ pub(crate) async fn pass(ctx: ControllerContext) -> Result<Requeue, tonic::Statu
     }
     // This coordinator has not adopted the new CAs yet (see `authority_updates::follow`), so a
     // renewal now would hand out the old ones.
-    if held.newer_of(&view.state).is_some() {
+    if held.newer_ca_bundle(&view.state).is_some() {
         return Ok(Requeue::After(NEXT_AGENTS));
     }
     let pins = held.pins();
-    let behind = ctx.live.ask_to_renew(&pins, AGENTS_AT_ONCE);
+    let behind = ctx.live.select_agents_for_renewal(&pins, AGENTS_AT_ONCE);
     for session in &behind {
         let message = ToAgent { message: Some(to_agent::Message::Renew(RenewNow {})) };
         // The queue had space a moment ago. If it is full now, the agent is asked in its next

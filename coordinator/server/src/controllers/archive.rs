@@ -183,7 +183,7 @@ mod tests {
         assert!(env.state.tasks.is_empty(), "the whole replica has left");
 
         drop(store);
-        let stage = TestServer::going_on(env.state, dir).await;
+        let stage = TestServer::start_with_state(env.state, dir).await;
         let runs = RunsService::new(stage.ctx.clone());
         for (target, wanted) in [
             ("digits@1", "last\n"),

@@ -178,7 +178,7 @@ mod tests {
         let mut keeper =
             std::pin::pin!(run(stage.ctx.controller_context(), CancellationToken::new()));
         assert!(futures::poll!(&mut keeper).is_pending());
-        stage.until_state_is_let_go().await;
+        stage.wait_for_old_state_dropped().await;
     }
 
     #[tokio::test]

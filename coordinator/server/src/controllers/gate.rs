@@ -24,7 +24,7 @@ use tokio::sync::watch;
 use tonic::Status;
 
 use self::child_process::{GateJob, GateJobResult, GateJobRule, GateSideInput, ResultFiles, ask};
-use self::stored_rows::{stored, with_judge};
+use self::stored_rows::{stored, view_with_champion_gate_run};
 use super::IDLE;
 use super::context::ControllerContext;
 use crate::grpc_status::{self, status};
@@ -46,7 +46,7 @@ pub(super) async fn pass(ctx: ControllerContext) -> Result<Requeue, Status> {
     let mut changes = ctx.replicated.watch();
     let mut view = ctx.replicated.local_view();
     let (mut under_way, mut steps) = (BTreeSet::new(), FuturesUnordered::new());
-    let mut waiting = open_gates(&view.state, &under_way).into_iter();
+    let mut waiting = undecided_gates(&view.state, &under_way).into_iter();
     let mut next = Requeue::OnChange;
     loop {
         while steps.len() < TOGETHER_MAX
@@ -69,7 +69,7 @@ pub(super) async fn pass(ctx: ControllerContext) -> Result<Requeue, Status> {
             // New gates may have appeared, or waiting ones may now be ready.
             () = next_look(&mut changes), if !steps.is_empty() => {
                 view = ctx.replicated.local_view();
-                waiting = open_gates(&view.state, &under_way).into_iter();
+                waiting = undecided_gates(&view.state, &under_way).into_iter();
             }
             else => return Ok(next),
         }
@@ -77,7 +77,7 @@ pub(super) async fn pass(ctx: ControllerContext) -> Result<Requeue, Status> {
 }
 
 /// Returns the undecided gates that are not in `under_way`.
-fn open_gates(state: &State, under_way: &BTreeSet<TaskKey>) -> Vec<TaskKey> {
+fn undecided_gates(state: &State, under_way: &BTreeSet<TaskKey>) -> Vec<TaskKey> {
     let tasks = state.active.iter().filter_map(|key| state.tasks.get(key));
     let open = tasks.filter(|task| state.is_undecided(task) && gate_of(state, task).is_some());
     open.map(|task| task.key.clone()).filter(|key| !under_way.contains(key)).collect()
@@ -99,7 +99,7 @@ async fn advance(
     let task = view.state.tasks.get(key);
     let found = task.and_then(|task| Some((task, gate_of(&view.state, task)?)));
     let Some((task, (run, gate))) = found else { return Ok(Requeue::OnChange) };
-    let known = match with_judge(ctx, view, &run.project, gate).await {
+    let known = match view_with_champion_gate_run(ctx, view, &run.project, gate).await {
         Ok(known) => known,
         Err(status) => {
             tracing::debug!(gate = %key, %status, "a gate waits for its champion's rows");
@@ -107,7 +107,7 @@ async fn advance(
         }
     };
     let promotes = gate.promote.is_some();
-    let may = if promotes { permissions::still_deploys(&view.state, run) } else { Ok(()) };
+    let may = if promotes { permissions::check_owner_may_deploy(&view.state, run) } else { Ok(()) };
     // Reading and decoding rows blocks, so keep it off the async runtime's threads.
     let prepared = if let Err(reason) = may {
         Err(reason)
@@ -124,8 +124,8 @@ async fn advance(
             // The alias moved during the evaluation. The next pass compares against the new
             // champion.
             Ok(_)
-                if against_root(&ctx.replicated.local_view().state, run, gate)
-                    != against_root(&view.state, run, gate) =>
+                if baseline_model_root(&ctx.replicated.local_view().state, run, gate)
+                    != baseline_model_root(&view.state, run, gate) =>
             {
                 return Ok(Requeue::OnChange);
             }
@@ -156,7 +156,7 @@ fn gate_of<'a>(state: &'a State, task: &Task) -> Option<(&'a Run, &'a Gate)> {
 }
 
 /// Returns the root of the model that the gate currently compares against.
-fn against_root(state: &State, run: &Run, gate: &Gate) -> Option<Digest> {
+fn baseline_model_root(state: &State, run: &Run, gate: &Gate) -> Option<Digest> {
     model_root(state, &run.project, &gate.against.as_ref()?.model).ok()
 }
 
@@ -259,7 +259,7 @@ fn prepare(
             GateSideLookup::Nothing => None,
         },
         // Seed from the task key, so that the same gate of the same run draws the same resamples.
-        seed: u64::from_le_bytes(first_eight(&Digest::of(task.key.to_string().as_bytes()))),
+        seed: u64::from_le_bytes(digest_prefix_bytes(&Digest::of(task.key.to_string().as_bytes()))),
         set_uses: uses(state, run, task),
     })))
 }
@@ -270,7 +270,7 @@ enum GateSideLookup {
     Broken(String),
 }
 
-fn first_eight(digest: &Digest) -> [u8; 8] {
+fn digest_prefix_bytes(digest: &Digest) -> [u8; 8] {
     let mut bytes = [0; 8];
     bytes.copy_from_slice(&digest.as_bytes()[..8]);
     bytes

@@ -28,7 +28,7 @@ pub(super) async fn pass(ctx: ControllerContext) -> Result<Requeue, Status> {
         let report = ctx.live.worker(&worker).into_iter().collect();
         ingest::ingest_workers(&ctx.report_context(), node, report).await?;
     }
-    lost_logs::close_removed(&ctx.report_context(), &view.state).await;
+    lost_logs::seal_logs_of_removed_nodes(&ctx.report_context(), &view.state).await;
     forget(&ctx.live, &view.state);
     let idle = view.state.nodes.is_empty() && view.state.unsettled.is_empty();
     Ok(if idle { Requeue::OnChange } else { Requeue::After(next_look(&ctx, &view.state)) })

@@ -1,6 +1,6 @@
 //! The controller that re-encrypts secrets after a key rotation.
 
-use runyard_encryption::{open_secret, seal};
+use runyard_encryption::{decrypt_secret, seal};
 use runyard_leader::requeue::Requeue;
 use runyard_state::{Command, ReencryptSecret};
 use tonic::Status;
@@ -13,16 +13,16 @@ pub(crate) const AT_ONCE: usize = 64;
 
 /// Re-encrypts one batch of the secrets that were encrypted with an earlier key. Returns whether
 /// there were any.
-pub(crate) async fn reencrypt_all(ctx: &ControllerContext) -> Result<bool, Status> {
+pub(crate) async fn reencrypt_next_batch(ctx: &ControllerContext) -> Result<bool, Status> {
     let view = ctx.replicated.local_view();
     let state = &view.state;
-    if state.sealed_before().next().is_none() {
+    if state.secrets_with_old_key().next().is_none() {
         return Ok(false);
     }
-    let now = ctx.group.sealing_key_of(state).map_err(|error| internal(&error))?;
-    let commands = state.sealed_before().filter_map(|((project, name), secret)| {
+    let now = ctx.group.encryption_key_for_state(state).map_err(|error| internal(&error))?;
+    let commands = state.secrets_with_old_key().filter_map(|((project, name), secret)| {
         // A secret whose key was lost stays as it is until it is set again.
-        let value = open_secret(&now, project, name, &secret.sealed)?;
+        let value = decrypt_secret(&now, project, name, &secret.sealed)?;
         let sealed = seal(&now, project, name, &value).ok()?;
         let (project, name, key) = (project.clone(), name.clone(), state.sealing_key());
         Some(Command::SealAnew(ReencryptSecret { project, name, sealed, key }))
@@ -39,7 +39,7 @@ pub(crate) async fn reencrypt_all(ctx: &ControllerContext) -> Result<bool, Statu
 /// Re-encrypts all remaining secrets, resuming any rotation that a previous leader left unfinished.
 pub(crate) async fn pass(ctx: ControllerContext) -> Result<Requeue, Status> {
     if ctx.replicated.local_view().state.sealing.is_some() {
-        while reencrypt_all(&ctx).await? {}
+        while reencrypt_next_batch(&ctx).await? {}
     }
     Ok(Requeue::OnChange)
 }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use runyard_leader::content_key::{self, CacheKeyInputs};
 use runyard_leader::requeue::Requeue;
-use runyard_leader::resolve::{ResolveFailure, TaskReadiness, outlook, variables};
+use runyard_leader::resolve::{ResolveFailure, TaskReadiness, task_readiness, variables};
 use runyard_leader::stage_spec;
 use runyard_pipeline::Stage;
 use runyard_proto::v1::CodeFile;
@@ -32,7 +32,7 @@ const ITEM_BYTES_MAX: usize = 512 << 10;
 
 pub(super) async fn pass(ctx: ControllerContext) -> Result<Requeue, Status> {
     let view = ctx.replicated.local_view();
-    ctx.surveys.keep_waiting(&view.state);
+    ctx.surveys.retain_waiting_lookups(&view.state);
     if view.state.resolvable.is_empty() {
         return Ok(Requeue::Idle);
     }
@@ -48,7 +48,7 @@ pub(super) async fn pass(ctx: ControllerContext) -> Result<Requeue, Status> {
             .await
             .map_err(status)?;
     }
-    ctx.surveys.keep_waiting(&ctx.replicated.local_view().state);
+    ctx.surveys.retain_waiting_lookups(&ctx.replicated.local_view().state);
     Ok(Requeue::OnChange)
 }
 
@@ -96,7 +96,7 @@ pub(crate) fn dry_run(
     let mut latest = CacheKeyHistory::default();
     for (project, name, stage_name) in stages {
         let Some(stage) = run.pipeline.stage(stage_name.as_str()) else { continue };
-        let mut code = Some(content_key::code_files_of(files, stage));
+        let mut code = Some(content_key::code_files_in_listing(files, stage));
         let waiting = state.stage_tasks(project, name, stage_name);
         for task in waiting.filter(|task| task.state == TaskState::Waiting) {
             let known = ResolveContext {
@@ -191,7 +191,7 @@ fn decide(
     ResolveContext { code, latest, mounts }: ResolveContext<'_>,
 ) -> Result<ResolveDecision, ResolveFailure> {
     let done = |resolution| Ok(ResolveDecision::Is(resolution));
-    let mut inputs = match outlook(state, run, stage, task)? {
+    let mut inputs = match task_readiness(state, run, stage, task)? {
         TaskReadiness::Is(resolution) => return done(resolution),
         TaskReadiness::Runs(inputs) => inputs,
     };
@@ -277,7 +277,7 @@ fn miss_reason(
     match latest.get(ctx, &task.key) {
         None => "it has not run before".to_owned(),
         Some(before) => {
-            let changed = now.changed_since(&before);
+            let changed = now.describe_changes_since(&before);
             match changed.len() {
                 0 => "its earlier result is no longer kept, or did not succeed".to_owned(),
                 1..=3 => format!("changed: {}", changed.join(", ")),

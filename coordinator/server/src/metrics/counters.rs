@@ -62,7 +62,7 @@ pub(crate) async fn follow(
     replicated: ReplicatedState,
     stop: CancellationToken,
 ) {
-    counters.begin_at(&replicated.local_view().state);
+    counters.skip_existing_events(&replicated.local_view().state);
     let mut changes = replicated.watch();
     while !stop.is_cancelled() {
         counters.count(&replicated.local_view().state);
@@ -85,7 +85,7 @@ impl EventCounters {
     }
 
     /// Skips the events that are already in `state`.
-    fn begin_at(&self, state: &State) {
+    fn skip_existing_events(&self, state: &State) {
         self.counts().seen = state.events.last().map_or((0, 0), |(number, _)| *number);
     }
 
@@ -128,13 +128,14 @@ impl EventCounters {
             .sample(&[("result", "hit")], counts.cache_hits as f64)
             .sample(&[("result", "miss")], counts.cache_misses as f64);
         let help = "How long tasks waited for their place.";
-        all.histogram("runyard_queue_wait_seconds", help).durations(&[], &counts.queued);
+        all.histogram("runyard_queue_wait_seconds", help)
+            .add_histogram_samples(&[], &counts.queued);
         let help = "How long tasks had their last place, of those that came to their end.";
         let mut family = all.histogram("runyard_stage_duration_seconds", help);
         for ([pipeline, stage, result], took) in &counts.took {
             let labels: [(&str, &str); 3] =
                 [("pipeline", pipeline), ("stage", stage), ("result", result)];
-            family.durations(&labels, took);
+            family.add_histogram_samples(&labels, took);
         }
         drop(counts);
         self.timings.families(all);
@@ -163,7 +164,7 @@ impl EventCounts {
                 if let Some(since) = queued {
                     self.queued.add(seconds(since));
                 }
-                if let Some(reason) = came_after(state, task, attempt) {
+                if let Some(reason) = attempt_retry_reason(state, task, attempt) {
                     *self.retries.entry(reason).or_default() += 1;
                 }
             }
@@ -175,7 +176,7 @@ impl EventCounts {
             EventKind::TaskFinished { task, state: result, .. } => {
                 let last = state.tasks.get(task).and_then(|task| task.attempts.last());
                 if let Some(last) = last {
-                    self.took_of(task, result).add(seconds(last.placed_at));
+                    self.task_duration_histogram(task, result).add(seconds(last.placed_at));
                 }
             }
             _ => {}
@@ -183,7 +184,7 @@ impl EventCounts {
     }
 
     /// Returns the duration histogram for `task`'s pipeline, stage and result.
-    fn took_of(&mut self, task: &TaskKey, result: &str) -> &mut Histogram {
+    fn task_duration_histogram(&mut self, task: &TaskKey, result: &str) -> &mut Histogram {
         let (pipeline, stage) = match &task.parent {
             Parent::Stage { run, stage } => (run.pipeline.to_string(), stage.to_string()),
             Parent::Revision { .. } => Default::default(),
@@ -197,7 +198,7 @@ impl EventCounts {
 }
 
 /// Returns the retry reason: how the previous attempt ended. `None` for a first attempt.
-fn came_after(state: &State, task: &TaskKey, attempt: &str) -> Option<&'static str> {
+fn attempt_retry_reason(state: &State, task: &TaskKey, attempt: &str) -> Option<&'static str> {
     let key = AttemptKey::parse(&task.project, attempt).ok()?;
     let mut attempts = state.tasks.get(task)?.attempts.iter().rev();
     let before = attempts.find(|before| before.number < key.number)?;

@@ -79,9 +79,11 @@ impl LatencyMetrics {
         // Work on a copy, so that WAL writes do not wait for the lock during formatting.
         let inner = self.inner().clone();
         let help = "How long the log's disk took to write entries and make them durable.";
-        all.histogram("runyard_raft_fsync_seconds", help).durations(&[], &inner.written);
+        all.histogram("runyard_raft_fsync_seconds", help)
+            .add_histogram_samples(&[], &inner.written);
         let help = "How long passes of the scheduler took that had something to look at.";
-        all.histogram("runyard_schedule_duration_seconds", help).durations(&[], &inner.scheduled);
+        all.histogram("runyard_schedule_duration_seconds", help)
+            .add_histogram_samples(&[], &inner.scheduled);
         let help = "Calls of users and agents, by gRPC's code of how they ended.";
         let mut family = all.counter("runyard_grpc_requests_total", help);
         for ((service, code), count) in &inner.calls {
@@ -91,7 +93,7 @@ impl LatencyMetrics {
         let help = "How long calls of users and agents took until their answer began.";
         let mut family = all.histogram("runyard_grpc_request_duration_seconds", help);
         for (service, took) in &inner.answered {
-            family.durations(&[("service", service)], took);
+            family.add_histogram_samples(&[("service", service)], took);
         }
         let help = "Bytes of code, inputs, outputs and logs that came and went by calls.";
         let BlobTraffic { received, sent } = &*self.traffic;

@@ -71,7 +71,7 @@ async fn lead(
     let able = || refused.get().map_or_else(|| links.able(), |at: &Instant| links.able().min(*at));
     let ctx = tokio::select! {
         ctx = take_over(base, number, &refused) => ctx,
-        never = reach.give_way(able) => match never {},
+        never = reach.step_down_when_ineligible(able) => match never {},
     };
     let tracker = TaskTracker::new();
     let router = begin(&ctx, base, &tracker, term).await;
@@ -88,7 +88,7 @@ async fn lead(
         )),
     ));
     switch.take(RequestRoute::Local(router));
-    match reach.give_way(|| links.able()).await {}
+    match reach.step_down_when_ineligible(|| links.able()).await {}
 }
 
 /// Retries the takeover until it succeeds. Stores the time of the first failure in `refused`.

@@ -28,7 +28,7 @@ use runyard_pki::expiry;
 use runyard_pki::identity::ClusterIdentity;
 use runyard_pki::keyring::EncryptionKeyStore;
 use runyard_replication::{
-    ConsensusHandle, PublishedState, RaftStateMachine, ReplicatedState, too_new,
+    ConsensusHandle, PublishedState, RaftStateMachine, ReplicatedState, unsupported_version_message,
 };
 use runyard_state::entity::TokenKind;
 use runyard_state::{Command, CreateToken};
@@ -190,7 +190,9 @@ impl BaseContext {
             (read.map_err(|denied| ServerError::NotLeading(denied.to_string())), begun.elapsed())
         };
         let blobs = async {
-            let taken = on_store(self.store.dir().to_owned(), move |_| store.take_over(term)).await;
+            let taken =
+                run_blocking_on_store(self.store.dir().to_owned(), move |_| store.take_over(term))
+                    .await;
             (taken, begun.elapsed())
         };
         // The two steps are independent, so run them concurrently.
@@ -233,7 +235,7 @@ impl BaseContext {
 }
 
 /// Runs a slow operation on the blob store in `dir` on a blocking thread.
-async fn on_store<T: Send + 'static>(
+async fn run_blocking_on_store<T: Send + 'static>(
     dir: PathBuf,
     work: impl FnOnce(&Path) -> Result<T, StoreError> + Send + 'static,
 ) -> Result<T, ServerError> {
@@ -300,12 +302,12 @@ async fn try_start(
         }
         drop(task::spawn(
             "put-back",
-            stop_if_put_back(way.links.clone(), Arc::clone(&stopped), stop.clone()),
+            stop_on_disk_rollback(way.links.clone(), Arc::clone(&stopped), stop.clone()),
         ));
     }
     let mut settings = RaftConfig::new(
         directory::raft_dir(&config.dir),
-        ClusterId(directory::group_number(&identity.group)),
+        ClusterId(directory::cluster_id_number(&identity.group)),
         PeerId(identity.peer),
     );
     settings.on_fatal = on_fatal(settings.on_fatal, &stopped, &stop);
@@ -319,7 +321,7 @@ async fn try_start(
             if status.role == RaftRole::Leader {
                 published.begin_term();
             }
-            published.note_leader(status.leader.is_some());
+            published.record_leader_known(status.leader.is_some());
             leader.send_replace(LeaderInfo::from(status));
         }));
     }
@@ -330,14 +332,14 @@ async fn try_start(
     let consensus = replayed(consensus, &config.dir, &stopped).await?;
     // Check explicitly: if the entry that raised the version is the last one, no later entry
     // triggers the error.
-    if let Some(why) = too_new(published.view().state.version) {
+    if let Some(why) = unsupported_version_message(published.view().state.version) {
         return Err(ServerError::Stopped(why));
     }
     let state = Arc::clone(&published.view().state);
     let sealing_key = sealer.key_of(&identity.group, &state)?;
     if let Some(newer) = authorities.newer(&state, &config.dir, &identity.group, &sealing_key)? {
         authorities = newer;
-        way.as_mut().map_or(Ok(()), |way| way.go_by(&authorities))?;
+        way.as_mut().map_or(Ok(()), |way| way.reissue_peer_certificate(&authorities))?;
     }
     let status = consensus.status();
     for note in &status.notes {
@@ -475,7 +477,7 @@ fn open_store(
         }
         None => {
             let own = directory::store_dir(sharer.home);
-            sharer.check_own(&own)?;
+            sharer.check_local_blob_dir(&own)?;
             let opened = LocalStore::open(&own);
             (own, opened)
         }
@@ -523,7 +525,7 @@ pub(crate) async fn begin(
 ) -> axum::Router {
     versions::begin(&ctx.replicated).await;
     if let Some(token) = &base.identity.first_token {
-        put_first_token(ctx, token).await;
+        store_initial_admin_token(ctx, token).await;
     }
     controllers::start(&ctx.controller_context(), tracker, term);
     routes(ctx, base)
@@ -589,12 +591,12 @@ fn on_fatal(
 }
 
 /// Shuts down cleanly if another coordinator reports that this one's disk was rolled back.
-async fn stop_if_put_back(
+async fn stop_on_disk_rollback(
     links: PeerTransport,
     stopped: Arc<OnceLock<String>>,
     stop: CancellationToken,
 ) {
-    if stop.run_until_cancelled(links.until_put_back()).await.is_some()
+    if stop.run_until_cancelled(links.wait_for_rollback_report()).await.is_some()
         && let Some(why) = links.put_back()
     {
         tracing::error!(%why, "another coordinator stops this one");
@@ -604,7 +606,7 @@ async fn stop_if_put_back(
 }
 
 /// Stores the admin token that `server init` generated, if it is not in the state yet.
-async fn put_first_token(ctx: &ServerContext, (id, hash): &(String, Digest)) {
+async fn store_initial_admin_token(ctx: &ServerContext, (id, hash): &(String, Digest)) {
     if ctx.replicated.local_view().state.tokens.contains_key(id) {
         return;
     }

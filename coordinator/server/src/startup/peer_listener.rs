@@ -48,7 +48,7 @@ impl PeerListener {
         let address = listener.local_addr();
         let host = config.hosts.first().cloned().unwrap_or_else(|| address.ip().to_string());
         let own = LocalPeer {
-            group: directory::group_number(&identity.group),
+            group: directory::cluster_id_number(&identity.group),
             generation: runyard_consensus::identity(&directory::raft_dir(&config.dir), &OsDisk)
                 .map_err(|source| ServerError::Consensus {
                     dir: config.dir.clone(),
@@ -69,7 +69,10 @@ impl PeerListener {
 
     /// Reissues the peer certificate from `authorities`, which are newer than the CAs stored on
     /// disk.
-    pub(super) fn go_by(&mut self, authorities: &CaSet) -> Result<(), CertRenewalError> {
+    pub(super) fn reissue_peer_certificate(
+        &mut self,
+        authorities: &CaSet,
+    ) -> Result<(), CertRenewalError> {
         self.certificate.renew(authorities, SystemTime::now())
     }
 
@@ -137,8 +140,8 @@ impl PeerListener {
         drop(task::spawn("announce", tracker.track_future(announced)));
         let followed = blob_follower::follow(Arc::clone(&base.store), closing.clone());
         drop(task::spawn("follow-blobs", tracker.track_future(followed)));
-        let beside = shared_copies::beside_blobs(base.store.dir(), base.group.peer);
-        let copied = shared_copies::copy_continuously(&base.audit, beside, closing.clone());
+        let beside = shared_copies::audit_mirror_dir(base.store.dir(), base.group.peer);
+        let copied = shared_copies::mirror_audit_log(&base.audit, beside, closing.clone());
         drop(task::spawn("audit-copies", tracker.track_future(copied)));
         let reached = reach.clone().keep(Arc::clone(&base.store), closing.clone());
         drop(task::spawn("reach-blobs", tracker.track_future(reached)));

@@ -25,7 +25,7 @@ use crate::auth::{blob_access, middleware};
 use crate::cluster::follower_reads::FollowerReads;
 use crate::cluster::join::PeerJoinService;
 use crate::context::ServerContext;
-use crate::web::{self, router_of_metrics};
+use crate::web::{self, metrics_only_router};
 
 /// Builds the services with which a follower answers reads from its local state.
 pub(crate) fn follower_reads(ctx: &ServerContext) -> FollowerReads {
@@ -38,7 +38,7 @@ pub(crate) fn follower_reads(ctx: &ServerContext) -> FollowerReads {
         .add_service(ModelsServer::new(ModelsService::new(ctx.clone())))
         .add_service(blobs(&ctx));
     let services = middleware::calls(&ctx.auth_context(), routes.into_axum_router());
-    FollowerReads::new(replicated, ctx.group.peer, services, router_of_metrics(ctx))
+    FollowerReads::new(replicated, ctx.group.peer, services, metrics_only_router(ctx))
 }
 
 /// Builds the full router of a leader or standalone coordinator, behind the auth middleware.

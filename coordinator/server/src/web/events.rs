@@ -48,7 +48,7 @@ pub(super) async fn list(
     headers: HeaderMap,
     Query(filter): Query<EventFilter>,
 ) -> JsonResult {
-    let principal = authentication::user_by_header(
+    let principal = authentication::authenticate_header(
         &ctx.replicated.local_view().state,
         &credentials(&headers)?,
     )?;

@@ -75,7 +75,7 @@ fn cluster(ctx: &ServerContext, state: &Truth, wanted: &MetricsQuery, all: &mut 
     if wanted.names == "dcgm" {
         runyard_telemetry::dcgm(&seen, all);
     }
-    allocations(state, all);
+    encode_allocation_metrics(state, all);
 }
 
 fn raft(ctx: &ServerContext, all: &mut PrometheusEncoder) {
@@ -98,7 +98,8 @@ fn raft(ctx: &ServerContext, all: &mut PrometheusEncoder) {
         all.gauge(name, help).sample(&[], value);
     }
     let help = "How long entries of the log took to be applied on this peer.";
-    all.histogram("runyard_raft_apply_seconds", help).durations(&[], &ctx.replicated.took());
+    all.histogram("runyard_raft_apply_seconds", help)
+        .add_histogram_samples(&[], &ctx.replicated.took());
 }
 
 fn disks(ctx: &ServerContext, all: &mut PrometheusEncoder) {
@@ -320,7 +321,7 @@ fn device_state(node: &Node, device: &NodeDevice) -> &'static str {
         "allocated"
     } else if device.busy.is_some() {
         "busy"
-    } else if !node.takes_work() {
+    } else if !node.accepts_new_work() {
         "withheld"
     } else {
         "free"
@@ -328,7 +329,7 @@ fn device_state(node: &Node, device: &NodeDevice) -> &'static str {
 }
 
 /// Adds an info metric for joining devices to runs, instead of putting run labels on every series.
-fn allocations(state: &Truth, all: &mut PrometheusEncoder) {
+fn encode_allocation_metrics(state: &Truth, all: &mut PrometheusEncoder) {
     let mut family = all.gauge("runyard_gpu_allocation_info", "Which run holds a device.");
     for node in state.nodes.values() {
         for device in &node.devices {

@@ -61,16 +61,16 @@ fn routes() -> [(&'static str, MethodRouter<ServerContext>); 21] {
 const PROBES: [&str; 2] = ["/healthz", "/readyz"];
 
 pub(crate) fn router(ctx: ServerContext) -> Router {
-    router_of(ctx, |_| true)
+    build_filtered_router(ctx, |_| true)
 }
 
 /// Returns the router for `/metrics` alone, which a non-leader serves itself, behind the same auth
 /// middleware.
-pub(crate) fn router_of_metrics(ctx: ServerContext) -> Router {
-    router_of(ctx, |path| path == METRICS)
+pub(crate) fn metrics_only_router(ctx: ServerContext) -> Router {
+    build_filtered_router(ctx, |path| path == METRICS)
 }
 
-fn router_of(ctx: ServerContext, is_wanted: impl Fn(&str) -> bool) -> Router {
+fn build_filtered_router(ctx: ServerContext, is_wanted: impl Fn(&str) -> bool) -> Router {
     let (mut open, mut guarded) = (Router::new(), Router::new());
     for (path, handler) in routes().into_iter().filter(|(path, _)| is_wanted(path)) {
         let handler = auth::middleware::route(&ctx.auth_context(), path, handler);

@@ -159,7 +159,7 @@ impl Group {
         lifetime: Duration,
     ) -> AgentIdentity {
         let request = identity.signing_request().expect("a request");
-        let signed = self.ca.sign_agent_for(&request, identity.node(), now, lifetime);
+        let signed = self.ca.sign_agent_with_lifetime(&request, identity.node(), now, lifetime);
         identity.with_certificate(signed.expect("signed").certificate).expect("it fits")
     }
 

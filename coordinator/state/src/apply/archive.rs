@@ -51,29 +51,29 @@ impl State {
                 )));
             }
         }
-        if self.copy_of(&project, &runs) != copies && !planted(Bug::ArchiveDropsLive) {
+        if self.archived_runs_digest(&project, &runs) != copies && !planted(Bug::ArchiveDropsLive) {
             return Err(CommandError::precondition(
                 "a run was begun again, or got more metrics, after it was copied to the archive",
             ));
         }
         for replica in &replicas {
-            self.check_leaving(&project, replica)?;
+            self.check_replica_archivable(&project, replica)?;
         }
         for name in &runs {
             self.let_go(&project, name, &mut archive);
         }
         if !runs.is_empty() {
-            self.gather_tasks(&project);
+            self.defragment_tasks(&project);
         }
         for replica in replicas {
-            self.let_replica_go(replica);
+            self.remove_archived_replica(replica);
         }
         archive.manifest = Some(manifest);
         archive.end = to;
         archive.events_to = archive.events_to.max(events_to);
         self.archives.insert_mut(project, Arc::new(archive));
         self.drop_archived_events();
-        self.gather_events();
+        self.defragment_events();
         Ok(CommandReply::Done)
     }
 
@@ -109,11 +109,11 @@ impl State {
     /// The digest changes when a run is retried or more of a worker's output is sealed; nothing
     /// else in a finished run changes. It covers only those fields, because all peers must compute
     /// the same value whichever fields their binaries know.
-    pub fn copy_of(&self, project: &ProjectName, runs: &[RunName]) -> Digest {
+    pub fn archived_runs_digest(&self, project: &ProjectName, runs: &[RunName]) -> Digest {
         let mut known = Vec::new();
         for run in runs.iter().filter_map(|name| self.run(project, name)) {
             known.extend(encode(&(run.uid, run.retries)));
-            self.tasks_of(run).for_each(|task| add_sealed(&mut known, &task.attempts));
+            self.tasks_of(run).for_each(|task| append_seal_progress(&mut known, &task.attempts));
         }
         Digest::of(&known)
     }
@@ -181,14 +181,14 @@ impl State {
 
     /// Reallocates the remaining events to defragment the heap. They were allocated among tasks
     /// that have now been freed, and a few events on each page would keep all those pages resident.
-    fn gather_events(&mut self) {
+    fn defragment_events(&mut self) {
         let anew = |(number, event): (&_, &Arc<Event>)| (*number, Arc::new(Event::clone(event)));
         self.events = self.events.iter().map(anew).collect();
     }
 
     /// Reallocates the tasks of the project's remaining finished runs to defragment the heap, since
     /// they lie between freed tasks.
-    fn gather_tasks(&mut self, project: &ProjectName) {
+    fn defragment_tasks(&mut self, project: &ProjectName) {
         let over = self.runs.values().filter(|run| run.project == *project && run.state.is_final());
         let anew: Vec<Arc<Task>> = over
             .flat_map(|run| self.tasks_of(run))
@@ -202,7 +202,7 @@ impl State {
 }
 
 /// Appends the seal progress of every worker's log and metrics to the digest input `known`.
-pub(super) fn add_sealed(known: &mut Vec<u8>, attempts: &[Attempt]) {
+pub(super) fn append_seal_progress(known: &mut Vec<u8>, attempts: &[Attempt]) {
     for worker in attempts.iter().flat_map(|attempt| &attempt.workers) {
         for sealed in [&worker.log, &worker.metrics] {
             known.extend(encode(&(sealed.to, sealed.manifest, sealed.complete)));

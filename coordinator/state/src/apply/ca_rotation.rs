@@ -6,13 +6,13 @@ use crate::event::EventKind;
 use crate::state::{ApplyContext, CommandReply, State};
 
 impl State {
-    pub(crate) fn set_authorities(
+    pub(crate) fn set_ca_bundle(
         &mut self,
         ctx: &mut ApplyContext,
         command: SetCaBundle,
     ) -> Result<CommandReply, CommandError> {
         let SetCaBundle { authorities, key, principal } = command;
-        self.check_sealing_key(key)?;
+        self.check_current_encryption_key(key)?;
         let known = self.authorities.as_ref().map_or(0, |known| known.revision);
         if authorities.revision != known + 1 {
             return Err(CommandError::conflict(

@@ -75,8 +75,8 @@ impl State {
                         stopping.push(key);
                     }
                     _ => {
-                        self.move_task(ctx, &key, TaskState::Cancelled, reason);
-                        self.withdraw_revision_of(ctx, &key, reason);
+                        self.transition_task(ctx, &key, TaskState::Cancelled, reason);
+                        self.abort_cancelled_rollout(ctx, &key, reason);
                     }
                 }
             }

@@ -21,7 +21,7 @@ pub const CHAIN_MAX: usize = 16;
 impl State {
     /// Checks that `placement` may wait for the allocation of `before`. The caller has already
     /// checked the node and devices.
-    pub(super) fn check_chain(
+    pub(super) fn check_prefetch_placement(
         &self,
         task: &Task,
         placement: &Placement,
@@ -106,7 +106,12 @@ impl State {
     }
 
     /// Asks all prefetched attempts on `node` to stop, so that their tasks are requeued.
-    pub(super) fn give_back_all(&mut self, ctx: &mut ApplyContext, node: &NodeName, why: &str) {
+    pub(super) fn requeue_prefetched_attempts(
+        &mut self,
+        ctx: &mut ApplyContext,
+        node: &NodeName,
+        why: &str,
+    ) {
         let Some(entity) = self.nodes.get(node) else { return };
         let behind: Vec<AttemptKey> = entity.next.values().cloned().collect();
         for key in behind {
@@ -115,7 +120,7 @@ impl State {
     }
 
     /// Asks all attempts chained behind `first` to stop, so that their tasks are requeued.
-    pub(super) fn give_back_behind(
+    pub(super) fn requeue_attempts_behind(
         &mut self,
         ctx: &mut ApplyContext,
         node: &NodeName,
@@ -136,7 +141,7 @@ impl State {
         if !self.attempt(key).is_some_and(waits) {
             return;
         }
-        self.wish_end(ctx, key, Cause::Error, &format!("given back: {why}"), true);
+        self.record_stop_request(ctx, key, Cause::Error, &format!("given back: {why}"), true);
     }
 
     /// Returns the progress counters of the task's stage, or `None` for a replica.

@@ -22,7 +22,7 @@ impl State {
         let SaveCheckpoint { worker, step, saved_at, root, bytes } = command;
         let key = &worker.attempt;
         self.check_current(key)?;
-        let rule = self.checkpoint_of(&key.task).cloned().ok_or_else(|| {
+        let rule = self.stage_checkpoint_config(&key.task).cloned().ok_or_else(|| {
             CommandError::precondition(format!("the stage of {key} has no `checkpoint`"))
         })?;
         if rule.from == Collect::First && worker.rank != 0 {
@@ -82,7 +82,7 @@ impl State {
             progress.last = Some(CheckpointRef { attempt, step, saved_at });
         }
         progress.make_room();
-        keep_newest(task, rule.keep as usize);
+        prune_old_checkpoints(task, rule.keep as usize);
         Ok(CommandReply::Done)
     }
 
@@ -109,12 +109,12 @@ impl State {
         {
             progress.saved.retain(|one| !is_at(one, &point));
         }
-        self.wish_end(ctx, key, Cause::Error, reason, true);
+        self.record_stop_request(ctx, key, Cause::Error, reason, true);
         Ok(CommandReply::Done)
     }
 
     /// Returns the checkpoint configuration of the task's stage, if it has one.
-    pub fn checkpoint_of(&self, key: &TaskKey) -> Option<&pipeline::Checkpoint> {
+    pub fn stage_checkpoint_config(&self, key: &TaskKey) -> Option<&pipeline::Checkpoint> {
         let run = self.runs.get(&(key.project.clone(), key.run()?.clone()))?;
         run.pipeline.stage(self.tasks.get(key)?.stage.as_ref()?.as_str())?.checkpoint.as_ref()
     }
@@ -122,13 +122,13 @@ impl State {
     /// Returns the number of parts in each of the attempt's checkpoints, or 0 if its stage saves
     /// none.
     pub fn checkpoint_parts(&self, key: &TaskKey, attempt: &Attempt) -> usize {
-        self.checkpoint_of(key).map_or(0, |rule| parts(rule, attempt.workers.len()))
+        self.stage_checkpoint_config(key).map_or(0, |rule| parts(rule, attempt.workers.len()))
     }
 
     /// Records how much work is lost when an attempt ends, and drops partial checkpoints, which can
     /// no longer be completed.
-    pub(super) fn note_progress(&mut self, key: &AttemptKey, outcome: &Outcome) {
-        if self.checkpoint_of(&key.task).is_none() {
+    pub(super) fn record_lost_work(&mut self, key: &AttemptKey, outcome: &Outcome) {
+        if self.stage_checkpoint_config(&key.task).is_none() {
             return;
         }
         let Some((_, attempt)) = self.attempt(key) else { return };
@@ -174,14 +174,14 @@ pub(super) fn newest_checkpoint(task: &Task) -> Option<CheckpointRef> {
 
 /// Discards the task's checkpoints. Called when its inputs or variables change, which invalidates
 /// them.
-pub(super) fn forget_checkpoints(task: &mut Task) {
+pub(super) fn discard_checkpoints(task: &mut Task) {
     for progress in task.attempts.iter_mut().filter_map(|attempt| attempt.progress.as_mut()) {
         progress.saved.clear();
     }
 }
 
 /// Drops every checkpoint older than the newest `keep` complete ones, across all attempts.
-fn keep_newest(task: &mut Task, keep: usize) {
+fn prune_old_checkpoints(task: &mut Task, keep: usize) {
     let mut kept = 0;
     for attempt in task.attempts.iter_mut().rev() {
         let Some(progress) = &mut attempt.progress else { continue };

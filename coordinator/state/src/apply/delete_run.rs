@@ -36,7 +36,7 @@ impl State {
             None if !archive.has(&name) => return Err(self.missing(&project, &name)),
             Some(_) | None => {}
         }
-        if let Some(what) = self.stands_on(&project, &name) {
+        if let Some(what) = self.describe_run_dependant(&project, &name) {
             return Err(CommandError::precondition(format!(
                 "run {name} made {what}, which would be without its origin; move that first"
             )));
@@ -54,14 +54,14 @@ impl State {
             runs: known.map_or(0, |known| known.runs).saturating_add(1),
         });
         self.archives.insert_mut(project.clone(), Arc::new(archive));
-        self.forget_events_of(&project, &name);
+        self.remove_events_of_run(&project, &name);
         // Event numbering continues after this event, so the numbers of the removed events are not
         // reused.
         self.emit(ctx, Some(&project), EventKind::RunDeleted { run: name, principal });
         Ok(CommandReply::Done)
     }
 
-    fn forget_events_of(&mut self, project: &ProjectName, run: &RunName) {
+    fn remove_events_of_run(&mut self, project: &ProjectName, run: &RunName) {
         let is_own = |event: &Event| {
             event.project.as_ref() == Some(project) && event.kind.run() == Some(run)
         };
@@ -98,7 +98,7 @@ impl State {
 
     /// Describes a model alias or serving deployment that depends on a model version produced by
     /// `run`, if there is one.
-    fn stands_on(&self, project: &ProjectName, run: &RunName) -> Option<String> {
+    fn describe_run_dependant(&self, project: &ProjectName, run: &RunName) -> Option<String> {
         let made = |model, number| {
             let version = self.model(project, model)?.version(number)?;
             (version.task.run() == Some(run)).then_some(())

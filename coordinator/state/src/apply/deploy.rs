@@ -54,10 +54,10 @@ impl State {
                 rolling.number
             )));
         }
-        if let (Some(task), Some(number)) = (&task, self.serves_already(&key, &spec)) {
+        if let (Some(task), Some(number)) = (&task, self.identical_serving_revision(&key, &spec)) {
             self.task_mut(task)?.revision = Some(number);
             let reason = format!("{name} revision {number} serves just this already");
-            self.move_task(ctx, task, TaskState::Succeeded, &reason);
+            self.transition_task(ctx, task, TaskState::Succeeded, &reason);
             return Ok(CommandReply::Revision(number));
         }
         Ok(CommandReply::Revision(self.new_revision(ctx, key, spec, task)?))
@@ -121,8 +121,8 @@ impl State {
             );
             let key = replica.key.clone();
             self.tasks.insert_mut(key.clone(), Arc::new(replica));
-            self.count_open_tasks(&project, 1, 0);
-            self.move_task(ctx, &key, TaskState::Queued, "");
+            self.update_unfinished_task_counts(&project, 1, 0);
+            self.transition_task(ctx, &key, TaskState::Queued, "");
         }
         Ok(number)
     }
@@ -133,7 +133,7 @@ impl State {
     /// The revision must have a running replica, because a recreated revision is marked as serving
     /// before anything runs. It must also not be being rolled back, because it would not serve for
     /// long.
-    fn serves_already(
+    fn identical_serving_revision(
         &self,
         key: &(ProjectName, DeploymentName),
         spec: &RevisionSpec,
@@ -159,7 +159,7 @@ impl State {
         let reason = "the deployment was removed";
         for revision in deployment.revisions.iter().filter(|r| r.state.wants_replicas()) {
             let (number, to) = (revision.number, RevisionState::Retired);
-            self.give_up_revision(ctx, project, name, number, to, reason)?;
+            self.abort_revision(ctx, project, name, number, to, reason)?;
         }
         let entity = self.deployment_mut(project, name)?;
         entity.removed = entity.newest();

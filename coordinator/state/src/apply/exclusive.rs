@@ -22,7 +22,10 @@ impl State {
     /// Marks the lease of an exclusive attempt on a lost node as expired, whether or not the
     /// attempt has ended. Returns `true` if it has ended, which leaves the caller nothing more to
     /// do. Fails if the lease has not expired yet.
-    pub(super) fn end_lease(&mut self, key: &AttemptKey) -> Result<bool, CommandError> {
+    pub(super) fn expire_exclusive_lease(
+        &mut self,
+        key: &AttemptKey,
+    ) -> Result<bool, CommandError> {
         let Some(lease) = self.lease_of(&key.task) else { return Ok(false) };
         let Some((_, attempt)) = self.attempt(key).filter(|_| self.is_on_lost_node(key)) else {
             return Ok(false);
@@ -57,7 +60,10 @@ impl State {
 
     /// Returns an exclusive attempt that might still be running on `node`, with its lease. If the
     /// node does not report, only lease expiry can rule that out.
-    pub(super) fn exclusive_on(&self, node: &Node) -> Option<(AttemptKey, DurationMs)> {
+    pub(super) fn exclusive_attempt_on_node(
+        &self,
+        node: &Node,
+    ) -> Option<(AttemptKey, DurationMs)> {
         node.workers.iter().find_map(|key| {
             let lease = self.lease_of(&key.attempt.task)?;
             let (attempt, worker) = self.worker(key)?;
@@ -68,7 +74,7 @@ impl State {
     /// Delays every exclusive task by one lease after a re-bootstrap. The cluster does not know
     /// which attempts were placed after the state was saved, and such attempts stop themselves
     /// within their lease.
-    pub(crate) fn wait_for_leases(&mut self) {
+    pub(crate) fn delay_exclusive_tasks(&mut self) {
         let exclusive: Vec<(TaskKey, DurationMs)> =
             self.tasks.keys().filter_map(|key| Some((key.clone(), self.lease_of(key)?))).collect();
         let now = self.clock.elapsed.0;

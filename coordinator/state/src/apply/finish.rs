@@ -117,7 +117,7 @@ impl State {
         command: &EvictAttempt,
     ) -> Result<CommandReply, CommandError> {
         self.check_current(&command.attempt)?;
-        self.wish_end(ctx, &command.attempt, Cause::Error, &command.reason, true);
+        self.record_stop_request(ctx, &command.attempt, Cause::Error, &command.reason, true);
         Ok(CommandReply::Done)
     }
 
@@ -150,12 +150,12 @@ impl State {
         cause: Cause,
         reason: &str,
     ) {
-        self.wish_end(ctx, key, cause, reason, false);
+        self.record_stop_request(ctx, key, cause, reason, false);
     }
 
     /// Records a stop request as `request_stop` does. If `given_back` is set, the task is not at
     /// fault: it is requeued and the attempt does not count as a try.
-    pub(super) fn wish_end(
+    pub(super) fn record_stop_request(
         &mut self,
         ctx: &mut ApplyContext,
         key: &AttemptKey,
@@ -214,7 +214,7 @@ impl State {
                 let task = self.task_mut(&key.task)?;
                 // The existing value can only be later after a re-bootstrap.
                 task.not_before = task.not_before.max(not_before);
-                self.move_task(
+                self.transition_task(
                     ctx,
                     &key.task,
                     TaskState::Queued,
@@ -222,7 +222,7 @@ impl State {
                 );
             }
             None => {
-                self.move_task(ctx, &key.task, TaskState::of(&outcome), &reason);
+                self.transition_task(ctx, &key.task, TaskState::of(&outcome), &reason);
                 if matches!(outcome, Outcome::Ended { cause: Cause::Failure | Cause::Error, .. }) {
                     self.fail_fast(ctx, key);
                 }
@@ -303,7 +303,7 @@ impl State {
                 Outcome::Succeeded | Outcome::Ended { cause: Cause::Cancelled, .. } => {}
             }
         }
-        self.note_progress(key, &outcome);
+        self.record_lost_work(key, &outcome);
         self.settle(key);
         Ok(AttemptEnd { outcome, reason, given_back })
     }
@@ -318,7 +318,7 @@ impl State {
     ) -> Option<DurationMs> {
         if let Parent::Revision { deployment, revision } = &key.task.parent {
             let state = self.deployment(&key.task.project, deployment)?.revision(*revision)?.state;
-            return restart_after(state, key.number, outcome);
+            return replica_restart_backoff(state, key.number, outcome);
         }
         let run = self.run(&key.task.project, key.task.run()?)?;
         if run.cancelled.is_some() {
@@ -358,7 +358,11 @@ impl State {
 }
 
 /// Returns the backoff before a replica is restarted, or `None` if it should not be restarted.
-fn restart_after(state: RevisionState, attempts: u32, outcome: &Outcome) -> Option<DurationMs> {
+fn replica_restart_backoff(
+    state: RevisionState,
+    attempts: u32,
+    outcome: &Outcome,
+) -> Option<DurationMs> {
     let again = match (state, outcome) {
         (_, Outcome::Ended { cause: Cause::Cancelled, .. }) => false,
         // A replica must serve until it is stopped, so restart it even after a successful exit.

@@ -65,12 +65,12 @@ impl State {
             GateDecision::Passed => {
                 let same = promote.and_then(|promotion| {
                     let version = self.promote(ctx, &key, &promotion, record, None)?;
-                    Some(already(&promotion, version))
+                    Some(already_champion_suffix(&promotion, version))
                 });
                 let told = format!("{summary}{}", same.unwrap_or_default());
-                self.move_task(ctx, &key, TaskState::Succeeded, &told);
+                self.transition_task(ctx, &key, TaskState::Succeeded, &told);
             }
-            GateDecision::Rejected => self.move_task(ctx, &key, TaskState::Failed, &summary),
+            GateDecision::Rejected => self.transition_task(ctx, &key, TaskState::Failed, &summary),
             GateDecision::Waiting | GateDecision::Approved | GateDecision::Refused => {
                 self.task_mut(&key)?.reason =
                     format!("inconclusive, waits for `runyard gate approve {key}`: {summary}");
@@ -129,12 +129,12 @@ impl State {
         if approve {
             let same = promote.and_then(|promotion| {
                 let version = self.promote(ctx, &key, &promotion, record, Some(principal))?;
-                Some(already(&promotion, version))
+                Some(already_champion_suffix(&promotion, version))
             });
             let told = format!("approved: {reason}{}", same.unwrap_or_default());
-            self.move_task(ctx, &key, TaskState::Succeeded, &told);
+            self.transition_task(ctx, &key, TaskState::Succeeded, &told);
         } else {
-            self.move_task(ctx, &key, TaskState::Failed, &format!("refused: {reason}"));
+            self.transition_task(ctx, &key, TaskState::Failed, &format!("refused: {reason}"));
         }
         Ok(CommandReply::Done)
     }
@@ -154,7 +154,7 @@ impl State {
             )));
         }
         let outcome = Outcome::Ended { cause: command.cause, reason: command.reason.clone() };
-        self.move_task(ctx, key, TaskState::of(&outcome), &command.reason);
+        self.transition_task(ctx, key, TaskState::of(&outcome), &command.reason);
         Ok(CommandReply::Done)
     }
 
@@ -244,7 +244,7 @@ impl State {
                 root.short()
             )));
         }
-        if !self.is_judged(gate, &definition.results, root) {
+        if !self.was_model_evaluated(gate, &definition.results, root) {
             return Err(CommandError::precondition(format!(
                 "{} did not judge {} of {}",
                 definition.results,
@@ -256,7 +256,7 @@ impl State {
     }
 
     /// Returns whether every task of the `evaluation` stage had the model `root` as an input.
-    fn is_judged(&self, gate: &TaskKey, evaluation: &StageName, root: Digest) -> bool {
+    fn was_model_evaluated(&self, gate: &TaskKey, evaluation: &StageName, root: Digest) -> bool {
         let Some(run) = gate.run().and_then(|run| self.run(&gate.project, run)) else {
             return false;
         };
@@ -273,7 +273,7 @@ impl State {
     /// Returns the alias's current version if it already has the promoted digest, and marks the
     /// alias as protected. A run restored from the cache then causes no new version, alias move or
     /// deployment.
-    fn already_named(
+    fn protect_already_promoted_version(
         &mut self,
         key: &(ProjectName, ModelName),
         promotion: &Promotion,
@@ -304,7 +304,7 @@ impl State {
         let project = &gate.project;
         let wall = self.clock.wall;
         let key = (project.clone(), promotion.model.clone());
-        if let Some(number) = self.already_named(&key, promotion) {
+        if let Some(number) = self.protect_already_promoted_version(&key, promotion) {
             return Some(number);
         }
         let mut model = self.models.get(&key).map_or_else(
@@ -367,6 +367,6 @@ impl State {
 }
 
 /// Formats the suffix of a gate's summary for a candidate that is already the champion.
-fn already(promotion: &Promotion, version: u64) -> String {
+fn already_champion_suffix(promotion: &Promotion, version: u64) -> String {
     format!("; it is {}@{} already (version {version})", promotion.model, promotion.alias)
 }

@@ -35,7 +35,7 @@ impl State {
         let is_join = matches!(once.command, Command::EnterPeer(_));
         // Errors are not cached: a rejected command changed nothing and may be retried.
         let reply = self.dispatch(ctx, once.command)?;
-        self.forget_answers(&once.key);
+        self.evict_expired_replies(&once.key);
         let mut answered = CachedReply { reply: reply.clone(), at: self.clock.elapsed, is_join };
         if let CommandReply::Tasks(tasks) = &mut answered.reply {
             tasks.truncate(TASKS_MAX);
@@ -47,13 +47,13 @@ impl State {
 
     /// Returns whether the command with this idempotency key was applied and its reply is still
     /// cached.
-    pub fn has_answered(&self, key: &Digest) -> bool {
+    pub fn has_cached_reply(&self, key: &Digest) -> bool {
         self.answers.contains_key(key)
     }
 
     /// Evicts the expired replies among those that follow `new` in key order. Keys are random, so
     /// this is a random sample: when many replies have expired, more are removed than added.
-    fn forget_answers(&mut self, new: &Digest) {
+    fn evict_expired_replies(&mut self, new: &Digest) {
         let now = self.clock.elapsed;
         let are_many = self.answers.size() >= REPLIES_SOFT_MAX;
         let is_old = |answered: &CachedReply| {

@@ -22,7 +22,7 @@ impl State {
     }
 
     /// Returns the secrets that are still encrypted with an older key.
-    pub fn sealed_before(
+    pub fn secrets_with_old_key(
         &self,
     ) -> impl Iterator<Item = (&(ProjectName, SecretName), &Arc<Secret>)> {
         let now = self.sealing_key();
@@ -32,7 +32,7 @@ impl State {
     /// Returns a copy of the state for a backup, without the chain of wrapped keys. With the chain,
     /// anyone holding an old encryption key could recover the current one.
     #[must_use]
-    pub fn without_keys(&self) -> Self {
+    pub fn without_wrapped_keys(&self) -> Self {
         let mut state = self.clone();
         if let Some(keys) = &mut state.sealing {
             Arc::make_mut(keys).handed_on.clear();
@@ -42,14 +42,14 @@ impl State {
 
     /// Rejects data that was not encrypted with the current key, which happens if the key was
     /// rotated while the command was in flight.
-    pub(super) fn check_sealing_key(&self, number: u64) -> Result<(), CommandError> {
+    pub(super) fn check_current_encryption_key(&self, number: u64) -> Result<(), CommandError> {
         if number == self.sealing_key() {
             return Ok(());
         }
         Err(CommandError::conflict("the group has had another sealing key since; try again"))
     }
 
-    pub(crate) fn set_sealing_key(
+    pub(crate) fn set_encryption_key(
         &mut self,
         ctx: &mut ApplyContext,
         command: SetEncryptionKey,
@@ -79,7 +79,7 @@ impl State {
         command: ReencryptSecret,
     ) -> Result<CommandReply, CommandError> {
         let ReencryptSecret { project, name, sealed, key } = command;
-        self.check_sealing_key(key)?;
+        self.check_current_encryption_key(key)?;
         let known = self.secrets.get_mut(&(project, name.clone()));
         // A secret that was set in the meantime has the current key and a different value, which
         // must not be overwritten.
@@ -159,15 +159,18 @@ mod tests {
         world.state.version = STATE_VERSION;
         world.set("one", 0).expect("set");
         assert!(!encode(&world.state).windows(7).any(|part| part == b"sealing"));
-        assert_eq!(world.state.sealed_before().count(), 0);
+        assert_eq!(world.state.secrets_with_old_key().count(), 0);
         world.replace(1, None).expect("the next");
         assert!(world.replace(1, None).expect_err("two at once").contains("try again"));
-        assert_eq!(world.state.sealed_before().count(), 1);
+        assert_eq!(world.state.secrets_with_old_key().count(), 1);
 
         // This command was in flight when the key was rotated.
         world.set("two", 0).expect_err("whoever has the old key could read it");
         world.anew("one anew", 1).expect("the same value");
-        assert_eq!((world.sealed().as_str(), world.state.sealed_before().count()), ("one anew", 0));
+        assert_eq!(
+            (world.sealed().as_str(), world.state.secrets_with_old_key().count()),
+            ("one anew", 0)
+        );
         world.replace(2, None).expect("the next");
         world.anew("late", 1).expect_err("there is a newer key");
         // The secret is set again, or removed and recreated, after it was read for re-encryption.
@@ -209,7 +212,7 @@ mod tests {
         let keys = world.state.sealing.clone().expect("it has one");
         assert_eq!((keys.number, keys.handed_on.len()), (many, WRAPPED_KEYS_MAX));
         assert_eq!(keys.handed_on.last(), Some(&Ciphertext(many.to_be_bytes().to_vec())));
-        let kept = world.state.without_keys();
+        let kept = world.state.without_wrapped_keys();
         assert_eq!(kept.sealing_key(), many);
         assert!(kept.sealing.expect("its number").handed_on.is_empty());
         assert_eq!(world.state.sealing, Some(keys), "the group's own has them");

@@ -43,7 +43,7 @@ impl State {
         let is_taken_back = command.from == command.to
             && !command.complete
             && may_write
-            && self.takes_ends_back()
+            && self.supports_log_reopening()
             && self.unsettled.contains(&command.worker.attempt);
         self.worker_mut(&command.worker, |worker| {
             let sealed = match command.channel {

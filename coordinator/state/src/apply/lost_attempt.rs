@@ -19,7 +19,7 @@ impl State {
         command: LoseAttempt,
     ) -> Result<CommandReply, CommandError> {
         let LoseAttempt { attempt: key, reason } = command;
-        if self.end_lease(&key)? {
+        if self.expire_exclusive_lease(&key)? {
             return Ok(CommandReply::Done);
         }
         self.check_current(&key)?;
@@ -31,13 +31,13 @@ impl State {
         }
         // An attempt that was asked to stop, or that would not be retried, ends now instead of
         // waiting for a replacement.
-        if self.may_be_followed(&key, &reason) {
+        if self.would_retry_after_node_loss(&key, &reason) {
             self.replaceable.insert_mut(key.task.clone(), reason.clone());
             let (attempt, task) = (key.to_string(), key.task.clone());
             let kind = EventKind::AttemptLost { attempt, task, reason };
             self.emit(ctx, Some(&key.task.project), kind);
         } else {
-            self.write_off(ctx, &key, &reason);
+            self.stop_abandoned_attempt(ctx, &key, &reason);
             let outcome = Outcome::Ended { cause: Cause::Error, reason };
             self.end_attempt(ctx, &key, outcome, None)?;
         }
@@ -45,7 +45,7 @@ impl State {
     }
 
     /// Ends the task's replaceable attempt, if any, because its replacement is being placed.
-    pub(super) fn supersede(
+    pub(super) fn supersede_lost_attempt(
         &mut self,
         ctx: &mut ApplyContext,
         task: &TaskKey,
@@ -54,7 +54,7 @@ impl State {
         let number = self.tasks.get(task).map_or(0, |task| task.newest());
         let key = AttemptKey { task: task.clone(), number };
         if !planted(Bug::LostFence) {
-            self.write_off(ctx, &key, &reason);
+            self.stop_abandoned_attempt(ctx, &key, &reason);
         }
         let outcome = Outcome::Ended { cause: Cause::Error, reason };
         self.close_attempt(ctx, &key, outcome, None).map(drop)
@@ -62,7 +62,12 @@ impl State {
 
     /// Records a stop request for an abandoned attempt, so that its agent stops it if it
     /// reconnects. The caller must end the attempt.
-    pub(super) fn write_off(&mut self, ctx: &mut ApplyContext, key: &AttemptKey, reason: &str) {
+    pub(super) fn stop_abandoned_attempt(
+        &mut self,
+        ctx: &mut ApplyContext,
+        key: &AttemptKey,
+        reason: &str,
+    ) {
         self.replaceable.remove_mut(&key.task);
         // As far as is known, a prefetched attempt has not started, so it does not count as a try.
         if self.attempt(key).is_some_and(|(_, attempt)| attempt.is_behind()) {
@@ -74,7 +79,7 @@ impl State {
 
     /// Keeps the attempts on a reconnected node that have not been replaced yet, unless another
     /// node of their gang is still lost.
-    pub(super) fn keep_attempts(&mut self, ctx: &mut ApplyContext, node: &NodeName) {
+    pub(super) fn retain_reconnected_attempts(&mut self, ctx: &mut ApplyContext, node: &NodeName) {
         let Some(entity) = self.nodes.get(node).filter(|_| !self.replaceable.is_empty()) else {
             return;
         };
@@ -107,7 +112,7 @@ impl State {
     }
 
     /// Returns whether the attempt would be retried if it ended because its node was lost.
-    fn may_be_followed(&self, key: &AttemptKey, reason: &str) -> bool {
+    fn would_retry_after_node_loss(&self, key: &AttemptKey, reason: &str) -> bool {
         let Some((_, attempt)) = self.attempt(key) else { return false };
         let outcome = Outcome::Ended { cause: Cause::Error, reason: reason.to_owned() };
         attempt.stop.is_none()

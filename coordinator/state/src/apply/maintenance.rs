@@ -82,7 +82,7 @@ impl State {
     ) -> Result<CommandReply, CommandError> {
         let CancelMaintenance { number, principal } = command;
         self.planned(number)?;
-        self.give_nodes_back(ctx, number, None, &principal)?;
+        self.release_maintenance_nodes(ctx, number, None, &principal)?;
         self.emit(ctx, None, EventKind::MaintenanceCancelled { number, principal });
         Ok(CommandReply::Done)
     }
@@ -100,20 +100,20 @@ impl State {
         }
         let to_close: Vec<NodeName> =
             self.to_close(&planned).map(|node| node.name.clone()).collect();
-        self.note_opened(&to_close);
+        self.record_reopened_nodes(&to_close);
         let mut closed = planned.closed.clone().unwrap_or_default();
         closed.extend(to_close.iter().cloned());
         let begun = Maintenance { closed: Some(closed), ..(*planned).clone() };
         self.maintenance.insert_mut(number, Arc::new(begun));
         for node in to_close {
-            self.follow_plans(ctx, node, &planned.principal)?;
+            self.apply_maintenance_windows(ctx, node, &planned.principal)?;
         }
         Ok(CommandReply::Done)
     }
 
     /// Records which of `nodes` are open although another window drained them, which means that an
     /// operator reopened them. That window no longer sets their drain deadline.
-    fn note_opened(&mut self, nodes: &[NodeName]) {
+    fn record_reopened_nodes(&mut self, nodes: &[NodeName]) {
         let is_open = |name: &&NodeName| {
             self.nodes.get(*name).is_some_and(|node| node.eligibility == Eligibility::Open)
         };
@@ -133,8 +133,8 @@ impl State {
 
     /// Removes `node` from all windows' records, so that a later node with the same name is drained
     /// like any new node.
-    pub(super) fn forget_in_plans(&mut self, node: &NodeName) {
-        let plans = self.maintenance.iter().filter(|(_, planned)| planned.has_closed(node));
+    pub(super) fn remove_node_from_windows(&mut self, node: &NodeName) {
+        let plans = self.maintenance.iter().filter(|(_, planned)| planned.has_drained_node(node));
         let plans: Vec<u64> = plans.map(|(number, _)| *number).collect();
         for number in plans {
             let Some(planned) = self.maintenance.get_mut(&number).map(Arc::make_mut) else {
@@ -159,7 +159,7 @@ impl State {
                 "maintenance {number} is not over yet"
             )));
         }
-        self.give_nodes_back(ctx, number, planned.next(wall), &planned.principal)?;
+        self.release_maintenance_nodes(ctx, number, planned.next(wall), &planned.principal)?;
         Ok(CommandReply::Done)
     }
 
@@ -177,14 +177,14 @@ impl State {
     ) -> impl Iterator<Item = &'a Arc<Node>> + use<'a> {
         self.nodes.values().filter(move |node| {
             planned.whom.is(node)
-                && !planned.has_closed(&node.name)
-                && (node.eligibility == Eligibility::Open || self.is_maintained(node))
+                && !planned.has_drained_node(&node.name)
+                && (node.eligibility == Eligibility::Open || self.is_draining_for_maintenance(node))
         })
     }
 
     /// Returns whether `node` is draining for a maintenance window and has not been cordoned or
     /// drained manually since.
-    pub fn is_maintained(&self, node: &Node) -> bool {
+    pub fn is_draining_for_maintenance(&self, node: &Node) -> bool {
         let is_why = |planned: &Arc<Maintenance>| {
             planned.holds(&node.name) && planned.words() == node.reason
         };
@@ -193,13 +193,14 @@ impl State {
 
     /// Returns when `node` must next be empty. Skips an occurrence that has already drained the
     /// node, even if an operator has reopened it.
-    pub fn closes_at(&self, node: &Node) -> Option<TimestampMs> {
+    pub fn next_maintenance_deadline(&self, node: &Node) -> Option<TimestampMs> {
         let meant = self.maintenance.values().filter(|planned| planned.whom.is(node));
-        let next =
-            meant.filter_map(|planned| match (planned.has_closed(&node.name), planned.every) {
+        let next = meant.filter_map(|planned| {
+            match (planned.has_drained_node(&node.name), planned.every) {
                 (false, _) => Some(planned.from),
                 (true, every) => Some(TimestampMs(planned.from.0.saturating_add(every?.0))),
-            });
+            }
+        });
         next.min()
     }
 
@@ -209,7 +210,7 @@ impl State {
         let meant = self.maintenance.values().filter(|planned| planned.whom.is(node));
         let times = meant.filter_map(|planned| {
             let is_closed = planned.holds(&node.name) && node.eligibility != Eligibility::Open;
-            let later = match planned.has_closed(&node.name) && !is_closed {
+            let later = match planned.has_drained_node(&node.name) && !is_closed {
                 true => planned.every?.0,
                 false => 0,
             };
@@ -222,7 +223,7 @@ impl State {
     /// Removes the window, or replaces it with its `next` occurrence. Reopens the nodes that it
     /// drained, unless another window needs them drained or an operator has since cordoned or
     /// drained them.
-    fn give_nodes_back(
+    fn release_maintenance_nodes(
         &mut self,
         ctx: &mut ApplyContext,
         number: u64,
@@ -239,22 +240,23 @@ impl State {
         }
         let planned = self.planned(number)?;
         let closed = planned.closed.iter().flatten();
-        let is_ours =
-            |name: &&NodeName| self.nodes.get(*name).is_some_and(|node| self.is_maintained(node));
+        let is_ours = |name: &&NodeName| {
+            self.nodes.get(*name).is_some_and(|node| self.is_draining_for_maintenance(node))
+        };
         let closed: Vec<NodeName> = closed.filter(is_ours).cloned().collect();
         self.maintenance.remove_mut(&number);
         if let Some(next) = next {
             self.maintenance.insert_mut(number, Arc::new(next));
         }
         for node in closed {
-            self.follow_plans(ctx, node, principal)?;
+            self.apply_maintenance_windows(ctx, node, principal)?;
         }
         Ok(())
     }
 
     /// Drains `node` with the earliest start among the windows that hold it as the deadline.
     /// Reopens it if no window holds it.
-    fn follow_plans(
+    fn apply_maintenance_windows(
         &mut self,
         ctx: &mut ApplyContext,
         node: NodeName,

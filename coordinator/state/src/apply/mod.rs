@@ -42,7 +42,7 @@ mod user;
 mod version;
 
 pub use chain::CHAIN_MAX;
-pub(crate) use quota::check_quotas;
+pub(crate) use quota::check_task_count_invariant;
 pub use secret::SECRETS_MAX;
 pub(crate) use user::check_users;
 

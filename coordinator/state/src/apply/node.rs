@@ -31,7 +31,7 @@ impl State {
             )));
         }
         let binding = self.tokens.get(&token).map(|token| token.binding.clone());
-        self.use_token(&token, JoinedMember::Node(name.clone()));
+        self.mark_join_token_used(&token, JoinedMember::Node(name.clone()));
         let node = Node {
             name: name.clone(),
             fingerprint,
@@ -84,7 +84,7 @@ impl State {
         command: NodeHello,
     ) -> Result<CommandReply, CommandError> {
         let elapsed = self.clock.elapsed;
-        let forgotten = self.forgotten_of(&command.workers);
+        let forgotten = self.attempts_lost_in_rebootstrap(&command.workers);
         let node = self.node_mut(&command.name)?;
         if command.session_counter < node.session_counter {
             return Err(CommandError::precondition(format!(
@@ -117,16 +117,16 @@ impl State {
         node.own_taints = command.taints;
         node.chains = command.chains;
         node.forgotten = forgotten;
-        node.hold_to_binding();
+        node.apply_join_binding();
         if changed {
             let (node, liveness) = (command.name.clone(), Liveness::Ready.as_str().to_owned());
             self.emit(ctx, None, EventKind::NodeLiveness { node, liveness });
-            self.keep_attempts(ctx, &command.name);
+            self.retain_reconnected_attempts(ctx, &command.name);
         }
-        if self.hears_devices() {
-            self.tell_devices(ctx, &command.name, &before);
+        if self.records_device_updates() {
+            self.emit_device_health_events(ctx, &command.name, &before);
         }
-        self.hold_to_oldest(ctx, &command.name);
+        self.enforce_minimum_agent_version(ctx, &command.name);
         self.note_health(ctx, command.name, command.trouble);
         Ok(CommandReply::Done)
     }
@@ -147,15 +147,15 @@ impl State {
         command: SetDevices,
     ) -> Result<CommandReply, CommandError> {
         let node = self.node_mut(&command.node)?;
-        let devices = node.with_devices(command.devices);
+        let devices = node.apply_device_limit(command.devices);
         let before = std::mem::replace(&mut node.devices, devices);
-        self.tell_devices(ctx, &command.node, &before);
+        self.emit_device_health_events(ctx, &command.node, &before);
         Ok(CommandReply::Done)
     }
 
     /// Applies `SetUnreachableNodes`. Running work is not stopped, because a gang that has already
     /// connected may be unaffected.
-    pub(crate) fn set_apart(
+    pub(crate) fn set_unreachable_nodes(
         &mut self,
         ctx: &mut ApplyContext,
         command: SetUnreachableNodes,
@@ -173,7 +173,12 @@ impl State {
 
     /// Emits events for devices that became unhealthy or recovered, and for changed warnings on
     /// healthy devices. The leader is responsible for stopping work on unhealthy devices.
-    fn tell_devices(&self, ctx: &mut ApplyContext, name: &NodeName, before: &[NodeDevice]) {
+    fn emit_device_health_events(
+        &self,
+        ctx: &mut ApplyContext,
+        name: &NodeName,
+        before: &[NodeDevice],
+    ) {
         let Some(node) = self.nodes.get(name) else { return };
         for device in &node.devices {
             let was = before.iter().find(|other| other.uuid == device.uuid);
@@ -199,14 +204,18 @@ impl State {
     /// Records the health problem that the agent reports. Emits an event only when a problem
     /// appears or clears, not when its text changes.
     fn note_health(&mut self, ctx: &mut ApplyContext, name: NodeName, trouble: Option<String>) {
-        self.note_unwell(ctx, name, |node| node.trouble = trouble);
+        self.update_node_health(ctx, name, |node| node.trouble = trouble);
     }
 
     /// Marks the node as outdated if its agent is older than the minimum version, and clears the
     /// mark otherwise. Work that is already running there continues.
-    pub(super) fn hold_to_oldest(&mut self, ctx: &mut ApplyContext, name: &NodeName) {
+    pub(super) fn enforce_minimum_agent_version(
+        &mut self,
+        ctx: &mut ApplyContext,
+        name: &NodeName,
+    ) {
         let oldest = self.settings.oldest_agent;
-        self.note_unwell(ctx, name.clone(), |node| {
+        self.update_node_health(ctx, name.clone(), |node| {
             let is_older = |oldest: &ReleaseVersion| {
                 // A node that has joined but not yet connected has no version.
                 !node.version.is_empty()
@@ -218,7 +227,7 @@ impl State {
 
     /// Applies `change` to the node, and emits an event if the node becomes unhealthy or recovers
     /// as a result.
-    fn note_unwell(
+    fn update_node_health(
         &mut self,
         ctx: &mut ApplyContext,
         name: NodeName,
@@ -235,7 +244,11 @@ impl State {
         self.emit(ctx, None, EventKind::NodeHealth { node: name.clone(), trouble: why });
         // Requeue prefetched attempts, which can just as well run elsewhere.
         if let Some(trouble) = trouble {
-            self.give_back_all(ctx, &name, &format!("node {name} takes no new work: {trouble}"));
+            self.requeue_prefetched_attempts(
+                ctx,
+                &name,
+                &format!("node {name} takes no new work: {trouble}"),
+            );
         }
     }
 
@@ -259,7 +272,7 @@ impl State {
         node.liveness_since = elapsed;
         let (name, liveness) = (command.node.clone(), command.liveness.as_str().to_owned());
         self.emit(ctx, None, EventKind::NodeLiveness { node: name, liveness });
-        self.keep_attempts(ctx, &command.node);
+        self.retain_reconnected_attempts(ctx, &command.node);
         Ok(CommandReply::Done)
     }
 
@@ -305,7 +318,7 @@ impl State {
         );
         // Requeue prefetched attempts, which can just as well run elsewhere.
         if eligibility != Eligibility::Open {
-            self.give_back_all(ctx, &name, &format!("node {name} is {word}"));
+            self.requeue_prefetched_attempts(ctx, &name, &format!("node {name} is {word}"));
         }
         Ok(CommandReply::Done)
     }

@@ -48,7 +48,7 @@ impl State {
     /// Returns the node's orphans that belong to known tasks and have not been asked to stop yet.
     /// Empty unless the cluster was re-bootstrapped.
     pub fn forgotten_orphans(&self, node: &NodeName) -> Vec<WorkerKey> {
-        let Some(listed) = self.nodes.get(node).filter(|_| self.may_have_forgotten()) else {
+        let Some(listed) = self.nodes.get(node).filter(|_| self.was_rebootstrapped()) else {
             return Vec::new();
         };
         let is_forgotten = |key: &WorkerKey| {

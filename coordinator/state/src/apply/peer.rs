@@ -8,7 +8,7 @@ use crate::event::EventKind;
 use crate::state::{ApplyContext, CommandReply, State};
 
 impl State {
-    pub(crate) fn enter_peer(
+    pub(crate) fn join_peer(
         &mut self,
         ctx: &mut ApplyContext,
         command: &JoinPeer,
@@ -18,9 +18,9 @@ impl State {
         if self.peers.contains_key(peer) {
             return Err(CommandError::conflict(format!("there is a peer {peer:016x} already")));
         }
-        self.use_token(token, JoinedMember::Peer(*peer));
+        self.mark_join_token_used(token, JoinedMember::Peer(*peer));
         self.peers.insert_mut(*peer, Peer::default());
-        self.each_replacement(|replacement| {
+        self.retain_pending_replacements(|replacement| {
             if replacement.token == *token {
                 replacement.by = Some(*peer);
             }
@@ -93,7 +93,7 @@ impl State {
         }
         self.peers.insert_mut(*peer, Peer { removed: true, replacement, ..Peer::default() });
         // If the removed peer was a replacement, the peer that it was meant to replace stays.
-        self.each_replacement(|replacement| replacement.by != Some(*peer));
+        self.retain_pending_replacements(|replacement| replacement.by != Some(*peer));
         let kind = EventKind::PeerRemoved { peer: *peer, principal: principal.clone() };
         self.emit(ctx, None, kind);
         Ok(CommandReply::Done)
@@ -119,7 +119,10 @@ impl State {
 
     /// Calls `keep` on each pending replacement, and drops those for which it returns `false`.
     /// Records of removed peers are left unchanged.
-    fn each_replacement(&mut self, mut keep: impl FnMut(&mut PendingReplacement) -> bool) {
+    fn retain_pending_replacements(
+        &mut self,
+        mut keep: impl FnMut(&mut PendingReplacement) -> bool,
+    ) {
         let replaced =
             self.peers.iter().filter(|(_, peer)| !peer.removed && peer.replacement.is_some());
         let replaced: Vec<u64> = replaced.map(|(id, _)| *id).collect();

@@ -34,7 +34,7 @@ impl State {
         placement: Placement,
     ) -> Result<AttemptKey, CommandError> {
         self.check_placement(&placement)?;
-        self.supersede(ctx, &placement.task)?;
+        self.supersede_lost_attempt(ctx, &placement.task)?;
         let (wall, steady) = (self.clock.wall, self.steady());
         let index = ctx.index;
         let known = self.tasks.get(&placement.task);
@@ -111,7 +111,7 @@ impl State {
                 from,
             },
         );
-        self.move_task(ctx, &key.task, TaskState::Active, "");
+        self.transition_task(ctx, &key.task, TaskState::Active, "");
         Ok(key)
     }
 
@@ -119,7 +119,7 @@ impl State {
     /// changes do not affect the attempt.
     fn hour_costs(&self, workers: &[WorkerPlacement]) -> BTreeMap<String, u64> {
         let mut costs = BTreeMap::new();
-        if !self.notes_prices() {
+        if !self.records_device_costs() {
             return costs;
         }
         for worker in workers {
@@ -174,7 +174,10 @@ impl State {
                 )));
             }
         }
-        placement.after.as_ref().map_or(Ok(()), |before| self.check_chain(task, placement, before))
+        placement
+            .after
+            .as_ref()
+            .map_or(Ok(()), |before| self.check_prefetch_placement(task, placement, before))
     }
 
     fn check_worker(

@@ -44,7 +44,7 @@ impl State {
                 false => "work of another project".to_owned(),
             };
             let reason = format!("gives its place to {by}, which goes first");
-            self.wish_end(ctx, victim, Cause::Error, &reason, true);
+            self.record_stop_request(ctx, victim, Cause::Error, &reason, true);
             let stop = self.task_mut(&victim.task)?.attempt_mut(victim.number);
             if let Some(stop) = stop.and_then(|attempt| attempt.stop.as_mut()) {
                 stop.preempted = true;
@@ -80,7 +80,7 @@ impl State {
     }
 
     /// Returns whether any victim of the preemption still holds resources.
-    pub fn is_being_made(&self, room: &PreemptionReservation) -> bool {
+    pub fn is_preemption_in_progress(&self, room: &PreemptionReservation) -> bool {
         let holds = |victim: &AttemptKey| {
             let attempt = self.attempt(victim).map(|(_, attempt)| attempt);
             attempt.is_some_and(|attempt| attempt.workers.iter().any(|worker| self.holds(worker)))

@@ -29,7 +29,7 @@ impl State {
 
     /// Returns the number of GPUs held by each project's deployment replicas, which do not finish
     /// on their own.
-    pub fn gpus_served(&self) -> BTreeMap<&ProjectName, u32> {
+    pub fn replica_gpus_by_project(&self) -> BTreeMap<&ProjectName, u32> {
         self.gpus_of(|task| matches!(task.parent, Parent::Revision { .. }))
     }
 
@@ -85,7 +85,7 @@ impl State {
 
     /// Applies `RecordStorageUsage`: emits one event when a project reaches its storage quota, and
     /// resets when usage falls below it.
-    pub(crate) fn note_stored(
+    pub(crate) fn record_storage_usage(
         &mut self,
         ctx: &mut ApplyContext,
         command: RecordStorageUsage,
@@ -153,7 +153,12 @@ impl State {
 
     /// Updates the per-project and total counts of unfinished tasks, adding `begin` and subtracting
     /// `end`.
-    pub(super) fn count_open_tasks(&mut self, project: &ProjectName, begin: u32, end: u32) {
+    pub(super) fn update_unfinished_task_counts(
+        &mut self,
+        project: &ProjectName,
+        begin: u32,
+        end: u32,
+    ) {
         self.open_tasks = (self.open_tasks + begin).saturating_sub(end);
         let own = self.project_tasks.get(project).copied().unwrap_or(0);
         match (own + begin).saturating_sub(end) {
@@ -164,7 +169,7 @@ impl State {
 
     /// Fills in the per-project task counts of a state written by an older binary that did not
     /// maintain them.
-    pub(crate) fn count_tasks_of_older(&mut self) {
+    pub(crate) fn backfill_task_counts(&mut self) {
         if self.open_tasks > 0 && self.project_tasks.is_empty() {
             self.project_tasks = open_tasks(self).into_iter().collect();
         }
@@ -181,7 +186,7 @@ fn open_tasks(state: &State) -> BTreeMap<ProjectName, u32> {
 }
 
 /// Checks the invariant that the per-project task counts match the actual tasks.
-pub(crate) fn check_quotas(state: &State, mut found: impl FnMut(String)) {
+pub(crate) fn check_task_count_invariant(state: &State, mut found: impl FnMut(String)) {
     let counted: BTreeMap<ProjectName, u32> =
         state.project_tasks.iter().map(|(project, count)| (project.clone(), *count)).collect();
     let actual = open_tasks(state);

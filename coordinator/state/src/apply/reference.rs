@@ -74,7 +74,7 @@ impl State {
             earlier: None,
         };
         self.tasks.insert_mut(key.clone(), Arc::new(task));
-        self.count_open_tasks(&project, 1, 0);
+        self.update_unfinished_task_counts(&project, 1, 0);
         self.run_mut(&project, &name)?.stages.insert(
             added.clone(),
             StageProgress { waiting: 1, auxiliary: true, ..StageProgress::default() },

@@ -33,7 +33,7 @@ impl State {
                 node.workers.first().map(ToString::to_string).unwrap_or_default()
             )));
         }
-        if let Some((attempt, lease)) = self.exclusive_on(node) {
+        if let Some((attempt, lease)) = self.exclusive_attempt_on_node(node) {
             return Err(CommandError::precondition(format!(
                 "attempt {attempt} of an exclusive stage may live on node {name}, and another must not begin beside it: cancel its run, or stop the node's agent and wait until the node is lost and its lease of {lease} is over"
             )));
@@ -44,7 +44,7 @@ impl State {
         // attempt on this node.
         for key in &workers {
             if self.attempt(&key.attempt).is_some_and(|(_, attempt)| attempt.outcome.is_none()) {
-                self.write_off(ctx, &key.attempt, &reason);
+                self.stop_abandoned_attempt(ctx, &key.attempt, &reason);
                 let outcome = Outcome::Ended { cause: Cause::Error, reason: reason.clone() };
                 self.end_attempt(ctx, &key.attempt, outcome, None)?;
             }
@@ -55,7 +55,7 @@ impl State {
                 self.release_worker(key, phase)?;
             }
         }
-        self.forget_in_plans(name);
+        self.remove_node_from_windows(name);
         self.nodes.remove_mut(name);
         let kind = EventKind::NodeRemoved {
             node: name.clone(),

@@ -3,7 +3,7 @@
 
 use runyard_types::{Digest, Parent, ProjectName, TaskKey, encode};
 
-use super::archive::add_sealed;
+use super::archive::append_seal_progress;
 use crate::command::ArchivedReplica;
 use crate::entity::{ArchivedAttempts, Task};
 use crate::error::CommandError;
@@ -12,7 +12,7 @@ use crate::state::State;
 impl State {
     /// Returns the number of the replica's last attempt that can be archived, or `None` if there is
     /// nothing to archive. If it is the newest attempt, the replica itself can be archived.
-    pub fn replica_may_leave(&self, task: &Task) -> Option<u32> {
+    pub fn last_archivable_attempt(&self, task: &Task) -> Option<u32> {
         let Parent::Revision { deployment, revision } = &task.key.parent else { return None };
         let revision = self.deployment(&task.key.project, deployment)?.revision(*revision)?;
         let past = task.attempts.iter().take_while(|attempt| self.is_past(task, attempt)).count();
@@ -28,14 +28,14 @@ impl State {
 
     /// Returns a digest that detects whether the replica's attempts up to number `to` have changed
     /// since they were copied to the archive.
-    pub fn copy_of_attempts(&self, task: &Task, to: u32) -> Digest {
+    pub fn archived_attempts_digest(&self, task: &Task, to: u32) -> Digest {
         let leaving = task.attempts.iter().take_while(|attempt| attempt.number <= to).count();
         let mut known = encode(&(&task.key, &task.earlier, to));
-        add_sealed(&mut known, &task.attempts[..leaving]);
+        append_seal_progress(&mut known, &task.attempts[..leaving]);
         Digest::of(&known)
     }
 
-    pub(super) fn check_leaving(
+    pub(super) fn check_replica_archivable(
         &self,
         project: &ProjectName,
         replica: &ArchivedReplica,
@@ -43,10 +43,10 @@ impl State {
         let ArchivedReplica { task: key, to, copy, .. } = replica;
         let task = self.tasks.get(key).filter(|task| task.key.project == *project);
         let task = task.ok_or_else(|| CommandError::not_found("replica", key))?;
-        if self.replica_may_leave(task).is_none_or(|last| last < *to) {
+        if self.last_archivable_attempt(task).is_none_or(|last| last < *to) {
             return Err(CommandError::precondition(format!("{key} has something left to do")));
         }
-        if self.copy_of_attempts(task, *to) != *copy {
+        if self.archived_attempts_digest(task, *to) != *copy {
             return Err(CommandError::precondition(format!(
                 "{key} got more metrics after it was copied to the archive"
             )));
@@ -54,7 +54,7 @@ impl State {
         Ok(())
     }
 
-    pub(super) fn let_replica_go(&mut self, replica: ArchivedReplica) {
+    pub(super) fn remove_archived_replica(&mut self, replica: ArchivedReplica) {
         let ArchivedReplica { task: key, to, offset, .. } = replica;
         let Ok(task) = self.task_mut(&key) else { return };
         if to < task.newest() || !task.state.is_final() {

@@ -68,7 +68,12 @@ impl State {
                     let now = self.clock.wall;
                     self.node_mut(node)?.wedged.insert(key.clone(), now);
                 }
-                self.give_back_behind(ctx, node, &key.attempt, &format!("{key} can't be killed"));
+                self.requeue_attempts_behind(
+                    ctx,
+                    node,
+                    &key.attempt,
+                    &format!("{key} can't be killed"),
+                );
                 self.emit(
                     ctx,
                     Some(&key.attempt.task.project),
@@ -92,7 +97,7 @@ impl State {
                 return Ok(());
             }
         }
-        self.after_step(ctx, key)
+        self.update_attempt_after_step(ctx, key)
     }
 
     fn forward(
@@ -148,7 +153,11 @@ impl State {
     }
 
     /// Updates the attempt as a whole after one of its workers has advanced.
-    fn after_step(&mut self, ctx: &mut ApplyContext, key: &WorkerKey) -> Result<(), CommandError> {
+    fn update_attempt_after_step(
+        &mut self,
+        ctx: &mut ApplyContext,
+        key: &WorkerKey,
+    ) -> Result<(), CommandError> {
         let wall = self.clock.wall;
         let task = self.task_mut(&key.attempt.task)?;
         let Some(attempt) = task.attempt_mut(key.attempt.number) else { return Ok(()) };

@@ -4,7 +4,7 @@
 use runyard_pipeline::StageKind;
 use runyard_types::{Cause, TaskKey};
 
-use super::checkpoint::forget_checkpoints;
+use super::checkpoint::discard_checkpoints;
 use crate::command::{Resolution, ResolveTasks};
 use crate::entity::{ResolvedInput, ResolvedSource, TaskState};
 use crate::error::CommandError;
@@ -70,13 +70,13 @@ impl State {
             Resolution::Queue { content_key, inputs, env, reason } => {
                 let task = self.task_mut(key)?;
                 if !is_alike(&task.inputs, &inputs) || task.env != env {
-                    forget_checkpoints(task);
+                    discard_checkpoints(task);
                 }
                 task.content_key = content_key;
                 task.inputs = inputs;
                 task.env = env;
                 task.cache_reason.clone_from(&reason);
-                self.move_task(ctx, key, TaskState::Queued, "");
+                self.transition_task(ctx, key, TaskState::Queued, "");
             }
             Resolution::Restore { content_key, inputs, result, reason } => {
                 let task = self.task_mut(key)?;
@@ -90,21 +90,23 @@ impl State {
                     Some(&key.project),
                     EventKind::TaskRestored { task: key.clone(), reason: reason.clone() },
                 );
-                self.move_task(ctx, key, TaskState::Succeeded, &reason);
+                self.transition_task(ctx, key, TaskState::Succeeded, &reason);
             }
             Resolution::Begin { inputs } => {
                 self.task_mut(key)?.inputs = inputs;
                 self.emit(ctx, Some(&key.project), EventKind::TaskStarted { task: key.clone() });
-                self.move_task(ctx, key, TaskState::Active, "");
+                self.transition_task(ctx, key, TaskState::Active, "");
             }
-            Resolution::Skip { reason } => self.move_task(ctx, key, TaskState::Skipped, &reason),
+            Resolution::Skip { reason } => {
+                self.transition_task(ctx, key, TaskState::Skipped, &reason)
+            }
             Resolution::Fail { cause, reason } => {
                 let state = match cause {
                     Cause::Failure => TaskState::Failed,
                     Cause::Error => TaskState::Error,
                     Cause::Cancelled => TaskState::Cancelled,
                 };
-                self.move_task(ctx, key, state, &reason);
+                self.transition_task(ctx, key, state, &reason);
             }
         }
         Ok(())

@@ -48,7 +48,7 @@ impl State {
             .map(|task| task.key.clone())
             .collect();
         let again: Vec<StageName> =
-            keys.iter().flat_map(|key| self.gates_again(&run, key)).collect();
+            keys.iter().flat_map(|key| self.stages_to_rerun_for_deploy(&run, key)).collect();
         let again = again.iter().flat_map(|stage| self.stage_tasks(project, name, stage));
         keys.extend(again.map(|task| task.key.clone()));
         if keys.is_empty() {
@@ -57,8 +57,8 @@ impl State {
             )));
         }
         self.check_room(project, keys.len() as u32)?;
-        self.count_live_run(project, true);
-        let retried_by = self.knows_who_retried().then(|| principal.clone());
+        self.update_unfinished_run_count(project, true);
+        let retried_by = self.records_retrying_user().then(|| principal.clone());
         let entity = self.run_mut(project, name)?;
         entity.retried_by = retried_by;
         entity.state = RunState::Queued;
@@ -88,7 +88,7 @@ impl State {
             task.result = Default::default();
             task.cached &= !tells_reruns;
             task.cache_reason.clear();
-            self.move_task(ctx, key, TaskState::Waiting, "");
+            self.transition_task(ctx, key, TaskState::Waiting, "");
         }
         let entity =
             self.run(project, name).ok_or_else(|| CommandError::not_found("run", name))?.clone();
@@ -112,7 +112,7 @@ impl State {
     /// The alias then points to the model that is already serving, so the deploy stage alone would
     /// redeploy that model and report success. Only a gate may move the alias forward, by comparing
     /// against the current champion.
-    fn gates_again(&self, run: &Run, deploy: &TaskKey) -> Vec<StageName> {
+    fn stages_to_rerun_for_deploy(&self, run: &Run, deploy: &TaskKey) -> Vec<StageName> {
         let Some(StageKind::Deploy(deployment)) = self.kind_of(deploy) else { return Vec::new() };
         let Parent::Stage { stage: serve, .. } = &deploy.parent else { return Vec::new() };
         let ModelAt::Alias(alias) = &deployment.model.at else { return Vec::new() };

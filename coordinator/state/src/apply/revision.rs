@@ -45,17 +45,17 @@ impl State {
                 let left = entity.leaving.take();
                 if let Some(bad) = left {
                     let (to, why) = (RevisionState::RolledBack, "rolled back");
-                    self.give_up_revision(ctx, project, name, bad, to, why)?;
+                    self.abort_revision(ctx, project, name, bad, to, why)?;
                 }
                 if let Some(before) = before.filter(|before| left != Some(*before)) {
                     let why = format!("replaced by revision {number}");
                     self.set_revision_state(ctx, project, name, before, RevisionState::Warm, &why);
                 }
-                self.mark_version(project, name, *number, VersionStatus::Served);
+                self.set_model_version_status(project, name, *number, VersionStatus::Served);
                 if let Some(task) = &revision.task
-                    && self.is_carrying_out(task, *number)
+                    && self.is_waiting_for_revision(task, *number)
                 {
-                    self.move_task(
+                    self.transition_task(
                         ctx,
                         task,
                         TaskState::Succeeded,
@@ -125,10 +125,15 @@ impl State {
         match what {
             RevisionOutcome::Counted => {}
             RevisionOutcome::Failed { reason } => {
-                self.fail_start(ctx, (&project, &name), number, ("failed start", &reason))?;
+                self.fail_starting_revision(
+                    ctx,
+                    (&project, &name),
+                    number,
+                    ("failed start", &reason),
+                )?;
             }
             RevisionOutcome::RolledBack { reason, affected } => {
-                self.follow_back(ctx, (&project, &name), number, &reason, affected)?;
+                self.record_gateway_rollback(ctx, (&project, &name), number, &reason, affected)?;
             }
         }
         Ok(CommandReply::Done)
@@ -136,15 +141,15 @@ impl State {
 
     /// Fails a revision that has never served, and continues without it. `what` describes the event
     /// in the alias history, and `reason` explains it.
-    pub(super) fn fail_start(
+    pub(super) fn fail_starting_revision(
         &mut self,
         ctx: &mut ApplyContext,
         (project, name): (&ProjectName, &DeploymentName),
         number: u32,
         (what, reason): (&str, &str),
     ) -> Result<(), CommandError> {
-        self.give_up_revision(ctx, project, name, number, RevisionState::Failed, reason)?;
-        self.go_on_without(ctx, (project, name), number, what)
+        self.abort_revision(ctx, project, name, number, RevisionState::Failed, reason)?;
+        self.recover_from_failed_revision(ctx, (project, name), number, what)
     }
 
     /// Recovers after revision `number` fails to reach serving.
@@ -154,7 +159,7 @@ impl State {
     ///
     /// If the serving revision is itself being rolled back, it is not a valid baseline, and another
     /// revision replaces it if one is available.
-    pub(super) fn go_on_without(
+    pub(super) fn recover_from_failed_revision(
         &mut self,
         ctx: &mut ApplyContext,
         names: (&ProjectName, &DeploymentName),
@@ -168,7 +173,11 @@ impl State {
             return Ok(());
         };
         let is_bad = deployment.leaving == Some(standing.number);
-        let next = if is_bad { self.instead(&deployment, standing, ended) } else { Some(standing) };
+        let next = if is_bad {
+            self.replacement_rollback_target(&deployment, standing, ended)
+        } else {
+            Some(standing)
+        };
         let by = format!("{what} of {name} revision {number}");
         if let Some(measure) = self.measure(&deployment, standing, ended) {
             self.move_alias_back(ctx, project, (&ended.spec, &measure.spec), &by);
@@ -179,10 +188,10 @@ impl State {
                 self.go_back(ctx, names, (standing.number, warm.number), &by, &why, 0)
             }
             _ if deployment.made_room.is_some() => {
-                self.start_at_once(ctx, names, (standing, next.unwrap_or(standing)))
+                self.recreate_revision_as_serving(ctx, names, (standing, next.unwrap_or(standing)))
             }
             Some(earlier) if is_bad => {
-                self.start_earlier(ctx, names, (standing, earlier), &by, &why, 0)
+                self.recreate_earlier_revision(ctx, names, (standing, earlier), &by, &why, 0)
             }
             _ => Ok(()),
         }
@@ -193,7 +202,7 @@ impl State {
     ///
     /// The revision has served before, so it is marked as serving immediately: its replicas restart
     /// as often as needed, and the next rollout does not wait for it.
-    fn start_at_once(
+    fn recreate_revision_as_serving(
         &mut self,
         ctx: &mut ApplyContext,
         names: (&ProjectName, &DeploymentName),
@@ -217,7 +226,7 @@ impl State {
             let to = RevisionState::RolledBack;
             self.set_revision_state(ctx, project, name, stopped.number, to, "rolled back");
             if !is_same {
-                self.pass_verdict(ctx, names, stopped, next);
+                self.mark_model_rolled_back(ctx, names, stopped, next);
             }
         }
         Ok(())
@@ -225,7 +234,7 @@ impl State {
 
     /// Ends a revision: sets its `state`, stops its replicas, and fails the deploy task that is
     /// waiting for it. Other revisions are unaffected.
-    pub(super) fn give_up_revision(
+    pub(super) fn abort_revision(
         &mut self,
         ctx: &mut ApplyContext,
         project: &ProjectName,
@@ -241,24 +250,24 @@ impl State {
             .and_then(|deployment| deployment.revision(number))
             .and_then(|revision| revision.task.clone());
         if let Some(task) = task
-            && self.is_carrying_out(&task, number)
+            && self.is_waiting_for_revision(&task, number)
         {
-            let told = self.with_what_serves((project, name), number, state, reason);
-            self.move_task(ctx, &task, TaskState::Failed, &told);
+            let told = self.prefix_serving_revision((project, name), number, state, reason);
+            self.transition_task(ctx, &task, TaskState::Failed, &told);
         }
         Ok(())
     }
 
     /// Returns a deploy task's failure reason, prefixed with what users want to know first: which
     /// revision serves now.
-    fn with_what_serves(
+    fn prefix_serving_revision(
         &self,
         (project, name): (&ProjectName, &DeploymentName),
         number: u32,
         state: RevisionState,
         reason: &str,
     ) -> String {
-        let deployment = self.deployment(project, name).filter(|_| self.tells_what_serves());
+        let deployment = self.deployment(project, name).filter(|_| self.reports_serving_revision());
         let Some(deployment) = deployment else { return reason.to_owned() };
         let told = match (state, deployment.serving) {
             (RevisionState::RolledBack, Some(to)) => format!("rolled back to revision {to}"),
@@ -274,14 +283,14 @@ impl State {
 
     /// Returns whether the deploy task is waiting for `revision`. A retried task waits for a
     /// different one.
-    fn is_carrying_out(&self, task: &TaskKey, revision: u32) -> bool {
+    fn is_waiting_for_revision(&self, task: &TaskKey, revision: u32) -> bool {
         self.tasks
             .get(task)
             .is_some_and(|task| task.state == TaskState::Active && task.revision == Some(revision))
     }
 
     /// Aborts the unfinished rollout of a cancelled deploy task.
-    pub(super) fn withdraw_revision_of(
+    pub(super) fn abort_cancelled_rollout(
         &mut self,
         ctx: &mut ApplyContext,
         task: &TaskKey,
@@ -298,7 +307,12 @@ impl State {
         self.set_revision_state(ctx, &task.project, &name, number, to, reason);
         self.stop_replicas(ctx, &task.project, &name, number, reason);
         // Cannot fail: the deployment was looked up above.
-        let _ = self.go_on_without(ctx, (&task.project, &name), number, "cancelled rollout");
+        let _ = self.recover_from_failed_revision(
+            ctx,
+            (&task.project, &name),
+            number,
+            "cancelled rollout",
+        );
     }
 
     pub(super) fn set_revision_state(
@@ -349,14 +363,14 @@ impl State {
                     let attempt = AttemptKey { task: key, number };
                     self.request_stop(ctx, &attempt, Cause::Cancelled, reason);
                 }
-                None => self.move_task(ctx, &key, TaskState::Cancelled, reason),
+                None => self.transition_task(ctx, &key, TaskState::Cancelled, reason),
             }
         }
     }
 
     /// Sets the status of a revision's model version. The latest status wins, because a rolled-back
     /// model may serve again with different code or at a user's request.
-    pub(super) fn mark_version(
+    pub(super) fn set_model_version_status(
         &mut self,
         project: &ProjectName,
         name: &DeploymentName,

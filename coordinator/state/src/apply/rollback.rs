@@ -33,16 +33,16 @@ impl State {
             // is recreated.
             let standing = deployment.standing().map(|standing| standing.number);
             if to.is_some() && *to != standing {
-                return Err(no_way_back(name, standing, *to));
+                return Err(no_rollback_target_error(name, standing, *to));
             }
             if let Some(left) = deployment.leaving.filter(|_| is_way_back || to.is_some()) {
                 // Undoing a rollback also clears the rolled-back status of the revision that it was
                 // leaving.
                 self.deployment_mut(project, name)?.leaving = None;
-                self.mark_version(project, name, left, VersionStatus::Served);
+                self.set_model_version_status(project, name, left, VersionStatus::Served);
             }
             let why = format!("rolled back by {principal}: {reason}");
-            self.fail_start(ctx, (project, name), from, ("rollback", &why))?;
+            self.fail_starting_revision(ctx, (project, name), from, ("rollback", &why))?;
             return Ok(CommandReply::Revision(from));
         }
         let target = deployment.successor(from);
@@ -56,9 +56,16 @@ impl State {
             let earlier = self.earlier(&deployment, from, *to);
             let earlier = earlier
                 .filter(|_| deployment.rolling().is_none())
-                .ok_or_else(|| no_way_back(name, target, *to))?;
+                .ok_or_else(|| no_rollback_target_error(name, target, *to))?;
             let bad = deployment.revision(from).unwrap_or(earlier);
-            self.start_earlier(ctx, (project, name), (bad, earlier), principal, reason, 0)?;
+            self.recreate_earlier_revision(
+                ctx,
+                (project, name),
+                (bad, earlier),
+                principal,
+                reason,
+                0,
+            )?;
             return Ok(CommandReply::Revision(from));
         };
         if to.is_some() {
@@ -82,7 +89,7 @@ impl State {
     /// Records that a gateway has automatically rolled back from revision `from`. If the gateway
     /// was partitioned, its fallback may have been stopped since; an earlier revision is then
     /// recreated.
-    pub(super) fn follow_back(
+    pub(super) fn record_gateway_rollback(
         &mut self,
         ctx: &mut ApplyContext,
         names: (&ProjectName, &DeploymentName),
@@ -99,9 +106,16 @@ impl State {
         }
         if let Some(earlier) = self.earlier(&deployment, from, None) {
             if deployment.rolling().is_none() {
-                return self.start_earlier(ctx, names, (bad, earlier), by, reason, affected);
+                return self.recreate_earlier_revision(
+                    ctx,
+                    names,
+                    (bad, earlier),
+                    by,
+                    reason,
+                    affected,
+                );
             }
-            self.pass_verdict(ctx, names, bad, earlier);
+            self.mark_model_rolled_back(ctx, names, bad, earlier);
         }
         // Either another revision is already rolling out, or there is nothing to roll back to.
         let entity = self.deployment_mut(project, name)?;
@@ -114,7 +128,7 @@ impl State {
 
     /// Rolls back to `earlier`, whose replicas have stopped, by recreating it as a new revision.
     /// `bad` serves until that is ready.
-    pub(super) fn start_earlier(
+    pub(super) fn recreate_earlier_revision(
         &mut self,
         ctx: &mut ApplyContext,
         names: (&ProjectName, &DeploymentName),
@@ -124,7 +138,7 @@ impl State {
         affected: u64,
     ) -> Result<(), CommandError> {
         let ((project, name), from) = (names, bad.number);
-        self.pass_verdict(ctx, names, bad, earlier);
+        self.mark_model_rolled_back(ctx, names, bad, earlier);
         let key = (project.clone(), name.clone());
         let number = self.new_revision(ctx, key, earlier.spec.anew(), None)?;
         let entity = self.deployment_mut(project, name)?;
@@ -196,39 +210,43 @@ impl State {
             );
         }
         match self.measure(&deployment, good, bad) {
-            Some(measure) => self.pass_verdict(ctx, names, bad, measure),
+            Some(measure) => self.mark_model_rolled_back(ctx, names, bad, measure),
             // Every revision that has served was rolled back. Leave the alias, which could only
             // move to another bad version.
             None => {
-                self.mark_version(project, name, from, VersionStatus::RolledBack);
-                self.retire_alike(ctx, names, bad, good);
+                self.set_model_version_status(project, name, from, VersionStatus::RolledBack);
+                self.retire_revisions_with_same_model(ctx, names, bad, good);
             }
         }
-        self.give_up_revision(ctx, project, name, from, RevisionState::RolledBack, reason)?;
-        if both_bad { self.go_on_without(ctx, names, from, "rollback") } else { Ok(()) }
+        self.abort_revision(ctx, project, name, from, RevisionState::RolledBack, reason)?;
+        if both_bad {
+            self.recover_from_failed_revision(ctx, names, from, "rollback")
+        } else {
+            Ok(())
+        }
     }
 
     /// Marks the model version of `bad` as rolled back and moves its alias back to that of `good`,
     /// so that the next candidate is not compared with the bad model. If only code or settings
     /// differed, the model is not marked.
-    pub(super) fn pass_verdict(
+    pub(super) fn mark_model_rolled_back(
         &mut self,
         ctx: &mut ApplyContext,
         (project, name): (&ProjectName, &DeploymentName),
         bad: &Revision,
         good: &Revision,
     ) {
-        self.mark_version(project, name, bad.number, VersionStatus::RolledBack);
+        self.set_model_version_status(project, name, bad.number, VersionStatus::RolledBack);
         // Must come second, so that it wins if both revisions have the same model version.
-        self.mark_version(project, name, good.number, VersionStatus::Served);
+        self.set_model_version_status(project, name, good.number, VersionStatus::Served);
         let by = format!("rollback of {name} revision {}", bad.number);
         self.move_alias_back(ctx, project, (&bad.spec, &good.spec), &by);
-        self.retire_alike(ctx, (project, name), bad, good);
+        self.retire_revisions_with_same_model(ctx, (project, name), bad, good);
     }
 
     /// Retires the other warm revisions that have the model of `bad`, because gateways would fall
     /// back to them automatically.
-    fn retire_alike(
+    fn retire_revisions_with_same_model(
         &mut self,
         ctx: &mut ApplyContext,
         (project, name): (&ProjectName, &DeploymentName),
@@ -260,7 +278,7 @@ impl State {
     /// Nothing is recreated if `ended` was itself a rollback target, because `bad` at least answers
     /// requests. Revisions that failed to serve when last started are skipped, because they might
     /// fail repeatedly, possibly while nothing else is running.
-    pub(super) fn instead<'a>(
+    pub(super) fn replacement_rollback_target<'a>(
         &self,
         deployment: &'a Deployment,
         bad: &Revision,
@@ -270,7 +288,8 @@ impl State {
         if warm.is_some() || is_way_back(deployment, ended) {
             return warm;
         }
-        self.proven(deployment, bad.number).find(|earlier| has_served_last(deployment, earlier))
+        self.rollback_candidates(deployment, bad.number)
+            .find(|earlier| newest_same_spec_served(deployment, earlier))
     }
 
     /// Returns the baseline for the next candidate after `ended` has failed to replace `standing`.
@@ -288,9 +307,9 @@ impl State {
             return Some(standing);
         }
         let is_other = |earlier: &&Revision| earlier.spec.anew() != ended.spec.anew();
-        self.instead(deployment, standing, ended)
-            .or_else(|| self.proven(deployment, standing.number).find(is_other))
-            .or_else(|| Some(standing).filter(|it| !self.is_known_as_bad(deployment, it)))
+        self.replacement_rollback_target(deployment, standing, ended)
+            .or_else(|| self.rollback_candidates(deployment, standing.number).find(is_other))
+            .or_else(|| Some(standing).filter(|it| !self.has_rolled_back_model(deployment, it)))
     }
 
     /// Returns the retired revision before `from` to recreate: `wanted` if given, otherwise the
@@ -302,25 +321,28 @@ impl State {
         wanted: Option<u32>,
     ) -> Option<&'a Revision> {
         match wanted {
-            Some(wanted) => retired(deployment, from).find(|earlier| earlier.number == wanted),
-            None => self.proven(deployment, from).next(),
+            Some(wanted) => {
+                retired_revisions_before(deployment, from).find(|earlier| earlier.number == wanted)
+            }
+            None => self.rollback_candidates(deployment, from).next(),
         }
     }
 
     /// Returns the retired revisions before `from` that differ from it and whose model was not
     /// rolled back, newest first.
-    fn proven<'a>(
+    fn rollback_candidates<'a>(
         &self,
         deployment: &'a Deployment,
         from: u32,
     ) -> impl Iterator<Item = &'a Revision> {
         let bad = deployment.revision(from).map(|bad| bad.spec.anew());
-        retired(deployment, from).filter(move |earlier| {
-            bad.as_ref() != Some(&earlier.spec.anew()) && !self.is_known_as_bad(deployment, earlier)
+        retired_revisions_before(deployment, from).filter(move |earlier| {
+            bad.as_ref() != Some(&earlier.spec.anew())
+                && !self.has_rolled_back_model(deployment, earlier)
         })
     }
 
-    fn is_known_as_bad(&self, deployment: &Deployment, revision: &Revision) -> bool {
+    fn has_rolled_back_model(&self, deployment: &Deployment, revision: &Revision) -> bool {
         let model = self.model(&deployment.project, &revision.spec.model);
         let version = model.and_then(|model| model.version(revision.spec.model_version));
         version.is_some_and(|version| version.status == VersionStatus::RolledBack)
@@ -328,14 +350,14 @@ impl State {
 }
 
 /// Returns the revisions before `from` that have served and been stopped, newest first.
-fn retired(deployment: &Deployment, from: u32) -> impl Iterator<Item = &Revision> {
+fn retired_revisions_before(deployment: &Deployment, from: u32) -> impl Iterator<Item = &Revision> {
     let newest_first = deployment.current().iter().rev();
     newest_first
         .filter(move |earlier| earlier.number < from && earlier.state == RevisionState::Retired)
 }
 
 /// Returns whether the newest revision with the same spec as `revision` reached serving.
-fn has_served_last(deployment: &Deployment, revision: &Revision) -> bool {
+fn newest_same_spec_served(deployment: &Deployment, revision: &Revision) -> bool {
     let spec = revision.spec.anew();
     let mut newest_first = deployment.current().iter().rev();
     newest_first.find(|other| other.spec.anew() == spec).is_some_and(|last| last.state.has_served())
@@ -351,7 +373,11 @@ fn is_way_back(deployment: &Deployment, revision: &Revision) -> bool {
     })
 }
 
-fn no_way_back(name: &DeploymentName, target: Option<u32>, to: Option<u32>) -> CommandError {
+fn no_rollback_target_error(
+    name: &DeploymentName,
+    target: Option<u32>,
+    to: Option<u32>,
+) -> CommandError {
     let can = target.map_or_else(|| "none".to_owned(), |target| format!("revision {target}"));
     CommandError::precondition(match to {
         Some(to) => format!(

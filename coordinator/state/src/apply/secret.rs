@@ -17,7 +17,7 @@ impl State {
         command: SetSecret,
     ) -> Result<CommandReply, CommandError> {
         let SetSecret { project, name, sealed, key: sealing_key, principal } = command;
-        self.check_sealing_key(sealing_key)?;
+        self.check_current_encryption_key(sealing_key)?;
         let key = (project, name);
         let before = self.secrets.get(&key).map_or(0, |secret| secret.revision);
         let project = &key.0;

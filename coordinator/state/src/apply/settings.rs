@@ -56,14 +56,14 @@ impl State {
         if oldest_agent != before.oldest_agent {
             self.emit(ctx, None, EventKind::OldestAgentSet { oldest: oldest_agent, principal });
             let nodes: Vec<NodeName> = self.nodes.keys().cloned().collect();
-            nodes.iter().for_each(|node| self.hold_to_oldest(ctx, node));
+            nodes.iter().for_each(|node| self.enforce_minimum_agent_version(ctx, node));
         }
         Ok(CommandReply::Done)
     }
 
     /// Applies `RecordBackup`. Duplicates emit no event, since a leader may repeat its
     /// predecessor's report or report late.
-    pub(crate) fn note_backup(
+    pub(crate) fn apply_record_backup(
         &mut self,
         ctx: &mut ApplyContext,
         command: RecordBackup,

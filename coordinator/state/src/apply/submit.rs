@@ -33,7 +33,7 @@ impl State {
         let (count, points) = expand(&command.pipeline, self.limits.open_tasks)?;
         self.check_room(&command.project, count)?;
 
-        self.forget_old_keys();
+        self.expire_idempotency_keys();
         let numbered = (command.project.clone(), command.pipeline.name.clone());
         let number = self.numbers.get(&numbered).copied().unwrap_or(self.numbers_floor) + 1;
         let name = RunName { pipeline: command.pipeline.name.clone(), number };
@@ -53,7 +53,7 @@ impl State {
                 self.tasks.insert_mut(task.key.clone(), Arc::new(task));
                 waiting += 1;
             }
-            self.count_open_tasks(&command.project, waiting, 0);
+            self.update_unfinished_task_counts(&command.project, waiting, 0);
             stages
                 .insert(stage.name.clone(), StageProgress { waiting, ..StageProgress::default() });
             if stage.needs.is_empty() && waiting > 0 {
@@ -89,7 +89,7 @@ impl State {
         };
         let kind = EventKind::RunSubmitted { run: name.clone(), principal: run.principal.clone() };
         self.emit(ctx, Some(&command.project), kind);
-        self.count_live_run(&command.project, true);
+        self.update_unfinished_run_count(&command.project, true);
         self.runs.insert_mut((command.project, name.clone()), Arc::new(run));
         Ok(CommandReply::Run { name, uid: key.1, existed: false })
     }
@@ -158,7 +158,7 @@ impl State {
 
     /// Increments the project's count of unfinished runs if `begins` is set, and decrements it
     /// otherwise.
-    pub(super) fn count_live_run(&mut self, project: &ProjectName, begins: bool) {
+    pub(super) fn update_unfinished_run_count(&mut self, project: &ProjectName, begins: bool) {
         let live = self.live_runs.get(project).copied().unwrap_or(0);
         match if begins { live + 1 } else { live.saturating_sub(1) } {
             0 => drop(self.live_runs.remove_mut(project)),
@@ -168,7 +168,7 @@ impl State {
 
     /// Expires idempotency keys by the elapsed clock, so that a wall clock jump cannot expire any
     /// early. A key that would still be accepted as new is kept for longer.
-    fn forget_old_keys(&mut self) {
+    fn expire_idempotency_keys(&mut self) {
         while let Some((until, principal, uid)) = self.forgotten_at.first().cloned() {
             if until > self.clock.elapsed {
                 return;

@@ -70,15 +70,15 @@ impl State {
             TokenKind::AgentJoin => "join",
             TokenKind::PeerJoin => "peer join",
         };
-        self.forget_tokens(&id);
+        self.purge_invalid_tokens(&id);
         self.tokens.insert_mut(id.clone(), token);
         self.emit(ctx, None, EventKind::TokenCreated { id, kind: kind.to_owned(), principal });
     }
 
     /// Removes the long-invalid tokens among those that follow `new` in ID order. IDs are random,
     /// so this is a random sample: when many tokens are invalid, more are removed than added.
-    fn forget_tokens(&mut self, new: &str) {
-        if !self.forgets_tokens() {
+    fn purge_invalid_tokens(&mut self, new: &str) {
+        if !self.purges_invalid_tokens() {
             return;
         }
         // Use `newest`, not `wall`, so that a clock that jumped ahead and was corrected does not
@@ -87,7 +87,7 @@ impl State {
         let is_forgotten = |token: &Token| {
             (token.kind != TokenKind::User || token.is_issued)
                 && token
-                    .over_since(now)
+                    .invalid_since(now)
                     .is_some_and(|since| now.since(since) >= EXPIRED_TOKEN_RETENTION)
         };
         let behind = self.tokens.range::<str, _>((Bound::Excluded(new), Bound::Unbounded));
@@ -100,8 +100,8 @@ impl State {
     }
 
     /// Invalidates a token by applying `end` to it, and records when that happened.
-    pub(crate) fn end_token(&mut self, id: &str, end: impl FnOnce(&mut Token)) {
-        let now = self.forgets_tokens().then_some(self.clock.newest);
+    pub(crate) fn invalidate_token(&mut self, id: &str, end: impl FnOnce(&mut Token)) {
+        let now = self.purges_invalid_tokens().then_some(self.clock.newest);
         if let Some(token) = self.tokens.get_mut(id) {
             end(token);
             token.over_at = token.over_at.or(now);
@@ -142,8 +142,8 @@ impl State {
     }
 
     /// Marks a single-use join token as used by `by`.
-    pub(super) fn use_token(&mut self, id: &str, by: JoinedMember) {
-        self.end_token(id, |token| (token.used, token.used_by) = (true, Some(by)));
+    pub(super) fn mark_join_token_used(&mut self, id: &str, by: JoinedMember) {
+        self.invalidate_token(id, |token| (token.used, token.used_by) = (true, Some(by)));
     }
 
     /// Applies `RaiseTokenAlarm`: emits an event when a client presents the correct secret of a
@@ -179,10 +179,10 @@ impl State {
         }
         let asker = self.asker(principal);
         if asker.by_token {
-            self.check_manages(&asker, token.project.as_ref())?;
-            self.check_way_in(&asker, &token.name, |other| other.id != *id)?;
+            self.check_requester_is_admin(&asker, token.project.as_ref())?;
+            self.check_admin_token_remains(&asker, &token.name, |other| other.id != *id)?;
         }
-        self.end_token(id, |token| token.revoked = true);
+        self.invalidate_token(id, |token| token.revoked = true);
         self.emit(ctx, None, EventKind::TokenRevoked { id: id.clone(), principal: asker.name });
         Ok(CommandReply::Done)
     }

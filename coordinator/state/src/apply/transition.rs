@@ -13,7 +13,7 @@ impl State {
     /// run.
     ///
     /// The task must exist: callers have already looked it up.
-    pub(super) fn move_task(
+    pub(super) fn transition_task(
         &mut self,
         ctx: &mut ApplyContext,
         key: &TaskKey,
@@ -42,8 +42,8 @@ impl State {
             _ => {}
         }
         match (from.is_final(), to.is_final()) {
-            (false, true) => self.count_open_tasks(&key.project, 0, 1),
-            (true, false) => self.count_open_tasks(&key.project, 1, 0),
+            (false, true) => self.update_unfinished_task_counts(&key.project, 0, 1),
+            (true, false) => self.update_unfinished_task_counts(&key.project, 1, 0),
             _ => {}
         }
         let kind = match to {
@@ -67,11 +67,11 @@ impl State {
             self.emit(ctx, Some(&key.project), kind);
         }
         if let Parent::Stage { run, stage } = &key.parent {
-            self.count_task(ctx, (&key.project, run, stage), from, to);
+            self.count_task_transition(ctx, (&key.project, run, stage), from, to);
         }
     }
 
-    fn count_task(
+    fn count_task_transition(
         &mut self,
         ctx: &mut ApplyContext,
         (project, run, stage): (&ProjectName, &RunName, &StageName),
@@ -150,7 +150,7 @@ impl State {
         };
         entity.state = state;
         entity.ended_at = Some(wall);
-        self.count_live_run(project, false);
+        self.update_unfinished_run_count(project, false);
         let kind =
             EventKind::RunFinished { run: run.clone(), state: state.as_str().to_owned(), reason };
         self.emit(ctx, Some(project), kind);

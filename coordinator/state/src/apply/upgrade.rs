@@ -16,7 +16,7 @@ impl State {
         command: BeginUpgrade,
     ) -> Result<CommandReply, CommandError> {
         let BeginUpgrade { version, programs, nodes, batch, settle, within, principal } = command;
-        self.upgrade.as_deref().map_or(Ok(()), check_over)?;
+        self.upgrade.as_deref().map_or(Ok(()), check_upgrade_finished)?;
         if programs.is_empty() || nodes.is_empty() || batch == 0 {
             let what = "an upgrade needs a program, and at least one node at a time".to_owned();
             return Err(CommandError::Invalid { what });
@@ -51,7 +51,7 @@ impl State {
             upgrade.nodes.insert(name, step);
         }
         self.upgrade = Some(Arc::new(upgrade));
-        self.tell_upgrade(ctx, None);
+        self.emit_upgrade_event(ctx, None);
         self.end_upgrade(ctx);
         Ok(CommandReply::Done)
     }
@@ -88,7 +88,7 @@ impl State {
             }
         }
         upgrade.reason = reason;
-        self.tell_upgrade(ctx, Some(principal));
+        self.emit_upgrade_event(ctx, Some(principal));
         Ok(CommandReply::Done)
     }
 
@@ -151,7 +151,7 @@ impl State {
             if !upgrade.state.is_over() {
                 upgrade.state = UpgradeState::Halted;
                 upgrade.reason = format!("node {name}: {reason}");
-                self.tell_upgrade(ctx, None);
+                self.emit_upgrade_event(ctx, None);
             }
         }
         self.end_upgrade(ctx);
@@ -174,12 +174,12 @@ impl State {
         let upgrade = Arc::make_mut(upgrade);
         upgrade.state = UpgradeState::Done;
         upgrade.reason.clear();
-        self.tell_upgrade(ctx, None);
+        self.emit_upgrade_event(ctx, None);
     }
 
     /// Emits an event with the upgrade's current state. `principal` requested the change, and
     /// defaults to the user who began the upgrade.
-    fn tell_upgrade(&self, ctx: &mut ApplyContext, principal: Option<String>) {
+    fn emit_upgrade_event(&self, ctx: &mut ApplyContext, principal: Option<String>) {
         let Some(upgrade) = &self.upgrade else { return };
         let kind = EventKind::UpgradeMoved {
             version: upgrade.version.clone(),
@@ -193,7 +193,7 @@ impl State {
 }
 
 /// Checks that `upgrade` is no longer in progress, so that a new one may replace it.
-fn check_over(upgrade: &Upgrade) -> Result<(), CommandError> {
+fn check_upgrade_finished(upgrade: &Upgrade) -> Result<(), CommandError> {
     if let Some((node, _)) = upgrade.moving().next() {
         return Err(CommandError::conflict(format!(
             "node {node} is on its way to {}; wait for it: `runyard nodes upgrade status`",

@@ -14,12 +14,13 @@ impl State {
     pub fn grants_of(&self, token: &Token) -> Grants {
         let user = self.users.get(&token.name).filter(|user| !user.disabled);
         let own = user.filter(|_| token.kind == TokenKind::User && !token.revoked);
-        own.map(|user| user.grants.narrowed(token.role, token.project.as_ref())).unwrap_or_default()
+        own.map(|user| user.grants.restricted_to(token.role, token.project.as_ref()))
+            .unwrap_or_default()
     }
 
     /// Migrates a state that predates users by creating an admin for each holder of a user token,
     /// because such tokens had full access.
-    pub fn adopt_users(&mut self) {
+    pub fn migrate_legacy_token_holders(&mut self) {
         if !self.users.is_empty() {
             return;
         }
@@ -58,7 +59,7 @@ impl State {
         let mut user = known.unwrap_or_else(|| User::new(name.clone(), self.clock.wall));
         let mut changes = Vec::new();
         if let Some(grant) = grant {
-            self.check_manages(&asker, grant.project.as_ref())?;
+            self.check_requester_is_admin(&asker, grant.project.as_ref())?;
             if is_new && grant.role.is_none() {
                 return Err(CommandError::not_found("user", &name));
             }
@@ -81,12 +82,12 @@ impl State {
                 None => changes.push(format!("no role {place}")),
             }
         } else {
-            self.check_manages(&asker, None)?;
+            self.check_requester_is_admin(&asker, None)?;
         }
         // Disabling a user affects all projects. Check even if nothing changes, so that an
         // unauthorized caller cannot learn the current value.
         if disabled.is_some() {
-            self.check_manages(&asker, None)?;
+            self.check_requester_is_admin(&asker, None)?;
         }
         if let Some(disabled) = disabled.filter(|disabled| *disabled != user.disabled) {
             user.disabled = disabled;
@@ -97,7 +98,7 @@ impl State {
         }
         if !user.is_admin() {
             self.check_not_last_admin(&name)?;
-            self.check_way_in(&asker, &name, |token| token.name != name)?;
+            self.check_admin_token_remains(&asker, &name, |token| token.name != name)?;
         }
         self.users.insert_mut(name.clone(), user);
         let (change, principal) = (changes.join(", "), asker.name);
@@ -112,19 +113,19 @@ impl State {
     ) -> Result<CommandReply, CommandError> {
         let RemoveUser { name, principal } = command;
         let asker = self.asker(&principal);
-        self.check_manages(&asker, None)?;
+        self.check_requester_is_admin(&asker, None)?;
         if !self.users.contains_key(&name) {
             return Err(CommandError::not_found("user", &name));
         }
         self.check_not_last_admin(&name)?;
-        self.check_way_in(&asker, &name, |token| token.name != name)?;
+        self.check_admin_token_remains(&asker, &name, |token| token.name != name)?;
         self.users.remove_mut(&name);
         // Revoke the user's tokens, so that a later user with the same name does not inherit them.
         let own = |token: &&Token| token.kind == TokenKind::User && token.name == name;
         let ids: Vec<String> =
             self.tokens.values().filter(own).map(|token| token.id.clone()).collect();
         for id in ids {
-            self.end_token(&id, |token| token.revoked = true);
+            self.invalidate_token(&id, |token| token.revoked = true);
         }
         self.emit(ctx, None, EventKind::UserRemoved { name, principal: asker.name });
         Ok(CommandReply::Done)
@@ -139,11 +140,11 @@ impl State {
         let asker = self.asker(&principal);
         // Require admin rights over the token's whole scope. Otherwise a project admin could
         // impersonate any user elsewhere.
-        self.check_manages(&asker, project.as_ref())?;
+        self.check_requester_is_admin(&asker, project.as_ref())?;
         let known = self.users.get(&user).ok_or_else(|| CommandError::not_found("user", &user))?;
-        check_speaks_for(&asker, known, project.as_ref())?;
+        check_may_issue_token_for(&asker, known, project.as_ref())?;
         let token = self.new_token(id, TokenKind::User, user, hash, ttl)?;
-        let is_issued = self.forgets_tokens();
+        let is_issued = self.purges_invalid_tokens();
         self.put_token(ctx, Token { role, project, is_issued, ..token }, asker.name);
         Ok(CommandReply::Done)
     }
@@ -166,7 +167,7 @@ impl State {
     /// Checks that the requester is an admin of `project`, or of all projects if `None`. No caller
     /// may grant or revoke more than it holds, and its roles may have changed since the request was
     /// authorized.
-    pub(super) fn check_manages(
+    pub(super) fn check_requester_is_admin(
         &self,
         asker: &Requester,
         project: Option<&ProjectName>,
@@ -182,7 +183,7 @@ impl State {
 
     /// Checks that a change to `user` leaves at least one valid token with admin rights over all
     /// projects. `stays` returns whether a token survives the change.
-    pub(super) fn check_way_in(
+    pub(super) fn check_admin_token_remains(
         &self,
         asker: &Requester,
         user: &str,
@@ -229,7 +230,7 @@ pub(super) struct Requester {
 /// Checks that the requester may issue a token for `user`. A token acts in its user's name, so a
 /// project admin may issue tokens only for themselves and for users with no roles outside that
 /// project.
-fn check_speaks_for(
+fn check_may_issue_token_for(
     asker: &Requester,
     user: &User,
     project: Option<&ProjectName>,

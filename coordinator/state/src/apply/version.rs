@@ -24,14 +24,14 @@ impl State {
         // A peer without an address has no state yet. It is rejected later if its binary is too
         // old.
         let behind = self.peers.iter().find(|(_, peer)| {
-            !peer.removed && !peer.address.is_empty() && peer.known_version() < version
+            !peer.removed && !peer.address.is_empty() && peer.max_state_version() < version
         });
         if let Some((id, peer)) = behind {
             return Err(CommandError::precondition(format!(
                 "coordinator {id:016x} at {} runs version {} of runyard, which knows state version {} and not {version}; upgrade it first, or take it out of the group with `runyard cluster remove {id:016x}`",
                 peer.address,
                 peer.version,
-                peer.known_version()
+                peer.max_state_version()
             )));
         }
         let from = std::mem::replace(&mut self.version, version);

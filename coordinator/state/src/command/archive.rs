@@ -12,7 +12,7 @@ use crate::event::EventNumber;
 pub struct ArchiveRuns {
     pub project: ProjectName,
     pub runs: Vec<RunName>,
-    /// The value of [`State::copy_of`](crate::State::copy_of) when the runs were copied. It ensures
+    /// The value of [`State::archived_runs_digest`](crate::State::archived_runs_digest) when the runs were copied. It ensures
     /// that the archived copy matches what is removed.
     pub copies: Digest,
     /// The project's events up to and including this number are in the archive.
@@ -39,7 +39,7 @@ pub struct ArchivedReplica {
     pub to: u32,
     /// The offset of the attempts in the archive log.
     pub offset: u64,
-    /// The value of [`State::copy_of_attempts`](crate::State::copy_of_attempts) when the attempts
+    /// The value of [`State::archived_attempts_digest`](crate::State::archived_attempts_digest) when the attempts
     /// were copied.
     pub copy: Digest,
 }

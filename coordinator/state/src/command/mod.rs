@@ -103,7 +103,7 @@ commands! {
     SetOrphans(SetOrphans) since V1 => state.set_orphans(ctx, command);
     StopOrphan(StopOrphan) since V1 => state.stop_orphan(ctx, command);
     RemoveNode(RemoveNode) since V1 => state.remove_node(ctx, &command);
-    EnterPeer(JoinPeer) since V1 => state.enter_peer(ctx, &command);
+    EnterPeer(JoinPeer) since V1 => state.join_peer(ctx, &command);
     SetPeer(SetPeer) since V1 => state.set_peer(command);
     RemovePeer(RemovePeer) since V1 => state.remove_peer(ctx, &command);
     CreateToken(CreateToken) since V1 => state.create_token(ctx, command);
@@ -123,7 +123,7 @@ commands! {
     RewriteArchive(RewriteArchive) since V3 => state.rewrite_archive(command);
     ReplacePeer(ReplacePeer) since V3 => state.replace_peer(command);
     SetSettings(SetSettings) since V3 => state.set_settings(ctx, command);
-    NoteBackup(RecordBackup) since V3 => Ok(state.note_backup(ctx, command));
+    NoteBackup(RecordBackup) since V3 => Ok(state.apply_record_backup(ctx, command));
     SetDevices(SetDevices) since V3 => state.set_devices(ctx, command);
     SaveCheckpoint(SaveCheckpoint) since V3 => state.save_checkpoint(command);
     LoseCheckpoint(LoseCheckpoint) since V3 => state.lose_checkpoint(ctx, &command);
@@ -139,10 +139,10 @@ commands! {
     SteerUpgrade(ControlUpgrade) since V3 => state.steer_upgrade(ctx, command);
     StepUpgrade(StepUpgrade) since V3 => state.step_upgrade(ctx, command);
     LabelNode(LabelNode) since V3 => state.label_node(ctx, command);
-    SetAuthorities(Box<SetCaBundle>) since V3 => state.set_authorities(ctx, *command);
-    SetSealingKey(Box<SetEncryptionKey>) since V3 => state.set_sealing_key(ctx, *command);
+    SetAuthorities(Box<SetCaBundle>) since V3 => state.set_ca_bundle(ctx, *command);
+    SetSealingKey(Box<SetEncryptionKey>) since V3 => state.set_encryption_key(ctx, *command);
     SealAnew(ReencryptSecret) since V3 => state.reencrypt_secret(command);
-    NoteStored(RecordStorageUsage) since V3 => Ok(state.note_stored(ctx, command));
+    NoteStored(RecordStorageUsage) since V3 => Ok(state.record_storage_usage(ctx, command));
     Once(Box<IdempotentCommand>) since V3 => state.once(ctx, *command);
-    SetApart(SetUnreachableNodes) since V3 => state.set_apart(ctx, command);
+    SetApart(SetUnreachableNodes) since V3 => state.set_unreachable_nodes(ctx, command);
 }

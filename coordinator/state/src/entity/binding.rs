@@ -33,26 +33,26 @@ impl JoinBinding {
 
 impl Node {
     /// Overrides the attributes that the agent reported with those of the join binding.
-    pub(crate) fn hold_to_binding(&mut self) {
+    pub(crate) fn apply_join_binding(&mut self) {
         // The binding's taints are not copied: they apply in addition to the agent's.
         let JoinBinding { labels, networks, devices, taints: _ } = &self.binding;
         self.labels.extend(labels.clone());
         if !networks.is_empty() {
             self.networks.clone_from(networks);
         }
-        withhold(*devices, &mut self.devices);
+        withhold_excess_devices(*devices, &mut self.devices);
     }
 
     /// Returns the devices that the agent reported, with the binding's device limit applied.
-    pub fn with_devices(&self, mut named: Vec<NodeDevice>) -> Vec<NodeDevice> {
-        withhold(self.binding.devices, &mut named);
+    pub fn apply_device_limit(&self, mut named: Vec<NodeDevice>) -> Vec<NodeDevice> {
+        withhold_excess_devices(self.binding.devices, &mut named);
         named
     }
 }
 
 /// Marks all devices beyond the first `most` as unhealthy. They stay listed, so that an operator
 /// can see what the agent claims.
-fn withhold(most: Option<u32>, devices: &mut [NodeDevice]) {
+fn withhold_excess_devices(most: Option<u32>, devices: &mut [NodeDevice]) {
     let Some(most) = most else { return };
     for device in devices.iter_mut().skip(most as usize) {
         device.unhealthy = Some(format!("the node joined with a token for {most} devices"));

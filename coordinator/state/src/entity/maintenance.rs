@@ -67,13 +67,13 @@ impl Maintenance {
     }
 
     /// Returns whether this window has drained `node`, even if it was reopened since.
-    pub(crate) fn has_closed(&self, node: &NodeName) -> bool {
+    pub(crate) fn has_drained_node(&self, node: &NodeName) -> bool {
         self.closed.as_ref().is_some_and(|closed| closed.contains(node))
     }
 
     /// Returns whether this window has drained `node` and still controls it.
     pub(crate) fn holds(&self, node: &NodeName) -> bool {
-        self.has_closed(node) && !self.opened.contains(node)
+        self.has_drained_node(node) && !self.opened.contains(node)
     }
 
     /// Returns the first occurrence that has not ended at `wall`, or `None` if the window does not

@@ -103,7 +103,7 @@ pub struct Node {
 
 impl Node {
     /// Returns whether new work may be placed on the node, which must be ready, open and healthy.
-    pub fn takes_work(&self) -> bool {
+    pub fn accepts_new_work(&self) -> bool {
         self.liveness == Liveness::Ready
             && self.eligibility == Eligibility::Open
             && self.unwell().is_none()
@@ -141,14 +141,14 @@ impl Node {
 
     /// Returns the address at which other nodes reach this one on `network`, falling back to its
     /// main address.
-    pub fn reached_in(&self, network: Option<&str>) -> &str {
+    pub fn address_in_network(&self, network: Option<&str>) -> &str {
         let own = network.and_then(|network| self.reach.networks.get(network));
         own.unwrap_or(&self.address)
     }
 
     /// Returns why the node cannot join a gang that requests `network`, or requests none if that is
     /// `None`.
-    pub fn apart_in(&self, network: Option<&str>) -> Option<&String> {
+    pub fn gang_unreachable_reason(&self, network: Option<&str>) -> Option<&String> {
         let own = network.filter(|network| self.reach.networks.contains_key(*network));
         self.apart.get(own.unwrap_or_default())
     }

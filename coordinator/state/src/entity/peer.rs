@@ -43,7 +43,7 @@ pub struct PendingReplacement {
 
 impl Peer {
     /// Returns the newest state version that the peer can apply, or 1 if it did not report one.
-    pub fn known_version(&self) -> u32 {
+    pub fn max_state_version(&self) -> u32 {
         self.state_version.max(version::V1)
     }
 }

@@ -368,7 +368,7 @@ impl Attempt {
             cost: self
                 .hour_costs
                 .iter()
-                .map(|(currency, hour)| (currency.clone(), part_of_hour(*hour, ran_ms)))
+                .map(|(currency, hour)| (currency.clone(), prorated_hourly_cost(*hour, ran_ms)))
                 .filter(|(_, micros)| *micros > 0)
                 .collect(),
         }
@@ -376,7 +376,7 @@ impl Attempt {
 }
 
 /// Returns the cost of `ms` milliseconds at an hourly rate of `micros`.
-fn part_of_hour(micros: u64, ms: u64) -> u64 {
+fn prorated_hourly_cost(micros: u64, ms: u64) -> u64 {
     let cost = u128::from(micros) * u128::from(ms) / 3_600_000;
     u64::try_from(cost).unwrap_or(u64::MAX)
 }

@@ -58,7 +58,7 @@ impl Token {
     }
 
     /// Returns when the token became invalid, if it is invalid and the time is known.
-    pub(crate) fn over_since(&self, now: TimestampMs) -> Option<TimestampMs> {
+    pub(crate) fn invalid_since(&self, now: TimestampMs) -> Option<TimestampMs> {
         let expired = self.expires_at.filter(|at| *at <= now);
         self.over_at.into_iter().chain(expired).min()
     }

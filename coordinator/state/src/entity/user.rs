@@ -68,7 +68,7 @@ impl Grants {
 
     /// Returns these grants capped at `role` and restricted to `project`, where those are given.
     #[must_use]
-    pub fn narrowed(&self, role: Option<Role>, project: Option<&ProjectName>) -> Self {
+    pub fn restricted_to(&self, role: Option<Role>, project: Option<&ProjectName>) -> Self {
         let cap = |held: Role| role.map_or(held, |most| held.min(most));
         match project {
             Some(project) => {
@@ -125,13 +125,13 @@ mod tests {
         assert_eq!(grants.role_in(None), Some(Role::Viewer));
         assert_eq!(grants.highest(), Some(Role::Operator));
 
-        let low = grants.narrowed(Some(Role::Submitter), None);
+        let low = grants.restricted_to(Some(Role::Submitter), None);
         assert_eq!(low.role_in(Some(&project("a"))), Some(Role::Submitter));
         assert_eq!(low.role_in(Some(&project("b"))), Some(Role::Viewer), "nothing is gained");
-        let one = grants.narrowed(None, Some(&project("b")));
+        let one = grants.restricted_to(None, Some(&project("b")));
         assert_eq!(one.role_in(Some(&project("b"))), Some(Role::Viewer));
         assert_eq!((one.role_in(Some(&project("a"))), one.role_in(None)), (None, None));
-        assert_eq!(Grants::default().narrowed(Some(Role::Admin), None).highest(), None);
+        assert_eq!(Grants::default().restricted_to(Some(Role::Admin), None).highest(), None);
     }
 
     #[test]

@@ -21,7 +21,7 @@ pub(crate) fn archive(env: &TestEnv, runs: &[&str]) -> ArchiveRuns {
     let runs: Vec<RunName> = runs.iter().map(|run| run.parse().expect("a run")).collect();
     ArchiveRuns {
         project: project(),
-        copies: env.state.copy_of(&project(), &runs),
+        copies: env.state.archived_runs_digest(&project(), &runs),
         runs,
         events_to: env.state.events.last().map_or((0, 0), |(number, _)| *number),
         from,
@@ -171,7 +171,7 @@ fn late_metrics_grace_period_starts_when_run_is_otherwise_settled() {
 /// Builds the record that archives a replica's attempts up to number `to`.
 fn leaving(env: &TestEnv, key: &str, to: u32) -> ArchivedReplica {
     let key = TaskKey::parse(&project(), key).expect("a key");
-    let copy = env.state.copy_of_attempts(&env.state.tasks[&key], to);
+    let copy = env.state.archived_attempts_digest(&env.state.tasks[&key], to);
     ArchivedReplica { task: key, to, offset: 7, copy }
 }
 
@@ -197,7 +197,7 @@ fn replicas_are_archived_with_their_revision_and_old_attempts_earlier() {
         env.run_worker(&format!("{name}.{}:0", number + 1));
     }
     let key = TaskKey::parse(&project(), name).expect("a key");
-    assert_eq!(env.state.replica_may_leave(&env.state.tasks[&key]), Some(3));
+    assert_eq!(env.state.last_archivable_attempt(&env.state.tasks[&key]), Some(3));
     let copied = part(&env, 2);
     env.ok(copied);
     let task = &env.state.tasks[&key];

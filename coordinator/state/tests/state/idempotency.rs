@@ -189,12 +189,12 @@ fn idempotent_replies_expire_within_minutes_when_over_limit() {
         env.ok(once(id, enter(peer, id)));
     }
     let first = ask(&mut env, "first", 10_500);
-    let kept = |env: &TestEnv| first.iter().filter(|key| env.state.has_answered(key)).count();
+    let kept = |env: &TestEnv| first.iter().filter(|key| env.state.has_cached_reply(key)).count();
     assert_eq!(kept(&env), first.len(), "their callers may still try again");
     env.pass(300_000);
     let second = ask(&mut env, "second", 500);
-    assert!(second.iter().all(|key| env.state.has_answered(key)));
-    assert!(joins.iter().all(|id| env.state.has_answered(&Digest::of(id.as_bytes()))));
+    assert!(second.iter().all(|key| env.state.has_cached_reply(key)));
+    assert!(joins.iter().all(|id| env.state.has_cached_reply(&Digest::of(id.as_bytes()))));
     let all = kept(&env) + second.len() + joins.len();
     assert!((9_900..=10_000).contains(&all), "{all}");
 }
@@ -205,11 +205,11 @@ fn idempotent_replies_expire_after_a_day() {
     env.finalize();
     let first = ask(&mut env, "first", 200);
     env.pass(DAY_MS / 2);
-    assert!(first.iter().all(|key| env.state.has_answered(key)));
+    assert!(first.iter().all(|key| env.state.has_cached_reply(key)));
     env.pass(DAY_MS / 2);
     let second = ask(&mut env, "second", 200);
-    assert!(!first.iter().any(|key| env.state.has_answered(key)));
-    assert!(second.iter().all(|key| env.state.has_answered(key)));
+    assert!(!first.iter().any(|key| env.state.has_cached_reply(key)));
+    assert!(second.iter().all(|key| env.state.has_cached_reply(key)));
 }
 
 /// Builds an idempotency key with the timestamp `ms`.

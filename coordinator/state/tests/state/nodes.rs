@@ -185,7 +185,7 @@ fn f34_unhealthy_node_rejects_placement_until_it_recovers() {
     // A new session reports the full health status.
     let unwell = NodeHello { trouble: Some("its disk is full".into()), ..hello("n1", 2, 1) };
     env.ok(Command::NodeHello(Box::new(unwell)));
-    assert!(!env.state.nodes[&node("n1")].takes_work());
+    assert!(!env.state.nodes[&node("n1")].accepts_new_work());
     assert_eq!(env.state.nodes[&node("n1")].trouble.as_deref(), Some("its disk is full"));
 }
 
@@ -209,7 +209,9 @@ fn node_unreachability_is_tracked_per_network_and_emits_one_event() {
     let networks = [("ib0".to_owned(), "10.0.0.1".to_owned())].into();
     let reach = NodeReachability { networks, behind: None };
     env.ok(Command::NodeHello(Box::new(NodeHello { reach, ..hello("n1", 2, 1) })));
-    let of = |env: &TestEnv, network| env.state.nodes[&node("n1")].apart_in(network).cloned();
+    let of = |env: &TestEnv, network| {
+        env.state.nodes[&node("n1")].gang_unreachable_reason(network).cloned()
+    };
     assert_eq!(of(&env, Some("lab")), of(&env, None), "it is used by the node's address");
     assert!(of(&env, None).is_some() && of(&env, Some("ib0")).is_none(), "ib0 has its own");
     env.ok(say(&[]));

@@ -171,9 +171,9 @@ fn nodes_are_drained_before_their_maintenance_and_opened_after_it() {
     env.finalize();
     let planned = plan(NodeSelector::Node(node("n1")), 60_000, 30_000, 20_000, &env);
     assert_eq!(env.ok(planned), CommandReply::Maintenance(1));
-    let at = env.state.closes_at(of(&env, "n1"));
+    let at = env.state.next_maintenance_deadline(of(&env, "n1"));
     assert_eq!(at, Some(TimestampMs(env.wall - 10 + 60_000)));
-    assert_eq!(env.state.closes_at(of(&env, "n2")), None);
+    assert_eq!(env.state.next_maintenance_deadline(of(&env, "n2")), None);
     assert!(env.refused(Command::BeginMaintenance(1)).contains("not due yet"));
     env.pass(40_000);
     env.ok(Command::BeginMaintenance(1));
@@ -340,16 +340,19 @@ fn recurring_maintenance_is_rescheduled_when_it_ends() {
     env.ok(command);
     env.ok(Command::BeginMaintenance(1));
     assert_eq!(how(&env).0, Eligibility::Draining);
-    assert_eq!(env.state.closes_at(of(&env, "n1")), Some(TimestampMs(from + WEEK)));
+    assert_eq!(env.state.next_maintenance_deadline(of(&env, "n1")), Some(TimestampMs(from + WEEK)));
     env.pass(3_700_000);
     env.ok(Command::EndMaintenance(1));
     assert_eq!(how(&env).0, Eligibility::Open);
-    assert_eq!(env.state.closes_at(of(&env, "n1")), Some(TimestampMs(from + WEEK)));
+    assert_eq!(env.state.next_maintenance_deadline(of(&env, "n1")), Some(TimestampMs(from + WEEK)));
     assert!(env.refused(Command::BeginMaintenance(1)).contains("not due yet"));
     // After a month of downtime, the cluster continues with the next occurrence.
     env.pass(5 * WEEK);
     env.ok(Command::EndMaintenance(1));
-    assert_eq!(env.state.closes_at(of(&env, "n1")), Some(TimestampMs(from + 6 * WEEK)));
+    assert_eq!(
+        env.state.next_maintenance_deadline(of(&env, "n1")),
+        Some(TimestampMs(from + 6 * WEEK))
+    );
 }
 
 #[test]
@@ -404,13 +407,13 @@ fn preemption_is_not_a_failure_and_reserves_node_for_preemptor() {
     assert!(stop.given_back && stop.preempted);
     assert_eq!(stop.reason, "gives its place to two-1/train, which goes first");
     let room = env.state.rooms.get(&by).cloned().expect("it is made");
-    assert!(room.nodes.contains(&node("n1")) && env.state.is_being_made(&room));
+    assert!(room.nodes.contains(&node("n1")) && env.state.is_preemption_in_progress(&room));
     assert!(env.refused(preempt("two-1/train", &["long-1/train.1"])).contains("leaves already"));
     env.finish("long-1/train.1", super::common::error());
     assert_eq!(env.state_of("long-1/train"), "queued");
     assert_eq!(env.task("long-1/train").errors, 0, "that was no try");
     env.release("long-1/train.1");
-    assert!(!env.state.is_being_made(&room), "it can have the room now");
+    assert!(!env.state.is_preemption_in_progress(&room), "it can have the room now");
     env.place("two-1/train", &["n1"]);
     assert!(env.state.rooms.is_empty());
 }

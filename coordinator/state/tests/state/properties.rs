@@ -69,7 +69,7 @@ fn command(env: &mut TestEnv, (kind, a, b): Draw) -> Option<Command> {
         1..=5 => resolve(env, a, b)?,
         6..=9 => place(env, &pick(&queued, a)?, b),
         26 if b.is_multiple_of(2) => {
-            let saves = |key: &&AttemptKey| env.state.checkpoint_of(&key.task).is_some();
+            let saves = |key: &&AttemptKey| env.state.stage_checkpoint_config(&key.task).is_some();
             let saving: Vec<AttemptKey> = attempts.iter().filter(saves).cloned().collect();
             checkpoint(pick(&saving, a).or_else(|| pick(&attempts, a))?, b)
         }

@@ -219,12 +219,12 @@ fn legacy_token_holders_are_migrated_to_admins() {
     let mut old: State = decode("a state", &encode(&before)).expect("it can be read");
     let token = old.tokens.get("two").expect("a token").clone();
     assert_eq!(old.grants_of(&token), Grants::default(), "nobody knows its user");
-    old.adopt_users();
+    old.migrate_legacy_token_holders();
     assert_eq!(old.grants_of(&token), Grants::everywhere(Role::Admin));
     assert_eq!(old, env.state, "as if its log had been applied by this version");
     // The migration runs only once, so a removed user stays removed.
     env.ok(remove("ada", "bob"));
     let removed = env.state.clone();
-    env.state.adopt_users();
+    env.state.migrate_legacy_token_holders();
     assert_eq!(env.state, removed);
 }

@@ -87,7 +87,7 @@ impl BlobCache {
         this.load(&objects)?;
         let mut state = this.lock();
         let gone = state.shrink(0);
-        let aside = this.take_away(&state, gone);
+        let aside = this.move_evicted_to_temp(&state, gone);
         drop(state);
         unlink(aside);
         Ok(Arc::new(this))
@@ -160,7 +160,7 @@ impl BlobCache {
     pub fn writer(self: &Arc<Self>, size: u64) -> Result<Option<ObjectWriter>, CacheError> {
         let mut state = self.lock();
         let Some(gone) = state.reserve(size) else { return Ok(None) };
-        let aside = self.take_away(&state, gone);
+        let aside = self.move_evicted_to_temp(&state, gone);
         drop(state);
         unlink(aside);
         ObjectWriter::new(self.clone(), size).map(Some)
@@ -177,7 +177,7 @@ impl BlobCache {
             return (usage, bytes);
         }
         gone.iter().for_each(|id| state.forget(id));
-        let aside = self.take_away(&state, gone);
+        let aside = self.move_evicted_to_temp(&state, gone);
         drop(state);
         unlink(aside);
         (usage, bytes)
@@ -188,7 +188,7 @@ impl BlobCache {
         tracing::warn!(object = %id, "an object of the blob cache is damaged or gone; dropped");
         let mut state = self.lock();
         state.forget(id);
-        let aside = self.take_away(&state, vec![*id]);
+        let aside = self.move_evicted_to_temp(&state, vec![*id]);
         drop(state);
         unlink(aside);
     }
@@ -198,7 +198,7 @@ impl BlobCache {
     /// The caller holds the state lock, because another thread could otherwise commit the same
     /// object concurrently and lose its file. Unlinking a large file is slow, so the caller does
     /// that after releasing the lock.
-    fn take_away(
+    fn move_evicted_to_temp(
         &self,
         _state: &MutexGuard<'_, BlobCacheState>,
         gone: Vec<Digest>,

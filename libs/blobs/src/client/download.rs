@@ -89,7 +89,7 @@ impl Downloader {
             if needs.is_empty() {
                 return Ok(walk.finish());
             }
-            walk.supply(&self.nodes(needs).await?)?;
+            walk.supply_chunks(&self.nodes(needs).await?)?;
         }
     }
 
@@ -127,15 +127,15 @@ impl Downloader {
         let meter = ProgressMeter::new(files, bytes, self.told.clone());
         let first = jobs.iter().find_map(|job| job.chunks.first());
         let remote = match first.filter(|_| bytes >= LOCAL_READ_BYTES_MIN) {
-            Some(chunk) if self.remote.is_beside(&chunk.id).await => self.remote.clone(),
-            _ => self.remote.clone().over_wire(),
+            Some(chunk) if self.remote.has_local_fast_path(&chunk.id).await => self.remote.clone(),
+            _ => self.remote.clone().without_local_fast_path(),
         };
-        let site = self.site(dest, dirs, remote.may_be_beside(), meter.clone()).await?;
+        let site = self.site(dest, dirs, remote.may_use_local_fast_path(), meter.clone()).await?;
         let failed = round(&remote, jobs, &site, self.cache.as_ref()).await?;
         // Retry without the cache or the local fast path. The store then reads the chunks itself,
         // so it detects corruption and may find another copy.
         let again = failed.into_iter().map(|failed| failed.job).collect();
-        let remote = remote.over_wire();
+        let remote = remote.without_local_fast_path();
         if let Some(FailedDownload { job, chunk }) =
             round(&remote, again, &site, None).await?.into_iter().next()
         {
@@ -196,7 +196,7 @@ impl Downloader {
                         continue;
                     }
                     nodes.insert(id, data.clone());
-                    self.keep_node(Chunk { id, data }).await?;
+                    self.cache_tree_node(Chunk { id, data }).await?;
                 }
                 Ok(bad)
             };
@@ -209,7 +209,7 @@ impl Downloader {
         }
     }
 
-    async fn keep_node(&self, node: Chunk) -> Result<(), TransferError> {
+    async fn cache_tree_node(&self, node: Chunk) -> Result<(), TransferError> {
         let Some(cache) = self.cache.clone() else { return Ok(()) };
         blocking(move || {
             if let Err(error) = cache.put(&node) {
@@ -229,11 +229,11 @@ async fn round(
     site: &Arc<DownloadContext>,
     cache: Option<&Arc<BlobCache>>,
 ) -> Result<Vec<FailedDownload>, TransferError> {
-    let lanes = share_out(jobs).into_iter().map(|jobs| async {
+    let lanes = distribute_across_lanes(jobs).into_iter().map(|jobs| async {
         let cache = cache.cloned();
         let plan = blocking(move || Ok(LanePlan::new(jobs, cache.as_ref()))).await?;
         let (chunks, stream) = mpsc::channel(WAITING_CHUNKS);
-        let reading = remote.read_files(plan.stream.clone(), chunks);
+        let reading = remote.read_chunks_via_fast_path(plan.stream.clone(), chunks);
         let site = site.clone();
         let writing = blocking(move || site.run(plan, stream));
         let ((), failed) = futures::try_join!(reading, writing)?;
@@ -257,7 +257,7 @@ fn parents(tree: &Tree, path: &RelPath) -> Vec<RelPath> {
 }
 
 /// Distributes jobs across lanes, largest first, so that the lanes finish at about the same time.
-fn share_out(jobs: Vec<DownloadJob>) -> Vec<Vec<DownloadJob>> {
+fn distribute_across_lanes(jobs: Vec<DownloadJob>) -> Vec<Vec<DownloadJob>> {
     /// Fixed overhead per file, expressed in bytes.
     const PER_FILE: u64 = 32 << 10;
     let mut lanes: Vec<(u64, Vec<DownloadJob>)> = (0..LANES).map(|_| (0, Vec::new())).collect();

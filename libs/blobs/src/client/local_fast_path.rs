@@ -20,7 +20,7 @@ use tokio::sync::mpsc;
 use crate::blocks::BlockPool;
 use crate::files::{start_writeback, write_slices};
 use crate::pack::{Pack, PackEntry, RUN_BYTES, decode_index, joins, unpack};
-use crate::store::part_path;
+use crate::store::partial_upload_path;
 
 /// Maximum number of free blocks retained for reuse.
 const FREE_BLOCKS: usize = 4;
@@ -28,7 +28,7 @@ const FREE_BLOCKS: usize = 4;
 /// Writes a pack into the file that the store created for it. Fails if the file does not exist on
 /// this machine, is not empty, or lacks the name expected for this pack.
 pub(super) fn write_pack(file: &Path, pack: &Pack) -> io::Result<()> {
-    if file.file_name() != part_path(Path::new(""), pack.id).file_name() {
+    if file.file_name() != partial_upload_path(Path::new(""), pack.id).file_name() {
         return Err(io::ErrorKind::InvalidInput.into());
     }
     let mut file = open(file, File::options().write(true))?;
@@ -140,7 +140,7 @@ mod tests {
         let mut builder = PackBuilder::new().expect("zstd has memory");
         assert!(builder.push(&Chunk::new(b"bytes".to_vec().into())));
         let pack = builder.finish();
-        let own = part_path(dir.path(), pack.id);
+        let own = partial_upload_path(dir.path(), pack.id);
         let other = dir.path().join("authorized_keys");
         assert!(write_pack(&own, &pack).is_err(), "it is not made");
         fs_err::write(&other, "").expect("writes");

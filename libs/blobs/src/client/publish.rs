@@ -22,7 +22,7 @@ use super::{ProgressCallback, ProgressMeter, RemoteStore, TransferError, blockin
 use crate::chunk::Chunk;
 use crate::files::{
     FileError, FileListing, RootDir, ScanLimits, ScannedFile, SkippedEntry, StatCache, scan_code,
-    scan_dir, scan_named, scan_paths,
+    scan_dir, scan_paths, scan_user_path,
 };
 use crate::tree::{BuiltTree, RelPath, TreeBuilder};
 
@@ -112,9 +112,9 @@ impl Uploader {
     ///
     /// If `path` is a symlink, it is followed. Symlinks below it become copies of their targets if
     /// those are also inside it; others are rejected with an error that names them.
-    pub async fn publish_named(&self, path: &Path) -> Result<PublishedTree, TransferError> {
+    pub async fn publish_user_path(&self, path: &Path) -> Result<PublishedTree, TransferError> {
         let (path, limits) = (path.to_owned(), self.limits);
-        let scan = move || Ok(scan_named(&path, limits)?);
+        let scan = move || Ok(scan_user_path(&path, limits)?);
         self.publish(blocking(scan).await?).await
     }
 

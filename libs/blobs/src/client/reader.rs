@@ -79,7 +79,7 @@ impl ReadQueue {
             let kind = "no regular file any more";
             return Err(FileError::Kind { path: found.path.to_string(), kind }.into());
         }
-        let before = FileStat::of_file(&file).map_err(failed)?;
+        let before = FileStat::stat_open_file(&file).map_err(failed)?;
         let chunker = Chunker::with_pool(&file, before.size, self.blocks.clone());
         let mut chunker = chunker.map_err(failed)?;
         let mut chunks = Vec::new();
@@ -91,7 +91,7 @@ impl ReadQueue {
             self.meter.add(0, chunk.data.len() as u64, 0);
             batch.push(chunk)?;
         }
-        let after = FileStat::of_file(&file).map_err(failed)?;
+        let after = FileStat::stat_open_file(&file).map_err(failed)?;
         let steady = (before == after).then_some((before, seen));
         Ok(ChunkedFile { found: found.clone(), chunks, steady })
     }

@@ -60,18 +60,18 @@ impl RemoteStore {
 
     /// Disables the local fast path, so that all data goes over the connection.
     #[must_use]
-    pub fn over_wire(mut self) -> Self {
+    pub fn without_local_fast_path(mut self) -> Self {
         self.beside = None;
         self
     }
 
-    pub(crate) fn may_be_beside(&self) -> bool {
+    pub(crate) fn may_use_local_fast_path(&self) -> bool {
         self.beside.is_some()
     }
 
     /// Returns whether the local fast path is available. The first call probes the store file that
     /// contains `chunk`.
-    pub(crate) async fn is_beside(&self, chunk: &Digest) -> bool {
+    pub(crate) async fn has_local_fast_path(&self, chunk: &Digest) -> bool {
         let Some(beside) = &self.beside else { return false };
         let look = || async {
             let Some(places) = self.locate(std::slice::from_ref(chunk)).await else { return false };
@@ -203,7 +203,7 @@ impl RemoteStore {
     ) -> Result<(), TransferError> {
         let what = "upload a pack";
         let (mut failures, mut farthest) = (FailureCounts::default(), 0);
-        let mut beside = self.may_be_beside();
+        let mut beside = self.may_use_local_fast_path();
         loop {
             let name = Bytes::copy_from_slice(pack.id.as_bytes());
             let message = PackStatusRequest { project: self.project(), pack: name, beside };
@@ -219,7 +219,7 @@ impl RemoteStore {
             let permit = permit.map_err(|_| TransferError::Stopped)?;
             let from = match there.file.as_str() {
                 "" => there.received_bytes,
-                file => write_beside(file, pack, meter).await?,
+                file => write_pack_via_fast_path(file, pack, meter).await?,
             };
             let messages = self.pack_messages(pack, from, meter.clone(), permit);
             match self.send_pack(messages).await {
@@ -287,13 +287,13 @@ impl RemoteStore {
     }
 
     /// Like [`Self::read_chunks`], but uses the local fast path for as many chunks as possible.
-    pub(crate) async fn read_files(
+    pub(crate) async fn read_chunks_via_fast_path(
         &self,
         ids: Vec<Digest>,
         answers: mpsc::Sender<Bytes>,
     ) -> Result<(), TransferError> {
         let mut done = 0;
-        while self.may_be_beside() && done < ids.len() {
+        while self.may_use_local_fast_path() && done < ids.len() {
             let batch = &ids[done..(done + IDS_MAX).min(ids.len())];
             let Some(places) = self.locate(batch).await else { break };
             let (len, answers) = (batch.len(), answers.clone());
@@ -392,7 +392,7 @@ impl RemoteStore {
 
 /// Writes a pack through the local fast path. Returns the offset at which the upload continues: the
 /// pack's size, or 0 if the write failed.
-async fn write_beside(
+async fn write_pack_via_fast_path(
     file: &str,
     pack: &Pack,
     meter: &ProgressMeter,

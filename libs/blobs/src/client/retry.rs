@@ -50,7 +50,7 @@ impl TransferRetryPolicy {
         };
         *count += 1;
         let failed = *count;
-        if failed >= tries || !may_pass(&status) {
+        if failed >= tries || !is_transient_status(&status) {
             return Err(status);
         }
         let pause = self.pause.saturating_mul(1 << failed.saturating_sub(1).min(16));
@@ -61,7 +61,7 @@ impl TransferRetryPolicy {
 }
 
 /// Returns whether the error is transient, so that a retry may succeed.
-fn may_pass(status: &Status) -> bool {
+fn is_transient_status(status: &Status) -> bool {
     match status.code() {
         // Without a retry-after hint, the limit is permanent, such as a project's storage quota.
         Code::ResourceExhausted => {

@@ -7,7 +7,7 @@ use std::path::Path;
 use ignore::WalkBuilder;
 use nix::sys::stat::SFlag;
 
-use super::scan::{kind, odd_kind, utf8};
+use super::scan::{kind, non_regular_file_kind, utf8};
 use super::{FileError, FileListing, RootDir, ScanLimits, ScannedFile, links};
 use crate::tree::RelPath;
 
@@ -60,7 +60,7 @@ pub fn scan_code(dir: &Path, limits: ScanLimits) -> Result<FileListing, FileErro
             found_links.push(path);
             continue;
         }
-        if let Some(why) = odd_kind(&stat).filter(|_| kind(&stat) != SFlag::S_IFDIR) {
+        if let Some(why) = non_regular_file_kind(&stat).filter(|_| kind(&stat) != SFlag::S_IFDIR) {
             listing.skip(&path, why);
             continue;
         }

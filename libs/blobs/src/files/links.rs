@@ -114,7 +114,7 @@ fn below<'p>(path: &'p str, folder: &str) -> Option<&'p str> {
 mod tests {
     use std::os::unix::fs::symlink;
 
-    use super::super::{scan_code, scan_named};
+    use super::super::{scan_code, scan_user_path};
     use super::*;
 
     fn written(files: &[(&str, &str)], links: &[(&str, &str)]) -> tempfile::TempDir {
@@ -208,7 +208,7 @@ mod tests {
         let real = elsewhere.path().join("v3");
         let to = |name: &str| real.join(name).display().to_string();
         let dir = written(&[], &[("data", &to("")), ("train.csv", &to("x.csv"))]);
-        let scan = |name: &str| scan_named(&dir.path().join(name), ScanLimits::default());
+        let scan = |name: &str| scan_user_path(&dir.path().join(name), ScanLimits::default());
         let folder = scan("data").expect("lists");
         let names: Vec<&str> = folder.files.iter().map(|file| file.path.as_str()).collect();
         assert_eq!((names, copies(&folder)), (vec!["sub/y", "x.csv"], vec![("z.csv", "x.csv")]));

@@ -12,8 +12,8 @@ mod vectored_write;
 pub use code_snapshot::scan_code;
 pub use root_dir::RootDir;
 pub use scan::{
-    FileListing, ScanLimits, ScannedFile, SkippedEntry, SymlinkCopy, scan_dir, scan_named,
-    scan_paths,
+    FileListing, ScanLimits, ScannedFile, SkippedEntry, SymlinkCopy, scan_dir, scan_paths,
+    scan_user_path,
 };
 pub use stat_cache::{FileStat, StatCache};
 

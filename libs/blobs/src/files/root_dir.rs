@@ -54,7 +54,7 @@ impl RootDir {
 
     /// Returns a `/proc/self/fd` path that refers to this directory even if its original path has
     /// been replaced. Valid while `self` is alive.
-    pub fn by_descriptor(&self) -> PathBuf {
+    pub fn proc_fd_path(&self) -> PathBuf {
         // The trailing dot keeps the descriptor from being the last component, which would be
         // rejected as a symlink.
         PathBuf::from(format!("/proc/self/fd/{}/.", self.fd.as_raw_fd()))

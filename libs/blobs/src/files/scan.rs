@@ -140,7 +140,7 @@ pub fn scan_dir(
 ///
 /// If `path` is a symlink, it is followed. Symlinks in a directory become copies of their targets
 /// if those are also inside it; others are rejected with an error that names them.
-pub fn scan_named(path: &Path, limits: ScanLimits) -> Result<FileListing, FileError> {
+pub fn scan_user_path(path: &Path, limits: ScanLimits) -> Result<FileListing, FileError> {
     let real = path.canonicalize().map_err(|source| FileError::Io {
         what: "open",
         path: path.to_owned(),
@@ -249,7 +249,7 @@ impl FileScanner {
             links.push(path);
             return Ok(());
         }
-        if let Some(kind) = odd_kind(stat) {
+        if let Some(kind) = non_regular_file_kind(stat) {
             return Err(FileError::Kind { path: path.to_string(), kind });
         }
         // A stage could hard-link a file that it cannot read into its outputs. Links to its own
@@ -297,7 +297,7 @@ pub(super) fn kind(stat: &RawStat) -> SFlag {
 }
 
 /// Describes the file's type, or returns `None` for a regular file.
-pub(super) fn odd_kind(stat: &RawStat) -> Option<&'static str> {
+pub(super) fn non_regular_file_kind(stat: &RawStat) -> Option<&'static str> {
     match kind(stat) {
         SFlag::S_IFREG => None,
         SFlag::S_IFLNK => Some("a symbolic link"),

@@ -40,7 +40,7 @@ impl FileStat {
     }
 
     /// Returns the metadata of an open file.
-    pub(crate) fn of_file(file: &std::fs::File) -> std::io::Result<Self> {
+    pub(crate) fn stat_open_file(file: &std::fs::File) -> std::io::Result<Self> {
         Ok(Self::of(&nix::sys::stat::fstat(file)?))
     }
 

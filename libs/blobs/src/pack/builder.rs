@@ -43,7 +43,7 @@ impl PackBuilder {
     ///
     /// A chunk added twice is stored twice: deduplication is up to the caller.
     pub fn push(&mut self, chunk: &Chunk) -> bool {
-        let (encoding, stored) = self.squeezer.squeeze(&chunk.data);
+        let (encoding, stored) = self.squeezer.compress_if_smaller(&chunk.data);
         let tail = (self.entries.len() + 1) * ENTRY_BYTES + FOOTER_BYTES;
         let fits = (self.end + stored.len() + tail) as u64 <= PACK_BYTES_MAX;
         if !fits || self.entries.len() == PACK_CHUNKS_MAX {
@@ -84,7 +84,7 @@ impl PackBuilder {
         parts.push(index.clone());
         parts.push(encode_footer(index_at, &index).into());
         let size = (index_at + index.len() + FOOTER_BYTES) as u64;
-        Pack { id: PackId::of_index(&index), index, parts, size, entries }
+        Pack { id: PackId::for_pack_index(&index), index, parts, size, entries }
     }
 }
 

@@ -6,7 +6,8 @@ use runyard_types::Digest;
 use super::builder::{encode_footer, header};
 use super::index::parse_entries;
 use super::{
-    ChunkEncoding, FOOTER_BYTES, HEADER_BYTES, PACK_BYTES_MAX, PackEntry, PackError, open_stored,
+    ChunkEncoding, FOOTER_BYTES, HEADER_BYTES, PACK_BYTES_MAX, PackEntry, PackError,
+    decode_stored_chunk,
 };
 
 /// An incremental pack verifier. It covers every byte: the header, each chunk (by digest), the
@@ -116,7 +117,7 @@ impl PackVerifier {
             ChunkEncoding::Zstd => {
                 self.held.extend_from_slice(data);
                 if whole {
-                    open_stored(entry, Bytes::from(std::mem::take(&mut self.held)))?;
+                    decode_stored_chunk(entry, Bytes::from(std::mem::take(&mut self.held)))?;
                 }
             }
         }

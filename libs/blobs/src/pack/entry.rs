@@ -61,7 +61,7 @@ impl PackEntry {
 }
 
 /// Decodes a stored chunk and verifies its digest.
-pub fn open_stored(entry: &PackEntry, stored: Bytes) -> Result<Bytes, PackError> {
+pub fn decode_stored_chunk(entry: &PackEntry, stored: Bytes) -> Result<Bytes, PackError> {
     let data = unpack(entry, stored)?;
     if Digest::of(&data) != entry.id {
         let why = "its bytes do not have its digest";
@@ -122,7 +122,10 @@ impl ChunkCompressor {
     }
 
     /// Returns the bytes to store, compressed if that saves at least a sixteenth.
-    pub(crate) fn squeeze<'a>(&mut self, data: &'a [u8]) -> (ChunkEncoding, Cow<'a, [u8]>) {
+    pub(crate) fn compress_if_smaller<'a>(
+        &mut self,
+        data: &'a [u8],
+    ) -> (ChunkEncoding, Cow<'a, [u8]>) {
         let raw = (ChunkEncoding::Raw, Cow::Borrowed(data));
         if data.len() < 128 {
             return raw;

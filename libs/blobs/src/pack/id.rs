@@ -11,7 +11,7 @@ pub struct PackId(Digest);
 
 impl PackId {
     /// Computes the ID of the pack with the given index.
-    pub fn of_index(index: &[u8]) -> Self {
+    pub fn for_pack_index(index: &[u8]) -> Self {
         Self(Digest::of(index))
     }
     /// Converts the bytes from a message. Returns `None` unless there are exactly 32.

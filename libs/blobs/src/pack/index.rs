@@ -109,7 +109,7 @@ mod tests {
 
     use super::*;
     use crate::chunk::Chunk;
-    use crate::pack::{ChunkEncoding, Pack, PackBuilder, PackId, open_stored};
+    use crate::pack::{ChunkEncoding, Pack, PackBuilder, PackId, decode_stored_chunk};
     use crate::testing::noise;
 
     fn pack_of(chunks: &[Chunk]) -> Pack {
@@ -127,7 +127,7 @@ mod tests {
             .map(|e| {
                 let at = e.offset as usize;
                 let stored = Bytes::copy_from_slice(&pack[at..at + e.stored as usize]);
-                Ok(Chunk { id: e.id, data: open_stored(e, stored)? })
+                Ok(Chunk { id: e.id, data: decode_stored_chunk(e, stored)? })
             })
             .collect()
     }
@@ -140,7 +140,7 @@ mod tests {
                 Chunk::new(if dull { vec![n as u8; len] } else { noise(n as u64, len) }.into())
             }).collect();
             let pack = pack_of(&chunks);
-            prop_assert_eq!(PackId::of_index(&pack.index), pack.id);
+            prop_assert_eq!(PackId::for_pack_index(&pack.index), pack.id);
             prop_assert_eq!(read_all(&pack.parts.concat()).expect("reads"), chunks);
         }
 

@@ -17,7 +17,7 @@ mod index;
 
 pub use builder::{Pack, PackBuilder};
 pub use check::PackVerifier;
-pub use entry::{ChunkEncoding, PackEntry, open_stored};
+pub use entry::{ChunkEncoding, PackEntry, decode_stored_chunk};
 pub use id::PackId;
 pub use index::read_index;
 

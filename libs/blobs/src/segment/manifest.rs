@@ -70,7 +70,7 @@ impl SegmentManifest {
     ///
     /// If the manifest is full, starts a new one that links to it. The total manifest data written
     /// is therefore linear in the log's length, not quadratic.
-    pub fn push_behind(
+    pub fn append_chained_segment(
         &mut self,
         stored: Digest,
         segment: SegmentRef,

@@ -90,7 +90,7 @@ mod tests {
                 None => SegmentManifest::default(),
             };
             match stored {
-                Some(digest) => list.push_behind(digest, segment(number), number == 199),
+                Some(digest) => list.append_chained_segment(digest, segment(number), number == 199),
                 None => list.push(segment(number), false),
             }
             .expect("it follows");

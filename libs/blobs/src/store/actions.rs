@@ -22,7 +22,7 @@ use fs_err::{self as fs, File};
 use runyard_types::Digest;
 
 use super::StoreError;
-use super::durable::{create, list, make_name, remove};
+use super::durable::{create, create_dir_unsynced, list, remove};
 
 const MAGIC: &[u8; 8] = b"RYACTS\x01\x00";
 const HEAD_BYTES: usize = 4 + 4 + 4 + 32;
@@ -61,7 +61,7 @@ impl ActionIndex {
         self.files.first_key_value().filter(|_| self.files.len() > 1).map(|(file, _)| *file)
     }
 
-    fn lying_in(&self, file: u64) -> Vec<(Digest, ActionLocation)> {
+    fn actions_in_file(&self, file: u64) -> Vec<(Digest, ActionLocation)> {
         let there = self.places.iter().filter(|(_, place)| place.file == file);
         there.map(|(key, place)| (*key, *place)).collect()
     }
@@ -198,7 +198,7 @@ impl ActionCache {
             return Ok(*file);
         }
         let mut next = known.files.last_key_value().map_or(0, |(last, _)| last + 1);
-        make_name(&self.dir)?;
+        create_dir_unsynced(&self.dir)?;
         let (path, made) = loop {
             let path = self.path(next);
             match create(&path) {
@@ -231,7 +231,7 @@ impl ActionCache {
         while self.known().bytes() > limit
             && let Some(oldest) = self.known().oldest()
         {
-            for (key, place) in self.known().lying_in(oldest) {
+            for (key, place) in self.known().actions_in_file(oldest) {
                 let moved = live <= limit / 2
                     && self
                         .read(&key, place)

@@ -12,7 +12,9 @@ use std::path::{Path, PathBuf};
 use fs_err::{self as fs, File};
 
 use super::StoreError;
-use super::durable::{TEMP_PREFIX, create, list, make_dir, remove, rename, sync_dir, temp_path};
+use super::durable::{
+    TEMP_PREFIX, create, create_dir_durably, list, remove, rename, sync_dir, temp_path,
+};
 
 /// Options for copying a store.
 #[derive(Debug, Clone, Copy)]
@@ -71,7 +73,7 @@ impl StoreCopyOptions<'_> {
     /// Recursively collects the files to copy from `folder`, with their sizes, and creates the
     /// destination directories.
     fn find(&self, folder: &Path, files: &mut Vec<(PathBuf, u64)>) -> Result<(), StoreError> {
-        make_dir(&self.to.join(folder))?;
+        create_dir_durably(&self.to.join(folder))?;
         for (name, path) in list(&self.from.join(folder))? {
             let at = folder.join(&name);
             let found = match fs::metadata(&path) {
@@ -79,7 +81,7 @@ impl StoreCopyOptions<'_> {
                 found => found.map_err(StoreError::io("look at", &path))?,
             };
             match found.is_dir() {
-                true if !is_of_writers(&at) => self.find(&at, files)?,
+                true if !is_work_in_progress_dir(&at) => self.find(&at, files)?,
                 false if self.is_wanted(folder, &name) => files.push((at, found.len())),
                 true | false => {}
             }
@@ -121,7 +123,7 @@ impl StoreCopyOptions<'_> {
 
 /// Returns whether `folder` holds work in progress. It is not copied; clients restart their
 /// uploads.
-fn is_of_writers(folder: &Path) -> bool {
+fn is_work_in_progress_dir(folder: &Path) -> bool {
     let names: Vec<&OsStr> = folder.iter().collect();
     match names.as_slice() {
         [writers] => *writers == "writers",

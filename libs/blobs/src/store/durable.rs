@@ -53,15 +53,15 @@ pub(super) fn write_atomic(
 }
 
 /// Creates `dir` and any missing parents, and makes each new directory entry durable.
-pub(super) fn make_dir(dir: &Path) -> Result<(), StoreError> {
+pub(super) fn create_dir_durably(dir: &Path) -> Result<(), StoreError> {
     let Some(parent) = dir.parent().filter(|_| !dir.is_dir()) else { return Ok(()) };
-    make_dir(parent)?;
-    make_name(dir)?;
+    create_dir_durably(parent)?;
+    create_dir_unsynced(dir)?;
     sync_dir(parent)
 }
 
 /// Creates `dir` and any missing parents without fsync; the caller must make them durable.
-pub(super) fn make_name(dir: &Path) -> Result<(), StoreError> {
+pub(super) fn create_dir_unsynced(dir: &Path) -> Result<(), StoreError> {
     alive().and_then(|()| fs::create_dir_all(dir)).map_err(StoreError::io("create", dir))
 }
 

@@ -34,7 +34,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use runyard_types::ProjectName;
 
 use super::StoreError;
-use super::durable::{list, make_dir, make_name, remove_all, sync_dir};
+use super::durable::{create_dir_durably, create_dir_unsynced, list, remove_all, sync_dir};
 
 /// The fencing token of a current or former leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -83,7 +83,7 @@ pub fn last_term(dir: &Path) -> Result<u64, StoreError> {
 }
 
 /// Returns the error for a write that this process has no claim to make.
-pub(super) fn fenced(store: &Path) -> StoreError {
+pub(super) fn fenced_write_error(store: &Path) -> StoreError {
     match last_term(store) {
         Ok(term) => StoreError::Fenced { dir: store.to_owned(), term },
         Err(error) => error,
@@ -110,8 +110,8 @@ impl WriteClaim {
     pub(super) fn raise(store: &Path, owner: FenceOwner) -> Result<Self, StoreError> {
         let claim = Self { owner: Some(owner), ..Self::alone(store) };
         let all = folder(store);
-        make_dir(&all)?;
-        make_dir(&all.join(owner.to_string()))?;
+        create_dir_durably(&all)?;
+        create_dir_durably(&all.join(owner.to_string()))?;
         // The directory may have existed already without being durable.
         sync_dir(&all)?;
         claim.confirm()?;
@@ -152,7 +152,7 @@ impl WriteClaim {
     /// over the symptom.
     pub(super) fn explain(&self, error: StoreError) -> StoreError {
         match self.confirm() {
-            Err(fenced @ StoreError::Fenced { .. }) => fenced,
+            Err(fenced_write_error @ StoreError::Fenced { .. }) => fenced_write_error,
             _ => error,
         }
     }
@@ -174,7 +174,7 @@ impl WriteClaim {
         mut projects: impl Iterator<Item = &'a ProjectName>,
     ) -> Result<(), StoreError> {
         let Some(own) = self.own_folder() else { return Ok(()) };
-        projects.try_for_each(|name| make_name(&own.join(name.as_str())))?;
+        projects.try_for_each(|name| create_dir_unsynced(&own.join(name.as_str())))?;
         sync_dir(&own)
     }
 

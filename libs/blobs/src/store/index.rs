@@ -86,7 +86,7 @@ impl ChunkIndex {
 
     /// Removes chunks that are only in journals. All journals have been converted to packs by now,
     /// so such chunks are lost.
-    pub(super) fn leave_journals(&mut self) {
+    pub(super) fn drop_journal_only_chunks(&mut self) {
         if self.homes.iter().any(|home| home.is_journal()) {
             self.chunks.retain(|_, place| !self.homes[place.home as usize].is_journal());
             self.bytes = self.chunks.values().map(|place| u64::from(place.stored)).sum();
@@ -183,7 +183,7 @@ mod tests {
         let pack = ChunkFile::Pack(PackId::from_slice(&[7; 32]).expect("an id"));
         index.add(pack, &[entry(b"a", 4), entry(b"c", 5)]);
         assert_eq!(index.bytes(), 29);
-        index.leave_journals();
+        index.drop_journal_only_chunks();
         assert_eq!(index.bytes(), 9);
         index.forget(&Digest::of(b"a"), pack);
         index.forget(&Digest::of(b"a"), pack);

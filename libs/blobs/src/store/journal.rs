@@ -63,7 +63,7 @@ impl GroupCommit {
                 continue;
             }
             state.writing = true;
-            let (group, tickets) = take_group(&mut state.waiting);
+            let (group, tickets) = take_commit_group(&mut state.waiting);
             drop(state);
             let result = write(&group).map_err(Arc::new);
             state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
@@ -76,7 +76,7 @@ impl GroupCommit {
     }
 }
 
-fn take_group(
+fn take_commit_group(
     waiting: &mut Vec<(Vec<Chunk>, CommitResultSlot)>,
 ) -> (Vec<Chunk>, Vec<CommitResultSlot>) {
     let mut bytes = 0;
@@ -133,7 +133,7 @@ impl Journal {
         let mut out = Vec::new();
         let mut entries = Vec::with_capacity(chunks.len());
         for chunk in chunks {
-            let (encoding, stored) = self.squeezer.squeeze(&chunk.data);
+            let (encoding, stored) = self.squeezer.compress_if_smaller(&chunk.data);
             let number = |n: usize| u32::try_from(n).expect("chunks are far below 4 GiB");
             let offset = number(self.len as usize + out.len() + HEAD_BYTES);
             let (stored_len, raw) = (number(stored.len()), number(chunk.data.len()));
@@ -178,7 +178,7 @@ pub(super) struct RecoveredJournal {
 }
 
 impl RecoveredJournal {
-    pub(super) fn is_hurt(&self) -> bool {
+    pub(super) fn is_torn_or_corrupt(&self) -> bool {
         self.torn_bytes > 0 || self.damaged_bytes > 0
     }
 }
@@ -217,7 +217,7 @@ pub(super) fn is_gone(error: &io::Error) -> bool {
 }
 
 /// Rejects a journal in a newer format, because recovering it with this version could lose data.
-pub(super) fn refuse_newer(path: &Path) -> Result<(), StoreError> {
+pub(super) fn reject_newer_journal_format(path: &Path) -> Result<(), StoreError> {
     let begin = || {
         let mut begin = Vec::new();
         File::open(path)?.take(MAGIC.len() as u64).read_to_end(&mut begin)?;
@@ -248,7 +248,7 @@ fn record(bytes: &Bytes, at: usize) -> Option<(usize, Option<(PackEntry, Chunk)>
     if end > bytes.len() {
         return None;
     }
-    let data = crate::pack::open_stored(&entry, bytes.slice(begin..end)).ok();
+    let data = crate::pack::decode_stored_chunk(&entry, bytes.slice(begin..end)).ok();
     Some((end - at, data.map(|data| (entry, Chunk { id: entry.id, data }))))
 }
 

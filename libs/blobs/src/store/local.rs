@@ -13,8 +13,8 @@ use nix::fcntl::{Flock, FlockArg};
 use runyard_types::{Digest, ProjectName};
 
 use super::blocking::run_blocking;
-use super::durable::{list, make_dir, write_atomic};
-use super::fence::{self, FenceOwner, WriteClaim, fenced};
+use super::durable::{create_dir_durably, list, write_atomic};
+use super::fence::{self, FenceOwner, WriteClaim, fenced_write_error};
 use super::index::ChunkFile;
 use super::project::{ProjectStore, ProjectWriter};
 use super::upload::check;
@@ -118,7 +118,7 @@ impl LocalStore {
         // Use an absolute path: file paths are sent to local clients, which have a different
         // working directory.
         let dir = std::path::absolute(dir).map_err(StoreError::io("find", dir))?;
-        make_dir(&dir)?;
+        create_dir_durably(&dir)?;
         let is_there = format(&dir)?.is_some();
         Ok(Self {
             dir,
@@ -239,7 +239,7 @@ impl LocalStore {
             // The term ended during the takeover. Release the lock first, so that `resign` never
             // waits for the file system.
             drop(right);
-            return Err(fenced(&self.dir));
+            return Err(fenced_write_error(&self.dir));
         }
         right.claim = Some(Arc::clone(claim));
         Ok(())
@@ -273,12 +273,12 @@ impl LocalStore {
         &self,
         name: &ProjectName,
     ) -> Result<(Arc<ProjectStore>, Arc<ProjectWriter>), StoreError> {
-        let claim = self.claim().ok_or_else(|| fenced(&self.dir))?;
+        let claim = self.claim().ok_or_else(|| fenced_write_error(&self.dir))?;
         let project = self.existing(name).unwrap_or_else(|| {
             let mut projects = self.projects.write().unwrap_or_else(PoisonError::into_inner);
             projects.entry(name.clone()).or_insert_with(|| self.unseen(name)).clone()
         });
-        let writer = match project.writer().filter(|writer| writer.is_for(&claim)) {
+        let writer = match project.writer().filter(|writer| writer.can_serve_claim(&claim)) {
             Some(writer) => writer,
             // Everything that earlier writers acknowledged was recovered during the takeover.
             None => {

@@ -39,7 +39,7 @@ pub use local::{LocalStore, StoreOptions, StoreSource, store_exists};
 pub use locator::{ChunkLocator, LocatedChunk};
 pub use upload::{PackStatus, PackUpload};
 
-pub(crate) use partial_uploads::part_path;
+pub(crate) use partial_uploads::partial_upload_path;
 
 use std::path::PathBuf;
 

@@ -16,7 +16,7 @@ const COUNT_MAX: usize = 1_024;
 const SUFFIX: &str = ".part";
 
 /// Returns the path of a pack's partial upload.
-pub(crate) fn part_path(uploads: &Path, pack: PackId) -> PathBuf {
+pub(crate) fn partial_upload_path(uploads: &Path, pack: PackId) -> PathBuf {
     uploads.join(format!("{pack}{SUFFIX}"))
 }
 
@@ -66,8 +66,8 @@ mod tests {
     use super::*;
 
     fn part(dir: &Path, n: u8, len: usize, age: Duration, now: SystemTime) -> PackId {
-        let pack = PackId::of_index(&[n]);
-        let path = part_path(dir, pack);
+        let pack = PackId::for_pack_index(&[n]);
+        let path = partial_upload_path(dir, pack);
         fs::write(&path, vec![n; len]).expect("writes");
         let file = fs::File::options().write(true).open(&path).expect("opens");
         file.file().set_modified(now - age).expect("sets");
@@ -81,8 +81,12 @@ mod tests {
         let ages = [30, 29, 5, 4, 3];
         let parts: Vec<PackId> =
             (0u8..).zip(ages).map(|(n, age)| part(dir.path(), n, 100, hour * age, now)).collect();
-        let left =
-            || parts.iter().map(|pack| part_path(dir.path(), *pack).exists()).collect::<Vec<_>>();
+        let left = || {
+            parts
+                .iter()
+                .map(|pack| partial_upload_path(dir.path(), *pack).exists())
+                .collect::<Vec<_>>()
+        };
         let busy = |pack| pack == parts[1];
         sweep(dir.path(), 300, now, busy).expect("sweeps");
         assert_eq!(left(), [false, true, true, true, true], "older than a day, and not busy");
@@ -97,8 +101,11 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let now = SystemTime::now();
         for n in 0..COUNT_MAX + 7 {
-            fs::write(part_path(dir.path(), PackId::of_index(&n.to_le_bytes())), b"x")
-                .expect("writes");
+            fs::write(
+                partial_upload_path(dir.path(), PackId::for_pack_index(&n.to_le_bytes())),
+                b"x",
+            )
+            .expect("writes");
         }
         sweep(dir.path(), u64::MAX, now, |_| false).expect("sweeps");
         assert_eq!(fs::read_dir(dir.path()).expect("lists").count(), COUNT_MAX);

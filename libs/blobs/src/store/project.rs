@@ -15,7 +15,7 @@ use runyard_types::{Digest, ProjectName};
 use super::actions::ActionCache;
 use super::fence::{self, FenceOwner};
 use super::index::{ChunkFile, ChunkIndex};
-use super::partial_uploads::part_path;
+use super::partial_uploads::partial_upload_path;
 use super::{PackStatus, StoreError, StoreOptions};
 use crate::blocks::BlockPool;
 use crate::pack::{PackEntry, PackId, RUN_BYTES};
@@ -101,7 +101,7 @@ impl ProjectStore {
     }
 
     /// Indexes a newly written pack, which may replace a corrupt one.
-    pub(super) fn renew_pack(&self, pack: PackId, entries: &[PackEntry]) {
+    pub(super) fn index_written_pack(&self, pack: PackId, entries: &[PackEntry]) {
         let home = ChunkFile::Pack(pack);
         self.close(home);
         self.index.write().unwrap_or_else(PoisonError::into_inner).renew(home, entries);
@@ -147,7 +147,7 @@ impl ProjectStore {
         }
         let absent = |complete| Ok(PackStatus { complete, received_bytes: 0 });
         let Some(writer) = self.writer() else { return absent(false) };
-        let part = part_path(&writer.uploads, pack);
+        let part = partial_upload_path(&writer.uploads, pack);
         match fs::metadata(&part) {
             Ok(meta) => Ok(PackStatus { complete: false, received_bytes: meta.len() }),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {

@@ -20,7 +20,7 @@ fn chunk(text: &str) -> Chunk {
 
 /// Fills a store with journals, packs and partial uploads from a standalone coordinator and two
 /// successive leaders. Returns the acknowledged chunks.
-fn left_by_three(dir: &Path) -> Vec<Digest> {
+fn fill_store_from_three_writers(dir: &Path) -> Vec<Digest> {
     let mut kept = Vec::new();
     let mut fill = |store: &LocalStore, name: &str| {
         for text in ["one", "two"] {
@@ -62,7 +62,7 @@ fn f12_store_takeover_killed_at_any_step_loses_no_data() {
         let mut steps = 0;
         loop {
             let dir = tempfile::tempdir().expect("a folder");
-            let kept = left_by_three(dir.path());
+            let kept = fill_store_from_three_writers(dir.path());
             let (taken, was_killed) = killed_after(steps, || match alone {
                 true => LocalStore::open(dir.path()).map(drop),
                 false => LocalStore::share(dir.path(), 3).and_then(|store| store.take_over(3)),
@@ -97,7 +97,7 @@ fn f12_journal_packed_during_takeover_is_found_in_its_pack() {
     let mut was_late = false;
     for step in 0..40 {
         let dir = tempfile::tempdir().expect("a folder");
-        let mut kept = left_by_three(dir.path());
+        let mut kept = fill_store_from_three_writers(dir.path());
         // Add a second journal, which is recovered first.
         let other = tempfile::tempdir().expect("a folder");
         let store = LocalStore::open(other.path()).expect("opens");

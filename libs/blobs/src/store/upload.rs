@@ -54,7 +54,7 @@ pub(super) fn check(pack: PackId, index: &[u8], size: u64) -> Result<PackVerifie
         let why = format!("{size} bytes; a pack has at most {PACK_BYTES_MAX}");
         return Err(refused(why, None));
     }
-    if PackId::of_index(index) != pack {
+    if PackId::for_pack_index(index) != pack {
         return Err(refused("its index does not have its BLAKE3 digest".into(), None));
     }
     PackVerifier::new(index, size)
@@ -201,7 +201,7 @@ impl PackUpload {
             return Err(StoreError::Gap { pack: self.pack, received, offset: part.check.size() });
         };
         self.writer.claim.judge(self.keep(&mut part))?;
-        self.project.renew_pack(self.pack, &entries);
+        self.project.index_written_pack(self.pack, &entries);
         part.file = None;
         part.done = Some(entries.len() as u64);
         Ok(entries.len() as u64)

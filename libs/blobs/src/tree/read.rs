@@ -31,7 +31,7 @@ pub fn read_tree<S: ChunkSource>(
         for id in needs {
             chunks.insert(id, source.chunk(&id)?);
         }
-        walk.supply(&chunks)?;
+        walk.supply_chunks(&chunks)?;
     }
 }
 

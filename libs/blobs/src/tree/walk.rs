@@ -158,7 +158,7 @@ impl TreeWalk {
     }
 
     /// Supplies the chunks that [`Self::needs`] returned. The caller must have verified them.
-    pub fn supply(&mut self, chunks: &HashMap<Digest, Bytes>) -> Result<(), TreeError> {
+    pub fn supply_chunks(&mut self, chunks: &HashMap<Digest, Bytes>) -> Result<(), TreeError> {
         self.tree.nodes.extend(chunks.keys());
         for wanted in std::mem::take(&mut self.wanted) {
             match wanted {
@@ -172,7 +172,7 @@ impl TreeWalk {
                     }
                 }
                 PendingFetch::Lists { owner, content, parts, depth } => {
-                    let parts = self.open_lists(chunks, &parts)?;
+                    let parts = self.expand_chunk_lists(chunks, &parts)?;
                     self.resolve(owner, content, parts, depth - 1)?;
                 }
                 PendingFetch::Bytes { path, depth, content, parts } => {
@@ -280,7 +280,7 @@ impl TreeWalk {
         Ok(())
     }
 
-    fn open_lists(
+    fn expand_chunk_lists(
         &mut self,
         chunks: &HashMap<Digest, Bytes>,
         lists: &[ChunkRef],

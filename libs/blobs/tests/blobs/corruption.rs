@@ -171,7 +171,7 @@ fn f41_newer_or_unreadable_journal_fails_store_open_and_is_kept() {
     let (path, _) = journal(dir.path(), &chunks);
     change(&path, |bytes| bytes[6] = 2);
     // Nothing may change: no earlier journal is packed, and no corrupt pack is quarantined.
-    let junk = pack_path(dir.path(), PackId::of_index(b"junk"));
+    let junk = pack_path(dir.path(), PackId::for_pack_index(b"junk"));
     fs_err::write(&junk, b"junk").expect("writes");
     let before = names(&packs_dir(dir.path()));
     let error = LocalStore::open(dir.path()).expect_err("a journal is newer");

@@ -50,7 +50,7 @@ async fn local_fast_path_round_trips_data_through_store_files() {
     // Repeat with the fast path disabled.
     served.faults.flips.store(0, Ordering::SeqCst);
     let to = served.dir.path().join("wire");
-    let download = Downloader::new(served.remote.clone().over_wire());
+    let download = Downloader::new(served.remote.clone().without_local_fast_path());
     download.fetch_tree(&tree, &path(""), &to).await.expect("fetches");
     assert_eq!(contents(&to), contents(&from));
 }

@@ -157,7 +157,7 @@ fn f41_corrupt_upload_is_rejected_at_the_bad_chunk_and_restarts() {
     assert_eq!(upload.finish().expect("is whole"), 2);
     assert_has(&store, &chunks);
     // A pack ID that does not match the index.
-    let id = PackId::of_index(b"another");
+    let id = PackId::for_pack_index(b"another");
     let named = store.upload_pack(&project(), id, &pack.index, pack.size);
     assert!(matches!(named, Err(StoreError::BadPack { .. })));
     let sized = store.upload_pack(&project(), pack.id, &pack.index, 99);
@@ -180,7 +180,7 @@ fn f40_pack_that_fails_verification_is_never_visible() {
     assert!(matches!(upload(&store, &lying), Err(StoreError::BadPack { .. })));
     let mut not_a_pack = pack.clone();
     not_a_pack.index = noise(3, 900).into();
-    not_a_pack.id = PackId::of_index(&not_a_pack.index);
+    not_a_pack.id = PackId::for_pack_index(&not_a_pack.index);
     assert!(matches!(upload(&store, &not_a_pack), Err(StoreError::BadPack { .. })));
     let long = begin(&store, &pack).expect("begins");
     let longer = [bytes.as_slice(), b"x"].concat();

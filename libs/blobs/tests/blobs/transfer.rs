@@ -411,7 +411,7 @@ async fn code_snapshot_copies_targets_of_internal_symlinks() {
     }
     // A symlink that the user names explicitly is followed.
     std::os::unix::fs::symlink(from.join("lib"), served.dir.path().join("data")).expect("links");
-    let data = upload.publish_named(&served.dir.path().join("data")).await.expect("publishes");
+    let data = upload.publish_user_path(&served.dir.path().join("data")).await.expect("publishes");
     let lib = upload.publish_dir(&from, &path("lib")).await.expect("publishes");
     assert_eq!(data.root, lib.root);
 }
@@ -504,7 +504,7 @@ async fn a12_stalled_chunk_readers_are_disconnected_to_free_capacity() {
     let mut silence = Duration::from_secs(1);
     let (service, held, refused) = loop {
         let service = BlobService::new(store.clone(), Arc::new(|_, _, _, _| Ok(())));
-        let service = service.with_silence(silence);
+        let service = service.with_stream_idle_timeout(silence);
         let (begun, mut held) = (Instant::now(), Vec::new());
         let refused = loop {
             match ask(&service).await {

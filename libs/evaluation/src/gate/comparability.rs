@@ -87,5 +87,5 @@ fn unmatched(candidate: &Side, ours: &Table, other: &Side, theirs: &Table) -> St
 
 /// Formats up to five example IDs for a message.
 pub(crate) fn five(ids: &[&String]) -> String {
-    crate::results::first_five(ids.iter().map(|id| id.as_str()))
+    crate::results::format_first_five_ids(ids.iter().map(|id| id.as_str()))
 }

@@ -49,10 +49,13 @@ fn question<'a>(
 
 fn absolute(question: &ConditionSpec<'_>, candidate: &Side) -> Vec<ConditionRecord> {
     match &candidate.results {
-        Ok(Results::Flat(flat)) => vec![question.of_number(flat)],
-        Ok(Results::Rows(table)) => by_slice(question, table, None),
+        Ok(Results::Flat(flat)) => vec![question.evaluate_on_aggregate(flat)],
+        Ok(Results::Rows(table)) => evaluate_per_slice(question, table, None),
         Err(reason) => {
-            vec![question.cannot(None, format!("results of {}: {reason}", candidate.label))]
+            vec![
+                question
+                    .cannot_test_record(None, format!("results of {}: {reason}", candidate.label)),
+            ]
         }
     }
 }
@@ -66,37 +69,43 @@ fn relative(
     let other = match against {
         Against::Model(side) => side,
         Against::Broken(reason) => {
-            return vec![question.cannot(None, format!("the {what} was not evaluated: {reason}"))];
+            return vec![
+                question
+                    .cannot_test_record(None, format!("the {what} was not evaluated: {reason}")),
+            ];
         }
         Against::Nothing => {
             let reason = format!(
                 "there is no {what} to compare with; `if-none: absolute` lets the bounds alone decide"
             );
-            return vec![question.cannot(None, reason)];
+            return vec![question.cannot_test_record(None, reason)];
         }
     };
     if !other.model.is_empty() && input.candidate.model == other.model {
         // Identical models pass without a test: random noise could make them look different, and no
         // number of examples could prove them equal.
         let reason = format!("it is the {what} itself, byte for byte: nothing gets worse");
-        return vec![ConditionRecord { verdict: Verdict::Pass, ..question.cannot(None, reason) }];
+        return vec![ConditionRecord {
+            verdict: Verdict::Pass,
+            ..question.cannot_test_record(None, reason)
+        }];
     }
     match join(input.candidate, other, input.spec.stored) {
-        Ok((ours, theirs)) => by_slice(question, ours, Some(theirs)),
-        Err(reason) => vec![question.cannot(None, reason)],
+        Ok((ours, theirs)) => evaluate_per_slice(question, ours, Some(theirs)),
+        Err(reason) => vec![question.cannot_test_record(None, reason)],
     }
 }
 
-fn by_slice(
+fn evaluate_per_slice(
     question: &ConditionSpec<'_>,
     table: &Table,
     other: Option<&Table>,
 ) -> Vec<ConditionRecord> {
     let Some(name) = &question.check.by else {
-        return vec![question.of_rows(table, other, None)];
+        return vec![question.evaluate_on_rows(table, other, None)];
     };
     let Some(column) = table.slices().get(name) else {
-        return vec![question.cannot(None, no_slice(table, name))];
+        return vec![question.cannot_test_record(None, missing_slice_message(table, name))];
     };
     // Skip slice values whose examples are not expected to have this metric.
     let metric = table.metric(&question.check.metric);
@@ -105,16 +114,16 @@ fn by_slice(
     let values: BTreeSet<&str> = asked.map(|(_, value)| value.as_str()).collect();
     if values.len() > SLICES_MAX {
         let reason = format!("`{name}` has {} values; at most {SLICES_MAX} slices", values.len());
-        return vec![question.cannot(None, reason)];
+        return vec![question.cannot_test_record(None, reason)];
     }
     let of = |value| {
         let slice: SliceFilter<'_> = Some((column, value));
-        question.of_rows(table, other, slice)
+        question.evaluate_on_rows(table, other, slice)
     };
     values.into_iter().map(of).collect()
 }
 
-fn no_slice(table: &Table, name: &str) -> String {
+fn missing_slice_message(table: &Table, name: &str) -> String {
     if let Some(reason) = table.notes().ignored.get(name) {
         return format!("`by: {name}`: that column is not used ({reason})");
     }

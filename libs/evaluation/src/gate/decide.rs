@@ -27,8 +27,8 @@ pub fn decide(input: &GateInput<'_>) -> Result<DecisionRecord, SpecError> {
         check.verdict = (!check.conditions.is_empty())
             .then(|| Verdict::all(check.conditions.iter().map(|condition| condition.verdict)));
     }
-    let (verdict, mut reasons) = overall(&checks);
-    reasons.extend(older_test(input));
+    let (verdict, mut reasons) = overall_verdict(&checks);
+    reasons.extend(different_evaluation_note(input));
     let (champion, champion_broken) = against(input.champion);
     let (anchor, anchor_broken) = against(input.anchor);
     Ok(DecisionRecord {
@@ -156,7 +156,7 @@ fn adjust(input: &GateInput<'_>, checks: &mut [CheckRecord], family: OnFail) {
     }
 }
 
-fn overall(checks: &[CheckRecord]) -> (Verdict, Vec<String>) {
+fn overall_verdict(checks: &[CheckRecord]) -> (Verdict, Vec<String>) {
     let deciding = || checks.iter().filter(|check| check.on_fail == OnFail::Reject);
     let judged: Vec<Verdict> = deciding().filter_map(|check| check.verdict).collect();
     if judged.is_empty() {
@@ -191,7 +191,7 @@ fn overall(checks: &[CheckRecord]) -> (Verdict, Vec<String>) {
 
 /// Returns a note if the champion's results come from a different evaluation than the candidate's
 /// and the gate allows that.
-fn older_test(input: &GateInput<'_>) -> Option<String> {
+fn different_evaluation_note(input: &GateInput<'_>) -> Option<String> {
     let champion = results_of(input.champion).filter(|_| input.spec.stored)?;
     // Results that cannot be joined were not compared, so they need no note.
     join(input.candidate, champion, true).ok()?;

@@ -30,7 +30,7 @@ impl Estimator {
         resamples: Resamples<'_>,
     ) -> Result<Self, String> {
         let method = match check.method {
-            None => automatic(check, sample),
+            None => choose_default_method(check, sample),
             Some(method) => method,
         };
         fits(method, check, sample)?;
@@ -158,7 +158,7 @@ impl Estimator {
     }
 
     /// Returns the smallest significance level that the method can distinguish from 0.
-    pub(crate) fn level_min(&self) -> f64 {
+    pub(crate) fn min_significance_level(&self) -> f64 {
         match self {
             Self::Bca(bootstrap) | Self::Percentile(bootstrap) => {
                 1.0 / (bootstrap.replicates() as f64 + 1.0)
@@ -168,7 +168,7 @@ impl Estimator {
     }
 }
 
-fn automatic(check: &CheckSpec, sample: &ConditionSample) -> MethodName {
+fn choose_default_method(check: &CheckSpec, sample: &ConditionSample) -> MethodName {
     let paired = sample.other.is_some();
     match check.stat {
         Stat::Quantile(_) if paired => MethodName::Percentile,

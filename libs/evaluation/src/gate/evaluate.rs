@@ -33,7 +33,11 @@ pub(crate) struct ConditionSpec<'a> {
 
 impl ConditionSpec<'_> {
     /// Returns a record with the verdict `CannotTest` and the given reason.
-    pub(crate) fn cannot(&self, slice: Option<&str>, reason: String) -> ConditionRecord {
+    pub(crate) fn cannot_test_record(
+        &self,
+        slice: Option<&str>,
+        reason: String,
+    ) -> ConditionRecord {
         ConditionRecord {
             kind: self.kind,
             slice: slice.map(str::to_owned),
@@ -65,19 +69,19 @@ impl ConditionSpec<'_> {
 
     /// Evaluates the condition on an aggregate number without per-example rows. The value alone
     /// decides, and the record notes that there is no interval.
-    pub(crate) fn of_number(&self, flat: &FlatMetrics) -> ConditionRecord {
+    pub(crate) fn evaluate_on_aggregate(&self, flat: &FlatMetrics) -> ConditionRecord {
         let name = &self.check.metric;
         if self.check.stat != Stat::Mean || self.check.by.is_some() {
             let reason = format!("`{name}` has no per-example rows, which `stat` and `by` need");
-            return self.cannot(None, reason);
+            return self.cannot_test_record(None, reason);
         }
         if flat.not_finite.contains(name) {
-            return self.cannot(None, format!("`{name}` is NaN or infinite"));
+            return self.cannot_test_record(None, format!("`{name}` is NaN or infinite"));
         }
         let Some(value) = flat.values.get(name).copied() else {
             let known: Vec<&str> = flat.values.keys().map(String::as_str).collect();
             let reason = format!("there is no metric `{name}`; there are {}", known.join(", "));
-            return self.cannot(None, reason);
+            return self.cannot_test_record(None, reason);
         };
         let holds = match self.kind {
             ConditionKind::Min => value >= self.bound,
@@ -94,12 +98,12 @@ impl ConditionSpec<'_> {
             verdict,
             candidate: Some(value),
             estimate: Some(value),
-            ..self.cannot(None, reason)
+            ..self.cannot_test_record(None, reason)
         }
     }
 
     /// Evaluates the condition on per-example rows, alone or paired with another model's rows.
-    pub(crate) fn of_rows(
+    pub(crate) fn evaluate_on_rows(
         &self,
         table: &Table,
         other: Option<&Table>,
@@ -114,7 +118,7 @@ impl ConditionSpec<'_> {
         });
         match answer {
             Ok((sample, estimator)) => self.record(&sample, &estimator, value),
-            Err(reason) => self.cannot(value, reason),
+            Err(reason) => self.cannot_test_record(value, reason),
         }
     }
 
@@ -145,7 +149,9 @@ impl ConditionSpec<'_> {
         let is_share = sample.binary && self.check.stat == Stat::Mean;
         let finite = |end: f64| end.is_finite().then_some(end);
         let level = |decided: &dyn Fn(Interval) -> bool| {
-            smallest_level(estimator.level_min(), |tail| decided(estimator.interval(tail)))
+            smallest_level(estimator.min_significance_level(), |tail| {
+                decided(estimator.interval(tail))
+            })
         };
         let counts = sample.counts().filter(|_| is_share);
         let mut record = ConditionRecord {
@@ -173,7 +179,7 @@ impl ConditionSpec<'_> {
             examples_needed: (verdict == Verdict::Inconclusive)
                 .then(|| self.examples_needed(sample.n(), estimator))
                 .flatten(),
-            ..self.cannot(slice, String::new())
+            ..self.cannot_test_record(slice, String::new())
         };
         record.reason = super::text::reason(&record, self.check.goal);
         record

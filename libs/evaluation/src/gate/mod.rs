@@ -28,5 +28,5 @@ pub use spec::{
     CheckSpec, Correction, GateSpec, Goal, IfNone, Inconclusive, MethodName, OnFail, SpecError,
     Stat,
 };
-pub(crate) use text::printable;
+pub(crate) use text::replace_control_chars;
 pub use verdict::Verdict;

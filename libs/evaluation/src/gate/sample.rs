@@ -50,9 +50,9 @@ impl ConditionSample {
                 five(&one_sided)
             ));
         }
-        refuse_praise(check, candidate, ours, &rows)?;
+        reject_errors_scored_as_best(check, candidate, ours, &rows)?;
         if let (Some(table), Some(metric)) = (other, theirs) {
-            refuse_praise(check, table, metric, &rows)?;
+            reject_errors_scored_as_best(check, table, metric, &rows)?;
         }
         let is_dropped =
             |row: usize| candidate.dropped[row] || other.is_some_and(|table| table.dropped[row]);
@@ -72,9 +72,9 @@ impl ConditionSample {
             ));
         }
         let missing: Vec<&String> = named(candidate, &answered, |row| any(row, f64::is_nan));
-        refuse_missing(check, candidate.missing, &missing, answered.len())?;
+        reject_missing_examples(check, candidate.missing, &missing, answered.len())?;
         let kept: Vec<usize> = answered.into_iter().filter(|row| !any(*row, f64::is_nan)).collect();
-        refuse_few(kept.len())?;
+        reject_small_sample(kept.len())?;
 
         let pick = |column: &[f64]| kept.iter().map(|row| column[*row]).collect::<Vec<f64>>();
         Ok(Self {
@@ -119,7 +119,7 @@ fn metric<'a>(table: &'a Table, name: &str, whose: &str) -> Result<&'a Metric, S
 
 /// Rejects error rows scored as 0 when lower is better, because they would get the best possible
 /// value.
-fn refuse_praise(
+fn reject_errors_scored_as_best(
     check: &CheckSpec,
     table: &Table,
     metric: &Metric,
@@ -144,7 +144,7 @@ fn refuse_praise(
     ))
 }
 
-fn refuse_missing(
+fn reject_missing_examples(
     check: &CheckSpec,
     policy: Missing,
     missing: &[&String],
@@ -170,7 +170,7 @@ fn refuse_missing(
     ))
 }
 
-fn refuse_few(n: usize) -> Result<(), String> {
+fn reject_small_sample(n: usize) -> Result<(), String> {
     match n {
         0 => Err("no example is left to judge".to_owned()),
         1 => Err("an evaluation set of one example has no spread to judge by".to_owned()),

@@ -69,13 +69,18 @@ impl DecisionRecord {
     pub fn render_text(&self) -> String {
         let mut out = String::new();
         // Writing to a string cannot fail.
-        let _ =
-            writeln!(out, "gate: {}  {}{}", self.verdict, self.candidate.label, self.opponent());
+        let _ = writeln!(
+            out,
+            "gate: {}  {}{}",
+            self.verdict,
+            self.candidate.label,
+            self.against_champion_suffix()
+        );
         for reason in &self.reasons {
             let _ = writeln!(out, "  {}", reason.replace('\n', "\n    "));
         }
         for check in &self.checks {
-            self.check_lines(&mut out, check);
+            self.write_check_lines(&mut out, check);
         }
         if self.set_uses > 0 {
             let times = match self.set_uses {
@@ -87,28 +92,28 @@ impl DecisionRecord {
                 "this evaluation set has judged {times} before; figures grow optimistic with reuse"
             );
         }
-        printable(&out)
+        replace_control_chars(&out)
     }
 
-    fn opponent(&self) -> String {
+    fn against_champion_suffix(&self) -> String {
         self.champion.as_ref().map_or_else(
             || " (no champion yet)".to_owned(),
             |champion| format!(" against {}", champion.label),
         )
     }
 
-    fn check_lines(&self, out: &mut String, check: &CheckRecord) {
+    fn write_check_lines(&self, out: &mut String, check: &CheckRecord) {
         let verdict =
             check.verdict.map_or_else(|| "not judged".to_owned(), |verdict| verdict.to_string());
         let warns = if check.on_fail == OnFail::Warn { ", only warns" } else { "" };
         let _ =
             writeln!(out, "{}  {} of {}{warns}: {verdict}", check.name, check.stat, check.metric);
         for condition in &check.conditions {
-            self.condition_lines(out, condition);
+            self.write_condition_lines(out, condition);
         }
     }
 
-    fn condition_lines(&self, out: &mut String, condition: &ConditionRecord) {
+    fn write_condition_lines(&self, out: &mut String, condition: &ConditionRecord) {
         let share = condition.is_share;
         let slice = condition.slice.as_ref().map_or_else(String::new, |s| format!(" [{s}]"));
         let (name, bound) = match condition.kind {
@@ -146,7 +151,7 @@ impl DecisionRecord {
                 );
             }
         }
-        let _ = writeln!(out, "    {}", evidence(condition));
+        let _ = writeln!(out, "    {}", format_evidence(condition));
         if let Some(detectable) = condition.detectable {
             let _ = writeln!(
                 out,
@@ -160,12 +165,12 @@ impl DecisionRecord {
 
 /// Replaces control characters other than newline, so that user-supplied names and IDs cannot
 /// inject terminal escape sequences.
-pub(crate) fn printable(text: &str) -> String {
+pub(crate) fn replace_control_chars(text: &str) -> String {
     text.chars().map(|c| if c.is_control() && c != '\n' { '\u{fffd}' } else { c }).collect()
 }
 
 /// Formats a condition's example counts, interval method and test.
-fn evidence(condition: &ConditionRecord) -> String {
+fn format_evidence(condition: &ConditionRecord) -> String {
     let mut parts = Vec::new();
     if condition.n > 0 {
         parts.push(format!("{} examples", condition.n));

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::cell::{Cell, CellKind};
 use super::columns::{ColumnRoles, id_column};
 use super::derive::derive;
-use super::error::{ResultsError, first_five, shorten};
+use super::error::{ResultsError, format_first_five_ids, shorten};
 use super::options::{ErrorRows, ResultsOptions};
 use super::raw::RawTable;
 use super::table::{Metric, Origin, Table, TableNotes};
@@ -59,7 +59,7 @@ pub(crate) fn aggregate(
     let error_rows = is_error.iter().filter(|flag| **flag).count();
     if options.error_rows == ErrorRows::Fail && error_rows > 0 {
         let ids = groups.keys().zip(&errors).filter(|(_, error)| **error).map(|(id, _)| *id);
-        return Err(ResultsError::ErrorRows { count: error_rows, ids: first_five(ids) });
+        return Err(ResultsError::ErrorRows { count: error_rows, ids: format_first_five_ids(ids) });
     }
     let dropped = match options.error_rows {
         ErrorRows::Drop => in_error(true),
@@ -173,7 +173,7 @@ fn group<'a>(rows: &'a MergedRows, roles: &ColumnRoles) -> Result<RowsByExample<
     if twice.is_empty() {
         return Ok(groups);
     }
-    Err(ResultsError::Duplicates { count: twice.len(), ids: first_five(twice) })
+    Err(ResultsError::Duplicates { count: twice.len(), ids: format_first_five_ids(twice) })
 }
 
 struct MeanAggregator<'a> {

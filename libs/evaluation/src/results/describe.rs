@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 
 use serde::{Deserialize, Serialize};
 
-use super::error::first_five;
+use super::error::format_first_five_ids;
 use super::grouping::looks_grouped;
 use super::table::{Origin, Table};
 use crate::stats::{MeanSummary, mcnemar_examples, mcnemar_mde, mean_mde};
@@ -206,7 +206,7 @@ impl Table {
 }
 
 fn list(ids: &[String]) -> String {
-    if ids.is_empty() { "none".to_owned() } else { first_five(ids) }
+    if ids.is_empty() { "none".to_owned() } else { format_first_five_ids(ids) }
 }
 
 impl Description {
@@ -231,7 +231,7 @@ impl Description {
                 let _ = write!(out, ", {} missing", metric.missing);
             }
             let _ = writeln!(out);
-            self.detectable_lines(&mut out, name, metric);
+            self.write_detectable_differences(&mut out, name, metric);
         }
         for (name, values) in &self.slices {
             let _ = writeln!(out, "  {name}  slice with {values} values");
@@ -242,10 +242,15 @@ impl Description {
         for note in &self.notes {
             let _ = writeln!(out, "note: {note}");
         }
-        crate::gate::printable(&out)
+        crate::gate::replace_control_chars(&out)
     }
 
-    fn detectable_lines(&self, out: &mut String, name: &str, metric: &ColumnDescription) {
+    fn write_detectable_differences(
+        &self,
+        out: &mut String,
+        name: &str,
+        metric: &ColumnDescription,
+    ) {
         let Some(detectable) = metric.detectable else {
             return;
         };

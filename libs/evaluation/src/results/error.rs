@@ -159,7 +159,7 @@ pub enum ResultsError {
 }
 
 /// Formats up to five of `ids` for a message.
-pub(crate) fn first_five<S: AsRef<str>>(ids: impl IntoIterator<Item = S>) -> String {
+pub(crate) fn format_first_five_ids<S: AsRef<str>>(ids: impl IntoIterator<Item = S>) -> String {
     let mut ids = ids.into_iter();
     let shown: Vec<String> = ids.by_ref().take(5).map(|id| shorten(id.as_ref())).collect();
     let more = if ids.next().is_some() { ", …" } else { "" };

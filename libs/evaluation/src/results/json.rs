@@ -72,12 +72,12 @@ pub(crate) fn cell(value: &Value) -> Cell {
 /// other writers) and numbers outside the range of a double.
 pub(crate) fn parse_value(text: &str) -> Result<Value, serde_json::Error> {
     serde_json::from_str(text)
-        .or_else(|error| serde_json::from_str(&without_extremes(text)).map_err(|_| error))
+        .or_else(|error| serde_json::from_str(&quote_non_finite_numbers(text)).map_err(|_| error))
 }
 
 /// Replaces non-finite numbers with quoted strings so that the text is valid JSON. Existing strings
 /// are unchanged.
-fn without_extremes(text: &str) -> String {
+fn quote_non_finite_numbers(text: &str) -> String {
     let mut out = String::with_capacity(text.len() + 16);
     let mut rest = text;
     while let Some(first) = rest.chars().next() {

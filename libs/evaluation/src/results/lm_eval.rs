@@ -73,7 +73,7 @@ fn task_rows(task: &str, raw: &RawTable) -> Result<Vec<BTreeMap<String, Cell>>, 
     }
     if !twice.is_empty() {
         twice.dedup();
-        let ids = super::error::first_five(&twice);
+        let ids = super::error::format_first_five_ids(&twice);
         return Err(ResultsError::Duplicates { count: twice.len(), ids });
     }
     Ok(rows.into_values().collect())

@@ -19,7 +19,7 @@ mod table;
 pub(crate) use cell::not_finite;
 pub use describe::{ColumnDescription, Description, PairDescription};
 pub use error::ResultsError;
-pub(crate) use error::first_five;
+pub(crate) use error::format_first_five_ids;
 pub use files::{Results, parse};
 pub use flat::FlatMetrics;
 pub(crate) use json::parse_value;

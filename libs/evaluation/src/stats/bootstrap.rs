@@ -117,7 +117,8 @@ impl Bootstrap {
     /// Panics if `Resamples::Given` contains an out-of-range unit index.
     pub fn of(statistic: &RatioOfSums, resamples: Resamples<'_>) -> Self {
         let estimate = statistic.estimate();
-        let replicates = replicate(statistic.units(), resamples, |rows| statistic.of(rows));
+        let replicates =
+            bootstrap_replicates(statistic.units(), resamples, |rows| statistic.of(rows));
         Self::new(estimate, replicates, Some(statistic.acceleration()))
     }
 
@@ -140,7 +141,7 @@ impl Bootstrap {
             quantile(&scratch, q)
         };
         let estimate = of(candidate, None) - of(champion, None);
-        let replicates = replicate(candidate.len(), resamples, |rows| {
+        let replicates = bootstrap_replicates(candidate.len(), resamples, |rows| {
             of(candidate, Some(rows)) - of(champion, Some(rows))
         });
         Self::new(estimate, replicates, None)
@@ -200,7 +201,7 @@ pub(crate) fn stream(seed: u64) -> ChaCha8Rng {
     ChaCha8Rng::seed_from_u64(seed)
 }
 
-fn replicate(
+fn bootstrap_replicates(
     units: usize,
     resamples: Resamples<'_>,
     mut statistic: impl FnMut(&[u32]) -> f64,

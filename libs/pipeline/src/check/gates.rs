@@ -22,17 +22,17 @@ pub(super) fn check(cx: &mut ReadContext<'_>, draft: &PipelineDraft) {
             continue;
         }
         if let Some(against) = &gate.against {
-            comparable(cx, stage, judged, against);
+            check_evaluation_comparable(cx, stage, judged, against);
             absolute(cx, stage, gate, against);
         }
         promoted(cx, stage, judged, gate);
-        one_model(cx, draft, stage, judged, gate);
+        reject_matrix_model_gate(cx, draft, stage, judged, gate);
     }
 }
 
 /// Checks that the evaluation can be rerun with the baseline model substituted for the one it
 /// names, as a comparison requires.
-fn comparable(
+fn check_evaluation_comparable(
     cx: &mut ReadContext<'_>,
     stage: &StageDraft,
     judged: &StageDraft,
@@ -116,7 +116,7 @@ fn promoted(cx: &mut ReadContext<'_>, stage: &StageDraft, judged: &StageDraft, g
 
 /// Rejects gates that promote or compare the output of a matrix stage. A matrix produces one model
 /// per task, and only the user's code knows which one was evaluated.
-fn one_model(
+fn reject_matrix_model_gate(
     cx: &mut ReadContext<'_>,
     draft: &PipelineDraft,
     stage: &StageDraft,

@@ -27,7 +27,7 @@ pub(super) fn order(cx: &mut ReadContext<'_>, draft: &PipelineDraft) -> Option<V
             to.collect::<BTreeSet<_>>().into_iter().collect()
         })
         .collect();
-    match topological(&needs) {
+    match topological_sort(&needs) {
         Ok(order) => Some(order),
         Err(circle) => {
             report(cx, draft, &circle);
@@ -73,7 +73,7 @@ fn shorten(path: &[&str]) -> String {
 /// Sorts `0..needs.len()` topologically, taking the smallest index first when there is a choice. On
 /// failure, returns a cycle in which each member depends on the next. Runs in O((V + E) log V)
 /// without recursion.
-pub(crate) fn topological(needs: &[Vec<usize>]) -> Result<Vec<usize>, Vec<usize>> {
+pub(crate) fn topological_sort(needs: &[Vec<usize>]) -> Result<Vec<usize>, Vec<usize>> {
     let mut waiting: Vec<usize> = needs.iter().map(Vec::len).collect();
     let mut dependants: Vec<Vec<usize>> = vec![Vec::new(); needs.len()];
     for (index, list) in needs.iter().enumerate() {
@@ -129,15 +129,15 @@ mod tests {
     #[test]
     fn topological_sort_breaks_ties_by_file_order() {
         let needs = [vec![2], vec![], vec![], vec![0, 1]];
-        assert_eq!(topological(&needs), Ok(vec![1, 2, 0, 3]));
+        assert_eq!(topological_sort(&needs), Ok(vec![1, 2, 0, 3]));
     }
 
     #[test]
     fn a2_dependency_cycle_is_reported_from_its_first_stage() {
         // Stage 3 depends on the cycle `0 -> 2 -> 1 -> 0` but is not part of it.
         let needs = [vec![2], vec![0], vec![1], vec![2]];
-        assert_eq!(topological(&needs), Err(vec![0, 2, 1]));
-        assert_eq!(topological(&[vec![], vec![1]]), Err(vec![1]));
+        assert_eq!(topological_sort(&needs), Err(vec![0, 2, 1]));
+        assert_eq!(topological_sort(&[vec![], vec![1]]), Err(vec![1]));
     }
 
     #[test]
@@ -145,10 +145,10 @@ mod tests {
         const COUNT: usize = 100_000;
         let chain: Vec<_> =
             (0..COUNT).map(|i| Vec::from_iter((i + 1 < COUNT).then_some(i + 1))).collect();
-        let order = topological(&chain).expect("a chain has an order");
+        let order = topological_sort(&chain).expect("a chain has an order");
         assert!(order.iter().rev().copied().eq(0..COUNT));
         let ring: Vec<_> = (0..COUNT).map(|i| vec![(i + 1) % COUNT]).collect();
-        assert_eq!(topological(&ring).expect_err("a ring has none").len(), COUNT);
+        assert_eq!(topological_sort(&ring).expect_err("a ring has none").len(), COUNT);
     }
 
     proptest! {
@@ -160,7 +160,7 @@ mod tests {
             for (from, to) in edges {
                 needs[from].push(to);
             }
-            match topological(&needs) {
+            match topological_sort(&needs) {
                 Ok(order) => {
                     let mut place = [0; 12];
                     for (at, index) in order.iter().enumerate() { place[*index] = at; }

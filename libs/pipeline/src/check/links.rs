@@ -24,13 +24,13 @@ pub(super) fn check(cx: &mut ReadContext<'_>, draft: &PipelineDraft) {
                 continue;
             };
             if let Some(output) = &link.output {
-                known_output(cx, target, output, &link.span);
+                check_output_declared(cx, target, output, &link.span);
             }
         }
     }
 }
 
-fn known_output(
+fn check_output_declared(
     cx: &mut ReadContext<'_>,
     target: &StageDraft,
     output: &Name,

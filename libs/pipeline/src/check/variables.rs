@@ -1,4 +1,4 @@
-//! Warns about unused parameters, variables that will not be set, and `torchrun` in commands. These
+//! Warns about unused parameters, variables that will not be set, and `check_torchrun_stage` in commands. These
 //! are only warnings, because a script can read its environment in ways that are not visible here.
 
 use std::collections::BTreeSet;
@@ -15,7 +15,7 @@ pub(super) fn check(cx: &mut ReadContext<'_>, draft: &PipelineDraft) {
     let params: Vec<_> = draft.param_names.iter().map(|(name, _)| param_variable(name)).collect();
     for stage in &draft.stages {
         unknown(cx, stage, &params);
-        torchrun(cx, stage);
+        check_torchrun_stage(cx, stage);
     }
     unused(cx, draft);
 }
@@ -100,7 +100,7 @@ fn unknown(cx: &mut ReadContext<'_>, stage: &StageDraft, params: &[String]) {
     }
 }
 
-fn torchrun(cx: &mut ReadContext<'_>, stage: &StageDraft) {
+fn check_torchrun_stage(cx: &mut ReadContext<'_>, stage: &StageDraft) {
     if matches!(stage.stage.kind, StageKind::Gate(_) | StageKind::Deploy(_)) {
         return;
     }

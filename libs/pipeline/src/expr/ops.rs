@@ -216,7 +216,7 @@ pub(super) fn call(function: Function, arguments: &[Value]) -> Result<Value, OpE
             Some(value) => Value::Float(value),
             None => return Err(convert("this is no float".into())),
         },
-        (Function::ToString, [value]) => Value::String(text_of(value)?),
+        (Function::ToString, [value]) => Value::String(format_expression_value(value)?),
         _ => return Err((ExprErrorKind::Type, "the call has the wrong number of values".into())),
     })
 }
@@ -226,7 +226,7 @@ fn count(value: usize) -> i64 {
 }
 
 /// Formats a value as `string()` and `${{ }}` do.
-pub(super) fn text_of(value: &Value) -> Result<String, OpError> {
+pub(super) fn format_expression_value(value: &Value) -> Result<String, OpError> {
     Ok(match value {
         Value::Bool(value) => value.to_string(),
         Value::Int(value) => value.to_string(),

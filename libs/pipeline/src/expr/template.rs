@@ -3,7 +3,7 @@
 
 use std::ops::Range;
 
-use crate::expr::ops::text_of;
+use crate::expr::ops::format_expression_value;
 use crate::expr::{Env, Expr, ExprError, ExprErrorKind, Reference, STRING_BYTES_MAX};
 
 /// A parsed string template.
@@ -73,7 +73,7 @@ impl Template {
                 TemplateSegment::Text(text) => out.push_str(text),
                 TemplateSegment::Expression(expr, at) => {
                     let value = expr.eval(env).map_err(|error| shift(error, *at))?;
-                    let text = text_of(&value)
+                    let text = format_expression_value(&value)
                         .map_err(|(kind, message)| ExprError::new(kind, *at..*at, message))?;
                     if out.len() + text.len() > STRING_BYTES_MAX {
                         let message = format!("the text grew beyond {STRING_BYTES_MAX} bytes");

@@ -156,7 +156,7 @@ impl<'a> ReadContext<'a> {
                 continue;
             }
             if let Some((_, code)) = shape.unbuilt.iter().find(|(name, _)| *name == key) {
-                self.not_built(*code, &entry.key_span, &format!("`{key}`"));
+                self.report_unimplemented(*code, &entry.key_span, &format!("`{key}`"));
                 continue;
             }
             let message = format!("{} has no key `{}`", shape.what, shown(key));
@@ -170,7 +170,7 @@ impl<'a> ReadContext<'a> {
     }
 
     /// Reports a valid key or value that this release does not implement.
-    pub(crate) fn not_built(&mut self, code: Code, span: &Range<usize>, thing: &str) {
+    pub(crate) fn report_unimplemented(&mut self, code: Code, span: &Range<usize>, thing: &str) {
         self.error(code, span, format!("{thing} is not built yet"));
         self.help(format!("`runyard explain {code}` says what works in its place"));
     }
@@ -203,7 +203,7 @@ impl<'a> ReadContext<'a> {
     /// Returns the entries of a map, reporting duplicate keys with both locations.
     fn entries<'n>(&mut self, node: &'n YamlNode, what: &str) -> Option<&'n [MapEntry]> {
         let YamlValue::Map(entries) = &node.value else {
-            self.wrong_type(node, what, "a map");
+            self.report_wrong_type(node, what, "a map");
             return None;
         };
         let mut seen: BTreeMap<&str, &MapEntry> = BTreeMap::new();
@@ -223,7 +223,7 @@ impl<'a> ReadContext<'a> {
     }
 
     /// Reports that `what` does not have the type `wanted`.
-    pub(crate) fn wrong_type(&mut self, node: &YamlNode, what: &str, wanted: &str) {
+    pub(crate) fn report_wrong_type(&mut self, node: &YamlNode, what: &str, wanted: &str) {
         let found = match &node.value {
             YamlValue::Null => "empty",
             YamlValue::Bool(_) => "true or false",

@@ -78,7 +78,7 @@ fn source(
 ) -> Option<Source> {
     let text = cx.filled(node, "an input's source")?;
     if let Some((scheme, code)) = REMOTE.iter().find(|(scheme, _)| text.starts_with(scheme)) {
-        cx.not_built(*code, &node.span, &format!("`{scheme}`"));
+        cx.report_unimplemented(*code, &node.span, &format!("`{scheme}`"));
         return None;
     }
     if text.contains("${{") {
@@ -99,7 +99,7 @@ fn source(
         return model_ref(cx, node, model).map(Source::Model);
     }
     if text.starts_with("sweep.") {
-        cx.not_built(Code::SweepRefNotBuilt, &node.span, &format!("`{}`", shown(text)));
+        cx.report_unimplemented(Code::SweepRefNotBuilt, &node.span, &format!("`{}`", shown(text)));
         return None;
     }
     let (stage, output) = output_ref(cx, node, LinkKind::Input, links)?;
@@ -215,7 +215,7 @@ pub(crate) fn env(
 ) -> BTreeMap<String, String> {
     let mut env = BTreeMap::new();
     let YamlValue::Map(entries) = &node.value else {
-        cx.wrong_type(node, "`env`", "a map");
+        cx.report_wrong_type(node, "`env`", "a map");
         return env;
     };
     for entry in entries {

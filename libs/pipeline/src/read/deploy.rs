@@ -159,7 +159,7 @@ fn protocol(cx: &mut ReadContext<'_>, node: &YamlNode) {
     if let YamlValue::Text(text) = &node.value
         && ["grpc", "tcp", "none", "http2"].contains(&text.as_str())
     {
-        cx.not_built(Code::ServingNotBuilt, &node.span, &format!("`protocol: {text}`"));
+        cx.report_unimplemented(Code::ServingNotBuilt, &node.span, &format!("`protocol: {text}`"));
         return;
     }
     cx.choice(node, "`protocol`", &[("http", ())]);
@@ -173,7 +173,11 @@ fn rollout(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<Canary> {
         if let YamlValue::Text(text) = &node.value
             && ["recreate", "blue-green", "rolling"].contains(&text.as_str())
         {
-            cx.not_built(Code::RolloutNotBuilt, &node.span, &format!("`strategy: {text}`"));
+            cx.report_unimplemented(
+                Code::RolloutNotBuilt,
+                &node.span,
+                &format!("`strategy: {text}`"),
+            );
             return None;
         }
         cx.choice(node, "`strategy`", &[("canary", ())])?;
@@ -200,7 +204,7 @@ fn rollout(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<Canary> {
         [weight_permille] => Some(Canary { weight_permille: *weight_permille, hold: hold? }),
         more => {
             let thing = format!("a rollout of {} canary weights", more.len());
-            cx.not_built(Code::RolloutNotBuilt, &node.span, &thing);
+            cx.report_unimplemented(Code::RolloutNotBuilt, &node.span, &thing);
             cx.help("one weight works: `steps: [20%, 100%]`");
             None
         }

@@ -37,7 +37,11 @@ pub(super) fn idle(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<Idle> {
 }
 
 /// Rejects an explicit `idle:` key on a stage that requests no devices.
-pub(super) fn needs_devices(cx: &mut ReadContext<'_>, fields: MapFields<'_>, stage: &Stage) {
+pub(super) fn reject_idle_without_devices(
+    cx: &mut ReadContext<'_>,
+    fields: MapFields<'_>,
+    stage: &Stage,
+) {
     if let Some(entry) = fields.entry("idle").filter(|_| stage.resources.gpu.count == 0) {
         cx.error(
             Code::KeyOutOfPlace,

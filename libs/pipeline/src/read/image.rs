@@ -20,7 +20,7 @@ pub(crate) fn image(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<ImageRe
 }
 
 /// Rejects a stage or `defaults` block that has both `image` and `python`.
-pub(crate) fn beside_python(cx: &mut ReadContext<'_>, fields: MapFields<'_>) {
+pub(crate) fn reject_image_with_python(cx: &mut ReadContext<'_>, fields: MapFields<'_>) {
     let (Some(image), Some(python)) = (fields.entry("image"), fields.entry("python")) else {
         return;
     };

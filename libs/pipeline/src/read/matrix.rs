@@ -48,7 +48,7 @@ pub(crate) fn matrix(
             YamlValue::List(items) => items.iter().collect(),
             YamlValue::Map(_) => vec![node],
             YamlValue::Null | YamlValue::Bool(_) | YamlValue::Number(_) | YamlValue::Text(_) => {
-                cx.wrong_type(node, "`exclude`", "a list of maps");
+                cx.report_wrong_type(node, "`exclude`", "a list of maps");
                 Vec::new()
             }
         };
@@ -67,7 +67,7 @@ pub(crate) fn matrix(
 
 fn values(cx: &mut ReadContext<'_>, name: &Name, node: &YamlNode) -> Option<Vec<String>> {
     let YamlValue::List(items) = &node.value else {
-        cx.wrong_type(node, &format!("the axis `{name}`"), "a list");
+        cx.report_wrong_type(node, &format!("the axis `{name}`"), "a list");
         return None;
     };
     if items.is_empty() {

@@ -93,7 +93,7 @@ fn literal(cx: &mut ReadContext<'_>, name: &Name, node: &YamlNode) -> Option<Par
             value
         }
         YamlValue::Null | YamlValue::List(_) | YamlValue::Map(_) => {
-            cx.wrong_type(node, &format!("parameter `{name}`"), "a value or a declaration");
+            cx.report_wrong_type(node, &format!("parameter `{name}`"), "a value or a declaration");
             None
         }
     }

@@ -34,7 +34,7 @@ fn environment(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<Python> {
         let source = if file == "pyproject.toml" {
             PythonSource::Project(path)
         } else if file.ends_with(".lock") || file == "pylock.toml" {
-            PythonSource::Lock(uv_lock(cx, node, path)?)
+            PythonSource::Lock(check_uv_lock_path(cx, node, path)?)
         } else {
             PythonSource::Requirements(path)
         };
@@ -65,7 +65,7 @@ fn environment(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<Python> {
         "requirements" => PythonSource::Requirements(cx.path(&entry.node, "`requirements`")?),
         "lock" => {
             let path = cx.path(&entry.node, "`lock`")?;
-            PythonSource::Lock(uv_lock(cx, &entry.node, path)?)
+            PythonSource::Lock(check_uv_lock_path(cx, &entry.node, path)?)
         }
         "project" => PythonSource::Project(project(cx, &entry.node)?),
         _ => PythonSource::Venv(venv(cx, &entry.node)?),
@@ -74,7 +74,7 @@ fn environment(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<Python> {
 }
 
 /// Checks that a lock file is a `uv.lock`, the only kind that can be installed.
-fn uv_lock(cx: &mut ReadContext<'_>, node: &YamlNode, path: String) -> Option<String> {
+fn check_uv_lock_path(cx: &mut ReadContext<'_>, node: &YamlNode, path: String) -> Option<String> {
     if path.rsplit('/').next() == Some("uv.lock") {
         return Some(path);
     }

@@ -47,10 +47,10 @@ pub(crate) struct DeclaredResources {
 }
 
 impl DeclaredResources {
-    pub(crate) fn of_a_task(self) -> Resources {
+    pub(crate) fn task_resources(self) -> Resources {
         self.resources
     }
-    pub(crate) fn of_a_replica(self) -> Resources {
+    pub(crate) fn replica_resources(self) -> Resources {
         let cpu = if self.names_cpu { self.resources.cpu } else { REPLICA_CPU };
         Resources { cpu, ..self.resources }
     }
@@ -73,7 +73,7 @@ pub(crate) fn resources(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<Dec
     resources.constrain(|all| *all = constraints);
     if let Some(node) = fields.get("cpu")
         && let Some(cpu) = cx.quantity(node, "`cpu`", CpuMilli::parse)
-        && let Some(milli) = cx.above_zero(node, "`cpu`", cpu.get())
+        && let Some(milli) = cx.require_above_zero(node, "`cpu`", cpu.get())
     {
         resources.cpu = CpuMilli(milli);
     }
@@ -111,7 +111,7 @@ fn gpu(
             Some(GpuRequest { models: vec![model(cx, node, kind)?], ..request })
         }
         YamlValue::Null | YamlValue::Bool(_) | YamlValue::List(_) => {
-            cx.wrong_type(node, "`gpu`", "a number, `H100:4`, `24GB:2` or a map");
+            cx.report_wrong_type(node, "`gpu`", "a number, `H100:4`, `24GB:2` or a map");
             None
         }
     }
@@ -136,7 +136,7 @@ fn gpu_count(cx: &mut ReadContext<'_>, node: &YamlNode, text: &str) -> Option<u3
         return None;
     }
     if !milli.is_multiple_of(1_000) {
-        cx.not_built(
+        cx.report_unimplemented(
             Code::DeviceShareNotBuilt,
             &node.span,
             &format!("a share (`{}`)", shown(text)),

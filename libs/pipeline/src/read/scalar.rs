@@ -27,7 +27,7 @@ impl ReadContext<'_> {
     pub(crate) fn text<'n>(&mut self, node: &'n YamlNode, what: &str) -> Option<&'n str> {
         let text = scalar(node);
         match text {
-            None => self.wrong_type(node, what, "a text"),
+            None => self.report_wrong_type(node, what, "a text"),
             Some(text) if text.contains('\0') => {
                 let message = format!("{what} holds a NUL character");
                 self.error(Code::OutOfRange, &node.span, message);
@@ -53,7 +53,7 @@ impl ReadContext<'_> {
         match &node.value {
             YamlValue::List(items) => items.iter().collect(),
             YamlValue::Map(_) | YamlValue::Null => {
-                self.wrong_type(node, what, "a text or a list");
+                self.report_wrong_type(node, what, "a text or a list");
                 Vec::new()
             }
             YamlValue::Bool(_) | YamlValue::Number(_) | YamlValue::Text(_) => vec![node],
@@ -65,7 +65,7 @@ impl ReadContext<'_> {
         if let YamlValue::Bool(value) = node.value {
             return Some(value);
         }
-        self.wrong_type(node, what, "`true` or `false`");
+        self.report_wrong_type(node, what, "`true` or `false`");
         None
     }
 
@@ -73,7 +73,7 @@ impl ReadContext<'_> {
     pub(crate) fn number(&mut self, node: &YamlNode, what: &str) -> Option<f64> {
         let number = scalar(node).and_then(parse_float);
         if number.is_none() {
-            self.wrong_number(node, what, "a number");
+            self.report_invalid_number(node, what, "a number");
         }
         number
     }
@@ -108,13 +108,13 @@ impl ReadContext<'_> {
         permille.map(|permille| permille as u16)
     }
 
-    fn wrong_number(&mut self, node: &YamlNode, what: &str, wanted: &str) {
+    fn report_invalid_number(&mut self, node: &YamlNode, what: &str, wanted: &str) {
         match scalar(node) {
             Some(text) => {
                 let message = format!("{what} is {wanted}, but this is `{}`", shown(text));
                 self.error(Code::WrongType, &node.span, message);
             }
-            None => self.wrong_type(node, what, wanted),
+            None => self.report_wrong_type(node, what, wanted),
         }
     }
 
@@ -131,7 +131,7 @@ impl ReadContext<'_> {
             !digits.is_empty() && digits.bytes().all(|b| b.is_ascii_digit())
         });
         let Some(text) = text else {
-            self.wrong_number(node, what, "a whole number");
+            self.report_invalid_number(node, what, "a whole number");
             return None;
         };
         let value = text.parse().ok().filter(|value| (min..=max).contains(value));
@@ -150,7 +150,7 @@ impl ReadContext<'_> {
         parse: impl Fn(&str) -> Result<T, E>,
     ) -> Option<T> {
         let Some(text) = scalar(node) else {
-            self.wrong_type(node, what, "a quantity");
+            self.report_wrong_type(node, what, "a quantity");
             return None;
         };
         match parse(text) {
@@ -165,17 +165,22 @@ impl ReadContext<'_> {
     /// Parses a nonzero duration.
     pub(crate) fn duration(&mut self, node: &YamlNode, what: &str) -> Option<DurationMs> {
         let value = self.quantity(node, what, DurationMs::parse)?;
-        self.above_zero(node, what, value.get()).map(DurationMs)
+        self.require_above_zero(node, what, value.get()).map(DurationMs)
     }
 
     /// Parses a nonzero size.
     pub(crate) fn size(&mut self, node: &YamlNode, what: &str) -> Option<ByteSize> {
         let value = self.quantity(node, what, ByteSize::parse)?;
-        self.above_zero(node, what, value.get()).map(ByteSize)
+        self.require_above_zero(node, what, value.get()).map(ByteSize)
     }
 
     /// Rejects a quantity of zero.
-    pub(crate) fn above_zero(&mut self, node: &YamlNode, what: &str, value: u64) -> Option<u64> {
+    pub(crate) fn require_above_zero(
+        &mut self,
+        node: &YamlNode,
+        what: &str,
+        value: u64,
+    ) -> Option<u64> {
         if value == 0 {
             self.error(Code::OutOfRange, &node.span, format!("{what} is zero"));
             self.help("leave the key out for the default");

@@ -147,7 +147,7 @@ fn common(
     if let Some(node) = fields.get("env") {
         env = data::env(cx, node, spans);
     }
-    image::beside_python(cx, fields);
+    image::reject_image_with_python(cx, fields);
     CommonSettings {
         resources: fields.get("resources").and_then(|node| resources::resources(cx, node)),
         retry: fields.get("retry").and_then(|node| retry(cx, node)),
@@ -191,8 +191,8 @@ pub(crate) fn stage(
     let stage = &mut draft.stage;
     let written = own.resources.or_else(|| default.resources.clone()).unwrap_or_default();
     stage.resources = match fields.get("deploy") {
-        Some(_) => written.of_a_replica(),
-        None => written.of_a_task(),
+        Some(_) => written.replica_resources(),
+        None => written.task_resources(),
     };
     let tolerations = own.tolerations.or_else(|| default.tolerations.clone()).unwrap_or_default();
     stage.resources.constrain(|constraints| constraints.tolerations = tolerations);
@@ -213,16 +213,16 @@ pub(crate) fn stage(
         draft.stage.condition = cx.filled(node, "`if`").map(str::to_owned);
         draft.spans.insert(StagePart::Condition, node.span.clone());
     }
-    block_of(cx, fields);
+    reject_mixed_stage_blocks(cx, fields);
     if let Some(node) = fields.get("gate") {
-        refuse_others(cx, fields, "gate", GATE_KEYS);
+        reject_disallowed_keys(cx, fields, "gate", GATE_KEYS);
         if let Some(gate) = gate::gate(cx, node, &mut draft) {
             draft.stage.kind = StageKind::Gate(gate);
         }
         draft.stage.env.clear();
         (draft.stage.python, draft.stage.image) = (None, None);
     } else if let Some(node) = fields.get("deploy") {
-        refuse_others(cx, fields, "deploy", DEPLOY_KEYS);
+        reject_disallowed_keys(cx, fields, "deploy", DEPLOY_KEYS);
         given_secrets(cx, fields, &mut draft);
         if let Some(deploy) = deploy::deploy(cx, node, &mut draft) {
             draft.stage.kind = StageKind::Deploy(deploy);
@@ -236,7 +236,7 @@ pub(crate) fn stage(
         stage.lost_after = own.lost_after.or(default.lost_after);
         let has_devices = stage.resources.gpu.count > 0;
         stage.idle = own.idle.or(default.idle).filter(|_| has_devices);
-        idle::needs_devices(cx, fields, stage);
+        idle::reject_idle_without_devices(cx, fields, stage);
         command(cx, fields, &mut draft);
         exclusive::exclusive(cx, fields, &mut draft.stage);
     }
@@ -287,7 +287,7 @@ fn needs(cx: &mut ReadContext<'_>, fields: MapFields<'_>, draft: &mut StageDraft
 }
 
 /// Rejects a stage that has the blocks of two different kinds.
-fn block_of(cx: &mut ReadContext<'_>, fields: MapFields<'_>) {
+fn reject_mixed_stage_blocks(cx: &mut ReadContext<'_>, fields: MapFields<'_>) {
     let mut blocks = BLOCKS.iter().filter_map(|key| fields.entry(key));
     let Some(first) = blocks.next() else { return };
     for other in blocks {
@@ -303,7 +303,12 @@ fn block_of(cx: &mut ReadContext<'_>, fields: MapFields<'_>) {
 }
 
 /// Rejects keys that are not allowed in a stage of this kind.
-fn refuse_others(cx: &mut ReadContext<'_>, fields: MapFields<'_>, kind: &str, allowed: &[&str]) {
+fn reject_disallowed_keys(
+    cx: &mut ReadContext<'_>,
+    fields: MapFields<'_>,
+    kind: &str,
+    allowed: &[&str],
+) {
     for key in STAGE.keys.iter().filter(|key| !allowed.contains(key) && !BLOCKS.contains(key)) {
         if let Some(entry) = fields.entry(key) {
             let message = format!("`{key}` has no meaning in a {kind} stage");
@@ -377,7 +382,7 @@ fn command(cx: &mut ReadContext<'_>, fields: MapFields<'_>, draft: &mut StageDra
 fn run(cx: &mut ReadContext<'_>, node: &YamlNode, draft: &mut StageDraft) {
     draft.spans.insert(StagePart::Run, node.span.clone());
     if let YamlValue::List(_) = node.value {
-        cx.wrong_type(node, "`run`", "one shell command");
+        cx.report_wrong_type(node, "`run`", "one shell command");
         cx.help("write several commands as lines of a `run: |` block");
         return;
     }
@@ -416,7 +421,7 @@ fn launch(cx: &mut ReadContext<'_>, node: &YamlNode) -> Launch {
     const LAUNCHERS: &[(&str, Launch)] =
         &[("none", Launch::None), ("per-gpu", Launch::PerGpu), ("torchrun", Launch::Torchrun)];
     if matches!(&node.value, YamlValue::Text(text) if text == "mpi") {
-        cx.not_built(Code::LaunchNotBuilt, &node.span, "`launch: mpi`");
+        cx.report_unimplemented(Code::LaunchNotBuilt, &node.span, "`launch: mpi`");
         cx.help(format!(
             "`torchrun` and `per-gpu` start a process for each device on all nodes; on one node `run:` can call `mpirun` \
              itself; see `runyard explain {}`",

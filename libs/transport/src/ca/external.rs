@@ -108,7 +108,7 @@ impl Ca {
         })?;
         ca.above = above.collect();
         ca.check_name()?;
-        trusts(&ca, &ca.issue_server(&[], now)?, now).map_err(|source| {
+        verify_server_trusted(&ca, &ca.issue_server(&[], now)?, now).map_err(|source| {
             ExternalCaError::Untrusted {
                 subject: subject(&ca.certificate),
                 source: Box::new(source),
@@ -129,18 +129,22 @@ impl Ca {
 }
 
 /// Returns whether a certificate has name constraints.
-pub(super) fn is_constrained(certificate: &CertificateDer<'_>) -> bool {
+pub(super) fn has_name_constraints(certificate: &CertificateDer<'_>) -> bool {
     parse(certificate).is_ok_and(|one| !matches!(one.name_constraints(), Ok(None)))
 }
 
 /// Checks that `server` is accepted both by clients that trust the CA and by clients that trust the
 /// top of its chain.
-pub(super) fn trusts(ca: &Ca, server: &TlsIdentity, now: SystemTime) -> Result<(), rustls::Error> {
-    trusts_below(&ca.certificate, server, now)?;
-    ca.above.last().map_or(Ok(()), |top| trusts_below(top, server, now))
+pub(super) fn verify_server_trusted(
+    ca: &Ca,
+    server: &TlsIdentity,
+    now: SystemTime,
+) -> Result<(), rustls::Error> {
+    verify_server_against_anchor(&ca.certificate, server, now)?;
+    ca.above.last().map_or(Ok(()), |top| verify_server_against_anchor(top, server, now))
 }
 
-fn trusts_below(
+fn verify_server_against_anchor(
     anchor: &CertificateDer<'static>,
     server: &TlsIdentity,
     now: SystemTime,

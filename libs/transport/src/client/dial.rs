@@ -137,7 +137,7 @@ impl Dialer {
     }
 
     /// Returns whether there is more than one address.
-    pub(super) fn has_several(&self) -> bool {
+    pub(super) fn has_multiple_addresses(&self) -> bool {
         self.addresses.read().unwrap_or_else(PoisonError::into_inner).len() > 1
     }
 
@@ -177,7 +177,8 @@ impl Dialer {
     /// Returns the TLS server names to try. A single DNS name counts as a choice of hosts, because
     /// it may resolve to several.
     fn names(&self) -> &[ServerName<'static>] {
-        let has_choice = self.has_several() || self.addresses().iter().any(DialAddress::is_name);
+        let has_choice =
+            self.has_multiple_addresses() || self.addresses().iter().any(DialAddress::is_name);
         if has_choice { &self.names } else { &self.names[self.names.len() - 1..] }
     }
 
@@ -200,7 +201,7 @@ impl Dialer {
             let is_next_name = waiting.peek().is_some_and(|(turn, _)| turn % order.len() == 0);
             let pause = match is_next_name {
                 true => NEXT_NAME,
-                false => stagger(),
+                false => dial_stagger_delay(),
             };
             tokio::select! {
                 // Cancel-safe: attempts stay in the set.
@@ -279,11 +280,11 @@ impl Dialer {
             // The proxy resolves the name, which may not be resolvable locally.
             if let Some(proxy) = Proxy::to(address).filter(|_| self.uses_proxies) {
                 let tcp = proxy.connect().await;
-                let tcp = tcp.map_err(|source| cannot_connect(address, source))?;
-                return self.secure(address, tcp, name).await;
+                let tcp = tcp.map_err(|source| connect_failed_error(address, source))?;
+                return self.perform_tls_handshake(address, tcp, name).await;
             }
             let hosts = lookup_host(address.host_and_port()).await;
-            let hosts = hosts.map_err(|source| cannot_connect(address, source))?;
+            let hosts = hosts.map_err(|source| connect_failed_error(address, source))?;
             self.dial_first(address, hosts.collect(), name).await
         };
         match timeout(self.limit, attempt).await {
@@ -319,11 +320,11 @@ impl Dialer {
                     Some(Err(_)) => {}
                     None => break,
                 },
-                () = sleep(stagger()), if waiting.len() > 0 => {}
+                () = sleep(dial_stagger_delay()), if waiting.len() > 0 => {}
             }
         }
         let nothing = || io::Error::new(io::ErrorKind::NotFound, "the name stands for no host");
-        Err(failed.unwrap_or_else(|| cannot_connect(address, nothing())))
+        Err(failed.unwrap_or_else(|| connect_failed_error(address, nothing())))
     }
 
     async fn dial_host(
@@ -333,27 +334,32 @@ impl Dialer {
         name: &ServerName<'static>,
     ) -> Result<TlsStream<TcpStream>, DialError> {
         let tcp = TcpStream::connect(host).await;
-        self.secure(address, tcp.map_err(|source| cannot_connect(address, source))?, name).await
+        self.perform_tls_handshake(
+            address,
+            tcp.map_err(|source| connect_failed_error(address, source))?,
+            name,
+        )
+        .await
     }
 
-    async fn secure(
+    async fn perform_tls_handshake(
         &self,
         address: &DialAddress,
         tcp: TcpStream,
         name: &ServerName<'static>,
     ) -> Result<TlsStream<TcpStream>, DialError> {
-        crate::socket::prepare(&tcp).map_err(|source| cannot_connect(address, source))?;
+        crate::socket::prepare(&tcp).map_err(|source| connect_failed_error(address, source))?;
         let connected = TlsConnector::from(self.config.clone()).connect(name.clone(), tcp).await;
         connected.map_err(|error| explain(address, error))
     }
 }
 
 /// Returns the delay, with jitter, before the next address is dialed as well.
-fn stagger() -> Duration {
+fn dial_stagger_delay() -> Duration {
     STAGGER.mul_f64(1.0 + rand::random::<f64>() / 2.0)
 }
 
-fn cannot_connect(address: &DialAddress, source: io::Error) -> DialError {
+fn connect_failed_error(address: &DialAddress, source: io::Error) -> DialError {
     DialError::Connect { address: address.to_string(), source }
 }
 
@@ -365,12 +371,12 @@ fn explain(address: &DialAddress, error: io::Error) -> DialError {
         Some(TlsError::InvalidMessage(
             InvalidMessage::InvalidContentType | InvalidMessage::UnknownProtocolVersion,
         )) => DialError::NotTls { address },
-        Some(TlsError::InvalidCertificate(reason)) => untrusted(address, reason),
+        Some(TlsError::InvalidCertificate(reason)) => untrusted_certificate_error(address, reason),
         _ => DialError::Tls { address, source: error },
     }
 }
 
-fn untrusted(address: String, reason: &CertificateError) -> DialError {
+fn untrusted_certificate_error(address: String, reason: &CertificateError) -> DialError {
     match reason {
         CertificateError::NotValidYetContext { time, not_before } => {
             let when = format!("from {} on", words(*not_before));

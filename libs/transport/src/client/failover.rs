@@ -71,7 +71,7 @@ impl FailoverConnection {
     }
 
     fn say(&mut self, cx: &mut Context<'_>) {
-        if self.said.is_none() && self.dialer.has_several() {
+        if self.said.is_none() && self.dialer.has_multiple_addresses() {
             let now = Instant::now();
             self.said = Some(now);
             self.timer.as_mut().reset(now + self.patience);
@@ -96,7 +96,7 @@ impl FailoverConnection {
         for piece in pieces {
             let taken = &piece[..left.min(piece.len())];
             left -= taken.len();
-            waits |= self.questions.are_in(taken);
+            waits |= self.questions.completes_request_frame(taken);
         }
         // The send buffer has drained, so the peer is reading a long message over a slow link and
         // could not have responded yet. Restart the timer.
@@ -117,7 +117,7 @@ impl FailoverConnection {
     }
 
     /// Returns whether the coordinator is unresponsive. Call this when there is nothing to read.
-    fn poll_silent(&mut self, cx: &mut Context<'_>) -> bool {
+    fn poll_unresponsive(&mut self, cx: &mut Context<'_>) -> bool {
         if self.asking.is_none() {
             if self.said.is_none() || self.timer.as_mut().poll(cx).is_pending() {
                 return false;
@@ -150,7 +150,7 @@ impl AsyncRead for FailoverConnection {
                 self.hear();
                 Poll::Ready(read)
             }
-            Poll::Pending if self.poll_silent(cx) => {
+            Poll::Pending if self.poll_unresponsive(cx) => {
                 let silent = "the coordinator has fallen silent, and another one answers";
                 Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, silent)))
             }
@@ -166,7 +166,7 @@ impl AsyncWrite for FailoverConnection {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let now = std::time::Instant::now();
-        ready!(self.cork.poll_open(cx, bytes.len(), now));
+        ready!(self.cork.poll_write_allowed(cx, bytes.len(), now));
         let written = Pin::new(&mut self.stream).poll_write(cx, bytes);
         self.wrote([bytes], &written, cx);
         self.cork.note(written, now)
@@ -178,7 +178,7 @@ impl AsyncWrite for FailoverConnection {
     ) -> Poll<io::Result<usize>> {
         let bytes = slices.iter().map(|slice| slice.len()).sum();
         let now = std::time::Instant::now();
-        ready!(self.cork.poll_open(cx, bytes, now));
+        ready!(self.cork.poll_write_allowed(cx, bytes, now));
         let written = Pin::new(&mut self.stream).poll_write_vectored(cx, slices);
         self.wrote(slices.iter().map(|slice| &**slice), &written, cx);
         self.cork.note(written, now)
@@ -217,7 +217,7 @@ mod tests {
     /// A timeout that no expected event reaches, even on a slow machine.
     const LONG: Duration = Duration::from_secs(60);
 
-    fn first_question() -> Vec<u8> {
+    fn preface_and_ping() -> Vec<u8> {
         [PREFACE.to_vec(), ping()].concat()
     }
 
@@ -270,7 +270,7 @@ mod tests {
         // response.
         let (_stopped, address) = stopped().await;
         dialer.addresses.write().expect("no panic")[0] = address;
-        line.write_all(&first_question()).await.expect("the kernel takes it");
+        line.write_all(&preface_and_ping()).await.expect("the kernel takes it");
         let error = timeout(LONG, line.read_u8()).await.expect("it is given up").expect_err("cut");
         assert_eq!(error.kind(), io::ErrorKind::TimedOut, "{error}");
         let next = timeout(LONG, dialer.dial()).await.expect("no wait").expect("connected");
@@ -308,9 +308,9 @@ mod tests {
         let (dialled, conn) = tokio::join!(dialer.dial(), first.accept());
         let mut conn = conn.expect("accepted");
         let mut line = FailoverConnection::new(dialled.expect("connected"), dialer.clone());
-        line.write_all(&first_question()).await.expect("written");
+        line.write_all(&preface_and_ping()).await.expect("written");
         let answer = async {
-            conn.read_exact(&mut first_question()).await.expect("read");
+            conn.read_exact(&mut preface_and_ping()).await.expect("read");
             // The client has probed this coordinator with a new connection, which it accepted.
             first.accept().await.expect("accepted");
             conn.write_all(b"?").await.expect("written");

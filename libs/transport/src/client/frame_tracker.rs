@@ -36,7 +36,7 @@ impl Http2FrameTracker {
 
     /// Consumes the next written bytes. Returns whether they complete the header of a frame that
     /// expects a response: the start or end of a request, a ping or settings.
-    pub(super) fn are_in(&mut self, mut written: &[u8]) -> bool {
+    pub(super) fn completes_request_frame(&mut self, mut written: &[u8]) -> bool {
         let mut asks = false;
         while !written.is_empty() {
             let passed = self.rest.min(written.len());
@@ -104,12 +104,17 @@ mod tests {
         for piece in [1, 4, 9, 10, 1_000] {
             let mut questions = Http2FrameTracker::new();
             for (part, asks) in &parts {
-                let found = part.chunks(piece).filter(|bytes| questions.are_in(bytes)).count();
+                let found = part
+                    .chunks(piece)
+                    .filter(|bytes| questions.completes_request_frame(bytes))
+                    .count();
                 assert_eq!(found, usize::from(*asks), "{part:?} in pieces of {piece}");
             }
         }
         let mut questions = Http2FrameTracker::new();
-        assert!(!questions.are_in(&[PREFACE.to_vec(), report(), report()].concat()));
-        assert!(questions.are_in(&[report(), ping(), report()].concat()));
+        assert!(
+            !questions.completes_request_frame(&[PREFACE.to_vec(), report(), report()].concat())
+        );
+        assert!(questions.completes_request_frame(&[report(), ping(), report()].concat()));
     }
 }

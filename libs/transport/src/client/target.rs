@@ -172,7 +172,7 @@ impl ClusterTarget {
 
     /// Returns a lazy channel for many responses that are read slowly or not at all. Other streams
     /// on the connection stall only when `unread` streams have filled their windows.
-    pub fn lazy_for(&self, unread: u32) -> Channel {
+    pub fn lazy_for_slow_readers(&self, unread: u32) -> Channel {
         let window = limits::STREAM_WINDOW_BYTES.saturating_mul(unread).min(WINDOW_BYTES_MAX);
         endpoint()
             .initial_connection_window_size(window)
@@ -189,7 +189,7 @@ impl ClusterTarget {
 
     /// Returns a lazy channel for large responses that are not urgent. Its small flow-control
     /// windows keep a slow link from looking dead.
-    pub fn lazy_patient(&self) -> Channel {
+    pub fn lazy_for_bulk_transfers(&self) -> Channel {
         endpoint()
             .initial_stream_window_size(limits::SLOW_LINK_WINDOW_BYTES)
             .initial_connection_window_size(limits::SLOW_LINK_WINDOW_BYTES)

@@ -53,7 +53,7 @@ impl ListenerTlsConfigs {
         let open = match audience {
             Audience::Peers => None,
             Audience::UsersAndAgents => {
-                Some(builder_open(identity).map(with_protocols).map(Arc::new)?)
+                Some(config_without_client_auth(identity).map(with_protocols).map(Arc::new)?)
             }
         };
         Ok(Self { open, identified: Arc::new(with_protocols(identified)) })
@@ -79,7 +79,7 @@ fn builder() -> Result<rustls::ConfigBuilder<ServerConfig, rustls::WantsVerifier
         .map_err(TlsConfigError::Identity)
 }
 
-fn builder_open(identity: &TlsIdentity) -> Result<ServerConfig, TlsConfigError> {
+fn config_without_client_auth(identity: &TlsIdentity) -> Result<ServerConfig, TlsConfigError> {
     builder()?
         .with_no_client_auth()
         .with_single_cert(identity.chain.clone(), identity.key.clone_key())

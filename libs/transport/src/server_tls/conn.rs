@@ -18,7 +18,7 @@ use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tonic::transport::server::Connected;
 
 use super::fair_limiter::FairPermit;
-use super::verify::dates;
+use super::verify::certificate_validity_period;
 use crate::CertRole;
 use crate::cork::Cork;
 use crate::limits::{FIRST_BYTES, FIRST_BYTES_TIMEOUT};
@@ -91,7 +91,11 @@ impl TlsConn {
         let (identity, not_after_ms) = match stream.get_ref().1.peer_certificates() {
             Some([leaf, ..]) => {
                 let identity = identity_of(leaf, UnixTime::now())?;
-                (identity, dates(leaf).map(|(_, end)| end.as_secs().saturating_mul(1_000)))
+                (
+                    identity,
+                    certificate_validity_period(leaf)
+                        .map(|(_, end)| end.as_secs().saturating_mul(1_000)),
+                )
             }
             _ => (ClientIdentity::Anonymous, None),
         };
@@ -116,7 +120,7 @@ impl TlsConn {
     }
 
     /// Aborts the connection when `over` is cancelled.
-    pub(super) fn end_with(&mut self, over: CancellationToken) {
+    pub(super) fn abort_on_cancel(&mut self, over: CancellationToken) {
         self.over = Some(Box::pin(over.cancelled_owned()));
     }
 
@@ -134,7 +138,8 @@ fn identity_of(leaf: &CertificateDer<'_>, now: UnixTime) -> io::Result<ClientIde
     let parsed = ParsedCertificate::try_from(leaf)
         .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
     let fingerprint = Digest::of(&parsed.subject_public_key_info());
-    let (begin, end) = dates(leaf).ok_or_else(|| invalid("the certificate has no dates"))?;
+    let (begin, end) =
+        certificate_validity_period(leaf).ok_or_else(|| invalid("the certificate has no dates"))?;
     Ok(match role {
         CertRole::Peer(id) => ClientIdentity::Peer { id, fingerprint },
         CertRole::Agent(node) if now < begin || now > end => {
@@ -192,7 +197,7 @@ impl AsyncWrite for TlsConn {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let now = std::time::Instant::now();
-        ready!(self.cork.poll_open(cx, bytes.len(), now));
+        ready!(self.cork.poll_write_allowed(cx, bytes.len(), now));
         let written = Pin::new(&mut self.stream).poll_write(cx, bytes);
         self.cork.note(written, now)
     }
@@ -203,7 +208,7 @@ impl AsyncWrite for TlsConn {
     ) -> Poll<io::Result<usize>> {
         let bytes = slices.iter().map(|slice| slice.len()).sum();
         let now = std::time::Instant::now();
-        ready!(self.cork.poll_open(cx, bytes, now));
+        ready!(self.cork.poll_write_allowed(cx, bytes, now));
         let written = Pin::new(&mut self.stream).poll_write_vectored(cx, slices);
         self.cork.note(written, now)
     }

@@ -43,7 +43,7 @@ impl FairLimiter {
     /// Acquires a permit for a client at `ip`. Returns `None` if its address (its /64 for IPv6) has
     /// used its share, or no permits are free.
     pub fn enter(self: &Arc<Self>, ip: IpAddr) -> Option<FairPermit> {
-        self.enter_as(network_of(ip))
+        self.try_acquire_for_owner(network_of(ip))
     }
 }
 
@@ -57,7 +57,7 @@ impl<K: Eq + Hash + Clone> FairLimiter<K> {
 
     /// Acquires a permit for `owner`. Returns `None` if the owner has used its share, or no permits
     /// are free.
-    pub fn enter_as(self: &Arc<Self>, owner: K) -> Option<FairPermit<K>> {
+    pub fn try_acquire_for_owner(self: &Arc<Self>, owner: K) -> Option<FairPermit<K>> {
         let mut table = self.lock();
         let here = table.by_owner.get(&owner).copied().unwrap_or(0);
         if here >= self.share(self.max.saturating_sub(table.all)) {
@@ -119,8 +119,11 @@ mod tests {
     }
 
     /// Acquires as many permits as `owner` can get.
-    fn grab(crowd: &Arc<FairLimiter<usize>>, owner: usize) -> Vec<FairPermit<usize>> {
-        std::iter::from_fn(|| crowd.enter_as(owner)).collect()
+    fn acquire_all_permits(
+        crowd: &Arc<FairLimiter<usize>>,
+        owner: usize,
+    ) -> Vec<FairPermit<usize>> {
+        std::iter::from_fn(|| crowd.try_acquire_for_owner(owner)).collect()
     }
 
     #[test]
@@ -132,31 +135,32 @@ mod tests {
             let mut held = Vec::new();
             loop {
                 let before = held.len();
-                held.extend((0..loud).filter_map(|owner| crowd.enter_as(owner)));
+                held.extend((0..loud).filter_map(|owner| crowd.try_acquire_for_owner(owner)));
                 if held.len() == before {
                     break;
                 }
             }
             assert!(held.len() >= 128, "{loud} have only {}", held.len());
-            assert!(!grab(&crowd, CALM).is_empty(), "{loud} have all");
+            assert!(!acquire_all_permits(&crowd, CALM).is_empty(), "{loud} have all");
         }
         // Acquire sequentially, each owner taking as much as it can.
         let crowd = FairLimiter::new(128, 256);
-        let held: Vec<_> = (0..16).map(|owner| grab(&crowd, owner)).collect();
+        let held: Vec<_> = (0..16).map(|owner| acquire_all_permits(&crowd, owner)).collect();
         assert!(held.iter().all(|held| !held.is_empty()));
-        assert!(!grab(&crowd, CALM).is_empty());
+        assert!(!acquire_all_permits(&crowd, CALM).is_empty());
     }
 
     #[test]
     fn a39_late_owners_reach_fair_share_as_permits_are_released() {
         let crowd = FairLimiter::new(128, 256);
-        let (mut first, mut second) = (grab(&crowd, 1), grab(&crowd, 2));
+        let (mut first, mut second) =
+            (acquire_all_permits(&crowd, 1), acquire_all_permits(&crowd, 2));
         assert!(first.len() > 2 * second.len(), "{} and {}", first.len(), second.len());
         for _ in 0..256 {
             // Each finished transfer is immediately followed by another.
             first.pop();
-            first.extend(grab(&crowd, 1));
-            second.extend(grab(&crowd, 2));
+            first.extend(acquire_all_permits(&crowd, 1));
+            second.extend(acquire_all_permits(&crowd, 2));
         }
         assert!(first.len().abs_diff(second.len()) < 5, "{} and {}", first.len(), second.len());
     }

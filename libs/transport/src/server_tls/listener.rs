@@ -90,7 +90,7 @@ impl ListenerControl {
 
     /// Closes the open connections of roaming clients, which includes all peers. They may reconnect
     /// at once, with their current certificates.
-    pub fn end_roaming(&self) {
+    pub fn close_roaming_connections(&self) {
         let mut door = now(&self.roaming);
         if !door.is_cancelled() {
             std::mem::take(&mut *door).cancel();
@@ -100,7 +100,7 @@ impl ListenerControl {
     /// Sets whether to serve roaming clients: agents, and users who know several coordinators. If
     /// not, their open connections are closed and their handshakes rejected, so that they fail over
     /// to other addresses at once.
-    pub fn admit_roaming(&self, are_served: bool) {
+    pub fn set_serve_roaming_clients(&self, are_served: bool) {
         let mut door = now(&self.roaming);
         match (are_served, door.is_cancelled()) {
             (true, true) => *door = CancellationToken::new(),
@@ -189,7 +189,7 @@ async fn accept_loop(
         };
         let (stream, peer) = match accepted {
             Ok(accepted) => accepted,
-            Err(error) if is_of_one_connection(&error) => continue,
+            Err(error) if is_per_connection_error(&error) => continue,
             Err(error) => {
                 failed += 1;
                 if failed.is_power_of_two() {
@@ -240,7 +240,7 @@ impl AcceptQueue {
         let ip = conn.info().peer_addr.ip();
         if conn.info().identity == ClientIdentity::Anonymous {
             let Some(place) = self.crowd.enter(ip) else {
-                self.note_turned_away(ip);
+                self.record_rejected_connection(ip);
                 tokio::select! {
                     // Both branches close the connection.
                     () = slot.evicted.cancelled() => {}
@@ -257,7 +257,7 @@ impl AcceptQueue {
 
     /// Counts a rejection and logs the 1st, 2nd, 4th, 8th and so on, so that a connection flood
     /// does not flood the log.
-    fn note_turned_away(&self, ip: IpAddr) {
+    fn record_rejected_connection(&self, ip: IpAddr) {
         let count = self.turned_away.fetch_add(1, Ordering::Relaxed) + 1;
         if count.is_power_of_two() {
             tracing::warn!(%ip, count, "too many connections without a certificate; this one is sent away");
@@ -294,7 +294,7 @@ async fn handshake(
     let config = configs.for_name(hello.server_name());
     let mut conn = TlsConn::new(start.into_stream(config).await?, peer)?;
     if is_roaming {
-        conn.end_with(door.child_token());
+        conn.abort_on_cancel(door.child_token());
     }
     Ok(conn)
 }
@@ -305,14 +305,14 @@ async fn greeting(mut stream: TcpStream) -> io::Result<StartHandshake<TcpStream>
     stream.peek(&mut first).await?;
     // TLS starts with 0x16. An uppercase letter starts an HTTP method or the h2c preface.
     if first[0].is_ascii_uppercase() {
-        return Err(refuse_plain_http(&mut stream).await);
+        return Err(reject_plain_http(&mut stream).await);
     }
     LazyConfigAcceptor::new(Acceptor::default(), stream).await
 }
 
 /// Tells a plain HTTP client to use HTTPS. The request, which may contain a secret, is read and
 /// discarded.
-async fn refuse_plain_http(stream: &mut TcpStream) -> io::Error {
+async fn reject_plain_http(stream: &mut TcpStream) -> io::Error {
     let mut request = [0; 4_096];
     let told = async {
         // Unread bytes would turn the close into a TCP reset, and the response would be lost.
@@ -327,7 +327,7 @@ async fn refuse_plain_http(stream: &mut TcpStream) -> io::Error {
 }
 
 /// Returns whether an `accept` error affects only the connection being accepted.
-fn is_of_one_connection(error: &io::Error) -> bool {
+fn is_per_connection_error(error: &io::Error) -> bool {
     use io::ErrorKind::{ConnectionAborted, ConnectionRefused, ConnectionReset, Interrupted};
     matches!(error.kind(), ConnectionAborted | ConnectionRefused | ConnectionReset | Interrupted)
 }

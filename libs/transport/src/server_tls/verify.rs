@@ -70,7 +70,7 @@ impl ClientCertVerifier for RoleVerifier {
             )) if self.audience == Audience::UsersAndAgents => {
                 // Everything but the validity period must still hold, so verify again as of the
                 // certificate's last valid second.
-                let (_, end) = dates(end_entity)
+                let (_, end) = certificate_validity_period(end_entity)
                     .ok_or(Error::InvalidCertificate(CertificateError::BadEncoding))?;
                 self.chain.verify_client_cert(end_entity, intermediates, end)?
             }
@@ -110,7 +110,9 @@ impl ClientCertVerifier for RoleVerifier {
 }
 
 /// Returns the start and end of the certificate's validity period.
-pub(super) fn dates(certificate: &CertificateDer<'_>) -> Option<(UnixTime, UnixTime)> {
+pub(super) fn certificate_validity_period(
+    certificate: &CertificateDer<'_>,
+) -> Option<(UnixTime, UnixTime)> {
     let validity = CertValidity::of(certificate).ok()?;
     let at = |ms| UnixTime::since_unix_epoch(Duration::from_millis(ms));
     Some((at(validity.not_before_ms), at(validity.not_after_ms)))

@@ -136,12 +136,12 @@ async fn f18_clients_switch_coordinator_when_redirected() {
     });
     assert_eq!(who(channel.clone()).await.expect("answered"), "agent gpu-1");
     for reloader in [&group.reloader, &other.reloader] {
-        reloader.admit_roaming(false);
+        reloader.set_serve_roaming_clients(false);
     }
     let status = open.await.expect("no panic").expect_err("its connection ended");
     assert_eq!(classify(&status), RetryDecision::Retry { after: None }, "{status:?}");
     assert!(target.connect().await.is_err(), "neither takes agents");
-    other.reloader.admit_roaming(true);
+    other.reloader.set_serve_roaming_clients(true);
     let again = retry(Backoff::default(), || who(channel.clone())).await;
     assert_eq!(again.expect("the other one takes it"), "agent gpu-1");
     let trust = TrustAnchor::Ca(group.ca.certificate().clone());
@@ -150,7 +150,7 @@ async fn f18_clients_switch_coordinator_when_redirected() {
     assert_eq!(answers.expect("connected"), other.addr);
     let user = connect_user(&group.addresses(), trust.clone()).await.expect("he knows no other");
     assert_eq!(who(user).await.expect("answered"), "anonymous");
-    other.reloader.admit_roaming(false);
+    other.reloader.set_serve_roaming_clients(false);
     let user = connect_user(&addresses, trust).await.expect("there is no other");
     assert_eq!(who(user).await.expect("answered"), "anonymous");
 }

@@ -16,7 +16,7 @@ async fn f42_renewed_certificate_is_presented_by_all_target_clones() {
     assert_eq!(who(open.clone()).await.expect("answered"), "expired agent gpu-7");
 
     let request = expired.signing_request().expect("a request");
-    let signed = group.ca.sign_agent_for(
+    let signed = group.ca.sign_agent_with_lifetime(
         &request,
         expired.node(),
         SystemTime::now(),

@@ -96,7 +96,7 @@ impl CheckpointDir {
     pub(crate) fn begin(work: &Path, path: RelPath) -> io::Result<Self> {
         let mut shelf = Self::new(work, path, CheckpointIndex::default());
         let root = shelf.open().map_err(|error| io::Error::other(chain(&error)))?;
-        let folder = root.by_descriptor();
+        let folder = root.proc_fd_path();
         shelf.listen(&folder);
         for (step, meta) in entries(&folder)? {
             let version = CheckpointIdentity::of(&folder, &step, &meta);
@@ -146,7 +146,7 @@ impl CheckpointDir {
             }
             Err(error) => return Err(io::Error::other(chain(&error))),
         };
-        let folder = root.by_descriptor();
+        let folder = root.proc_fd_path();
         self.listen(&folder);
         let entries = entries(&folder)?;
         let mut ripe = Vec::new();
@@ -189,19 +189,19 @@ impl CheckpointDir {
     /// mix two checkpoints.
     pub(super) fn is_unchanged(&self, one: &CompletedCheckpoint) -> bool {
         let Ok(root) = self.open() else { return false };
-        let folder = root.by_descriptor();
+        let folder = root.proc_fd_path();
         let meta = folder.join(&one.step).symlink_metadata();
         meta.is_ok_and(|meta| one.version.is(&CheckpointIdentity::of(&folder, &one.step, &meta)))
     }
 
     /// Records a saved checkpoint, retaining the newest `keep` for reports.
-    pub(super) fn note_saved(
+    pub(super) fn record_saved_checkpoint(
         &mut self,
         one: &CompletedCheckpoint,
         saved: SavedCheckpoint,
         keep: usize,
     ) {
-        self.pass_over(one);
+        self.skip_checkpoint(one);
         let SavedCheckpoint { step, root, bytes, saved_ms } = saved;
         self.memory.saved.push(UploadedCheckpoint { step, root, bytes, saved_ms });
         let old = self.memory.saved.len().saturating_sub(keep);
@@ -209,19 +209,19 @@ impl CheckpointDir {
     }
 
     /// Marks a checkpoint as handled, so that it is not saved.
-    pub(super) fn pass_over(&mut self, one: &CompletedCheckpoint) {
+    pub(super) fn skip_checkpoint(&mut self, one: &CompletedCheckpoint) {
         self.moved.remove(&one.step);
         self.memory.known.insert(one.step.clone(), one.version);
     }
 
     /// Records that a checkpoint cannot be saved in its current form.
     pub(super) fn refuse(&mut self, one: &CompletedCheckpoint, why: &str) {
-        self.pass_over(one);
+        self.skip_checkpoint(one);
         self.refused = Some(format!("checkpoint `{}` was not saved: {why}", one.step));
     }
 
     /// Records why the directory cannot be scanned. Returns whether the reason has changed.
-    pub(super) fn refuse_all(&mut self, error: &io::Error) -> bool {
+    pub(super) fn record_scan_error(&mut self, error: &io::Error) -> bool {
         let why = Some(format!("checkpoints in `{}` were not saved: {error}", self.path));
         let is_new = self.refused != why;
         self.refused = why;
@@ -404,7 +404,7 @@ mod tests {
         let ripe = shelf.look().expect("a look");
         for one in &ripe {
             let saved = SavedCheckpoint { step: one.step.clone(), ..Default::default() };
-            shelf.note_saved(one, saved, 2);
+            shelf.record_saved_checkpoint(one, saved, 2);
         }
         ripe.into_iter().map(|one| one.step).collect()
     }
@@ -501,8 +501,8 @@ mod tests {
         std::os::unix::fs::symlink(&place.own, &way).expect("linked");
         let error = shelf.look().expect_err("it leads through a link");
         assert!(shelf.open().is_err());
-        assert!(shelf.refuse_all(&error));
-        assert!(!shelf.refuse_all(&error), "once is enough");
+        assert!(shelf.record_scan_error(&error));
+        assert!(!shelf.record_scan_error(&error), "once is enough");
         let said = shelf.complaint().expect("its author should know");
         assert!(said.contains("`work/ckpt`") && said.contains("link"), "{said}");
     }

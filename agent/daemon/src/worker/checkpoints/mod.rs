@@ -20,7 +20,7 @@ use pin::PinnedCheckpoint;
 use runyard_blobs::{RelPath, Uploader};
 use runyard_proto::agent::SavedCheckpoint;
 
-use super::publish::until_stored;
+use super::publish::retry_until_stored;
 use crate::fault::{WorkerFailure, blocking, chain};
 use crate::worker::{WorkerContext, WorkerHandle};
 
@@ -63,7 +63,7 @@ pub(super) async fn save_checkpoints(ctx: &Arc<WorkerContext>, job: &Arc<WorkerH
         Ok((shelf, Ok(ripe))) => (shelf, ripe),
         Ok((mut shelf, Err(error))) => {
             // The error may persist for the whole run, so log it only once.
-            if shelf.refuse_all(&error) {
+            if shelf.record_scan_error(&error) {
                 tracing::warn!(worker = %job.key, %error, "its checkpoints cannot be looked at");
             }
             *place = Some(shelf);
@@ -80,7 +80,7 @@ pub(super) async fn save_checkpoints(ctx: &Arc<WorkerContext>, job: &Arc<WorkerH
     for one in ripe.into_iter().skip(late) {
         match publish(ctx, job, &shelf, &one).await {
             Ok(saved) => {
-                shelf.note_saved(&one, saved, keep);
+                shelf.record_saved_checkpoint(&one, saved, keep);
                 shelf.remember(&job.folder(&ctx.paths));
                 let told = shelf.told();
                 ctx.outbox.update_soon(&job.key, |report| report.checkpoints = told);
@@ -91,7 +91,7 @@ pub(super) async fn save_checkpoints(ctx: &Arc<WorkerContext>, job: &Arc<WorkerH
                 tracing::warn!(worker = %job.key, step = one.step, reason = fault.reason, "checkpoint not saved");
                 match shelf.is_unchanged(&one) {
                     true => shelf.refuse(&one, &fault.reason),
-                    false => shelf.pass_over(&one),
+                    false => shelf.skip_checkpoint(&one),
                 }
             }
         }
@@ -139,10 +139,10 @@ async fn publish(
     let publish = async move |to: Uploader| {
         // A checkpoint that cannot be pinned is read in place. Its directory stays open during the
         // upload, so the path cannot be redirected.
-        let folder = place.unwrap_or_else(|| root.by_descriptor());
+        let folder = place.unwrap_or_else(|| root.proc_fd_path());
         to.publish_paths(&folder, &names).await
     };
-    let tree = until_stored(ctx, job, &what, publish).await?;
+    let tree = retry_until_stored(ctx, job, &what, publish).await?;
     if pinned.is_none() && !shelf.is_unchanged(one) {
         return Err(changed());
     }

@@ -30,7 +30,7 @@ impl PinnedCheckpoint {
             .below(&RelPath::default())
             .and_then(|root| scan_paths(root, std::slice::from_ref(step), ScanLimits::default()));
         let listing = listing.map_err(|error| WorkerFailure::failure(chain(&error)))?;
-        let folder = root.by_descriptor();
+        let folder = root.proc_fd_path();
         let place = own.join(PINNED);
         let ours = |error: std::io::Error| WorkerFailure::error(error.to_string());
         // Remove the leftovers of a crashed agent.

@@ -10,7 +10,7 @@ use runyard_runtime::workspace::Workspace;
 
 use super::CheckpointDir;
 use crate::fault::{WorkerFailure, blocking};
-use crate::worker::inputs::through_no_link;
+use crate::worker::inputs::reject_symlink_in_path;
 use crate::worker::prepare::{digest, downloader, refused};
 use crate::worker::{WorkerContext, WorkerHandle};
 
@@ -24,7 +24,7 @@ pub(in crate::worker) async fn restore(
     let bad =
         |error: &dyn std::fmt::Display| WorkerFailure::failure(format!("`checkpoint`: {error}"));
     let path = RelPath::parse(&rule.path).map_err(|error| bad(&error))?;
-    if through_no_link("", &path, &space.work()).is_err() {
+    if reject_symlink_in_path("", &path, &space.work()).is_err() {
         let words =
             format!("`{path}` leads through a link or a `mount:` input; give it another `path`");
         return Err(bad(&words));
@@ -32,7 +32,7 @@ pub(in crate::worker) async fn restore(
     let folder = space.work().join(path.as_str());
     if !rule.step.is_empty() {
         let what = format!("checkpoint {}", rule.step);
-        let laid = lay_down(ctx, job, &what, rule, &folder).await;
+        let laid = restore_checkpoint_files(ctx, job, &what, rule, &folder).await;
         if let Err(RestoreFailure { fault, is_lost: true }) = &laid {
             let why = fault.reason.clone();
             ctx.outbox.update_later(&job.key, |report| report.lost_checkpoint = why);
@@ -56,7 +56,7 @@ struct RestoreFailure {
     is_lost: bool,
 }
 
-async fn lay_down(
+async fn restore_checkpoint_files(
     ctx: &WorkerContext,
     job: &WorkerHandle,
     what: &str,

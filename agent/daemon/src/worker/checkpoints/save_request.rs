@@ -75,7 +75,9 @@ async fn ask(paths: &AgentPaths, job: &Arc<WorkerHandle>, why: SaveReason) -> us
     let Some(rule) = job.spec().checkpoints.clone() else { return 0 };
     let (shim, own) = (job.shim(paths), job.folder(paths));
     let told = blocking(move || {
-        let Some(shim) = shim.map_err(|error| WorkerFailure::caused(&error))? else { return Ok(0) };
+        let Some(shim) = shim.map_err(|error| WorkerFailure::with_cause_chain(&error))? else {
+            return Ok(0);
+        };
         let word = match why {
             SaveReason::ForItsPlace => "place",
             SaveReason::ByItsLimit => "limit",
@@ -83,7 +85,8 @@ async fn ask(paths: &AgentPaths, job: &Arc<WorkerHandle>, why: SaveReason) -> us
         // Write the file before signalling, since the stage may exit immediately.
         let note = own.join(ASKED);
         fs_err::write(&note, word).map_err(|error| WorkerFailure::error(error.to_string()))?;
-        let told = shim.notify(&rule.signal).map_err(|error| WorkerFailure::caused(&error))?;
+        let told =
+            shim.notify(&rule.signal).map_err(|error| WorkerFailure::with_cause_chain(&error))?;
         if told == 0 {
             let _ = std::fs::remove_file(&note);
         }

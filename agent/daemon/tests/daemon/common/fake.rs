@@ -300,7 +300,7 @@ impl Enrol for Fake {
 
 impl Fake {
     fn sign(&self, csr_der: &[u8], node: &NodeName, lifetime: Duration) -> JoinResponse {
-        let signed = self.ca.sign_agent_for(csr_der, node, SystemTime::now(), lifetime);
+        let signed = self.ca.sign_agent_with_lifetime(csr_der, node, SystemTime::now(), lifetime);
         JoinResponse {
             certificate_der: signed.expect("signed").certificate.to_vec().into(),
             ca_der: self.ca.certificate().to_vec().into(),

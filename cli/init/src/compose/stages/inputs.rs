@@ -60,7 +60,7 @@ impl PipelineComposer<'_> {
             match role(option, writes_model) {
                 OptionRole::Value if option.switch => switches.push(option.flag.clone()),
                 OptionRole::Value => self.parameter(script, option, &mut line),
-                OptionRole::Data => self.data_option(script, option, &mut line),
+                OptionRole::Data => self.pass_data_option(script, option, &mut line),
                 OptionRole::Path if option.required => self.parameter(script, option, &mut line),
                 OptionRole::Path if option.told => {
                     if let Some(PyValue::Text(path)) = &option.default {
@@ -112,7 +112,7 @@ impl PipelineComposer<'_> {
 
     /// Passes a data option. Inputs are placed where the script expects them, so its own default
     /// works if it has one.
-    fn data_option(
+    fn pass_data_option(
         &mut self,
         script: &Script,
         option: &ScriptOption,
@@ -158,10 +158,11 @@ impl PipelineComposer<'_> {
     pub(super) fn inputs(&mut self, script: &Script) {
         let data = &self.repository.data;
         let named: Vec<&DataPath> =
-            data.iter().filter(|data| script.speaks_of(&data.path)).collect();
+            data.iter().filter(|data| script.references_data_path(&data.path)).collect();
         let asks = script.options.iter().any(|option| role(option, false) == OptionRole::Data);
-        let anyone =
-            || self.repository.scripts().any(|s| data.iter().any(|d| s.speaks_of(&d.path)));
+        let anyone = || {
+            self.repository.scripts().any(|s| data.iter().any(|d| s.references_data_path(&d.path)))
+        };
         let inputs: Vec<DataPath> = match named.is_empty() {
             false => named.into_iter().cloned().collect(),
             true if asks || !anyone() => data.clone(),
@@ -196,7 +197,7 @@ impl PipelineComposer<'_> {
         }
         let mut names: BTreeSet<String> = made.into_iter().map(|(name, _)| name).collect();
         for data in inputs {
-            let name = yaml::new_name(&data.path, &mut names);
+            let name = yaml::allocate_unique_name(&data.path, &mut names);
             self.data(&name, &data);
         }
     }

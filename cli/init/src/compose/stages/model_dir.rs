@@ -55,7 +55,7 @@ impl PipelineComposer<'_> {
         let mut place =
             match script.options.iter().find(|option| role(option, true) == OptionRole::Out) {
                 Some(option) => by_option(script, option),
-                None => self.by_path(script),
+                None => self.infer_model_location_from_paths(script),
             };
         if by_hydra {
             // Otherwise Hydra may change into a timestamped directory, and the output would go
@@ -65,7 +65,7 @@ impl PipelineComposer<'_> {
         place
     }
 
-    fn by_path(&mut self, script: &Script) -> ModelLocation {
+    fn infer_model_location_from_paths(&mut self, script: &Script) -> ModelLocation {
         let is_model = |path: &&String| {
             path.rsplit_once('.').is_some_and(|(_, ending)| MODEL_ENDINGS.contains(&ending))
         };
@@ -132,7 +132,7 @@ impl PipelineComposer<'_> {
         // that is not a local file.
         let fits = is_relative(path)
             && (path.contains('/') || ends(&path))
-            && !self.repository.carries(path);
+            && !self.repository.snapshot_contains(path);
         fits.then(|| (path.to_owned(), eval.path.clone()))
     }
 

@@ -6,7 +6,7 @@ use super::ResultsFormat;
 use crate::options::ScriptOption;
 use crate::python::PyValue;
 use crate::repository::{Script, is_relative};
-use crate::role::{OptionRole, is_of_rows, role};
+use crate::role::{OptionRole, is_per_example_name, role};
 
 /// Where an evaluation writes its results, and in what format.
 #[derive(Debug, PartialEq, Eq)]
@@ -27,7 +27,7 @@ pub(super) fn handed(script: &Script, line: &mut ScriptCommandLine) -> ResultsLo
     // rows.
     let chosen = outs
         .iter()
-        .find(|option| is_of_rows(&option.name))
+        .find(|option| is_per_example_name(&option.name))
         .or_else(|| outs.iter().find(|option| default(option).is_some_and(has_rows)))
         .or(outs.first())
         .copied();
@@ -72,7 +72,7 @@ fn by_option(
     let inner = named(script).filter(|name| !name.contains('/'));
     let folder_word = ["dir", "folder", "outdir"].iter().any(|word| option.name.contains(word));
     let file = given.as_deref().is_some_and(is_file);
-    if let (false, Some(name)) = (file || is_of_rows(&option.name), &inner) {
+    if let (false, Some(name)) = (file || is_per_example_name(&option.name), &inner) {
         let folder = given.unwrap_or_else(|| "results".into());
         let folder = folder.trim_end_matches('/').to_owned();
         line.give(script, option, &folder);
@@ -127,7 +127,7 @@ fn has_rows(path: &str) -> bool {
 
 /// Picks the path whose name suggests per-example rows, or else the first.
 fn best<'a>(paths: impl Iterator<Item = &'a String> + Clone) -> Option<&'a String> {
-    paths.clone().find(|path| is_of_rows(path)).or_else(|| paths.clone().next())
+    paths.clone().find(|path| is_per_example_name(path)).or_else(|| paths.clone().next())
 }
 
 /// Finds a string literal that looks like a rows file and that the script does not read. This
@@ -136,7 +136,7 @@ fn named(script: &Script) -> Option<String> {
     let paths = script.literals.iter().map(|text| text.trim_start_matches("./"));
     let mut found = paths.filter(|path| {
         has_rows(path)
-            && is_of_rows(path)
+            && is_per_example_name(path)
             && is_relative(path)
             && !script.reads.iter().any(|read| read.trim_start_matches("./") == *path)
     });

@@ -15,7 +15,7 @@ use crate::commands::list::IndexedList;
 /// coordinator.
 pub(super) async fn list(dir: Option<&Path>, env: &CommandContext) -> Result<()> {
     if let Some(dir) = dir {
-        let folder = runyard_server::backups_of(dir);
+        let folder = runyard_server::resolve_backup_dir(dir);
         let found = runyard_server::list(&folder).map_err(super::explain)?;
         let items = found.into_iter().map(v1::BackupFile::from).collect();
         let empty = format!("No backups in {}.", folder.display());
@@ -140,7 +140,7 @@ impl Printable for BackupList {
                 Cell::new(one.runs),
                 Cell::new(one.index),
                 Cell::new(one.generation),
-                Cell::new(&one.file).or_below(Cell::new(name_of(&one.file))),
+                Cell::new(&one.file).with_short_form(Cell::new(name_of(&one.file))),
             ]);
         }
         table

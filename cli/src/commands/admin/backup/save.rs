@@ -53,7 +53,7 @@ pub(super) async fn save(file: &Path, env: &CommandContext) -> Result<BackupSumm
         tracing::info!(%status, "the backup was cut off; beginning anew");
     }
     to.sync_all().context(CliErrorKind::Failed, failed)?;
-    let summary = runyard_server::check_whole(&aside.0).map_err(super::explain)?;
+    let summary = runyard_server::verify_backup_file(&aside.0).map_err(super::explain)?;
     let folder = match file.parent() {
         Some(folder) if !folder.as_os_str().is_empty() => folder,
         _ => Path::new("."),

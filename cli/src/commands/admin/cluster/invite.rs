@@ -11,7 +11,7 @@ use serde_json::Value;
 /// already joined.
 pub(super) fn show(env: &CommandContext, made: &v1::AddPeerResponse) -> Result<()> {
     let commands = commands(made);
-    if env.printer.structured() {
+    if env.printer.is_structured_format() {
         let mut value = json_of("AddPeerResponse", made)?;
         value["commands"] = commands.iter().map(|line| Value::from(line.as_str())).collect();
         return env.printer.answer(&value);

@@ -207,7 +207,7 @@ fn role(peer: &v1::PeerView) -> Cell {
         (Some(by), "leaving" | "removed") => format!("replaced by {by}"),
         (Some(by), _) => format!("until {by} votes"),
     };
-    Cell::state_and(&peer.role, &more)
+    Cell::state_with_details(&peer.role, &more)
 }
 
 /// Returns a cell with the peer's first address, or with all of them in wide and raw output.

@@ -5,7 +5,7 @@ use runyard_errors::{CliError, Result};
 use runyard_proto::v1;
 use runyard_types::Label;
 
-use super::{check_there, known_by};
+use super::{check_node_has_keys, node_label_strings};
 
 /// Arguments of `runyard nodes label`.
 #[derive(Debug, clap::Args)]
@@ -19,8 +19,9 @@ pub(super) struct Args {
 
 /// Adds and removes a node's labels.
 pub(super) async fn run(args: Args, client: &Client, env: &CommandContext) -> Result<()> {
-    let request = labelling(args)?;
-    check_there(client, &request.name, "label", known_by, &request.remove).await?;
+    let request = build_label_request(args)?;
+    check_node_has_keys(client, &request.name, "label", node_label_strings, &request.remove)
+        .await?;
     let node = client
         .write(|client| {
             let (mut fleet, request) = (client.fleet(), request.clone());
@@ -28,10 +29,10 @@ pub(super) async fn run(args: Args, client: &Client, env: &CommandContext) -> Re
         })
         .await
         .map_err(super::unknown)?;
-    if env.printer.structured() {
+    if env.printer.is_structured_format() {
         env.printer.show(&crate::commands::inspect::describe::NodeView(node.clone()))?;
     }
-    env.printer.note(&match known_by(&node).as_slice() {
+    env.printer.note(&match node_label_strings(&node).as_slice() {
         [] => format!("{} has no label", node.name),
         labels => format!("{} is known by {}", node.name, labels.join(", ")),
     });
@@ -39,7 +40,7 @@ pub(super) async fn run(args: Args, client: &Client, env: &CommandContext) -> Re
     Ok(())
 }
 
-fn labelling(args: Args) -> Result<v1::LabelNodeRequest> {
+fn build_label_request(args: Args) -> Result<v1::LabelNodeRequest> {
     let mut request = v1::LabelNodeRequest { name: args.name, ..Default::default() };
     for text in args.labels {
         if let Some(key) = text.strip_suffix('-').filter(|key| !key.contains('=')) {
@@ -60,7 +61,8 @@ mod tests {
 
     #[test]
     fn node_labels_are_added_and_removed_with_kubectl_syntax() {
-        let of = |text: &str| labelling(Args { name: "n1".into(), labels: vec![text.into()] });
+        let of =
+            |text: &str| build_label_request(Args { name: "n1".into(), labels: vec![text.into()] });
         assert_eq!(of("disk=nvme").expect("it is one").add, ["disk=nvme"]);
         assert_eq!(of("site=a-").expect("it is one").add, ["site=a-"]);
         assert_eq!(of("disk-").expect("it is one").remove, ["disk"]);

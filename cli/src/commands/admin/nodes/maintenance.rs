@@ -112,7 +112,7 @@ async fn plan(client: &Client, env: &CommandContext, plan: MaintenanceArgs) -> R
         async move { fleet.plan_maintenance(request).await }
     });
     let planned = planned.await.map_err(super::unknown)?;
-    if env.printer.structured() {
+    if env.printer.is_structured_format() {
         env.printer.answer(&json_of("Maintenance", &planned)?)?;
     }
     let again = match planned.every_ms {

@@ -11,7 +11,7 @@ use runyard_output::{Cell, Column, Printable, Progress, RenderOptions, Table, js
 use runyard_proto::v1;
 use serde_json::Value;
 
-use crate::commands::host::agent::version_of;
+use crate::commands::host::agent::probe_binary_version;
 use crate::commands::value_parsers::parse_duration;
 
 /// Interval between polls while waiting for an upgrade.
@@ -154,7 +154,7 @@ async fn begin(
     let mut programs = Vec::new();
     for file in &files {
         let platform = platform(file)?;
-        let sent = client.send_program(file, &env.paths, &progress).await?;
+        let sent = client.upload_agent_binary(file, &env.paths, &progress).await?;
         programs.push(v1::AgentProgram { platform, root: sent.root, bytes: sent.bytes });
     }
     let (max_unavailable, max_unavailable_percent) = match begin.max_unavailable {
@@ -194,7 +194,7 @@ async fn version(files: &[PathBuf], said: Option<String>) -> Result<String> {
     let mut refused = None;
     for file in files {
         // Prefix `./`, because a bare file name would be looked up in `PATH`.
-        match version_of(&Path::new(".").join(file), file).await {
+        match probe_binary_version(&Path::new(".").join(file), file).await {
             Ok(version) => match said.filter(|said| *said != version) {
                 None => return Ok(version),
                 Some(said) => {

@@ -60,7 +60,7 @@ pub(super) async fn run(dir: PathBuf, grace: Duration) -> Result<ExitOutcome> {
                 let Some(code) = bury(agent) else { continue };
                 agent = None;
                 let has_worked = AgentProcessInfo::read(&dir).ok().flatten() != before;
-                if let Some(kind) = last_word(code, has_worked) {
+                if let Some(kind) = fatal_exit_kind(code, has_worked) {
                     return Ok(ExitOutcome::of(kind));
                 }
                 tracing::warn!(code, "the agent has ended; its workers run on, and another begins");
@@ -103,7 +103,7 @@ pub(super) async fn run(dir: PathBuf, grace: Duration) -> Result<ExitOutcome> {
 
 /// Called in the agent. Returns a token that is cancelled on SIGUSR1, the supervisor's signal that
 /// this host is going away.
-pub(super) fn leave_on_signal() -> Result<CancellationToken> {
+pub(super) fn drain_on_signal() -> Result<CancellationToken> {
     let mut told = listen(SignalKind::user_defined1())?;
     let leave = CancellationToken::new();
     let cancelled = leave.clone();
@@ -119,7 +119,7 @@ pub(super) fn leave_on_signal() -> Result<CancellationToken> {
 ///
 /// No exit is fatal once an agent has run, because its workers would die with the supervisor. The
 /// failure then comes from a new binary, and the old one may be restored.
-fn last_word(code: i32, has_worked: bool) -> Option<CliErrorKind> {
+fn fatal_exit_kind(code: i32, has_worked: bool) -> Option<CliErrorKind> {
     FINAL.into_iter().find(|kind| !has_worked && i32::from(kind.code()) == code)
 }
 
@@ -184,11 +184,11 @@ mod tests {
     fn agent_exit_is_fatal_only_for_usage_or_auth_error_at_startup() {
         let (usage, auth) =
             (i32::from(CliErrorKind::Usage.code()), i32::from(CliErrorKind::Auth.code()));
-        assert_eq!(last_word(usage, false), Some(CliErrorKind::Usage));
-        assert_eq!(last_word(auth, false), Some(CliErrorKind::Auth));
-        assert_eq!(last_word(i32::from(CliErrorKind::Conflict.code()), false), None);
+        assert_eq!(fatal_exit_kind(usage, false), Some(CliErrorKind::Usage));
+        assert_eq!(fatal_exit_kind(auth, false), Some(CliErrorKind::Auth));
+        assert_eq!(fatal_exit_kind(i32::from(CliErrorKind::Conflict.code()), false), None);
         for code in [usage, auth, 0, 128 + 9] {
-            assert_eq!(last_word(code, true), None, "{code}: its workers would end");
+            assert_eq!(fatal_exit_kind(code, true), None, "{code}: its workers would end");
         }
     }
 }

@@ -20,18 +20,18 @@ impl SystemdUnit {
         // This directory exists only if systemd is the service manager.
         let is_there = Path::new("/run/systemd/system").exists();
         let groups = fs_err::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
-        Self::in_groups(&groups).filter(|_| is_there)
+        Self::parse_proc_cgroup(&groups).filter(|_| is_there)
     }
 
     /// Parses `/proc/PID/cgroup`, using the cgroup v2 line or systemd's v1 hierarchy.
-    fn in_groups(text: &str) -> Option<Self> {
+    fn parse_proc_cgroup(text: &str) -> Option<Self> {
         text.lines().find_map(|line| {
             let named = || line.split_once(":name=systemd:").map(|(_, path)| path);
-            Self::in_group(line.strip_prefix("0::").or_else(named)?)
+            Self::parse_unit_cgroup_path(line.strip_prefix("0::").or_else(named)?)
         })
     }
 
-    fn in_group(path: &str) -> Option<Self> {
+    fn parse_unit_cgroup_path(path: &str) -> Option<Self> {
         // The agent may be in a leaf below its unit's cgroup.
         let name = path.rsplit('/').find(|part| part.ends_with(".service"))?;
         // A user's service manager is also a service, but never the agent's own.
@@ -63,7 +63,9 @@ mod tests {
 
     #[test]
     fn the_unit_of_a_process_is_found_by_its_control_group() {
-        let unit = |text: &str| SystemdUnit::in_groups(text).map(|unit| (unit.name, unit.is_users));
+        let unit = |text: &str| {
+            SystemdUnit::parse_proc_cgroup(text).map(|unit| (unit.name, unit.is_users))
+        };
         let agent = "runyard-agent.service".to_owned();
         assert_eq!(unit("0::/system.slice/runyard-agent.service\n"), Some((agent.clone(), false)));
         // A hybrid host has both cgroup versions but uses only one.

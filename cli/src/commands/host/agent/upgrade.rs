@@ -58,7 +58,7 @@ pub(super) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     let failed = upgraded.as_ref().err().map(CliError::to_single_line).unwrap_or_default();
     note(upgraded.is_ok(), failed)?;
     let UpgradeSummary { from, to, program } = upgraded?;
-    if env.printer.structured() {
+    if env.printer.is_structured_format() {
         env.printer.answer(&json!({ "from": from, "to": to, "program": program }))?;
     } else {
         env.printer.data(format!("{from} → {to}  {}\n", program.display()).as_bytes())?;
@@ -91,7 +91,7 @@ async fn upgrade(
     let program = BinaryPaths::new(&old.program);
     let version = program.bring(&file).await?;
     if let Some(expected) = expected.filter(|expected| *expected != version) {
-        program.forget_new();
+        program.remove_new_binary();
         let says = format!("`{}` is version {version}, not {expected}", file.display());
         return Err(
             CliError::failed(says).help("send the program again, or say which version it is")
@@ -108,7 +108,7 @@ async fn upgrade(
     if let Err(why) = came {
         return Err(go_back(dir, &old, &program, unit.as_ref(), &why, within).await);
     }
-    program.forget_old();
+    program.remove_old_binary();
     Ok(UpgradeSummary { from: old.version, to: version, program: old.program })
 }
 
@@ -128,7 +128,7 @@ fn alone(dir: &Path) -> Result<Flock<File>> {
 
 /// Runs `copy`, a copy of `original`, and returns its version. This also proves that it can run on
 /// this host.
-pub(crate) async fn version_of(copy: &Path, original: &Path) -> Result<String> {
+pub(crate) async fn probe_binary_version(copy: &Path, original: &Path) -> Result<String> {
     let failed = || format!("`{}` does not run on this host", original.display());
     let help = "is it a `runyard` for this kind of machine, and this system not too old for it?";
     let mut command = tokio::process::Command::new(copy);
@@ -232,10 +232,10 @@ impl BinaryPaths {
             fs_err::File::open(&self.new)?.sync_all()
         };
         let version = match copy() {
-            Ok(()) => version_of(&self.new, file).await,
-            Err(error) => Err(not_put(error)),
+            Ok(()) => probe_binary_version(&self.new, file).await,
+            Err(error) => Err(binary_install_error(error)),
         };
-        version.inspect_err(|_| self.forget_new())
+        version.inspect_err(|_| self.remove_new_binary())
     }
 
     /// Atomically replaces the binary with the staged copy, keeping a backup.
@@ -246,8 +246,8 @@ impl BinaryPaths {
             fs_err::rename(&self.new, &self.path)
         };
         put().map_err(|error| {
-            self.forget_new();
-            not_put(error)
+            self.remove_new_binary();
+            binary_install_error(error)
         })
     }
 
@@ -255,16 +255,16 @@ impl BinaryPaths {
         fs_err::rename(&self.old, &self.path)
     }
 
-    fn forget_old(&self) {
+    fn remove_old_binary(&self) {
         let _ = fs_err::remove_file(&self.old);
     }
 
-    fn forget_new(&self) {
+    fn remove_new_binary(&self) {
         let _ = fs_err::remove_file(&self.new);
     }
 }
 
-fn not_put(error: std::io::Error) -> CliError {
+fn binary_install_error(error: std::io::Error) -> CliError {
     CliError::failed("the new program can't be put in place; the agent goes on as it was")
         .because(error)
         .help("run this as the user who owns the program, as root usually")

@@ -107,7 +107,7 @@ impl DemoContext<'_> {
     }
 
     /// Prints the request statistics.
-    pub(super) fn show_tally(&self, tally: &TrafficStats) -> Result<()> {
+    pub(super) fn print_traffic_stats(&self, tally: &TrafficStats) -> Result<()> {
         let versions: Vec<String> =
             tally.versions.iter().map(|(version, n)| format!("{n} by version {version}")).collect();
         let state = if tally.answered == tally.sent { "ok" } else { "warn" };

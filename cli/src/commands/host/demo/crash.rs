@@ -26,7 +26,7 @@ fn candidate(line: &str) -> Option<(u32, u32)> {
 }
 
 /// Returns whether a log line shows that the search is at least a third complete.
-pub(super) fn is_in_the_middle(line: &str) -> bool {
+pub(super) fn is_search_one_third_done(line: &str) -> bool {
     candidate(line).is_some_and(|(number, of)| number * 3 >= of)
 }
 
@@ -90,8 +90,8 @@ mod tests {
     fn demo_search_progress_is_parsed_from_log_lines() {
         let line = "candidate 12/36: C=1 gamma=0.05 accuracy 0.9811, best 0.9822, 3.1 s";
         assert_eq!(candidate(line), Some((12, 36)));
-        assert!(is_in_the_middle(line));
-        assert!(!is_in_the_middle("candidate 11/36: C=1"));
-        assert!(!is_in_the_middle("training `search` on 898 examples"));
+        assert!(is_search_one_third_done(line));
+        assert!(!is_search_one_third_done("candidate 11/36: C=1"));
+        assert!(!is_search_one_third_done("training `search` on 898 examples"));
     }
 }

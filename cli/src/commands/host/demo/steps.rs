@@ -87,7 +87,7 @@ pub(super) async fn better(scene: &DemoContext<'_>) -> Result<StepSummary> {
         if let FollowerEvent::Line { stage, line } = &told
             && crash.is_none()
             && stage == "train"
-            && crash::is_in_the_middle(line)
+            && crash::is_search_one_third_done(line)
         {
             crash = Some(crash::crash(scene, line).await?);
         }
@@ -103,7 +103,7 @@ pub(super) async fn better(scene: &DemoContext<'_>) -> Result<StepSummary> {
     let traffic = traffic.ok_or_else(|| failed_expectation("the new model was not rolled out"))?;
     tokio::time::sleep(TRAILING_TRAFFIC).await;
     let tally = traffic.finish().await;
-    scene.show_tally(&tally)?;
+    scene.print_traffic_stats(&tally)?;
     ensure(tally.answered == tally.sent, || unanswered(&tally))?;
     ensure(tally.versions.contains_key("1") && tally.versions.contains_key("2"), || {
         format!("the answers came from {:?}, not from both versions", tally.versions.keys())
@@ -188,7 +188,7 @@ pub(super) async fn broken(scene: &DemoContext<'_>) -> Result<StepSummary> {
         "rolled_back",
         &format!("revision {}: {}", revision.number, plain(&revision.reason)),
     )?;
-    scene.show_tally(&tally)?;
+    scene.print_traffic_stats(&tally)?;
     let window = tally
         .error_first
         .zip(tally.error_last)

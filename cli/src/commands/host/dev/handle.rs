@@ -69,7 +69,7 @@ pub(crate) async fn nodes(client: &Client) -> Result<Vec<v1::Node>> {
 }
 
 /// Waits until `wanted` nodes are ready, and returns all nodes. Fails after the timeout `patience`.
-pub(crate) async fn nodes_ready(
+pub(crate) async fn wait_for_ready_nodes(
     client: &Client,
     wanted: usize,
     patience: std::time::Duration,

@@ -3,14 +3,14 @@
 use runyard_errors::Result;
 use runyard_output::{
     Cell, Column, Printable, RenderOptions, Table, Tone, age, bytes, cpus, glyph, json_of, minute,
-    percent, plain, wrapped,
+    percent, plain, wrap_text,
 };
 use runyard_proto::v1;
 use runyard_types::DurationMs;
 use serde_json::Value;
 
 use super::fields;
-use crate::commands::admin::nodes::known_by;
+use crate::commands::admin::nodes::node_label_strings;
 
 /// Printable details of one node.
 #[derive(Debug)]
@@ -104,8 +104,10 @@ impl Printable for NodeView {
                 // The cause and the remedy are listed below the table.
                 match (device.health.as_str(), device.warning.as_str()) {
                     ("" | "ok", "") => Cell::state("ok"),
-                    ("" | "ok", warning) => Cell::with_raw("! warn", warning).toned(Tone::Waiting),
-                    (ill, _) => Cell::with_raw("✗ ill", ill).toned(Tone::Bad),
+                    ("" | "ok", warning) => {
+                        Cell::with_raw("! warn", warning).with_tone(Tone::Waiting)
+                    }
+                    (ill, _) => Cell::with_raw("✗ ill", ill).with_tone(Tone::Bad),
                 },
                 match (device.held_by.as_str(), device.busy.as_str()) {
                     ("", "") => Cell::new(""),
@@ -183,7 +185,7 @@ impl Printable for NodeView {
                     speed => format!("{}/s, at the last try", bytes(speed)),
                 },
             ),
-            ("labels", known_by(node).join(" ")),
+            ("labels", node_label_strings(node).join(" ")),
             ("address", node.address.clone()),
             ("gateway", node.gateway.clone()),
             ("version", node.version.clone()),
@@ -193,7 +195,7 @@ impl Printable for NodeView {
             true => String::new(),
             false => {
                 let room = look.width.map_or(usize::MAX, |width| usize::from(width).max(40) - 4);
-                let line = |item: &String| wrapped(&plain(item), room).join("\n    ");
+                let line = |item: &String| wrap_text(&plain(item), room).join("\n    ");
                 let lines: String =
                     items.iter().map(|item| format!("  {}\n", line(item))).collect();
                 format!("\n{title}\n{lines}")

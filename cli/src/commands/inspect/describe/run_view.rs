@@ -3,8 +3,8 @@
 use runyard_client::RunTarget;
 use runyard_errors::{CliError, Result};
 use runyard_output::{
-    Cell, Column, Printable, RenderOptions, Table, bytes, count, duration, energy, glyph, json_of,
-    money, number, plain, time,
+    Cell, Column, Printable, RenderOptions, Table, bytes, count, duration, energy, format_money,
+    glyph, json_of, number, plain, time,
 };
 use runyard_proto::v1;
 use serde_json::{Value, json};
@@ -86,9 +86,9 @@ impl RunView {
     /// Formats the cost of the run's GPU time, in total and per stage. Returns `None` if no node
     /// has an hourly price.
     fn price(&self) -> Option<String> {
-        let all = money(&self.run.cost_micros)?;
+        let all = format_money(&self.run.cost_micros)?;
         let stage = |stage: &v1::Stage| {
-            Some(format!("{} {}", plain(&stage.name), money(&stage.cost_micros)?))
+            Some(format!("{} {}", plain(&stage.name), format_money(&stage.cost_micros)?))
         };
         let stages: Vec<String> = self.run.stages.iter().filter_map(stage).collect();
         // Omit the breakdown if it would only repeat the total of a whole run with one priced
@@ -278,7 +278,7 @@ impl Printable for RunView {
             let reason = if task.reason.is_empty() { &stage.reason } else { &task.reason };
             table.row([
                 Cell::new(format!("{name}{label}")),
-                Cell::state_and(&task.state, if task.cached { "cached" } else { "" }),
+                Cell::state_with_details(&task.state, if task.cached { "cached" } else { "" }),
                 Cell::duration(look, task.started_ms, task.ended_ms),
                 Cell::new(nodes.join(",")),
                 Cell::new(if task.attempts.is_empty() {
@@ -286,7 +286,7 @@ impl Printable for RunView {
                 } else {
                     task.attempts.len().to_string()
                 }),
-                Cell::new(reason).or_below(Cell::default()),
+                Cell::new(reason).with_short_form(Cell::default()),
                 Cell::new(&stage.kind),
                 Cell::new(&task.label),
                 Cell::new(stage.needs.join(",")),

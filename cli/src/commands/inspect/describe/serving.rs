@@ -76,7 +76,7 @@ impl Printable for ModelView {
 
 /// Describes the latest revision created by a run, if it failed or was rolled back. The serving
 /// revision does not show this, because it may have been restarted since.
-pub(crate) fn last_rollout(deployment: &v1::Deployment) -> Option<String> {
+pub(crate) fn describe_failed_rollout(deployment: &v1::Deployment) -> Option<String> {
     let mut newest_first = deployment.revisions.iter().rev();
     let newest = newest_first.find(|revision| !revision.run.is_empty())?;
     let word = match newest.state.as_str() {
@@ -157,7 +157,7 @@ impl Printable for DeploymentView {
                     number => format!("revision {number}"),
                 },
             ),
-            ("last rollout", last_rollout(deployment).unwrap_or_default()),
+            ("last rollout", describe_failed_rollout(deployment).unwrap_or_default()),
             ("addresses", deployment.addresses.join(", ")),
         ]);
         let mut replicas = String::new();
@@ -203,12 +203,12 @@ mod tests {
             ],
             ..Default::default()
         };
-        assert_eq!(last_rollout(&shown).as_deref(), Some("revision 2 failed"));
+        assert_eq!(describe_failed_rollout(&shown).as_deref(), Some("revision 2 failed"));
         let look = RenderOptions { now_ms: 0, wide: false, width: None, color: false };
         let text = DeploymentView(shown.clone()).text(&look).expect("text");
         assert!(text.contains("serving:      revision 3"), "{text}");
         shown.revisions.push(revision(4, "serving", "shop-3"));
-        assert_eq!(last_rollout(&shown), None);
+        assert_eq!(describe_failed_rollout(&shown), None);
         shown.serving_revision = 0;
         let text = DeploymentView(shown).text(&look).expect("text");
         assert!(text.contains("nothing"), "{text}");

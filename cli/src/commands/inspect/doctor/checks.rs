@@ -19,7 +19,7 @@ const SLOW: Duration = Duration::from_millis(500);
 pub(super) async fn all(env: &CommandContext) -> Vec<HostCheck> {
     // `dev` and `demo` need Python on this host.
     let mut checks = vec![git().await, diagnostics::python().await, diagnostics::open_files()];
-    if let Some(dir) = crate::commands::host::agent::own_dir() {
+    if let Some(dir) = crate::commands::host::agent::find_local_agent_dir() {
         checks.extend(diagnostics::look(&dir).await);
     }
     let connection = match env.connection() {

@@ -86,7 +86,7 @@ impl FleetSnapshot {
         columns.extend([
             Column::wide_if("CPUS", is_narrow),
             Column::wide_if("MEMORY", is_narrow),
-            Column::wide_if("STATE", self.nodes.iter().all(takes_all)),
+            Column::wide_if("STATE", self.nodes.iter().all(is_fully_schedulable)),
         ]);
         let mut table =
             Table::new(columns, "No nodes yet; `runyard agent --join TOKEN@HOST:PORT` adds one.");
@@ -166,8 +166,8 @@ impl FleetSnapshot {
                 Cell::new(work.devices),
                 match work.busy.is_empty() {
                     true => Cell::default(),
-                    false if busy < IDLE => Cell::new(percent(busy)).toned(Tone::Waiting),
-                    false => Cell::new(percent(busy)).toned(Tone::Active),
+                    false if busy < IDLE => Cell::new(percent(busy)).with_tone(Tone::Waiting),
+                    false => Cell::new(percent(busy)).with_tone(Tone::Active),
                 },
                 Cell::duration(look, since, 0),
                 Cell::new(by),
@@ -267,7 +267,7 @@ fn is_well(node: &v1::Node) -> bool {
 }
 
 /// Returns `true` if the node is healthy and schedulable, with no taints or warnings.
-fn takes_all(node: &v1::Node) -> bool {
+fn is_fully_schedulable(node: &v1::Node) -> bool {
     is_well(node) && node.taints.is_empty() && node.warning.is_empty()
 }
 
@@ -275,14 +275,14 @@ fn takes_all(node: &v1::Node) -> bool {
 fn state(node: &v1::Node) -> Cell {
     match (node.liveness.as_str(), node.eligibility.as_str(), node.health.as_str()) {
         ("ready", "open", "" | "ok") if !node.warning.is_empty() => {
-            Cell::new(format!("! {}", node.warning)).toned(Tone::Waiting)
+            Cell::new(format!("! {}", node.warning)).with_tone(Tone::Waiting)
         }
         ("ready", "open", "" | "ok") if !node.taints.is_empty() => {
-            Cell::state_and("tainted", &node.taints.join(", "))
+            Cell::state_with_details("tainted", &node.taints.join(", "))
         }
         ("ready", "open", "" | "ok") => Cell::state("ready"),
-        ("ready", "open", ill) => Cell::new(format!("✗ {ill}")).toned(Tone::Bad),
-        ("ready", eligibility, _) => Cell::state_and(eligibility, &node.reason),
+        ("ready", "open", ill) => Cell::new(format!("✗ {ill}")).with_tone(Tone::Bad),
+        ("ready", eligibility, _) => Cell::state_with_details(eligibility, &node.reason),
         (liveness, ..) => Cell::state(liveness),
     }
 }
@@ -292,20 +292,20 @@ fn state(node: &v1::Node) -> Cell {
 fn device(node: &v1::Node, device: &v1::Device) -> Cell {
     let busy = device.last.as_ref().and_then(|last| last.utilization_ratio);
     if is_ill(device) {
-        return Cell::new("✗ ill").toned(Tone::Bad);
+        return Cell::new("✗ ill").with_tone(Tone::Bad);
     }
     // The last sample of an unreachable node is stale.
     let busy = busy.filter(|_| node.liveness == "ready");
     match (device.held_by.is_empty(), device.busy.is_empty(), busy) {
-        (false, _, Some(busy)) if busy < IDLE => Cell::new(percent(busy)).toned(Tone::Waiting),
-        (false, _, Some(busy)) => Cell::new(percent(busy)).toned(Tone::Active),
-        (false, _, None) => Cell::new("held").toned(Tone::Muted),
-        (true, false, _) => Cell::new("other").toned(Tone::Held),
+        (false, _, Some(busy)) if busy < IDLE => Cell::new(percent(busy)).with_tone(Tone::Waiting),
+        (false, _, Some(busy)) => Cell::new(percent(busy)).with_tone(Tone::Active),
+        (false, _, None) => Cell::new("held").with_tone(Tone::Muted),
+        (true, false, _) => Cell::new("other").with_tone(Tone::Held),
         // Other reasons that keep work off the node appear in the `STATE` column.
         (true, true, _) if node.liveness == "ready" && node.eligibility == "open" => {
-            Cell::new("free").toned(Tone::Good)
+            Cell::new("free").with_tone(Tone::Good)
         }
-        (true, true, _) => Cell::new("–").toned(Tone::Muted),
+        (true, true, _) => Cell::new("–").with_tone(Tone::Muted),
     }
 }
 

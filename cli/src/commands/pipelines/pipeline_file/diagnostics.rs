@@ -46,11 +46,12 @@ pub(super) fn print(
             env.printer.data(format!("{list:#}\n").as_bytes())
         }
         DiagnosticFormat::Github => {
-            let lines: String = found.iter().map(|diagnostic| github(name, diagnostic)).collect();
+            let lines: String =
+                found.iter().map(|diagnostic| format_github_annotation(name, diagnostic)).collect();
             env.printer.data(lines.as_bytes())
         }
         DiagnosticFormat::Sarif => {
-            env.printer.data(format!("{:#}\n", sarif(name, found)).as_bytes())
+            env.printer.data(format!("{:#}\n", build_sarif_report(name, found)).as_bytes())
         }
     }
 }
@@ -118,7 +119,7 @@ fn harmless(text: &str) -> String {
 
 /// Formats a diagnostic as a GitHub workflow command:
 /// `::error file=…,line=…,col=…,title=…::message`.
-fn github(name: &str, diagnostic: &Diagnostic) -> String {
+fn format_github_annotation(name: &str, diagnostic: &Diagnostic) -> String {
     let level = match diagnostic.severity {
         Severity::Error => "error",
         Severity::Warning => "warning",
@@ -142,7 +143,7 @@ fn place(diagnostic: &Diagnostic) -> (u32, u32) {
     diagnostic.labels.first().map_or((1, 1), |label| (label.line, label.column))
 }
 
-fn sarif(name: &str, found: &[Diagnostic]) -> Value {
+fn build_sarif_report(name: &str, found: &[Diagnostic]) -> Value {
     let results: Vec<Value> = found
         .iter()
         .map(|diagnostic| {

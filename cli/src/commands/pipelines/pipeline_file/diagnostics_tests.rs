@@ -37,14 +37,14 @@ fn github_annotations_escape_message_and_file_name() {
     let mut diagnostic = found().remove(0);
     diagnostic.message = "50%\n::error::fake".into();
     diagnostic.help = None;
-    let line = github("a,b:c.yaml", &diagnostic);
+    let line = format_github_annotation("a,b:c.yaml", &diagnostic);
     assert!(line.starts_with("::error file=a%2Cb%3Ac.yaml,line=6,col=5,title=RY"), "{line}");
     assert!(line.ends_with("::50%25%0A::error::fake\n"), "{line}");
 }
 
 #[test]
 fn sarif_output_has_diagnostic_location() {
-    let value = sarif("runyard.yaml", &found());
+    let value = build_sarif_report("runyard.yaml", &found());
     let region = &value["runs"][0]["results"][0]["locations"][0]["physicalLocation"]["region"];
     assert_eq!(region["startLine"], 6);
 }

@@ -12,7 +12,7 @@ use super::RunSourceArgs;
 pub(super) fn pipeline(source: &RunSourceArgs, folder: &Path) -> Result<String> {
     let name = match &source.name {
         Some(name) => name.clone(),
-        None => folder_name(folder),
+        None => pipeline_name_for_dir(folder),
     };
     let mut stage = serde_json::Map::new();
     stage.insert("run".into(), json!(shell_line(&source.command)));
@@ -59,7 +59,7 @@ fn scalar(text: &str) -> Value {
 }
 
 /// Derives a valid pipeline name from a directory's name.
-pub(crate) fn folder_name(folder: &Path) -> String {
+pub(crate) fn pipeline_name_for_dir(folder: &Path) -> String {
     let name = folder.file_name().unwrap_or_default().to_string_lossy().to_ascii_lowercase();
     let tame: String = name
         .chars()
@@ -162,7 +162,7 @@ mod tests {
     fn unusual_directory_names_yield_valid_pipeline_names() {
         for (folder, name) in [("/", "run"), ("/a/..", "run"), ("/x/Été 2", "t--2"), ("/_", "run")]
         {
-            assert_eq!(folder_name(Path::new(folder)), name, "{folder}");
+            assert_eq!(pipeline_name_for_dir(Path::new(folder)), name, "{folder}");
         }
     }
 }

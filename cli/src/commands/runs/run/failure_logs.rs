@@ -38,7 +38,8 @@ pub(super) async fn collect(client: &Client, run: &v1::Run) -> Vec<FailureLogTai
     });
     let mut ends = Vec::new();
     for (_, task) in wrong.take(TASKS_MAX) {
-        if let Ok(Some(text)) = tokio::time::timeout(FETCH_TIMEOUT, end_of(client, &task.key)).await
+        if let Ok(Some(text)) =
+            tokio::time::timeout(FETCH_TIMEOUT, fetch_task_log_tail(client, &task.key)).await
         {
             ends.push(FailureLogTail { task: task.key.clone(), text });
         }
@@ -46,7 +47,7 @@ pub(super) async fn collect(client: &Client, run: &v1::Run) -> Vec<FailureLogTai
     ends
 }
 
-async fn end_of(client: &Client, task: &str) -> Option<String> {
+async fn fetch_task_log_tail(client: &Client, task: &str) -> Option<String> {
     let request =
         v1::LogsRequest { target: task.to_owned(), tail_lines: LINES, ..Default::default() };
     let mut logs = client.logs(request);

@@ -4,8 +4,8 @@
 use runyard_client::Client;
 use runyard_errors::{CliErrorKind, Result};
 use runyard_output::{
-    Printable, RenderOptions, Table, bytes, duration, escape_markdown as escape, glyph, json_of,
-    money, number,
+    Printable, RenderOptions, Table, bytes, duration, escape_markdown as escape, format_money,
+    glyph, json_of, number,
 };
 use runyard_proto::v1;
 use serde_json::{Value, json};
@@ -100,7 +100,8 @@ impl RunReport {
     fn cost(&self) -> String {
         let run = &self.run;
         let cached: Vec<_> = self.tasks().filter(|(_, task)| task.cached).collect();
-        let price = money(&run.cost_micros).map(|price| format!("{price}, ")).unwrap_or_default();
+        let price =
+            format_money(&run.cost_micros).map(|price| format!("{price}, ")).unwrap_or_default();
         let mut out = format!(
             "\n**Cost**: {price}{} of GPU time, {} of CPU time, {} by the clock.\n",
             duration(0, 1, run.device_ms + 1),

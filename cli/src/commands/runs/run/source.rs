@@ -96,7 +96,7 @@ pub(crate) struct RunSourceArgs {
 impl RunSourceArgs {
     /// Creates a source that runs `script` in its own stage with the given resources and the
     /// current directory's code.
-    pub(crate) fn of_script(name: &str, room: AdhocResourceArgs, script: String) -> Self {
+    pub(crate) fn for_adhoc_script(name: &str, room: AdhocResourceArgs, script: String) -> Self {
         let AdhocResourceArgs { gpus, cpus, memory, python, timeout: limit } = room;
         let (name, command) = (Some(name.to_owned()), vec![script]);
         Self { name, gpus, cpus, memory, python, limit, command, ..Self::default() }

@@ -21,10 +21,10 @@ pub(crate) async fn submission(
     file: &PipelineFile,
     source: &RunSourceArgs,
 ) -> Result<v1::SubmitRequest> {
-    let (mut request, wanted) = without_bytes(client, file, source).await?;
+    let (mut request, wanted) = build_request_without_files(client, file, source).await?;
     let folder = file.folder();
     quota_check::check(client, env, progress, &folder, &wanted).await?;
-    let snapshot = client.send_code(&folder, &env.paths, progress).await?;
+    let snapshot = client.upload_code_snapshot(&folder, &env.paths, progress).await?;
     let mut sent = snapshot.sent_bytes;
     for path in wanted {
         let input = client.send_input(&folder, &path, &env.paths, progress).await?;
@@ -57,7 +57,7 @@ pub(crate) async fn planned(
     file: &PipelineFile,
     source: &RunSourceArgs,
 ) -> Result<(v1::SubmitRequest, UploadEstimate)> {
-    let (mut request, wanted) = without_bytes(client, file, source).await?;
+    let (mut request, wanted) = build_request_without_files(client, file, source).await?;
     let folder = file.folder();
     let code = client.measure_code(&folder, &env.paths, progress).await?;
     let mut estimate = UploadEstimate::default();
@@ -92,7 +92,7 @@ pub(crate) async fn planned(
 
 /// Builds the parts of the request that need no code or input files, and returns them with the
 /// paths of the required `file:` inputs.
-async fn without_bytes(
+async fn build_request_without_files(
     client: &Client,
     file: &PipelineFile,
     source: &RunSourceArgs,
@@ -100,7 +100,7 @@ async fn without_bytes(
     let params = params(&file.pipeline, &source.params)?;
     let only_stages = select(&file.pipeline, source)?;
     let folder = file.folder();
-    let wanted = inputs(&file.pipeline, &with_lenders(&file.pipeline, &only_stages));
+    let wanted = inputs(&file.pipeline, &with_cached_upstream_stages(&file.pipeline, &only_stages));
     let request = v1::SubmitRequest {
         project: client.project.clone(),
         idempotency_key: new_key(),
@@ -132,7 +132,7 @@ fn inputs(pipeline: &Pipeline, only: &[String]) -> BTreeSet<String> {
 
 /// Returns the selected stages plus the upstream stages whose cached results they use. Looking up
 /// those results requires the upstream stages' inputs.
-fn with_lenders(pipeline: &Pipeline, only: &[String]) -> Vec<String> {
+fn with_cached_upstream_stages(pipeline: &Pipeline, only: &[String]) -> Vec<String> {
     let chosen = pipeline.stages.iter().map(|stage| &stage.name);
     let chosen = chosen.filter(|name| only.iter().any(|stage| stage == name.as_str())).cloned();
     let lenders = pipeline.lenders(&chosen.collect());

@@ -38,10 +38,10 @@ impl RaftTransport for Wire {
             while !download.is_whole() {
                 let is_there = download.arrived() >= download.mark().bytes / 2;
                 if half_way.take_if(|_| is_there).is_some_and(|half_way| half_way(own)) {
-                    return source.inlet().snapshot_sent(own, false);
+                    return source.inlet().report_snapshot_delivery(own, false);
                 }
                 let Ok(file) = source.snapshot_file(download.mark()) else {
-                    return source.inlet().snapshot_sent(own, false);
+                    return source.inlet().report_snapshot_delivery(own, false);
                 };
                 let piece = file.read(download.arrived(), 1_000).expect("read");
                 download.write(&piece).expect("written");

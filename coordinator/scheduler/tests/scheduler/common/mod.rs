@@ -23,7 +23,7 @@ use std::fmt::Write;
 use runyard_scheduler::{
     Availability, ClusterSnapshot, Demand, Device, Explanation, GpuQuota, Node, PassOptions,
     PreemptibleAttempt, PreemptionCost, SchedulingPlan, WorkerAllocation, WorkerPlacement,
-    ever_fits, explain, preempt, schedule,
+    check_ever_schedulable, explain, preempt, schedule,
 };
 use runyard_types::{
     Arch, AttemptKey, ByteSize, CpuMilli, DeviceMemory, DeviceVersions, GpuRequest, NodeName,
@@ -71,7 +71,7 @@ pub(crate) fn run(text: &str) -> String {
             ["fits", ref rest @ ..] => {
                 asked = true;
                 let demand = scenario.demand("fits-1/x", &Args::new(rest));
-                match ever_fits(&scenario.cluster, &demand.resources, demand.nodes) {
+                match check_ever_schedulable(&scenario.cluster, &demand.resources, demand.nodes) {
                     Ok(()) => scenario.out += "fits\n",
                     Err(never) => scenario.out += &format!("never: {never}\n"),
                 }

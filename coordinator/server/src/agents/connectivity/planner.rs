@@ -88,7 +88,7 @@ impl PathProbeResult {
     }
 
     /// Returns whether the path has failed, but not yet often enough to be reported.
-    fn is_in_doubt(&self) -> bool {
+    fn has_unconfirmed_failure(&self) -> bool {
         matches!(self.failures, Some(1..SURE))
     }
 
@@ -167,7 +167,7 @@ pub(super) fn due(
         }
         // Recheck suspect paths first: thousands of others may be due, and a failure should be
         // confirmed before a gang is placed there.
-        let may_wait = !found.is_some_and(PathProbeResult::is_in_doubt);
+        let may_wait = !found.is_some_and(PathProbeResult::has_unconfirmed_failure);
         Some((
             (may_wait, next),
             way,

@@ -65,7 +65,7 @@ struct LookupFailure {
 
 /// Returns the fingerprint that the subject has on every node that could run the stages, or a
 /// message for users that says why it is unknown.
-pub(super) async fn find_out(
+pub(super) async fn look_up_input_fingerprint(
     ctx: &InputLookupContext,
     question: &LookupQuery,
 ) -> Result<InputFingerprint, String> {
@@ -113,8 +113,8 @@ pub(super) async fn find_out(
     let digest = match refused {
         _ if found.shared => found.digest,
         Some(refused) if !refused.passing => return Err(refused.why),
-        // `on_all` retries the nodes that failed transiently.
-        _ => on_all(ctx, question, &first, found.digest).await?,
+        // `verify_digest_on_all_nodes` retries the nodes that failed transiently.
+        _ => verify_digest_on_all_nodes(ctx, question, &first, found.digest).await?,
     };
     let view = ctx.replicated.local_view();
     let arch = view.state.nodes.get(&first).and_then(|node| Arch::of_platform(&node.platform));
@@ -122,7 +122,7 @@ pub(super) async fn find_out(
 }
 
 /// Returns `digest` if all other candidate nodes find the same digest on their local disks.
-async fn on_all(
+async fn verify_digest_on_all_nodes(
     ctx: &InputLookupContext,
     question: &LookupQuery,
     first: &NodeName,
@@ -187,7 +187,7 @@ fn candidates(ctx: &InputLookupContext, demand: &Demand) -> BTreeMap<NodeName, A
             None => AgentAvailability::Awaited,
         }
     };
-    let nodes = could_run(&ctx.replicated.local_view().state, demand);
+    let nodes = feasible_nodes(&ctx.replicated.local_view().state, demand);
     let linked = nodes.into_iter().map(|node| {
         let link = link(&node);
         (node, link)
@@ -196,7 +196,7 @@ fn candidates(ctx: &InputLookupContext, demand: &Demand) -> BTreeMap<NodeName, A
 }
 
 /// Returns the nodes on which the scheduler would place a task with `demand` if they were idle.
-fn could_run(state: &State, demand: &Demand) -> Vec<NodeName> {
+fn feasible_nodes(state: &State, demand: &Demand) -> Vec<NodeName> {
     // Each worker of a gang reads from its own node, so consider nodes individually.
     let demand = Demand { nodes: 1, ..demand.clone() };
     let limits = PassOptions { reasons: false, ..PassOptions::default() };

@@ -365,13 +365,13 @@ async fn image_lookup_fails_over_to_another_node_if_registry_is_unreachable() {
     let task = scene.submit(IN_IMAGE).await;
     let request = asked(&mut first).await;
     assert_eq!(request.image, "docker.io/library/python:3.12");
-    scene.tell(refused_in_passing(request)).await;
+    scene.tell(transient_failure_report(request)).await;
     scene.answer(asked(&mut second).await, "the image").await;
     let task = scene.resolved(&task).await;
-    assert!(knows_its_image(&task), "{task:?}");
+    assert!(has_resolved_image(&task), "{task:?}");
 }
 
-fn refused_in_passing(request: SurveyRequest) -> SurveyReport {
+fn transient_failure_report(request: SurveyRequest) -> SurveyReport {
     SurveyReport {
         ticket: request.ticket,
         refused: "429 too many requests".into(),
@@ -380,7 +380,7 @@ fn refused_in_passing(request: SurveyRequest) -> SurveyReport {
     }
 }
 
-fn knows_its_image(task: &Task) -> bool {
+fn has_resolved_image(task: &Task) -> bool {
     let is_found = |source: &ResolvedSource| matches!(source, ResolvedSource::Image(image) if image.digest().is_some());
     task.inputs.iter().any(|input| is_found(&input.source))
 }
@@ -392,11 +392,11 @@ async fn local_image_lookup_retries_same_node_after_transient_error() {
     let mut second = scene.node("n2", true).await;
     scene.containers(&["n1", "n2"]).await;
     let task = scene.submit(&IN_IMAGE.replace("python:3.12", "localhost/own")).await;
-    scene.tell(refused_in_passing(asked(&mut first).await)).await;
+    scene.tell(transient_failure_report(asked(&mut first).await)).await;
     scene.tell(found(asked(&mut second).await, "a build")).await;
     scene.tell(found(asked(&mut first).await, "a build")).await;
     let task = scene.resolved(&task).await;
-    assert!(knows_its_image(&task), "{task:?}");
+    assert!(has_resolved_image(&task), "{task:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

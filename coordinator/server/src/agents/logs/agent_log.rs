@@ -9,7 +9,7 @@ use crate::agents::context::LogReaderContext;
 
 /// Sends the buffered log of a node's agent to `sink`. With `follow`, also streams new lines,
 /// across agent restarts. Returns `false` if the reader has disconnected.
-pub(crate) async fn follow_agent(
+pub(crate) async fn follow_agent_log(
     ctx: &LogReaderContext,
     node: &NodeName,
     since_ms: u64,

@@ -265,7 +265,7 @@ mod tests {
         })));
         then(&mut env, "n1".parse().expect("a name"));
         let mut stage =
-            TestServer::going_on(env.state, tempfile::tempdir().expect("a folder")).await;
+            TestServer::start_with_state(env.state, tempfile::tempdir().expect("a folder")).await;
         stage.ctx.live = Arc::new(LeaderSoftState::by(|| 0));
         let worker = WorkerKey { attempt, rank: 0 };
         (stage, LogPlan { worker, from: 0, since_ms: 0, follow: true })

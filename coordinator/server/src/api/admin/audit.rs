@@ -15,7 +15,7 @@ use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use crate::audit::shared_copies::beside_blobs;
+use crate::audit::shared_copies::audit_mirror_dir;
 use crate::audit::stream::{AuditEntryReceiver, WAITING_MAX, of_folder};
 use crate::cluster::raft_transport::PeerTransport;
 use crate::context::ServerContext;
@@ -42,7 +42,7 @@ pub(crate) fn serve(
     drop(task::spawn("audit-of-all", async move {
         let limit = request.limit as usize;
         let asked = others.into_iter().map(|(other, is_removed)| {
-            let (links, copy) = (&links, beside_blobs(&store, other));
+            let (links, copy) = (&links, audit_mirror_dir(&store, other));
             let request = AuditRequest { group: false, ..request.clone() };
             async move {
                 let silent = match is_removed {

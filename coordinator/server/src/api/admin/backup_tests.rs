@@ -8,7 +8,7 @@ use runyard_backup::{BackupError, RestoreCa, inspect, recover, restore, verify};
 use runyard_consensus::{ClusterId, OsDisk, PeerId, RaftConfig, salvage};
 use runyard_datadir::error::InitError;
 use runyard_datadir::{directory, init};
-use runyard_encryption::{EncryptionKey, open_secret};
+use runyard_encryption::{EncryptionKey, decrypt_secret};
 use runyard_proto::v1::fleet_server::Fleet as _;
 use runyard_proto::v1::{BackupRequest, SetSecretRequest};
 use runyard_replication::{PublishedState, RaftStateMachine};
@@ -44,7 +44,7 @@ async fn save_to(stage: &TestServer, path: &Path) {
 
 fn sealing_key(stage: &TestServer) -> String {
     let state = Arc::clone(&stage.ctx.replicated.local_view().state);
-    stage.ctx.group.sealing_key_of(&state).expect("it has it").expose()
+    stage.ctx.group.encryption_key_for_state(&state).expect("it has it").expose()
 }
 
 fn key_file(stage: &TestServer, path: PathBuf) -> PathBuf {
@@ -56,7 +56,7 @@ fn key_file(stage: &TestServer, path: PathBuf) -> PathBuf {
 /// Returns the state and generation that a data directory's log starts from.
 fn state_in(dir: &Path) -> (State, u64) {
     let (identity, _) = directory::load(dir).expect("a group");
-    let group = ClusterId(directory::group_number(&identity.group));
+    let group = ClusterId(directory::cluster_id_number(&identity.group));
     let settings = RaftConfig::new(directory::raft_dir(dir), group, PeerId(identity.peer));
     let machine = RaftStateMachine::new(PublishedState::new());
     let mut found = salvage(settings, Arc::new(OsDisk), machine).expect("it is whole");
@@ -147,7 +147,7 @@ async fn restored_backup_needs_only_the_newest_encryption_key() {
     stage.propose(Command::SetAuthorities(Box::new(command))).await;
     save_to(&stage, &at("before")).await;
     // The key has been rotated, but nothing has been re-encrypted yet.
-    let old = group.sealing_key_of(&state).expect("it has it");
+    let old = group.encryption_key_for_state(&state).expect("it has it");
     let (new, handed_on) = old.replaced(&group.id).expect("made");
     let (handed_on, authorities) = (Ciphertext(handed_on), Some(authorities));
     let command = SetEncryptionKey { number: 1, handed_on, authorities, principal: principal() };
@@ -161,7 +161,7 @@ async fn restored_backup_needs_only_the_newest_encryption_key() {
         restore(&at(file), &dir, RestoreCa::Sealed(&key)).expect("restored");
         let (state, _) = state_in(&dir);
         let ((project, name), secret) = state.secrets.first().expect("it came back");
-        let value = open_secret(&new, project, name, &secret.sealed);
+        let value = decrypt_secret(&new, project, name, &secret.sealed);
         assert_eq!(value.as_deref(), Some(b"hunter22".as_slice()), "{file}");
         let authorities = state.authorities.as_ref().expect("they came back");
         assert!(new.open(&group.id, &authorities.shown.key.0).is_some(), "{file}");
@@ -206,10 +206,10 @@ async fn legacy_data_directory_derives_encryption_key_from_cluster_ca() {
     let made = init::init(root.path()).expect("a group");
     let (_, ca) = directory::load(root.path()).expect("it loads");
     let own = directory::sealing_key(root.path(), &ca).expect("it has one");
-    assert_ne!(own, EncryptionKey::of_older_group(ca.key_der()), "a new group's is random");
+    assert_ne!(own, EncryptionKey::derive_legacy_key(ca.key_der()), "a new group's is random");
     fs_err::remove_file(&made.sealing_file).expect("removed");
     let older = directory::sealing_key(root.path(), &ca).expect("it gets one");
-    assert_eq!(older, EncryptionKey::of_older_group(ca.key_der()));
+    assert_eq!(older, EncryptionKey::derive_legacy_key(ca.key_der()));
     assert_eq!(directory::sealing_key(root.path(), &ca).expect("and keeps it"), older);
     runyard_transport::write_secret(&made.sealing_file, "nothing").expect("written");
     let damaged = directory::sealing_key(root.path(), &ca).expect_err("it is none");

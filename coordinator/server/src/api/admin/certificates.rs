@@ -16,7 +16,7 @@ use runyard_transport::ca::Ca;
 use runyard_types::TimestampMs;
 use tonic::{Request, Status};
 
-use crate::api::nodes::{no_node, node_name, view};
+use crate::api::nodes::{node_name, node_not_found_error, view};
 use crate::cluster::admin;
 use crate::cluster::certificates::{PeerCertificates, certificates};
 use crate::context::ServerContext;
@@ -67,7 +67,7 @@ pub(crate) async fn list(ctx: &ServerContext) -> Result<ListCertificatesResponse
 }
 
 fn authorities(ctx: &ServerContext, state: &State) -> Result<Arc<CaSet>, Status> {
-    ctx.group.authorities_of(state).map_err(|error| Status::internal(error.to_string()))
+    ctx.group.ca_set_for_state(state).map_err(|error| Status::internal(error.to_string()))
 }
 
 fn authority(ca: &Ca) -> Certificate {
@@ -168,7 +168,7 @@ impl CaRotation<'_> {
         }
         let state = self.ctx.replicated.local_view().state.clone();
         let new = authorities(self.ctx, &state)?;
-        self.wait_shown(&new.shown.pin().to_string()).await?;
+        self.wait_for_peers_to_present_ca(&new.shown.pin().to_string()).await?;
         let (revision, shown) = (revision(&state), self.seal(&state, &new.shown)?);
         self.set(&state, entity::CaBundle { revision, shown, next: None, last: None }).await
     }
@@ -229,7 +229,7 @@ impl CaRotation<'_> {
         )))
     }
 
-    async fn wait_shown(&self, new: &str) -> Result<(), Status> {
+    async fn wait_for_peers_to_present_ca(&self, new: &str) -> Result<(), Status> {
         let give_up = tokio::time::Instant::now() + ROLLOUT_TIMEOUT;
         loop {
             let is_new = |one: &PeerCertificates| {
@@ -276,7 +276,7 @@ pub(crate) async fn renew(
     }
     let name = node_name(name)?;
     let view = ctx.replicated.linearizable_view().await.map_err(status)?;
-    let node = view.state.nodes.get(&name).ok_or_else(|| no_node(&name))?;
+    let node = view.state.nodes.get(&name).ok_or_else(|| node_not_found_error(&name))?;
     let until_ms = view::node(ctx, &view.state, node).certificate_until_ms;
     let message = ToAgent { message: Some(to_agent::Message::Renew(RenewNow {})) };
     let session = ctx.live.wait_for_session(&name).await;

@@ -59,7 +59,7 @@ pub(crate) async fn cluster_status(
             wall_ms(),
         ),
         backups: Some(backups::schedule(&view.state)),
-        trouble: admin::no_majority(&ctx.replicated).unwrap_or_default(),
+        trouble: admin::quorum_loss_message(&ctx.replicated).unwrap_or_default(),
         authorities_der: group
             .authorities()
             .certificates()

@@ -16,7 +16,7 @@ use tonic::Status;
 use crate::api::users;
 use crate::auth::authentication::Principal;
 use crate::cluster::admin::peer_id;
-use crate::cluster::membership::want_two;
+use crate::cluster::membership::set_allow_two_voters;
 use crate::context::ServerContext;
 use crate::grpc_status::{refused, status};
 
@@ -29,14 +29,14 @@ fn host_of(address: &str) -> &str {
 }
 
 /// Returns the coordinator join tokens that are currently valid.
-fn open_tokens(state: &State) -> impl Iterator<Item = &Token> {
+fn valid_peer_join_tokens(state: &State) -> impl Iterator<Item = &Token> {
     let now = TimestampMs(wall_ms());
     let tokens = state.tokens.values().filter(|token| token.kind == TokenKind::PeerJoin);
     tokens.filter(move |token| token.why_over(now).is_none())
 }
 
 /// Returns the coordinator that the holder of `token` is to replace.
-fn place_of(state: &State, token: &Token) -> Option<u64> {
+fn peer_replaced_by_token(state: &State, token: &Token) -> Option<u64> {
     let waits = |peer: &Peer| peer.replacement.as_ref().is_some_and(|it| it.token == token.id);
     state.peers.iter().find(|(_, peer)| waits(peer)).map(|(id, _)| *id)
 }
@@ -46,9 +46,11 @@ pub(super) fn awaited(state: &State) -> Vec<AwaitedPeer> {
     let shown = |token: &Token| AwaitedPeer {
         host: token.name.clone(),
         until_ms: token.expires_at.map_or(0, |at| at.0),
-        replaces: place_of(state, token).map(|id| format!("{id:016x}")).unwrap_or_default(),
+        replaces: peer_replaced_by_token(state, token)
+            .map(|id| format!("{id:016x}"))
+            .unwrap_or_default(),
     };
-    open_tokens(state).map(shown).collect()
+    valid_peer_join_tokens(state).map(shown).collect()
 }
 
 /// Invites an additional coordinator.
@@ -57,8 +59,8 @@ pub(crate) async fn add(
     principal: Principal,
     request: AddPeerRequest,
 ) -> Result<AddPeerResponse, Status> {
-    check_shares(ctx)?;
-    want_two(&ctx.cluster_context(), request.two, &principal.name).await?;
+    check_uses_shared_blob_dir(ctx)?;
+    set_allow_two_voters(&ctx.cluster_context(), request.two, &principal.name).await?;
     let host = request.host.trim().to_owned();
     let view = ctx.replicated.linearizable_view().await.map_err(status)?;
     let is_there = |peer: &&Peer| {
@@ -70,8 +72,10 @@ pub(crate) async fn add(
     }
     // Revoke only earlier tokens for the same host. Tokens without a host may be meant for
     // different coordinators.
-    let before = open_tokens(&view.state).filter(|token| {
-        !host.is_empty() && token.name == host && place_of(&view.state, token).is_none()
+    let before = valid_peer_join_tokens(&view.state).filter(|token| {
+        !host.is_empty()
+            && token.name == host
+            && peer_replaced_by_token(&view.state, token).is_none()
     });
     let before: Vec<String> = before.map(|token| token.id.clone()).collect();
     invite(ctx, &principal, host, before).await
@@ -83,7 +87,7 @@ pub(crate) async fn replace(
     principal: Principal,
     request: ReplacePeerRequest,
 ) -> Result<AddPeerResponse, Status> {
-    check_shares(ctx)?;
+    check_uses_shared_blob_dir(ctx)?;
     let peer = peer_id(&request.id)?;
     let view = ctx.replicated.linearizable_view().await.map_err(status)?;
     let known = view.state.peers.get(&peer).ok_or_else(|| {
@@ -111,8 +115,8 @@ pub(crate) async fn replace(
         "" => known.addresses.first().map_or("", |address| host_of(address)),
         host => host,
     };
-    let before =
-        open_tokens(&view.state).filter(|token| place_of(&view.state, token) == Some(peer));
+    let before = valid_peer_join_tokens(&view.state)
+        .filter(|token| peer_replaced_by_token(&view.state, token) == Some(peer));
     let before: Vec<String> = before.map(|token| token.id.clone()).collect();
     let made = invite(ctx, &principal, host.to_owned(), before).await?;
     if let Err(denied) = ctx.replicated.propose(command(made.id.clone())).await {
@@ -128,7 +132,7 @@ pub(crate) async fn replace(
 
 /// Checks that this coordinator uses a shared blob directory. Multiple coordinators cannot use
 /// local disks.
-fn check_shares(ctx: &ServerContext) -> Result<(), Status> {
+fn check_uses_shared_blob_dir(ctx: &ServerContext) -> Result<(), Status> {
     match ctx.links {
         Some(_) => Ok(()),
         None => Err(Status::failed_precondition(

@@ -12,7 +12,7 @@ use tonic::Status;
 
 use crate::auth::authentication::Principal;
 use crate::context::ServerContext;
-use crate::controllers::reencrypt::reencrypt_all;
+use crate::controllers::reencrypt::reencrypt_next_batch;
 use crate::grpc_status::{internal, status};
 use crate::proposals::propose_idempotent;
 
@@ -22,7 +22,7 @@ pub(crate) async fn rotate(
 ) -> Result<RotateSealingKeyResponse, Status> {
     let view = ctx.replicated.linearizable_view().await.map_err(status)?;
     let group = &ctx.group;
-    let now = group.sealing_key_of(&view.state).map_err(|error| internal(&error))?;
+    let now = group.encryption_key_for_state(&view.state).map_err(|error| internal(&error))?;
     let (next, handed_on) = now.replaced(&group.id).map_err(|error| internal(&error))?;
     let known = view.state.authorities.as_deref();
     let authorities = known.map(|known| reencrypt(known, &group.id, &now, &next)).transpose()?;
@@ -36,11 +36,11 @@ pub(crate) async fn rotate(
         .await?;
     // Re-encrypt everything before responding: the client takes a backup next, and the old key must
     // not decrypt any of it.
-    while reencrypt_all(&ctx.controller_context()).await? {}
+    while reencrypt_next_batch(&ctx.controller_context()).await? {}
     // Read the key from the state, so that a retry returns the same key as the first response. This
     // also persists the key on this coordinator's disk.
     let key = group
-        .sealing_key_of(&ctx.replicated.local_view().state)
+        .encryption_key_for_state(&ctx.replicated.local_view().state)
         .map_err(|error| internal(&error))?;
     Ok(RotateSealingKeyResponse { key: key.id() })
 }
@@ -48,7 +48,7 @@ pub(crate) async fn rotate(
 #[cfg(test)]
 mod tests {
     use futures::StreamExt as _;
-    use runyard_encryption::{EncryptionKey, open_secret};
+    use runyard_encryption::{EncryptionKey, decrypt_secret};
     use runyard_leader::requeue::Requeue;
     use runyard_proto::v1::fleet_server::Fleet as _;
     use runyard_proto::v1::{BackupRequest, RotateSealingKeyRequest, SetSecretRequest};
@@ -78,7 +78,7 @@ mod tests {
     fn opened(stage: &TestServer, key: &EncryptionKey) -> Vec<Option<String>> {
         let view = stage.ctx.replicated.local_view();
         let open = view.state.secrets.iter().map(|((project, name), secret)| {
-            let value = open_secret(key, project, name, &secret.sealed)?;
+            let value = decrypt_secret(key, project, name, &secret.sealed)?;
             String::from_utf8(value).ok()
         });
         open.collect()
@@ -88,8 +88,11 @@ mod tests {
     async fn old_key_cannot_decrypt_backup_taken_after_rotation() {
         let (stage, service) = stage().await;
         let group = &stage.ctx.group;
-        let key =
-            || group.sealing_key_of(&stage.ctx.replicated.local_view().state).expect("it has it");
+        let key = || {
+            group
+                .encryption_key_for_state(&stage.ctx.replicated.local_view().state)
+                .expect("it has it")
+        };
         // More secrets than one re-encryption batch holds.
         let count = AT_ONCE + 3;
         for number in 0..count {
@@ -114,7 +117,7 @@ mod tests {
         let state = stage.ctx.replicated.local_view().state.clone();
         let known = state.authorities.as_deref().expect("they are there");
         assert_eq!(old.open(&group.id, &known.shown.key.0), None);
-        let held = group.authorities_of(&state).expect("they open");
+        let held = group.ca_set_for_state(&state).expect("they open");
         assert_eq!(held.shown.pin(), group.authorities().shown.pin());
 
         // The wrapped new key, which the old key decrypts, is in the state but not in backups.
@@ -139,15 +142,16 @@ mod tests {
         let (stage, service) = stage().await;
         let group = &stage.ctx.group;
         for number in 1..=8 {
-            let old =
-                group.sealing_key_of(&stage.ctx.replicated.local_view().state).expect("it has it");
+            let old = group
+                .encryption_key_for_state(&stage.ctx.replicated.local_view().state)
+                .expect("it has it");
             let (_, handed_on) = old.replaced(&group.id).expect("made");
             let (handed_on, principal) = (Ciphertext(handed_on), "ada".to_owned());
             let command = SetEncryptionKey { number, handed_on, authorities: None, principal };
             // The rotation is in flight while the secret is being encrypted.
             let replaced = stage.propose(Command::SetSealingKey(Box::new(command)));
             tokio::join!(replaced, set(&stage, &service, "KEY", "hunter22"));
-            assert_eq!(stage.ctx.replicated.local_view().state.sealed_before().count(), 0);
+            assert_eq!(stage.ctx.replicated.local_view().state.secrets_with_old_key().count(), 0);
         }
     }
 
@@ -159,7 +163,7 @@ mod tests {
         let old = stage
             .ctx
             .group
-            .sealing_key_of(&stage.ctx.replicated.local_view().state)
+            .encryption_key_for_state(&stage.ctx.replicated.local_view().state)
             .expect("it has it");
         let (new, handed_on) = old.replaced(&stage.ctx.group.id).expect("made");
         let (handed_on, principal) = (Ciphertext(handed_on), "ada".to_owned());

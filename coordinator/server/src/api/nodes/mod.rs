@@ -28,7 +28,7 @@ pub(super) fn node_name(text: &str) -> Result<NodeName, Status> {
     NodeName::new(text).map_err(|error| Status::invalid_argument(error.to_string()))
 }
 
-pub(super) fn no_node(name: &NodeName) -> Status {
+pub(super) fn node_not_found_error(name: &NodeName) -> Status {
     Status::not_found(format!("there is no node `{name}`; `runyard nodes ls` lists them"))
 }
 
@@ -73,7 +73,7 @@ pub(super) async fn get(
     let grants = authentication::user(&ctx.replicated, &request)?.grants;
     let name = node_name(&request.get_ref().name)?;
     let view = ctx.replicated.linearizable_view().await.map_err(status)?;
-    let node = view.state.nodes.get(&name).ok_or_else(|| no_node(&name))?;
+    let node = view.state.nodes.get(&name).ok_or_else(|| node_not_found_error(&name))?;
     Ok(seen(ctx, &view.state, node, &grants))
 }
 
@@ -108,7 +108,7 @@ pub(super) async fn set_eligibility(
     };
     propose_idempotent(&ctx.replicated, key, command).await?;
     let view = ctx.replicated.local_view();
-    let node = view.state.nodes.get(&name).ok_or_else(|| no_node(&name))?;
+    let node = view.state.nodes.get(&name).ok_or_else(|| node_not_found_error(&name))?;
     Ok(view::node(ctx, &view.state, node))
 }
 
@@ -124,7 +124,7 @@ pub(super) async fn taint(
     let command = TaintNode { node: name.clone(), add, remove, principal };
     propose_idempotent(&ctx.replicated, key, Command::TaintNode(command)).await?;
     let view = ctx.replicated.local_view();
-    let node = view.state.nodes.get(&name).ok_or_else(|| no_node(&name))?;
+    let node = view.state.nodes.get(&name).ok_or_else(|| node_not_found_error(&name))?;
     Ok(view::node(ctx, &view.state, node))
 }
 
@@ -140,7 +140,7 @@ pub(super) async fn label(
     let command = LabelNode { node: name.clone(), add, remove, principal };
     propose_idempotent(&ctx.replicated, key, Command::LabelNode(command)).await?;
     let view = ctx.replicated.local_view();
-    let node = view.state.nodes.get(&name).ok_or_else(|| no_node(&name))?;
+    let node = view.state.nodes.get(&name).ok_or_else(|| node_not_found_error(&name))?;
     Ok(view::node(ctx, &view.state, node))
 }
 
@@ -169,7 +169,7 @@ pub(super) async fn stop_orphan(
     let name = node_name(&request.node)?;
     if !already_applied(&ctx.replicated, principal.key).await? {
         let view = ctx.replicated.linearizable_view().await.map_err(status)?;
-        let node = view.state.nodes.get(&name).ok_or_else(|| no_node(&name))?;
+        let node = view.state.nodes.get(&name).ok_or_else(|| node_not_found_error(&name))?;
         let listed = node.orphans.keys().find(|key| view::worker_name(key) == request.worker);
         let worker = listed.cloned().ok_or_else(|| {
             Status::not_found(format!(
@@ -182,7 +182,7 @@ pub(super) async fn stop_orphan(
         propose_idempotent(&ctx.replicated, principal.key, Command::StopOrphan(command)).await?;
     }
     let view = ctx.replicated.local_view();
-    let node = view.state.nodes.get(&name).ok_or_else(|| no_node(&name))?;
+    let node = view.state.nodes.get(&name).ok_or_else(|| node_not_found_error(&name))?;
     Ok(view::node(ctx, &view.state, node))
 }
 
@@ -195,7 +195,7 @@ pub(super) async fn check(
     let name = node_name(&request.get_ref().name)?;
     let view = ctx.replicated.linearizable_view().await.map_err(status)?;
     if !view.state.nodes.contains_key(&name) {
-        return Err(no_node(&name));
+        return Err(node_not_found_error(&name));
     }
     let items = diagnostics::ask(ctx, &name).await?;
     Ok(CheckNodeResponse { items })
@@ -210,7 +210,7 @@ pub(super) async fn cache(
     let name = node_name(&request.name)?;
     let view = ctx.replicated.linearizable_view().await.map_err(status)?;
     if !view.state.nodes.contains_key(&name) {
-        return Err(no_node(&name));
+        return Err(node_not_found_error(&name));
     }
     cache::ask(ctx, &name, request.prune).await
 }

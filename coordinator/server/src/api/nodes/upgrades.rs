@@ -11,7 +11,7 @@ use runyard_state::{BeginUpgrade, Command, ControlUpgrade, State, UpgradeAction}
 use runyard_types::{Digest, DurationMs, NodeName, ProjectName};
 use tonic::Status;
 
-use super::{no_node, node_name};
+use super::{node_name, node_not_found_error};
 use crate::auth::authentication::Principal;
 use crate::context::ServerContext;
 use crate::grpc_status::{self, status};
@@ -106,7 +106,7 @@ async fn programs(
 fn select(state: &State, request: &UpgradeNodesRequest) -> Result<Vec<NodeName>, Status> {
     let named = request.nodes.iter().map(|name| {
         let name = node_name(name)?;
-        state.nodes.get(&name).ok_or_else(|| no_node(&name))
+        state.nodes.get(&name).ok_or_else(|| node_not_found_error(&name))
     });
     let all = match request.nodes.is_empty() {
         true => state.nodes.values().collect::<Vec<_>>(),

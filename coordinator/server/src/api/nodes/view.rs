@@ -41,7 +41,8 @@ pub(crate) fn node(ctx: &ServerContext, state: &State, node: &Node) -> v1::Node 
         .collect();
     // If a maintenance window has closed the node, show when it ends.
     let maintained = state.maintained(node);
-    let until = maintained.filter(|_| state.is_maintained(node)).map(|(_, until)| until);
+    let until =
+        maintained.filter(|_| state.is_draining_for_maintenance(node)).map(|(_, until)| until);
     let reason = match until {
         Some(until) => format!("{}, until {}", node.reason, minute(until)),
         None => node.reason.clone(),

@@ -51,7 +51,7 @@ pub(super) async fn events(
         changes.mark_unchanged();
         let view = ctx.replicated.local_view();
         let (index, floor) = (view.index, view.state.events_floor);
-        let grants = authentication::grants_now(&view.state, &token);
+        let grants = authentication::current_token_grants(&view.state, &token);
         let here = view.state.events.range(next..).take(BATCH);
         let here: Vec<_> = here.map(|(number, event)| (*number, Arc::clone(event))).collect();
         // Drop the view before sending. Otherwise each stalled client would keep a whole state in
@@ -131,7 +131,8 @@ async fn last(
     request: &EventsRequest,
 ) -> EventNumber {
     let (view, limit) = (ctx.replicated.local_view(), request.limit as usize);
-    let (floor, grants) = (view.state.events_floor, authentication::grants_now(&view.state, token));
+    let (floor, grants) =
+        (view.state.events_floor, authentication::current_token_grants(&view.state, token));
     let here = view.state.events.iter().rev().filter(|(_, event)| {
         event.project.as_ref().is_none_or(|own| own == project)
             && is_about(event, &request.subject)
@@ -169,6 +170,6 @@ mod tests {
         let watch = events(stage.ctx.clone(), stage.pass().token, request, send);
         let mut watch = std::pin::pin!(watch);
         assert!(futures::poll!(&mut watch).is_pending());
-        stage.until_state_is_let_go().await;
+        stage.wait_for_old_state_dropped().await;
     }
 }

@@ -12,7 +12,7 @@ use runyard_types::{AttemptKey, NodeName, ProjectName, WorkerKey};
 use tokio::sync::{mpsc, watch};
 use tonic::{Code, Status};
 
-use crate::agents::logs::agent_log::follow_agent;
+use crate::agents::logs::agent_log::follow_agent_log;
 use crate::agents::logs::reader::{LogPlan, follow};
 use crate::api::names::{self, ResolvedTarget};
 use crate::context::ServerContext;
@@ -140,7 +140,7 @@ async fn agents(
     let project = names::project(&request.project)?;
     let nodes = nodes(&ctx.replicated.local_view().state, &project, request)?;
     let reader = ctx.log_reader_context();
-    let read = |node| follow_agent(&reader, node, request.since_ms, request.follow, send);
+    let read = |node| follow_agent_log(&reader, node, request.since_ms, request.follow, send);
     if request.follow {
         return futures::future::try_join_all(nodes.iter().map(read)).await.map(drop);
     }
@@ -196,7 +196,7 @@ fn nodes(
 ///
 /// Serving replicas keep logging, so they are included only when the stage is requested by name. A
 /// whole run includes only the replicas of a deploy stage that failed.
-fn with_servers<'a>(
+fn tasks_including_replicas<'a>(
     state: &'a State,
     target: &ResolvedTarget<'a>,
     only_failed: bool,
@@ -219,7 +219,7 @@ fn with_servers<'a>(
 /// Returns the selected workers that have started, in start order.
 fn workers(state: &State, target: &ResolvedTarget<'_>, request: &LogsRequest) -> Vec<WorkerKey> {
     let mut found = Vec::new();
-    for task in with_servers(state, target, request.failed) {
+    for task in tasks_including_replicas(state, target, request.failed) {
         let Some(number) = attempt_number(task, target, request) else { continue };
         let Some(attempt) = task.attempt(number) else { continue };
         for rank in 0..attempt.workers.len() as u32 {

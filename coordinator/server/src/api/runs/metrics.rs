@@ -69,7 +69,7 @@ fn read(ctx: &ServerContext, request: &MetricsRequest) -> Result<MetricsResponse
         }
         let limit = limit.min(POINTS_OF_TASK_MAX / (count * series.0.len()).max(1)).max(2);
         for (name, points) in series.0 {
-            let points = thin(points.into_points(), limit);
+            let points = downsample_points(points.into_points(), limit);
             answer.series.push(Series { task: task.key.to_string(), name, points });
         }
     }
@@ -210,7 +210,7 @@ impl DownsampledSeries {
 }
 
 /// Downsamples to every n-th point, always including the last.
-fn thin(points: Vec<Point>, limit: usize) -> Vec<Point> {
+fn downsample_points(points: Vec<Point>, limit: usize) -> Vec<Point> {
     if points.len() <= limit || limit == 0 {
         return points;
     }

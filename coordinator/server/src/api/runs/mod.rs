@@ -53,7 +53,7 @@ impl RunsService {
     }
 
     /// Returns a view that includes the run that a request names, even if the run is archived.
-    async fn view_of(
+    async fn view_including_run(
         &self,
         project: &str,
         run: &str,
@@ -106,7 +106,7 @@ impl Runs for RunsService {
     async fn get(&self, request: Request<GetRunRequest>) -> Result<Response<Run>, Status> {
         authentication::user(&self.ctx.replicated, &request)?;
         let request = request.into_inner();
-        let (project, view) = self.view_of(&request.project, &request.run).await?;
+        let (project, view) = self.view_including_run(&request.project, &request.run).await?;
         let run = names::run(&view.state, &project, &request.run)?;
         Ok(Response::new(view::run(&view.state, &self.ctx.live, run)))
     }
@@ -128,7 +128,7 @@ impl Runs for RunsService {
     ) -> Result<Response<CancelResponse>, Status> {
         let principal = authentication::user(&self.ctx.replicated, &request)?;
         let request = request.into_inner();
-        let (project, view) = self.view_of(&request.project, &request.run).await?;
+        let (project, view) = self.view_including_run(&request.project, &request.run).await?;
         let run = names::run(&view.state, &project, &request.run)?.name.clone();
         let command = CancelRun { project, run, reason: request.reason, principal: principal.name };
         let stopped = match propose_idempotent(
@@ -150,9 +150,9 @@ impl Runs for RunsService {
     ) -> Result<Response<RetryResponse>, Status> {
         let principal = authentication::user(&self.ctx.replicated, &request)?;
         let request = request.into_inner();
-        let (project, view) = self.view_of(&request.project, &request.run).await?;
+        let (project, view) = self.view_including_run(&request.project, &request.run).await?;
         let known = names::run(&view.state, &project, &request.run)?;
-        authorization::may_run(&view.state, &principal, &project, &known.pipeline)?;
+        authorization::authorize_pipeline_run(&view.state, &principal, &project, &known.pipeline)?;
         let run = known.name.clone();
         let stage = match request.stage.as_str() {
             "" => None,
@@ -191,7 +191,7 @@ impl Runs for RunsService {
             return Ok(Response::new(DeleteResponse {}));
         }
         let request = request.into_inner();
-        let (project, view) = self.view_of(&request.project, &request.run).await?;
+        let (project, view) = self.view_including_run(&request.project, &request.run).await?;
         let known = names::run(&view.state, &project, &request.run)?;
         let (run, created_at) = (known.name.clone(), known.created_at);
         let command = DeleteRun { project, run, created_at, principal: principal.name };
@@ -229,7 +229,7 @@ impl Runs for RunsService {
         request: Request<EventsRequest>,
     ) -> Result<Response<Self::EventsStream>, Status> {
         let principal = authentication::user(&self.ctx.replicated, &request)?;
-        let place = self.ctx.admission.open_stream(&principal.name)?;
+        let place = self.ctx.admission.acquire_stream_permit(&principal.name)?;
         let (send, receive) = mpsc::channel(256);
         self.ctx.replicated.linearizable_view().await.map_err(status)?;
         drop(task::spawn(
@@ -246,7 +246,7 @@ impl Runs for RunsService {
         let place = self
             .ctx
             .admission
-            .open_stream(&authentication::user(&self.ctx.replicated, &request)?.name)?;
+            .acquire_stream_permit(&authentication::user(&self.ctx.replicated, &request)?.name)?;
         // Stale reads do not support `follow`.
         let is_old = request.metadata().contains_key(STALE.as_str());
         let request = request.into_inner();

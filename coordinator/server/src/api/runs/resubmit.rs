@@ -48,7 +48,12 @@ pub(super) async fn resubmit(
     };
     // Use the cache even if the original run disabled it, so that successful work is not repeated.
     let command = checked.into_command(idempotency, Default::default(), false, run.priority);
-    let again = ctx.replicated.local_view().state.archives_all().then(|| run.name.clone());
+    let again = ctx
+        .replicated
+        .local_view()
+        .state
+        .supports_replica_archive_and_run_delete()
+        .then(|| run.name.clone());
     let command = SubmitRun { git: run.git.clone(), again, ..command };
     let command = Command::SubmitRun(Box::new(command));
     match propose_idempotent(&ctx.replicated, principal.key, command).await? {

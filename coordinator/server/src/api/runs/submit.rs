@@ -3,12 +3,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use runyard_leader::deploy::capacity::no_room_for_both;
+use runyard_leader::deploy::capacity::rollout_capacity_warning;
 use runyard_leader::scheduling::placement::cluster;
 use runyard_leader::{content_key, stage_spec};
 use runyard_pipeline::{Diagnostic, Parsed, Pipeline, Selection, Source, Stage, StageKind, parse};
 use runyard_proto::v1::{CodeFile, SubmitRequest, SubmitResponse};
-use runyard_scheduler::{ClusterSnapshot, ever_fits};
+use runyard_scheduler::{ClusterSnapshot, check_ever_schedulable};
 use runyard_state::entity::GitInfo;
 use runyard_state::{Command, CommandReply, IdempotencyKey, SubmitRun};
 use runyard_types::{Digest, Name, ProjectName, StageName, Uid, encode};
@@ -71,7 +71,7 @@ pub(super) async fn submit(
     let checked = tokio::task::spawn_blocking(look)
         .await
         .map_err(grpc_status::task_failed("validate the pipeline"))??;
-    authorization::may_run(
+    authorization::authorize_pipeline_run(
         &ctx.replicated.local_view().state,
         &principal,
         &checked.project,
@@ -197,9 +197,9 @@ pub(super) fn check(
         if stage_spec::runs_on_coordinator(stage) && stage.command().is_none() {
             continue;
         }
-        let fits = ever_fits(&cluster, &stage.resources, stage.nodes);
+        let fits = check_ever_schedulable(&cluster, &stage.resources, stage.nodes);
         let never = fits.err().map(|never| never.to_string());
-        if let Some(never) = never.or_else(|| lacks_containers(&cluster, stage)) {
+        if let Some(never) = never.or_else(|| missing_container_support(&cluster, stage)) {
             let text = format!("stage {}: {never}", stage.name);
             if request.strict {
                 return Err(Status::failed_precondition(text));
@@ -207,7 +207,7 @@ pub(super) fn check(
             warnings.push(text);
         }
         if let StageKind::Deploy(deploy) = &stage.kind {
-            warnings.extend(no_room_for_both(&view.state, &project, stage, deploy));
+            warnings.extend(rollout_capacity_warning(&view.state, &project, stage, deploy));
         }
     }
     let listed = match code_root.filter(|_| bytes == BlobRequirement::Stored) {
@@ -241,7 +241,7 @@ pub(super) fn check(
 }
 
 /// Returns a message if the stage has an image but no node can run containers.
-fn lacks_containers(cluster: &ClusterSnapshot, stage: &Stage) -> Option<String> {
+fn missing_container_support(cluster: &ClusterSnapshot, stage: &Stage) -> Option<String> {
     let image = stage.image.as_ref()?;
     let lack = cluster.nodes.values().all(|node| !node.containers);
     lack.then(|| {

@@ -1,6 +1,6 @@
 //! Converts runs, stages, tasks and attempts to response messages.
 
-use runyard_history::run_summary::{base, idle, note_cost, stage_base};
+use runyard_history::run_summary::{add_usage_and_cost, base, idle, stage_base};
 use runyard_leader::reports::checkpoints;
 use runyard_leader::soft_state::LeaderSoftState;
 use runyard_proto::agent::{Phase, WorkerReport};
@@ -40,7 +40,7 @@ pub(crate) fn run(state: &State, live: &LeaderSoftState, run: &Run) -> v1::Run {
         }
         view.stages.push(stage);
     }
-    note_cost(&mut view, state, run);
+    add_usage_and_cost(&mut view, state, run);
     view
 }
 

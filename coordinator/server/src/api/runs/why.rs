@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use runyard_leader::node_timeouts::NodeTimeouts;
-use runyard_leader::permissions::still_submits;
-use runyard_leader::scheduling::demands::queue_with;
+use runyard_leader::permissions::check_owner_may_submit;
+use runyard_leader::scheduling::demands::queue_including_task;
 use runyard_leader::scheduling::placement::{cluster, devices};
 use runyard_pipeline::Source;
 use runyard_proto::v1::{Reason, WhyRequest, WhyResponse};
@@ -66,7 +66,7 @@ pub(super) fn why(
 
 /// Returns the scheduler's view of the cluster with the workers that hold each node's resources, so
 /// that reasons can name them.
-fn inhabited(state: &State, grants: &Grants) -> ClusterSnapshot {
+fn cluster_snapshot_with_holders(state: &State, grants: &Grants) -> ClusterSnapshot {
     let mut cluster = cluster(state);
     let name = |worker: &WorkerKey| match grants.role_in(Some(&worker.attempt.task.project)) {
         Some(_) => worker.to_string(),
@@ -146,12 +146,12 @@ impl OtherProjectTasks {
 
 fn queued(state: &State, grants: &Grants, task: &Task, answer: &mut WhyResponse) {
     let run = task.key.run().and_then(|run| state.run(&task.key.project, run));
-    if let Some(Err(lacks)) = run.map(|run| still_submits(state, run)) {
+    if let Some(Err(lacks)) = run.map(|run| check_owner_may_submit(state, run)) {
         answer.sentence = format!("it waits, whatever room there is: {lacks}");
         return;
     }
-    let cluster = inhabited(state, grants);
-    let queue = queue_with(state, state.clock.elapsed, &task.key);
+    let cluster = cluster_snapshot_with_holders(state, grants);
+    let queue = queue_including_task(state, state.clock.elapsed, &task.key);
     let limits = PassOptions { now_ms: state.clock.wall.0, ..PassOptions::default() };
     let Some(explanation) = explain(&cluster, &queue, &limits, &task.key) else {
         answer.sentence = if task.not_before > state.clock.elapsed {
@@ -204,7 +204,9 @@ fn queued(state: &State, grants: &Grants, task: &Task, answer: &mut WhyResponse)
         };
         format!("{none}. {}", reasons.join("; "))
     };
-    if let Some(room) = state.rooms.get(&task.key).filter(|room| state.is_being_made(room)) {
+    if let Some(room) =
+        state.rooms.get(&task.key).filter(|room| state.is_preemption_in_progress(room))
+    {
         let nodes: Vec<&str> = room.nodes.iter().map(NodeName::as_str).collect();
         answer.sentence = format!(
             "room is made for it on {}: work of a lower class leaves there",
@@ -242,7 +244,7 @@ fn waiting(state: &State, task: &Task) -> String {
     }
     let tag = stage.image.as_ref().filter(|image| image.digest().is_none());
     if let Some(image) = tag {
-        let can_ask = |node: &Arc<Node>| node.takes_work() && !node.containers.is_empty();
+        let can_ask = |node: &Arc<Node>| node.accepts_new_work() && !node.containers.is_empty();
         return match state.nodes.values().any(can_ask) {
             true => format!("an agent looks up which image {image} is now"),
             false => format!(
@@ -283,7 +285,7 @@ mod tests {
     }
 
     /// Creates a run whose deploy stage has created a revision that needs `devices` devices.
-    fn deploying(devices: u32) -> StateFixture {
+    fn deploying_run_fixture(devices: u32) -> StateFixture {
         let mut env = StateFixture::new();
         env.model();
         env.node("n1", &[]);
@@ -299,7 +301,7 @@ mod tests {
 
     #[test]
     fn why_explains_unschedulable_deploy_stage_by_its_replica() {
-        let env = deploying(9);
+        let env = deploying_run_fixture(9);
         for target in ["big-1", "big-1/serve", "digits@1/replica[0]"] {
             let answer = ask(&env, target);
             assert_eq!(answer.reasons.len(), 1, "{target}: {answer:?}");
@@ -314,7 +316,7 @@ mod tests {
 
     #[test]
     fn why_points_failed_deploy_stage_to_replica_log() {
-        let mut env = deploying(0);
+        let mut env = deploying_run_fixture(0);
         let attempt = env.place("digits@1/replica[0]", &["n1"]);
         let failure = runyard_types::Outcome::Ended {
             cause: runyard_types::Cause::Failure,
@@ -346,7 +348,7 @@ mod tests {
         env.place_on("t-1/a", "n1:0");
         let grants = Grants::everywhere(Role::Viewer);
         for (grants, name) in [(grants, "t-1/a.1:0"), (Grants::default(), ANOTHER_PROJECT)] {
-            let cluster = inhabited(&env.state, &grants);
+            let cluster = cluster_snapshot_with_holders(&env.state, &grants);
             let node = cluster.nodes.values().next().expect("a node");
             let holder = node.devices[0].holder.as_deref();
             assert_eq!((holder, node.tenants[0].name.as_str()), (Some(name), name));
@@ -376,7 +378,7 @@ mod tests {
             let parts = ["can't be ended since ", "Z: python (pid 7, D) outlived SIGKILL"];
             assert!(parts.iter().all(|part| said.contains(part)), "{target}: {said}");
         }
-        let stranger = inhabited(&env.state, &Grants::default());
+        let stranger = cluster_snapshot_with_holders(&env.state, &Grants::default());
         let withheld =
             stranger.nodes.values().next().and_then(|n| n.devices[0].withheld.as_deref());
         assert_eq!(withheld, Some("a process of another project can't be ended"));

@@ -88,8 +88,8 @@ pub(super) async fn relay(
 ) {
     let AgentStream { first, output, input } = arrival;
     let how = tokio::select! {
-        how = hand_out(&visit.place, first, output, &send) => how,
-        () = hand_in(incoming, input) => LEFT.to_owned(),
+        how = relay_worker_output(&visit.place, first, output, &send) => how,
+        () = relay_user_input(incoming, input) => LEFT.to_owned(),
         () = send.closed() => LEFT.to_owned(),
         status = visit.refused(&ctx) => {
             let how = status.message().to_owned();
@@ -102,7 +102,7 @@ pub(super) async fn relay(
 }
 
 /// Forwards the agent's output to the user until it ends. Returns a description of how it ended.
-async fn hand_out(
+async fn relay_worker_output(
     place: &WorkerLocation,
     first: EnterOutput,
     mut output: Streaming<EnterOutput>,
@@ -138,7 +138,7 @@ async fn hand_out(
 
 /// Forwards the user's input to the agent until the user disconnects. A user who only closes the
 /// input stream still waits for output.
-async fn hand_in(
+async fn relay_user_input(
     (first, mut incoming): (Option<WorkerInput>, Streaming<OpenRequest>),
     input: mpsc::Sender<Result<WorkerInput, Status>>,
 ) {

@@ -96,7 +96,7 @@ async fn three(root: &TempDir) -> Vec<(ServerContext, Option<RunningServer>)> {
     peers
 }
 
-async fn one_goes_wrong(is_leader: bool) {
+async fn check_one_peer_diverging(is_leader: bool) {
     let root = tempfile::tempdir().expect("a folder");
     let mut peers = three(&root).await;
     let at = until("a leader", || {
@@ -107,7 +107,7 @@ async fn one_goes_wrong(is_leader: bool) {
     .await;
     let (ctx, started) = &mut peers[at];
     let (odd, started) = (ctx.group.peer, started.take().expect("it runs"));
-    ctx.replicated.go_wrong();
+    ctx.replicated.inject_divergence();
     write(&peers, "one", TokenKind::AgentJoin, Digest::of(b"one")).await;
     let ended = timeout(DEADLINE, started.wait()).await.expect("it stops");
     let why = ended.expect_err("not in order").to_string();
@@ -138,10 +138,10 @@ async fn one_goes_wrong(is_leader: bool) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn f11_diverged_follower_halts_permanently_and_cluster_continues() {
-    one_goes_wrong(false).await;
+    check_one_peer_diverging(false).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn f11_diverged_leader_halts_permanently_and_cluster_continues() {
-    one_goes_wrong(true).await;
+    check_one_peer_diverging(true).await;
 }

@@ -22,7 +22,7 @@ async fn f1_peer_is_detected_down_when_port_closes_just_after_its_connections() 
     links.book().note(2, &port.local_addr().expect("its address").to_string());
     // The test is single-threaded, so the port closes before any timer fires.
     let ends = async move { drop(port.accept().await) };
-    tokio::join!(biased; ends, links.look_after(2));
+    tokio::join!(biased; ends, links.probe_failed_peer(2));
     assert!(links.is_gone(2));
 }
 
@@ -36,7 +36,7 @@ async fn queued_raft_messages_are_retried_when_peer_restarts() {
     let waiting = || send.max_capacity() - send.capacity();
     assert!(poll!(&mut keep).is_pending());
     assert_eq!(waiting(), 2);
-    links.note_started();
+    links.notify_peer_started();
     assert!(poll!(&mut keep).is_pending());
     assert_eq!(waiting(), 1, "one more try, without a pause");
 }
@@ -44,8 +44,8 @@ async fn queued_raft_messages_are_retried_when_peer_restarts() {
 #[tokio::test]
 async fn inbound_raft_messages_wait_for_startup_unless_it_is_aborted() {
     let (links, _dir) = links();
-    let mut waiting = pin!(links.until_inlet());
+    let mut waiting = pin!(links.wait_for_raft_input_sender());
     assert!(poll!(&mut waiting).is_pending());
-    links.heed(&rollback_detection::refusal("it has less".into()));
+    links.handle_peer_rejection(&rollback_detection::refusal("it has less".into()));
     assert!(matches!(poll!(waiting), std::task::Poll::Ready(None)));
 }

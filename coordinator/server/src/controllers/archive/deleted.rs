@@ -30,7 +30,7 @@ pub(super) async fn drop_all(
         let age = Duration::from_millis(wall_ms().saturating_sub(deleted.at.0));
         let wait = match REST.checked_sub(age) {
             Some(rest) => Some(rest),
-            None => drop_from(ctx, state, project, archive, (deleted, from)).await?,
+            None => purge_deleted_runs(ctx, state, project, archive, (deleted, from)).await?,
         };
         again = again.into_iter().chain(wait).min();
     }
@@ -39,7 +39,7 @@ pub(super) async fn drop_all(
 
 /// Rewrites one project's archive without its deleted runs. Returns a retry delay if that did not
 /// succeed.
-async fn drop_from(
+async fn purge_deleted_runs(
     ctx: &ControllerContext,
     state: &Arc<State>,
     project: &ProjectName,
@@ -124,7 +124,7 @@ mod tests {
         assert_eq!(first.name, names[0]);
         let behind = runyard_types::encode(&ArchiveRecord::Run(first)).len() as u64;
         let deleted = (archive.deleted.expect("a run"), archive.manifest.expect("a list"));
-        drop_from(&ctx.controller_context(), &state, &project, archive, deleted)
+        purge_deleted_runs(&ctx.controller_context(), &state, &project, archive, deleted)
             .await
             .expect("it leads");
 

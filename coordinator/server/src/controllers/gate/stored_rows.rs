@@ -22,13 +22,13 @@ use crate::controllers::context::ControllerContext;
 ///
 /// # Errors
 /// Fails while the run's position in the archive is not known yet.
-pub(super) async fn with_judge(
+pub(super) async fn view_with_champion_gate_run(
     ctx: &ControllerContext,
     view: &Arc<StateView>,
     project: &ProjectName,
     gate: &Gate,
 ) -> Result<Arc<StateView>, Status> {
-    let Some(run) = archived_judge(&view.state, project, gate) else {
+    let Some(run) = archived_champion_gate_run(&view.state, project, gate) else {
         return Ok(Arc::clone(view));
     };
     match load_archived(&ctx.history_context(), project.as_str(), &run.to_string()).await {
@@ -39,7 +39,11 @@ pub(super) async fn with_judge(
     }
 }
 
-fn archived_judge<'a>(state: &'a State, project: &ProjectName, gate: &Gate) -> Option<&'a RunName> {
+fn archived_champion_gate_run<'a>(
+    state: &'a State,
+    project: &ProjectName,
+    gate: &Gate,
+) -> Option<&'a RunName> {
     let against = gate.against.as_ref().filter(|against| against.stored_allow)?;
     let run = model_version(state, project, &against.model).ok()?.gate.as_ref()?.run()?;
     state.is_archived(project, run).then_some(run)
@@ -85,7 +89,7 @@ mod tests {
     const STORED: &str = "{ model: digits@1, stored: allow }";
 
     /// Adds a model whose version was evaluated by `gate`.
-    fn judged_by(gate: &str, state: &mut State) {
+    fn add_model_evaluated_by(gate: &str, state: &mut State) {
         let mut env = StateFixture::new();
         env.model();
         let (key, model) = env.state.models.first().expect("a model");
@@ -106,15 +110,20 @@ mod tests {
         for (against, is_wanted) in [(STORED, true), ("{ model: digits@1 }", false)] {
             let mut env = StateFixture::new();
             env.submit(&GATED.replace("AGAINST", against));
-            judged_by("digits-7/gate", &mut env.state);
+            add_model_evaluated_by("digits-7/gate", &mut env.state);
             let project = ProjectName::default_project();
             let run = env.state.runs.first().expect("a run").1.clone();
-            assert_eq!(archived_judge(&env.state, &project, gate(&run)), None, "it is here");
+            assert_eq!(
+                archived_champion_gate_run(&env.state, &project, gate(&run)),
+                None,
+                "it is here"
+            );
             let past = PipelineArchive { runs: vec![(7, 7)], judged: BTreeMap::new() };
             let pipelines = BTreeMap::from([("digits".parse().expect("a name"), past)]);
             let archive = Archive { pipelines, ..Archive::default() };
             env.state.archives.insert_mut(project.clone(), Arc::new(archive));
-            let found = archived_judge(&env.state, &project, gate(&run)).map(ToString::to_string);
+            let found = archived_champion_gate_run(&env.state, &project, gate(&run))
+                .map(ToString::to_string);
             assert_eq!(found, is_wanted.then(|| "digits-7".to_owned()));
         }
     }
@@ -141,17 +150,26 @@ mod tests {
         stage.archive(std::slice::from_ref(&name), parts.collect(), 7).await;
         let view = ctx.replicated.linearizable_view().await.expect("it leads");
         let mut state = State::clone(&view.state);
-        judged_by("digits-1/gate", &mut state);
+        add_model_evaluated_by("digits-1/gate", &mut state);
         let view = Arc::new(StateView { index: view.index, state: Arc::new(state) });
         assert!(view.state.run(&project, &name).is_none());
 
-        let waits = with_judge(&ctx.controller_context(), &view, &project, gate(&run)).await;
+        let waits =
+            view_with_champion_gate_run(&ctx.controller_context(), &view, &project, gate(&run))
+                .await;
         assert_eq!(waits.expect_err("nobody has read the archive").code(), Code::Unavailable);
         let stop = CancellationToken::new();
         let found = async {
             let end = tokio::time::Instant::now() + std::time::Duration::from_secs(60);
             loop {
-                match with_judge(&ctx.controller_context(), &view, &project, gate(&run)).await {
+                match view_with_champion_gate_run(
+                    &ctx.controller_context(),
+                    &view,
+                    &project,
+                    gate(&run),
+                )
+                .await
+                {
                     Ok(found) => break found,
                     Err(status) => assert!(tokio::time::Instant::now() < end, "{status}"),
                 }

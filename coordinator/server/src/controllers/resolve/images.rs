@@ -48,7 +48,7 @@ pub(super) fn resolve(
     };
     let stage = (run.project.clone(), run.name.clone(), stage.clone());
     let demand = || match image.registry() {
-        "localhost" => where_it_runs(run, task),
+        "localhost" => local_image_demand(run, task),
         _ => anywhere(task),
     };
     match ctx.surveys.look(&stage, &FingerprintSubject::Image(image.clone()), demand) {
@@ -85,7 +85,7 @@ fn of_run<'a>(
 
 /// Returns the lookup demand for a locally built image, which must be identical on every node that
 /// could run the task.
-fn where_it_runs(run: &Run, task: &Task) -> Demand {
+fn local_image_demand(run: &Run, task: &Task) -> Demand {
     let stage = task.stage.as_ref().and_then(|name| run.pipeline.stage(name.as_str()));
     let inputs = stage.iter().flat_map(|stage| stage.inputs.values());
     // The task's inputs are not in the state yet, so take the mounts from the stage.

@@ -47,7 +47,7 @@ impl CacheKeyHistory {
         task: &TaskKey,
         components: &CacheKeyInputs,
     ) {
-        let components = &*components.to_keep();
+        let components = &*components.to_stored_form();
         let (kept, changed) = self.load(ctx, task);
         if !*changed {
             kept.rebase(components);
@@ -162,15 +162,15 @@ mod tests {
         {
             let before = repository(files);
             let mut kept = StoredKeyInputs::default();
-            kept.rebase(&before.to_keep());
-            kept.set(0, &before.to_keep());
+            kept.rebase(&before.to_stored_form());
+            kept.set(0, &before.to_stored_form());
             store.ac_put(&project, &key, &pack(&kept)).expect("it is not too large");
             let read = unpack(&store.ac_get(&project, &key).expect("it is there"));
             let read = read.expect("it reads").get(0).expect("the task ran");
-            assert_eq!(before.changed_since(&read), Vec::<String>::new());
+            assert_eq!(before.describe_changes_since(&read), Vec::<String>::new());
             let mut now = before.clone();
             now.0.insert("file src/package7/module700.py".to_owned(), "another".to_owned());
-            assert_eq!(now.changed_since(&read), [told]);
+            assert_eq!(now.describe_changes_since(&read), [told]);
         }
     }
 

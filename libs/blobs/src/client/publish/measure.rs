@@ -11,7 +11,7 @@ use super::super::reader::ChunkedFile;
 use super::super::{ProgressMeter, TransferError, blocking};
 use super::{Uploader, bytes_of, in_tree};
 use crate::chunk::Chunk;
-use crate::files::{FileListing, SkippedEntry, scan_code, scan_named};
+use crate::files::{FileListing, SkippedEntry, scan_code, scan_user_path};
 use crate::tree::RelPath;
 
 /// The result of a dry run of publishing a tree.
@@ -48,10 +48,10 @@ impl Uploader {
         self.measure(blocking(scan).await?).await
     }
 
-    /// Measures what [`Uploader::publish_named`] would publish.
-    pub async fn measure_named(&self, path: &Path) -> Result<MeasuredTree, TransferError> {
+    /// Measures what [`Uploader::publish_user_path`] would publish.
+    pub async fn measure_user_path(&self, path: &Path) -> Result<MeasuredTree, TransferError> {
         let (path, limits) = (path.to_owned(), self.limits);
-        let scan = move || Ok(scan_named(&path, limits)?);
+        let scan = move || Ok(scan_user_path(&path, limits)?);
         self.measure(blocking(scan).await?).await
     }
 

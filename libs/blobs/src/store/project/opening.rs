@@ -11,10 +11,12 @@ use super::reading::is_damage;
 use super::{ProjectStore, ProjectWriter};
 use crate::pack::{PackEntry, PackError, PackId, read_index};
 use crate::store::StoreError;
-use crate::store::durable::{DirListing, TEMP_PREFIX, list, make_dir, remove, rename, sync_dir};
+use crate::store::durable::{
+    DirListing, TEMP_PREFIX, create_dir_durably, list, remove, rename, sync_dir,
+};
 use crate::store::fence::{self, FenceOwner, WriteClaim};
 use crate::store::index::ChunkFile;
-use crate::store::journal::{RecoveredJournal, is_gone, recover, refuse_newer};
+use crate::store::journal::{RecoveredJournal, is_gone, recover, reject_newer_journal_format};
 use crate::store::partial_uploads::sweep;
 
 /// A journal left by an earlier writer.
@@ -29,10 +31,10 @@ struct LeftoverJournal {
 impl ProjectStore {
     /// Reads the indexes of packs added since the last scan, using `threads` threads.
     pub(in crate::store) fn look(&self, threads: usize) -> Result<(), StoreError> {
-        let packs = self.packs_but(|pack| self.knows_pack(pack))?;
+        let packs = self.list_packs_except(|pack| self.knows_pack(pack))?;
         for ((pack, path), entries) in packs.iter().zip(self.read_all(&packs, threads)?) {
             match entries {
-                Ok(entries) => self.find_pack(*pack, &entries),
+                Ok(entries) => self.index_discovered_pack(*pack, &entries),
                 // The writer will deal with the corrupt pack.
                 Err(error) => {
                     tracing::error!(path = %path.display(), %error, "a pack is damaged");
@@ -53,7 +55,7 @@ impl ProjectStore {
     ) -> Result<(), StoreError> {
         let folder = writer.map(|writer| fence::folder(&self.store).join(writer.to_string()));
         // Scan journals before packs, because data only moves from journals to packs.
-        for journal in self.journals_left(&list(&self.packs)?, folder.as_slice())? {
+        for journal in self.leftover_journals(&list(&self.packs)?, folder.as_slice())? {
             let is_alone = journal.path.parent() == Some(&self.packs);
             let term = writer.filter(|_| !is_alone).map_or(0, |writer| writer.term);
             match recover(&journal.path) {
@@ -79,21 +81,21 @@ impl ProjectStore {
     ) -> Result<Arc<ProjectWriter>, StoreError> {
         // Concurrent callers wait here and then reuse the writer that this call creates.
         let mut current = self.writer.write().unwrap_or_else(PoisonError::into_inner);
-        if let Some(writer) = current.as_ref().filter(|writer| writer.is_for(claim)) {
+        if let Some(writer) = current.as_ref().filter(|writer| writer.can_serve_claim(claim)) {
             return Ok(writer.clone());
         }
         let making = self.making(claim.term());
         let uploads = if claim.is_shared() { making.clone() } else { self.uploads.clone() };
         for dir in [&self.packs, &making, &uploads] {
-            make_dir(dir)?;
+            create_dir_durably(dir)?;
         }
         // Scan journals before packs, because data only moves from journals to packs.
         let among_packs = list(&self.packs)?;
-        let journals = self.journals_left(&among_packs, before)?;
+        let journals = self.leftover_journals(&among_packs, before)?;
         for journal in &journals {
-            refuse_newer(&journal.path)?;
+            reject_newer_journal_format(&journal.path)?;
         }
-        self.take_packs(claim, threads)?;
+        self.load_pack_indexes(claim, threads)?;
         let mut is_gone = false;
         for journal in &journals {
             is_gone |= !self.take_up(journal, &making)?;
@@ -101,13 +103,13 @@ impl ProjectStore {
         if is_gone {
             // The journal's writer, or another coordinator taking over, has just converted it to
             // packs.
-            self.take_packs(claim, threads)?;
+            self.load_pack_indexes(claim, threads)?;
         }
         if self.is_loose.load(Ordering::Acquire) {
             sync_dir(&self.packs)?;
             self.is_loose.store(false, Ordering::Release);
         }
-        self.index.write().unwrap_or_else(PoisonError::into_inner).leave_journals();
+        self.index.write().unwrap_or_else(PoisonError::into_inner).drop_journal_only_chunks();
         self.sweep_unfinished(&among_packs, claim)?;
         self.actions.lock().unwrap_or_else(PoisonError::into_inner).forget();
         let next = journals.iter().filter(|left| left.path.parent() == Some(&making));
@@ -116,12 +118,12 @@ impl ProjectStore {
         Ok(current.insert(Arc::new(writer)).clone())
     }
 
-    fn find_pack(&self, pack: PackId, entries: &[PackEntry]) {
+    fn index_discovered_pack(&self, pack: PackId, entries: &[PackEntry]) {
         self.is_loose.store(true, Ordering::Release);
-        self.renew_pack(pack, entries);
+        self.index_written_pack(pack, entries);
     }
 
-    fn packs_but(
+    fn list_packs_except(
         &self,
         is_known: impl Fn(PackId) -> bool,
     ) -> Result<Vec<(PackId, PathBuf)>, StoreError> {
@@ -144,7 +146,7 @@ impl ProjectStore {
         threads: usize,
     ) -> Result<PackIndexResults, StoreError> {
         let judged = packs.iter().zip(read_footers(packs, threads));
-        let judged = judged.map(|((_, path), read)| damage_or_refusal(path, read));
+        let judged = judged.map(|((_, path), read)| classify_pack_error(path, read));
         let read = judged.collect::<Result<PackIndexResults, _>>()?;
         if read.iter().any(Result::is_err) {
             self.reach()?;
@@ -154,12 +156,12 @@ impl ProjectStore {
 
     /// Reads the indexes of all packs not already known to be intact. A standalone coordinator
     /// quarantines corrupt packs.
-    fn take_packs(&self, claim: &WriteClaim, threads: usize) -> Result<(), StoreError> {
+    fn load_pack_indexes(&self, claim: &WriteClaim, threads: usize) -> Result<(), StoreError> {
         // A pack found corrupt earlier may have been uploaded again to another writer.
-        let packs = self.packs_but(|pack| self.has_pack(pack))?;
+        let packs = self.list_packs_except(|pack| self.has_pack(pack))?;
         for ((pack, path), entries) in packs.iter().zip(self.read_all(&packs, threads)?) {
             match entries {
-                Ok(entries) => self.find_pack(*pack, &entries),
+                Ok(entries) => self.index_discovered_pack(*pack, &entries),
                 // Another writer may have replaced it with a good copy since. Leave it until it is
                 // uploaded again.
                 Err(error) if claim.is_shared() => {
@@ -173,7 +175,7 @@ impl ProjectStore {
 
     /// Returns the journals of a standalone coordinator, which are in the packs directory, and
     /// those of each earlier writer.
-    fn journals_left(
+    fn leftover_journals(
         &self,
         among_packs: &DirListing,
         before: &[PathBuf],
@@ -207,7 +209,7 @@ impl ProjectStore {
             recovered => recovered?,
         };
         self.write_packs(making, &recovered.chunks)?;
-        let cleared = if recovered.is_hurt() {
+        let cleared = if recovered.is_torn_or_corrupt() {
             let RecoveredJournal { torn_bytes, damaged_bytes, .. } = recovered;
             let shown = path.display();
             if damaged_bytes > 0 {
@@ -277,7 +279,7 @@ fn read_footers(packs: &[(PackId, PathBuf)], threads: usize) -> PackIndexResults
 
 /// Separates corruption (the inner error) from packs that are temporarily unreadable or have a
 /// newer format (the outer error).
-fn damage_or_refusal<T>(
+fn classify_pack_error<T>(
     path: &Path,
     read: Result<T, PackError>,
 ) -> Result<Result<T, PackError>, StoreError> {

@@ -10,7 +10,7 @@ use runyard_types::Digest;
 
 use super::ProjectStore;
 use super::opening::read_footer;
-use crate::pack::{PackEntry, PackError, PackId, RUN_BYTES, joins, open_stored};
+use crate::pack::{PackEntry, PackError, PackId, RUN_BYTES, decode_stored_chunk, joins};
 use crate::store::StoreError;
 use crate::store::index::ChunkFile;
 use crate::store::journal::journal_path;
@@ -47,7 +47,7 @@ impl ProjectStore {
         }
         // Search before updating the index: the chunk is not known to be lost while another pack is
         // temporarily unreadable.
-        let another = self.another_copy(id, home)?;
+        let another = self.find_intact_copy(id, home)?;
         // The directory may have become unreachable in the meantime.
         self.reach()?;
         self.index.write().unwrap_or_else(PoisonError::into_inner).forget(id, home);
@@ -83,7 +83,7 @@ impl ProjectStore {
             let data = stored.slice(at..at + entry.stored as usize);
             // Fall back to the single-chunk read, which logs the corruption and searches for
             // another copy.
-            open_stored(entry, data).or_else(|_| self.read(&entry.id))
+            decode_stored_chunk(entry, data).or_else(|_| self.read(&entry.id))
         };
         run.iter().map(open).collect()
     }
@@ -115,12 +115,12 @@ impl ProjectStore {
         let file = self.file(home)?;
         let mut stored = vec![0; entry.stored as usize];
         file.file().read_exact_at(&mut stored, u64::from(entry.offset))?;
-        open_stored(entry, stored.into())
+        decode_stored_chunk(entry, stored.into())
     }
 
     /// Searches the indexes of all other packs for an intact copy of a chunk. Slow, so it is used
     /// only after corruption is found.
-    fn another_copy(
+    fn find_intact_copy(
         &self,
         id: &Digest,
         bad: ChunkFile,

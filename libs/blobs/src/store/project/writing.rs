@@ -14,7 +14,7 @@ use crate::store::durable::{remove, write_atomic};
 use crate::store::fence::WriteClaim;
 use crate::store::index::ChunkFile;
 use crate::store::journal::{GroupCommit, Journal, recover};
-use crate::store::partial_uploads::{part_path, sweep};
+use crate::store::partial_uploads::{partial_upload_path, sweep};
 use crate::store::upload::PartialPack;
 use crate::store::{PackUpload, StoreError, StoreOptions};
 
@@ -82,7 +82,7 @@ impl ProjectWriter {
     ///
     /// A writer left over from a failed takeover attempt in the same term does not qualify, because
     /// its claim would not be revoked when the term ends.
-    pub(in crate::store) fn is_for(&self, claim: &Arc<WriteClaim>) -> bool {
+    pub(in crate::store) fn can_serve_claim(&self, claim: &Arc<WriteClaim>) -> bool {
         Arc::ptr_eq(&self.claim, claim) || self.claim.term() > claim.term()
     }
 
@@ -105,7 +105,7 @@ impl ProjectWriter {
         entry.senders -= 1;
         if entry.senders == 0 {
             arriving.packs.remove(&pack);
-            if part_path(&self.uploads, pack).exists() {
+            if partial_upload_path(&self.uploads, pack).exists() {
                 self.sweep(&mut arriving);
             }
         }
@@ -114,7 +114,7 @@ impl ProjectWriter {
     /// Returns the file for a pack's partial upload, creating it if necessary. Also cleans up
     /// abandoned uploads.
     pub(in crate::store) fn part_file(&self, pack: PackId) -> Result<PathBuf, StoreError> {
-        let path = part_path(&self.uploads, pack);
+        let path = partial_upload_path(&self.uploads, pack);
         self.sweep(&mut self.arriving.lock().unwrap_or_else(PoisonError::into_inner));
         let made = File::options().create(true).append(true).open(&path);
         self.claim.judge(made.map(drop).map_err(StoreError::io("create", &path)))?;
@@ -139,8 +139,10 @@ impl ProjectStore {
             return Err(StoreError::Busy(others));
         }
         let entry = arriving.packs.entry(pack).or_insert_with(|| {
-            let part =
-                Arc::new(Mutex::new(PartialPack::new(part_path(&writer.uploads, pack), check)));
+            let part = Arc::new(Mutex::new(PartialPack::new(
+                partial_upload_path(&writer.uploads, pack),
+                check,
+            )));
             ActiveUpload { part, senders: 0 }
         });
         entry.senders += 1;
@@ -211,7 +213,7 @@ impl ProjectStore {
 
     fn close_journal(&self, writer: &ProjectWriter, journal: &Journal) -> Result<(), StoreError> {
         let recovered = recover(&journal.path)?;
-        if recovered.is_hurt() {
+        if recovered.is_torn_or_corrupt() {
             tracing::error!(path = %journal.path.display(), "a journal is damaged; it is kept as it is");
             return Ok(());
         }
@@ -232,7 +234,7 @@ impl ProjectStore {
             }
             let pack = builder.finish();
             write_atomic(&self.pack_path(pack.id), making, &pack.parts, true)?;
-            self.renew_pack(pack.id, &pack.entries);
+            self.index_written_pack(pack.id, &pack.entries);
         }
         Ok(())
     }

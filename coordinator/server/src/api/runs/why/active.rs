@@ -47,7 +47,7 @@ pub(super) fn tell(
             more => format!("; so are {more} more of its nodes"),
         };
         answer.sentence = format!("{first}{others}");
-        if state.replaceable.contains_key(&task.key) && state.is_let_go(task) {
+        if state.replaceable.contains_key(&task.key) && state.has_no_blocking_attempt(task) {
             let where_it_is = std::mem::take(&mut answer.sentence);
             queued(state, grants, task, answer);
             answer.sentence = format!("{where_it_is}. For another attempt: {}", answer.sentence);
@@ -113,7 +113,7 @@ fn unheard(
         Liveness::Unreachable | Liveness::Lost => replaceable_at(state, timeouts, node, worker)?,
     };
     if state.replaceable.contains_key(&task.key) {
-        let when = match state.is_let_go(task) {
+        let when = match state.has_no_blocking_attempt(task) {
             true => "as soon as there is room",
             false => {
                 "as soon as there is room for the whole gang, the rest of which may run on until then"
@@ -191,7 +191,8 @@ fn apart(state: &State, task: &Task, attempt: &Attempt) -> Option<String> {
         return None;
     }
     attempt.workers.iter().find_map(|worker| {
-        let why = state.nodes.get(&worker.node)?.apart_in(task.network.as_deref())?;
+        let why =
+            state.nodes.get(&worker.node)?.gang_unreachable_reason(task.network.as_deref())?;
         Some(format!("{} is apart: {why}", worker.node))
     })
 }

@@ -105,7 +105,7 @@ fn sentence(state: &State, task: &Task) -> String {
     if let Some(attempt) = task.attempts.last()
         && !matches!(task.state, TaskState::Skipped)
     {
-        told.push_str(&format!("\n{}", last_attempt(task, attempt)));
+        told.push_str(&format!("\n{}", describe_last_attempt(task, attempt)));
     }
     told
 }
@@ -115,7 +115,7 @@ fn cancelled(state: &State, task: &Task) -> Option<String> {
 }
 
 /// Describes the last attempt, such as `attempt 2 of 2, on gpu-01: exit code 3 after 12 s`.
-fn last_attempt(task: &Task, attempt: &Attempt) -> String {
+fn describe_last_attempt(task: &Task, attempt: &Attempt) -> String {
     let nodes: Vec<String> = attempt.workers.iter().map(|worker| worker.node.to_string()).collect();
     let count = task.newest();
     let number = if count > 1 {
