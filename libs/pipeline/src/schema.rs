@@ -157,72 +157,110 @@ words! {
 describe! {
     /// A Runyard pipeline.
     struct File {
+        /// The version of the file format. Must be 1.
         version: Version,
         /// The pipeline's name. Runs are named NAME-1, NAME-2 and so on.
         name: NameText,
-        /// The pipeline's parameters. Commands read them from `$RUNYARD_PARAM_NAME`.
+        /// The pipeline's parameters, set with `runyard run -p NAME=VALUE`. Commands read them from
+        /// `$RUNYARD_PARAM_NAME`.
         params: Option<BTreeMap<String, ParamOr>>,
         /// The project secrets that stages may use, such as `HF_TOKEN`.
         secrets: Option<OneOrMany>,
-        /// Default settings for all stages.
+        /// Default settings for all stages. A stage's own value replaces the default, except that
+        /// `env` is merged.
         defaults: Option<Defaults>,
         /// The stages by name, in any order. Their dependencies determine the order in which they
         /// run.
         stages: BTreeMap<String, Stage>,
     }
     struct Defaults {
+        /// The resources of stages that do not set `resources`.
         resources: Option<Resources>,
+        /// The retry policy of stages that do not set `retry`.
         retry: Option<RetryOr>,
+        /// The timeout for each attempt of stages that do not set `timeout`.
         timeout: Option<Duration>,
+        /// Whether stages reuse cached results. Does not apply to exclusive stages. Default: true.
         cache: Option<bool>,
+        /// Glob patterns for the files whose changes invalidate the cache. Default: all files.
         code: Option<OneOrMany>,
+        /// The Python environment of stages that set neither `python` nor `image`.
         python: Option<PythonOr>,
-        /// The default container image, such as `python:3.12`.
+        /// The container image of stages that set neither `python` nor `image`, such as
+        /// `python:3.12`. Cannot be combined with `python`.
         image: Option<String>,
+        /// Environment variables for all stages. A stage's `env` overrides variables of the same
+        /// name.
         env: Option<BTreeMap<String, Scalar>>,
+        /// How parameters are appended to commands: `flags` as `--name VALUE`, `hydra` as
+        /// `name=VALUE`. Default: not appended.
         args: Option<Args>,
+        /// How long to wait for an unreachable node before replacing its attempt. Does not apply to
+        /// exclusive stages.
         lost_after: Option<Duration>,
+        /// The idle GPU policy of stages that request GPUs and do not set `idle`.
         idle: Option<IdleOr>,
+        /// The priority class of stages that do not set `priority`. Default: `normal`.
         priority: Option<Priority>,
         /// The node taints that stages tolerate by default.
         tolerations: Option<OneOrMany>,
     }
     struct Param {
+        /// The parameter's type. Default: the type of `default`. Required if there is no `default`.
         r#type: Option<ParamType>,
         /// The default value. Without one, the parameter is required.
         default: Option<Scalar>,
+        /// The smallest allowed value of an `int` or `float` parameter. Default: no limit.
         min: Option<f64>,
+        /// The largest allowed value of an `int` or `float` parameter. Default: no limit.
         max: Option<f64>,
+        /// The allowed values. Default: any value.
         choices: Option<Vec<Scalar>>,
+        /// A short description of the parameter.
         help: Option<String>,
     }
     /// A task, an evaluation (`results`, `evaluates`), a gate (`gate`) or a deployment (`deploy`).
     struct Stage {
         /// Stages that must finish first. Inputs add their own dependencies automatically.
         needs: Option<OneOrMany>,
-        /// The condition for running the stage, such as `git.branch == "main"`.
+        /// The condition for running the stage, such as `git.branch == "main"`. Default:
+        /// `success()`.
         r#if: Option<String>,
-        /// The shell command to run.
+        /// The command, run with `/bin/sh -c`. Required, except in gate and deploy stages.
         run: Option<String>,
         /// The stage's inputs. Each input's path is passed in `$RUNYARD_INPUT_NAME`.
         inputs: Option<BTreeMap<String, InputOr>>,
         /// The model inputs under evaluation, for which a gate may substitute another model.
         evaluates: Option<BTreeMap<String, InputOr>>,
+        /// The files and directories that the stage produces, by name. A missing output fails the
+        /// stage.
         outputs: Option<BTreeMap<String, OutputOr>>,
+        /// The GPUs, CPUs, memory and node properties that each worker needs. Default: 1 CPU (0.1
+        /// per replica of a deployment) and no GPU.
         resources: Option<Resources>,
-        /// The number of workers in the gang.
+        /// The number of workers, which start together as a gang, one per node. From 1 to 4096.
+        /// Default: 1.
         nodes: Option<u32>,
+        /// How to start the command on each node: once (`none`), once per GPU (`per-gpu`), or
+        /// through `torchrun`. Default: `none`.
         launch: Option<Launch>,
-        /// The network label that all nodes of the gang must share.
+        /// The network that all nodes of the gang must be on, as set by `runyard agent --network`.
+        /// Default: any.
         network: Option<String>,
+        /// Runs one task for each combination of the axis values.
         matrix: Option<Matrix>,
+        /// The retry policy. Default: infrastructure errors are retried 3 times, and failures are
+        /// not retried.
         retry: Option<RetryOr>,
-        /// The timeout for each attempt.
+        /// The timeout for each attempt. Default: none.
         timeout: Option<Duration>,
-        /// Whether to reuse the result of an identical earlier stage. Default: true.
+        /// Whether to reuse the result of an identical earlier stage. Default: true, or false for
+        /// an exclusive stage.
         cache: Option<bool>,
         /// Glob patterns for the files whose changes invalidate the cache. Default: all files.
         code: Option<OneOrMany>,
+        /// The Python environment to run the command in. Cannot be combined with `image`. Default:
+        /// the software on the host.
         python: Option<PythonOr>,
         /// The container image to run the command in, such as `python:3.12` or `NAME@sha256:...`.
         image: Option<String>,
@@ -231,46 +269,64 @@ describe! {
         /// Secrets to pass as environment variables. They must also be declared at the top of the
         /// file.
         secrets: Option<OneOrMany>,
-        /// Appends the parameters to the command in this style.
+        /// How parameters are appended to the command: `flags` as `--name VALUE`, `hydra` as
+        /// `name=VALUE`. Default: not appended.
         args: Option<Args>,
+        /// Makes the stage an evaluation and locates its per-example results. Default with
+        /// `evaluates`: the files in `$RUNYARD_RESULTS`.
         results: Option<ResultsOr>,
+        /// Makes the stage a gate, which checks an evaluation's results and can promote the model.
         gate: Option<Gate>,
+        /// Makes the stage a deployment, which serves a model.
         deploy: Option<Deploy>,
-        /// How long an unreachable node keeps the attempt before the task may be rescheduled.
+        /// How long to wait for an unreachable node before replacing its attempt, which never
+        /// happens before the node is marked lost. Default: until the node is lost, or 30m for an
+        /// attempt over an hour old.
         lost_after: Option<Duration>,
-        /// Guarantees that two attempts never run at once, even during a network partition.
+        /// Guarantees that two attempts of a task never run at once, even during a network
+        /// partition. Cannot be combined with `lost-after` or several `nodes`. Default: false.
         exclusive: Option<bool>,
-        /// How long an exclusive stage may keep running without contact with the cluster. Default:
-        /// 5m.
+        /// How long to wait for an exclusive stage's unreachable node before starting another
+        /// attempt. The stage stops itself before then. At least 50s. Default: 5m.
         lease: Option<Duration>,
         /// Saves checkpoints while the stage runs. The next attempt resumes from the newest one.
         checkpoint: Option<CheckpointOr>,
         /// What to do when the stage leaves its GPUs idle. Default: warn after an hour.
         idle: Option<IdleOr>,
+        /// The priority class. A stage that does not fit preempts work of a lower class. Default:
+        /// `normal`.
         priority: Option<Priority>,
         /// The node taints that the stage tolerates, such as `dedicated=vision`, or `dedicated` for
         /// any value.
         tolerations: Option<OneOrMany>,
     }
     struct Input {
+        /// The source: `stage.output`, `file:PATH`, `mount:/PATH` or `model://NAME@ALIAS`.
         from: String,
-        /// Where to place the input, relative to the working directory.
+        /// Where to place the input, relative to the working directory. Default: `inputs/NAME`, or
+        /// the host path for a mount.
         at: Option<String>,
-        /// Base a mount's cache key on its contents instead of its file sizes and modification
-        /// times.
+        /// Whether a mount's cache key uses file contents instead of file sizes and modification
+        /// times. Only for `mount:`. Default: false.
         digest: Option<bool>,
     }
     struct Output {
         /// The output's path, relative to the working directory.
         path: String,
-        /// The output's type, such as `model` or `dataset`.
+        /// The output's type, such as `model` or `dataset`. Default: `files`.
         r#type: Option<String>,
+        /// Whether a gang's output is collected from the `first` worker or from `all` workers.
+        /// Default: `first`.
         from: Option<From>,
     }
     struct Resources {
+        /// The whole GPUs to request for each worker. Default: none.
         gpu: Option<GpuOr>,
-        /// The number of CPUs to request. Default: 1, or 0.1 per replica of a deployment.
+        /// The number of CPUs to request, such as `8` or `0.5`. This is not a limit. Default: 1, or
+        /// 0.1 per replica of a deployment.
         cpu: Option<Amount>,
+        /// The memory for each worker, such as `32GB`. Enforced as a limit on hosts with a memory
+        /// cgroup. Default: no limit.
         memory: Option<Amount>,
         /// The required CPU architecture. Default: any.
         arch: Option<Arch>,
@@ -279,96 +335,152 @@ describe! {
         labels: Option<BTreeMap<String, ScalarOrMany>>,
     }
     struct Gpu {
-        /// The acceptable GPU models.
+        /// The acceptable GPU models, each matched as part of the model name, such as
+        /// `[H100, A100]`. Default: any model.
         any: Option<OneOrMany>,
+        /// The number of GPUs for each worker, from 1 to 1024. Default: 1.
         count: Option<u32>,
-        /// The memory range per GPU, such as `80GB..` or `24GB..48GB`.
+        /// The memory range per GPU, such as `80GB..` or `24GB..48GB`. A single size is a minimum.
+        /// Default: any.
         memory: Option<String>,
-        /// The minimum driver version, such as 535.
+        /// The required driver version: a minimum such as `535`, or a range. Default: any.
         driver: Option<Amount>,
-        /// The minimum CUDA version that the driver must support, such as 12.4.
+        /// The CUDA version that the driver must support: a minimum such as `12.4`, or a range.
+        /// Default: any.
         cuda: Option<Amount>,
         /// The required compute capability: a minimum such as `8.0`, or a range such as `7.0..9.0`.
+        /// Default: any.
         compute_capability: Option<Amount>,
     }
     struct Matrix {
+        /// The values of each axis, such as `{ seed: [0, 1, 2] }`. A task reads its values from
+        /// `$RUNYARD_MATRIX_NAME`.
         axes: BTreeMap<String, Vec<Scalar>>,
+        /// Skips every task that matches all values of an entry, such as
+        /// `{ seed: 0, size: large }`.
         exclude: Option<ExcludeOr>,
+        /// Whether the first failure cancels the remaining tasks. Default: false.
         fail_fast: Option<bool>,
+        /// The maximum number of tasks that run at once, from 1 to 10000. Default: no limit.
         max_parallel: Option<u32>,
     }
     struct Retry {
+        /// The maximum number of retries after the first attempt, from 0 to 100. Default: 3.
         max: Option<u32>,
+        /// An `error` is an infrastructure fault. A `failure` is a nonzero exit status, out of
+        /// memory or a timeout. Default: both are retried.
         on: Option<RetryOnOr>,
+        /// The delay before the first retry. It doubles with each retry. Default: 1s.
         backoff: Option<Duration>,
     }
     struct Checkpoint {
         /// The checkpoint directory, also passed in `$RUNYARD_CHECKPOINT_DIR`. Default:
         /// `checkpoints`.
         path: Option<String>,
-        /// The number of most recent checkpoints to keep. Default: 3.
+        /// The number of most recent checkpoints to keep, from 1 to 20. Default: 3.
         keep: Option<u32>,
         /// The signal that asks the stage to save a checkpoint and exit. Default: USR1.
         signal: Option<Signal>,
-        /// The time allowed for saving and exiting after the signal. Default: 5m.
+        /// The time allowed for saving and exiting after the signal. At most 1h. Default: 5m.
         grace: Option<Duration>,
         /// Whether a gang's checkpoint has a part from `all` workers or only from the `first`.
         /// Default: `all`.
         from: Option<From>,
     }
     struct Idle {
-        /// How long one of the stage's GPUs must stay below the utilization threshold. Default: 1h.
+        /// How long one of the stage's GPUs must stay below the utilization threshold. At least
+        /// 30s. Default: 1h.
         after: Option<Duration>,
         /// The utilization threshold, as the percentage of time that a GPU is busy. Default: 5%.
         below: Option<String>,
-        /// The action to take. Default: `warn`.
+        /// The action to take: do nothing (`allow`), show a warning (`warn`), or fail the stage
+        /// (`stop`). Default: `warn`.
         then: Option<WhenIdle>,
     }
     struct Python {
+        /// The path of a requirements file. Set exactly one of `requirements`, `project`, `lock`
+        /// and `venv`.
         requirements: Option<String>,
+        /// The path of a `pyproject.toml`, or of the directory that contains it.
         project: Option<String>,
+        /// The path of a `uv.lock` file. Other lock file formats are not supported.
         lock: Option<String>,
-        /// The path of an existing virtual environment.
+        /// The path of an existing virtual environment: absolute on the host, or relative to the
+        /// working directory.
         venv: Option<String>,
+        /// The Python version, such as `3.11`. Default: any version that the node finds.
         version: Option<Amount>,
+        /// The HTTP or HTTPS URL of the package index, without credentials. Default: the
+        /// installer's default index.
         index: Option<String>,
     }
     struct Results {
+        /// Glob patterns for the CSV or JSON Lines result files, relative to the working directory.
+        /// Default: the files in `$RUNYARD_RESULTS`.
         files: Option<OneOrMany>,
-        /// The column that holds the example ID.
+        /// The column that holds the example ID. Default: `example_id`, `id`, `doc_id` or
+        /// `sample_id`.
         id: Option<String>,
+        /// How to treat rows marked in the `error` column: score them 0 (`zero`), exclude them
+        /// (`drop`), or reject the results (`fail`). Default: `zero`.
         error_rows: Option<ErrorRows>,
-        /// The policy for missing values, such as `drop <= 1%`.
+        /// The share of rows with missing or NaN values that may be dropped, such as `drop <= 1%`.
+        /// Default: any missing value makes the metric untestable.
         missing: Option<String>,
     }
     struct Gate {
         /// The evaluation stage whose results are checked.
         results: String,
+        /// The baseline model to compare the candidate with. Required for checks that have a
+        /// `margin`. Default: no comparison.
         against: Option<AgainstOr>,
+        /// The checks by name. Each needs at least one of `min`, `max` and `margin`.
         checks: BTreeMap<String, Check>,
+        /// The multiple-testing correction for checks and slices: Holm (`holm`), Benjamini-Hochberg
+        /// (`bh`) or `none`. Default: `holm`.
         correct: Option<Correct>,
+        /// What to do when the verdict is inconclusive: `block` the model, `ask` an approver, or
+        /// `allow` the model. Default: `block`.
         inconclusive: Option<Inconclusive>,
+        /// Registers the model and moves an alias to it when the gate passes. Default: no
+        /// promotion.
         promote: Option<Promote>,
     }
     struct Against {
+        /// The baseline model, as `NAME@ALIAS` or `NAME@VERSION`.
         model: String,
+        /// What to do while there is no baseline: check only `min` and `max` (`absolute`), or let
+        /// no model pass (`block`). Default: `block`.
         if_none: Option<IfNone>,
+        /// Set to `allow` to reuse the results with which the baseline passed its own gate, even if
+        /// the evaluation has changed. Default: the baseline is scored by this run's evaluation.
         stored: Option<Stored>,
     }
     struct Check {
+        /// The metric to check: a column of the results, or a derived metric such as `correct`.
         metric: String,
-        /// The statistic to check: `mean`, or a percentile from `p1` to `p99`.
+        /// The statistic to check: `mean`, or a percentile from `p1` to `p99`. Default: `mean`.
         stat: Option<String>,
+        /// Whether higher (`max`) or lower (`min`) values are better. Default: `max`.
         goal: Option<Goal>,
+        /// The lower bound for the candidate's whole confidence interval, in the metric's unit.
+        /// `1%` and `1pt` mean 0.01.
         min: Option<Amount>,
+        /// The upper bound for the candidate's whole confidence interval, in the metric's unit.
+        /// `1%` and `1pt` mean 0.01.
         max: Option<Amount>,
         /// How much worse than the baseline model the candidate may be, in the metric's unit or in
         /// points such as `2pt`. 0 requires an improvement.
         margin: Option<Amount>,
         /// A text column to slice by. Each slice is checked separately.
         by: Option<String>,
+        /// The one-sided probability of a false pass, above 0 and below 0.5. Default: 0.05.
         alpha: Option<Amount>,
+        /// The statistical method: `wilson`, `clopper-pearson`, `newcombe`, `agresti-min`, `t`,
+        /// `bca`, `percentile`, `clustered` or `order-statistics`. Default: chosen from the data.
         method: Option<String>,
+        /// Whether a failed check rejects the model (`reject`) or only shows a warning (`warn`).
+        /// Default: `reject`.
         on_fail: Option<OnFail>,
     }
     struct Promote {
@@ -378,32 +490,46 @@ describe! {
         to: String,
     }
     struct Deploy {
+        /// The name of the deployment to create or update.
         name: NameText,
         /// The model to serve, such as `digits@champion`.
         model: String,
-        /// The server command, which must listen on `$HOST:$PORT`. Default: the command of the
-        /// stage's image.
+        /// The server command, which must listen on `$HOST:$PORT`. Required unless the stage has an
+        /// `image`, whose command is then the default.
         run: Option<String>,
         /// A fixed port on which the server listens inside its container; it cannot conflict with
-        /// other servers. Requires `image`.
+        /// other servers. Requires `image`. Default: a free port, passed in `$PORT`.
         port: Option<u32>,
+        /// The readiness probe that a replica must pass before it receives traffic. Default: `/`
+        /// must return a 2xx status within 5m.
         ready: Option<ReadyOr>,
+        /// The number of replicas, from 1 to 1000. Default: 1.
         replicas: Option<u32>,
+        /// How traffic moves to a new revision. Default: all at once.
         rollout: Option<Rollout>,
+        /// The protocol between the gateway and the server. Default: `http`.
         protocol: Option<Protocol>,
+        /// How long in-flight requests and streams may take to finish before a replica is stopped.
+        /// Default: 5m.
         drain: Option<Duration>,
+        /// How long the previous revision keeps running after a rollout, ready for a rollback.
+        /// Default: 10m.
         keep_warm: Option<Duration>,
     }
     struct Ready {
+        /// The HTTP path that returns a 2xx status when the server is ready. Default: `/`.
         path: Option<String>,
+        /// The timeout from a replica's start until it is ready. Default: 5m.
         within: Option<Duration>,
         /// A file of warm-up requests that must succeed before the replica receives traffic.
         warm_up: Option<String>,
     }
     struct Rollout {
+        /// The rollout strategy. Default: `canary`.
         strategy: Option<Strategy>,
         /// The traffic steps, with at most one canary weight, such as `[20%, 100%]`.
         steps: OneOrMany,
+        /// How long the canary is monitored before it receives all traffic. Default: 10m.
         hold: Option<Duration>,
     }
 }

@@ -43,6 +43,7 @@ fn page(root: &Value) -> String {
 }
 
 /// Returns a table of an object's keys: the required ones first, each group in alphabetical order.
+/// Panics if a key has no description of its own.
 fn key_table(root: &Value, object: &Value, sections: &mut Vec<String>) -> String {
     let is_required =
         |key: &str| elements(&object["required"]).iter().any(|name| name.as_str() == Some(key));
@@ -51,6 +52,10 @@ fn key_table(root: &Value, object: &Value, sections: &mut Vec<String>) -> String
     keys.sort_by_key(|&(key, _)| (!is_required(key), key));
     let mut table = String::from("| Key | Type | Required | Description |\n|---|---|---|---|\n");
     for (key, schema) in keys {
+        assert!(
+            schema["description"].as_str().is_some_and(|text| !text.trim().is_empty()),
+            "`{key}` has no description; document it in src/schema.rs and regenerate the schema"
+        );
         let required = match &schema["default"] {
             _ if is_required(key) => "yes".to_owned(),
             Value::Null => "no".to_owned(),
