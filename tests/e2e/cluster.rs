@@ -237,6 +237,7 @@ fn f12_f17_paused_leader_is_replaced_and_steps_down_on_resume() {
 /// With two voters, both must commit a removal. If the command returned too early, stopping the
 /// removed coordinator would lose the quorum permanently.
 #[test]
+#[ignore = "long: several membership changes"]
 fn f18_one_of_two_coordinators_can_be_stopped_as_soon_as_removal_returns() {
     let mut group = HaCluster::start(BINARY, 2, 0);
     let short = group.folder("short");

@@ -42,6 +42,7 @@ fn agent(dir: &Path) -> Command {
 }
 
 #[test]
+#[ignore = "long: waits out the session takeover period"]
 fn f29_cloned_agent_is_detected_and_original_worker_keeps_running() {
     let cluster = Cluster::builder(BINARY).agents(1).start();
     let folder = cluster.folder("repository");

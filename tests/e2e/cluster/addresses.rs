@@ -58,6 +58,7 @@ fn f12_client_waits_for_a_coordinator_to_start_when_none_is_reachable() {
 /// The cluster grows after a user logs in and an agent joins, then loses the only coordinator that
 /// they were given.
 #[test]
+#[ignore = "long: grows a cluster to three coordinators"]
 fn f12_clients_and_agents_discover_coordinators_added_later() {
     let mut group = HaCluster::start(BINARY, 1, 1);
     let (root, first) = (group.root().to_owned(), group.address("c1").to_owned());

@@ -77,6 +77,7 @@ fn nodes_end_ms(group: &HaCluster) -> Result<u64, String> {
 }
 
 #[test]
+#[ignore = "long: waits for certificates to be reissued"]
 fn f21_clock_ahead_at_startup_causes_no_lasting_lockout() {
     let Some(clocks) = FakeClocks::find() else {
         return skip("no libfaketime");

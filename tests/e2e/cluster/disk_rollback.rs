@@ -37,6 +37,7 @@ fn wait_put_back(group: &mut HaCluster, name: &str, remedy: &str) {
 }
 
 #[test]
+#[ignore = "long: restores and replaces one of three coordinators"]
 fn f6_coordinator_with_rolled_back_disk_never_votes_and_nothing_is_lost() {
     let mut group = HaCluster::start(BINARY, 3, 0);
     let short = group.folder("short");

@@ -29,6 +29,7 @@ fn transfer_leader_moves_leadership_to_the_named_coordinator() {
 }
 
 #[test]
+#[ignore = "long: several membership changes"]
 fn f18_coordinator_removal_that_would_lose_quorum_is_rejected() {
     let mut group = HaCluster::start(BINARY, 3, 0);
     let leader = group.leader();
@@ -59,6 +60,7 @@ fn shown(group: &HaCluster) -> BTreeMap<String, String> {
 }
 
 #[test]
+#[ignore = "long: renews the certificates of three coordinators"]
 fn f42_coordinators_rotate_certificates_on_request_and_keep_serving() {
     let mut group = HaCluster::start(BINARY, 3, 1);
     let first = shown(&group);

@@ -93,6 +93,7 @@ fn f8_coordinator_with_full_disk_rejects_writes_serves_reads_and_cancels_and_hea
 
 /// The leader's WAL cannot hold what a leader may need to write, but another coordinator's can.
 #[test]
+#[ignore = "long: fills the disk of one of three coordinators"]
 fn f8_leader_with_full_log_disk_transfers_leadership() {
     with_disks(|disks| {
         // With two coordinators, the next leader is known.

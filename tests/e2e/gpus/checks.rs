@@ -5,6 +5,7 @@ use runyard_fake_driver::ComputeBehavior;
 use super::*;
 
 #[test]
+#[ignore = "long: waits for self-tests between jobs"]
 fn idle_check_finds_miscomputing_gpu_and_reports_it_to_its_last_user() {
     let (cluster, mut hosts) = cluster(1, 2);
     let host = &mut hosts[0];

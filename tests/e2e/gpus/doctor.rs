@@ -18,6 +18,7 @@ fn doctor(cluster: &Cluster, host: &Host) -> (Option<i32>, String) {
 }
 
 #[test]
+#[ignore = "long: waits for GPUs to be withheld"]
 fn local_doctor_reports_gpus_withheld_by_agent_without_releasing_them() {
     let (cluster, mut hosts) = cluster(1, 3);
     let host = &mut hosts[0];

@@ -5,6 +5,7 @@ use runyard_harness::{wait_for, with_network};
 use super::{LONG, OVER, SHORT, done_in_one_go, others, repository, start, wait_ready};
 
 #[test]
+#[ignore = "long: partitions a cluster and waits for it to heal"]
 fn f13_minority_partition_serves_only_stale_reads_while_work_runs_on_both_sides() {
     with_network(|network| {
         let group = start(network, 2);

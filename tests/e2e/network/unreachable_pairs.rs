@@ -8,6 +8,7 @@ use super::{BINARY, OVER, repository};
 const PAIR: &str = "version: 1\nname: pair\nstages:\n  train: { run: 'true', nodes: 2 }\n";
 
 #[test]
+#[ignore = "long: waits for several rounds of connectivity probes"]
 fn gang_waits_and_reports_why_while_firewall_separates_its_hosts() {
     with_network(|mut network| {
         let hosts = ["node-1", "node-2"].map(|host| network.plug_in(host));

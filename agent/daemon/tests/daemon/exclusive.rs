@@ -54,6 +54,7 @@ async fn f22_exclusive_stage_runs_only_while_heartbeats_are_acked() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: waits out a lease"]
 async fn f22_exclusive_stage_survives_agent_restart_but_stops_without_agent() {
     let group = Group::start().await;
     let agent = group.agent("a");

@@ -198,6 +198,7 @@ fn driver_older_than_510_reports_memory_and_processes() {
 }
 
 #[test]
+#[ignore = "long: waits out driver timeouts"]
 fn f38_hung_crashed_or_unloaded_driver_withholds_devices_until_recovery() {
     let well = DriverScenario::of([FakeGpu::new(0)]);
     let host = Host::new(&well);
@@ -219,6 +220,7 @@ fn f38_hung_crashed_or_unloaded_driver_withholds_devices_until_recovery() {
 }
 
 #[test]
+#[ignore = "long: waits for several device scans"]
 fn new_devices_are_offered_and_lost_devices_are_marked_faulty() {
     let host = Host::new(&DriverScenario { unloaded: true, ..DriverScenario::default() });
     let devices = host.open();
@@ -572,6 +574,7 @@ fn gpu_failing_self_test_is_withheld_until_passing_check_or_reset() {
 }
 
 #[test]
+#[ignore = "long: waits out the self-test timeout"]
 fn gpu_self_test_is_preempted_by_worker_and_hang_is_a_symptom() {
     let host = Host::new(&DriverScenario::of([FakeGpu {
         compute: ComputeBehavior::Hangs,

@@ -113,7 +113,11 @@ fn notice_signal_works_without_pidfd_open() {
 
 fn notices() {
     let yard = Yard::new();
-    let script = "sh -c \"trap 'echo saved; exit 3' USR1; echo ready; while :; do sleep 0.05; done\"; echo left $?";
+    // A shell blocks all signals while it starts a child, which looks like waiting for them. So the inner
+    // shell starts no child, and is ready only when the outer one sleeps.
+    let script = r#"sh -c 'trap "echo saved; exit 3" USR1
+        until read -r _ _ state _ </proc/$PPID/stat && [ "$state" = S ]; do :; done
+        echo ready; while :; do :; done'; echo left $?"#;
     for isolation in [IsolationMode::Auto, IsolationMode::User, IsolationMode::None] {
         let worker = yard.start(&WorkerSpec { isolation, ..yard.script(script) });
         await_output(&worker, "ready\n");

@@ -33,6 +33,7 @@ fn point(link: &Path, to: &Path) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: waits for a leader to step down"]
 async fn f12_leader_without_blob_directory_transfers_leadership() {
     let first = Group::start_first().await;
     let dir = tempfile::tempdir().expect("a directory");

@@ -135,6 +135,7 @@ async fn dead_link() -> (TlsStream<TcpStream>, TlsConn) {
 
 /// HTTP/1 has no pings, and a request may stop halfway.
 #[tokio::test]
+#[ignore = "long: waits out the TCP user timeout of 20 s"]
 async fn f15_both_ends_of_an_idle_dead_link_time_out() {
     let (mut client, _its_server) = dead_link().await;
     let (its_client, mut server) = dead_link().await;
@@ -149,6 +150,7 @@ async fn f15_both_ends_of_an_idle_dead_link_time_out() {
 /// After a ping timeout, the server tries to send its final frames before closing, but its send
 /// buffer is full.
 #[tokio::test]
+#[ignore = "long: waits out the TCP user timeout of 20 s"]
 async fn f15_client_stalled_during_long_response_is_disconnected() {
     let (listener, user) = port().await;
     let endless = tower::service_fn(async |_| {

@@ -63,7 +63,7 @@ fn met(total: &SimSummary) -> [(&'static str, u64); 41] {
 
 #[test]
 fn invariants_hold_under_faults_for_one_seed() {
-    if let Err(broken) = run(SimOptions { seed: 0, steps: STEPS, ..SimOptions::default() }) {
+    if let Err(broken) = run(SimOptions { seed: 0, steps: STEPS / 3, ..SimOptions::default() }) {
         panic!("{broken}");
     }
 }

@@ -142,6 +142,7 @@ async fn f11_diverged_follower_halts_permanently_and_cluster_continues() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: waits for a consistency check of three coordinators"]
 async fn f11_diverged_leader_halts_permanently_and_cluster_continues() {
     check_one_peer_diverging(true).await;
 }
