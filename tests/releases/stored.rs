@@ -55,6 +55,18 @@ fn backup_verifies_and_restores() {
             KEPT_BY_RESTORE.iter().any(|verb| answer.command.starts_with(verb))
         };
         assert_answers(&cluster, answers.iter().filter(is_kept));
+        // Replicas and usage change with a restore. The limits and the deployment do not.
+        for (command, fields) in [
+            ("quota ls", ["/items/0/gpus", "/items/0/runs", "/items/0/stored_bytes"]),
+            ("deploy get churn", ["/model", "/alias", "/serving_revision"]),
+        ] {
+            let recorded = answers.iter().find(|answer| answer.command == command).expect(command);
+            let current = cluster.json(command);
+            for field in fields {
+                let expected = recorded.json.pointer(field).expect(field);
+                assert_eq!(current.pointer(field), Some(expected), "{field} of `{command}`");
+            }
+        }
         assert_logs_and_outputs(&cluster, &release);
     }
 }
