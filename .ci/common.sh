@@ -1,10 +1,21 @@
 # shellcheck shell=bash
 # Settings and functions shared by .ci/run and .ci/full. Source it from the repository root.
 
-# Stages get a private /tmp, so the binaries that tests start must not be below the host's.
-case "$PWD" in
-  /tmp/*) export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-/var/tmp/runyard-target}" ;;
-esac
+# Whether tests can start binaries from this directory: stages get a private /tmp, and some tests run as another user.
+is_usable_target() {
+  local dir
+  dir=$(realpath -m "$1")
+  while [ "$dir" != / ]; do
+    [ "$dir" != /tmp ] || return 1
+    [ ! -e "$dir" ] || [ -n "$(find "$dir" -maxdepth 0 -perm -o+x)" ] || return 1
+    dir=$(dirname "$dir")
+  done
+}
+
+if [ -z "${CARGO_TARGET_DIR:-}" ] && ! { is_usable_target target && is_usable_target .; }; then
+  export CARGO_TARGET_DIR=/var/tmp/runyard-target
+fi
+umask 022
 # A skipped test fails, unless its reason is listed in tests/testkit/src/skip.rs.
 export RUNYARD_TEST_STRICT=1
 # Nothing is built twice here, so incremental data would only cost time and disk space.
@@ -58,7 +69,7 @@ install_default_tools() {
   if can_use_apt; then
     apt-get update -qq
     apt_install iproute2 nftables make procps git util-linux libfaketime shellcheck tinyproxy-bin curl prometheus chromium \
-      openssl e2fsprogs binutils perl podman runc catatonit uidmap busybox-static docker-registry
+      openssl e2fsprogs binutils perl python3-venv podman runc catatonit uidmap busybox-static docker-registry
     apt_install_daemons openssh-client openssh-server
     if [ ! -d "$tools/docker/usr" ]; then
       mkdir -p "$tools/docker"

@@ -11,8 +11,9 @@ built=$(dirname "$program")
 profile=$(basename "$built")
 [ "$profile" != debug ] || profile=dev
 
-if [ ! -d "$built/deps" ]; then
-  echo "warning: no Python wheel was made, because $program is not in a cargo target directory" >&2
+# Only the target directory itself has this file, so a binary built with --target is left out too.
+if [ ! -d "$built/deps" ] || [ ! -f "$built/../.rustc_info.json" ]; then
+  echo "warning: no Python wheel was made, because $program is not TARGET/PROFILE/runyard in a cargo target directory" >&2
   exit 0
 fi
 

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use runyard_harness::{Cluster, skip, wait_for};
+use runyard_harness::{AllowedSkip, Cluster, skip_allowed, wait_for};
 
 use super::freezer::Freezer;
 use super::{BINARY, OVER, log, repository, submit, wait_running};
@@ -28,7 +28,7 @@ const OTHER: &str = "version: 1\nname: other\nstages: { work: { run: \"true\", c
 #[ignore = "long: waits a minute for a process that cannot be killed"]
 fn f33_unkillable_process_keeps_its_gpu_and_is_reported_with_identity_and_time() {
     let Some(freezer) = Freezer::make(Path::new("/sys/fs/cgroup/freezer"), "runyard-wedged") else {
-        return skip("no cgroup v1 freezer that can be written");
+        return skip_allowed(AllowedSkip::CgroupV1Freezer, "no writable cgroup v1 freezer");
     };
     let mut cluster = Cluster::builder(BINARY).agents(1).gpus(1).start();
     let stuck = STUCK.replace("FREEZER", &freezer.0.display().to_string());

@@ -47,7 +47,7 @@ pub use processes::{
     BackgroundCommand, ProcessSweeper, processes_of, program_copy, wait_none_left,
 };
 pub use rng::SeededRng;
-pub use runyard_testkit::{skip, skip_without};
+pub use runyard_testkit::{AllowedSkip, skip, skip_allowed, skip_without};
 pub use scored_model::{SERVED, scored_model_pipeline, scored_model_rows};
 pub use test_cluster::Cluster;
 pub use wait::{scaled_timeout, wait_for};

@@ -18,6 +18,8 @@ pub enum AllowedSkip {
     /// The test needs the memory controller in the host's cgroup v2 hierarchy. A host that boots with cgroup v1 has
     /// bound it there for good. The runtime's tests cover cgroup v2 limits in a virtual machine.
     CgroupV2MemoryController,
+    /// The test makes a process unkillable with the cgroup v1 freezer, which a host with only cgroup v2 lacks.
+    CgroupV1Freezer,
     /// The test lowers its OOM score, which needs `CAP_SYS_RESOURCE`. CI sandboxes withhold it even from root.
     CapSysResource,
 }

@@ -7,7 +7,7 @@ use crate::common::freezer::Freezer;
 use crate::common::{LONG, Yard, await_output, heard, keeper, kill9, until};
 use runyard_runtime::cgroup::CgroupLayout;
 use runyard_runtime::{ExitReason, IsolationMode, WorkerDir, WorkerDirState, WorkerSpec};
-use runyard_testkit::skip;
+use runyard_testkit::{AllowedSkip, skip, skip_allowed};
 
 /// Returns the PIDs that have `word` as an argument. This is the only way to find a stage's process
 /// that has cleared its environment.
@@ -112,7 +112,7 @@ fn frozen(layout: &CgroupLayout, name: &str) -> Option<Freezer> {
 fn f32_unkillable_process_blocks_worker_release() {
     let layout = CgroupLayout::detect();
     let Some(freezer) = frozen(&layout, "stopped") else {
-        return skip("a process that does not die: no cgroup v1 freezer here");
+        return skip_allowed(AllowedSkip::CgroupV1Freezer, "no cgroup v1 freezer here");
     };
     for isolate in [IsolationMode::Auto, IsolationMode::None] {
         let yard = Yard::new();
@@ -136,7 +136,7 @@ fn f32_unkillable_process_blocks_worker_release() {
 fn f25_hidden_unkillable_process_blocks_cleanup_after_shim_is_killed() {
     let layout = CgroupLayout::detect();
     let Some(freezer) = frozen(&layout, "killed") else {
-        return skip("a process that does not die: no cgroup v1 freezer here");
+        return skip_allowed(AllowedSkip::CgroupV1Freezer, "no cgroup v1 freezer here");
     };
     for (isolate, has_result) in [
         (IsolationMode::Auto, false),
@@ -172,7 +172,7 @@ fn f25_hidden_unkillable_process_blocks_cleanup_after_shim_is_killed() {
 fn f25_cleanup_waits_for_empty_pid_namespace_after_shim_and_keeper_are_killed() {
     let layout = CgroupLayout::detect();
     let Some(freezer) = frozen(&layout, "orphaned") else {
-        return skip("a process that does not die: no cgroup v1 freezer here");
+        return skip_allowed(AllowedSkip::CgroupV1Freezer, "no cgroup v1 freezer here");
     };
     let yard = Yard::new();
     let word = format!("orphaned-{}", std::process::id());
