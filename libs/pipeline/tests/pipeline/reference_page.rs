@@ -113,7 +113,7 @@ fn types(root: &Value, schema: &Value, sections: &mut Vec<String>) -> Vec<String
 
 /// Returns the description of a key, followed by those of the types that have no section.
 fn descriptions(root: &Value, schema: &Value) -> Vec<String> {
-    let mut found = Vec::new();
+    let mut found: Vec<String> = Vec::new();
     found.extend(schema["description"].as_str().map(str::to_owned));
     let element = &schema["additionalProperties"];
     for candidate in alternatives(schema).into_iter().chain([schema, element]) {
@@ -121,7 +121,9 @@ fn descriptions(root: &Value, schema: &Value) -> Vec<String> {
         if target["properties"].is_object() {
             continue;
         }
-        found.extend(target["description"].as_str().map(str::to_owned));
+        let is_new = |text: &&str| !found.iter().any(|earlier| earlier.contains(text));
+        let description = target["description"].as_str().filter(is_new);
+        found.extend(description.map(str::to_owned));
         // A pattern of the form `^(a|b)$` is a list of allowed values.
         let choices = target["pattern"]
             .as_str()
