@@ -127,7 +127,7 @@ class Refused extends Error {
 async function ask(path) {
   const answer = await fetch(path, { headers: { accept: "application/json" }, cache: "no-store" });
   const body = await answer.json().catch(() => null);
-  if (!answer.ok) throw new Refused(answer.status, body?.error?.message || "the coordinator answered " + answer.status);
+  if (!answer.ok) throw new Refused(answer.status, body?.error?.message || "the coordinator returned HTTP " + answer.status);
   return body;
 }
 
@@ -148,7 +148,7 @@ const views = {
     ]);
     return [
       el("h1", null, "Runs"), cli("runyard ps -a"),
-      table(["Run", "State", "Stages", "Change", "By", "Submitted", "#Took"], rows, "No run yet: runyard run submits one."),
+      table(["Run", "State", "Stages", "Change", "By", "Submitted", "#Duration"], rows, "No runs yet. Submit one with: runyard run"),
     ];
   },
 
@@ -162,10 +162,10 @@ const views = {
           bytes(node.memory_bytes_used) + " of " + bytes(node.memory_bytes),
           node.workers.length + " workers", "runyard " + node.version,
         ].join(" · ")), kept(node).map((why) => el("small", null, why))),
-      node.devices.length === 0 ? el("p", { class: "muted" }, "\u00a0\u00a0No GPU.") : el("div", { class: "gpus" }, node.devices.map(gpu))));
+      node.devices.length === 0 ? el("p", { class: "muted" }, "\u00a0\u00a0No GPUs.") : el("div", { class: "gpus" }, node.devices.map(gpu))));
     return [
       el("h1", null, "Nodes"), cli("runyard nodes ls"),
-      cards.length ? cards : table([""], [], "No node yet: runyard token create agent makes a token to join with."),
+      cards.length ? cards : table([""], [], "No nodes yet. Create a join token with: runyard token create agent"),
     ];
   },
 
@@ -181,7 +181,7 @@ const views = {
     ]));
     return [
       el("h1", null, "Models"), cli("runyard models ls"),
-      table(["Version", "Aliases", "Status", "Run", "Commit", "Tree", "Registered"], rows, "No model is registered."),
+      table(["Version", "Aliases", "Status", "Run", "Commit", "Tree", "Registered"], rows, "No models registered."),
     ];
   },
 
@@ -197,11 +197,11 @@ const views = {
           revision.replicas.map((one) => one.node + (one.ready ? "" : " (" + one.state + ")")).join(", "),
           revision.run ? el("a", { href: place("runs", revision.run) }, revision.run) : "",
           ago(revision.created_ms), wide(revision.reason),
-        ]), "No revision."),
+        ]), "No revisions."),
     ]);
     return [
       el("h1", null, "Deployments"), cli("runyard deploy ls"),
-      parts.length ? parts : table([""], [], "Nothing is deployed: a pipeline's deploy stage does it."),
+      parts.length ? parts : table([""], [], "No deployments yet. Add a deploy stage to a pipeline to create one."),
     ];
   },
 
@@ -237,11 +237,11 @@ async function runView(name) {
       ["Change", [run.git?.subject || "", run.git?.dirty ? " (with uncommitted changes)" : ""].join("")],
       ["Commit", run.git?.commit ? el("code", null, run.git.commit) : ""],
       ["Branch", run.git?.branch], ["Submitted", el("span", null, "by ", run.principal, ", ", ago(run.created_ms))],
-      ["Took", took(run)], ["GPU time", duration(run.device_ms)], ["CPU time", duration(run.cpu_ms)],
+      ["Duration", took(run)], ["GPU time", duration(run.device_ms)], ["CPU time", duration(run.cpu_ms)],
       ["Parameters", Object.entries(run.params).map(([key, value]) => key + "=" + value).join("  ")],
       ["Reason", run.reason],
     ]),
-    table(["Task", "State", "Node", "#Took", "", ""], rows, "It has no task."),
+    table(["Task", "State", "Node", "#Duration", "", ""], rows, "No tasks."),
     el("h2", null, "Events"), eventTable(events.items),
   ];
 }
@@ -252,7 +252,7 @@ function kept(node) {
   return [
     node.reason,
     node.warning,
-    node.taints.length ? "only for what tolerates " + node.taints.join(", ") : "",
+    node.taints.length ? "only runs stages that tolerate " + node.taints.join(", ") : "",
     // Of what is under way the reason says until when.
     ahead > 0 ? "maintenance in " + duration(ahead) : "",
   ].filter(Boolean);
@@ -285,7 +285,7 @@ function eventTable(items) {
     ago(event.at_ms), event.attributes.run
       ? el("a", { href: place("runs", event.attributes.run) }, event.subject) : event.subject, event.kind, wide(event.message),
   ]);
-  return table(["When", "Subject", "Kind", "What happened"], rows, "Nothing has happened yet.");
+  return table(["Time", "Subject", "Kind", "Message"], rows, "No events yet.");
 }
 
 // ---- logs
@@ -305,7 +305,7 @@ function showLog(target) {
 
   const draw = () => {
     drawing = false;
-    const notes = lost > 0 ? [el("div", { class: "note" }, lost + " earlier lines are not shown: runyard logs " + target)] : [];
+    const notes = lost > 0 ? [el("div", { class: "note" }, lost + " earlier lines not shown; see runyard logs " + target)] : [];
     log.replaceChildren(...notes, ...lines.map((line) => el("div", { class: line.kind }, line.text || "\u00a0")), el("div", null, tail));
     if (follow.checked) log.scrollTop = log.scrollHeight;
   };
@@ -314,7 +314,7 @@ function showLog(target) {
     if (lines.length > LOG_LINES_MAX) { lost += lines.length - LOG_LINES_MAX; lines = lines.slice(-LOG_LINES_MAX); }
   };
   const take = (record) => {
-    if (record.cut_bytes > 0) push("note", record.cut_bytes + " bytes were cut here");
+    if (record.cut_bytes > 0) push("note", record.cut_bytes + " bytes dropped here");
     const parts = (tail + record.text).replace(/\r\n/g, "\n").split("\n");
     tail = parts.pop();
     for (const part of parts) push(record.stderr ? "err" : null, part.slice(part.lastIndexOf("\r") + 1));
@@ -331,7 +331,7 @@ function showLog(target) {
   source.addEventListener("end", () => { source.close(); word.textContent = "complete"; });
   source.addEventListener("failed", (message) => { source.close(); word.textContent = JSON.parse(message.data).message; });
   source.addEventListener("error", () => {
-    word.textContent = source.readyState === EventSource.CLOSED ? "there is no such log, or you are logged out" : "reconnecting …";
+    word.textContent = source.readyState === EventSource.CLOSED ? "log not found, or you are logged out" : "reconnecting …";
   });
   const run = target.split("/")[0];
   main.replaceChildren(el("h1", null, el("a", { href: place("runs", run) }, run), target.slice(run.length)),
@@ -412,7 +412,7 @@ async function start() {
     main.hidden = false;
     for (const part of loggedIn) part.hidden = false;
     document.getElementById("footer").textContent =
-      "Runyard " + group.version + " · group " + group.group + " · " + group.role + ", term " + group.term +
+      "Runyard " + group.version + " · cluster " + group.group + " · " + group.role + ", term " + group.term +
       ", index " + group.applied_index + " · " + group.principal;
     watch();
     await show();
@@ -420,7 +420,7 @@ async function start() {
     if (error.status === 401) { loggedOut(); return; }
     live.hidden = false;
     live.classList.remove("on");
-    live.textContent = "the coordinator does not answer";
+    live.textContent = "the coordinator is not responding";
     setTimeout(start, 3000);
   }
 }
@@ -436,7 +436,7 @@ login.addEventListener("submit", async (event) => {
   field.value = "";
   if (answer?.ok) { start(); return; }
   const body = await answer?.json().catch(() => null);
-  said.textContent = body?.error?.message || "the coordinator does not answer";
+  said.textContent = body?.error?.message || "the coordinator is not responding";
 });
 
 document.getElementById("logout").addEventListener("click", async () => {
