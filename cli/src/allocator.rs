@@ -7,7 +7,7 @@
 //! needs `JEMALLOC_SYS_WITH_LG_PAGE=16`.
 #![expect(
     unsafe_code,
-    reason = "jemalloc finds its settings by the name of a symbol, the C library by a call"
+    reason = "jemalloc is configured through an exported symbol, and the C allocator through an FFI call"
 )]
 
 use std::ffi::{CStr, c_char};
@@ -58,6 +58,6 @@ pub(crate) fn limit_malloc_arenas() {
 pub(crate) fn start_jemalloc_background_thread() {
     let begun = max_background_threads::write(1).and_then(|()| background_thread::write(true));
     if let Err(error) = begun {
-        tracing::warn!(%error, "free memory is given back only while there is work");
+        tracing::warn!(%error, "failed to start jemalloc's background thread; free memory is not released while idle");
     }
 }

@@ -75,7 +75,8 @@ fn summary(verb: &clap::Command) -> String {
 const ELSEWHERE: [(&[&str], &str); 9] = [
     (
         &["status", "queue", "squeue", "jobs", "runs", "list", "sacct", "history"],
-        "`runyard ps` lists runs (-a: finished ones, too), `runyard why RUN` says what one waits for, `runyard top` shows the cluster",
+        "`runyard ps` lists runs (-a includes finished runs), `runyard why RUN` explains why a run is \
+         waiting, `runyard top` shows the cluster",
     ),
     (
         &["sbatch", "srun", "apply", "launch", "train"],
@@ -88,18 +89,15 @@ const ELSEWHERE: [(&[&str], &str); 9] = [
     ),
     (
         &["drain", "cordon", "uncordon", "taint", "label", "scontrol"],
-        "`runyard nodes drain NODE`; `runyard nodes --help` lists what can be done with nodes",
+        "use `runyard nodes drain NODE`; `runyard nodes --help` lists all node commands",
     ),
-    (&["maintenance"], "`runyard nodes maintenance` says when nodes will be away"),
+    (&["maintenance"], "`runyard nodes maintenance` schedules maintenance windows"),
     (
         &["upgrade", "update"],
-        "`runyard nodes upgrade` brings another version to agents; coordinators are upgraded one after the other",
+        "`runyard nodes upgrade` upgrades agents; coordinators are upgraded one at a time",
     ),
-    (&["approve", "reject"], "`runyard gate approve RUN` and `runyard gate reject RUN` decide"),
-    (
-        &["restore", "recover"],
-        "`runyard backup restore FILE` and `runyard cluster recover` begin anew",
-    ),
+    (&["approve", "reject"], "use `runyard gate approve RUN` or `runyard gate reject RUN`"),
+    (&["restore", "recover"], "use `runyard backup restore FILE` or `runyard cluster recover`"),
 ];
 
 /// Adds a hint to a usage error. A match in `ELSEWHERE` replaces clap's suggestion of a similarly
@@ -139,9 +137,11 @@ fn misplaced_argument_hint(error: &clap::Error, args: &[OsString]) -> Option<Str
     let verb = args.iter().skip(1).find_map(|arg| verbs.find_subcommand(arg))?.get_name();
     let is_file = word.ends_with(".yaml") || word.ends_with(".yml");
     match verb {
-        "run" | "plan" | "validate" if is_file => Some(format!("`-f {word}` names the file")),
-        "run" | "plan" if word.contains('=') => Some(format!("`-p {word}` sets a parameter")),
-        "run" => Some(format!("a command stands behind `--`: `runyard run -- {word} …`")),
+        "run" | "plan" | "validate" if is_file => {
+            Some(format!("use `-f {word}` to specify the pipeline file"))
+        }
+        "run" | "plan" if word.contains('=') => Some(format!("use `-p {word}` to set a parameter")),
+        "run" => Some(format!("put the command after `--`: `runyard run -- {word} …`")),
         _ => None,
     }
 }

@@ -14,6 +14,6 @@ pub(crate) fn keep_memory_private() {
         // Keep the hard limit: stages inherit it and may want core dumps of their own.
         .and_then(|(_, most)| setrlimit(Resource::RLIMIT_CORE, 0, most));
     if let Err(error) = no_dump.and_then(|()| prctl::set_dumpable(false)) {
-        tracing::warn!(%error, "others of this user can read the memory of this process, and secrets in it");
+        tracing::warn!(%error, "failed to protect process memory; other processes of this user can read it, including secrets");
     }
 }

@@ -30,7 +30,8 @@ fn main() -> ExitCode {
     let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {
-            let error = runyard_errors::CliError::failed("cannot start the runtime").because(error);
+            let error = runyard_errors::CliError::failed("failed to start the async runtime")
+                .because(error);
             return ExitCode::from(runyard_output::report(&error, app.global.wants_json()).0);
         }
     };

@@ -29,7 +29,7 @@ impl ServiceNotifier {
         let socket = match connect(&address) {
             Ok(socket) => socket,
             Err(error) => {
-                tracing::warn!(%error, ?address, "the service manager cannot be told how it goes");
+                tracing::warn!(%error, ?address, "failed to connect to the service manager's notification socket");
                 return Self::default();
             }
         };
@@ -63,7 +63,7 @@ impl ServiceNotifier {
 /// informational.
 fn tell(socket: Option<&UnixDatagram>, text: &str) {
     if let Some(Err(error)) = socket.map(|socket| socket.send(text.as_bytes())) {
-        tracing::debug!(%error, "the service manager did not listen");
+        tracing::debug!(%error, "failed to notify the service manager");
     }
 }
 

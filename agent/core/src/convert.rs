@@ -65,7 +65,7 @@ fn key(project: &str, text: &str) -> Option<WorkerKey> {
     match parsed {
         Ok(key) => Some(key),
         Err(error) => {
-            tracing::error!(key = text, error, "a worker's key is malformed; passed over");
+            tracing::error!(key = text, error, "skipping malformed worker key");
             None
         }
     }

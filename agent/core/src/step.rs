@@ -13,7 +13,7 @@ use crate::{
 
 /// The reason reported for a worker that ran on this node but whose directory is gone.
 pub(crate) const FOLDER_GONE: &str =
-    "its folder is gone from the node's state directory, so nothing is known of how it ended";
+    "the worker directory is missing from the node's state directory, so the outcome is unknown";
 
 impl AgentCore {
     /// Applies an input and returns the effects, which the caller must execute in order.

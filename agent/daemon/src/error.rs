@@ -7,11 +7,13 @@ use std::path::PathBuf;
 #[derive(Debug, thiserror::Error)]
 pub enum AgentError {
     /// Another agent holds the lock on the state directory.
-    #[error("another agent uses `{}`; stop it, or give this one a state directory of its own", .0.display())]
+    #[error("another agent is using `{}`; stop it, or give this agent its own state directory", .0.display())]
     Locked(PathBuf),
     /// The state directory is a copy of another one on this host.
     #[error(
-        "`{}` is a copy of `{original}`, made since this host was started: an agent in it would take that one's workers for dead, and kill them. Give this agent a state directory and a join token of its own; if the directory was moved and no agent runs in the old place, remove `{}` and start again",
+        "`{}` is a copy of `{original}` made since the last boot: an agent using it would treat the \
+         original's workers as dead and kill them. Give this agent its own state directory and join token. \
+         If the directory was moved and no agent runs at the old path, remove `{}` and try again",
         path.display(), mark.display()
     )]
     Copied {
@@ -35,7 +37,8 @@ pub enum AgentError {
     },
     /// Stages cannot run as the configured stage user.
     #[error(
-        "stages can't run as `{user}` ({why}); its folders on the way to `{}` have to let him pass (chmod o+x), or give the agent another user by --stage-user",
+        "cannot run stages as `{user}` ({why}); let that user traverse every directory leading to `{}` \
+         (chmod o+x), or choose another user with --stage-user",
         path.display()
     )]
     StageUser {
@@ -48,11 +51,12 @@ pub enum AgentError {
     },
     /// The agent has neither an identity nor a join token.
     #[error(
-        "this agent has not joined a group yet; make a token with `runyard token create agent` and start it with `--join TOKEN@HOST:PORT`"
+        "this agent has not joined a cluster yet; create a token with `runyard token create agent` and \
+         start the agent with `--join TOKEN@HOST:PORT`"
     )]
     NotJoined,
     /// The state directory belongs to another node.
-    #[error("`{}` is the state of node {found}, not of {wanted}; use its name, or another folder", path.display())]
+    #[error("`{}` belongs to node {found}, not {wanted}; use that node's name or a different state directory", path.display())]
     OtherNode {
         /// The state directory.
         path: PathBuf,
@@ -64,7 +68,8 @@ pub enum AgentError {
     /// Worker directories exist, but the file that distinguishes this agent's workers from others
     /// is unreadable.
     #[error(
-        "`{}` cannot be read ({why}), and `{}` holds workers that only it can tell; put the file back, or, if none of them runs any more, move that folder away",
+        "failed to read `{}` ({why}), which is needed to identify the workers in `{}`; restore the file or, \
+         if none of them is still running, move that directory away",
         path.display(), spaces.display()
     )]
     Forgotten {
@@ -77,18 +82,18 @@ pub enum AgentError {
     },
     /// The state directory and the join token belong to different clusters.
     #[error(
-        "`{}` belongs to another group than the join token; give this agent a state directory of its own",
+        "`{}` belongs to a different cluster than the join token; give this agent its own state directory",
         .0.display()
     )]
     OtherGroup(PathBuf),
     /// The cluster rejected the join request.
-    #[error("the group did not let this agent in: {0}")]
+    #[error("failed to join the cluster: {0}")]
     Refused(String),
     /// The cluster already has a node with this name, so a different token would not help.
-    #[error("the group did not let this agent in: {0}")]
+    #[error("failed to join the cluster: {0}")]
     NameTaken(String),
     /// A blocking startup task was cancelled, for example because the runtime is shutting down.
-    #[error("a startup task of the agent did not finish")]
+    #[error("an agent startup task did not finish")]
     StartupTask(#[source] tokio::task::JoinError),
     /// The cluster is unreachable.
     #[error(transparent)]
@@ -109,7 +114,7 @@ pub enum AgentError {
     #[error(transparent)]
     Cache(#[from] runyard_blobs::cache::CacheError),
     /// The `/metrics` listener cannot be started.
-    #[error("cannot answer `/metrics` at {address}")]
+    #[error("cannot serve `/metrics` on {address}")]
     Metrics {
         /// The listen address.
         address: std::net::SocketAddr,

@@ -47,6 +47,6 @@ pub(crate) async fn blocking<T: Send + 'static>(
 ) -> Result<T, WorkerFailure> {
     match tokio::task::spawn_blocking(work).await {
         Ok(result) => result,
-        Err(error) => Err(WorkerFailure::error(format!("the agent failed on the way: {error}"))),
+        Err(error) => Err(WorkerFailure::error(format!("internal agent error: {error}"))),
     }
 }

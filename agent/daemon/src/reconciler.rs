@@ -59,7 +59,7 @@ fn execute(reconciler: &Reconciler, effect: CoreEffect) -> Option<CoreInput> {
     match effect {
         CoreEffect::Persist(at) => {
             if let Err(error) = ctx.paths.save_position(at) {
-                tracing::error!(%error, "cannot note the position that was obeyed");
+                tracing::error!(%error, "failed to persist desired-set version");
             }
             None
         }
@@ -148,7 +148,7 @@ fn with_worker_handle(
 ) -> Option<CoreInput> {
     let job = registry.get(key);
     if job.is_none() {
-        tracing::warn!(%key, "an effect on a worker that is not here");
+        tracing::warn!(%key, "ignoring effect for unknown worker");
     }
     job.and_then(|job| act(&job))
 }

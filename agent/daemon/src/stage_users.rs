@@ -47,15 +47,15 @@ impl fmt::Display for StageUsers {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let name = |project: &str| match self.of(project) {
             Some(account) => account.name.as_str(),
-            None => "the agent's own user",
+            None => "the agent's user",
         };
         // No project has an empty name, so this gives the default user.
         write!(f, "stages run as {}", name(""))?;
         if self.projects.is_empty() {
-            return f.write_str(", whatever their project");
+            return f.write_str(" in all projects");
         }
         let mut projects = self.projects.keys();
-        projects.try_for_each(|one| write!(f, ", those of {one} as {}", name(one.as_str())))
+        projects.try_for_each(|one| write!(f, ", in project {one} as {}", name(one.as_str())))
     }
 }
 

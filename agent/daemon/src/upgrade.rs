@@ -61,7 +61,7 @@ impl UpgradeRecord {
     /// Fails if the directory is not writable. The cluster then waits until it gives up on the
     /// node.
     pub fn note(&self, dir: &Path) -> std::io::Result<()> {
-        replace(&Self::file(dir), &serde_json::to_vec(self).expect("plain data is JSON"))
+        replace(&Self::file(dir), &serde_json::to_vec(self).expect("plain data serializes to JSON"))
     }
 
     fn read(dir: &Path) -> Option<Self> {
@@ -113,7 +113,7 @@ pub(crate) fn handle_order(ctx: &Arc<UpgradeContext>, order: UpgradeOrder) {
     if !is_new {
         return;
     }
-    tracing::info!(order = number, version = order.version, "the group wants another program here");
+    tracing::info!(order = number, version = order.version, "cluster requested an agent upgrade");
     let one = ctx.clone();
     ctx.tasks.spawn_io("upgrade", async move {
         match fetch(&one, &order).await {
@@ -124,8 +124,8 @@ pub(crate) fn handle_order(ctx: &Arc<UpgradeContext>, order: UpgradeOrder) {
                 wait_for_result(&one, number).await;
             }
             Err(why) => {
-                tracing::warn!(order = number, why, "the new program cannot be had");
-                let failed = format!("the new program cannot be had: {why}");
+                tracing::warn!(order = number, why, "failed to fetch new binary");
+                let failed = format!("failed to fetch the new binary: {why}");
                 let word = UpgradeRecord { order: number, done: false, failed };
                 // Record the failure so that a restarted agent does not retry this order.
                 let _ = word.note(&one.paths.root);
@@ -151,7 +151,7 @@ async fn fetch(ctx: &UpgradeContext, order: &UpgradeOrder) -> Result<PathBuf, St
     let fetched =
         fetched.await.map_err(|error| format!("failed to download the binary: {error}"))?;
     let file = fetched.map_err(|error| chain(&error))?;
-    file.ok_or_else(|| "there is no file in it".to_owned())
+    file.ok_or_else(|| "the download contains no file".to_owned())
 }
 
 /// Waits for the outcome of an order and publishes it.
@@ -164,7 +164,7 @@ async fn wait_for_result(ctx: &UpgradeContext, order: u64) {
         }
     };
     if let Err(error) = clear(&ctx.paths.upgrade()) {
-        tracing::warn!(%error, "the file of the new program stays in the agent's folder");
+        tracing::warn!(%error, "failed to remove downloaded binary from the state directory");
     }
     publish_status(ctx, word);
 }

@@ -57,13 +57,13 @@ impl DeviceChecker {
         let mut stuck = self.stuck.lock().unwrap_or_else(PoisonError::into_inner);
         stuck.retain_mut(|child| matches!(child.try_wait(), Ok(None)));
         if !stuck.is_empty() {
-            return CheckOutcome::Unknown("a check before this one still hangs".into());
+            return CheckOutcome::Unknown("a previous self-test is still hung".into());
         }
         drop(stuck);
         let mut child = match self.start(uuid) {
             Ok(child) => child,
             Err(error) => {
-                return CheckOutcome::Unknown(format!("no check can be started: {error}"));
+                return CheckOutcome::Unknown(format!("failed to start the self-test: {error}"));
             }
         };
         let begun = Instant::now();
@@ -78,7 +78,9 @@ impl DeviceChecker {
                 }
                 Ok(None) => std::thread::sleep(POLL_INTERVAL),
                 Err(error) => {
-                    break Some(CheckOutcome::Unknown(format!("it can't be waited for: {error}")));
+                    break Some(CheckOutcome::Unknown(format!(
+                        "failed to wait for the self-test: {error}"
+                    )));
                 }
             }
         };
@@ -91,7 +93,7 @@ impl DeviceChecker {
         let _ = child.stdout.take().map(|mut stdout| stdout.read_to_string(&mut said));
         match serde_json::from_str::<SelfTestResult>(&said) {
             Ok(found) => found.into(),
-            Err(_) => CheckOutcome::Unknown("the process that was to check it died".into()),
+            Err(_) => CheckOutcome::Unknown("the self-test process died".into()),
         }
     }
 

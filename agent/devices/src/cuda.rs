@@ -132,7 +132,7 @@ impl Cuda {
     /// Initializes the driver.
     pub(crate) fn start(&self) -> Result<(), CudaError> {
         // SAFETY: 0 is the only valid value for the flags.
-        self.done("CUDA does not start", unsafe { (self.functions.init)(0) })
+        self.done("failed to initialize CUDA", unsafe { (self.functions.init)(0) })
     }
 
     /// Makes the primary context of the first visible device current.
@@ -140,13 +140,13 @@ impl Cuda {
         let (mut device, mut context) = (0, std::ptr::null_mut());
         // SAFETY: the call writes one integer through a valid pointer.
         let found = unsafe { (self.functions.device)(&mut device, 0) };
-        self.done("no device", found)?;
+        self.done("failed to get the device", found)?;
         // SAFETY: the call writes one context handle through a valid pointer, and `device` came
         // from the driver.
         let made = unsafe { (self.functions.context)(&mut context, device) };
-        self.done("no program can begin on it", made)?;
+        self.done("failed to create a CUDA context", made)?;
         // SAFETY: the context was just retained and is never released.
-        self.done("no program can begin on it", unsafe { (self.functions.enter)(context) })
+        self.done("failed to activate the CUDA context", unsafe { (self.functions.enter)(context) })
     }
 
     /// Allocates device memory. `bytes` must be a multiple of 1 KiB.
@@ -154,7 +154,7 @@ impl Cuda {
         let mut address = 0;
         // SAFETY: the call writes one address through a valid pointer.
         let made = unsafe { (self.functions.allocate)(&mut address, bytes) };
-        self.done("no memory", made)?;
+        self.done("failed to allocate device memory", made)?;
         Ok(DeviceBuffer { address, bytes })
     }
 
@@ -163,7 +163,7 @@ impl Cuda {
         let mut address = std::ptr::null_mut();
         // SAFETY: the call writes one address through a valid pointer.
         let made = unsafe { (self.functions.allocate_host)(&mut address, bytes) };
-        self.done("no memory of the host", made)?;
+        self.done("failed to allocate host memory", made)?;
         let address = address.cast::<u8>();
         // SAFETY: the driver allocated `bytes` bytes for our exclusive use. They are initialized
         // before being read and are never freed.
@@ -178,8 +178,8 @@ impl Cuda {
         let bytes = from.len().min(to.bytes);
         // SAFETY: both buffers hold at least `bytes` bytes.
         let copied = unsafe { (self.functions.upload)(to.address, from.as_ptr().cast(), bytes) };
-        self.done("copying to it", copied)?;
-        self.wait("copying to it")
+        self.done("failed to copy to the device", copied)?;
+        self.wait("failed to copy to the device")
     }
 
     /// Copies from the device.
@@ -189,7 +189,7 @@ impl Cuda {
         // copy has finished.
         let copied =
             unsafe { (self.functions.download)(to.as_mut_ptr().cast(), from.address, bytes) };
-        self.done("copying from it", copied)
+        self.done("failed to copy from the device", copied)
     }
 
     /// Loads the self-test kernel.
@@ -198,10 +198,10 @@ impl Cuda {
         // SAFETY: `PROGRAM` is NUL-terminated, and the module handle is written through a valid
         // pointer.
         let loaded = unsafe { (self.functions.load)(&mut module, PROGRAM.as_ptr().cast()) };
-        self.done("no program can be loaded", loaded)?;
+        self.done("failed to load the test kernel", loaded)?;
         // SAFETY: the module was just loaded and is never unloaded, and the name is NUL-terminated.
         let found = unsafe { (self.functions.entry)(&mut entry, module, c"sums".as_ptr()) };
-        self.done("no program can be loaded", found)?;
+        self.done("failed to load the test kernel", found)?;
         Ok(SelfTestKernel { entry })
     }
 
@@ -252,7 +252,7 @@ impl Cuda {
             (self.functions.error_name)(code, &mut name);
             (!name.is_null()).then(|| CStr::from_ptr(name))
         };
-        let name = name.map_or("an unknown error".into(), CStr::to_string_lossy).into_owned();
+        let name = name.map_or("unknown error".into(), CStr::to_string_lossy).into_owned();
         Err(CudaError { what, code, name })
     }
 }

@@ -38,11 +38,12 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Debug, thiserror::Error)]
 pub enum DevicesError {
     /// Too many simulated devices were requested.
-    #[error("{0} simulated devices were asked for; at most {SIMULATED_MAX} can be had")]
+    #[error("{0} simulated devices requested; the maximum is {SIMULATED_MAX}")]
     TooMany(u32),
     /// An explicitly configured library is unusable. A missing default library is not an error.
     #[error(
-        "`{NVML_LIB_VARIABLE}` names `{}`, which cannot be used as the NVIDIA driver's library ({why}); unset it or name another",
+        "`{NVML_LIB_VARIABLE}` points to `{}`, which is not a usable NVIDIA driver library ({why}); unset \
+         or change it",
         path.display()
     )]
     Library {
@@ -52,7 +53,7 @@ pub enum DevicesError {
         why: String,
     },
     /// The monitor thread could not be started.
-    #[error("cannot start the thread that looks at the devices")]
+    #[error("failed to start the device monitor thread")]
     Thread(#[source] std::io::Error),
 }
 
@@ -300,7 +301,7 @@ impl DeviceManager {
         let checked = self.checker.check(uuid, || holder() != before);
         // Take a fresh sample that no longer includes the test process.
         self.look();
-        tracing::info!(uuid, ?checked, "a device was checked");
+        tracing::info!(uuid, ?checked, "device self-test finished");
         self.inner.told(|known| {
             known.checking.remove(uuid);
             known.checked(uuid, checked, now());
@@ -426,7 +427,7 @@ impl MonitorShared {
 
     /// Records that the driver is unresponsive.
     pub(crate) fn silent(&self, why: &str) {
-        tracing::warn!(why, "the GPU driver does not answer");
+        tracing::warn!(why, "GPU driver is not responding");
         self.looked(|known| known.silent(why, now()));
     }
 

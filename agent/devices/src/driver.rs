@@ -138,7 +138,7 @@ impl DriverClient {
                 _ => return,
             },
             Err(error) => {
-                tracing::warn!(%error, "the process that asks the GPU driver does not start");
+                tracing::warn!(%error, "failed to start GPU driver helper");
                 return self.drop_helper();
             }
         };
@@ -148,7 +148,7 @@ impl DriverClient {
         let listening = listen
             .spawn(move || hear(number, File::from(std::os::fd::OwnedFd::from(said)), &inbox));
         if let Err(error) = listening {
-            tracing::warn!(%error, "no thread for what the GPU driver says");
+            tracing::warn!(%error, "failed to start reader thread for GPU driver helper");
             let _ = child.kill();
         }
         self.helper = Some(HelperProcess { child, ask, answered: false });
@@ -188,7 +188,7 @@ fn hear(number: u32, said: File, inbox: &Sender<MonitorEvent>) {
                     return;
                 }
             }
-            Err(error) => tracing::debug!(%error, "the GPU driver's helper says something odd"),
+            Err(error) => tracing::debug!(%error, "malformed message from GPU driver helper"),
         }
     }
     // The receiver is gone once the devices are closed.

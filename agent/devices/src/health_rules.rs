@@ -112,9 +112,9 @@ pub enum RuleSource {
     Own,
 }
 
-const RESET: &str = "reset it when it is idle: stop the agent, `nvidia-smi -r`, start the agent";
-const REBOOT: &str = "start the host anew; if it comes again, have the device replaced";
-const REPLACE: &str = "have the device replaced";
+const RESET: &str = "reset the GPU when idle: stop the agent, run `nvidia-smi -r`, start the agent";
+const REBOOT: &str = "reboot the host; if the error recurs, replace the device";
+const REPLACE: &str = "replace the device";
 
 /// Builds the rule for an XID.
 const fn xid(
@@ -142,18 +142,12 @@ const FATAL: (HealthAction, WorkloadImpact, ClearCondition) =
 /// Every rule that excuses or stops a workload also withholds the device. The workload is therefore
 /// never retried on it before the symptom clears, even if there is no other device.
 pub const RULES: &[HealthRule] = &[
-    xid(13, "a kernel went wrong, as by an access out of bounds", PROGRAMS, "", RuleSource::Plugin),
-    xid(
-        31,
-        "a kernel read or wrote memory that it does not have",
-        PROGRAMS,
-        "",
-        RuleSource::Plugin,
-    ),
-    xid(43, "a program's own error stopped its kernels", PROGRAMS, "", RuleSource::Plugin),
+    xid(13, "kernel exception, such as an out-of-bounds access", PROGRAMS, "", RuleSource::Plugin),
+    xid(31, "illegal memory access by a kernel", PROGRAMS, "", RuleSource::Plugin),
+    xid(43, "kernels stopped by an application error", PROGRAMS, "", RuleSource::Plugin),
     xid(
         45,
-        "kernels were taken down, as after a kill",
+        "kernels aborted, for example after a kill",
         (HealthAction::Warn, WorkloadImpact::Untouched, ClearCondition::Hour),
         "",
         RuleSource::Plugin,
@@ -161,29 +155,23 @@ pub const RULES: &[HealthRule] = &[
     xid(46, "the device stopped working", BROKEN, RESET, RuleSource::Catalogue),
     // The host must be empty for the reset. `HealthRecord::work` decides separately which workloads
     // were affected.
-    xid(
-        48,
-        "its memory had an error that can't be corrected",
-        FATAL,
-        RESET,
-        RuleSource::Guidelines,
-    ),
-    xid(62, "its power management has halted", BROKEN, RESET, RuleSource::Catalogue),
+    xid(48, "uncorrectable memory error", FATAL, RESET, RuleSource::Guidelines),
+    xid(62, "power management halted", BROKEN, RESET, RuleSource::Catalogue),
     xid(
         63,
-        "a bad row of its memory will be replaced",
+        "a faulty memory row will be remapped",
         (HealthAction::Warn, WorkloadImpact::Untouched, ClearCondition::Reset),
         RESET,
         RuleSource::Catalogue,
     ),
     xid(
         64,
-        "a bad row of its memory could not be replaced",
+        "failed to remap a faulty memory row",
         (HealthAction::Drain, WorkloadImpact::Excused, ClearCondition::Reset),
         REPLACE,
         RuleSource::Catalogue,
     ),
-    xid(68, "its video decoder met an error", PROGRAMS, "", RuleSource::Plugin),
+    xid(68, "video decoder error", PROGRAMS, "", RuleSource::Plugin),
     xid(
         74,
         "an NVLink to another device failed",
@@ -191,35 +179,41 @@ pub const RULES: &[HealthRule] = &[
         RESET,
         RuleSource::Catalogue,
     ),
-    xid(79, "it has fallen off the bus", FATAL, REBOOT, RuleSource::Catalogue),
+    xid(79, "the GPU has fallen off the bus", FATAL, REBOOT, RuleSource::Catalogue),
     xid(
         92,
-        "its memory has many errors, though they are corrected",
+        "high rate of corrected memory errors",
         (HealthAction::Warn, WorkloadImpact::Untouched, ClearCondition::Reset),
         RESET,
         RuleSource::Catalogue,
     ),
     xid(
         94,
-        "an error of its memory hit one program alone",
+        "memory error contained to one application",
         (HealthAction::Cordon, WorkloadImpact::Excused, ClearCondition::Reset),
         RESET,
         RuleSource::Catalogue,
     ),
     xid(
         95,
-        "an error of its memory may have hit any program",
+        "uncontained memory error that may affect any application",
         FATAL,
         REBOOT,
         RuleSource::Catalogue,
     ),
-    xid(109, "a program's kernels could not be switched in time", PROGRAMS, "", RuleSource::Plugin),
-    xid(119, "its own processor does not answer the driver", BROKEN, RESET, RuleSource::Catalogue),
-    xid(120, "its own processor has failed", BROKEN, RESET, RuleSource::Catalogue),
-    xid(140, "its memory had an error that was not mended", BROKEN, RESET, RuleSource::Catalogue),
+    xid(109, "context switch timeout", PROGRAMS, "", RuleSource::Plugin),
+    xid(
+        119,
+        "the GPU system processor (GSP) is not responding",
+        BROKEN,
+        RESET,
+        RuleSource::Catalogue,
+    ),
+    xid(120, "the GPU system processor (GSP) failed", BROKEN, RESET, RuleSource::Catalogue),
+    xid(140, "unrecovered memory error", BROKEN, RESET, RuleSource::Catalogue),
     HealthRule {
         sign: Symptom::Missing,
-        means: "the driver has lost it",
+        means: "the driver has lost the device",
         action: HealthAction::Cordon,
         work: WorkloadImpact::Stopped,
         until: ClearCondition::Gone,
@@ -228,16 +222,16 @@ pub const RULES: &[HealthRule] = &[
     },
     HealthRule {
         sign: Symptom::Silent,
-        means: "the driver does not answer",
+        means: "the driver is not responding",
         action: HealthAction::Cordon,
         work: WorkloadImpact::Untouched,
         until: ClearCondition::Gone,
-        remedy: "`nvidia-smi` should work; else load the driver anew, or start the host anew",
+        remedy: "check that `nvidia-smi` works; if not, reload the driver or reboot the host",
         source: RuleSource::Own,
     },
     HealthRule {
         sign: Symptom::Fault,
-        means: "it does not answer as a working one does",
+        means: "the device is responding abnormally",
         action: HealthAction::Cordon,
         work: WorkloadImpact::Excused,
         until: ClearCondition::Gone,
@@ -246,7 +240,7 @@ pub const RULES: &[HealthRule] = &[
     },
     HealthRule {
         sign: Symptom::RemapPending,
-        means: "a bad row of its memory waits to be replaced",
+        means: "a faulty memory row is waiting to be remapped",
         action: HealthAction::Warn,
         work: WorkloadImpact::Untouched,
         until: ClearCondition::Gone,
@@ -255,7 +249,7 @@ pub const RULES: &[HealthRule] = &[
     },
     HealthRule {
         sign: Symptom::RemapFailed,
-        means: "a bad row of its memory can't be replaced",
+        means: "a faulty memory row cannot be remapped",
         action: HealthAction::Drain,
         work: WorkloadImpact::Excused,
         until: ClearCondition::Gone,
@@ -264,7 +258,7 @@ pub const RULES: &[HealthRule] = &[
     },
     HealthRule {
         sign: Symptom::Uncorrected,
-        means: "its memory had errors that can't be corrected",
+        means: "uncorrectable memory errors",
         action: HealthAction::Cordon,
         work: WorkloadImpact::Excused,
         until: ClearCondition::Gone,
@@ -273,26 +267,26 @@ pub const RULES: &[HealthRule] = &[
     },
     HealthRule {
         sign: Symptom::Slowed,
-        means: "its hardware holds its clocks down",
+        means: "clocks throttled by hardware",
         action: HealthAction::Warn,
         work: WorkloadImpact::Untouched,
         // Throttling can come and go from second to second.
         until: ClearCondition::Hour,
-        remedy: "see to its cooling and its power",
+        remedy: "check the device's cooling and power supply",
         source: RuleSource::Dcgm,
     },
     HealthRule {
         sign: Symptom::WrongResults,
-        means: "it gives wrong results",
+        means: "the device returns wrong results",
         action: HealthAction::Cordon,
         work: WorkloadImpact::Excused,
         until: ClearCondition::Reset,
-        remedy: "see to what it did last; reset it, and if it comes again, have it replaced",
+        remedy: "verify its recent results; reset the device, and replace it if the error recurs",
         source: RuleSource::Own,
     },
     HealthRule {
         sign: Symptom::CheckFails,
-        means: "a program that was to check it met an error",
+        means: "the self-test failed with an error",
         action: HealthAction::Cordon,
         work: WorkloadImpact::Excused,
         until: ClearCondition::Checked,
@@ -301,7 +295,7 @@ pub const RULES: &[HealthRule] = &[
     },
     HealthRule {
         sign: Symptom::CheckHangs,
-        means: "a program that was to check it did not end",
+        means: "the self-test timed out",
         action: HealthAction::Cordon,
         work: WorkloadImpact::Excused,
         until: ClearCondition::Checked,
@@ -310,20 +304,20 @@ pub const RULES: &[HealthRule] = &[
     },
     HealthRule {
         sign: Symptom::NoCuda,
-        means: "no program can begin on it",
+        means: "CUDA cannot start on the device",
         action: HealthAction::Warn,
         work: WorkloadImpact::Untouched,
         until: ClearCondition::Checked,
-        remedy: "a driver that was upgraded wants a new start of the host, NVSwitches want `nvidia-fabricmanager`",
+        remedy: "reboot the host after a driver upgrade; NVSwitch systems need `nvidia-fabricmanager`",
         source: RuleSource::Own,
     },
     HealthRule {
         sign: Symptom::SlowCopies,
-        means: "it copies from the host's memory as by less than one lane",
+        means: "host-to-device copies are slower than one PCIe lane",
         action: HealthAction::Warn,
         work: WorkloadImpact::Untouched,
         until: ClearCondition::Checked,
-        remedy: "`nvidia-smi -q -d PCIE` tells the lanes that it has; see to its seat",
+        remedy: "check the link width with `nvidia-smi -q -d PCIE`, and that the card is seated properly",
         source: RuleSource::Own,
     },
 ];
@@ -331,9 +325,9 @@ pub const RULES: &[HealthRule] = &[
 /// The fallback rule for an XID that is not in the table.
 static UNLISTED: HealthRule = xid(
     0,
-    "an error that has no rule",
+    "an error with no health rule",
     (HealthAction::Warn, WorkloadImpact::Untouched, ClearCondition::Hour),
-    "look it up in NVIDIA's catalogue of XIDs",
+    "look it up in NVIDIA's XID catalog",
     RuleSource::Own,
 );
 
@@ -356,15 +350,15 @@ impl fmt::Display for Symptom {
         match self {
             Self::Xid(number) => write!(f, "XID {number}"),
             Self::Missing => f.write_str("missing"),
-            Self::Silent => f.write_str("no answer"),
-            Self::Fault => f.write_str("no right answer"),
+            Self::Silent => f.write_str("no response"),
+            Self::Fault => f.write_str("abnormal response"),
             Self::RemapPending => f.write_str("row remapping pending"),
             Self::RemapFailed => f.write_str("row remapping failed"),
             Self::Uncorrected => f.write_str("uncorrected memory errors"),
-            Self::Slowed => f.write_str("slowed down by hardware"),
+            Self::Slowed => f.write_str("hardware throttling"),
             Self::WrongResults => f.write_str("check: wrong results"),
-            Self::CheckFails => f.write_str("check: an error"),
-            Self::CheckHangs => f.write_str("check: no end"),
+            Self::CheckFails => f.write_str("check: error"),
+            Self::CheckHangs => f.write_str("check: timeout"),
             Self::NoCuda => f.write_str("check: no CUDA"),
             Self::SlowCopies => f.write_str("check: slow copies"),
         }

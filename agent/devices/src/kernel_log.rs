@@ -59,7 +59,7 @@ impl KernelLog {
         let opened =
             OpenOptions::new().read(true).custom_flags(OFlag::O_NONBLOCK.bits()).open(path);
         let file = opened
-            .inspect_err(|error| tracing::debug!(%error, "the kernel's log can't be read"))
+            .inspect_err(|error| tracing::debug!(%error, "failed to read kernel log"))
             .ok()?;
         let lines = BufReader::with_capacity(LINE_MAX, file);
         Some(Self { lines, line: Vec::new(), read_at: TimestampMs(0) })

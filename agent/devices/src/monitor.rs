@@ -56,12 +56,12 @@ pub(crate) fn run(inner: &MonitorShared, mut source: DeviceSource, inbox: &Recei
                         inner.keep();
                     }
                     HelperMessage::Xid { uuid, number } => {
-                        tracing::warn!(uuid, xid = number, "the GPU driver tells of an error");
+                        tracing::warn!(uuid, xid = number, "GPU driver reported an XID error");
                         inner.told(|known| known.xid(&uuid, number, now()));
                         inner.keep();
                     }
                     HelperMessage::Lost { uuid } => {
-                        tracing::warn!(uuid, "the GPU driver has lost a device");
+                        tracing::warn!(uuid, "GPU driver lost a device");
                         inner.told(|known| known.lost(&uuid, now()));
                         inner.keep();
                     }
@@ -77,12 +77,12 @@ pub(crate) fn run(inner: &MonitorShared, mut source: DeviceSource, inbox: &Recei
             {
                 driver.drop_helper();
                 asked = None;
-                inner.silent("the process that asks it died");
+                inner.silent("the driver helper process died");
             }
             (Err(RecvTimeoutError::Timeout), DeviceSource::Driver(driver)) if asked.is_some() => {
                 driver.drop_helper();
                 asked = None;
-                inner.silent("it hangs");
+                inner.silent("the request timed out");
             }
             // A stale message from an earlier helper, or the next poll is due.
             (

@@ -1,5 +1,5 @@
 //! Reads NVML field values, identified by field ID, in a single call.
-#![expect(unsafe_code, reason = "the driver's wrapper can't ask for all NVLinks together")]
+#![expect(unsafe_code, reason = "the NVML wrapper cannot query all NVLinks in one call")]
 
 use std::ffi::{c_int, c_uint};
 

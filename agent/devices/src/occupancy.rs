@@ -58,7 +58,7 @@ impl OccupancyTracker {
         let unowned = sample.memory_unowned?;
         let kept = self.kept.get(&sample.uuid).copied();
         if unowned > kept.map_or(KEPT_MAX, |kept| ByteSize(kept.get() + KEPT_MORE.get())) {
-            return Some(format!("{unowned} in use by nobody whom the driver names"));
+            return Some(format!("{unowned} in use, but the driver lists no process"));
         }
         self.kept.insert(sample.uuid.clone(), kept.map_or(unowned, |kept| kept.min(unowned)));
         None
@@ -67,7 +67,7 @@ impl OccupancyTracker {
     /// Returns the name of the user who owns process `pid`.
     fn owner(&mut self, pid: u32) -> &str {
         let Ok(process) = std::fs::metadata(format!("/proc/{pid}")) else {
-            return "a process that can't be seen from here";
+            return "a process not visible to the agent";
         };
         let uid = process.uid();
         self.names.entry(uid).or_insert_with(|| {

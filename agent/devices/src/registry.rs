@@ -109,7 +109,7 @@ impl DeviceRegistry {
         let kept = file.as_ref().and_then(read).and_then(|bytes| {
             serde_json::from_slice::<PersistedRecords>(&bytes)
                 .inspect_err(
-                    |error| tracing::warn!(%error, "the noted faults of GPUs are unreadable"),
+                    |error| tracing::warn!(%error, "failed to read saved GPU health records"),
                 )
                 .ok()
         });
@@ -120,7 +120,11 @@ impl DeviceRegistry {
             if kept.logged.is_some_and(|last| error.line > last)
                 && let Some(info) = all.find(|info| error.is_of(info))
             {
-                tracing::warn!(uuid = info.uuid, xid = error.xid, "a GPU met an error meanwhile");
+                tracing::warn!(
+                    uuid = info.uuid,
+                    xid = error.xid,
+                    "GPU error occurred while the agent was down"
+                );
                 let record = kept.records.entry(info.uuid.clone()).or_default();
                 record.note(Symptom::Xid(error.xid), at, "");
             }
@@ -179,7 +183,7 @@ impl DeviceRegistry {
             let since = *self.missed.entry(info.hardware().to_owned()).or_insert(at);
             let record = self.records.entry(info.hardware().to_owned()).or_default();
             if at.since(since).0 < LOST_AFTER_MS {
-                record.note(Symptom::Fault, at, "the driver no longer names it");
+                record.note(Symptom::Fault, at, "the driver no longer lists it");
             } else {
                 record.note(Symptom::Missing, at, "");
             }
@@ -255,7 +259,7 @@ impl DeviceRegistry {
                 record.passed();
                 let passed = Some(sign.is_none());
                 let found = match &sign {
-                    None => "it computes and copies right".to_owned(),
+                    None => "compute and copy tests passed".to_owned(),
                     Some((sign, detail)) => {
                         record.note(*sign, at, detail);
                         format!("{}: {detail}", sign.rule().means)
@@ -298,12 +302,12 @@ impl DeviceRegistry {
                 HealthStatus::Faulty(verdict.reason)
             }
             _ if info.divided => {
-                HealthStatus::Busy("divided: its MIG instances are offered".into())
+                HealthStatus::Busy("partitioned: its MIG instances are offered instead".into())
             }
             (_, Some(user)) => HealthStatus::Busy(user),
             (Some(verdict), None) => HealthStatus::Warned(verdict.reason),
             (None, None) if info.memory.is_none() => {
-                HealthStatus::Warned("the driver does not tell how much memory it has".into())
+                HealthStatus::Warned("the driver does not report the memory size".into())
             }
             (None, None) => HealthStatus::Ok,
         }
@@ -399,7 +403,7 @@ impl UnsavedRecords {
         match write(&self.file, &self.kept) {
             Ok(()) => Some(self.mark),
             Err(error) => {
-                tracing::warn!(%error, "the faults of GPUs are not noted: a restart forgets them");
+                tracing::warn!(%error, "failed to save GPU health records; they will be lost if the agent restarts");
                 None
             }
         }

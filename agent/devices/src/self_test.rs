@@ -48,7 +48,7 @@ pub(crate) fn serve(library: Option<&Path>) {
     });
     let found = match Cuda::open(library) {
         Ok(cuda) => check(&cuda),
-        Err(error) => SelfTestResult::Unchecked { why: format!("there is no CUDA here ({error})") },
+        Err(error) => SelfTestResult::Unchecked { why: format!("CUDA is unavailable ({error})") },
     };
     if let Ok(line) = serde_json::to_vec(&found) {
         let _ = std::io::stdout().lock().write_all(&line);
@@ -89,7 +89,7 @@ fn run_device_self_test(cuda: &Cuda) -> Result<SelfTestResult, CudaError> {
     cuda.download(&memory, back)?;
     if sent != back {
         return Ok(SelfTestResult::Wrong {
-            what: "what was copied to it came back changed".into(),
+            what: "data copied to the device came back corrupted".into(),
         });
     }
     let sums = cuda.sums()?;

@@ -138,7 +138,7 @@ impl Body for AttemptBody {
         let this = &mut *self;
         let mut source = lock(&this.source);
         if source.sending != this.number {
-            return Poll::Ready(Some(Err("superseded by another try".into())));
+            return Poll::Ready(Some(Err("superseded by a retry".into())));
         }
         let Some(rest) = &mut source.rest else {
             this.ended = true;

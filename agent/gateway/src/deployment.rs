@@ -230,7 +230,7 @@ impl Deployment {
             format!("revision {n}: {detail}")
         });
         let parts: Vec<String> = parts.collect();
-        if parts.is_empty() { "it has no revision".into() } else { parts.join("; ") }
+        if parts.is_empty() { "the deployment has no revisions".into() } else { parts.join("; ") }
     }
 
     pub(crate) fn reports(&self) -> Vec<RevisionReport> {

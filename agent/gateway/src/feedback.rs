@@ -107,7 +107,7 @@ pub(crate) async fn take(
     if method != Method::POST {
         let mut answer = response::refused(
             StatusCode::METHOD_NOT_ALLOWED,
-            "feedback is sent with POST: {\"request_id\": \"…\", \"score\": 1}",
+            "feedback must be sent with POST: {\"request_id\": \"…\", \"score\": 1}",
         );
         answer.headers_mut().insert(header::ALLOW, HeaderValue::from_static("POST"));
         return answer;
@@ -118,21 +118,23 @@ pub(crate) async fn take(
         kind.split(';').next().is_some_and(|k| k.trim().eq_ignore_ascii_case("application/json"))
     });
     if !is_json {
-        let error = "feedback is JSON: set content-type: application/json";
+        let error = "feedback must be JSON: set content-type: application/json";
         return response::refused(StatusCode::UNSUPPORTED_MEDIA_TYPE, error);
     }
     if headers.get("sec-fetch-site").is_some_and(|site| site == "cross-site") {
-        let error = "feedback is not taken from pages of other sites";
+        let error = "cross-site feedback requests are not allowed";
         return response::refused(StatusCode::FORBIDDEN, error);
     }
     let Ok(body) = Limited::new(body, BODY_MAX).collect().await else {
-        let error = format!("feedback has at most {BODY_MAX} bytes");
+        let error = format!("feedback must be at most {BODY_MAX} bytes");
         return response::refused(StatusCode::PAYLOAD_TOO_LARGE, &error);
     };
     let feedback: Feedback = match serde_json::from_slice(&body.to_bytes()) {
         Ok(feedback) => feedback,
         Err(error) => {
-            let error = format!("feedback is {{\"request_id\": \"…\", \"score\": 1}}: {error}");
+            let error = format!(
+                "invalid feedback, expected {{\"request_id\": \"…\", \"score\": 1}}: {error}"
+            );
             return response::refused(StatusCode::BAD_REQUEST, &error);
         }
     };
@@ -140,7 +142,7 @@ pub(crate) async fn take(
         Some(revision) => response::ok(&json!({ "revision": revision })),
         None => response::refused(
             StatusCode::NOT_FOUND,
-            "this request id (the x-request-id of an answer) is unknown, too old, or has its feedback",
+            "this request ID (the x-request-id of a response) is unknown, has expired, or already has feedback",
         ),
     }
 }

@@ -68,7 +68,7 @@ impl GatewayOptions {
 /// Why a gateway failed to start.
 #[derive(Debug, thiserror::Error)]
 pub enum GatewayError {
-    #[error("the gateway can't listen on {address}")]
+    #[error("the gateway cannot listen on {address}")]
     Listen {
         address: SocketAddr,
         #[source]
@@ -214,7 +214,10 @@ impl Gateway {
         self.stop.cancel();
         self.connections.close();
         if tokio::time::timeout(drain, self.connections.wait()).await.is_err() {
-            tracing::warn!(left = self.connections.len(), "connections outlasted the drain");
+            tracing::warn!(
+                left = self.connections.len(),
+                "drain timed out with connections still open"
+            );
         }
         for deployment in
             self.inner.deployments.lock().unwrap_or_else(PoisonError::into_inner).values()
@@ -249,11 +252,11 @@ async fn write_latches(shared: Arc<GatewayContext>, stop: CancellationToken) {
         let failed = match written {
             Ok(Ok(())) => false,
             Ok(Err(error)) => {
-                tracing::error!(%error, "a rollback is in force but not on disk; trying again");
+                tracing::error!(%error, "failed to persist active rollback; retrying");
                 true
             }
             Err(error) => {
-                tracing::error!(%error, "the write of latches ended badly");
+                tracing::error!(%error, "rollback latch writer task failed");
                 true
             }
         };
@@ -287,7 +290,7 @@ impl GatewayInner {
             (several, None) => {
                 let projects: Vec<&str> = several.iter().map(|d| d.project.as_str()).collect();
                 let error = format!(
-                    "several projects have a deployment `{name}`; say which with the header \
+                    "several projects have a deployment `{name}`; select one with the header \
                      x-runyard-project: {}",
                     projects.join(" or ")
                 );
@@ -296,7 +299,8 @@ impl GatewayInner {
             (several, Some(project)) => {
                 let named = several.iter().find(|d| d.project.as_str() == project);
                 let Some(named) = named else {
-                    let error = format!("project `{project}` has no deployment `{name}` here");
+                    let error =
+                        format!("project `{project}` has no deployment `{name}` on this gateway");
                     return response::refused(StatusCode::NOT_FOUND, &error);
                 };
                 Arc::clone(named)

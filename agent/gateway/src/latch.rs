@@ -17,13 +17,13 @@ const VERSION: u32 = 1;
 /// The file of rollback latches could not be used.
 #[derive(Debug, thiserror::Error)]
 pub enum LatchError {
-    #[error("can't read or write the record of rollbacks")]
+    #[error("failed to read or write the rollback file")]
     Io(#[from] io::Error),
     /// The file is corrupt or has an unknown version. Starting without it could send traffic to a
     /// revision that was rolled back for a reason.
     #[error(
-        "{path} is not a record of rollbacks of version {VERSION}; restore it, or remove it to let \
-         the revisions named in it serve again"
+        "{path} is not a valid version {VERSION} rollback file; restore it, or remove it to let the \
+         revisions listed in it serve again"
     )]
     Unreadable {
         path: PathBuf,

@@ -181,7 +181,7 @@ impl Proxy {
             tracing::debug!(
                 deployment = %deployment.name, revision = revision.number,
                 replica = %exchange.replica.replica.task, problem = failed.problem,
-                "a replica failed a request"
+                "request to replica failed"
             );
             if failed.unsent && exchange.replica.mark_replica_unready() {
                 exchange.revision.status().detail =
@@ -199,7 +199,7 @@ impl Proxy {
                     unmark_rescued_errors(&failures);
                     deployment.remember(id, &revision, exchange.shares(), true);
                     let error = format!(
-                        "revision {} of `{}` gave no answer: {}",
+                        "no response from revision {} of `{}`: {}",
                         revision.number, deployment.name, failed.problem
                     );
                     return response::refused(failed.status, &error);
@@ -256,13 +256,13 @@ impl Proxy {
                 status: StatusCode::REQUEST_TIMEOUT,
                 unsent: false,
                 by_user: true,
-                problem: format!("nothing came of the request's body for {waited} s"),
+                problem: format!("timed out after {waited} s waiting for the request body"),
             }),
             Ok(Err(error)) if is_client_body_error(&error) => Err(AttemptFailure {
                 status: StatusCode::BAD_REQUEST,
                 unsent: false,
                 by_user: true,
-                problem: format!("the request's body broke off: {}", error_chain(&error)),
+                problem: format!("failed to read the request body: {}", error_chain(&error)),
             }),
             Ok(Err(error)) => Err(AttemptFailure {
                 status: StatusCode::BAD_GATEWAY,
@@ -274,7 +274,7 @@ impl Proxy {
                 status: StatusCode::GATEWAY_TIMEOUT,
                 unsent: false,
                 by_user: false,
-                problem: format!("no answer in {waited} s"),
+                problem: format!("timed out after {waited} s"),
             }),
         }
     }
@@ -341,7 +341,7 @@ impl UpstreamRequest {
         uri.scheme = Some(http::uri::Scheme::HTTP);
         let unusable = |error: &dyn std::error::Error| AttemptFailure {
             status: StatusCode::BAD_GATEWAY,
-            problem: format!("the replica's address `{address}` is unusable: {error}"),
+            problem: format!("invalid replica address `{address}`: {error}"),
             unsent: true,
             by_user: false,
         };

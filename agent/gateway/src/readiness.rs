@@ -122,7 +122,7 @@ async fn probe(
     let status = ask(client, address, &health, deadline(PROBE_TIMEOUT)).await?;
     let any_will_do = revision.ready.path.is_empty() && status < 500;
     if !any_will_do && !(200..300).contains(&status) {
-        return Err(format!("GET {path} answered {status}"));
+        return Err(format!("GET {path} returned {status}"));
     }
     for (at, request) in warm_ups.iter().enumerate() {
         let status = ask(client, address, request, deadline(WARM_UP_TIMEOUT)).await?;
@@ -133,7 +133,7 @@ async fn probe(
         if !good {
             let expected = request.expect_status.map_or("2xx".to_owned(), |s| s.to_string());
             return Err(format!(
-                "warm-up request {} ({} {}) answered {status}, not {expected}",
+                "warm-up request {} ({} {}) returned {status}, expected {expected}",
                 at + 1,
                 request.method,
                 request.path
@@ -170,7 +170,7 @@ async fn ask(
     match tokio::time::timeout(within, answer).await {
         Ok(Ok(status)) => Ok(status),
         Ok(Err::<_, String>(error)) => Err(format!("{}: {error}", what())),
-        Err(_) => Err(format!("{}: no answer in {} ms", what(), within.as_millis())),
+        Err(_) => Err(format!("{}: timed out after {} ms", what(), within.as_millis())),
     }
 }
 

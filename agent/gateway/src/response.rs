@@ -27,7 +27,7 @@ pub(crate) fn refused(status: StatusCode, error: &str) -> Response<ResponseBody>
 /// `runyard deploy ls` lists those.
 pub(crate) fn no_such_deployment(name: &str) -> Response<ResponseBody> {
     let error = match name {
-        "" => "the path begins with the name of a deployment: /DEPLOYMENT/...".to_owned(),
+        "" => "the path must start with a deployment name: /DEPLOYMENT/...".to_owned(),
         name => format!("no deployment `{name}` is served here"),
     };
     refused(StatusCode::NOT_FOUND, &error)

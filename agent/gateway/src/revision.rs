@@ -108,7 +108,7 @@ impl Revision {
             status.detail.clear();
         }
         if replicas.is_empty() {
-            status.detail = "no replica is placed yet".into();
+            status.detail = "no replica is scheduled yet".into();
         }
         if replicas.is_empty() || status.once_ready && ready > 0 {
             status.unready_since = None;
@@ -131,7 +131,7 @@ impl Revision {
         status.detail = format!(
             "not ready within {}: {}",
             runyard_types::DurationMs(self.ready.within_ms),
-            if detail.is_empty() { "no answer yet" } else { &detail }
+            if detail.is_empty() { "no response yet" } else { &detail }
         );
         true
     }

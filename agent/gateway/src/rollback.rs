@@ -47,7 +47,7 @@ impl Deployment {
             if watch.should_warn_once() {
                 tracing::warn!(
                     deployment = %self.name, revision = number, reason = watch.reason(share),
-                    "the error watch crossed, but there is no revision to go back to"
+                    "error threshold exceeded, but there is no revision to roll back to"
                 );
                 self.changed();
             }

@@ -46,7 +46,8 @@ pub(crate) async fn accept(
     loop {
         // Cancel-safe: no permit or connection is lost when the other branch wins.
         let next = async {
-            let slot = Arc::clone(&slots).acquire_owned().await.expect("it is never closed");
+            let slot =
+                Arc::clone(&slots).acquire_owned().await.expect("the semaphore is never closed");
             (slot, listener.accept().await)
         };
         let (slot, accepted) = tokio::select! {
@@ -59,7 +60,7 @@ pub(crate) async fn accept(
                 task::spawn("gateway connection", connections.track_future(serve));
             }
             Err(error) => {
-                tracing::warn!(%error, "can't accept a connection");
+                tracing::warn!(%error, "failed to accept connection");
                 tokio::time::sleep(ACCEPT_PAUSE).await;
             }
         }
@@ -75,7 +76,7 @@ async fn serve(
     _slot: OwnedSemaphorePermit,
 ) {
     if let Err(error) = stream.set_nodelay(true) {
-        tracing::debug!(%error, "no nodelay");
+        tracing::debug!(%error, "failed to set TCP_NODELAY");
     }
     let has_asked = Arc::new(AtomicBool::new(false));
     let asked = Arc::clone(&has_asked);
@@ -105,7 +106,7 @@ async fn serve(
         tokio::select! {
             result = connection.as_mut() => {
                 if let Err(error) = result {
-                    tracing::debug!(error, %peer, "a connection ended early");
+                    tracing::debug!(error, %peer, "connection closed with an error");
                 }
                 return;
             }

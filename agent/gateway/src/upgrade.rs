@@ -18,14 +18,14 @@ pub(crate) fn join(
         let (user, replica) = match tokio::try_join!(user, replica) {
             Ok(both) => both,
             Err(error) => {
-                tracing::debug!(%error, "an upgrade was not completed");
+                tracing::debug!(%error, "connection upgrade failed");
                 return exchange.settle(false);
             }
         };
         let (mut user, mut replica) = (TokioIo::new(user), TokioIo::new(replica));
         if let Err(error) = tokio::io::copy_bidirectional(&mut user, &mut replica).await {
             // Usually one side disconnected abruptly. Which side is at fault cannot be determined.
-            tracing::debug!(%error, "an upgraded connection broke");
+            tracing::debug!(%error, "upgraded connection closed with an error");
         }
         exchange.settle(false);
     };

@@ -8,7 +8,7 @@ use serde::Deserialize;
 
 /// A line of the warm-up requests is invalid.
 #[derive(Debug, thiserror::Error)]
-#[error("line {line} of the warm-up: {problem}")]
+#[error("line {line} of the warm-up requests: {problem}")]
 pub(crate) struct WarmUpError {
     line: usize,
     problem: String,
@@ -59,7 +59,7 @@ fn parse_line(line: &[u8]) -> Result<WarmUpRequest, String> {
     for (name, value) in line.headers {
         let parsed = (name.parse(), HeaderValue::from_str(&value));
         let (Ok(name), Ok(value)) = parsed else {
-            return Err(format!("`{name}: {value}` is not a header"));
+            return Err(format!("`{name}: {value}` is not a valid header"));
         };
         headers.push((name, value));
     }

@@ -95,7 +95,7 @@ fn say(text: &str) {
 fn enter(mut args: impl Iterator<Item = OsString>) -> Result<i32, String> {
     let proof = SingleThreaded::check().map_err(|error| error.to_string())?;
     let (Some(dir), Some(terminal)) = (args.next(), args.next()) else {
-        return Err("only an agent starts this".into());
+        return Err("this helper can only be started by an agent".into());
     };
     // Prevent other processes of the same user from inspecting this one (A29). It holds the stage's
     // environment, including secrets.
@@ -144,7 +144,7 @@ impl ExecTarget {
         let room = Self {
             env: variables(&spec, main),
             namespaces: namespaces(main)
-                .map_err(|error| format!("cannot find its room: {error}"))?,
+                .map_err(|error| format!("cannot open the worker's namespaces: {error}"))?,
             spec: WorkerSpec { argv, direct: Vec::new(), ..spec },
         };
         // If the PID still belongs to the stage, then everything read through it did too.
@@ -161,7 +161,7 @@ impl ExecTarget {
         has_terminal: bool,
     ) -> Result<Result<Pid, String>, String> {
         let Self { spec, env, mut namespaces } = self;
-        let lost = |error| format!("its output: {error}");
+        let lost = |error| format!("cannot set up the command's output: {error}");
         let stdout = io::stdout().as_fd().try_clone_to_owned().map_err(lost)?;
         let stderr = io::stderr().as_fd().try_clone_to_owned().map_err(lost)?;
         let entrances = WorkerCgroups::planned(&spec.cgroups).entrances();
@@ -170,7 +170,7 @@ impl ExecTarget {
         let mounts = namespaces.pop_if(|(name, _)| *name == "mnt");
         let join = |(name, namespace): &(&str, File)| {
             setns(namespace, CloneFlags::empty())
-                .map_err(|error| format!("cannot enter its {name} namespace: {error}"))
+                .map_err(|error| format!("cannot enter the worker's {name} namespace: {error}"))
         };
         namespaces.iter().try_for_each(join)?;
         let mut stage = StageCommand { spec: &spec, env, entrances, stdin: None, stdout, stderr };
@@ -186,7 +186,7 @@ impl ExecTarget {
                 Ok(()) if words.is_empty() => stage.exec(),
                 // Refuse to run outside the cgroups, where the command would escape the stage's
                 // limits.
-                Ok(()) => format!("cannot enter its cgroups: {}", words.join(" ")),
+                Ok(()) => format!("cannot enter the worker's cgroups: {}", words.join(" ")),
                 Err(why) => why,
             });
             NOT_STARTED
@@ -204,7 +204,7 @@ fn take_terminal(spec: &WorkerSpec) -> Result<(), String> {
         .and_then(|_| if owner.is_some() { fchown(&terminal, owner, None) } else { Ok(()) })
         .map_err(io::Error::from)
         .and_then(|()| sys::set_controlling_terminal(terminal.as_fd()))
-        .map_err(|error| format!("cannot take the terminal: {error}"))
+        .map_err(|error| format!("cannot set the controlling terminal: {error}"))
 }
 
 /// Returns the stage's environment merged with the command's own. Secrets are not stored in any
@@ -285,7 +285,7 @@ impl ExecSupervisor {
                     return libc::WEXITSTATUS(status);
                 }
                 if self.stage.as_ref().is_none_or(ProcessHandle::has_ended) {
-                    say("the stage has ended, and with it all that was started beside it");
+                    say("the stage has ended, which also ended all commands started inside it");
                 }
                 return 128 + libc::WTERMSIG(status);
             }

@@ -21,7 +21,7 @@ const MOUNTED: [(&str, &str, &str); 2] = [
         "read-only mounts",
         "a stage could write into its `mount:` inputs and its Python environment",
     ),
-    ("device-limits", "device limits", "a stage could use GPUs that others have"),
+    ("device-limits", "device limits", "a stage could use GPUs allocated to others"),
 ];
 
 /// The isolation that stages get on this host, as shown by `nodes get` and `doctor`.
@@ -58,7 +58,7 @@ pub enum ProbeError {
     #[error("cannot probe this host's isolation")]
     Launch(#[from] LaunchError),
     /// The test worker timed out.
-    #[error("cannot probe this host's isolation: the test process did not end within 10 s")]
+    #[error("cannot probe this host's isolation: the test process timed out after 10 s")]
     Stuck,
 }
 
@@ -117,7 +117,7 @@ impl Isolation {
         let status = run(launcher, scratch, &spec)?;
         let is_well = status.reason == ExitReason::Exit && status.code == Some(0);
         Ok((!is_well).then(|| {
-            status.error.unwrap_or_else(|| format!("`true` ended with {:?}", status.code))
+            status.error.unwrap_or_else(|| format!("`true` exited with status {:?}", status.code))
         }))
     }
 
@@ -139,7 +139,7 @@ impl Isolation {
         let mut missing: Vec<String> =
             failed.map(|w| w.replacen(':', ": ", 1).replace('-', " ")).collect();
         for (word, name, means) in MOUNTED.into_iter().filter(|(word, ..)| !has(word)) {
-            let why = refused(word).unwrap_or("no mount namespace here");
+            let why = refused(word).unwrap_or("no mount namespace available");
             missing.push(format!("{name}: {why}; {means}"));
         }
         for (controller, why) in
@@ -153,7 +153,7 @@ impl Isolation {
                 continue;
             }
             if !cgroups.limits(controller) && !cgroups.refused.contains_key(controller) {
-                missing.push(format!("cgroup {controller}: no such controller here"));
+                missing.push(format!("cgroup {controller}: controller not available"));
             }
         }
         Self {
@@ -172,12 +172,11 @@ impl Isolation {
     /// Returns a sentence that describes how reliably a stage's processes are killed when it ends.
     pub fn promise(&self) -> &'static str {
         match (self.pid_namespace, self.cgroups.can_kill()) {
-            (true, _) => "the kernel kills whatever a stage leaves (PID namespace)",
-            (false, true) => "whatever a stage leaves is found by its cgroup and killed",
+            (true, _) => "the kernel kills a stage's leftover processes (PID namespace)",
+            (false, true) => "a stage's leftover processes are killed through its cgroup",
             (false, false) => {
-                "WEAKER: no PID namespace and no cgroup here; what a stage leaves is found by a walk \
-                 through /proc, which a process that hides its environment escapes if the shim is \
-                 killed as well"
+                "WEAKER: no PID namespace and no cgroup; a stage's leftover processes are found by scanning \
+                 /proc, so one that hides its environment can escape if the shim is also killed"
             }
         }
     }

@@ -44,7 +44,7 @@ pub enum LaunchError {
     },
     /// No attempt got a response, because zygotes or shims keep dying or the request could not be
     /// sent.
-    #[error("no shim for {dir}: the zygote does not answer")]
+    #[error("cannot start a shim for {dir}: the zygote is not responding")]
     Silent {
         /// The worker's directory.
         dir: PathBuf,
@@ -133,7 +133,7 @@ impl Launcher {
     pub fn launch(&self, dir: &Path, secrets: &[(String, String)]) -> Result<(), LaunchError> {
         let request = |why: String| LaunchError::Request { dir: dir.to_path_buf(), why };
         if dir.as_os_str().len() >= PATH_MAX || !dir.is_absolute() {
-            return Err(request("its path is relative or longer than 4095 bytes".into()));
+            return Err(request("the path is relative or longer than 4095 bytes".into()));
         }
         // Read the isolation mode here, because namespaces are created when the shim is forked,
         // before it reads its spec.
@@ -153,7 +153,7 @@ impl Launcher {
             // No response means that the zygote or the shim died. Retrying is safe, because a
             // worker directory can be started only once.
             tries += 1;
-            tracing::debug!(%source, tries, dir = %dir.display(), "a launch was not answered");
+            tracing::debug!(%source, tries, dir = %dir.display(), "no response to launch request");
             if tries == TRIES_MAX {
                 return Err(LaunchError::Silent { dir: dir.to_path_buf(), source });
             }
@@ -261,7 +261,7 @@ impl Launcher {
         if slot.as_ref().is_some_and(Zygote::listens) {
             return Ok(());
         }
-        tracing::warn!("the zygote has died; starting another");
+        tracing::warn!("zygote died; restarting it");
         *slot = None;
         *slot = Some(self.start_zygote()?);
         Ok(())
@@ -289,7 +289,7 @@ impl Launcher {
         if let Some(home) = self.home.get()
             && let Err(error) = zygote.enter(home)
         {
-            tracing::warn!(%error, cgroup = %home.display(), "shims begin in the agent's cgroup");
+            tracing::warn!(%error, cgroup = %home.display(), "failed to move zygote; shims will start in the agent's cgroup");
         }
         Ok(zygote)
     }
@@ -330,19 +330,19 @@ fn secret_file(secrets: &[(String, String)]) -> Result<Option<OwnedFd>, String> 
     }
     for (name, value) in secrets {
         if name.is_empty() || name.contains(['=', '\0']) {
-            return Err(format!("{name:?} is not the name of a variable"));
+            return Err(format!("{name:?} is not a valid variable name"));
         }
         if value.contains('\0') {
             return Err(format!(
-                "the secret {name} contains a NUL byte, which no variable can hold"
+                "secret {name} contains a NUL byte, which is not allowed in an environment variable"
             ));
         }
     }
     let bytes = StageSecrets::encode(secrets);
     if bytes.len() > SECRETS_MAX {
-        return Err(format!("its secrets have {} bytes, 1 MiB fit", bytes.len()));
+        return Err(format!("the secrets total {} bytes; the limit is 1 MiB", bytes.len()));
     }
-    create_secret_memfd(bytes).map(Some).map_err(|e| format!("cannot pass its secrets: {e}"))
+    create_secret_memfd(bytes).map(Some).map_err(|e| format!("cannot pass the secrets: {e}"))
 }
 
 #[cfg(test)]

@@ -39,7 +39,9 @@ impl WorkerDirWatcher {
         let inotify = Inotify::init(flags).map_err(|e| {
             io::Error::new(
                 io::Error::from(e).kind(),
-                format!("inotify: {e}; raise fs.inotify.max_user_instances if it says EMFILE"),
+                format!(
+                    "inotify: {e}; if the error is EMFILE, raise fs.inotify.max_user_instances"
+                ),
             )
         })?;
         Ok(Self { inotify, of: HashMap::new() })
@@ -52,7 +54,7 @@ impl WorkerDirWatcher {
         let mut add = |path: &std::path::Path, flags, is_spool| -> io::Result<()> {
             let wd = self.inotify.add_watch(path, flags).map_err(|e| {
                 let said = format!(
-                    "inotify on {}: {e}; raise fs.inotify.max_user_watches if it says ENOSPC",
+                    "inotify on {}: {e}; if the error is ENOSPC, raise fs.inotify.max_user_watches",
                     path.display()
                 );
                 io::Error::new(io::Error::from(e).kind(), said)

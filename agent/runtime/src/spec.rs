@@ -131,14 +131,14 @@ pub enum SpecError {
     )]
     Header,
     /// The file ends inside a field, or a field's length is not a number.
-    #[error("spec is cut or damaged at byte {at}")]
+    #[error("spec is truncated or corrupt at byte {at}")]
     Damaged {
         /// The byte offset of the field.
         at: usize,
     },
     /// The spec has a mandatory field that this version does not know.
     #[error(
-        "spec needs `{name}`, which this version of the shim does not know; drain the node and upgrade"
+        "spec requires `{name}`, which this version of the shim does not support; drain the node and upgrade"
     )]
     Unknown {
         /// The field's name.
@@ -169,7 +169,7 @@ impl WorkerSpec {
         }
         for (k, v) in &self.env {
             if k.is_empty() || k.as_bytes().iter().any(|b| *b == b'=' || *b == 0) {
-                return bad("env", format!("{k:?} is not the name of a variable"));
+                return bad("env", format!("{k:?} is not a valid variable name"));
             }
             if v.as_bytes().contains(&0) {
                 return bad("env", format!("the value of {k:?} contains a NUL byte"));
@@ -179,7 +179,7 @@ impl WorkerSpec {
             let plain = |b: &u8| b.is_ascii_alphanumeric() || *b == b'_';
             let begins = k.as_bytes().first().is_some_and(|b| !b.is_ascii_digit());
             if !begins || !k.as_bytes().iter().all(plain) || v.as_bytes().contains(&0) {
-                return bad("inner", format!("{k:?} is no variable that a shell can set"));
+                return bad("inner", format!("{k:?} is not a valid shell variable"));
             }
         }
         // The kernel's limits (execve(2)) are a quarter of the stack in total and 128 KiB per
@@ -192,14 +192,18 @@ impl WorkerSpec {
             let n = v.len();
             return bad(
                 "env",
-                format!("{k:?} is {n} bytes long; one variable may have 128 KiB: pass a file"),
+                format!(
+                    "{k:?} is {n} bytes long; the limit per variable is 128 KiB: pass a file instead"
+                ),
             );
         }
         if let Some(a) = words().find(|a| a.len() + 1 > ONE) {
             let n = a.len();
             return bad(
                 "argv",
-                format!("an argument is {n} bytes long; the kernel allows 128 KiB: pass a file"),
+                format!(
+                    "an argument is {n} bytes long; the kernel limit is 128 KiB: pass a file instead"
+                ),
             );
         }
         let all: usize = self.env.iter().map(|(k, v)| k.len() + v.len() + 10).sum::<usize>()
@@ -207,7 +211,9 @@ impl WorkerSpec {
         if all > ALL {
             return bad(
                 "env",
-                format!("command and environment have {all} bytes; 2 MiB fit: pass files"),
+                format!(
+                    "the command and environment total {all} bytes; the limit is 2 MiB: pass files instead"
+                ),
             );
         }
         if !self.cwd.is_absolute() {
@@ -215,16 +221,22 @@ impl WorkerSpec {
         }
         for path in self.read_only.iter().flat_map(|(host, place)| [host, place]) {
             if !path.is_absolute() || path.as_os_str().as_bytes().contains(&0) {
-                return bad("readonly", format!("{path:?} is not an absolute path without NUL"));
+                return bad(
+                    "readonly",
+                    format!("{path:?} must be an absolute path without NUL bytes"),
+                );
             }
         }
         for path in &self.closed {
             if !path.is_absolute() || path.as_os_str().as_bytes().contains(&0) {
-                return bad("closed", format!("{path:?} is not an absolute path without NUL"));
+                return bad(
+                    "closed",
+                    format!("{path:?} must be an absolute path without NUL bytes"),
+                );
             }
         }
         if self.spool.segment_bytes < 4096 {
-            return bad("spool", "a segment has at least 4096 bytes".into());
+            return bad("spool", "the segment size must be at least 4096 bytes".into());
         }
         Ok(())
     }
@@ -336,34 +348,35 @@ impl WorkerSpec {
             "uid" => self.uid = String::from_utf8_lossy(value).into_owned(),
             "arg" => self.argv.push(os(value)),
             "direct" => self.direct.push(os(value)),
-            "env" => self.env.push(pair().ok_or(refuse("no `=` in it"))?),
-            "!inner" => self.inner.push(pair().ok_or(refuse("no `=` in it"))?),
+            "env" => self.env.push(pair().ok_or(refuse("missing `=`"))?),
+            "!inner" => self.inner.push(pair().ok_or(refuse("missing `=`"))?),
             "cwd" => self.cwd = path(),
             "isolation" => {
                 self.isolation =
-                    IsolationMode::parse(value).ok_or(refuse("not auto, user or none"))?;
+                    IsolationMode::parse(value).ok_or(refuse("expected auto, user or none"))?;
             }
             "tmp" => self.tmp = Some(path()),
             "shm" => self.private_shm = value == b"private",
             "keep" => self.keep.push(path()),
             "readonly" => {
                 let nul = value.iter().position(|b| *b == 0);
-                let nul = nul.ok_or(refuse("no NUL between the host's path and the place"))?;
+                let nul =
+                    nul.ok_or(refuse("missing NUL between the host path and the mount point"))?;
                 self.read_only.push((os(&value[..nul]).into(), os(&value[nul + 1..]).into()));
             }
             "closed" => self.closed.push(path()),
             "!user" => {
                 let ids = numbers(name, value)?;
-                let id = |n: u64| u32::try_from(n).map_err(|_| refuse("an id is over 32 bits"));
+                let id = |n: u64| u32::try_from(n).map_err(|_| refuse("an ID exceeds 32 bits"));
                 let [uid, gid, groups @ ..] = ids.as_slice() else {
-                    return Err(refuse("not a user and a group id"));
+                    return Err(refuse("expected a user ID and a group ID"));
                 };
                 let groups = groups.iter().map(|g| id(*g)).collect::<Result<_, _>>()?;
                 self.user = Some(UnixUser { uid: id(*uid)?, gid: id(*gid)?, groups });
             }
             "rlimit" => {
                 let [r, soft, hard] = exactly::<3>(name, value)?;
-                let r = i32::try_from(r).map_err(|_| refuse("no such resource"))?;
+                let r = i32::try_from(r).map_err(|_| refuse("unknown resource"))?;
                 self.rlimits.push((r, soft, hard));
             }
             "spool" => {
@@ -420,7 +433,9 @@ pub(crate) fn check_uid(uid: &str) -> Result<(), SpecError> {
     }
     Err(SpecError::Value {
         name: "uid".into(),
-        why: format!("{uid:?} is not 1 to 128 of [A-Za-z0-9._-], the first no dot"),
+        why: format!(
+            "{uid:?} must be 1 to 128 characters from [A-Za-z0-9._-] and not start with a dot"
+        ),
     })
 }
 
@@ -465,7 +480,7 @@ fn exactly<const N: usize>(name: &str, value: &[u8]) -> Result<[u64; N], SpecErr
     let list = numbers(name, value)?;
     list.try_into().map_err(|l: Vec<u64>| SpecError::Value {
         name: name.into(),
-        why: format!("{} numbers where {N} belong", l.len()),
+        why: format!("found {} numbers, expected {N}", l.len()),
     })
 }
 

@@ -74,7 +74,7 @@ impl ExitReason {
 
 /// Why a status file could not be parsed.
 #[derive(Debug, thiserror::Error)]
-#[error("status is damaged or of an unknown version: {what}")]
+#[error("status file is corrupt or has an unknown version: {what}")]
 pub struct StatusError {
     what: String,
 }
@@ -123,8 +123,9 @@ impl ExitStatus {
     /// Decodes a status from its file format.
     pub fn decode(text: &str) -> Result<Self, StatusError> {
         let refuse = |what: &str| StatusError { what: what.into() };
-        let body = text.strip_prefix("runyard-status 1\n").ok_or(refuse("its first line"))?;
-        let body = body.strip_suffix("end\n").ok_or(refuse("it has no end"))?;
+        let body =
+            text.strip_prefix("runyard-status 1\n").ok_or(refuse("unexpected first line"))?;
+        let body = body.strip_suffix("end\n").ok_or(refuse("missing `end` line"))?;
         let mut status = Self::default();
         for line in body.lines() {
             let (key, value) = line.split_once(' ').ok_or(refuse(line))?;

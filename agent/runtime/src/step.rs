@@ -57,8 +57,8 @@ pub(crate) fn run(
         let program = program.clone();
         move |source| StepError { what, program, source }
     };
-    let (reader, writer) = io::pipe().map_err(failed("make a pipe for"))?;
-    let again = writer.try_clone().map_err(failed("make a pipe for"))?;
+    let (reader, writer) = io::pipe().map_err(failed("create a pipe for"))?;
+    let again = writer.try_clone().map_err(failed("create a pipe for"))?;
     let lock = lock.try_clone().map_err(failed("share the lock with"))?;
     command.stdin(lock).stdout(writer).stderr(again).process_group(0);
     let mut child = command.spawn().map_err(failed("run"))?;

@@ -25,7 +25,9 @@ impl SingleThreaded {
     pub(crate) fn check() -> io::Result<Self> {
         match std::fs::read_dir("/proc/self/task")?.count() {
             1 => Ok(Self(())),
-            n => Err(io::Error::other(format!("this process has {n} threads; forking needs one"))),
+            n => Err(io::Error::other(format!(
+                "this process has {n} threads; forking requires a single thread"
+            ))),
         }
     }
 }

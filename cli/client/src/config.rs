@@ -54,12 +54,12 @@ impl CliConfig {
             }
             Err(error) => {
                 return Err(
-                    CliError::usage(format!("cannot read `{}`", path.display())).because(error)
+                    CliError::usage(format!("failed to read `{}`", path.display())).because(error)
                 );
             }
         };
         let mut config: Self = toml::from_str(&text).context(CliErrorKind::Usage, || {
-            format!("`{}` is not a configuration", path.display())
+            format!("`{}` is not a valid config file", path.display())
         })?;
         if let (Some(file), Some(folder)) = (&config.credentials, path.parent()) {
             config.credentials = Some(folder.join(file));

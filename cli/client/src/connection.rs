@@ -85,8 +85,8 @@ impl ConnectionConfig {
                         }
                     }
                     (_, None) => {
-                        return Err(CliError::usage(format!("no CA to trust for {address}")).help(
-                            "give the group's CA with --ca FILE or RUNYARD_CA, or log in with `runyard login`",
+                        return Err(CliError::usage(format!("no trusted CA for {address}")).help(
+                            "pass the cluster's CA with --ca FILE or RUNYARD_CA, or log in with `runyard login`",
                         ));
                     }
                 }
@@ -119,12 +119,13 @@ impl ConnectionConfig {
         Err(CliError::new(
             CliErrorKind::Auth,
             format!(
-                "the token of {given} is not sent to {}, which {} of this folder names",
+                "refusing to send the token from {given} to {}, an address set by {} in this directory",
                 self.addresses.join(", "),
                 self.origin
             ),
         )
-        .help("a folder's .runyard/config.toml may name one of your contexts (`context = …`), but not an address for your token; choose with --context NAME, or --address and --ca"))
+        .help("a directory's .runyard/config.toml can select one of your contexts (`context = …`), but cannot \
+             choose where your token is sent; use --context NAME, or --address and --ca"))
     }
 
     fn of(stored: StoredCredentials, ca: Option<Vec<CertificateDer<'static>>>) -> Self {
@@ -141,13 +142,13 @@ impl ConnectionConfig {
 
 /// Parses a user token. The error does not contain the token.
 pub fn read_token(text: &str) -> Result<UserToken> {
-    text.trim().parse().context(CliErrorKind::Auth, || "this is not a user's token".into())
+    text.trim().parse().context(CliErrorKind::Auth, || "invalid user token".into())
 }
 
 /// Reads the cluster's CA certificates from a PEM file. There are two during a CA rotation.
 pub fn read_ca(path: &Path) -> Result<Vec<CertificateDer<'static>>> {
     trusted_cas_from_pem(&files::read_text(path)?)
-        .context(CliErrorKind::Usage, || format!("`{}` holds no CA certificate", path.display()))
+        .context(CliErrorKind::Usage, || format!("no CA certificate found in `{}`", path.display()))
 }
 
 /// Credentials loaded from a context or a credentials file.
@@ -171,11 +172,12 @@ fn no_cluster_error(paths: &CliPaths) -> CliError {
     let known: Vec<String> = known.iter().map(ToString::to_string).collect();
     if let Some(first) = known.first() {
         help.push_str(&format!(
-            "; you know {}: `--context {first}` is for one call, `runyard context use {first}` for all",
+            "; saved contexts: {}; use `--context {first}` for one command, or `runyard context use \
+             {first}` to set the default",
             known.join(", ")
         ));
     }
-    CliError::usage("no cluster to talk to").help(help)
+    CliError::usage("no cluster is configured").help(help)
 }
 
 /// Loads the selected context or credentials file, if any.
@@ -204,7 +206,8 @@ fn stored(
             (None, None) => return Ok(None),
         },
     };
-    let name = Name::new(&name).map_err(|error| CliError::usage(format!("context: {error}")))?;
+    let name = Name::new(&name)
+        .map_err(|error| CliError::usage(format!("invalid context name: {error}")))?;
     // A context does not record the cluster's directory, so there is nothing to check. An
     // unreachable dev cluster is far more likely to have been stopped than to have just crashed.
     let is_stopped = name.as_str() == "dev";
@@ -227,8 +230,8 @@ pub fn split_addresses(text: &str) -> Result<Vec<String>> {
             });
             match sound {
                 true => Ok(address.to_owned()),
-                false => Err(CliError::usage(format!("`{address}` is not an address"))
-                    .help("write HOST:PORT, e.g. trainer.example.org:7443")),
+                false => Err(CliError::usage(format!("invalid address `{address}`"))
+                    .help("use HOST:PORT, e.g. trainer.example.org:7443")),
             }
         })
         .collect()

@@ -88,7 +88,7 @@ async fn refresh(
         is_new
     });
     if let Err(error) = noted {
-        tracing::info!(%error, "where the coordinators are is not noted");
+        tracing::info!(%error, "failed to save coordinator addresses");
     }
     true
 }

@@ -91,21 +91,21 @@ impl CommandContext {
         let _ = terminal.flush();
         drop(terminal);
         let mut answer = String::new();
-        std::io::stdin()
-            .read_line(&mut answer)
-            .map_err(|error| CliError::failed("cannot read the answer").because(error))?;
+        std::io::stdin().read_line(&mut answer).map_err(|error| {
+            CliError::failed("failed to read the confirmation from stdin").because(error)
+        })?;
         match answer.trim().to_ascii_lowercase().as_str() {
             "y" | "yes" => Ok(()),
-            _ => Err(CliError::new(CliErrorKind::Cancelled, "nothing was done")
-                .help("--yes does not ask")),
+            _ => Err(CliError::new(CliErrorKind::Cancelled, "cancelled; nothing was changed")
+                .help("use --yes to skip the confirmation")),
         }
     }
 
     /// Checks that prompting is allowed. Fails under `--no-input`.
     pub fn check_prompt_allowed(&self, what: &str) -> Result<()> {
         match self.global.no_input {
-            true => Err(CliError::usage(format!("--no-input: cannot ask: {what}"))
-                .help("give the answer by a flag, the environment or stdin; --yes says yes")),
+            true => Err(CliError::usage(format!("cannot prompt with --no-input: {what}"))
+                .help("pass the value with a flag, an environment variable or stdin; use --yes to confirm")),
             false => Ok(()),
         }
     }
@@ -173,7 +173,7 @@ fn choice<T: clap::ValueEnum + Default>(
             .iter()
             .filter_map(|value| Some(value.to_possible_value()?.get_name().to_owned()))
             .collect();
-        CliError::usage(format!("`{text}` is no value of {place}"))
-            .help(format!("one of {}", values.join(", ")))
+        CliError::usage(format!("invalid value `{text}` for {place}"))
+            .help(format!("possible values: {}", values.join(", ")))
     })
 }

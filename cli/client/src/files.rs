@@ -16,28 +16,31 @@ pub fn read_text(path: &Path) -> Result<String> {
     } else {
         Box::new(fs_err::File::open(path).map_err(|error| match error.kind() {
             std::io::ErrorKind::NotFound => {
-                CliError::not_found(format!("there is no file `{shown}`"))
+                CliError::not_found(format!("file `{shown}` not found"))
             }
-            _ => CliError::failed(format!("cannot open `{shown}`")).because(error),
+            _ => CliError::failed(format!("failed to open `{shown}`")).because(error),
         })?)
     };
     let mut bytes = Vec::new();
     reader
         .take(TEXT_BYTES_MAX + 1)
         .read_to_end(&mut bytes)
-        .context(CliErrorKind::Failed, || format!("cannot read `{shown}`"))?;
+        .context(CliErrorKind::Failed, || format!("failed to read `{shown}`"))?;
     if bytes.len() as u64 > TEXT_BYTES_MAX {
         return Err(CliError::usage(format!("`{shown}` is larger than {TEXT_BYTES_MAX} bytes")));
     }
     String::from_utf8(bytes)
-        .map_err(|error| CliError::usage(format!("`{shown}` is not UTF-8 text")).because(error))
+        .map_err(|error| CliError::usage(format!("`{shown}` is not valid UTF-8")).because(error))
 }
 
 /// Reads a file that holds a secret. Like ssh, rejects a file that other users can read.
 pub fn read_secret(path: &Path) -> Result<String> {
     runyard_transport::read_secret(path).map_err(|error| {
-        CliError::new(CliErrorKind::Auth, format!("cannot take the secret in `{}`", path.display()))
-            .because(error)
+        CliError::new(
+            CliErrorKind::Auth,
+            format!("failed to read the secret from `{}`", path.display()),
+        )
+        .because(error)
     })
 }
 
@@ -45,7 +48,7 @@ pub fn read_secret(path: &Path) -> Result<String> {
 pub fn write_file_atomically(path: &Path, text: &str, mode: u32) -> Result<()> {
     use std::io::Write;
     use std::os::unix::fs::OpenOptionsExt;
-    let failed = || format!("cannot write `{}`", path.display());
+    let failed = || format!("failed to write `{}`", path.display());
     let name = path.file_name().ok_or_else(|| CliError::usage(failed()))?;
     let mut temporary = std::ffi::OsString::from(".");
     temporary.push(name);

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 #[derive(Debug, thiserror::Error)]
 pub enum ClusterError {
     /// Another supervisor holds the directory's lock.
-    #[error("another `runyard dev` works on `{}`; stop it, or use another directory with --dir", .0.display())]
+    #[error("another `runyard dev` is using `{}`; stop it, or choose another directory with --dir", .0.display())]
     Locked(PathBuf),
     /// A file operation or system call failed.
     #[error("cannot {what} `{}`", path.display())]
@@ -21,16 +21,16 @@ pub enum ClusterError {
     #[error("`runyard {verb}` failed: {said}")]
     Verb { verb: String, said: String },
     /// A process exited before it became ready.
-    #[error("the {name} ended before it was ready ({how}); the end of `{}`:\n{tail}", log.display())]
+    #[error("the {name} exited before it was ready ({how}); last lines of `{}`:\n{tail}", log.display())]
     Ended { name: String, how: String, log: PathBuf, tail: String },
     /// A process did not become ready within the timeout.
-    #[error("the {name} is not ready after {seconds} s; the end of `{}`:\n{tail}", log.display())]
+    #[error("timed out after {seconds} s waiting for the {name} to become ready; last lines of `{}`:\n{tail}", log.display())]
     Slow { name: String, seconds: u64, log: PathBuf, tail: String },
     /// A file in the cluster's directory is corrupt.
-    #[error("`{}` is damaged: {why}; remove the directory to begin anew", path.display())]
+    #[error("`{}` is corrupt: {why}; remove the directory to start over", path.display())]
     Damaged { path: PathBuf, why: String },
     /// A process is still alive after SIGKILL.
-    #[error("process {pid} ({name}) does not end, not even by SIGKILL")]
+    #[error("process {pid} ({name}) is still running after SIGKILL")]
     Undying { name: String, pid: i32 },
 }
 

@@ -91,12 +91,12 @@ impl Cluster {
     /// processes.
     pub fn open(options: ClusterOptions) -> Result<Self, ClusterError> {
         let io = ClusterError::io;
-        std::fs::create_dir_all(&options.dir).map_err(io("make the directory", &options.dir))?;
+        std::fs::create_dir_all(&options.dir).map_err(io("create directory", &options.dir))?;
         let root = options.dir.canonicalize().map_err(io("open", &options.dir))?;
         let layout = ClusterLayout { root };
         let lock = lock(&layout)?;
         for folder in ["logs", "pids", "agents"].map(|name| layout.root.join(name)) {
-            std::fs::create_dir_all(&folder).map_err(io("make the directory", &folder))?;
+            std::fs::create_dir_all(&folder).map_err(io("create directory", &folder))?;
         }
         let ports = ClusterPorts::load(&layout.ports())?;
         let mut cluster = Self { options, layout, ports, processes: BTreeMap::new(), _lock: lock };

@@ -28,7 +28,7 @@ impl ClusterPorts {
     }
 
     pub(super) fn save(&self, path: &Path) -> Result<(), ClusterError> {
-        let text = serde_json::to_string(self).expect("names and numbers are JSON");
+        let text = serde_json::to_string(self).expect("names and numbers serialize to JSON");
         replace(path, &text)
     }
 }

@@ -78,9 +78,9 @@ impl ManagedProcess {
                 Some(child) => match child.try_wait() {
                     Ok(Some(status)) => Some(status.to_string()),
                     Ok(None) => None,
-                    Err(error) => Some(format!("lost: {error}")),
+                    Err(error) => Some(format!("failed to get exit status: {error}")),
                 },
-                None => (!self.identity.is_alive()).then(|| "it has ended".to_owned()),
+                None => (!self.identity.is_alive()).then(|| "exit status unknown".to_owned()),
             };
         }
         self.ended.clone()

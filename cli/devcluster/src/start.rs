@@ -107,7 +107,7 @@ impl Cluster {
                 read(&token)?
                     .trim()
                     .parse()
-                    .map_err(|_| damaged(&token, "it holds no token".into()))?,
+                    .map_err(|_| damaged(&token, "it does not contain a valid token".into()))?,
             ),
         };
         let path = self.layout.credentials();
@@ -118,7 +118,7 @@ impl Cluster {
 
     fn start_agent(&mut self, agent: &AgentOptions) -> Result<(), ClusterError> {
         let dir = self.layout.agent(&agent.name);
-        std::fs::create_dir_all(&dir).map_err(ClusterError::io("make the directory", &dir))?;
+        std::fs::create_dir_all(&dir).map_err(ClusterError::io("create directory", &dir))?;
         let mut command = self.command(&agent.name)?;
         command.arg("agent").arg("--dir").arg(&dir).args(["--node", &agent.name]);
         command.args(["--advertise", "127.0.0.1", "--network", "local"]);
@@ -166,8 +166,10 @@ impl Cluster {
         let known = self.ports.gateways.get(&agent.name).copied();
         let port = match (wanted.port(), known) {
             (0, Some(port)) => port,
-            (0, None) => ports::free(wanted.ip())
-                .map_err(ClusterError::io("take a port on", Path::new(&wanted.ip().to_string())))?,
+            (0, None) => ports::free(wanted.ip()).map_err(ClusterError::io(
+                "allocate a port on",
+                Path::new(&wanted.ip().to_string()),
+            ))?,
             (port, _) => port,
         };
         self.ports.gateways.insert(agent.name.clone(), port);
@@ -208,7 +210,8 @@ impl Cluster {
     fn spawn(&self, name: &str, mut command: Command) -> Result<ManagedProcess, ClusterError> {
         let child = command.spawn().map_err(ClusterError::io("start", &self.options.binary))?;
         let process = ManagedProcess::own(child);
-        let text = serde_json::to_string(&process.identity).expect("numbers and a name are JSON");
+        let text = serde_json::to_string(&process.identity)
+            .expect("a process identity serializes to JSON");
         replace(&self.layout.pid(name), &text)?;
         Ok(process)
     }

@@ -46,7 +46,7 @@ pub fn stop_all(roots: &[PathBuf], grace: Duration) -> usize {
 
 /// Returns the shim PIDs of the running workers under `root`. Retries, because a shim may respond
 /// late on a busy machine.
-#[allow(dead_code, reason = "tests kill them; the supervisor itself has no need to")]
+#[allow(dead_code, reason = "used only by tests, to kill shims")]
 pub fn running_shim_pids(root: &Path) -> Vec<i32> {
     let give_up = Instant::now() + SHIM_RESPONSE_TIMEOUT * 10;
     let answer = |folder: &PathBuf| loop {

@@ -204,7 +204,7 @@ impl StdError for CliError {
 
 impl From<runyard_proto::JsonError> for CliError {
     fn from(error: runyard_proto::JsonError) -> Self {
-        Self::new(CliErrorKind::Internal, "cannot write a message as JSON").because(error)
+        Self::new(CliErrorKind::Internal, "failed to serialize a message as JSON").because(error)
     }
 }
 

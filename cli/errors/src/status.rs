@@ -12,14 +12,14 @@ impl From<tonic::Status> for CliError {
             text => text.to_owned(),
         };
         let unreachable = |help: &str| {
-            Self::new(CliErrorKind::Unreachable, "no coordinator answered").help(help.to_owned())
+            Self::new(CliErrorKind::Unreachable, "no coordinator responded").help(help.to_owned())
         };
         let error = match status.code() {
-            Code::Ok => Self::new(CliErrorKind::Internal, "an answer without a message"),
+            Code::Ok => Self::new(CliErrorKind::Internal, "received a response without a message"),
             Code::Unauthenticated => Self::new(CliErrorKind::Auth, message)
                 .help("log in with `runyard login HOST:PORT --pin SHA256`, or set RUNYARD_TOKEN"),
             Code::PermissionDenied => Self::new(CliErrorKind::Auth, message)
-                .help("`runyard whoami` shows who you are; an admin grants roles"),
+                .help("check your identity with `runyard whoami`; an admin can grant roles"),
             Code::NotFound => Self::not_found(message),
             Code::AlreadyExists | Code::FailedPrecondition | Code::Aborted => {
                 Self::new(CliErrorKind::Conflict, message)
@@ -28,21 +28,24 @@ impl From<tonic::Status> for CliError {
             // A status without a source came from a coordinator. Connection failures have a source.
             Code::Unavailable if StdError::source(&status).is_none() => {
                 Self::new(CliErrorKind::Unreachable, message)
-                    .help("`runyard cluster status` tells how the coordinators are")
+                    .help("check the coordinators with `runyard cluster status`")
             }
             Code::Unavailable => {
-                return unreachable("is it running? `runyard doctor` checks").because(status);
+                return unreachable("is the coordinator running? Check with `runyard doctor`")
+                    .because(status);
             }
             Code::DeadlineExceeded => {
-                return unreachable("the call took too long; `runyard doctor` checks the way")
-                    .because(status);
+                return unreachable(
+                    "the request timed out; check the connection with `runyard doctor`",
+                )
+                .because(status);
             }
             Code::Cancelled => Self::new(CliErrorKind::Interrupted, message),
             Code::ResourceExhausted => Self::failed(message),
-            Code::Unimplemented => Self::failed("the coordinator does not know this call")
-                .help("it may be older than this program: compare `runyard version`"),
+            Code::Unimplemented => Self::failed("the coordinator does not support this request")
+                .help("it may be older than this client; compare versions with `runyard version`"),
             Code::Unknown if StdError::source(&status).is_some() => {
-                return unreachable("`runyard doctor` checks the way").because(status);
+                return unreachable("check the connection with `runyard doctor`").because(status);
             }
             Code::Internal | Code::DataLoss | Code::Unknown => {
                 Self::new(CliErrorKind::Internal, message)

@@ -27,15 +27,17 @@ impl From<DialError> for CliError {
 fn remedy(error: &DialError) -> (CliErrorKind, &'static str) {
     match error {
         DialError::NoAddress | DialError::Address { .. } => {
-            (CliErrorKind::Usage, "write HOST:PORT, e.g. trainer.example.org:7443")
+            (CliErrorKind::Usage, "use HOST:PORT, e.g. trainer.example.org:7443")
         }
         DialError::OtherGroup { .. } | DialError::Certificate { .. } => (
             CliErrorKind::Auth,
-            "the coordinator is not the one that you logged in to; if it was set up anew, or the group has another authority since, log in again with `runyard login`",
+            "this is not the coordinator that you logged in to; if it was reinitialized or the cluster's CA \
+             has changed, log in again with `runyard login`",
         ),
         DialError::Clock { .. } => (
             CliErrorKind::Auth,
-            "one of the two clocks is wrong: compare `date -u` here and there. A minute after its clock is right, a coordinator has a certificate that is",
+            "the clock on this host or the coordinator is wrong: compare `date -u` on both. A coordinator \
+             has a valid certificate a minute after its clock is corrected",
         ),
         // An error from a coordinator that responded is more informative than any number of
         // unreachable ones.
@@ -48,5 +50,7 @@ fn remedy(error: &DialError) -> (CliErrorKind, &'static str) {
     }
 }
 
-const UNREACHABLE: (CliErrorKind, &str) =
-    (CliErrorKind::Unreachable, "is a coordinator running there? `runyard doctor` checks the way");
+const UNREACHABLE: (CliErrorKind, &str) = (
+    CliErrorKind::Unreachable,
+    "is a coordinator running at that address? Check the connection with `runyard doctor`",
+);

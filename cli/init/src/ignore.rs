@@ -15,9 +15,9 @@ pub(super) fn text(root: &Path, repository: &Repository) -> Option<String> {
         return None;
     }
     let mut text =
-        "# What the code snapshot leaves out, besides what .gitignore names (same syntax).\n\
-                    # Changes to other files make stages run again; see `code:` to narrow that.\n\
-                    *.md\n.github/\n.vscode/\n.idea/\n__pycache__/\n*.ipynb\n"
+        "# Files to exclude from the code snapshot, in addition to .gitignore (same syntax).\n# A change to \
+         any other file reruns stages; use `code:` to narrow \
+         that.\n*.md\n.github/\n.vscode/\n.idea/\n__pycache__/\n*.ipynb\n"
             .to_owned();
     if !repository.in_git {
         text.push_str(".venv/\nvenv/\n");

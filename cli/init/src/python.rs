@@ -348,7 +348,7 @@ fn arguments(tokens: &[PyToken]) -> Vec<Vec<&PyToken>> {
             }
             _ => {}
         }
-        arguments.last_mut().expect("there is one").push(token);
+        arguments.last_mut().expect("the argument list is never empty").push(token);
     }
     arguments
 }

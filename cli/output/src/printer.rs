@@ -82,7 +82,7 @@ impl Printer {
     pub fn set_staleness(&self, why: &str, age_ms: u64) {
         self.age_ms.store(age_ms, Ordering::Relaxed);
         let seconds = age_ms.div_ceil(1_000);
-        let note = format!("{why}what follows may be up to {seconds} s old");
+        let note = format!("{why}this output may be up to {seconds} s old");
         *self.age_note.lock().unwrap_or_else(PoisonError::into_inner) = Some(note);
     }
 
@@ -170,7 +170,7 @@ impl Printer {
             std::io::ErrorKind::BrokenPipe => {
                 CliError::new(CliErrorKind::OutputClosed, "output closed")
             }
-            _ => CliError::failed("cannot write to stdout").because(error),
+            _ => CliError::failed("failed to write to stdout").because(error),
         })
     }
 
@@ -218,10 +218,10 @@ impl Printer {
     /// is not a single document.
     pub fn may_repeat(&self) -> Result<()> {
         match self.format {
-            Some(OutputFormat::Json | OutputFormat::Yaml) => {
-                Err(CliError::usage("--watch prints again and again, which is no single document")
-                    .help("-o jsonl prints a line each time"))
-            }
+            Some(OutputFormat::Json | OutputFormat::Yaml) => Err(CliError::usage(
+                "--watch cannot be used with -o json or -o yaml, which print a single document",
+            )
+            .help("use -o jsonl to print one line per update")),
             _ => Ok(()),
         }
     }

@@ -103,7 +103,7 @@ impl Progress {
 }
 
 fn style(template: &str) -> ProgressStyle {
-    ProgressStyle::with_template(template).expect("the templates here are constants that parse")
+    ProgressStyle::with_template(template).expect("progress templates are valid constants")
 }
 
 /// A progress bar that counts bytes.

@@ -28,7 +28,7 @@ pub struct Screen {
 impl Screen {
     /// Takes over the terminal on stdout, and reads keys from stdin.
     pub fn open(printer: &Printer) -> Result<Self> {
-        let failed = || "cannot use the terminal".to_owned();
+        let failed = || "failed to set up the terminal".to_owned();
         let resized = signal(SignalKind::window_change()).context(CliErrorKind::Failed, failed)?;
         let input = std::io::stdin();
         let keys = match input.is_terminal() {

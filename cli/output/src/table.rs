@@ -134,7 +134,7 @@ impl Table {
     /// Adds a row, which must have one cell per column.
     pub fn row(&mut self, cells: impl Into<Vec<Cell>>) {
         let cells = cells.into();
-        debug_assert_eq!(cells.len(), self.columns.len(), "a cell for each column");
+        debug_assert_eq!(cells.len(), self.columns.len(), "a row must have one cell per column");
         self.rows.push(cells);
     }
     /// Returns the message to print if the table has no rows.

@@ -37,19 +37,19 @@ impl Template {
                     };
                     let field: String = chars.by_ref().take_while(inside).collect();
                     if field.trim().is_empty() || !closed {
-                        return Err("a `{` needs a field and its `}`, as in `{name}`; write `{{` for a brace".into());
+                        return Err("a `{` needs a field and its `}`, as in `{name}`; use `{{` for a literal brace".into());
                     }
                     parts.push(TemplatePart::Text(std::mem::take(&mut plain)));
                     parts.push(TemplatePart::Field(field.trim().to_owned()));
                 }
-                '}' => return Err("a `}` stands alone; write `}}` for a brace".into()),
+                '}' => return Err("unmatched `}`; use `}}` for a literal brace".into()),
                 '\\' => match chars.next() {
                     Some('n') => plain.push('\n'),
                     Some('t') => plain.push('\t'),
                     Some('\\') => plain.push('\\'),
                     other => {
                         return Err(format!(
-                            "`\\{}` means nothing here; there are `\\n`, `\\t` and `\\\\`",
+                            "unknown escape `\\{}`; expected `\\n`, `\\t` or `\\\\`",
                             other.map(String::from).unwrap_or_default()
                         ));
                     }
@@ -104,14 +104,17 @@ fn field(value: &Value, path: &str) -> Result<String> {
 }
 
 fn missing(at: &Value, key: &str, path: &str) -> CliError {
-    let error = CliError::usage(format!("there is no `{key}` for `{{{path}}}` of the template"));
+    let error =
+        CliError::usage(format!("unknown field `{key}` in template placeholder `{{{path}}}`"));
     match at {
         Value::Object(map) => {
             let keys: Vec<&str> = map.keys().map(String::as_str).collect();
-            error.help(format!("there are {}", keys.join(", ")))
+            error.help(format!("available fields: {}", keys.join(", ")))
         }
-        Value::Array(items) => error.help(format!("it is a list of {}", items.len())),
-        _ => error.help("what stands before it is a single value"),
+        Value::Array(items) => {
+            error.help(format!("the parent is a list of length {}", items.len()))
+        }
+        _ => error.help("the parent is a scalar and has no fields"),
     }
 }
 

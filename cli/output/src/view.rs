@@ -33,7 +33,7 @@ const FORMATS: [(&str, Option<&str>, OutputFormat); 8] = [
     ("yaml", None, OutputFormat::Yaml),
     ("name", Some("Names only"), OutputFormat::Name),
     ("csv", None, OutputFormat::Csv),
-    ("jsonl", Some("One JSON value a line"), OutputFormat::Jsonl),
+    ("jsonl", Some("One JSON value per line"), OutputFormat::Jsonl),
     ("markdown", None, OutputFormat::Markdown),
 ];
 const TEMPLATE: &str = "template=";
@@ -64,7 +64,7 @@ impl TypedValueParser for FormatParser {
         found.map(|(.., format)| format).ok_or_else(|| {
             clap::Error::raw(
                 clap::error::ErrorKind::InvalidValue,
-                "write the fields that you want: -o template='{name} {state}'\n",
+                "specify the fields to print: -o template='{name} {state}'\n",
             )
             .with_cmd(command)
         })
@@ -79,7 +79,7 @@ impl TypedValueParser for FormatParser {
             }
         });
         let template = PossibleValue::new("template=TEXT")
-            .help("Fields of the JSON form, a line each item: template='{name} {state}'");
+            .help("Selected JSON fields, one line per item: template='{name} {state}'");
         Some(Box::new(named.chain([template])))
     }
 }

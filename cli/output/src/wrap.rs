@@ -4,7 +4,7 @@
 pub fn wrap_text(text: &str, width: usize) -> Vec<String> {
     let mut lines = vec![String::new()];
     for word in text.split(' ') {
-        let line = lines.last_mut().expect("there is always one");
+        let line = lines.last_mut().expect("`lines` is never empty");
         let is_full = line.chars().count() + 1 + word.chars().count() > width;
         if line.is_empty() {
             word.clone_into(line);

@@ -28,8 +28,10 @@ pub(crate) fn name(given: &str) -> Result<String> {
     let mut names = names(std::slice::from_ref(&given.to_owned()))?;
     match (names.pop(), names.is_empty()) {
         (Some(name), true) => Ok(name),
-        (None, _) => Err(CliError::usage("stdin has no name")),
-        (Some(_), false) => Err(CliError::usage("stdin has several names; this verb takes one")),
+        (None, _) => Err(CliError::usage("expected a name on stdin")),
+        (Some(_), false) => {
+            Err(CliError::usage("stdin contains several names, but this command takes only one"))
+        }
     }
 }
 
@@ -40,7 +42,7 @@ pub(crate) fn text() -> Result<String> {
         .lock()
         .take(BYTES_MAX)
         .read_to_string(&mut text)
-        .context(CliErrorKind::Failed, || "cannot read stdin".into())?;
+        .context(CliErrorKind::Failed, || "failed to read stdin".into())?;
     Ok(text)
 }
 
@@ -53,7 +55,7 @@ const LINE_BYTES_MAX: usize = 4_095;
 pub(crate) fn hidden(env: &CommandContext, what: &str) -> Result<String> {
     env.check_prompt_allowed(what)?;
     let input = std::io::stdin();
-    let failed = || format!("cannot keep the terminal from showing {what}");
+    let failed = || format!("failed to set terminal echo for reading {what}");
     let before = tcgetattr(&input).context(CliErrorKind::Failed, failed)?;
     let mut hidden = before.clone();
     // Make Ctrl-C end the line rather than kill the process, so that the terminal settings are
@@ -61,20 +63,20 @@ pub(crate) fn hidden(env: &CommandContext, what: &str) -> Result<String> {
     hidden.local_flags.remove(LocalFlags::ECHO | LocalFlags::ISIG);
     hidden.control_chars[SpecialCharacterIndices::VEOL as usize] = INTERRUPT;
     tcsetattr(&input, SetArg::TCSADRAIN, &hidden).context(CliErrorKind::Failed, failed)?;
-    env.printer.warn(&format!("Paste {what} (it is not shown), then Enter:"));
+    env.printer.warn(&format!("Paste {what} (input is hidden), then press Enter:"));
     let mut line = vec![0; 2 * LINE_BYTES_MAX];
     let read = input.lock().read(&mut line);
     // Pasted text arrives all at once, so further pending input means that it had several lines.
     let mut more = [PollFd::new(std::os::fd::AsFd::as_fd(&input), PollFlags::POLLIN)];
     let is_cut = poll(&mut more, PollTimeout::from(50_u8)).is_ok_and(|ready| ready > 0);
     tcsetattr(&input, SetArg::TCSAFLUSH, &before).context(CliErrorKind::Failed, failed)?;
-    line.truncate(read.context(CliErrorKind::Failed, || format!("cannot read {what}"))?);
+    line.truncate(read.context(CliErrorKind::Failed, || format!("failed to read {what}"))?);
     if line.ends_with(&[INTERRUPT]) {
         return Err(CliError::new(CliErrorKind::Cancelled, "declined"));
     }
     if is_cut || line.len() > LINE_BYTES_MAX {
-        return Err(CliError::usage(format!("{what} is more than a terminal takes as one line"))
-            .help("put it into a file, and give that by `< FILE`"));
+        return Err(CliError::usage(format!("{what} does not fit on one line of terminal input"))
+            .help("save it to a file and pass it with `< FILE`"));
     }
-    String::from_utf8(line).map_err(|_| CliError::usage(format!("{what} is no text")))
+    String::from_utf8(line).map_err(|_| CliError::usage(format!("{what} is not valid UTF-8")))
 }

@@ -175,7 +175,7 @@ pub fn prune(store: &LocalStore, group: &ClusterIdentity, keep: u32) -> Result<(
     own.retain(|one| is_own(&one.path) && is_of_now(one));
     for old in backups_to_prune(&own, keep, |one| verify_backup_file(&one.path).is_ok()) {
         fs_err::remove_file(&old.path).map_err(BackupError::io(&old.path))?;
-        tracing::info!(file = %old.path.display(), "an old backup was removed");
+        tracing::info!(file = %old.path.display(), "old backup removed");
     }
     Ok(())
 }

@@ -16,15 +16,15 @@ pub enum BackupError {
         #[source]
         source: std::io::Error,
     },
-    #[error("{} is no backup of runyard", path.display())]
+    #[error("{} is not a Runyard backup", path.display())]
     Foreign { path: PathBuf },
-    #[error("{} has format {found}; this is version {} of runyard, which reads up to {known}", path.display(), env!("CARGO_PKG_VERSION"))]
+    #[error("{} has format {found}, but runyard {} supports only formats up to {known}", path.display(), env!("CARGO_PKG_VERSION"))]
     Newer { path: PathBuf, found: u32, known: u32 },
-    #[error("{} is damaged at byte {offset}: {what}", path.display())]
+    #[error("{} is corrupt at byte {offset}: {what}", path.display())]
     Damaged { path: PathBuf, offset: u64, what: String },
     /// The checksums match, but authentication failed: the file was modified after a coordinator
     /// wrote it.
-    #[error("{} was changed after it was written: its seal is not that of the group's sealing key", path.display())]
+    #[error("{} was modified after it was written: authentication with the cluster's sealing key failed", path.display())]
     Changed { path: PathBuf },
     #[error("cannot use the sealing key in {}", path.display())]
     Key {
@@ -32,19 +32,20 @@ pub enum BackupError {
         #[source]
         source: SecretFileError,
     },
-    #[error("{} holds no sealing key: that is a line of 64 hexadecimal digits, and one more for each key before it", path.display())]
+    #[error("{} does not contain a sealing key: expected a line of 64 hexadecimal digits, plus one line for \
+         each previous key", path.display())]
     NoKey { path: PathBuf },
-    #[error("{} holds sealing key {found}, but the backup was sealed with {wanted}", path.display())]
+    #[error("{} contains sealing key {found}, but the backup requires key {wanted}", path.display())]
     OtherKey { path: PathBuf, found: String, wanted: String },
-    #[error("the state in {} cannot be used: {what}", path.display())]
+    #[error("cannot use the state in {}: {what}", path.display())]
     State { path: PathBuf, what: String },
-    #[error("cannot look into the blob store")]
+    #[error("failed to read the blob store")]
     Blobs(#[from] StoreError),
     #[error("{} has no blob store", dir.display())]
     NoStore { dir: PathBuf },
     #[error(transparent)]
     Init(#[from] InitError),
-    #[error("cannot use what is in {}", dir.display())]
+    #[error("cannot use the data in {}", dir.display())]
     Directory {
         dir: PathBuf,
         #[source]
@@ -52,10 +53,11 @@ pub enum BackupError {
     },
     /// The directory belongs to another user, so the coordinator could not read files that this
     /// process creates in it.
-    #[error("{} belongs to {owner}, and this is {user}: the coordinator could not read what would be made there", dir.display())]
+    #[error("{} is owned by {owner}, but this command runs as {user}: the coordinator would be unable to read \
+         the files created there", dir.display())]
     OtherUser { dir: PathBuf, owner: String, user: String },
     #[error(
-        "the coordinator in {} has no other to miss: it goes on by itself as soon as it is started", dir.display()
+        "the coordinator in {} is the cluster's only member and needs no recovery; just start it", dir.display()
     )]
     Alone { dir: PathBuf },
 }

@@ -139,7 +139,7 @@ impl BackupReader {
         }
         let at = reader.at;
         let header = serde_json::from_slice(&reader.part()?)
-            .map_err(|error| reader.damaged(at, format!("its header is garbled ({error})")))?;
+            .map_err(|error| reader.damaged(at, format!("invalid header ({error})")))?;
         Ok((header, reader))
     }
 
@@ -149,7 +149,7 @@ impl BackupReader {
 
     fn take(&mut self, bytes: &mut [u8]) -> Result<(), BackupError> {
         self.from.read_exact(bytes).map_err(|error| match error.kind() {
-            io::ErrorKind::UnexpectedEof => self.damaged(self.at, "it is cut off in what follows"),
+            io::ErrorKind::UnexpectedEof => self.damaged(self.at, "unexpected end of file"),
             _ => BackupError::io(&self.path)(error),
         })?;
         self.digest.update(bytes);
@@ -168,13 +168,13 @@ impl BackupReader {
         let length = u32::from_le_bytes(self.take_array()?) as usize;
         let crc = u32::from_le_bytes(self.take_array()?);
         if length > PART_BYTES_MAX {
-            return Err(self.damaged(at, "a part of it has an impossible length"));
+            return Err(self.damaged(at, "invalid part length"));
         }
         let mut bytes = vec![0; length];
         self.take(&mut bytes)?;
         self.crc = crc32c::crc32c_append(self.crc, &bytes);
         if crc != self.crc {
-            let what = format!("the checksum of the {length} bytes there is wrong");
+            let what = format!("checksum mismatch in a part of {length} bytes");
             return Err(self.damaged(at, what));
         }
         Ok(bytes)
@@ -188,11 +188,11 @@ impl BackupReader {
         let (at, digest) = (self.at, self.digest.finalize());
         let (said, seal) = (self.take_array::<32>()?, self.take_array::<32>()?);
         if digest != said {
-            return Err(self.damaged(at, "its digest is not that of what stands before"));
+            return Err(self.damaged(at, "the digest does not match the contents"));
         }
         let more = self.from.read(&mut [0]).map_err(BackupError::io(&self.path))?;
         if more > 0 {
-            return Err(self.damaged(self.at, "something follows its end"));
+            return Err(self.damaged(self.at, "unexpected data after the end of the backup"));
         }
         Ok(BackupPart::End(BackupTrailer { digest, seal: seal.into() }))
     }

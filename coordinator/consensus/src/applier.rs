@@ -53,7 +53,7 @@ impl CapturedSnapshot {
             // The WAL still holds the entries that the snapshot would have covered, and the caller
             // retries.
             Err(error) if error.kind() == std::io::ErrorKind::StorageFull => {
-                tracing::warn!(index = self.index, "no room for a snapshot");
+                tracing::warn!(index = self.index, "failed to save snapshot: disk is full");
                 Ok(None)
             }
             Err(error) => Err(FatalError::new("saving", &dir.join(mark.file_name()), error)),

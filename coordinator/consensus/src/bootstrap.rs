@@ -43,7 +43,7 @@ pub struct BootstrapConfig {
 /// Fails if the directory is not empty, or on an I/O error.
 pub fn init(dir: &Path, disk: &dyn Disk, founding: &BootstrapConfig) -> Result<(), StartError> {
     if !founding.voters.contains(&founding.peer) {
-        let why = format!("peer {} is not among the founders", founding.peer);
+        let why = format!("peer {} is not one of the initial voters", founding.peer);
         return Err(StartError::Config { name: "voters", why });
     }
     make(dir, disk, founding, None)
@@ -64,7 +64,8 @@ pub fn init_joining(
     founding: &BootstrapConfig,
 ) -> Result<(), StartError> {
     if founding.voters.is_empty() || founding.voters.contains(&founding.peer) {
-        let why = format!("peer {} cannot enter a group that it founded", founding.peer);
+        let why =
+            format!("peer {} cannot join a cluster of which it is an initial voter", founding.peer);
         return Err(StartError::Config { name: "voters", why });
     }
     make(dir, disk, founding, None)
@@ -80,7 +81,7 @@ pub(crate) fn make(
 ) -> Result<(), StartError> {
     config::check_segment(founding.segment_bytes)?;
     if founding.peer.0 == 0 {
-        let why = "0 is not a peer's id".to_owned();
+        let why = "0 is not a valid peer ID".to_owned();
         return Err(StartError::Config { name: "peer", why });
     }
     let io = |what| move |source| StartError::Io { what, path: dir.to_owned(), source };
@@ -218,9 +219,12 @@ pub(crate) fn find(config: &RaftConfig, disk: &Arc<dyn Disk>) -> Result<LoadedPe
     log.append(&started).map_err(|error| match error {
         AppendError::Fatal(fatal) => StartError::Fatal(fatal),
         AppendError::NoRoom { .. } => StartError::Io {
-            what: "writing the log in",
+            what: "writing the WAL in",
             path: dir.clone(),
-            source: io::Error::new(io::ErrorKind::StorageFull, "the disk is full; free some room"),
+            source: io::Error::new(
+                io::ErrorKind::StorageFull,
+                "the disk is full; free some disk space",
+            ),
         },
     })?;
     log.ensure_reserve()?;
@@ -264,22 +268,22 @@ fn check_log(dir: &Path, log: &WalWriter, recovered: &RecoveredWal) -> Result<()
     let file = dir.join(segment::file_name(log.segments.back().map_or(1, |last| last.sequence)));
     let wrong = |what: String| Err(StartError::corrupt(&file, log.at as usize, what));
     if head.genesis.is_none() {
-        return wrong("the log does not say who founded the group".into());
+        return wrong("the WAL does not record the cluster's initial voters".into());
     }
     if let Some(last) = recovered.entries.last().filter(|last| last.term > head.term) {
         return wrong(format!(
-            "entry {} is of term {}, later than the log's",
+            "entry {} has term {}, which is later than the WAL's current term",
             last.index, last.term
         ));
     }
     let last = recovered.last_index();
     if head.commit > last {
-        let what = format!("the log ends at entry {last}, but {} are committed", head.commit);
+        let what = format!("the WAL ends at entry {last}, but the commit index is {}", head.commit);
         return Err(StartError::LostAcknowledged { file, what });
     }
     if let Some(mark) = head.snapshots.iter().find(|mark| mark.index > head.commit) {
         return wrong(format!(
-            "a snapshot of entry {} was named before it was committed",
+            "the WAL records a snapshot at index {}, which is not committed",
             mark.index
         ));
     }
@@ -303,7 +307,7 @@ fn check_snapshots(
     match files.into_iter().find(|(_, received, index)| !received && *index > last) {
         Some((file, _, index)) => Err(StartError::LostAcknowledged {
             file,
-            what: format!("it holds entries up to {index}, but the log ends at {last}"),
+            what: format!("the snapshot covers entries up to {index}, but the WAL ends at {last}"),
         }),
         None => Ok(()),
     }
@@ -325,7 +329,7 @@ fn choose(
             Ok(bytes) if recovered.has_all_entries_after(mark.index) => {
                 return Ok(Some((mark.clone(), bytes)));
             }
-            Ok(_) => (0, "the log does not continue it".to_owned()),
+            Ok(_) => (0, "the WAL is missing entries after the snapshot".to_owned()),
             Err(snapshot::SnapshotLoadError::Newer(found)) => {
                 return Err(StartError::NewerFormat { file, found, known: 1 });
             }
@@ -333,8 +337,8 @@ fn choose(
             Err(error @ snapshot::SnapshotLoadError::Io(_)) => (0, error.to_string()),
         };
         notes.push(format!(
-            "the snapshot {} is damaged at byte {offset} ({what}) and was passed over for an \
-             older one and the log; check this disk",
+            "snapshot {} is corrupt at byte {offset} ({what}); using an older snapshot and the WAL instead; \
+             check this disk",
             file.display(),
         ));
         rotten.get_or_insert(StartError::Corrupt { file, offset, what });
@@ -345,7 +349,7 @@ fn choose(
         Some(error) => Err(error),
         None => Err(StartError::LostAcknowledged {
             file: dir.to_owned(),
-            what: "the log begins in the middle and names no snapshot".into(),
+            what: "the WAL is missing its first entries and records no snapshot".into(),
         }),
     }
 }

@@ -109,7 +109,7 @@ impl RaftConfig {
     pub(crate) fn check(&self) -> Result<(), StartError> {
         let wrong = |name, why: String| Err(StartError::Config { name, why });
         if self.peer.0 == 0 {
-            return wrong("peer", "0 is not a peer's id".into());
+            return wrong("peer", "0 is not a valid peer ID".into());
         }
         check_segment(self.segment_bytes)?;
         let largest = entry_max(self.segment_bytes);
@@ -117,17 +117,20 @@ impl RaftConfig {
             return wrong(
                 "max_entry_bytes",
                 format!(
-                    "{} bytes do not fit into a segment of {} (at most {largest} do)",
+                    "{} bytes do not fit in a segment of {} bytes (the maximum is {largest})",
                     self.max_entry_bytes, self.segment_bytes,
                 ),
             );
         }
         let (least, most) = self.snapshot_every_bytes;
         if least > most {
-            return wrong("snapshot_every_bytes", format!("{least} is more than {most}"));
+            return wrong(
+                "snapshot_every_bytes",
+                format!("the minimum {least} exceeds the maximum {most}"),
+            );
         }
         if self.max_proposals == 0 || self.tick.is_zero() || self.snapshot_every_entries == 0 {
-            return wrong("max_proposals, tick, snapshot_every_entries", "none may be 0".into());
+            return wrong("max_proposals, tick, snapshot_every_entries", "must not be 0".into());
         }
         Ok(())
     }
@@ -141,7 +144,7 @@ pub(crate) fn check_segment(bytes: u64) -> Result<(), StartError> {
     if (SEGMENT_MIN..=SEGMENT_MAX).contains(&bytes) && bytes.is_multiple_of(4096) {
         return Ok(());
     }
-    let why = format!("{bytes} is not a multiple of 4096 from {SEGMENT_MIN} to {SEGMENT_MAX}");
+    let why = format!("{bytes} is not a multiple of 4096 between {SEGMENT_MIN} and {SEGMENT_MAX}");
     Err(StartError::Config { name: "segment_bytes", why })
 }
 
@@ -152,7 +155,7 @@ fn abort(fatal: &FatalError) {
         chain = format!("{chain}: {error}");
         cause = error.source();
     }
-    tracing::error!(error = %chain, "consensus stops the process");
+    tracing::error!(error = %chain, "fatal consensus error; aborting");
     // Logging may no longer work at this point, so also print the error to stderr.
     eprintln!("runyard: {chain}");
     std::process::abort();

@@ -7,14 +7,14 @@ use std::{
 
 use crate::ids::{ClusterId, PeerId};
 
-const REMEDY: &str = "Nothing was changed. Keep a copy of the directory; then, in a group of \
-    several peers, replace this peer by a new one, else restore the newest backup";
+const REMEDY: &str = "Nothing was changed. Keep a copy of the directory, then replace this peer if the cluster has other \
+     peers, or else restore the newest backup";
 
 /// An error from initializing or starting a peer.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// A setting is invalid.
-    #[error("the setting {name} cannot be used: {why}")]
+    #[error("invalid setting {name}: {why}")]
     Config {
         /// The name of the `RaftConfig` field.
         name: &'static str,
@@ -22,7 +22,7 @@ pub enum StartError {
         why: String,
     },
     /// The directory is locked by this or another process.
-    #[error("the data directory {} is in use by process {}; stop that server, or give this one a directory of its own", dir.display(), pid.map_or("(unknown)".into(), |p| p.to_string()))]
+    #[error("data directory {} is in use by process {}; stop that server, or use a different directory", dir.display(), pid.map_or("(unknown)".into(), |p| p.to_string()))]
     Locked {
         /// The data directory.
         dir: PathBuf,
@@ -30,7 +30,7 @@ pub enum StartError {
         pid: Option<u32>,
     },
     /// The directory to initialize is not empty.
-    #[error("the directory {} is not empty (it has {found:?}): a new group needs an empty one", dir.display())]
+    #[error("directory {} is not empty (it contains {found:?}); a new cluster needs an empty directory", dir.display())]
     NotEmpty {
         /// The data directory.
         dir: PathBuf,
@@ -39,13 +39,15 @@ pub enum StartError {
     },
     /// The directory has no WAL. A peer must not start from an empty directory, because it would
     /// have forgotten its votes.
-    #[error("the directory {} holds no peer's data; if this is a new group, initialise it first, and if the data was lost, replace this peer by a new one or restore a backup", dir.display())]
+    #[error("directory {} contains no peer data; for a new cluster, initialize it first; if the data was lost, \
+         replace this peer or restore a backup", dir.display())]
     Empty {
         /// The data directory.
         dir: PathBuf,
     },
     /// The directory belongs to a different peer or cluster.
-    #[error("the directory {} belongs to peer {found_peer} of group {found_group}, not to peer {peer} of group {group}; check the data directory in the configuration", dir.display())]
+    #[error("directory {} belongs to peer {found_peer} of cluster {found_group}, not to peer {peer} of cluster \
+         {group}; check the data directory in the configuration", dir.display())]
     WrongIdentity {
         /// The data directory.
         dir: PathBuf,
@@ -59,7 +61,8 @@ pub enum StartError {
         peer: PeerId,
     },
     /// The configured generation is lower than the directory's.
-    #[error("the directory {} is of generation {found}, higher than the {asked} asked for: it was restored or recovered since; use its own generation", dir.display())]
+    #[error("directory {} has generation {found}, higher than the configured {asked}, because it has since been \
+         restored or recovered; use the directory's generation", dir.display())]
     OldGeneration {
         /// The data directory.
         dir: PathBuf,
@@ -69,7 +72,7 @@ pub enum StartError {
         asked: u64,
     },
     /// Stored data is corrupt.
-    #[error("{} is damaged at byte {offset}: {what}. {REMEDY}", file.display())]
+    #[error("{} is corrupt at byte {offset}: {what}. {REMEDY}", file.display())]
     Corrupt {
         /// The corrupt file.
         file: PathBuf,
@@ -79,7 +82,7 @@ pub enum StartError {
         what: String,
     },
     /// The files are inconsistent in a way that shows that acknowledged entries were lost.
-    #[error("{} proves that acknowledged entries are lost: {what}. {REMEDY}", file.display())]
+    #[error("{} shows that acknowledged entries were lost: {what}. {REMEDY}", file.display())]
     LostAcknowledged {
         /// The file that refers to entries missing from the WAL.
         file: PathBuf,
@@ -87,7 +90,8 @@ pub enum StartError {
         what: String,
     },
     /// The file was written by a newer version.
-    #[error("{} has format {found}, this version knows up to {known}; start the version that wrote it, or a newer one", file.display())]
+    #[error("{} has format {found}, but this version supports only formats up to {known}; start the version \
+         that wrote it, or a newer one", file.display())]
     NewerFormat {
         /// The unsupported file.
         file: PathBuf,
@@ -97,7 +101,7 @@ pub enum StartError {
         known: u32,
     },
     /// The state machine rejected a snapshot whose checksum is valid.
-    #[error("the snapshot {} cannot be restored", file.display())]
+    #[error("failed to restore snapshot {}", file.display())]
     Restore {
         /// The snapshot file.
         file: PathBuf,
@@ -129,7 +133,7 @@ impl StartError {
 
 /// The reason that a state machine rejected a snapshot.
 #[derive(Debug, thiserror::Error)]
-#[error("the state machine refuses the snapshot: {0}")]
+#[error("the state machine rejected the snapshot: {0}")]
 pub struct RestoreError(pub String);
 
 /// The reason that a state machine cannot apply a committed entry: a newer version wrote it.
@@ -143,7 +147,7 @@ pub struct CannotApply(pub String);
 #[derive(Debug, thiserror::Error)]
 pub enum FatalError {
     /// A write or sync failed.
-    #[error("{what} {} failed; this server stops at once, because a retry could pass for success", path.display())]
+    #[error("{what} {} failed; the server is stopping immediately, because a retry could falsely report success", path.display())]
     Disk {
         /// The operation, as a verb.
         what: &'static str,
@@ -158,7 +162,7 @@ pub enum FatalError {
     Broken(String),
     /// This binary does not understand a committed entry. All earlier entries are applied and the
     /// data on disk is intact, so a version that understands the entry can resume from there.
-    #[error("stopped before entry {index} of the log in {}: {why}. Nothing is lost, and nothing was changed", dir.display())]
+    #[error("cannot apply entry {index} of the log in {}: {why}. No data was lost or changed", dir.display())]
     CannotApply {
         /// The entry's index.
         index: u64,
@@ -185,10 +189,10 @@ pub enum ProposeError {
         hint: Option<PeerId>,
     },
     /// Too many proposals are in flight. The proposal had no effect and can be retried later.
-    #[error("too many proposals are under way")]
+    #[error("too many proposals are in flight")]
     Busy,
     /// The entry exceeds the size limit. The proposal had no effect.
-    #[error("the entry has {bytes} bytes, the limit is {limit}")]
+    #[error("the entry is {bytes} bytes, over the limit of {limit}")]
     TooLarge {
         /// The entry's size in bytes.
         bytes: usize,
@@ -197,10 +201,12 @@ pub enum ProposeError {
     },
     /// The disk is full and the reserve is exhausted. The proposal had no effect. Free some space
     /// before retrying.
-    #[error("the log's disk is full, the reserve too: read-only until there is room")]
+    #[error(
+        "the WAL's disk is full and its reserve is exhausted; read-only until disk space is freed"
+    )]
     DiskFull,
     /// The membership change is invalid and had no effect.
-    #[error("the group's members stay as they are: {why}")]
+    #[error("cannot change the cluster's membership: {why}")]
     Membership {
         /// Why the change is invalid.
         why: &'static str,
@@ -210,7 +216,7 @@ pub enum ProposeError {
     #[error("leadership was lost before the outcome was known")]
     Unknown,
     /// This peer is shutting down. The proposal may still be committed.
-    #[error("this peer is stopping")]
+    #[error("this peer is shutting down")]
     Stopped,
 }
 
@@ -228,12 +234,12 @@ pub enum ReadError {
     #[error("there is no leader to confirm the read")]
     NoLeader,
     /// No majority confirmed the read in time.
-    #[error("no majority confirmed the read in time")]
+    #[error("timed out waiting for a majority to confirm the read")]
     Timeout,
     /// Too many reads are in flight.
-    #[error("too many reads are under way")]
+    #[error("too many reads are in flight")]
     Busy,
     /// This peer is shutting down.
-    #[error("this peer is stopping")]
+    #[error("this peer is shutting down")]
     Stopped,
 }

@@ -104,7 +104,7 @@ impl Members {
 
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         for list in [&self.voters, &self.learners, &self.voters_outgoing, &self.learners_next] {
-            put_u32(out, u32::try_from(list.len()).expect("a group has few members"));
+            put_u32(out, u32::try_from(list.len()).expect("a cluster has few members"));
             for id in list {
                 put_u64(out, *id);
             }
@@ -116,7 +116,7 @@ impl Members {
         let mut list = || -> Result<Vec<u64>, MalformedRecord> {
             let count = from.u32()?;
             if count > MEMBERS_MAX {
-                return Err(MalformedRecord("a list of members is too long"));
+                return Err(MalformedRecord("the member list is too long"));
             }
             (0..count).map(|_| from.u64()).collect()
         };

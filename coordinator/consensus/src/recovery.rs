@@ -37,7 +37,8 @@ pub fn init_from_snapshot(
     state: &[u8],
 ) -> Result<(), StartError> {
     if founding.voters != [founding.peer] {
-        let why = "a group that begins anew has one peer".to_owned();
+        let why = "a cluster restored from a snapshot must start with this peer as its only voter"
+            .to_owned();
         return Err(StartError::Config { name: "voters", why });
     }
     bootstrap::make(dir, disk, founding, Some(state))
@@ -166,7 +167,9 @@ impl<S: StateMachine> RecoveredPeer<S> {
     pub fn rebootstrap(mut self, generation: u64) -> Result<(), StartError> {
         let known = self.identity.generation.max(self.term).max(self.last_index);
         if generation <= known {
-            let why = format!("{generation} is not above {known}, which the group has had");
+            let why = format!(
+                "{generation} must exceed {known}, the cluster's highest known generation, term or index"
+            );
             return Err(StartError::Config { name: "generation", why });
         }
         let (disk, dir) = (self.disk.as_ref(), &self.config.dir);
@@ -176,7 +179,7 @@ impl<S: StateMachine> RecoveredPeer<S> {
         self.log.append(&items).map_err(|error| match error {
             AppendError::Fatal(fatal) => StartError::Fatal(fatal),
             AppendError::NoRoom { .. } => StartError::Io {
-                what: "writing the log in",
+                what: "writing the WAL in",
                 path: self.config.dir.clone(),
                 source: std::io::ErrorKind::StorageFull.into(),
             },

@@ -154,9 +154,9 @@ pub(crate) fn save(
 pub(crate) enum SnapshotLoadError {
     #[error("cannot be read: {0}")]
     Io(#[from] io::Error),
-    #[error("is damaged at byte {offset}: {what}")]
+    #[error("is corrupt at byte {offset}: {what}")]
     Damaged { offset: u64, what: &'static str },
-    #[error("has format {0}, which a newer version wrote")]
+    #[error("was written by a newer version (format {0})")]
     Newer(u32),
 }
 
@@ -171,7 +171,7 @@ pub(crate) fn load(
     let mut bytes = disk::read_all(file.as_ref())?;
     let mut from = FieldReader::new(&bytes);
     if from.take(MAGIC.len()) != Ok(MAGIC) {
-        return Err(damaged(0, "it does not begin as a snapshot does"));
+        return Err(damaged(0, "invalid snapshot magic number"));
     }
     let short = |e: MalformedRecord| damaged(0, e.0);
     let format = from.u32().map_err(short)?;
@@ -180,21 +180,21 @@ pub(crate) fn load(
     let fields = from.take(length).map_err(short)?;
     let expected = crc32c::crc32c_append(crc32c::crc32c(&bytes[..16]), fields);
     if crc != expected {
-        return Err(damaged(16, "its header's checksum is wrong"));
+        return Err(damaged(16, "header checksum mismatch"));
     }
     if format != FORMAT {
         return Err(SnapshotLoadError::Newer(format));
     }
     let found = SnapshotMeta::decode(&mut FieldReader::new(fields)).map_err(short)?;
     if found != *mark {
-        return Err(damaged(PREFIX, "it is another snapshot than the log names"));
+        return Err(damaged(PREFIX, "the metadata does not match the WAL"));
     }
     let body = PREFIX + length;
     if bytes.len() as u64 != body as u64 + mark.bytes {
-        return Err(damaged(bytes.len(), "its size is not the one the log names"));
+        return Err(damaged(bytes.len(), "the size does not match the WAL"));
     }
     if *blake3::hash(&bytes[body..]).as_bytes() != mark.digest {
-        return Err(damaged(body, "its contents do not have the digest that the log names"));
+        return Err(damaged(body, "the digest of the contents does not match the WAL"));
     }
     bytes.drain(..body);
     Ok(bytes)

@@ -43,7 +43,7 @@ impl SnapshotFile {
                 }
             }
         }
-        let what = format!("the snapshot of entry {} is not here, or is damaged", wanted.index);
+        let what = format!("the snapshot at index {} is missing or corrupt", wanted.index);
         Err(io::Error::new(io::ErrorKind::NotFound, what))
     }
 
@@ -106,7 +106,7 @@ impl fmt::Debug for SnapshotDownload {
 #[derive(Debug, thiserror::Error)]
 pub enum DownloadError {
     /// Writing the file failed.
-    #[error("the snapshot of entry {index} cannot be written")]
+    #[error("failed to write the snapshot at index {index}")]
     Io {
         /// The snapshot's index.
         index: u64,
@@ -115,7 +115,7 @@ pub enum DownloadError {
         source: io::Error,
     },
     /// The data does not match the size or digest that the leader offered.
-    #[error("the snapshot of entry {index} came damaged or cut short")]
+    #[error("the downloaded snapshot at index {index} is corrupt or truncated")]
     Damaged {
         /// The snapshot's index.
         index: u64,

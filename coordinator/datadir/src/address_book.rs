@@ -25,7 +25,7 @@ impl PeerAddressBook {
         let path = path(dir);
         let known = match fs_err::read(&path) {
             Ok(text) => serde_json::from_slice(&text).unwrap_or_else(|error| {
-                tracing::warn!(path = %path.display(), %error, "the peers' addresses are unreadable");
+                tracing::warn!(path = %path.display(), %error, "failed to parse peer address book");
                 BTreeMap::new()
             }),
             Err(_) => BTreeMap::new(),
@@ -81,7 +81,7 @@ impl PeerAddressBook {
 
     fn save(&self) {
         if let Err(error) = write(&self.path, &self.all()) {
-            tracing::warn!(path = %self.path.display(), %error, "the peers' addresses were not kept");
+            tracing::warn!(path = %self.path.display(), %error, "failed to save peer address book");
         }
     }
 }
@@ -91,7 +91,7 @@ pub fn write(
     path: &Path,
     known: &BTreeMap<u64, String>,
 ) -> Result<(), runyard_transport::SecretFileError> {
-    let text = serde_json::to_string_pretty(known).expect("numbers and strings have a JSON form");
+    let text = serde_json::to_string_pretty(known).expect("numbers and strings serialize to JSON");
     runyard_transport::write_secret(path, &text)
 }
 

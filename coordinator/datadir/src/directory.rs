@@ -74,7 +74,7 @@ pub fn load_ca_bundle(dir: &Path) -> Result<Option<CaBundle>, InitError> {
         .map_err(|source| InitError::Secret { path: path.clone(), source })?;
     let damaged = |what: String| InitError::Damaged { path: path.clone(), what };
     let bytes = hex::decode(text.trim()).map_err(|error| damaged(error.to_string()))?;
-    decode("the group's authorities", &bytes).map(Some).map_err(|error| damaged(error.to_string()))
+    decode("the cluster's CA bundle", &bytes).map(Some).map_err(|error| damaged(error.to_string()))
 }
 
 /// Persists the encryption key for the next start, replacing the previous key file.
@@ -139,7 +139,7 @@ pub fn load(dir: &Path) -> Result<(ServerIdentity, Ca), InitError> {
     if identity.format > FORMAT {
         return Err(damaged(
             &path,
-            format!("format {} is newer than this program", identity.format),
+            format!("format {} is newer than this binary supports", identity.format),
         ));
     }
     let key_file = key_path(dir);
@@ -164,5 +164,5 @@ pub fn sealing_key(dir: &Path, ca: &Ca) -> Result<EncryptionKey, InitError> {
     let text = runyard_transport::read_secret(&path)
         .map_err(|source| InitError::Secret { path: path.clone(), source })?;
     EncryptionKey::parse(&text)
-        .ok_or_else(|| InitError::Damaged { path, what: "it is no sealing key".to_owned() })
+        .ok_or_else(|| InitError::Damaged { path, what: "not a valid sealing key".to_owned() })
 }

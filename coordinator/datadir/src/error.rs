@@ -9,15 +9,15 @@ use runyard_transport::ca::{CaError, ExternalCaError};
 /// The reason why a data directory could not be created or read.
 #[derive(Debug, thiserror::Error)]
 pub enum InitError {
-    #[error("cannot make the log in {}", dir.display())]
+    #[error("failed to create the WAL in {}", dir.display())]
     Log {
         dir: PathBuf,
         #[source]
         source: StartError,
     },
-    #[error("cannot make the group's certificate authority")]
+    #[error("failed to create the cluster's CA")]
     Ca(#[from] CaError),
-    #[error("cannot use the certificate authority in {}", path.display())]
+    #[error("cannot use the CA in {}", path.display())]
     Authority {
         path: PathBuf,
         #[source]
@@ -29,19 +29,19 @@ pub enum InitError {
         #[source]
         source: SecretFileError,
     },
-    #[error("cannot use {}", path.display())]
+    #[error("failed to access {}", path.display())]
     Io {
         path: PathBuf,
         #[source]
         source: std::io::Error,
     },
-    #[error("{} has a group already; start it with `runyard server`, or name another directory", dir.display())]
+    #[error("{} already contains a cluster; start it with `runyard server`, or choose another directory", dir.display())]
     Exists { dir: PathBuf },
-    #[error("{} has no coordinator's data", dir.display())]
+    #[error("{} contains no coordinator data", dir.display())]
     Missing { dir: PathBuf },
-    #[error("{} is damaged: {what}; restore it from a copy", path.display())]
+    #[error("{} is corrupt: {what}; restore it from a copy", path.display())]
     Damaged { path: PathBuf, what: String },
-    #[error("the system gives no random bytes for a key")]
+    #[error("failed to get random bytes for a key from the operating system")]
     Random,
 }
 

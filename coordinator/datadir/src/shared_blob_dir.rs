@@ -13,7 +13,7 @@ use crate::error::InitError;
 /// The reason why a directory was rejected as the cluster's blob directory.
 #[derive(Debug, thiserror::Error)]
 pub enum SharedBlobDirError {
-    #[error("cannot use the folder of blobs {}", dir.display())]
+    #[error("failed to access blob directory {}", dir.display())]
     Io {
         dir: PathBuf,
         #[source]
@@ -21,34 +21,41 @@ pub enum SharedBlobDirError {
     },
     #[error(transparent)]
     Place(#[from] InitError),
-    #[error("{} holds the blobs of group {found}, not of {group}", dir.display())]
+    #[error("{} contains the blobs of cluster {found}, not of cluster {group}", dir.display())]
     OtherGroup { dir: PathBuf, found: String, group: String },
     /// The directory is on a local disk, or on a different mount from the one that the other
     /// coordinators use.
     #[error(
-        "{} is not the folder in which this group keeps its blobs: all peers must share one, as on NFS, and can't use local disks; --blobs DIR names it where this host sees it elsewhere", dir.display()
+        "{} is not this cluster's blob directory: all coordinators must share one, for example on NFS, and \
+         cannot use local disks; if it is mounted at another path on this host, pass --blobs DIR", dir.display()
     )]
     NotShared { dir: PathBuf },
     /// The directory is not mounted, or is not the one used before.
     #[error(
-        "{} has none of this group's blobs{}: mount the folder that has them, or name it by --blobs DIR; if they are lost for good, `mkdir -p {}` says so, and what needs none of them goes on",
+        "{} contains none of this cluster's blobs{}: mount the blob directory, or specify it with --blobs \
+         DIR; if the blobs are permanently lost, run `mkdir -p {}` to continue with the work that does not \
+         need them",
         dir.display(), last(before.as_deref()), dir.join(PROJECTS).display()
     )]
     Empty { dir: PathBuf, before: Option<PathBuf> },
     #[error(
-        "{} has older blobs of this group than {}, where this coordinator had them last: start it without --blobs, or copy them anew", dir.display(), before.display()
+        "{} contains an older copy of this cluster's blobs than {}, which this coordinator last used: start \
+         without --blobs, or copy the blobs again", dir.display(), before.display()
     )]
     Older { dir: PathBuf, before: PathBuf },
     #[error(
-        "this coordinator has its blobs in {}, and there are blobs in {}, too: these are older, or another's; name an empty folder, or move away what is not needed", own.display(), dir.display()
+        "this coordinator stores its blobs in {}, but {} also contains blobs, which are older or belong to \
+         another coordinator; specify an empty directory, or move the unneeded blobs away", own.display(), dir.display()
     )]
     Twice { own: PathBuf, dir: PathBuf },
     #[error(
-        "the blobs were being copied from {} to {}, and are gone there: put them back; if nothing is missing, remove {}", own.display(), dir.display(), coming(dir).display()
+        "blobs were being copied from {} to {}, but are no longer in the source directory: put them back \
+         or, if none are missing, remove {}", own.display(), dir.display(), coming(dir).display()
     )]
     Unfinished { own: PathBuf, dir: PathBuf },
     #[error(
-        "cannot copy the blobs from {} to {}; the next start goes on with it, or copies them to another folder that --blobs DIR names", own.display(), dir.display()
+        "failed to copy blobs from {} to {}; restart to resume the copy, or pass --blobs DIR to copy them \
+         to another directory", own.display(), dir.display()
     )]
     Copy {
         own: PathBuf,
@@ -59,7 +66,7 @@ pub enum SharedBlobDirError {
 }
 
 fn last(before: Option<&Path>) -> String {
-    before.map_or_else(String::new, |before| format!(", which lay in {} last", before.display()))
+    before.map_or_else(String::new, |before| format!(" (last stored in {})", before.display()))
 }
 
 /// Name of the marker file that holds the owning cluster's ID. A coordinator that does not see the
@@ -139,7 +146,7 @@ impl SharedDirSetup<'_> {
             // ignored from now on.
             let aside = moved(self.home);
             if let Err(error) = fs_err::rename(&own, &aside) {
-                tracing::warn!(%error, "the folder that blobs were copied from stays as it is");
+                tracing::warn!(%error, "failed to rename the old blob directory after copying it");
             }
         }
         Ok(())
@@ -157,7 +164,7 @@ impl SharedDirSetup<'_> {
     /// Copies the coordinator's local blobs to `dir`. An interrupted copy resumes at the next
     /// start.
     fn copy_local_blobs_to_shared(&self, own: &Path, dir: &Path) -> Result<(), SharedBlobDirError> {
-        tracing::info!(from = %own.display(), to = %dir.display(), "copying the blobs");
+        tracing::info!(from = %own.display(), to = %dir.display(), "copying blobs");
         self.claim(dir)?;
         remember(self.home, dir)?;
         let making = coming(dir);

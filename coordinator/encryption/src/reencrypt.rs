@@ -17,7 +17,7 @@ pub fn reencrypt(
     let seal = |one: &StoredCa| {
         let key = now.open(group, &one.key.0).and_then(|key| next.seal(group, &key).ok());
         let key = key.ok_or_else(|| {
-            Status::internal("the key of the group's authority can't be sealed anew")
+            Status::internal("failed to re-encrypt the private key of the cluster's CA")
         })?;
         let certificates = one.certificates.clone();
         Ok::<_, Status>(StoredCa { certificates, key: Ciphertext(key) })

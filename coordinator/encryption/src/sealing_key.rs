@@ -7,7 +7,7 @@ use ring::rand::{SecureRandom as _, SystemRandom};
 
 /// The OS random number generator failed, or the plaintext is too long to encrypt.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot make or use a sealing key")]
+#[error("failed to generate or use a sealing key")]
 pub struct EncryptionKeyError;
 
 /// 256 random bits.

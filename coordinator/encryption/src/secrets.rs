@@ -17,7 +17,7 @@ pub type Nonce = [u8; NONCE_BYTES];
 
 /// The OS random number generator failed, or the value is too large to encrypt.
 #[derive(Debug, thiserror::Error)]
-#[error("the secret cannot be sealed")]
+#[error("failed to encrypt the secret")]
 pub struct EncryptError;
 
 /// Returns a cipher for the current key, then one for each previous key.

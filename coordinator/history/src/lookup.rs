@@ -109,8 +109,8 @@ async fn put_back(
             places.map(|offset| replicas::replica_at(&store, &own, &archive, offset)).collect()
         };
         found = blocking(read).await?.map_err(|error| {
-            tracing::error!(%project, ?revisions, %error, "archived replicas cannot be read");
-            Status::data_loss(format!("replicas are in the archive, and cannot be read: {error}"))
+            tracing::error!(%project, ?revisions, %error, "failed to read archived replicas");
+            Status::data_loss(format!("failed to read archived replicas: {error}"))
         })?;
     }
     if run.is_none() && found.is_empty() {
@@ -140,7 +140,7 @@ async fn by_uid(
             _ => Ok(ctx.replicated.clone()),
         },
         [first, second, ..] => Err(Status::invalid_argument(format!(
-            "`{beginning}` is the beginning of several uids ({first}, {second}, …); write more of it"
+            "UID prefix `{beginning}` is ambiguous ({first}, {second}, …); use a longer prefix"
         ))),
     }
 }
@@ -157,8 +157,8 @@ async fn bring(
     let found = blocking(move || run_at(&store, &own, &archive, place)).await?;
     let (run, tasks) = found.map_err(|error| {
         let cause = std::error::Error::source(&error).map(ToString::to_string);
-        tracing::error!(%project, run = %name, %error, cause, "an archived run cannot be read");
-        Status::data_loss(format!("run {name} is in the archive, and cannot be read: {error}"))
+        tracing::error!(%project, run = %name, %error, cause, "failed to read archived run");
+        Status::data_loss(format!("failed to read archived run {name}: {error}"))
     })?;
     let made = replicas::revisions_created_by(&run, tasks.iter());
     put_back(ctx, &project, Some((run, tasks)), made).await
@@ -226,7 +226,7 @@ pub fn run_events(
 }
 
 fn unread(error: ReadModelError) -> Status {
-    Status::unavailable(format!("archived runs are found by the read model: {error}"))
+    Status::unavailable(format!("cannot look up archived runs in the read model: {error}"))
 }
 
 async fn blocking<T: Send + 'static>(

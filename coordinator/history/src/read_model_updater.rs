@@ -102,7 +102,7 @@ async fn index_events(
     let flushed = tokio::task::spawn_blocking(move || model.flush()).await;
     if let Ok(Err(error)) = flushed {
         let error = error_chain(&error);
-        tracing::warn!(error, "the read model was not flushed; it catches up at the next start");
+        tracing::warn!(error, "failed to flush read model; it will catch up at the next start");
     }
 }
 

@@ -19,7 +19,7 @@ pub fn run_summary(state: &State, run: &Run) -> v1::Run {
         let shown = stage_base(run, &stage.name, stage.kind.noun(), &stage.needs);
         let queued = run.stages.get(&stage.name).map_or(0, |progress| progress.queued);
         let reason = match waits_for_approver(state, run, stage) {
-            true => "waits for an approver".to_owned(),
+            true => "waiting for approval".to_owned(),
             false => describe_queued_tasks(queued),
         };
         view.stages.extend(shown.map(|shown| v1::Stage { reason, ..shown }));
@@ -142,8 +142,8 @@ fn describe_idle_stages(state: &State, run: &Run) -> String {
     let names: BTreeSet<&str> = idle.map(|(stage, _)| stage.as_str()).collect();
     match names.len() {
         0 => String::new(),
-        1 => format!("{} leaves devices idle", names.into_iter().collect::<String>()),
-        _ => format!("{} leave devices idle", names.into_iter().collect::<Vec<_>>().join(", ")),
+        1 => format!("{} has idle devices", names.into_iter().collect::<String>()),
+        _ => format!("{} have idle devices", names.into_iter().collect::<Vec<_>>().join(", ")),
     }
 }
 
@@ -174,7 +174,7 @@ pub fn idle(attempt: &Attempt) -> Option<String> {
         .iter()
         .filter(|_| is_open)
         .find_map(|worker| Some((&worker.node, worker.idle.as_ref()?)))?;
-    Some(format!("it leaves devices idle: on {node}, {idle}"))
+    Some(format!("idle devices on {node}: {idle}"))
 }
 
 #[cfg(test)]

@@ -87,7 +87,7 @@ impl CacheKeyInputs {
                     format!("{name} ({old} → {new})")
                 }
                 (Some(old), Some(_)) if old.ends_with(UNKNOWN) => {
-                    format!("{name} (what it held was not known)")
+                    format!("{name} (previous contents unknown)")
                 }
                 (Some(_), Some(_)) => name.clone(),
                 (None, _) => format!("{name} (new)"),

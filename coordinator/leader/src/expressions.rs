@@ -21,9 +21,9 @@ impl TaskEnv<'_> {
     /// Returns the stage's environment variables with their `${{ }}` expressions evaluated.
     pub fn variables(&self) -> Result<BTreeMap<String, String>, String> {
         let render = |(name, text): (&String, &String)| {
-            let value = Template::parse(text)
-                .and_then(|template| template.render(self))
-                .map_err(|error| format!("variable {name} has no value: {}", error.message))?;
+            let value = Template::parse(text).and_then(|template| template.render(self)).map_err(
+                |error| format!("failed to evaluate variable {name}: {}", error.message),
+            )?;
             Ok((name.clone(), value))
         };
         self.stage.env.iter().map(render).collect()

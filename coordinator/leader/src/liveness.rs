@@ -79,7 +79,10 @@ fn stop_timed_out_gangs(state: &State, now: DurationMs) -> impl Iterator<Item = 
             && attempt.stop.is_none();
         let late = attempt.had_room(state.clock, now).0 > GANG_MS_MAX;
         (waits && late).then(|| {
-            let reason = format!("its gang was not prepared within {} min", GANG_MS_MAX / 60_000);
+            let reason = format!(
+                "timed out after {} min waiting for the gang to be prepared",
+                GANG_MS_MAX / 60_000
+            );
             Command::StopAttempt(StopAttempt {
                 attempt: key.clone(),
                 cause: Cause::Error,
@@ -181,7 +184,7 @@ fn lose(
         .filter(is_over)
         .map(|key| {
             let reason =
-                format!("node {} was lost: not heard for {} s", node.name, unheard / 1_000);
+                format!("node {} was lost: no heartbeat for {} s", node.name, unheard / 1_000);
             Command::LoseAttempt(LoseAttempt { attempt: key.attempt.clone(), reason })
         })
         .collect()

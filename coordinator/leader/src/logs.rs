@@ -69,7 +69,7 @@ pub fn sealed<'a>(
     }
     let (_, known) = state
         .worker(worker)
-        .ok_or_else(|| Status::not_found(format!("there is no worker {worker}")))?;
+        .ok_or_else(|| Status::not_found(format!("worker {worker} not found")))?;
     if known.node != *node {
         return Err(Status::permission_denied(format!("worker {worker} is not on node {node}")));
     }

@@ -75,7 +75,8 @@ pub enum NodeTimeoutError {
     )]
     UnreachableTooShort(DurationMs),
     #[error(
-        "--node-unreachable-after {0} is too long: new work would be placed on a silent node for all that time"
+        "--node-unreachable-after {0} is too long: new work would be placed on an unresponsive node for \
+         that long"
     )]
     UnreachableTooLong(DurationMs),
     #[error(
@@ -83,7 +84,7 @@ pub enum NodeTimeoutError {
     )]
     LostTooShort(DurationMs),
     #[error(
-        "--node-lost-after {0} is too long: the work of a dead node would not be replaced for all that time"
+        "--node-lost-after {0} is too long: a dead node's work would not be replaced for that long"
     )]
     LostTooLong(DurationMs),
 }

@@ -9,7 +9,7 @@ use runyard_state::entity::{Role, Run};
 /// Returns a message that says what the owner lacks and how to proceed.
 pub fn check_owner_may_deploy(state: &State, run: &Run) -> Result<(), String> {
     check_owner_has_role(state, run, Role::Operator).map_err(|lacks| {
-        format!("{lacks}; an operator goes on with it: `runyard retry {}`", run.name)
+        format!("{lacks}; an operator can resume it with `runyard retry {}`", run.name)
     })
 }
 
@@ -30,7 +30,8 @@ pub fn check_owner_may_submit(state: &State, run: &Run) -> Result<(), String> {
             _ => format!("--role submitter --project {}", run.project),
         };
         format!(
-            "{lacks}; an admin lets him: `runyard user set {owner} {again}`, or another takes it over: `runyard cancel {name}`, then `runyard retry {name}`"
+            "{lacks}; an admin can restore access with `runyard user set {owner} {again}`, or another user \
+             can take over the run with `runyard cancel {name}`, then `runyard retry {name}`"
         )
     })
 }
@@ -45,13 +46,13 @@ fn check_owner_has_role(state: &State, run: &Run, role: Role) -> Result<(), Stri
     let (owner, project) = (run.owner(), &run.project);
     let user = state.users.get(owner);
     let lacks = match (user, user.and_then(|user| user.grants.role_in(Some(project)))) {
-        (None, _) => "is no user any more".to_owned(),
+        (None, _) => "is no longer a user".to_owned(),
         (Some(user), _) if user.disabled => "is disabled".to_owned(),
-        (_, None) => format!("has no role in project {project} any more"),
+        (_, None) => format!("no longer has a role in project {project}"),
         (_, Some(held)) if held < role => {
-            format!("has only the role {} in project {project} by now", held.as_str())
+            format!("now has only the {} role in project {project}", held.as_str())
         }
         _ => return Ok(()),
     };
-    Err(format!("{owner}, for whom the run acts, {lacks}, and this needs {}", role.as_str()))
+    Err(format!("run owner {owner} {lacks}, but the {} role is required", role.as_str()))
 }

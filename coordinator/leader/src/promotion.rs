@@ -11,10 +11,9 @@ pub fn promotion(state: &State, run: &Run, gate: &Gate) -> Result<Option<Promoti
         .stage_tasks(&run.project, &run.name, &promote.stage)
         .next()
         .ok_or_else(|| format!("promote: stage {} has no task", promote.stage))?;
-    let output =
-        from.result.outputs.get(promote.output.as_str()).ok_or_else(|| {
-            format!("promote: {} has left no output `{}`", from.key, promote.output)
-        })?;
+    let output = from.result.outputs.get(promote.output.as_str()).ok_or_else(|| {
+        format!("promote: {} did not produce output `{}`", from.key, promote.output)
+    })?;
     Ok(Some(Promotion {
         model: promote.model.clone(),
         alias: promote.alias.clone(),

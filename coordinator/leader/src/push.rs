@@ -57,7 +57,7 @@ impl PushState {
         let mut set = desired_set::desired_set(&view.state, view.index, generation, node);
         let left_out = desired_set::bound(&mut set, &mut self.told, SET_BYTES_MAX);
         if left_out > 0 {
-            tracing::debug!(%node, left_out, "the node's desired set is full; the rest comes later");
+            tracing::debug!(%node, left_out, "node's desired set reached its size limit; deferring the rest");
         }
         let form = desired_set::fingerprint(&mut set);
         let is_news = self.sent.as_ref() != Some(&form);

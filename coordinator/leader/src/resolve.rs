@@ -78,16 +78,16 @@ fn skipped(run: &Run, stage: &Stage, env: &TaskEnv<'_>) -> Result<Option<String>
     };
     let Some(source) = &stage.condition else { return Ok(blocked()) };
     let expr = Expr::parse(source).map_err(|error| {
-        (Cause::Error, format!("the condition `{source}` cannot be read: {}", error.message))
+        (Cause::Error, format!("failed to parse condition `{source}`: {}", error.message))
     })?;
     let holds = expr.holds(env).map_err(|error| {
-        (Cause::Error, format!("the condition `{source}` has no value: {}", error.message))
+        (Cause::Error, format!("failed to evaluate condition `{source}`: {}", error.message))
     })?;
     if holds {
         return Ok(None);
     }
     let by_need = (!expr.asks_status()).then(blocked).flatten();
-    Ok(Some(by_need.unwrap_or_else(|| format!("its condition `{source}` does not hold"))))
+    Ok(Some(by_need.unwrap_or_else(|| format!("condition `{source}` is false"))))
 }
 
 fn past(progress: &StageProgress) -> &'static str {
@@ -165,7 +165,7 @@ fn from_stage(
     let mut resolved = Vec::new();
     for task in state.stage_tasks(&run.project, &run.name, from) {
         let found = task.result.outputs.get(output.as_str()).ok_or_else(|| {
-            (Cause::Failure, format!("{} has left no output `{output}`", task.key))
+            (Cause::Failure, format!("{} did not produce output `{output}`", task.key))
         })?;
         let folder = task.key.index.map(|_| {
             at.as_ref()
@@ -205,20 +205,20 @@ pub fn model_version<'a>(
     let missing = |what: String| (Cause::Failure, what);
     let entity = state
         .model(project, &model.name)
-        .ok_or_else(|| missing(format!("there is no model `{}`", model.name)))?;
+        .ok_or_else(|| missing(format!("model `{}` not found", model.name)))?;
     let number = match &model.at {
         ModelAt::Version(number) => *number,
         ModelAt::Alias(alias) => {
             entity
                 .aliases
                 .get(alias)
-                .ok_or_else(|| missing(format!("there is no alias `{model}`")))?
+                .ok_or_else(|| missing(format!("alias `{model}` not found")))?
                 .version
         }
     };
     entity
         .version(number)
-        .ok_or_else(|| missing(format!("there is no version {number} of model `{}`", model.name)))
+        .ok_or_else(|| missing(format!("version {number} of model `{}` not found", model.name)))
 }
 
 #[cfg(test)]

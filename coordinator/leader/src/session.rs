@@ -13,13 +13,17 @@ use crate::soft_state::RevisionKey;
 pub fn admit(node: &NodeName, hello: &Hello, generation: u64, reached: u64) -> Result<(), Status> {
     if hello.generation > generation {
         return Err(Status::failed_precondition(format!(
-            "node {node} has obeyed generation {}, this group is at {generation}: it was restored from an older state",
+            "node {node} has already acted on generation {}, but this cluster is at generation \
+             {generation}: the cluster was restored from an older state",
             hello.generation
         )));
     }
     if hello.generation == generation && hello.index > reached {
         return Err(Status::failed_precondition(format!(
-            "node {node} has obeyed entry {} of generation {generation}, and this group's log ends at {reached}: the coordinator's data was lost or put back to an older state. What runs on the node runs on; give the coordinator its newest data back, or make a new group and let the node join that",
+            "node {node} has already acted on entry {} of generation {generation}, but this cluster's log \
+             ends at {reached}: the coordinator's data was lost or rolled back to an older state. The \
+             node's workers keep running; restore the coordinator's newest data, or create a new cluster \
+             and join the node to it",
             hello.index
         )));
     }

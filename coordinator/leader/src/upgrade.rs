@@ -53,7 +53,7 @@ fn asked(
     now: DurationMs,
 ) -> Option<UpgradeStep> {
     let fail = |reason: String| Some(UpgradeStep::Fail { order: order.number, reason });
-    let Some(node) = state.nodes.get(name) else { return fail("it was removed".into()) };
+    let Some(node) = state.nodes.get(name) else { return fail("the node was removed".into()) };
     match live.upgrade(name).filter(|said| said.order == order.number) {
         Some(said) if said.done => return Some(UpgradeStep::Settle { order: order.number }),
         Some(said) if !said.failed.is_empty() => {
@@ -62,14 +62,17 @@ fn asked(
         _ => {}
     }
     if node.liveness == Liveness::Lost {
-        return fail("it is lost since it was asked".into());
+        return fail("the node was lost after it was asked to upgrade".into());
     }
     // Allow twice the time, because the agent may also have to restore the old binary.
     let limit = upgrade.within.0.saturating_mul(2).saturating_add(FETCH_TIMEOUT_MS);
     if now.0.saturating_sub(order.since.0) <= limit {
         return None;
     }
-    fail(format!("its agent has not said within {} what came of it", DurationMs(limit)))
+    fail(format!(
+        "timed out after {} waiting for the agent to report the outcome",
+        DurationMs(limit)
+    ))
 }
 
 fn step_for_settling_node(
@@ -81,7 +84,7 @@ fn step_for_settling_node(
 ) -> Option<UpgradeStep> {
     let trouble = match state.nodes.get(name) {
         Some(node) => unwell(node, order.ill),
-        None => Some("it was removed".to_owned()),
+        None => Some("the node was removed".to_owned()),
     };
     let in_liveness = state.nodes.get(name).map_or(order.since, |node| node.liveness_since);
     let well_since = order.since.max(in_liveness);
@@ -90,9 +93,9 @@ fn step_for_settling_node(
     }
     let limit = HEALTHY_TIMEOUT_MS.saturating_add(upgrade.settle.0);
     (now.0.saturating_sub(order.since.0) > limit).then(|| {
-        let trouble = trouble.unwrap_or_else(|| "it comes and goes".to_owned());
+        let trouble = trouble.unwrap_or_else(|| "its liveness is flapping".to_owned());
         let reason = format!(
-            "as version {} it was not well for {}: {trouble}",
+            "on version {}, the node did not stay healthy for {}: {trouble}",
             upgrade.version, upgrade.settle
         );
         UpgradeStep::Fail { order: order.number, reason }
@@ -103,7 +106,7 @@ fn step_for_settling_node(
 /// before the upgrade.
 fn unwell(node: &Node, ill: u32) -> Option<String> {
     if node.liveness != Liveness::Ready {
-        return Some(format!("it is {}", node.liveness.as_str()));
+        return Some(format!("the node is {}", node.liveness.as_str()));
     }
     let sick = node.devices.iter().filter_map(|device| device.unhealthy.as_ref());
     let sick: Vec<&String> = sick.collect();
@@ -126,19 +129,20 @@ fn next<'a>(
     for (name, _) in waiting {
         let leave = |reason: String| (name, UpgradeStep::Leave { reason });
         let Some(node) = state.nodes.get(name) else {
-            unable.push(leave("it was removed".into()));
+            unable.push(leave("the node was removed".into()));
             continue;
         };
         match live.session(name) {
             Some(session) if !session.capabilities.upgrade => unable.push(leave(
-                "its agent takes no upgrades from the group, being too old or told so; `runyard agent upgrade` on the host does it".into(),
+                "its agent does not accept remote upgrades (it is too old, or they are disabled); run \
+                 `runyard agent upgrade` on the host".into(),
             )),
             Some(_) if unwell(node, u32::MAX).is_none() => ready.push((name, UpgradeStep::Ask)),
             // Give the agents time to find a new leader first.
             None if live.age_ms() < RECONNECT_TIMEOUT_MS && node.liveness == Liveness::Ready => return unable,
             _ => {
                 let why = unwell(node, u32::MAX).unwrap_or_else(|| "its agent is not connected".into());
-                away.push(leave(format!("{why}; upgrade it when it is well")));
+                away.push(leave(format!("{why}; upgrade it when it is healthy")));
             }
         }
     }

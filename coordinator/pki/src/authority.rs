@@ -116,7 +116,8 @@ impl CaSet {
         for host in forbidden {
             tracing::warn!(
                 host,
-                "left out of the server's certificate: the name constraints of the group's authority forbid it"
+                "host omitted from the server certificate: forbidden by the name constraints of the \
+                 cluster's CA"
             );
         }
         let identity = self.shown.issue_server(&permitted, now)?;

@@ -6,11 +6,14 @@ use runyard_datadir::error::InitError;
 #[derive(Debug, thiserror::Error)]
 pub enum CaSetError {
     #[error(
-        "the key of the group's certificate authority does not open with the `sealing.key` of this coordinator; copy that of another one, or put another coordinator in its place"
+        "cannot decrypt the private key of the cluster's CA with this coordinator's `sealing.key`; copy \
+         that file from another coordinator, or replace this coordinator"
     )]
     Sealed,
     #[error(
-        "the `sealing.key` of this coordinator does not lead to the one that the group has now: it is not the group's, or too many came after it; copy that of another one and start this one again, or put another coordinator in its place"
+        "cannot obtain the cluster's current sealing key from this coordinator's `sealing.key`: it belongs \
+         to another cluster, or is too many rotations old; copy that file from another coordinator and \
+         restart this one, or replace this coordinator"
     )]
     OtherKey,
     #[error(transparent)]

@@ -29,14 +29,14 @@ pub fn expiring_cluster_certificates(
         kind: "authority".into(),
         name,
         until_ms,
-        remedy: "`runyard cert rotate --authority` begins with another one: docs/guide/recover.md, \"Rotate the CA\"".into(),
+        remedy: "rotate the CA with `runyard cert rotate --authority`; see docs/guide/recover.md, \"Rotate the CA\"".into(),
     });
     let own = group.certificates.all().into_iter().filter_map(|(kind, held)| {
         Some(EndingCertificate {
             kind: kind.into(),
             name: String::new(),
             until_ms: held.until_ms,
-            remedy: format!("the coordinator could not renew it: {}", held.trouble?),
+            remedy: format!("the coordinator failed to renew it: {}", held.trouble?),
         })
     });
     authority.into_iter().chain(own).collect()
@@ -45,15 +45,15 @@ pub fn expiring_cluster_certificates(
 /// Describes a certificate and when it expires.
 pub fn describe(ending: &EndingCertificate, now_ms: u64) -> String {
     let what = match ending.kind.as_str() {
-        "authority" => "the certificate of the group's authority".to_owned(),
+        "authority" => "the cluster's CA certificate".to_owned(),
         kind => format!("this coordinator's certificate for {kind}"),
     };
     match ending.until_ms.checked_sub(now_ms) {
         Some(left_ms) if left_ms < 2 * DAY_MS => {
-            format!("{what} ends in {} hours", left_ms / HOUR_MS)
+            format!("{what} expires in {} hours", left_ms / HOUR_MS)
         }
-        Some(left_ms) => format!("{what} ends in {} days", left_ms / DAY_MS),
-        None => format!("{what} has ended"),
+        Some(left_ms) => format!("{what} expires in {} days", left_ms / DAY_MS),
+        None => format!("{what} has expired"),
     }
 }
 

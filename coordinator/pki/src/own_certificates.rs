@@ -72,7 +72,7 @@ impl LocalCertificates {
             |known: &LocalCertificatesState| known.held.values().all(|held| held.answers >= asked);
         let made = timeout(RENEWAL_TIMEOUT, known.wait_for(is_made)).await;
         let Ok(Ok(known)) = made else {
-            return Err(format!("it was not done within {RENEWAL_TIMEOUT:?}; try again"));
+            return Err(format!("timed out after {RENEWAL_TIMEOUT:?}; try again"));
         };
         match known.held.values().find_map(|held| held.trouble.clone()) {
             Some(trouble) => Err(trouble),

@@ -56,18 +56,21 @@ fn entries(commands: &[Command]) -> Result<Vec<Vec<Vec<u8>>>, ProposalError> {
 pub enum ProposalError {
     #[error(transparent)]
     Refused(#[from] CommandError),
-    #[error("the change takes {bytes} bytes, over the limit of {ENTRY_BYTES_MAX}; split it up")]
+    #[error(
+        "the change is {bytes} bytes, over the limit of {ENTRY_BYTES_MAX}; split it into smaller changes"
+    )]
     TooLarge { bytes: usize },
     /// The disk is full: the WAL is using its reserve or has exhausted it.
     #[error(
-        "the disk of {} is full: until there is room, {}; free some there, and it goes on without a restart",
+        "the disk holding {} is full, so {}; free some disk space to resume (no restart is needed)",
         dir.display(),
-        if *reserve { "nothing new is taken, only what ends work or gives back what it holds" } else { "nothing can be changed, only read" }
+        if *reserve { "only changes that end work or release resources are accepted" } else { "the state is read-only" }
     )]
     NoRoom { dir: PathBuf, reserve: bool },
     /// This coordinator's clock is skewed, and would give the state a wrong time.
     #[error(
-        "the clock of this coordinator is {}, so it changes nothing, and another one is to lead; set its clock right",
+        "this coordinator's clock is {}, so it rejects changes and another coordinator should become \
+         leader; correct its clock",
         clock_skew::describe_skew(*off_ms)
     )]
     WrongClock { off_ms: i64 },
@@ -75,7 +78,7 @@ pub enum ProposalError {
     Propose(#[source] ProposeError),
     #[error("cannot read the latest state now")]
     Read(#[source] ReadError),
-    #[error("the coordinator is stopping")]
+    #[error("the coordinator is shutting down")]
     Stopping,
 }
 

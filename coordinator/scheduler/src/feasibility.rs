@@ -25,7 +25,7 @@ pub enum Unschedulable {
     #[error("no node can run it: {0}")]
     Kept(NodeExclusions),
     /// There are suitable nodes, but too few on one network for the gang.
-    #[error("{wanted} nodes on one network with {each} are wanted; {have} have it")]
+    #[error("{wanted} nodes with {each} are needed on one network; only {have} found")]
     TooFewNodes { wanted: usize, have: usize, each: String },
 }
 
@@ -44,7 +44,7 @@ impl fmt::Display for NodeExclusions {
         let mut parts: Vec<String> =
             self.nodes.iter().map(|(node, why)| format!("{node} {why}")).collect();
         if self.more > 0 {
-            parts.push(format!("so it is with {} more", self.more));
+            parts.push(format!("likewise for {} more", self.more));
         }
         write!(f, "{}; {}", parts.join("; "), self.remedy)
     }
@@ -151,13 +151,16 @@ fn in_the_way(node: &Node, amounts: &Resources, resources: &Resources) -> (Strin
                 node.arch.map_or("of an unknown architecture".to_owned(), |arch| arch.to_string());
             let wanted = constraints.and_then(|constraints| constraints.arch);
             let wanted = wanted.map(|arch| format!(" (wanted: {arch})")).unwrap_or_default();
-            (format!("is {is}{wanted}"), "build it for what the nodes are, or add one that is")
+            (
+                format!("is {is}{wanted}"),
+                "build for the nodes' architecture, or add a matching node",
+            )
         }
         Some(HostMismatch::Label) => {
             let missing = constraints.into_iter().flat_map(|wanted| terms.lacks(wanted)).map(label);
             (
                 format!("has no label {}", list(&missing.collect::<Vec<_>>())),
-                "`runyard nodes ls -o wide` shows their labels, and `runyard nodes label` gives them others",
+                "list node labels with `runyard nodes ls -o wide`, and change them with `runyard nodes label`",
             )
         }
         Some(HostMismatch::Taint) => {
@@ -165,7 +168,7 @@ fn in_the_way(node: &Node, amounts: &Resources, resources: &Resources) -> (Strin
             let taints = list(&taints.collect::<Vec<_>>());
             (
                 format!("is tainted {taints}"),
-                "a stage that may go there names that in `tolerations`",
+                "to run the stage there, add the taint to its `tolerations`",
             )
         }
         None => {
@@ -177,8 +180,12 @@ fn in_the_way(node: &Node, amounts: &Resources, resources: &Resources) -> (Strin
             });
             let unmet = unmet.find(|unmet| !unmet.is_empty()).unwrap_or_default();
             let remedy = match unmet.iter().any(|one| one.what == "compute capability") {
-                true => "it needs other GPUs: ask for less, or add a node that has them",
-                false => "update the GPU driver there, or build for the CUDA that it runs",
+                true => {
+                    "different GPUs are required: relax the requirement, or add a node that has them"
+                }
+                false => {
+                    "update the node's GPU driver, or build for the CUDA version that it supports"
+                }
             };
             let unmet: Vec<String> = unmet.iter().map(ToString::to_string).collect();
             (format!("has {}", list(&unmet)), remedy)

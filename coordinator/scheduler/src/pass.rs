@@ -137,7 +137,7 @@ impl<'a> SchedulingPass<'a> {
                 debug_assert_eq!(
                     found,
                     pick_once(&self.view, &entry.class, typical),
-                    "nodes of one kind differ"
+                    "grouped and per-node selection disagree"
                 );
                 found
             }

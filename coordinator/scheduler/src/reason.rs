@@ -203,17 +203,18 @@ impl fmt::Display for WaitReason {
             Self::Memory { wanted, most } => write!(f, "at most {most} of memory, {wanted} wanted"),
             Self::Network { wanted } => write!(f, "not on network {wanted}"),
             Self::BehindNat => f.write_str(
-                "behind NAT, where too few others reach them; `runyard agent --network NAME` says which network they share",
+                "behind NAT and reachable by too few other nodes; declare their shared network with \
+                 `runyard agent --network NAME`",
             ),
             Self::Apart { why } => write!(
                 f,
-                "in no gang, as {why}; hosts of a gang have to reach each other at any port"
+                "excluded from gangs because {why}; a gang's hosts must reach each other on all ports"
             ),
             Self::Mount { wanted } => write!(f, "no mount of {}", wanted.join(", ")),
-            Self::Container => f.write_str("no podman or docker for its image"),
+            Self::Container => f.write_str("no podman or docker to run the image"),
             Self::Arch { wanted } => match wanted {
                 Some(arch) => write!(f, "not {arch}"),
-                None => f.write_str("of another architecture"),
+                None => f.write_str("wrong architecture"),
             },
             Self::Unlabelled { wanted } => write!(f, "no label {wanted}"),
             Self::Tainted { taint } => {
@@ -222,35 +223,35 @@ impl fmt::Display for WaitReason {
             Self::Closes { expected_ms } => {
                 write!(
                     f,
-                    "closed for maintenance in less than the {} min that it is likely to take",
+                    "maintenance starts before the task's expected {} min are up",
                     expected_ms.div_ceil(60_000)
                 )
             }
             Self::Leaves { lasts_ms: None } => {
-                f.write_str("only for a time, and the stage has no `timeout:` that ends before")
+                f.write_str("temporary, and the stage has no `timeout:` that ends in time")
             }
             Self::Leaves { lasts_ms: Some(lasts) } => {
                 write!(
                     f,
-                    "gone in less than the {} min that the stage may take",
+                    "going away within the {} min that the stage may take",
                     lasts.div_ceil(60_000)
                 )
             }
             Self::Cordoned { reason } => write_with_detail(f, "cordoned", reason),
             Self::Draining { reason } => write_with_detail(f, "draining", reason),
-            Self::Unwell { reason } => write_with_detail(f, "no new work", reason),
+            Self::Unwell { reason } => write_with_detail(f, "not accepting work", reason),
             Self::Unreachable => f.write_str("unreachable"),
             Self::Lost => f.write_str("lost"),
-            Self::Reconciling => f.write_str("not reconciled yet (just back)"),
-            Self::Reserved { task } => write!(f, "kept free for {task}, which has waited long"),
-            Self::Emptied { task } => write!(f, "being emptied for {task}, which goes first"),
-            Self::Avoided => f.write_str("the task has just failed there"),
+            Self::Reconciling => f.write_str("just reconnected, not reconciled yet"),
+            Self::Reserved { task } => write!(f, "reserved for long-waiting task {task}"),
+            Self::Emptied { task } => write!(f, "being freed for higher-priority task {task}"),
+            Self::Avoided => f.write_str("the task recently failed there"),
             Self::DevicesBusy { wanted, most } => {
                 write!(f, "GPUs busy ({}, {wanted} wanted)", free(most, *most == 0))
             }
             Self::DevicesWithheld { wanted, most, why } => write!(
                 f,
-                "GPUs not offered ({}): {}, {wanted} wanted",
+                "GPUs unavailable ({}): {}, {wanted} wanted",
                 why.join("; "),
                 free(most, *most == 0)
             ),
@@ -258,19 +259,19 @@ impl fmt::Display for WaitReason {
                 write!(f, "CPUs busy ({}, {wanted} wanted)", free(most, most.get() == 0))
             }
             Self::MemoryBusy { wanted, most } => {
-                write!(f, "memory taken ({}, {wanted} wanted)", free(most, most.get() == 0))
+                write!(f, "memory in use ({}, {wanted} wanted)", free(most, most.get() == 0))
             }
             Self::Quota { wanted, most, .. } if wanted > most => {
-                write!(f, "the project may have {}, {wanted} wanted", gpus(*most as usize))
+                write!(f, "project quota is {}, {wanted} wanted", gpus(*most as usize))
             }
             Self::Quota { held, most, .. } if held >= most => {
-                write!(f, "the project has its {}", gpus(*most as usize))
+                write!(f, "project quota of {} reached", gpus(*most as usize))
             }
             Self::Quota { wanted, held, most } => {
-                write!(f, "the project has {held} of its {}, {wanted} wanted", gpus(*most as usize))
+                write!(f, "project uses {held} of its quota of {}, {wanted} wanted", gpus(*most as usize))
             }
             Self::QuotaKept { task } => {
-                write!(f, "the project's last GPUs are kept for {task}, which has waited long")
+                write!(f, "remaining GPU quota is reserved for long-waiting task {task}")
             }
             Self::GangIncomplete { wanted, fit } => {
                 write!(f, "too few on one network ({fit}, {wanted} wanted together)")

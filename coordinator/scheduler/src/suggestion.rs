@@ -44,19 +44,19 @@ impl fmt::Display for SuggestedChange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Uncordon { nodes } => write!(f, "uncordon {}", names(nodes)),
-            Self::LessCpu { to } => write!(f, "ask for {} or less", cpus(*to)),
-            Self::LessMemory { to } => write!(f, "ask for {} bytes of memory or less ({to})", to.0),
+            Self::LessCpu { to } => write!(f, "request {} or less", cpus(*to)),
+            Self::LessMemory { to } => write!(f, "request {} bytes of memory or less ({to})", to.0),
             Self::AcceptModels { models } => write!(f, "accept {}", models.join(" or ")),
-            Self::FewerDevices { to } => write!(f, "ask for {} a node", gpus(*to)),
-            Self::FewerNodes { to: 1 } => f.write_str("ask for 1 node"),
-            Self::FewerNodes { to } => write!(f, "ask for {to} nodes"),
+            Self::FewerDevices { to } => write!(f, "request {} per node", gpus(*to)),
+            Self::FewerNodes { to: 1 } => f.write_str("request 1 node"),
+            Self::FewerNodes { to } => write!(f, "request {to} nodes"),
             Self::Tolerate { taints } => {
                 let taints: Vec<&str> = taints.iter().map(Taint::as_str).collect();
-                write!(f, "let the stage tolerate it: `tolerations: [{}]`", taints.join(", "))
+                write!(f, "add to the stage: `tolerations: [{}]`", taints.join(", "))
             }
-            Self::UpdateDriver { nodes } => write!(f, "update the GPU driver of {}", names(nodes)),
+            Self::UpdateDriver { nodes } => write!(f, "update the GPU driver on {}", names(nodes)),
             Self::Wait { nodes, holders } => {
-                write!(f, "wait for work on {} to end", names(nodes))?;
+                write!(f, "wait for work on {} to finish", names(nodes))?;
                 if !holders.is_empty() {
                     write!(f, " ({})", holders.join(", "))?;
                 }

@@ -10,7 +10,7 @@ use runyard_transport::retry::busy;
 use tokio::task::JoinError;
 use tonic::Status;
 
-const BUSY: &str = "the coordinator's log has too much to do at the moment; try again in a moment";
+const BUSY: &str = "the coordinator's Raft log is overloaded; try again in a moment";
 
 /// Maps a failed proposal or read to a status.
 pub(crate) fn status(denied: ProposalError) -> Status {

@@ -53,7 +53,7 @@ pub(crate) async fn remember(
         for (project, key, cached) in left {
             // A failure here only costs a later recomputation.
             if let Err(error) = store.ac_put(&project, &key, &encode(&cached)) {
-                tracing::warn!(attempt = cached.attempt, %error, "the result could not be cached");
+                tracing::warn!(attempt = cached.attempt, %error, "failed to cache task result");
             }
         }
     });

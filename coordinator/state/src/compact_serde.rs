@@ -99,7 +99,9 @@ pub(crate) mod tasks {
                         copy_task_with(before, index, label, values, content_key)
                     }
                     (TaskRow::Like(..), None) => {
-                        return Err(A::Error::custom("the first task is like none before it"));
+                        return Err(A::Error::custom(
+                            "the first task row refers to a previous row",
+                        ));
                     }
                 };
                 let task = Arc::new(task);

@@ -120,7 +120,7 @@ impl<'de> Visitor<'de> for CompactMapVisitor {
     type Value = CompactMap;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("texts by name")
+        f.write_str("a map of strings")
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut from: A) -> Result<CompactMap, A::Error> {

@@ -6,14 +6,14 @@ use serde::{Deserialize, Serialize};
 /// Why the state rejected a command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum CommandError {
-    #[error("there is no {what} `{name}`")]
+    #[error("{what} `{name}` not found")]
     NotFound { what: String, name: String },
     #[error("{what}")]
     Conflict { what: String },
     #[error("{what}")]
     Precondition { what: String },
     /// An attempt other than the task's current one tried to change the task.
-    #[error("attempt {attempt} is not the current one of its task (that is {current})")]
+    #[error("attempt {attempt} is stale: its task's current attempt is {current}")]
     Stale { attempt: String, current: String },
     #[error("{what}")]
     Exhausted { what: String },

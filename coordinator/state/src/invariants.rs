@@ -68,13 +68,13 @@ fn check_allocations(state: &State, found: &mut Vec<StateViolation>) {
         let held = used.remove(&node.name).unwrap_or_default();
         if held != node.used {
             found.push(StateViolation(format!(
-                "node {} says {:?} is held, workers hold {held:?}",
+                "node {} records {:?} as allocated, but its workers hold {held:?}",
                 node.name, node.used
             )));
         }
         if workers.remove(&node.name).unwrap_or_default() != node.workers {
             found.push(StateViolation(format!(
-                "node {} lists other workers than hold something of it",
+                "the worker list of node {} does not match the workers that hold its resources",
                 node.name
             )));
         }
@@ -83,13 +83,11 @@ fn check_allocations(state: &State, found: &mut Vec<StateViolation>) {
         if let Some(key) =
             node.wedged.keys().find(|key| !node.workers.contains(key) || !is_wedged(key))
         {
-            found
-                .push(StateViolation(format!("node {} says that {key} can't be ended", node.name)));
+            found.push(StateViolation(format!("node {} wrongly lists {key} as wedged", node.name)));
         }
     }
     found.extend(
-        used.into_keys()
-            .map(|node| StateViolation(format!("a worker is on the unknown node {node}"))),
+        used.into_keys().map(|node| StateViolation(format!("a worker is on unknown node {node}"))),
     );
 }
 
@@ -112,7 +110,7 @@ fn check_prefetch_chains(state: &State, found: &mut Vec<StateViolation>) {
             });
             if !alike || attempt.workers.len() != 1 || !worker.devices.is_empty() {
                 found.push(StateViolation(format!(
-                    "{key} waits for {before}, which has no room for it"
+                    "{key} waits for {before}, whose allocation it cannot inherit"
                 )));
             }
             if attempt.go || worker.phase == WorkerPhase::Running {
@@ -124,7 +122,7 @@ fn check_prefetch_chains(state: &State, found: &mut Vec<StateViolation>) {
     for node in state.nodes.values() {
         if next.remove(&node.name).unwrap_or_default() != node.next {
             found.push(StateViolation(format!(
-                "node {} lists other attempts behind others: {:?}",
+                "node {} has an incorrect index of prefetched attempts: {:?}",
                 node.name, node.next
             )));
         }
@@ -137,7 +135,7 @@ fn check_tasks(state: &State, found: &mut Vec<StateViolation>) {
     let mut open = 0u32;
     for (key, task) in state.tasks.iter() {
         if *key != task.key {
-            found.push(StateViolation(format!("task {} is filed under {key}", task.key)));
+            found.push(StateViolation(format!("task {} is stored under key {key}", task.key)));
         }
         open += u32::from(!task.state.is_final());
         match task.state {
@@ -158,10 +156,12 @@ fn check_tasks(state: &State, found: &mut Vec<StateViolation>) {
         for (at, attempt) in task.attempts.iter().enumerate() {
             let name = AttemptKey { task: key.clone(), number: attempt.number };
             if task.attempt(attempt.number) != Some(attempt) {
-                found.push(StateViolation(format!("attempt {name} stands at {at}")));
+                found.push(StateViolation(format!("attempt {name} is at the wrong position {at}")));
             }
             if attempt.outcome.is_none() && at + 1 != task.attempts.len() {
-                found.push(StateViolation(format!("attempt {name} lives beside its successor")));
+                found.push(StateViolation(format!(
+                    "attempt {name} is still live but has a successor"
+                )));
             }
             let running = attempt.workers.iter().any(|worker| worker.phase == WorkerPhase::Running);
             if running && !attempt.go {
@@ -190,7 +190,7 @@ fn check_tasks(state: &State, found: &mut Vec<StateViolation>) {
     }
     if open != state.open_tasks {
         found.push(StateViolation(format!(
-            "{open} tasks are open, {} are counted",
+            "{open} tasks are open, but the counter is {}",
             state.open_tasks
         )));
     }
@@ -221,7 +221,9 @@ fn check_checkpoints(state: &State, task: &crate::entity::Task, found: &mut Vec<
     }
     let keep = state.stage_checkpoint_config(key).map_or(0, |rule| rule.keep as usize);
     if kept > keep {
-        found.push(StateViolation(format!("{kept} checkpoints of {key} are kept, not {keep}")));
+        found.push(StateViolation(format!(
+            "{kept} checkpoints of {key} are retained, over the limit of {keep}"
+        )));
     }
 }
 
@@ -236,7 +238,9 @@ fn check_replaceable_attempts(state: &State, found: &mut Vec<StateViolation>) {
             attempt.outcome.is_none() && attempt.stop.is_none() && state.is_on_lost_node(&name)
         });
         if !waits {
-            found.push(StateViolation(format!("{key} may be replaced, and is not lost: {last:?}")));
+            found.push(StateViolation(format!(
+                "{key} is marked replaceable but is not lost: {last:?}"
+            )));
         }
     }
 }
@@ -244,9 +248,7 @@ fn check_replaceable_attempts(state: &State, found: &mut Vec<StateViolation>) {
 /// Checks that only queued tasks have preemption reservations.
 fn check_preemption_reservations(state: &State, found: &mut Vec<StateViolation>) {
     for key in state.rooms.keys().filter(|key| !state.queued.contains(*key)) {
-        found.push(StateViolation(format!(
-            "others leave their places to {key}, which does not wait"
-        )));
+        found.push(StateViolation(format!("{key} has a preemption reservation but is not queued")));
     }
 }
 
@@ -257,7 +259,7 @@ fn check_success(task: &crate::entity::Task, found: &mut Vec<StateViolation>) {
     let by_attempt = last.outcome.as_ref() == Some(&runyard_types::Outcome::Succeeded);
     if task.state == TaskState::Succeeded && !by_attempt && !task.cached {
         found.push(StateViolation(format!(
-            "task {} succeeded without an attempt that did",
+            "task {} succeeded without a successful attempt",
             task.key
         )));
     }
@@ -280,7 +282,7 @@ fn check_runs(state: &State, found: &mut Vec<StateViolation>) {
             }
             if actual != *progress {
                 found.push(StateViolation(format!(
-                    "{name}/{stage} counts {progress:?}, its tasks are {actual:?}"
+                    "{name}/{stage} has counters {progress:?}, but its tasks add up to {actual:?}"
                 )));
             }
             let needs = run
@@ -294,7 +296,7 @@ fn check_runs(state: &State, found: &mut Vec<StateViolation>) {
             let key = (project.clone(), name.clone(), stage.clone());
             if expected != state.resolvable.contains(&key) {
                 found.push(StateViolation(format!(
-                    "{name}/{stage}: resolvable is {}, must be {expected}",
+                    "{name}/{stage}: resolvable is {}, expected {expected}",
                     !expected
                 )));
             }
@@ -302,7 +304,7 @@ fn check_runs(state: &State, found: &mut Vec<StateViolation>) {
         let done = run.stages.values().all(StageProgress::is_final);
         if done != run.state.is_final() && !run.stages.is_empty() {
             found.push(StateViolation(format!(
-                "run {name} is {} though its stages say otherwise",
+                "run {name} is {}, which is inconsistent with its stages",
                 run.state.as_str()
             )));
         }
@@ -321,7 +323,7 @@ fn check_runs(state: &State, found: &mut Vec<StateViolation>) {
     }
     for key in state.tasks.keys() {
         if matches!(key.parent, Parent::Stage { .. }) && !counted.contains(key) {
-            found.push(StateViolation(format!("task {key} belongs to no stage of a run")));
+            found.push(StateViolation(format!("task {key} does not belong to any stage of a run")));
         }
     }
 }
@@ -329,7 +331,7 @@ fn check_runs(state: &State, found: &mut Vec<StateViolation>) {
 fn check_deployments(state: &State, found: &mut Vec<StateViolation>) {
     for ((_, name), deployment) in state.deployments.iter() {
         if !deployment.revisions.is_sorted_by(|one, next| one.number < next.number) {
-            found.push(StateViolation(format!("the revisions of {name} are in disorder")));
+            found.push(StateViolation(format!("the revisions of {name} are out of order")));
         }
         let serving: Vec<u32> = deployment
             .revisions
@@ -339,14 +341,15 @@ fn check_deployments(state: &State, found: &mut Vec<StateViolation>) {
             .collect();
         if serving != deployment.serving.into_iter().collect::<Vec<_>>() {
             found.push(StateViolation(format!(
-                "{name} says {:?} serves, its revisions say {serving:?}",
+                "{name} records {:?} as serving, but its serving revisions are {serving:?}",
                 deployment.serving
             )));
         }
         let rolling =
             deployment.revisions.iter().filter(|revision| revision.state.is_rolling()).count();
         if rolling > 1 {
-            found.push(StateViolation(format!("{name} rolls out {rolling} revisions at once")));
+            found
+                .push(StateViolation(format!("{name} is rolling out {rolling} revisions at once")));
         }
         if deployment.serving.is_some_and(|serving| {
             serving <= deployment.latch
@@ -373,7 +376,8 @@ fn check_rollback_invariants(
         let standing = deployment.serving.or(deployment.made_room);
         if standing != Some(bad) || bad > deployment.latch {
             found.push(StateViolation(format!(
-                "{name} leaves revision {bad}, but {standing:?} stands and the latch is {}",
+                "{name} is rolling back from revision {bad}, but the current revision is {standing:?} and \
+                 the latch is {}",
                 deployment.latch
             )));
         }
@@ -383,7 +387,7 @@ fn check_rollback_invariants(
         let revision = deployment.revision(number);
         if revision.is_none_or(|revision| is_marked(state, deployment, revision)) {
             found.push(StateViolation(format!(
-                "{name} serves or goes back to revision {number}, whose model was rolled back from"
+                "{name} serves or falls back to revision {number}, whose model was rolled back"
             )));
         }
     }
@@ -412,7 +416,7 @@ fn check_aliases(state: &State, found: &mut Vec<StateViolation>) {
         for (alias, to) in &model.aliases {
             if model.version(to.version).is_none() {
                 found.push(StateViolation(format!(
-                    "{name}@{alias} names version {}, which there is not",
+                    "{name}@{alias} points to version {}, which does not exist",
                     to.version
                 )));
             }
@@ -425,7 +429,7 @@ fn check_aliases(state: &State, found: &mut Vec<StateViolation>) {
 fn check_archives(state: &State, found: &mut Vec<StateViolation>) {
     for (project, name) in state.runs.keys() {
         if state.is_archived(project, name) {
-            found.push(StateViolation(format!("run {name} is here and in the archive")));
+            found.push(StateViolation(format!("run {name} is in both the state and the archive")));
         }
     }
     for (project, archive) in state.archives.iter() {
@@ -435,7 +439,8 @@ fn check_archives(state: &State, found: &mut Vec<StateViolation>) {
             let last = past.runs.last().map(|(_, last)| *last);
             if !apart || past.runs.iter().any(|(first, last)| first > last) || last > given {
                 found.push(StateViolation(format!(
-                    "the archive has runs {:?} of {pipeline}, of which {given:?} were given",
+                    "the archive has invalid run ranges {:?} for {pipeline}, whose last assigned number is \
+                     {given:?}",
                     past.runs
                 )));
             }

@@ -282,7 +282,10 @@ impl State {
         let next = if newest.0 == index && newest > (0, 0) { newest.1 + 1 } else { 0 };
         let mut ctx = ApplyContext { index, next, events: Vec::new() };
         let outcome = self.dispatch(&mut ctx, command);
-        debug_assert!(outcome.is_ok() || ctx.events.is_empty(), "a refusal makes no event");
+        debug_assert!(
+            outcome.is_ok() || ctx.events.is_empty(),
+            "a rejected command must not emit events"
+        );
         for event in &ctx.events {
             self.events.insert_mut(event.number, Arc::clone(event));
         }

@@ -12,11 +12,13 @@ pub const POINTS_MAX: u64 = 4_096;
 pub enum GridError {
     /// A float range is continuous and cannot be enumerated.
     #[error(
-        "`{0}` is a range of floats, which a grid cannot list; give its values, or sample at random"
+        "`{0}` is a float range, which a grid cannot enumerate; list its values, or use random sampling"
     )]
     Continuous(Name),
     /// There are more than `POINTS_MAX` combinations.
-    #[error("the grid has more than {POINTS_MAX} points; give fewer values, or sample at random")]
+    #[error(
+        "the grid has more than {POINTS_MAX} points; list fewer values, or use random sampling"
+    )]
     TooLarge,
 }
 

@@ -53,19 +53,19 @@ pub type SearchPoint = BTreeMap<Name, HyperparamValue>;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SearchSpaceError {
     /// The space has no hyperparameters.
-    #[error("the search space has no hyperparameter")]
+    #[error("the search space has no hyperparameters")]
     Empty,
     /// A choice has no values.
-    #[error("`{0}` has no value to choose from")]
+    #[error("`{0}` has no values to choose from")]
     NoValues(Name),
     /// A range is empty or its bounds are reversed.
-    #[error("`{name}` goes from {min} to {max}; the first must be below the second")]
+    #[error("`{name}` ranges from {min} to {max}; the minimum must be less than the maximum")]
     Range { name: Name, min: String, max: String },
     /// A range bound or a choice is NaN or infinite.
     #[error("`{0}` has a value that is not finite")]
     NotFinite(Name),
     /// A logarithmic range has a lower bound that is not positive.
-    #[error("`{name}` is logarithmic, so it must begin above zero, not at {min}")]
+    #[error("`{name}` is logarithmic, so its range must start above zero, not at {min}")]
     LogOfZero { name: Name, min: String },
 }
 

@@ -50,7 +50,7 @@ impl BlockPool {
     /// Returns the number of free blocks.
     #[cfg(test)]
     pub(crate) fn free(&self) -> usize {
-        self.free.lock().expect("nobody panicked").len()
+        self.free.lock().expect("the lock is not poisoned").len()
     }
 }
 

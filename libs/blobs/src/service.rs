@@ -120,7 +120,7 @@ impl BlobService {
     fn stream(&self, project: &ProjectName) -> Result<FairPermit<ProjectName>, Status> {
         self.streams.try_acquire_for_owner(project.clone()).ok_or_else(|| {
             busy(format!(
-                "project {project} has its share of the blob transfers that are served at once; try again in a moment"
+                "project {project} has reached its limit of concurrent blob transfers; try again in a moment"
             ))
         })
     }
@@ -136,7 +136,8 @@ impl BlobService {
         S: Stream<Item = Result<UploadPackRequest, Status>> + Unpin + Send,
     {
         let first = next(&mut messages, self.silence).await?;
-        let first = first.ok_or_else(|| Status::invalid_argument("the upload names no pack"))?;
+        let first =
+            first.ok_or_else(|| Status::invalid_argument("the upload does not specify a pack"))?;
         let project = self.enter(metadata, extensions, &first.project, BlobAccess::Write)?;
         let pack = pack_id(&first.pack)?;
         let permit = self.stream(&project)?;
@@ -181,7 +182,7 @@ where
     match tokio::time::timeout(silence, messages.next()).await {
         Ok(message) => message.transpose(),
         Err(_) => {
-            Err(Status::deadline_exceeded("the upload was silent for too long; go on with it"))
+            Err(Status::deadline_exceeded("timed out waiting for upload data; resume the upload"))
         }
     }
 }
@@ -328,7 +329,7 @@ impl Blobs for BlobService {
         });
         // Polled only after all queued messages have been consumed.
         let end = std::iter::from_fn(move || {
-            let text = "the answer was not read for too long; ask again for what is missing";
+            let text = "timed out waiting for the client to read the response; request the missing chunks again";
             cut.swap(false, Ordering::AcqRel).then(|| Err(Status::deadline_exceeded(text)))
         });
         let stream = ReceiverStream::new(stream).chain(tokio_stream::iter(end));
@@ -383,7 +384,7 @@ impl ChunkResponseSender {
             Ok(()) => true,
             Err(SendTimeoutError::Closed(_)) => false,
             Err(SendTimeoutError::Timeout(_)) => {
-                tracing::warn!("a reader of chunks took nothing for too long; its answer is cut");
+                tracing::warn!("timed out waiting for client to read chunks; aborting response");
                 self.cut.store(true, Ordering::Release);
                 false
             }
@@ -398,14 +399,14 @@ fn digests(ids: &[Bytes]) -> Result<Vec<Digest>, Status> {
 
 fn pack_id(bytes: &[u8]) -> Result<PackId, Status> {
     PackId::from_slice(bytes).ok_or_else(|| {
-        Status::invalid_argument("a pack is named by 32 bytes, the BLAKE3 of its index")
+        Status::invalid_argument("a pack ID must be the 32-byte BLAKE3 digest of its index")
     })
 }
 
 fn joined<T>(result: Result<T, tokio::task::JoinError>) -> Result<T, Status> {
     result.map_err(|error| {
-        tracing::error!(%error, "a blob task failed");
-        Status::internal("the blob store failed; the coordinator's log says why")
+        tracing::error!(%error, "blob task failed");
+        Status::internal("internal blob store error; see the coordinator's log")
     })
 }
 
@@ -424,15 +425,16 @@ fn status(error: &StoreError) -> Status {
         StoreError::Busy(_) => busy(text),
         StoreError::Fenced { .. } => Status::unavailable(text),
         StoreError::Io { .. } if error.is_full() => {
-            tracing::error!(%error, "the blob store's disk is full");
+            tracing::error!(%error, "blob store disk is full");
             Status::resource_exhausted(
-                "the coordinator's blob store is full; make room there, or move it to a larger disk, as docs/guide/recover.md says",
+                "the coordinator's blob store is full; free disk space or move it to a larger disk (see \
+                 docs/guide/recover.md)",
             )
         }
         StoreError::Io { source, .. } if source.kind() == std::io::ErrorKind::NotFound => {
-            tracing::error!(error = error as &dyn std::error::Error, "the blob store is away");
+            tracing::error!(error = error as &dyn std::error::Error, "blob store is unavailable");
             Status::unavailable(
-                "the coordinator can't find its folder of blobs: is it mounted there? try again once it is",
+                "the coordinator cannot find its blob directory; check that it is mounted, then try again",
             )
         }
         StoreError::Io { .. }
@@ -440,8 +442,8 @@ fn status(error: &StoreError) -> Status {
         | StoreError::Format(..)
         | StoreError::Unreadable { .. }
         | StoreError::Newer { .. } => {
-            tracing::error!(error = error as &dyn std::error::Error, "the blob store failed");
-            Status::internal("the blob store failed; the coordinator's log says why")
+            tracing::error!(error = error as &dyn std::error::Error, "blob store operation failed");
+            Status::internal("internal blob store error; see the coordinator's log")
         }
     }
 }

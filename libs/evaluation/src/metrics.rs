@@ -54,7 +54,7 @@ impl Lines {
                 self.rest.extend_from_slice(part);
             }
             if self.rest.len() > LINE_BYTES_MAX {
-                let refused = Some(format!("it is longer than {LINE_BYTES_MAX} bytes"));
+                let refused = Some(format!("longer than {LINE_BYTES_MAX} bytes"));
                 take(Line { number: self.ended + 1, refused, ..Line::default() });
                 self.rest = Vec::new();
                 self.skips = true;
@@ -90,11 +90,11 @@ fn read(number: u64, bytes: &[u8]) -> Line {
 }
 
 fn object(bytes: &[u8]) -> Result<Map<String, Value>, String> {
-    let text = std::str::from_utf8(bytes).map_err(|_| "it is not UTF-8")?;
+    let text = std::str::from_utf8(bytes).map_err(|_| "invalid UTF-8")?;
     match parse_value(text) {
         Ok(Value::Object(object)) => Ok(object),
-        Ok(_) => Err("it is not a JSON object".into()),
-        Err(error) => Err(format!("it is not JSON ({error})")),
+        Ok(_) => Err("not a JSON object".into()),
+        Err(error) => Err(format!("invalid JSON ({error})")),
     }
 }
 
@@ -105,7 +105,7 @@ impl Line {
         {
             match number(value) {
                 Some(value) => self.put(name.clone(), value),
-                None => self.refuse("its `value` is not a number".into()),
+                None => self.refuse("`value` is not a number".into()),
             }
             return;
         }
@@ -116,7 +116,7 @@ impl Line {
             }
         }
         if self.values.is_empty() {
-            self.refuse("it holds no number under a metric's name".into());
+            self.refuse("no metric with a numeric value".into());
         }
     }
 
@@ -124,7 +124,8 @@ impl Line {
         if name.is_empty() || name.len() > NAME_BYTES_MAX || name.contains(char::is_control) {
             let shown: String = name.chars().take(40).flat_map(char::escape_default).collect();
             self.refuse(format!(
-                "`{shown}` is no name of a metric (1 to {NAME_BYTES_MAX} bytes, no control characters)"
+                "invalid metric name `{shown}` (must be 1 to {NAME_BYTES_MAX} bytes, without control \
+                 characters)"
             ));
         } else {
             self.values.push((name, value));

@@ -31,116 +31,184 @@ macro_rules! codes {
 }
 
 codes! {
-    Syntax = "RY0101", "not YAML",
-        "The file could not be read as one YAML 1.2 document. The place is where the reader gave up; the cause is often a line above: a tab, a missing space after `:`, an unclosed quote or bracket.";
+    Syntax = "RY0101", "invalid YAML",
+        "The file could not be parsed as a single YAML 1.2 document. The reported location is where the \
+         parser stopped; the cause is often on an earlier line: a tab, a missing space after `:`, or an \
+         unclosed quote or bracket.";
     FileTooLarge = "RY0102", "file too large",
-        "A pipeline file has at most 1 MiB and is not read beyond that. Move data into files of their own and name them as inputs (`from: file:PATH`).";
+        "A pipeline file is limited to 1 MiB. Move data into separate files and declare them as inputs \
+         (`from: file:PATH`).";
     FileTooComplex = "RY0103", "file too deep or too many values",
-        "At most 64 levels of nesting and 20,000 values, counted after YAML aliases are expanded. A generated file may want a `matrix` in place of many stages.";
+        "A pipeline file is limited to 64 levels of nesting and 20,000 values, counted after YAML aliases \
+         are expanded. In a generated file, consider a `matrix` instead of many stages.";
     DuplicateKey = "RY0104", "duplicate key",
-        "A key stands twice in one map; only one of the two values could count. Remove or rename one.";
+        "A key appears twice in the same map, so one of its values would be ignored. Remove or rename one \
+         of them.";
     UnknownKey = "RY0105", "unknown key",
-        "The key has no meaning here, so it would be ignored, and a typing error would pass for a setting. Only keys that begin with `x-` are free, for YAML anchors and notes.";
-    WrongType = "RY0106", "wrong type of value",
-        "The value is a map, a list or a word where another kind is due. Where a number is due, `1e-5` is one whether quoted or not.";
+        "The key is not recognized here. Unknown keys are rejected so that a typo is not silently ignored. \
+         Keys that begin with `x-` are allowed, for YAML anchors and notes.";
+    WrongType = "RY0106", "wrong value type",
+        "The value is a map, list or scalar where another type is expected. Where a number is expected, \
+         `1e-5` is accepted with or without quotes.";
     MissingKey = "RY0107", "missing key",
-        "A key without which the part cannot be understood is absent.";
+        "A required key is missing.";
     UnsupportedVersion = "RY0108", "unsupported version",
-        "`version` states the format of the file. This release reads `version: 1`.";
-    BadName = "RY0109", "malformed name",
-        "Names have 1 to 63 characters of `a-z 0-9 . _ -`, begin and end with a letter or digit, and hold no `..`. So no two names look alike. A stage's name has no `.` either, because `stage.output` is how outputs are referred to.";
-    BadQuantity = "RY0110", "malformed quantity",
-        "Sizes are written `32GB` (10^9) or `32GiB` (2^30), durations `1h30m`, `90s` or `250ms`, devices and CPUs as numbers (`8`, CPUs also `0.5`). Nothing finer than a thousandth, nothing below zero, nothing beyond 64 bits.";
+        "`version` specifies the file format. This release supports `version: 1`.";
+    BadName = "RY0109", "invalid name",
+        "A name must have 1 to 63 characters from `a-z 0-9 . _ -`, begin and end with a letter or digit, \
+         and not contain `..`. These rules prevent lookalike names. A stage name cannot contain `.` at all, \
+         because outputs are referenced as `stage.output`.";
+    BadQuantity = "RY0110", "invalid quantity",
+        "Write sizes as `32GB` (10^9) or `32GiB` (2^30), durations as `1h30m`, `90s` or `250ms`, and \
+         devices and CPUs as numbers (`8`, or `0.5` for CPUs). A quantity cannot be negative, be more \
+         precise than a thousandth, or exceed 64 bits.";
     BadPath = "RY0111", "path outside the workspace",
-        "`path`, `at` and files named in a pipeline are relative to the working directory, which is the code snapshot. No `..`, nothing absolute, no `~`.";
-    KeyOutOfPlace = "RY0112", "key out of place",
-        "The key has a meaning, but not in this kind of stage, or not beside another key that stands here. A stage's kind follows from its block: `gate:`, `deploy:`, `evaluates:` or `results:`, else a task.";
+        "`path`, `at` and other file paths in a pipeline are relative to the working directory, which is \
+         the code snapshot. They cannot be absolute, contain `..` or begin with `~`.";
+    KeyOutOfPlace = "RY0112", "key not allowed here",
+        "The key is valid, but it is not allowed in this kind of stage, or it conflicts with another key. A \
+         stage's kind is determined by its `gate:`, `deploy:`, `evaluates:` or `results:` block; a stage \
+         with none of these is a task.";
     OutOfRange = "RY0113", "value out of range",
-        "The value is understood but not allowed here; the message names what is.";
-    BadReference = "RY0114", "malformed reference",
-        "References are `stage.output` (long: `stage.outputs.NAME`), `file:PATH`, `mount:/PATH`, `model://NAME@VERSION-or-ALIAS`; models and aliases elsewhere are `NAME@ALIAS`.";
-    BadGlob = "RY0115", "malformed pattern",
-        "`code` and `results` take file patterns such as `src/**/*.py`, relative to the working directory.";
-    MissingFile = "RY0116", "file not there",
-        "The pipeline names a file that does not lie beside it: a list of requirements, a file of warm-up requests, or data for an input. The command line looks for them before anything runs. Paths are relative to the pipeline file. `validate` only warns of a missing `file:` input, since data that git does not carry is absent from a fresh clone.";
-    BadImage = "RY0117", "malformed image name",
-        "`image` names a container image as registries have it: `python:3.12`, `ghcr.io/org/tool:v1`, or `NAME@sha256:DIGEST` for one that never changes. Lower-case letters and digits, with single `.`, `_` and `-` between them. Without a registry it is that of Docker Hub; without a tag it is `latest`. Paths, archives and options are refused.";
+        "The value is well formed but not allowed here. The error message gives the allowed values.";
+    BadReference = "RY0114", "invalid reference",
+        "A reference is `stage.output` (long form: `stage.outputs.NAME`), `file:PATH`, `mount:/PATH` or \
+         `model://NAME@VERSION-or-ALIAS`. Elsewhere, models and aliases are written `NAME@ALIAS`.";
+    BadGlob = "RY0115", "invalid glob pattern",
+        "`code` and `results` take glob patterns such as `src/**/*.py`, relative to the working directory.";
+    MissingFile = "RY0116", "file not found",
+        "The pipeline refers to a file that does not exist: a requirements file, a file of warm-up \
+         requests, or data for an input. The CLI checks for these files before anything runs. Paths are \
+         relative to the pipeline file. `validate` only warns about a missing `file:` input, because data \
+         that git does not track is absent from a fresh clone.";
+    BadImage = "RY0117", "invalid image name",
+        "`image` takes a container image reference: `python:3.12`, `ghcr.io/org/tool:v1`, or \
+         `NAME@sha256:DIGEST` for an immutable image. Names consist of lowercase letters and digits, \
+         separated by single `.`, `_` or `-` characters. The default registry is Docker Hub and the default \
+         tag is `latest`. Paths, archives and options are rejected.";
     UnknownStage = "RY0201", "unknown stage",
-        "A `needs` or a reference names a stage that the file does not have.";
-    Cycle = "RY0202", "stages need each other",
-        "The stages named in the message wait for one another in a circle, so none could ever start. Inputs, gates and conditions imply a need.";
+        "A `needs` entry or a reference names a stage that is not defined in the file.";
+    Cycle = "RY0202", "dependency cycle",
+        "The stages in the message depend on each other in a cycle, so none of them can start. Inputs, \
+         gates and conditions add implicit dependencies.";
     UnknownOutput = "RY0203", "unknown output",
         "A reference names an output that its stage does not declare under `outputs:`.";
-    NamesCollide = "RY0204", "names collide",
-        "Two names become the same environment variable (upper case, other characters `_`), so one would hide the other. Rename one.";
-    PathsCollide = "RY0205", "one path twice",
-        "Two outputs of a stage, or two of its inputs, lie at one path or within one another.";
+    NamesCollide = "RY0204", "name collision",
+        "Two names map to the same environment variable (letters are uppercased and punctuation becomes \
+         `_`), so one would hide the other. Rename one of them.";
+    PathsCollide = "RY0205", "overlapping paths",
+        "Two outputs or two inputs of a stage have the same path, or one is inside the other.";
     MatrixTooLarge = "RY0206", "matrix too large",
-        "A stage's matrix has at most 4,096 tasks, counted as the product of its axes before `exclude`.";
+        "A stage's matrix is limited to 4,096 tasks, counted as the product of its axis sizes before \
+         `exclude` is applied.";
     RunTooLarge = "RY0207", "run too large",
-        "All stages together have at most 10,000 tasks, counted as the products of their matrices' axes before `exclude`.";
-    WrongStage = "RY0208", "stage of the wrong kind",
-        "A gate judges the results of an evaluation, and promotes a model that this evaluation judged. A comparison against another model needs an evaluation that names its model under `evaluates:`, so that the same test can be run on the other one.";
+        "A run is limited to 10,000 tasks across all stages. Each matrix counts as the product of its axis \
+         sizes before `exclude` is applied.";
+    WrongStage = "RY0208", "wrong kind of stage",
+        "A gate checks the results of an evaluation stage, and can only promote a model that this stage \
+         evaluated. To compare with another model, the evaluation must declare its model under \
+         `evaluates:`, so that it can be rerun on the other model.";
     NoStages = "RY0209", "no stages",
-        "A pipeline has at least one stage under `stages:`, such as `stages: { train: { run: python train.py } }`.";
+        "A pipeline must define at least one stage under `stages:`, such as `stages: { train: { run: python \
+         train.py } }`.";
     UnknownSecret = "RY0210", "unknown secret",
-        "A stage is given a secret that the top of the file does not name, or the file names one that its project does not have. `secrets: [HF_TOKEN]` stands at the top and again at each stage that may read `$HF_TOKEN`; an admin of the project sets its value by `runyard secrets set HF_TOKEN`, and `runyard secrets ls` lists the names.";
+        "A stage uses a secret that is not declared at the top level, or the file declares a secret that \
+         does not exist in the project. Put `secrets: [HF_TOKEN]` at the top level and again in each stage \
+         that needs `$HF_TOKEN`. A project admin sets the value with `runyard secrets set HF_TOKEN`, and \
+         `runyard secrets ls` lists the names.";
     ExclusiveStage = "RY0211", "exclusive stage",
-        "Of an `exclusive: true` stage never two attempts live at one time, even while its node is cut off: it runs on one node, and stops by itself when that can't reach the group for most of its `lease` (5m unless written, 50s at least). Another attempt begins when all of the lease is over, so `lost-after` has no meaning beside it. Keep the lease above the time for which your network or your coordinators may be away.";
-    ExpressionSyntax = "RY0301", "malformed expression",
-        "Expressions are a small part of CEL: `params.lr < 0.1 && git.branch == \"main\"`, `train.metrics[\"val/acc\"] >= 0.9`, `size`, `startsWith`, `endsWith`, `contains`, `int`, `float`, `string`, `in`, `? :`, and `success()`, `failure()`, `always()`.";
+        "A stage with `exclusive: true` never has two attempts running at once, even during a network \
+         partition. It runs on one node, and stops itself if that node cannot reach the cluster for most of \
+         its `lease` (default 5m, minimum 50s). The next attempt starts only after the whole lease has \
+         expired, so `lost-after` does not apply. Set the lease longer than any expected network or \
+         coordinator outage.";
+    ExpressionSyntax = "RY0301", "invalid expression",
+        "Expressions are a small subset of CEL, such as `params.lr < 0.1 && git.branch == \"main\"` or \
+         `train.metrics[\"val/acc\"] >= 0.9`. They also support `size`, `startsWith`, `endsWith`, \
+         `contains`, `int`, `float`, `string`, `in`, `? :`, `success()`, `failure()` and `always()`.";
     UnknownName = "RY0302", "unknown name in an expression",
-        "Expressions know `params.NAME`, `git.branch`, `git.tag`, `git.commit`, `git.message`, `git.author`, `matrix.AXIS` (in `env`), `STAGE.metrics[\"NAME\"]` and `STAGE.values.KEY`. A stage with a `-` in its name is written `stages[\"NAME\"]`.";
-    ExpressionType = "RY0303", "expression of the wrong type",
-        "Values are bool, int, float, string or list and never turn into one another, except an int beside a float. `if:` needs a bool.";
+        "Expressions can refer to `params.NAME`, `git.branch`, `git.tag`, `git.commit`, `git.message`, \
+         `git.author`, `matrix.AXIS` (in `env`), `STAGE.metrics[\"NAME\"]` and `STAGE.values.KEY`. Use \
+         `stages[\"NAME\"]` for a stage with a `-` in its name.";
+    ExpressionType = "RY0303", "type mismatch in an expression",
+        "A value is a bool, int, float, string or list. There are no implicit conversions, except from int \
+         to float when the two are mixed. `if:` requires a bool.";
     Interpolation = "RY0304", "`${{ }}` not allowed here",
-        "`${{ … }}` is substituted in the values of `env:` only, and what was substituted is never read again. In `run:` it would let a value become shell code: use `$RUNYARD_PARAM_NAME`, `$RUNYARD_INPUT_NAME` or a variable under `env:`.";
+        "`${{ … }}` is substituted only in `env:` values, and the result is never expanded again. In `run:` \
+         it would allow shell injection; use `$RUNYARD_PARAM_NAME`, `$RUNYARD_INPUT_NAME` or a variable \
+         under `env:` instead.";
     ExpressionLimit = "RY0305", "expression too large",
-        "An expression has at most 4 KiB and 32 levels of nesting.";
-    BadParameter = "RY0306", "parameter declared wrongly",
-        "A parameter is `name: default` or `name: { type, default, min, max, choices, help }` with type `int`, `float`, `string` or `bool`; its default obeys its own limits.";
-    UnusedParameter = "RY0501", "parameter that no stage mentions",
-        "No command, expression or `args:` of the file mentions the parameter. It still counts for the cache key of every stage that could read `$RUNYARD_PARAM_NAME`, so a change of it runs them again.";
+        "An expression is limited to 4 KiB and 32 levels of nesting.";
+    BadParameter = "RY0306", "invalid parameter declaration",
+        "Declare a parameter as `name: default` or `name: { type, default, min, max, choices, help }`. The \
+         type is `int`, `float`, `string` or `bool`. The default must satisfy the parameter's own limits.";
+    UnusedParameter = "RY0501", "unused parameter",
+        "No command, expression or `args:` in the file references the parameter. It is still part of the \
+         cache key of every stage that could read `$RUNYARD_PARAM_NAME`, so changing it reruns those \
+         stages.";
     TorchrunInRun = "RY0502", "`run` begins with torchrun",
-        "Runyard starts the processes of a gang itself: with `launch: per-gpu` each gets `RANK`, `WORLD_SIZE` and `LOCAL_RANK`, and `launch: torchrun` has torchrun do it, with the gang's addresses. A `torchrun` in the command starts another set of processes inside each.";
-    UnknownVariable = "RY0503", "variable that will not be set",
-        "The command reads a `$RUNYARD_…` variable that this stage will not have. Declare the input or parameter, or correct the name.";
+        "Runyard starts the processes of a gang itself. With `launch: per-gpu`, each process gets `RANK`, \
+         `WORLD_SIZE` and `LOCAL_RANK`. With `launch: torchrun`, Runyard runs torchrun with the gang's \
+         addresses. A `torchrun` in the command would start another set of processes inside each one.";
+    UnknownVariable = "RY0503", "undefined variable",
+        "The command reads a `$RUNYARD_…` variable that will not be set in this stage. Declare the input or \
+         parameter, or correct the name.";
     NothingAbsolute = "RY0504", "first model passes unchecked",
-        "With `if-none: absolute` the first model, which has no champion to be compared with, is held to the `min` and `max` of the checks; here no rejecting check has any.";
-    SetMetric = "RY0505", "metric of a whole set",
-        "F1, AUC, calibration error and RMSE belong to a set of examples, not to one, and are not computed from predictions yet. A column of that name is judged by its mean. For regression, `squared_error` asks the same as RMSE.";
-    UnusedSecret = "RY0506", "secret given to no stage",
-        "The top of the file names a secret, and no stage has it under its own `secrets:`. Only stages that name it find it in their environment.";
-    TriggersNotBuilt = "RY0901", "`triggers` is not built yet",
-        "The file is right, this release cannot do it: runs are started by `runyard run`. Remove the key until then; it is refused rather than ignored.";
-    ConcurrencyNotBuilt = "RY0903", "`concurrency` is not built yet",
-        "The file is right, this release cannot do it: runs of a pipeline may overlap. The key is refused rather than ignored.";
-    TuneNotBuilt = "RY0904", "`tune` is not built yet",
-        "The file is right, this release has no sweeps; a `matrix` runs a fixed grid. The key is refused rather than ignored.";
-    LaunchNotBuilt = "RY0906", "this `launch` is not built yet",
-        "`launch: none`, `launch: per-gpu` and `launch: torchrun` work. `per-gpu` gives each process torch's variables, so `torch.distributed.init_process_group()` works without torchrun, and so do DeepSpeed and Accelerate.\n\nA program for MPI runs on one node: leave `launch` out, and write `run: mpirun -np \"$NPROC_PER_NODE\" python train.py`. Open MPI also wants `--allow-run-as-root` where the stage is root, as in an `image:`. To start on several nodes, `mpirun` needs a way from one into the others, which stages don't have.";
-    RemoteInputNotBuilt = "RY0907", "remote inputs are not built yet",
-        "`s3://`, `gs://`, `az://`, `https://` and `hf://` cannot be fetched by this release. Use `file:PATH`, or `mount:/PATH` for what lies on the host.";
-    DatasetNotBuilt = "RY0908", "datasets are not built yet",
-        "`dataset://` has no registry in this release. Use `file:PATH` or `mount:/PATH`.";
-    DeviceShareNotBuilt = "RY0909", "parts of devices are not built yet",
-        "Shares (`0.5`) and MIG profiles cannot be placed by this release, nor can NVLink be demanded. Whole devices work: `1`, `H100:4`, `24GB:2`, `{ any: [H100, A100], count: 4, memory: 80GB.. }`.";
+        "With `if-none: absolute`, the first model has no champion to compare with, so it is tested only \
+         against the checks' `min` and `max`. In this gate, no rejecting check has either.";
+    SetMetric = "RY0505", "dataset-level metric",
+        "F1, AUC, calibration error and RMSE are defined over a set of examples, not per example, and are \
+         not yet computed from predictions. If the results have a column with that name, the gate checks \
+         its mean. For regression, `squared_error` is equivalent to RMSE.";
+    UnusedSecret = "RY0506", "unused secret",
+        "A secret is declared at the top level, but no stage lists it under its own `secrets:`. A secret is \
+         passed only to the stages that list it.";
+    TriggersNotBuilt = "RY0901", "`triggers` is not implemented yet",
+        "The syntax is valid, but this release does not support triggers. Remove the key and start runs \
+         with `runyard run`. The key is rejected rather than ignored.";
+    ConcurrencyNotBuilt = "RY0903", "`concurrency` is not implemented yet",
+        "The syntax is valid, but this release does not support `concurrency`: runs of a pipeline may \
+         overlap. The key is rejected rather than ignored.";
+    TuneNotBuilt = "RY0904", "`tune` is not implemented yet",
+        "The syntax is valid, but this release does not support sweeps. Use a `matrix` to run a fixed grid. \
+         The key is rejected rather than ignored.";
+    LaunchNotBuilt = "RY0906", "this `launch` is not implemented yet",
+        "`launch: none`, `launch: per-gpu` and `launch: torchrun` are supported. `per-gpu` sets torch's \
+         environment variables in each process, so `torch.distributed.init_process_group()` works without \
+         torchrun, as do DeepSpeed and Accelerate.\n\nTo run an MPI program on one node, omit `launch` and \
+         use `run: mpirun -np \"$NPROC_PER_NODE\" python train.py`. Open MPI also requires \
+         `--allow-run-as-root` if the stage runs as root, as it does in an `image:`. Multi-node MPI is not \
+         supported, because `mpirun` needs remote access to the other nodes, which stages do not have.";
+    RemoteInputNotBuilt = "RY0907", "remote inputs are not implemented yet",
+        "This release cannot fetch `s3://`, `gs://`, `az://`, `https://` or `hf://` inputs. Use \
+         `file:PATH`, or `mount:/PATH` for data on the host.";
+    DatasetNotBuilt = "RY0908", "datasets are not implemented yet",
+        "This release has no dataset registry for `dataset://`. Use `file:PATH` or `mount:/PATH`.";
+    DeviceShareNotBuilt = "RY0909", "fractional devices are not implemented yet",
+        "This release cannot schedule fractional devices (`0.5`) or MIG profiles, or require NVLink. \
+         Request whole devices: `1`, `H100:4`, `24GB:2` or `{ any: [H100, A100], count: 4, memory: 80GB.. \
+         }`.";
     // RY0910 ("`checkpoint` is not built yet") is retired and must not be reused.
-    AnchorNotBuilt = "RY0911", "`anchor` is not built yet",
-        "This release compares with one model only. The key is refused rather than ignored.";
+    AnchorNotBuilt = "RY0911", "`anchor` is not implemented yet",
+        "In this release, a gate compares with only one model. The key is rejected rather than ignored.";
     // RY0912 ("`exclusive` is not built yet") is retired and must not be reused.
-    RolloutNotBuilt = "RY0913", "this rollout is not built yet",
-        "This release has one canary weight: `rollout: { strategy: canary, steps: [20%, 100%], hold: 10m }`. More steps and other strategies are refused rather than ignored.";
-    CondaNotBuilt = "RY0914", "`conda` is not built yet",
-        "This release builds environments with uv or venv and pip, and uses an existing `venv:`. The key is refused rather than ignored.";
-    ServingNotBuilt = "RY0915", "this way of serving is not built yet",
-        "Models are served over HTTP by a command of yours: no presets, no `protocol` other than `http`, readiness by a request to `path`. The key is refused rather than ignored.";
-    SweepRefNotBuilt = "RY0916", "sweeps as references are not built yet",
-        "`sweep.best` and `sweep.top(n)` need `tune`, which this release has not.";
-    ParquetNotBuilt = "RY0917", "parquet results are not built yet",
-        "The file is right, this release reads results from csv and jsonl: in pandas `to_csv(PATH)` or `to_json(PATH, orient=\"records\", lines=True)`.";
-    LockNotBuilt = "RY0918", "this lock file is not built yet",
-        "`uv.lock` can be installed. Export others to a requirements file: `poetry export -o requirements.txt`, `pipenv requirements > requirements.txt`, `pdm export -o requirements.txt`.";
+    RolloutNotBuilt = "RY0913", "this rollout is not implemented yet",
+        "This release supports one canary weight: `rollout: { strategy: canary, steps: [20%, 100%], hold: \
+         10m }`. Additional steps and other strategies are rejected rather than ignored.";
+    CondaNotBuilt = "RY0914", "`conda` is not implemented yet",
+        "This release builds environments with uv or with venv and pip, or uses an existing `venv:`. The \
+         key is rejected rather than ignored.";
+    ServingNotBuilt = "RY0915", "this serving option is not implemented yet",
+        "Your own command serves the model over HTTP. There are no presets, `protocol` must be `http`, and \
+         readiness is probed with a request to `path`. The key is rejected rather than ignored.";
+    SweepRefNotBuilt = "RY0916", "sweep references are not implemented yet",
+        "`sweep.best` and `sweep.top(n)` require `tune`, which this release does not support.";
+    ParquetNotBuilt = "RY0917", "Parquet results are not implemented yet",
+        "The syntax is valid, but this release reads results only from CSV and JSONL files. In pandas, use \
+         `to_csv(PATH)` or `to_json(PATH, orient=\"records\", lines=True)`.";
+    LockNotBuilt = "RY0918", "this lock file format is not implemented yet",
+        "Only `uv.lock` is supported. Export other lock files to a requirements file: `poetry export -o \
+         requirements.txt`, `pipenv requirements > requirements.txt` or `pdm export -o requirements.txt`.";
     // RY0919 ("`digest` of a mount is not built yet") is retired and must not be reused.
 }
 
@@ -170,7 +238,7 @@ impl<'de> Deserialize<'de> for Code {
             .iter()
             .copied()
             .find(|code| code.as_str() == text)
-            .ok_or_else(|| serde::de::Error::custom(format!("`{text}` is not a known code")))
+            .ok_or_else(|| serde::de::Error::custom(format!("unknown diagnostic code `{text}`")))
     }
 }
 

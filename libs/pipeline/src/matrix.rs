@@ -30,10 +30,10 @@ pub struct Point {
 pub enum MatrixError {
     /// The matrix has more points than a stage may have. Holds the count, or `None` if it overflows
     /// 64 bits.
-    #[error("the matrix has {} tasks; a stage has at most {STAGE_TASKS_MAX}", .0.map_or("more than 2^64".into(), |n| n.to_string()))]
+    #[error("the matrix has {} tasks; the limit per stage is {STAGE_TASKS_MAX}", .0.map_or("more than 2^64".into(), |n| n.to_string()))]
     TooLarge(Option<u64>),
     /// `exclude` removes every point.
-    #[error("`exclude` leaves no task of the matrix")]
+    #[error("`exclude` removes every task of the matrix")]
     Empty,
 }
 

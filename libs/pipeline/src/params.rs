@@ -11,29 +11,29 @@ use crate::model::{Param, ParamType, ParamValue, Pipeline};
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 pub enum ParamError {
     /// The pipeline has no such parameter.
-    #[error("there is no parameter `{name}`{}", suggestion.as_ref().map(|s| format!("; did you mean `{s}`?")).unwrap_or_default())]
+    #[error("unknown parameter `{name}`{}", suggestion.as_ref().map(|s| format!("; did you mean `{s}`?")).unwrap_or_default())]
     Unknown { name: String, suggestion: Option<String> },
     /// No value was given and the declaration has no default.
-    #[error("parameter `{name}` has no default: give it with `-p {name}=…`")]
+    #[error("parameter `{name}` has no default; set it with `-p {name}=…`")]
     Missing { name: Name },
     /// The parameter was given more than once.
-    #[error("parameter `{name}` is given twice")]
+    #[error("parameter `{name}` is set more than once")]
     Twice { name: String },
     /// The text is not a valid value of the parameter's type.
-    #[error("parameter `{name}`: `{text}` is no {kind}{}", hint(*kind))]
+    #[error("parameter `{name}`: `{text}` is not a valid {kind}{}", hint(*kind))]
     Type { name: Name, text: String, kind: ParamType },
     /// The value lies outside `min` and `max`.
     #[error("parameter `{name}`: {value} is {} {limit}", if *below { "below the minimum" } else { "above the maximum" })]
     Range { name: Name, value: String, limit: f64, below: bool },
     /// The value is not one of the choices.
-    #[error("parameter `{name}`: `{value}` is none of {choices}")]
+    #[error("parameter `{name}`: `{value}` is not one of {choices}")]
     Choice { name: Name, value: String, choices: String },
 }
 
 fn hint(kind: ParamType) -> &'static str {
     match kind {
         ParamType::Bool => " (true or false)",
-        ParamType::Int => " (a whole number of 64 bits)",
+        ParamType::Int => " (a 64-bit integer)",
         ParamType::Float => " (a finite number such as 0.1 or 1e-5)",
         ParamType::String => " (text without NUL)",
     }

@@ -59,7 +59,7 @@ pub fn missing_secrets(
     let mut cx = ReadContext::new(SourceFile::new(file_name, source));
     for (name, place) in draft.secrets.iter().filter(|(name, _)| missing.contains(name)) {
         cx.error(Code::UnknownSecret, place, format!("the project has no secret `{name}`"));
-        cx.help(format!("an admin of the project sets it: `runyard secrets set {name}`"));
+        cx.help(format!("a project admin can set it with `runyard secrets set {name}`"));
     }
     cx.finish()
 }

@@ -37,7 +37,7 @@ macro_rules! describe {
             $(#[$doc])*
             #[derive(JsonSchema)]
             #[schemars(rename_all = "kebab-case", deny_unknown_fields)]
-            #[expect(dead_code, reason = "the type is only described, never filled")]
+            #[expect(dead_code, reason = "only used to generate the schema")]
             struct $name { $($(#[$field_doc])* $field: $type,)* }
         )*
     };
@@ -50,7 +50,7 @@ macro_rules! either {
             $(#[$doc])*
             #[derive(JsonSchema)]
             #[schemars(untagged)]
-            #[expect(dead_code, reason = "the type is only described, never filled")]
+            #[expect(dead_code, reason = "only used to generate the schema")]
             enum $name { $($variant($type),)* }
         )*
     };
@@ -62,7 +62,7 @@ macro_rules! words {
             $(#[$doc])*
             #[derive(JsonSchema)]
             #[schemars(rename_all = "kebab-case")]
-            #[expect(dead_code, reason = "the type is only described, never filled")]
+            #[expect(dead_code, reason = "only used to generate the schema")]
             enum $name { $($variant,)* }
         )*
     };
@@ -71,31 +71,31 @@ macro_rules! words {
 /// A name of 1 to 63 characters: a-z, 0-9, '.', '_' and '-'.
 #[derive(JsonSchema)]
 #[schemars(transparent)]
-#[expect(dead_code, reason = "the type is only described, never filled")]
+#[expect(dead_code, reason = "only used to generate the schema")]
 struct NameText(#[schemars(regex(pattern = r"^[a-z0-9]([a-z0-9._-]{0,61}[a-z0-9])?$"))] String);
 
 /// A duration such as `1h30m`, `90s` or `250ms`.
 #[derive(JsonSchema)]
 #[schemars(transparent)]
-#[expect(dead_code, reason = "the type is only described, never filled")]
+#[expect(dead_code, reason = "only used to generate the schema")]
 struct Duration(#[schemars(regex(pattern = r"^([0-9]+(\.[0-9]+)? *(ms|s|m|h|d) *)+$"))] String);
 
 /// A signal name, without the SIG prefix.
 #[derive(JsonSchema)]
 #[schemars(transparent)]
-#[expect(dead_code, reason = "the type is only described, never filled")]
+#[expect(dead_code, reason = "only used to generate the schema")]
 struct Signal(#[schemars(regex(pattern = r"^(USR1|USR2|HUP|INT|TERM)$"))] String);
 
 /// A CPU architecture.
 #[derive(JsonSchema)]
 #[schemars(transparent)]
-#[expect(dead_code, reason = "the type is only described, never filled")]
+#[expect(dead_code, reason = "only used to generate the schema")]
 struct Arch(#[schemars(regex(pattern = r"^(x86_64|aarch64|amd64|arm64)$"))] String);
 
 /// The version of the file format.
 #[derive(JsonSchema)]
 #[schemars(transparent)]
-#[expect(dead_code, reason = "the type is only described, never filled")]
+#[expect(dead_code, reason = "only used to generate the schema")]
 struct Version(#[schemars(range(min = 1, max = 1))] u32);
 
 either! {

@@ -23,13 +23,13 @@ pub struct Selection {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SelectError {
     /// The pipeline has no such stage.
-    #[error("there is no stage `{name}`{}", suggestion.as_ref().map(|s| format!("; did you mean `{s}`?")).unwrap_or_default())]
+    #[error("unknown stage `{name}`{}", suggestion.as_ref().map(|s| format!("; did you mean `{s}`?")).unwrap_or_default())]
     Unknown { name: String, suggestion: Option<String> },
     /// `--only` was combined with `--stage` or `--from`.
-    #[error("`--only` names all stages of the run; it does not go with `--stage` or `--from`")]
+    #[error("`--only` lists every stage to run, so it cannot be used with `--stage` or `--from`")]
     OnlyWithOthers,
     /// There is no dependency path from `from` to `to`.
-    #[error("`{to}` needs nothing that needs `{from}`")]
+    #[error("`{to}` does not depend on `{from}`, directly or indirectly")]
     NotConnected { from: StageName, to: StageName },
 }
 

@@ -64,7 +64,7 @@ pub(crate) struct YamlError {
 pub(crate) fn read(source: &str) -> Result<YamlNode, YamlError> {
     if source.len() > FILE_BYTES_MAX {
         let message = format!(
-            "the file has {} bytes; a pipeline file has at most {FILE_BYTES_MAX} (1 MiB)",
+            "the file is {} bytes; the limit for a pipeline file is {FILE_BYTES_MAX} (1 MiB)",
             source.len()
         );
         return Err(YamlError { code: Code::FileTooLarge, message, span: 0..0 });
@@ -101,11 +101,11 @@ fn scan_error(source: &str, error: &ScanError) -> YamlError {
     let sentence = match text.split(" at char ").next().unwrap_or(&text) {
         // `run: echo "a: b"` is a common mistake, so explain how to fix it.
         sentence if sentence.starts_with("mapping values are not allowed") => {
-            "a value has `: ` in it; quote it whole, or write it below `|`"
+            "a value contains `: `; quote the whole value, or use a `|` block"
         }
         sentence => sentence,
     };
-    syntax(span, format!("this is not YAML: {}", shown(sentence)))
+    syntax(span, format!("invalid YAML: {}", shown(sentence)))
 }
 
 fn syntax(span: Range<usize>, message: impl Into<String>) -> YamlError {
@@ -114,7 +114,8 @@ fn syntax(span: Range<usize>, message: impl Into<String>) -> YamlError {
 
 fn too_complex_error(span: Range<usize>) -> YamlError {
     let message = format!(
-        "the file is nested too deeply or expands too far: at most {DEPTH_MAX} levels, {NODES_MAX} values and {TEXT_BYTES_MAX} bytes, with what aliases repeat"
+        "the file is too deeply nested or too large after expanding aliases: the limits are {DEPTH_MAX} \
+         levels, {NODES_MAX} values and {TEXT_BYTES_MAX} bytes"
     );
     YamlError { code: Code::FileTooComplex, message, span }
 }
@@ -171,9 +172,10 @@ struct YamlTreeBuilder {
 impl YamlTreeBuilder {
     fn event(&mut self, event: Event<'_>, span: Range<usize>) -> Result<(), YamlError> {
         match event {
-            Event::DocumentStart(..) if self.root.is_some() => {
-                Err(syntax(span, "a second document begins here; a pipeline file has one"))
-            }
+            Event::DocumentStart(..) if self.root.is_some() => Err(syntax(
+                span,
+                "unexpected second YAML document; a pipeline file must contain only one",
+            )),
             Event::Scalar(text, style, anchor, tag) => {
                 let is_text = is_string_tag(tag.as_deref(), &span)?;
                 let before = self.cost;
@@ -241,7 +243,7 @@ impl YamlTreeBuilder {
 
     fn alias(&mut self, id: usize, span: Range<usize>) -> Result<(), YamlError> {
         let Some(anchored) = self.anchors.get(&id) else {
-            return Err(syntax(span, "this alias stands inside what it repeats"));
+            return Err(syntax(span, "recursive alias: it refers to a value that contains it"));
         };
         let (cost, height) = (anchored.cost, anchored.height);
         if self.open.len() + height > DEPTH_MAX {
@@ -305,7 +307,7 @@ fn is_string_tag(tag: Option<&Tag>, span: &Range<usize>) -> Result<bool, YamlErr
     if tag.is_yaml_core_schema() {
         return Ok(tag.is_yaml_core_schema_tag("str"));
     }
-    Err(syntax(span.clone(), "tags (`!name`) have no meaning in a pipeline file"))
+    Err(syntax(span.clone(), "YAML tags (`!name`) are not supported in a pipeline file"))
 }
 
 /// Resolves a scalar by the YAML 1.2 core schema, in which `on` and `yes` are strings.
@@ -342,7 +344,7 @@ fn as_key(node: YamlNode) -> Result<MapKey, YamlError> {
         YamlValue::Bool(value) => Ok(MapKey { text: value.to_string(), span, is_merge: false }),
         YamlValue::Null => Ok(MapKey { text: String::new(), span, is_merge: false }),
         YamlValue::List(_) | YamlValue::Map(_) => {
-            Err(syntax(span, "a key is a text, not a list or map"))
+            Err(syntax(span, "a key must be a string, not a list or map"))
         }
     }
 }
@@ -362,7 +364,7 @@ fn merge(entries: &mut Vec<MapEntry>, merged: Vec<YamlNode>) -> Result<(), YamlE
     }
     for node in maps {
         let YamlValue::Map(more) = node.value else {
-            return Err(syntax(node.span, "`<<` takes a map or a list of maps"));
+            return Err(syntax(node.span, "`<<` expects a map or a list of maps"));
         };
         entries.extend(more.into_iter().filter(|entry| keys.insert(entry.key.clone())));
     }

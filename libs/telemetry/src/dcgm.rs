@@ -13,105 +13,97 @@ type DcgmField = (&'static str, bool, &'static str, fn(&GpuMetrics) -> Option<f6
 const MIB: f64 = (1 << 20) as f64;
 
 const FIELDS: [DcgmField; 21] = [
-    ("DCGM_FI_DEV_SM_CLOCK", false, "Clock of the processors, in MHz.", |gpu| {
+    ("DCGM_FI_DEV_SM_CLOCK", false, "SM clock frequency, in MHz.", |gpu| {
         gpu.sample.sm_clock_mhz.map(f64::from)
     }),
-    ("DCGM_FI_DEV_MEM_CLOCK", false, "Clock of the memory, in MHz.", |gpu| {
+    ("DCGM_FI_DEV_MEM_CLOCK", false, "Memory clock frequency, in MHz.", |gpu| {
         gpu.sample.memory_clock_mhz.map(f64::from)
     }),
-    ("DCGM_FI_DEV_GPU_TEMP", false, "Temperature of the chip, in degrees Celsius.", |gpu| {
+    ("DCGM_FI_DEV_GPU_TEMP", false, "GPU temperature, in degrees Celsius.", |gpu| {
         gpu.sample.temperature_celsius
     }),
-    ("DCGM_FI_DEV_MEMORY_TEMP", false, "Temperature of the memory, in degrees Celsius.", |gpu| {
+    ("DCGM_FI_DEV_MEMORY_TEMP", false, "Memory temperature, in degrees Celsius.", |gpu| {
         gpu.sample.memory_celsius
     }),
-    ("DCGM_FI_DEV_POWER_USAGE", false, "Electric power drawn now, in watts.", |gpu| {
-        gpu.sample.power_watts
-    }),
+    ("DCGM_FI_DEV_POWER_USAGE", false, "Power draw, in watts.", |gpu| gpu.sample.power_watts),
     (
         "DCGM_FI_DEV_TOTAL_ENERGY_CONSUMPTION",
         true,
-        "Energy since the driver was loaded, in millijoules.",
+        "Energy consumed since the driver was loaded, in millijoules.",
         |gpu| gpu.sample.energy_joules.map(|joules| joules * 1e3),
     ),
     (
         "DCGM_FI_DEV_GPU_UTIL",
         false,
-        "The part of the time in which a kernel ran, in percent.",
+        "GPU utilization: percentage of time in which a kernel was running.",
         |gpu| gpu.sample.utilization_ratio.map(|ratio| ratio * 100.0),
     ),
     (
         "DCGM_FI_DEV_MEM_COPY_UTIL",
         false,
-        "The part of the time in which memory was read or written, in percent.",
+        "Memory utilization: percentage of time in which memory was being read or written.",
         |gpu| gpu.sample.memory_busy_ratio.map(|ratio| ratio * 100.0),
     ),
-    ("DCGM_FI_DEV_ENC_UTIL", false, "How busy the video encoder was, in percent.", |gpu| {
+    ("DCGM_FI_DEV_ENC_UTIL", false, "Video encoder utilization, in percent.", |gpu| {
         gpu.sample.encoder_ratio.map(|ratio| ratio * 100.0)
     }),
-    ("DCGM_FI_DEV_DEC_UTIL", false, "How busy the video decoder was, in percent.", |gpu| {
+    ("DCGM_FI_DEV_DEC_UTIL", false, "Video decoder utilization, in percent.", |gpu| {
         gpu.sample.decoder_ratio.map(|ratio| ratio * 100.0)
     }),
     ("DCGM_FI_DEV_FB_USED", false, "Device memory in use, in MiB.", |gpu| {
         gpu.sample.memory_used_bytes.map(|used| used as f64 / MIB)
     }),
-    ("DCGM_FI_DEV_FB_FREE", false, "Device memory that is free, in MiB.", |gpu| {
+    ("DCGM_FI_DEV_FB_FREE", false, "Free device memory, in MiB.", |gpu| {
         let (all, used) = gpu.memory_bytes().zip(gpu.sample.memory_used_bytes)?;
         let reserved = gpu.sample.memory_reserved_bytes.unwrap_or(0);
         Some(all.saturating_sub(used).saturating_sub(reserved) as f64 / MIB)
     }),
-    ("DCGM_FI_DEV_FB_RESERVED", false, "Device memory that its driver keeps, in MiB.", |gpu| {
+    ("DCGM_FI_DEV_FB_RESERVED", false, "Device memory reserved by the driver, in MiB.", |gpu| {
         gpu.sample.memory_reserved_bytes.map(|reserved| reserved as f64 / MIB)
     }),
     (
         "DCGM_FI_DEV_XID_ERRORS",
         false,
-        "The number of the newest XID error; 0 if there was none.",
+        "Code of the most recent XID error; 0 if there was none.",
         |gpu| gpu.sample.last_xid.map(|xid| xid as f64),
     ),
     (
         "DCGM_FI_DEV_ECC_SBE_VOL_TOTAL",
         true,
-        "Memory errors that were corrected since the driver was loaded.",
+        "Corrected ECC errors since the driver was loaded.",
         |gpu| gpu.sample.ecc_corrected.map(|count| count as f64),
     ),
     (
         "DCGM_FI_DEV_ECC_DBE_VOL_TOTAL",
         true,
-        "Memory errors that could not be corrected since the driver was loaded.",
+        "Uncorrectable ECC errors since the driver was loaded.",
         |gpu| gpu.sample.ecc_uncorrected.map(|count| count as f64),
     ),
-    (
-        "DCGM_FI_DEV_PCIE_REPLAY_COUNTER",
-        true,
-        "What was sent again over the PCI bus since the driver was loaded.",
-        |gpu| gpu.sample.pcie_replays.map(|count| count as f64),
-    ),
+    ("DCGM_FI_DEV_PCIE_REPLAY_COUNTER", true, "PCIe replays since the driver was loaded.", |gpu| {
+        gpu.sample.pcie_replays.map(|count| count as f64)
+    }),
     (
         "DCGM_FI_DEV_UNCORRECTABLE_REMAPPED_ROWS",
         true,
-        "Rows of memory that were replaced for errors that can't be corrected.",
+        "Memory rows remapped because of uncorrectable errors.",
         |gpu| gpu.sample.rows_remapped_uncorrected.map(f64::from),
     ),
     (
         "DCGM_FI_DEV_CORRECTABLE_REMAPPED_ROWS",
         true,
-        "Rows of memory that were replaced for errors that were corrected.",
+        "Memory rows remapped because of correctable errors.",
         |gpu| {
             let (all, bad) = gpu.sample.rows_remapped.zip(gpu.sample.rows_remapped_uncorrected)?;
             Some(f64::from(all.saturating_sub(bad)))
         },
     ),
-    (
-        "DCGM_FI_DEV_ROW_REMAP_FAILURE",
-        false,
-        "1 if a bad row of memory could not be replaced.",
-        |gpu| gpu.sample.remap_failed.map(|failed| f64::from(u8::from(failed))),
-    ),
+    ("DCGM_FI_DEV_ROW_REMAP_FAILURE", false, "1 if remapping a memory row failed.", |gpu| {
+        gpu.sample.remap_failed.map(|failed| f64::from(u8::from(failed)))
+    }),
     (
         "DCGM_FI_DEV_ROW_REMAP_PENDING",
         false,
-        "1 if a bad row of memory is replaced with the next reset.",
+        "1 if a memory row will be remapped at the next reset.",
         |gpu| gpu.sample.remap_pending.map(|pending| f64::from(u8::from(pending))),
     ),
 ];

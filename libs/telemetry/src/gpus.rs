@@ -43,7 +43,7 @@ type LabelledGpuValue = (&'static [(&'static str, &'static str)], GpuValueFn);
 const FAMILIES: [(&str, &str, &[LabelledGpuValue]); 14] = [
     (
         "runyard_gpu_utilization_ratio",
-        "The part of the time in which a kernel ran, from 0 to 1.",
+        "GPU utilization: fraction of time in which a kernel was running, from 0 to 1.",
         &[(&[], |own| own.sample.utilization_ratio)],
     ),
     (
@@ -51,20 +51,20 @@ const FAMILIES: [(&str, &str, &[LabelledGpuValue]); 14] = [
         "Device memory in use.",
         &[(&[], |own| count(own.sample.memory_used_bytes))],
     ),
-    ("runyard_gpu_memory_total_bytes", "Device memory.", &[(&[], |own| count(own.memory_bytes()))]),
     (
-        "runyard_gpu_power_watts",
-        "Electric power drawn now.",
-        &[(&[], |own| own.sample.power_watts)],
+        "runyard_gpu_memory_total_bytes",
+        "Total device memory.",
+        &[(&[], |own| count(own.memory_bytes()))],
     ),
+    ("runyard_gpu_power_watts", "Power draw.", &[(&[], |own| own.sample.power_watts)]),
     (
         "runyard_gpu_power_limit_watts",
-        "Electric power that a device may draw.",
+        "Power limit of the device.",
         &[(&[], |own| own.sample.power_limit_watts)],
     ),
     (
         "runyard_gpu_energy_joules_total",
-        "Energy since the driver was loaded.",
+        "Energy consumed since the driver was loaded.",
         &[(&[], |own| own.sample.energy_joules)],
     ),
     (
@@ -77,7 +77,7 @@ const FAMILIES: [(&str, &str, &[LabelledGpuValue]); 14] = [
     ),
     (
         "runyard_gpu_clock_hertz",
-        "Clocks, of the processors and of the memory.",
+        "SM and memory clock frequencies.",
         &[
             (&[("domain", "sm")], |own| own.sample.sm_clock_mhz.map(|mhz| f64::from(mhz) * 1e6)),
             (&[("domain", "memory")], |own| {
@@ -87,7 +87,7 @@ const FAMILIES: [(&str, &str, &[LabelledGpuValue]); 14] = [
     ),
     (
         "runyard_gpu_ecc_errors_total",
-        "Memory errors since the driver was loaded (`volatile`), or ever (`aggregate`).",
+        "ECC errors since the driver was loaded (`volatile`) or over the device's lifetime (`aggregate`).",
         &[
             (&[("type", "corrected"), ("scope", "volatile")], |own| {
                 count(own.sample.ecc_corrected)
@@ -105,7 +105,7 @@ const FAMILIES: [(&str, &str, &[LabelledGpuValue]); 14] = [
     ),
     (
         "runyard_gpu_pcie_bytes_total",
-        "Bytes over the PCI bus since the driver was loaded.",
+        "Bytes transferred over PCIe since the driver was loaded.",
         &[
             (&[("direction", "sent")], |own| count(own.sample.pcie_sent_bytes)),
             (&[("direction", "received")], |own| count(own.sample.pcie_received_bytes)),
@@ -113,7 +113,7 @@ const FAMILIES: [(&str, &str, &[LabelledGpuValue]); 14] = [
     ),
     (
         "runyard_gpu_nvlink_bytes_total",
-        "Bytes over all NVLinks since the driver was loaded.",
+        "Bytes transferred over all NVLinks since the driver was loaded.",
         &[
             (&[("direction", "sent")], |own| count(own.sample.nvlink_sent_bytes)),
             (&[("direction", "received")], |own| count(own.sample.nvlink_received_bytes)),
@@ -121,17 +121,17 @@ const FAMILIES: [(&str, &str, &[LabelledGpuValue]); 14] = [
     ),
     (
         "runyard_gpu_nvlink_errors_total",
-        "Wrong checksums on NVLinks, repeated transfers, and links that had to begin anew.",
+        "NVLink CRC errors, replays and link recoveries.",
         &[(&[], |own| count(own.sample.nvlink_errors))],
     ),
     (
         "runyard_gpu_check_passed",
-        "1 if the last check between jobs went well, 0 if not.",
+        "1 if the last health check between jobs passed, 0 otherwise.",
         &[(&[], |own| own.device.check.as_ref()?.passed.map(|passed| f64::from(u8::from(passed))))],
     ),
     (
         "runyard_gpu_copied_bytes_per_second",
-        "What a device copied from the host's memory at that check.",
+        "Host-to-device copy bandwidth measured by the last health check.",
         &[(&[], |own| count(own.device.check.as_ref()?.copied_bytes_per_second))],
     ),
 ];
@@ -143,7 +143,7 @@ fn count(value: Option<u64>) -> Option<f64> {
 /// Writes the GPU metric families for the devices in `seen`.
 pub fn gpus(seen: &[GpuMetrics], all: &mut PrometheusEncoder) {
     let word = |is_so: bool| if is_so { "true" } else { "false" };
-    let mut info = all.gauge("runyard_gpu_info", "What a device is.");
+    let mut info = all.gauge("runyard_gpu_info", "Identifying information about the device.");
     for own in seen {
         let device = &own.device;
         let labels: [(&str, &str); 5] = [
@@ -169,14 +169,14 @@ pub fn gpus(seen: &[GpuMetrics], all: &mut PrometheusEncoder) {
         }
     }
     let mut family =
-        all.gauge("runyard_gpu_throttle_active", "1 while clocks are held down, by reason.");
+        all.gauge("runyard_gpu_throttle_active", "1 while clocks are throttled, by reason.");
     for own in seen {
         let slowed = own.sample.slowed.as_deref().unwrap_or_default();
         for reason in slowed.split(", ").filter(|reason| !reason.is_empty()) {
             family.sample(&own.labels(&[("reason", reason)]), 1.0);
         }
     }
-    let help = "Errors that the driver told of since the device's agent began, by NVIDIA's number.";
+    let help = "XID errors reported by the driver since the device's agent started, by XID code.";
     let mut family = all.counter("runyard_gpu_xid_errors_total", help);
     // Skip MIG instances, whose XID errors are those of the whole device.
     for own in seen.iter().filter(|own| own.device.slice_of.is_empty()) {

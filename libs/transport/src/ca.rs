@@ -41,31 +41,31 @@ const REQUEST_BYTES_MAX: usize = 8 << 10;
 #[derive(Debug, thiserror::Error)]
 pub enum CaError {
     /// The stored CA cannot be used.
-    #[error("the CA's certificate or key cannot be used")]
+    #[error("the CA certificate or key is unusable")]
     Unusable(#[source] rcgen::Error),
     /// The stored key does not match the stored certificate.
-    #[error("the CA's key is not that of its certificate")]
+    #[error("the CA key does not match the CA certificate")]
     KeyMismatch,
     /// The public key in the CA certificate cannot be read.
-    #[error("the CA's certificate cannot be read")]
+    #[error("cannot parse the CA certificate")]
     Pin(#[from] PinError),
     /// The stored certificates are not valid PEM.
-    #[error("the CA's certificate cannot be read")]
+    #[error("cannot parse the CA certificate")]
     Pem(#[from] PemError),
     /// A name is not valid in a certificate.
     #[error("`{0}` is neither a host name nor an IP address")]
     Name(String),
     /// The signing request is not valid PKCS #10, or is too large.
-    #[error("the signing request cannot be read ({bytes} bytes)")]
+    #[error("the certificate signing request is invalid or too large ({bytes} bytes)")]
     Request { bytes: usize },
     /// The signing request does not prove possession of its key.
-    #[error("the signing request is not signed by the key in it")]
+    #[error("the certificate signing request is not signed by its own key")]
     NotPossessed,
     /// The signing request's key is not ECDSA P-256.
-    #[error("the signing request's key is not ECDSA P-256")]
+    #[error("the certificate signing request must use an ECDSA P-256 key")]
     KeyKind,
     /// Signing failed.
-    #[error("cannot sign the certificate of `{subject}`")]
+    #[error("failed to sign the certificate for `{subject}`")]
     Sign {
         subject: String,
         #[source]

@@ -15,37 +15,37 @@ use crate::{PemError, SecretFileError, read_secret, trusted_cas_from_pem, write_
 #[derive(Debug, thiserror::Error)]
 pub enum ContextError {
     /// The context does not exist.
-    #[error("there is no context `{name}` in `{}`; `runyard login` makes one", folder.display())]
+    #[error("context `{name}` not found in `{}`; run `runyard login` to create it", folder.display())]
     Unknown { name: Name, folder: PathBuf },
     /// The configuration directory cannot be determined.
-    #[error("neither XDG_CONFIG_HOME nor HOME is set, so there is no folder for contexts")]
+    #[error("cannot locate the contexts directory: neither XDG_CONFIG_HOME nor HOME is set")]
     NoHome,
     /// The file could not be read or written, or its permissions are too open.
     #[error(transparent)]
     File(#[from] SecretFileError),
     /// The file is not a valid context file.
-    #[error("`{path}` is not a context file; run `runyard login` again")]
+    #[error("`{path}` is not a valid context file; run `runyard login` again")]
     Malformed {
         path: String,
         #[source]
         source: toml::de::Error,
     },
     /// The CA certificate in the file is invalid.
-    #[error("`{path}` holds a damaged CA; run `runyard login` again")]
+    #[error("`{path}` contains an invalid CA certificate; run `runyard login` again")]
     Ca {
         path: String,
         #[source]
         source: PemError,
     },
     /// The token in the file is invalid.
-    #[error("`{path}` holds a damaged token; run `runyard login` again")]
+    #[error("`{path}` contains an invalid token; run `runyard login` again")]
     Token {
         path: String,
         #[source]
         source: TokenError,
     },
     /// The stored name of the current context is invalid.
-    #[error("the current context has no valid name; run `runyard context use NAME`")]
+    #[error("the name of the current context is invalid; run `runyard context use NAME`")]
     Current(#[source] IdError),
 }
 
@@ -106,7 +106,7 @@ impl CredentialsFile {
             ca: self.ca.iter().map(crate::certificate_to_pem).collect(),
             token: self.token.as_ref().map(UserToken::expose),
         };
-        let text = toml::to_string(&stored).expect("strings and lists have a TOML form");
+        let text = toml::to_string(&stored).expect("strings and lists serialize to TOML");
         Ok(write_secret(path, &text)?)
     }
 }

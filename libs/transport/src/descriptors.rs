@@ -21,7 +21,7 @@ pub fn raise_descriptor_limit() -> u64 {
         if wanted > soft
             && let Err(error) = setrlimit(Resource::RLIMIT_NOFILE, wanted, hard)
         {
-            tracing::warn!(%error, soft, wanted, "the limit of descriptors cannot be raised");
+            tracing::warn!(%error, soft, wanted, "failed to raise the file descriptor limit");
         }
     }
     descriptor_limit()

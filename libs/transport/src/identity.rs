@@ -21,29 +21,29 @@ pub enum IdentityError {
     #[error(transparent)]
     File(#[from] SecretFileError),
     /// The identity file is corrupt.
-    #[error("the identity in `{path}` is unusable; remove it and join again with a fresh token")]
+    #[error("the identity in `{path}` is corrupt; remove it and join again with a new token")]
     Damaged {
         path: String,
         #[source]
         source: PemError,
     },
     /// The certificate has no valid role.
-    #[error("the certificate is not an agent's")]
+    #[error("the certificate is not an agent certificate")]
     Role(#[from] CertRoleError),
     /// The certificate belongs to a peer, not an agent.
     #[error("the certificate is for `{0}`, not for an agent")]
     NotAnAgent(CertRole),
     /// The certificate was issued for a different key.
-    #[error("the certificate does not fit the key that it was asked for with")]
+    #[error("the certificate does not match the key in the signing request")]
     OtherKey,
     /// A CA certificate cannot be parsed.
-    #[error("the certificate of the group's authority cannot be read")]
+    #[error("cannot parse the cluster's CA certificate")]
     Authority(#[from] PinError),
     /// The renewed certificate is for a different node.
     #[error("the renewed certificate is for node {found}, not for {wanted}")]
     OtherNode { found: NodeName, wanted: NodeName },
     /// A key could not be generated or used.
-    #[error("cannot make a key or a signing request")]
+    #[error("failed to generate a key or certificate signing request")]
     Key(#[source] rcgen::Error),
 }
 

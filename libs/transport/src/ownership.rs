@@ -19,16 +19,17 @@ pub fn explain_denied(path: &Path, error: io::Error) -> io::Error {
             let (owner, me) = (metadata.uid(), nix::unistd::geteuid().as_raw());
             let mode = metadata.mode() & 0o7777;
             let remedy = if owner == me {
-                format!("`chmod -R u+rwX {shown}` lets it in")
+                format!("run `chmod -R u+rwX {shown}`")
             } else {
                 format!("run it as uid {owner}, or `chown -R {me} {shown}`")
             };
             format!(
-                "`{shown}` belongs to uid {owner} with mode {mode:04o}, and this process is uid {me}: {remedy}"
+                "`{shown}` is owned by uid {owner} with mode {mode:04o}, but this process runs as uid {me}: \
+                 {remedy}"
             )
         }
         ErrorKind::ReadOnlyFilesystem => {
-            format!("`{shown}` is on a file system that is mounted read-only; name another folder")
+            format!("`{shown}` is on a read-only file system; choose another directory")
         }
         _ => return error,
     };

@@ -8,10 +8,10 @@ use x509_parser::prelude::{FromDer as _, X509Certificate};
 #[derive(Debug, thiserror::Error)]
 pub enum PemError {
     /// A section is malformed.
-    #[error("the PEM text is damaged")]
+    #[error("the PEM data is malformed")]
     Damaged(#[source] rustls::pki_types::pem::Error),
     /// A required section is missing.
-    #[error("the PEM text has no section `{0}`")]
+    #[error("the PEM data has no `{0}` section")]
     Missing(&'static str),
 }
 

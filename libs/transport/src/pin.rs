@@ -16,10 +16,10 @@ pub struct CaPin([u8; 32]);
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 pub enum PinError {
     /// The text is not a valid pin.
-    #[error("a CA pin is 64 hexadecimal digits (a SHA-256), this has {length} characters")]
+    #[error("a CA pin must be 64 hexadecimal digits (a SHA-256 digest), got {length} characters")]
     Malformed { length: usize },
     /// The certificate cannot be parsed.
-    #[error("the certificate cannot be read")]
+    #[error("cannot parse the certificate")]
     Certificate(#[source] rustls::Error),
 }
 

@@ -70,7 +70,7 @@ impl RequestKey {
         let Some(value) = metadata.get(HEADER) else { return Ok(None) };
         let given = value.to_str().ok().and_then(Self::parse).ok_or_else(|| {
             Status::invalid_argument(format!(
-                "{HEADER} is not 64 hexadecimal digits; send 32 random bytes that are new for each call"
+                "{HEADER} must be 64 hexadecimal digits; generate 32 new random bytes for each request"
             ))
         })?;
         let mut own = blake3::Hasher::new_derive_key("runyard v1 key of a call");

@@ -174,7 +174,7 @@ where
         if Instant::now() + delay > end {
             return Err(status);
         }
-        tracing::debug!(attempt, code = ?status.code(), ?delay, "call failed; trying again");
+        tracing::debug!(attempt, code = ?status.code(), ?delay, "request failed; retrying");
         tokio::time::sleep(delay).await;
         attempt += 1;
     }
@@ -198,7 +198,7 @@ pub async fn deadline<T>(
     match tokio::time::timeout(limit, work).await {
         Ok(result) => result,
         Err(_) => Err(Status::deadline_exceeded(format!(
-            "{what} took longer than {} s",
+            "{what} timed out after {} s",
             limit.as_secs_f64()
         ))),
     }

@@ -20,10 +20,10 @@ pub enum CertRole {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CertRoleError {
     /// The certificate cannot be parsed.
-    #[error("the certificate cannot be read")]
+    #[error("cannot parse the certificate")]
     Unreadable,
     /// The certificate does not have exactly one URI name.
-    #[error("the certificate names {0} roles where one is due")]
+    #[error("the certificate has {0} roles, expected exactly one")]
     Count(usize),
     /// The URI is not a Runyard role.
     #[error("the certificate is for `{0}`, which is neither an agent nor a peer")]

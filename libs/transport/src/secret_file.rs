@@ -17,13 +17,14 @@ const SECRET_BYTES_MAX: u64 = 1 << 20;
 pub enum SecretFileError {
     /// The file's permissions are too open, so the secret may already be exposed.
     #[error(
-        "`{}` holds a secret but its mode is {mode:04o}, so others can read it; run `chmod 600 {}` and replace the secret if that matters",
+        "`{}` contains a secret but has mode {mode:04o}, so other users can read it; run `chmod 600 {}` and \
+         rotate the secret if it may have been exposed",
         path.display(),
         path.display()
     )]
     TooOpen { path: PathBuf, mode: u32 },
     /// The path is not a text file of at most 1 MiB.
-    #[error("`{}` is not a file of at most 1 MiB of text", path.display())]
+    #[error("`{}` must be a text file of at most 1 MiB", path.display())]
     NotText { path: PathBuf },
     /// An I/O error, whose message includes the path.
     #[error(transparent)]
@@ -87,7 +88,7 @@ fn make_private_folder(folder: &Path) -> io::Result<()> {
         let error = explain_denied(folder, error);
         io::Error::new(
             error.kind(),
-            format!("cannot make the folder `{}`: {error}", folder.display()),
+            format!("cannot create directory `{}`: {error}", folder.display()),
         )
     })
 }

@@ -28,7 +28,7 @@ pub(crate) fn prepare(stream: &TcpStream) -> io::Result<()> {
         if let Err(error) = answer {
             // Some sandbox kernels lack these options. Links are fast there, and HTTP/2 pings cover
             // most cases.
-            tracing::debug!(option, %error, "the kernel does without");
+            tracing::debug!(option, %error, "failed to set socket option; continuing without it");
         }
     }
     Ok(())

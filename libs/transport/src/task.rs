@@ -45,12 +45,14 @@ where
     let ended = AssertUnwindSafe(f).catch_unwind().map(move |ended| {
         match ended {
             Ok(Ok(())) => return,
-            Ok(Err(error)) => tracing::error!(task = name, %error, "vital task failed; stopping"),
+            Ok(Err(error)) => {
+                tracing::error!(task = name, %error, "essential task failed; exiting")
+            }
             Err(panic) => {
                 tracing::error!(
                     task = name,
                     panic = panic_text(&*panic),
-                    "vital task panicked; stopping"
+                    "essential task panicked; exiting"
                 );
             }
         }

@@ -19,10 +19,10 @@ const SECRET_BYTES: usize = 20;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
     /// The text is not a join token.
-    #[error("this is not a join token (`ry1.…`, as printed by `runyard token create agent`)")]
+    #[error("invalid join token (expected `ry1.…`, as printed by `runyard token create agent`)")]
     Join,
     /// The text is not a user token.
-    #[error("this is not a user token (`runyard_…`, as printed by `runyard token create`)")]
+    #[error("invalid user token (expected `runyard_…`, as printed by `runyard token create`)")]
     User,
 }
 

@@ -11,17 +11,17 @@ static DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptor
 #[derive(Debug, thiserror::Error)]
 pub enum JsonError {
     /// The message type is not a Runyard type.
-    #[error("there is no message type `{0}`")]
+    #[error("unknown message type `{0}`")]
     UnknownType(String),
     /// The message's bytes do not match its type.
-    #[error("cannot read a message of type `{name}`")]
+    #[error("failed to decode a message of type `{name}`")]
     Message {
         name: String,
         #[source]
         source: prost::DecodeError,
     },
     /// The JSON does not match the type.
-    #[error("cannot read JSON as a message of type `{name}`")]
+    #[error("failed to parse JSON as a message of type `{name}`")]
     Json {
         name: String,
         #[source]

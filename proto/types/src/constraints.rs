@@ -15,7 +15,7 @@ const NUMBERS_MAX: usize = 4;
 
 /// An invalid version, architecture, taint, label or price.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("`{shown}` is no {what}: write {wanted}")]
+#[error("`{shown}` is not a valid {what}: expected {wanted}")]
 pub struct ConstraintError {
     what: &'static str,
     wanted: &'static str,
@@ -57,7 +57,7 @@ impl FromStr for VersionNumber {
     type Err = ConstraintError;
 
     fn from_str(text: &str) -> Result<Self, ConstraintError> {
-        let error = || ConstraintError::new("version", "numbers with dots, such as 12.4", text);
+        let error = || ConstraintError::new("version", "dot-separated numbers, such as 12.4", text);
         let mut version = Self { numbers: [0; NUMBERS_MAX], given: 0 };
         for part in text.trim().split('.') {
             let is_number = part.bytes().all(|b| b.is_ascii_digit());
@@ -135,12 +135,8 @@ impl FromStr for VersionRange {
             (Some(min), Some(max)) => min.against(max).is_gt(),
             _ => false,
         };
-        let wanted = "the oldest that will do, such as 12.4, or both ends, such as 7.0..9.0";
-        if is_empty {
-            Err(ConstraintError::new("range of versions", wanted, text))
-        } else {
-            Ok(range)
-        }
+        let wanted = "a minimum version, such as 12.4, or a range, such as 7.0..9.0";
+        if is_empty { Err(ConstraintError::new("version range", wanted, text)) } else { Ok(range) }
     }
 }
 

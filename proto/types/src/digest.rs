@@ -11,7 +11,7 @@ pub struct Digest([u8; 32]);
 
 /// The input is not a valid digest.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("a digest is 64 hexadecimal digits (32 bytes)")]
+#[error("a digest must be 64 hexadecimal digits (32 bytes)")]
 pub struct DigestError;
 
 const NO_DIGIT: u8 = u8::MAX;

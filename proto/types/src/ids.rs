@@ -10,7 +10,8 @@ use serde::{Deserialize, Deserializer, Serialize};
 /// An invalid name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "`{shown}` is not a {what}: use 1 to 63 of a-z, 0-9, '.', '_' and '-', the first and last a letter or digit"
+    "`{shown}` is not a valid {what}: use 1 to 63 characters from a-z, 0-9, '.', '_' and '-', starting and \
+     ending with a letter or digit"
 )]
 pub struct IdError {
     what: &'static str,

@@ -38,7 +38,7 @@ enum TagOrDigest {
 
 /// An invalid image reference.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("`{shown}` names no image: {why}")]
+#[error("`{shown}` is not a valid image reference: {why}")]
 pub struct ImageError {
     /// The rejected text, escaped and truncated.
     shown: String,
@@ -121,7 +121,7 @@ fn parse(text: &str) -> Result<ImageRef, &'static str> {
 fn parse_digest(text: &str) -> Result<Digest, &'static str> {
     let hex = text.strip_prefix("sha256:").filter(|hex| !hex.contains(char::is_uppercase));
     let digest = hex.and_then(|hex| Digest::parse(hex).ok());
-    digest.ok_or("behind `@` stands `sha256:` with 64 hexadecimal digits")
+    digest.ok_or("`@` must be followed by `sha256:` and 64 hexadecimal digits")
 }
 
 fn parse_tag(tag: &str) -> Result<&str, &'static str> {
@@ -129,7 +129,7 @@ fn parse_tag(tag: &str) -> Result<&str, &'static str> {
     let good = tag.bytes().next().is_some_and(word)
         && tag.len() <= TAG_MAX
         && tag.bytes().all(|b| word(b) || b == b'.' || b == b'-');
-    good.then_some(tag).ok_or("a tag is 1 to 128 letters, digits, `_`, `.` and `-`")
+    good.then_some(tag).ok_or("a tag must be 1 to 128 letters, digits, `_`, `.` and `-`")
 }
 
 fn full_name(name: &str) -> Result<String, &'static str> {
@@ -141,15 +141,15 @@ fn full_name(name: &str) -> Result<String, &'static str> {
         None => (REGISTRY_DEFAULT, format!("{OFFICIAL}{name}")),
     };
     if !is_registry(registry) {
-        return Err("what stands before the first `/` is no registry");
+        return Err("the part before the first `/` is not a valid registry");
     }
     if !path.split('/').all(is_part) {
         return Err(
-            "a name is lower-case letters and digits, with `/`, or single `.`, `_` and `-` between them",
+            "a name must consist of lowercase letters and digits, separated by `/` or a single `.`, `_` or `-`",
         );
     }
     let full = format!("{registry}/{path}");
-    if full.len() > NAME_MAX { Err("it is longer than 255 characters") } else { Ok(full) }
+    if full.len() > NAME_MAX { Err("the name is longer than 255 characters") } else { Ok(full) }
 }
 
 /// Returns whether `text` is a host name or address with an optional port.

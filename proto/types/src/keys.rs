@@ -11,7 +11,7 @@ use crate::{DeploymentName, IdError, PipelineName, ProjectName, StageName};
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum KeyError {
     /// The text does not have the key's format.
-    #[error("`{text}` is not a {what}; it looks like `{example}`")]
+    #[error("`{text}` is not a valid {what}; expected a value such as `{example}`")]
     Malformed { text: String, what: &'static str, example: &'static str },
     /// A part of the key is not a valid name.
     #[error(transparent)]

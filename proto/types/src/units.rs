@@ -8,13 +8,13 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum UnitError {
     /// The text is not a number with a known unit.
-    #[error("`{text}` is not {what}; write it like {example}")]
+    #[error("`{text}` is not {what}; expected a value such as {example}")]
     Malformed { text: String, what: &'static str, example: &'static str },
     /// The value is too large for the type.
     #[error("`{text}` is too large for {what}")]
     TooLarge { text: String, what: &'static str },
     /// The value is more precise than the unit can represent.
-    #[error("`{text}` is finer than a thousandth; {what} is counted in thousandths")]
+    #[error("`{text}` is too precise: {what} can have at most three decimal places")]
     TooFine { text: String, what: &'static str },
 }
 

@@ -18,7 +18,7 @@ pub(crate) fn largest_disk_users(ctx: &CacheContext) -> String {
     let workers = ctx.registry.directories(&ctx.paths).into_iter();
     let mut sizes: Vec<(String, u64)> =
         workers.map(|(worker, folders)| (worker, size(folders))).collect();
-    sizes.push(("the cache of code and inputs".into(), ctx.stores.files.bytes()));
+    sizes.push(("the code and input cache".into(), ctx.stores.files.bytes()));
     let own = file_system_device(&ctx.paths.root);
     let environments = ctx.stores.environments.folder();
     if file_system_device(environments) == own {
@@ -30,14 +30,14 @@ pub(crate) fn largest_disk_users(ctx: &CacheContext) -> String {
         // Layers shared by several images count for each. The figure is only a hint for pruning.
         let (images, _) = ctx.stores.images.all(&engine);
         let bytes = images.iter().map(|image| image.bytes).sum();
-        sizes.push(("container images of stages".into(), bytes));
+        sizes.push(("stage container images".into(), bytes));
     }
     in_words(sizes, used_bytes(&ctx.paths.root).unwrap_or(0))
 }
 
 fn in_words(mut sizes: Vec<(String, u64)>, used: u64) -> String {
     let ours: u64 = sizes.iter().map(|(_, bytes)| bytes).sum();
-    sizes.push(("files that are not Runyard's".into(), used.saturating_sub(ours)));
+    sizes.push(("non-Runyard files".into(), used.saturating_sub(ours)));
     sizes.retain(|(_, bytes)| *bytes > 0);
     sizes.sort_by(|a, b| (b.1, &a.0).cmp(&(a.1, &b.0)));
     sizes.truncate(LISTED_MAX);

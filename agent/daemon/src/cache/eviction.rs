@@ -33,9 +33,11 @@ impl EvictionCandidate {
             },
         };
         match removed {
-            Ok(true) => tracing::info!(what = ?self, "removed: nobody has used it lately"),
+            Ok(true) => tracing::info!(what = ?self, "evicted unused cache entry"),
             Ok(false) => {}
-            Err(error) => tracing::warn!(what = ?self, error, "stays, and others go for it"),
+            Err(error) => {
+                tracing::warn!(what = ?self, error, "failed to evict cache entry; trying the next one")
+            }
         }
     }
 }
@@ -47,10 +49,7 @@ pub(crate) fn enforce_limits(ctx: &CacheContext) {
         let before = clock::utc_ms().saturating_sub(age);
         let (_, bytes) = ctx.stores.files.prune(before, 0, false);
         if bytes > 0 {
-            tracing::info!(
-                bytes,
-                "files of code and inputs that were not used lately were removed"
-            );
+            tracing::info!(bytes, "evicted unused code and input files");
         }
         let old = idle(ctx, |_| true).into_iter().take_while(|(used_ms, _)| *used_ms < before);
         old.for_each(|(_, one)| one.remove(&ctx.stores));
@@ -61,7 +60,7 @@ pub(crate) fn enforce_limits(ctx: &CacheContext) {
             environments = evicted.keys.len(),
             freed_bytes = evicted.freed_bytes,
             left_bytes = evicted.left_bytes,
-            "Python environments that were not used lately were removed"
+            "evicted unused Python environments"
         );
     }
 }

@@ -29,7 +29,7 @@ pub(crate) async fn handle_cache_request(
     let report = CacheReport { ticket: request.ticket, found, refused };
     let mut client = AgentClient::new(channels.unary());
     if let Err(status) = client.cached(report).await {
-        tracing::debug!(%status, "nobody took what this node keeps");
+        tracing::debug!(%status, "failed to send cache report");
     }
 }
 
@@ -74,7 +74,7 @@ fn files(ctx: &CacheContext, rule: PruneRule) -> CacheItem {
         used_ms: usage.used_ms,
         held_by: match usage.held_bytes {
             0 => String::new(),
-            _ => format!("{held} by workers that are being prepared"),
+            _ => format!("{held} by workers being prepared"),
         },
         pruned_bytes,
         ..CacheItem::default()
@@ -87,7 +87,7 @@ fn environments(ctx: &CacheContext, rule: PruneRule) -> Vec<CacheItem> {
         kind: "environment".to_owned(),
         held_by: match users.get(&one.key) {
             Some(workers) => workers.join(", "),
-            None if one.in_use => "another agent of this host, or its building".to_owned(),
+            None if one.in_use => "another agent on this host, or a build".to_owned(),
             None => String::new(),
         },
         name: one.key,
@@ -111,7 +111,7 @@ fn images(ctx: &CacheContext, rule: PruneRule) -> Vec<CacheItem> {
         let held_by = match users.get(&name) {
             Some(workers) => workers.join(", "),
             None if answers => String::new(),
-            None => format!("{}, which does not answer", engine.name()),
+            None => format!("{} (not responding)", engine.name()),
         };
         let kind = "image".to_owned();
         CacheItem { kind, name, bytes, count: 1, used_ms, held_by, ..CacheItem::default() }

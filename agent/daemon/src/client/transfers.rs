@@ -110,7 +110,7 @@ impl TransferPool {
         match moved.await {
             Ok(done) => done,
             Err(error) => {
-                tracing::error!(%error, "a transfer ended badly");
+                tracing::error!(%error, "transfer task failed");
                 Err(TransferInterrupted::TaskFailed(error.to_string()))
             }
         }

@@ -63,7 +63,7 @@ pub(crate) async fn handle_digest_request(
             Ok(_) => return,
             Err(status) => {
                 // The next leader repeats the request.
-                tracing::debug!(%status, "nobody took which image a name means");
+                tracing::debug!(%status, "failed to report image digest");
                 return;
             }
         }

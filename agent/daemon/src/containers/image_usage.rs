@@ -95,7 +95,7 @@ impl ImageTracker {
                     continue;
                 }
                 Some(Err(error)) => {
-                    tracing::warn!(error = chain(&error), "an image can't be looked at");
+                    tracing::warn!(error = chain(&error), "failed to inspect image");
                     // A quick error concerns only this image; a timeout means that the engine
                     // hangs.
                     answers = begun.elapsed() < IMAGE_SIZE_TIMEOUT;
@@ -110,9 +110,9 @@ impl ImageTracker {
     }
 
     fn keep(&self, used: &BTreeMap<ImageRef, u64>) {
-        let text = serde_json::to_vec(used).expect("names and numbers are JSON");
+        let text = serde_json::to_vec(used).expect("strings and numbers serialize to JSON");
         if let Err(error) = replace(&self.file, &text) {
-            tracing::warn!(%error, "which images stages have used is not noted");
+            tracing::warn!(%error, "failed to save image usage");
         }
     }
 }

@@ -67,7 +67,7 @@ impl ContainerManager {
         let (tell, found) = mpsc::channel();
         // The receiver may have been dropped.
         std::thread::spawn(move || drop(tell.send(ContainerEngine::find())));
-        let why = "it has not answered yet".to_owned();
+        let why = "no response yet".to_owned();
         Self::of(
             Err(EngineUnavailable::Broken { program: "podman or docker".to_owned(), why }),
             Some(found),
@@ -89,7 +89,7 @@ impl ContainerManager {
             found if *found == *self.engine.borrow() => {}
             Ok(engine) => tracing::info!(engine = engine.describe(), "containers"),
             Err(EngineUnavailable::Absent) => {}
-            Err(error) => tracing::warn!(%error, "no containers"),
+            Err(error) => tracing::warn!(%error, "container engine unavailable"),
         }
         self.engine.send_if_modified(|known| {
             *known = found;
@@ -117,7 +117,9 @@ impl ContainerManager {
 
     pub(crate) fn engine(&self) -> Result<ContainerEngine, WorkerFailure> {
         let engine = self.engine.borrow().clone();
-        engine.map_err(|error| WorkerFailure::error(format!("no containers here: {error}")))
+        engine.map_err(|error| {
+            WorkerFailure::error(format!("containers are unavailable on this node: {error}"))
+        })
     }
 
     /// Like `engine`, but first waits for the startup probe, which an agent that adopted workers
@@ -150,7 +152,7 @@ impl ContainerManager {
             Err(error @ EngineUnavailable::Broken { .. }) => HostCheck::warn(
                 NAME,
                 error.to_string(),
-                "see that `podman info` works as the agent's user, where stages have `image:`",
+                "if stages use `image:`, check that `podman info` works as the agent's user",
             ),
         }
     }
@@ -164,9 +166,9 @@ fn check_engine(engine: &ContainerEngine, has_gpus: bool, cdi_folders: &[&str]) 
         engine.vulnerable_runtimes().iter().map(VulnerableRuntime::remedy).collect();
     if has_gpus && !cdi::has_gpu_cdi_spec(cdi_folders) {
         let (kind, folders) = (cdi::GPU_KIND, cdi_folders.join(" or "));
-        found.push_str(&format!("; without GPUs: no CDI specification of {kind} is in {folders}"));
+        found.push_str(&format!("; no GPU support: no CDI specification for {kind} in {folders}"));
         let generate = "nvidia-ctk cdi generate --output=/etc/cdi/nvidia.yaml";
-        remedies.push(format!("`{generate}` as root, where stages with `image:` have GPUs"));
+        remedies.push(format!("if stages with `image:` use GPUs, run `{generate}` as root"));
     }
     match remedies.is_empty() {
         true => HostCheck::ok(NAME, found),

@@ -55,9 +55,8 @@ impl ContainerManager {
         let mut is_here = match place.clone().try_lock_owned() {
             Ok(free) => free,
             Err(_) => {
-                requester.report_progress(format!(
-                    "waits for the image {image}, which another stage gets"
-                ));
+                requester
+                    .report_progress(format!("waiting for another stage to pull image {image}"));
                 place.lock_owned().await
             }
         };
@@ -97,7 +96,7 @@ impl ContainerManager {
             let program = engine.program_of(&image).map_err(|error| fault(&error))?;
             match program.argv.is_empty() {
                 true => Err(WorkerFailure::failure(format!(
-                    "the image {image} has no command of its own; say by `run:` how its server starts"
+                    "image {image} has no default command; set `run:` to the command that starts the server"
                 ))),
                 false => Ok(program),
             }
@@ -112,12 +111,12 @@ fn pull(
     image: &ImageRef,
 ) -> Result<(), WorkerFailure> {
     let mut told: Option<Instant> = None;
-    requester.report_progress(format!("getting the image {image}"));
+    requester.report_progress(format!("pulling image {image}"));
     let pulled = engine.pull(image, |line| {
         if !line.trim().is_empty() && told.is_none_or(|at| at.elapsed() >= PROGRESS_INTERVAL) {
             told = Some(Instant::now());
             let line: String = line.chars().take(200).collect();
-            requester.report_progress(format!("getting the image {image}: {line}"));
+            requester.report_progress(format!("pulling image {image}: {line}"));
         }
         match requester.cancel.is_cancelled() {
             true => ControlFlow::Break(()),

@@ -33,7 +33,7 @@ pub(crate) fn measure(dir: &Path) -> Result<Option<DiskThroughput>, String> {
     match done {
         Ok(speed) => Ok(Some(speed)),
         Err(error) if error.kind() == std::io::ErrorKind::StorageFull => Ok(None),
-        Err(error) => Err(format!("the disk of {} fails: {error}", dir.display())),
+        Err(error) => Err(format!("disk test failed in {}: {error}", dir.display())),
     }
 }
 
@@ -52,7 +52,7 @@ fn measure_disk_throughput(path: &Path) -> std::io::Result<DiskThroughput> {
     std::fs::File::open(path)?.read_to_end(&mut read)?;
     let took = begun.elapsed();
     if read != written {
-        return Err(std::io::Error::other("what was written came back changed"));
+        return Err(std::io::Error::other("the data read back differs from the data written"));
     }
     let per_second = |time: Duration| (BYTES as f64 / time.as_secs_f64().max(1e-6)) as u64;
     Ok(DiskThroughput { written: per_second(wrote), read: per_second(took) })
@@ -61,13 +61,13 @@ fn measure_disk_throughput(path: &Path) -> std::io::Result<DiskThroughput> {
 /// Measures the disk that holds `dir` and formats the result as a host check.
 pub(super) fn check(dir: &Path) -> HostCheck {
     match measure(dir) {
-        Ok(None) => HostCheck::warn(NAME, "there is no room to measure it", "make room there"),
+        Ok(None) => {
+            HostCheck::warn(NAME, "not enough free disk space to measure", "free up disk space")
+        }
         Ok(Some(speed)) => judge(&speed),
-        Err(why) => HostCheck::fail(
-            NAME,
-            why,
-            "`dmesg` tells more; have it replaced before it takes results along",
-        ),
+        Err(why) => {
+            HostCheck::fail(NAME, why, "check `dmesg`; replace the disk before results are lost")
+        }
     }
 }
 
@@ -78,7 +78,7 @@ fn judge(speed: &DiskThroughput) -> HostCheck {
         true => HostCheck::warn(
             NAME,
             found,
-            "every start and result waits for it; who else uses it, and is it about to fail?",
+            "a slow disk delays every start and result; check for other load or a failing disk",
         ),
         false => HostCheck::ok(NAME, found),
     }

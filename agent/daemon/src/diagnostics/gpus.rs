@@ -32,7 +32,7 @@ pub(super) fn check(devices: &DeviceManager, beside_agent: bool) -> HostCheck {
         })
         .collect();
     if !faulty.is_empty() {
-        let remedy = "it is not offered until it is well; `dmesg | grep -i xid` tells more";
+        let remedy = "unhealthy GPUs are not offered until they recover; see `dmesg | grep -i xid`";
         return HostCheck::fail(NAME, faulty.join("; "), remedy);
     }
     let samples = if beside_agent { devices.samples() } else { Vec::new() };
@@ -44,7 +44,11 @@ pub(super) fn check(devices: &DeviceManager, beside_agent: bool) -> HostCheck {
     };
     let odd: Vec<String> = all.iter().filter(|device| !is_given(device)).filter_map(odd).collect();
     if !odd.is_empty() {
-        return HostCheck::warn(NAME, odd.join("; "), "docs/reference/health.md says what follows");
+        return HostCheck::warn(
+            NAME,
+            odd.join("; "),
+            "see docs/reference/health.md for the effects",
+        );
     }
     let simulated = all.iter().filter(|device| device.simulated).count();
     let whole = all.iter().filter(|device| device.slice_of.is_none()).count();
@@ -89,11 +93,11 @@ pub(super) fn self_test_summary(devices: &DeviceManager) -> Option<HostCheck> {
         return None;
     }
     if !odd.is_empty() {
-        let remedy = "docs/reference/health.md says what follows";
+        let remedy = "see docs/reference/health.md for the effects";
         return Some(HostCheck::warn(NAME, odd.join("; "), remedy));
     }
-    let copied = copied.map(|bytes| format!(", and copy {bytes}/s or more")).unwrap_or_default();
-    Some(HostCheck::ok(NAME, format!("{} compute right{copied}", known.len())))
+    let copied = copied.map(|bytes| format!(", copying at {bytes}/s or more")).unwrap_or_default();
+    Some(HostCheck::ok(NAME, format!("{} passed the self-test{copied}", known.len())))
 }
 
 /// Summarizes the GPU errors in the kernel log since boot. Returns `None` if the log is unreadable,
@@ -105,7 +109,7 @@ pub(super) fn past(devices: &DeviceManager) -> Option<HostCheck> {
 
 fn told(past: &[DeviceErrorCount]) -> HostCheck {
     const NAME: &str = "GPU errors";
-    const SINCE: &str = "since the host was started";
+    const SINCE: &str = "since boot";
     if past.is_empty() {
         return HostCheck::ok(NAME, format!("none {SINCE}"));
     }
@@ -117,9 +121,11 @@ fn told(past: &[DeviceErrorCount]) -> HostCheck {
     let gravest = past.iter().map(|past| past.sign.rule()).max_by_key(|rule| rule.action);
     match gravest.filter(|rule| rule.action > HealthAction::Warn) {
         // Only the agent knows whether the GPU has been reset since.
-        Some(rule) => {
-            HostCheck::warn(NAME, found, format!("if it was not reset since: {}", rule.remedy))
-        }
+        Some(rule) => HostCheck::warn(
+            NAME,
+            found,
+            format!("unless the GPU has been reset since: {}", rule.remedy),
+        ),
         None => HostCheck::ok(NAME, found),
     }
 }
@@ -152,20 +158,20 @@ fn odd(device: &DeviceInfo) -> Option<String> {
 
 /// Returns the failed check for a driver library that is installed but unusable.
 pub(super) fn unusable(error: &DevicesError) -> HostCheck {
-    let remedy = "`nvidia-smi` should work first; install or restart the driver";
+    let remedy = "install or reload the driver, and check that `nvidia-smi` works";
     HostCheck::fail(NAME, chain(error), remedy)
 }
 
 fn compare(offered: usize, simulated: usize, listed: Option<usize>) -> HostCheck {
     match (offered, listed) {
         (count, _) if simulated > 0 => HostCheck::ok(NAME, format!("{count}, simulated")),
-        (0, None | Some(0)) => HostCheck::ok(NAME, "none, and no NVIDIA driver"),
+        (0, None | Some(0)) => HostCheck::ok(NAME, "none (no NVIDIA driver)"),
         (count, Some(seen)) if seen != count => HostCheck::warn(
             NAME,
             format!("{count} offered, but `nvidia-smi -L` lists {seen}"),
-            "a device is offered as soon as the driver's library names it; `dmesg | grep NVRM` may say why it does not",
+            "a device is offered once the driver library lists it; check `dmesg | grep NVRM` for the cause",
         ),
-        (count, _) => HostCheck::ok(NAME, format!("{count}, all well")),
+        (count, _) => HostCheck::ok(NAME, format!("{count}, all healthy")),
     }
 }
 

@@ -49,15 +49,17 @@ pub async fn first_line(program: &str, arguments: &[&str]) -> Option<String> {
 /// Checks for the tools that stages with `python:` need.
 pub async fn python() -> HostCheck {
     if let Some(uv) = first_line("uv", &["--version"]).await {
-        return HostCheck::ok("python", format!("environments by {uv}"));
+        return HostCheck::ok("python", format!("environments built with {uv}"));
     }
     let script = "import sys, venv, ensurepip; print('python', sys.version.split()[0])";
     match first_line("python3", &["-c", script]).await {
-        Some(version) => HostCheck::ok("python", format!("environments by {version} with venv")),
+        Some(version) => {
+            HostCheck::ok("python", format!("environments built with {version} and venv"))
+        }
         None => HostCheck::warn(
             "python",
-            "neither uv nor python3 with venv and pip",
-            "install uv, or python3 with its venv module, where stages have `python:`",
+            "found neither uv nor python3 with venv and pip",
+            "if stages use `python:`, install uv, or python3 with the venv module",
         ),
     }
 }
@@ -67,9 +69,9 @@ pub fn open_files() -> HostCheck {
     const NAME: &str = "open files";
     match getrlimit(Resource::RLIMIT_NOFILE) {
         Ok((soft, _)) if soft < FILES_MIN => {
-            HostCheck::warn(NAME, format!("at most {soft}"), "raise it: `ulimit -n 4096`")
+            HostCheck::warn(NAME, format!("limit {soft}"), "raise the limit: `ulimit -n 4096`")
         }
-        Ok((soft, _)) => HostCheck::ok(NAME, format!("at most {soft}")),
+        Ok((soft, _)) => HostCheck::ok(NAME, format!("limit {soft}")),
         Err(error) => HostCheck::warn(NAME, error.to_string(), "the limit is unknown"),
     }
 }
@@ -81,14 +83,14 @@ pub(super) fn isolation_advice(
     setting: impl Fn(&str) -> Option<String>,
 ) -> String {
     if found.pid_namespace && found.missing.iter().any(|what| what.starts_with("cgroup ")) {
-        let group = "delegate a control group to the agent, as the units of `install.sh agent` do";
+        let group = "delegate a cgroup to the agent, as the units from `install.sh agent` do";
         return match found.root {
             true => group.to_owned(),
             false => format!("run the agent as root, or {group}"),
         };
     }
     if found.root {
-        return "start the container that the agent is in with `--privileged`".to_owned();
+        return "start the agent's container with `--privileged`".to_owned();
     }
     let is_closed = |(name, closed, _): &&(&str, &str, &str)| {
         !found.pid_namespace && setting(name).as_deref() == Some(*closed)
@@ -96,11 +98,12 @@ pub(super) fn isolation_advice(
     let closed = USER_NAMESPACES.iter().filter(is_closed);
     let open: Vec<String> = closed.map(|(name, _, open)| format!("{name}={open}")).collect();
     if open.is_empty() {
-        return "run the agent as root, and a container that it is in with `--privileged`".into();
+        return "run the agent as root, and start its container (if any) with `--privileged`"
+            .into();
     }
     format!(
-        "run the agent as root, or give users namespaces: `sudo sysctl -w {}`, and `{}` in a file of /etc/sysctl.d for the next \
-         start of the host; then start the agent again",
+        "run the agent as root, or enable user namespaces: run `sudo sysctl -w {}`, add `{}` to a file in \
+         /etc/sysctl.d to persist across reboots, then restart the agent",
         open.join(" "),
         open.join("`, `")
     )
@@ -116,15 +119,16 @@ pub(super) fn setting(name: &str) -> Option<String> {
 /// then report a healthy host as broken.
 pub(super) fn closed(dir: &Path) -> Option<HostCheck> {
     access(dir, AccessFlags::R_OK | AccessFlags::W_OK).err()?;
-    let found = format!("an agent works in {}, which is closed to you", dir.display());
-    Some(HostCheck::warn("host", found, "`sudo runyard doctor` looks at what its stages need"))
+    let found = format!("no permission to access the agent's state directory {}", dir.display());
+    Some(HostCheck::warn("host", found, "run `sudo runyard doctor` to check what stages need"))
 }
 
 /// Checks the free space in `dir`, which holds workspaces, caches and environments.
 pub(super) fn folder(dir: &Path) -> Option<HostCheck> {
     let free = free_bytes(dir)?;
     let found = format!("{} free in {}", ByteSize(free), dir.display());
-    let remedy = "make room there, or give the agent another --dir, or a smaller --cache";
+    let remedy =
+        "free up disk space, or start the agent with a different --dir or a smaller --cache";
     Some(match free {
         ..DISK_MIN => HostCheck::fail("disk", found, remedy),
         DISK_MIN..DISK_LOW => HostCheck::warn("disk", found, remedy),
@@ -143,9 +147,14 @@ pub(super) fn check_shared_memory() -> HostCheck {
         Ok(size) => HostCheck::warn(
             NAME,
             format!("only {} in /dev/shm", ByteSize(size)),
-            "data loaders need more: `mount -o remount,size=16G /dev/shm`, or --shm-size of a container",
+            "data loaders need more: run `mount -o remount,size=16G /dev/shm`, or set the container's \
+             --shm-size",
         ),
-        Err(error) => HostCheck::warn(NAME, format!("no /dev/shm: {error}"), "mount a tmpfs there"),
+        Err(error) => HostCheck::warn(
+            NAME,
+            format!("/dev/shm is unavailable: {error}"),
+            "mount a tmpfs at /dev/shm",
+        ),
     }
 }
 

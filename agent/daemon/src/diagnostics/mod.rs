@@ -112,7 +112,7 @@ pub(crate) async fn handle_check_request(ctx: &Arc<DiagnosticsContext>, request:
     let report = CheckReport { ticket: request.ticket, checks, now_ms, way: None };
     let mut client = AgentClient::new(ctx.client.channels.unary());
     if let Err(status) = client.checked(report).await {
-        tracing::debug!(%status, "nobody took what was found on this host");
+        tracing::debug!(%status, "failed to report host check results");
     }
 }
 
@@ -139,14 +139,14 @@ async fn blocking(
         Ok(Ok(checked)) => checked,
         Ok(Err(error)) => failed(name, &error),
         Err(_) => {
-            let found = format!("no answer within {} s", CHECK_TIMEOUT.as_secs());
-            HostCheck::fail(name, found, "look whether its driver or file server hangs")
+            let found = format!("timed out after {} s", CHECK_TIMEOUT.as_secs());
+            HostCheck::fail(name, found, "check for a hung driver or file server")
         }
     }
 }
 
 fn failed(name: &str, error: &tokio::task::JoinError) -> HostCheck {
-    HostCheck::fail(name, format!("the check itself failed: {error}"), "this is a bug of ours")
+    HostCheck::fail(name, format!("failed to run the check: {error}"), "this is a bug in Runyard")
 }
 
 /// Checks the isolation that stages get on this host by starting a no-op worker.
@@ -160,7 +160,7 @@ fn probe() -> HostCheck {
     let _ = fs_err::remove_dir_all(&scratch);
     match probed {
         Ok(found) => isolation(&found),
-        Err(why) => HostCheck::fail("isolation", why, "no stage can be started here"),
+        Err(why) => HostCheck::fail("isolation", why, "stages cannot start on this host"),
     }
 }
 
@@ -170,7 +170,7 @@ fn isolation(found: &Isolation) -> HostCheck {
         [] => HostCheck::ok("isolation", promise),
         missing => HostCheck::warn(
             "isolation",
-            format!("{promise}; without: {}", missing.join("; ")),
+            format!("{promise}; missing: {}", missing.join("; ")),
             host::isolation_advice(found, host::setting),
         ),
     }
@@ -189,8 +189,8 @@ async fn stage_users(names: Vec<String>) -> Option<HostCheck> {
             [] => HostCheck::ok(NAME, names.join(", ")),
             lost => HostCheck::fail(
                 NAME,
-                format!("this host has no user {}", lost.join(", ")),
-                "make him, or give the agent another --stage-user: it does not start again without",
+                format!("no such user on this host: {}", lost.join(", ")),
+                "create the user or change --stage-user; otherwise the agent cannot restart",
             ),
         }
     };
@@ -215,8 +215,8 @@ fn mounts(folders: &[PathBuf], users: &StageUsers) -> HostCheck {
     }
     HostCheck::fail(
         "mounts",
-        format!("cannot be read: {}", lost.join(", ")),
-        "mount them, or start the agent without their --mount",
+        format!("cannot read {}", lost.join(", ")),
+        "mount them, or remove their --mount flags from the agent",
     )
 }
 

@@ -27,9 +27,15 @@ pub(super) async fn check(channel: Channel) -> HostCheck {
     match measure(AgentClient::new(channel)).await {
         Ok(way) => judge(&way),
         Err(status) => {
-            let found =
-                format!("the way to the coordinator can't be measured: {}", status.message());
-            HostCheck::warn(NAME, found, "look again; is the coordinator older than this agent?")
+            let found = format!(
+                "failed to measure the connection to the coordinator: {}",
+                status.message()
+            );
+            HostCheck::warn(
+                NAME,
+                found,
+                "try again, and check whether the coordinator is older than this agent",
+            )
         }
     }
 }
@@ -72,7 +78,7 @@ async fn took(
 
 fn judge(way: &LinkMeasurement) -> HostCheck {
     let found = format!(
-        "the coordinator answers in {:.1} ms, takes {}/s and gives {}/s",
+        "coordinator latency {:.1} ms, upload {}/s, download {}/s",
         way.answer.as_secs_f64() * 1e3,
         ByteSize(way.there),
         ByteSize(way.back)
@@ -81,7 +87,7 @@ fn judge(way: &LinkMeasurement) -> HostCheck {
         true => HostCheck::warn(
             NAME,
             found,
-            "inputs and results take their time; look at the link, a proxy or a VPN on the way",
+            "inputs and results will transfer slowly; check the network link and any proxy or VPN",
         ),
         false => HostCheck::ok(NAME, found),
     }

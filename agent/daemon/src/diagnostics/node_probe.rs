@@ -52,7 +52,7 @@ async fn send_report(channels: &AgentChannels, ticket: &str, way: WayReport) {
         CheckReport { ticket: ticket.to_owned(), way: Some(way), ..CheckReport::default() };
     let mut client = AgentClient::new(channels.unary());
     if let Err(status) = client.checked(report).await {
-        tracing::debug!(%status, "nobody took what was found of the way to another node");
+        tracing::debug!(%status, "failed to report node-to-node probe result");
     }
 }
 
@@ -95,10 +95,10 @@ async fn probe(check: &WayCheck) -> WayReport {
             WayReport { bytes_per_second: measure(&mut stream).await, ..WayReport::default() }
         }
         Ok(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => {
-            failed("somebody else answers there".to_owned())
+            failed("a different service responded at that address".to_owned())
         }
         Ok(Err(error)) => failed(error.to_string()),
-        Err(_) => failed(format!("no answer within {} s", CONNECT_TIMEOUT.as_secs())),
+        Err(_) => failed(format!("timed out after {} s", CONNECT_TIMEOUT.as_secs())),
     }
 }
 

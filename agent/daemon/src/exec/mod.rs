@@ -67,7 +67,7 @@ pub(crate) async fn handle_exec_request(ctx: &Arc<ExecContext>, request: EnterRe
     match (begun, client.enter(ReceiverStream::new(receive)).await) {
         (Ok(inside), Ok(input)) => inside.serve(input.into_inner(), send).await,
         // The client has gone. Dropping the streams ends the command or connection.
-        (Ok(_), Err(status)) => tracing::info!(%status, "nobody waits inside of a worker"),
+        (Ok(_), Err(status)) => tracing::info!(%status, "failed to open exec stream to the client"),
         (Err(_), _) => {}
     }
 }
@@ -76,25 +76,25 @@ pub(crate) async fn handle_exec_request(ctx: &Arc<ExecContext>, request: EnterRe
 async fn begin(ctx: &Arc<ExecContext>, request: &EnterRequest) -> Result<ExecStreams, String> {
     let what = request.errand.as_ref().and_then(|errand| errand.what.clone());
     let Some(what) = what else {
-        return Err("the agent does not know what is asked for; upgrade it".to_owned());
+        return Err("the agent does not support this request; upgrade the agent".to_owned());
     };
     let job = find(&ctx.registry, request);
-    let job = job.ok_or_else(|| format!("nothing of {} is here any more", request.worker))?;
+    let job = job.ok_or_else(|| format!("worker {} is no longer on this node", request.worker))?;
     let (one, paths) = (job.clone(), ctx.paths.clone());
     let worker = blocking(move || {
         let shim = one.shim(&paths).map_err(|error| WorkerFailure::with_cause_chain(&error))?;
         let running =
             shim.filter(|worker| worker.state().is_ok_and(|now| now == WorkerDirState::Running));
-        let worker = running
-            .ok_or_else(|| WorkerFailure::failure(format!("{} does not run now", one.key)))?;
+        let worker =
+            running.ok_or_else(|| WorkerFailure::failure(format!("{} is not running", one.key)))?;
         // A worker that deliberately has no isolation is only the client of something isolated, so
         // entering it would give access to the bare host. Containers are the exception: they are
         // entered through the engine.
         let spec = worker.spec().map_err(|error| WorkerFailure::with_cause_chain(&error))?;
         match spec.isolation {
-            IsolationMode::None if one.spec().image.is_empty() => {
-                Err(WorkerFailure::failure(format!("{} has no room that can be entered", one.key)))
-            }
+            IsolationMode::None if one.spec().image.is_empty() => Err(WorkerFailure::failure(
+                format!("{} has no isolated environment to enter", one.key),
+            )),
             IsolationMode::None | IsolationMode::Auto | IsolationMode::User => {
                 Ok((worker, published(&spec.argv)))
             }
@@ -126,12 +126,12 @@ fn find(registry: &WorkerRegistry, request: &EnterRequest) -> Option<Arc<WorkerH
 /// a container with a `published` port, where only that port is reachable.
 async fn connect(port: u32, published: Option<PublishedPort>) -> Result<ExecStreams, String> {
     let number = u16::try_from(port).ok().filter(|port| *port > 0);
-    let number = match (number.ok_or_else(|| format!("{port} is no port"))?, published) {
+    let number = match (number.ok_or_else(|| format!("invalid port {port}"))?, published) {
         (number, None) => number,
         (number, Some(open)) if number == open.inside => open.outside,
         (_, Some(open)) => {
             return Err(format!(
-                "its container has a network of its own, of which only port {} is open to others",
+                "the container has its own network and publishes only port {}",
                 open.inside
             ));
         }
@@ -144,8 +144,12 @@ async fn connect(port: u32, published: Option<PublishedPort>) -> Result<ExecStre
     let connecting = TcpStream::connect(&addresses[..]);
     let stream = match tokio::time::timeout(CONNECT_TIMEOUT, connecting).await {
         Ok(Ok(stream)) => stream,
-        Ok(Err(error)) => return Err(format!("port {port} does not answer: {}", chain(&error))),
-        Err(_) => return Err(format!("port {port} did not answer within {CONNECT_TIMEOUT:?}")),
+        Ok(Err(error)) => {
+            return Err(format!("failed to connect to port {port}: {}", chain(&error)));
+        }
+        Err(_) => {
+            return Err(format!("timed out after {CONNECT_TIMEOUT:?} connecting to port {port}"));
+        }
     };
     // Send keystrokes without delay.
     let _ = stream.set_nodelay(true);

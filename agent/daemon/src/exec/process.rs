@@ -68,9 +68,9 @@ pub(super) fn command(
         env: &exec.env,
         has_terminal,
     };
-    let (command, visitors) = engine
-        .exec(&visit, client_environment())
-        .map_err(|error| format!("the command can't get its variables: {}", chain(&error)))?;
+    let (command, visitors) = engine.exec(&visit, client_environment()).map_err(|error| {
+        format!("failed to pass environment variables to the command: {}", chain(&error))
+    })?;
     Ok((command.into(), Some(visitors)))
 }
 
@@ -79,14 +79,14 @@ pub(super) fn start(
     (mut command, visitors): (Command, Option<ExecProcesses>),
     size: Option<&TerminalSize>,
 ) -> Result<ExecStreams, String> {
-    let failed = |error: std::io::Error| format!("the command can't be started: {error}");
+    let failed = |error: std::io::Error| format!("failed to start the command: {error}");
     let Some(size) = size else {
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.spawn().map_err(failed)?;
         let (Some(input), Some(stdout), Some(stderr)) =
             (child.stdin.take(), child.stdout.take(), child.stderr.take())
         else {
-            return Err("the command has no pipes".to_owned());
+            return Err("failed to open the command's standard streams".to_owned());
         };
         let outputs: Vec<OutputSource> = vec![
             (worker_output::Part::Stdout, Box::new(stdout)),
@@ -147,7 +147,7 @@ impl Drop for ExecProcess {
 fn aside(look: impl FnOnce() + Send + 'static) {
     let begun = std::thread::Builder::new().name("visitors".to_owned()).spawn(look);
     if let Err(error) = begun {
-        tracing::warn!(%error, "what a user has started in a container was not told of a signal");
+        tracing::warn!(%error, "failed to signal exec processes in container");
     }
 }
 

@@ -50,7 +50,7 @@ fn report_device_faults(devices: &DeviceManager, registry: &WorkerRegistry, outb
         let Some((WorkloadImpact::Stopped, words)) = devices.work(&key) else { continue };
         let is_news = |report: &runyard_proto::agent::WorkerReport| report.struck != words;
         if outbox.get(&key).as_ref().is_some_and(is_news) {
-            tracing::warn!(worker = %key, words, "a device fails a worker");
+            tracing::warn!(worker = %key, words, "worker hit by device fault");
             outbox.update_now(&key, |report| report.struck = words);
         }
     }

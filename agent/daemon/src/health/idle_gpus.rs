@@ -51,7 +51,7 @@ impl IdleDetector {
             }
             if idle.is_empty() != report.idle.is_empty() {
                 let words = words(&idle, &rule);
-                tracing::info!(worker = %key, idle = words, "what it makes of its devices changed");
+                tracing::info!(worker = %key, idle = words, "worker's GPU idle state changed");
                 outbox.update_now(&key, |report| report.idle = words);
             }
         }
@@ -82,8 +82,8 @@ fn words(idle: &[u32], rule: &IdleRule) -> String {
     let all: Vec<String> = idle.iter().map(ToString::to_string).collect();
     match all.as_slice() {
         [] => String::new(),
-        [one] => format!("GPU {one} worked for less than {percent}% of {after}"),
-        more => format!("GPUs {} worked for less than {percent}% of {after}", more.join(", ")),
+        [one] => format!("GPU {one} was busy for less than {percent}% of {after}"),
+        more => format!("GPUs {} were busy for less than {percent}% of {after}", more.join(", ")),
     }
 }
 

@@ -72,7 +72,7 @@ pub(crate) async fn serve(ctx: Arc<MetricsContext>, tasks: TaskSpawner, listener
                 });
             }
             Err(error) => {
-                tracing::warn!(%error, "cannot accept a connection for `/metrics`");
+                tracing::warn!(%error, "failed to accept `/metrics` connection");
                 tokio::time::sleep(ACCEPT_PAUSE).await;
             }
         }
@@ -95,15 +95,15 @@ async fn metrics(
     let mut all = PrometheusEncoder::default();
     all.gauge("runyard_build_info", "The version of this agent.")
         .sample(&[("version", env!("CARGO_PKG_VERSION"))], 1.0);
-    all.gauge("runyard_agent_connected", "Whether a coordinator hears this agent.")
+    all.gauge("runyard_agent_connected", "Whether this agent is connected to a coordinator.")
         .sample(&[], f64::from(u8::from(*ctx.connected.borrow())));
     let phases = ctx.outbox.phases();
-    let mut family = all.gauge("runyard_agent_workers", "Workers on this node, by their phase.");
+    let mut family = all.gauge("runyard_agent_workers", "Workers on this node, by phase.");
     for phase in PHASES {
         let name = phase.as_str_name().trim_start_matches("PHASE_").to_lowercase();
         family.sample(&[("phase", &name)], phases.get(&phase).copied().unwrap_or_default() as f64);
     }
-    let help = "What the disk with the agent's folder has left.";
+    let help = "Free space on the disk that holds the agent's state directory.";
     let mut family = all.gauge("runyard_disk_free_bytes", help);
     if let Some(free) = host::free_bytes(&ctx.state_dir) {
         family.sample(&[("disk", "agent")], free as f64);

@@ -71,7 +71,7 @@ pub(crate) async fn watch_pressure(
             parts.into_iter().flatten().filter(|part| !part.is_empty()).collect();
         let room = NodePressure { trouble: parts.join("; "), owners: largest.clone() };
         if room != *latest.borrow() {
-            tracing::warn!(room.trouble, room.owners, "what keeps new work away changed");
+            tracing::warn!(room.trouble, room.owners, "node pressure changed");
             latest.send_replace(room);
         }
     }
@@ -118,5 +118,5 @@ fn disk_full_reason(root: &Path, was_short: bool) -> Option<String> {
     let Some(short) = DiskUsage::of(root)?.shortage_message(was_short) else {
         return Some(String::new());
     };
-    Some(format!("its disk is full: {short} in {}", root.display()))
+    Some(format!("disk full: {short} in {}", root.display()))
 }

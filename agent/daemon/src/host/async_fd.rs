@@ -12,7 +12,7 @@ pub(crate) fn readable(fd: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
 }
 
 /// Registers `fd` for the given readiness events.
-#[expect(unsafe_code, reason = "tokio asks for a promise that the type already keeps")]
+#[expect(unsafe_code, reason = "tokio requires a guarantee that `OwnedFd` already provides")]
 pub(crate) fn ready(fd: OwnedFd, interest: Interest) -> io::Result<AsyncFd<OwnedFd>> {
     // SAFETY: an `OwnedFd` stays open and unchanged until it is dropped. The `AsyncFd` owns it, and
     // nothing replaces or closes it before then.

@@ -247,7 +247,7 @@ impl LogShipper {
                 .map_err(|error| WorkerFailure::with_cause_chain(&error))
         });
         if let Err(fault) = pruned.await {
-            tracing::warn!(worker = %self.job.key, reason = fault.reason, "spool not pruned");
+            tracing::warn!(worker = %self.job.key, reason = fault.reason, "failed to prune log spool");
         }
     }
 }

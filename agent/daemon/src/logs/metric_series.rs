@@ -151,7 +151,7 @@ impl MetricsShipper {
         let part = match pushed.and_then(|()| draft.finish()) {
             Ok(part) => part,
             Err(error) => {
-                tracing::warn!(worker = %key, %error, "metrics cannot be sealed");
+                tracing::warn!(worker = %key, %error, "failed to build metrics segment");
                 return Err(SegmentSealError::OffsetMismatch);
             }
         };

@@ -55,7 +55,7 @@ pub(crate) async fn tail(ctx: &Arc<TailContext>, request: TailRequest) {
     };
     // Retrying is safe: a ticket is valid for only one RPC.
     if let Err(status) = retry(RETRY_BACKOFF, call).await {
-        tracing::debug!(ticket = request.ticket, %status, "a tail ended");
+        tracing::debug!(ticket = request.ticket, %status, "log tail ended with an error");
     }
 }
 

@@ -167,7 +167,7 @@ async fn seal(
         match status.code() {
             Code::NotFound => return Err(SegmentSealError::Unknown),
             Code::FailedPrecondition | Code::AlreadyExists => {
-                tracing::debug!(worker = %key, %status, "a seal does not follow");
+                tracing::debug!(worker = %key, %status, "log segment rejected: offset mismatch");
                 return Err(SegmentSealError::OffsetMismatch);
             }
             _ => pause(key, &mut failed, &status).await,
@@ -179,7 +179,7 @@ async fn seal(
 async fn pause(key: &WorkerKey, failed: &mut u32, status: &Status) {
     let delay = RETRY_BACKOFF.delay(*failed, rand::random());
     if matches!(classify(status), RetryDecision::Final) || *failed > 5 {
-        tracing::warn!(worker = %key, %status, "its log cannot be sealed yet");
+        tracing::warn!(worker = %key, %status, "failed to upload or seal log segment; retrying");
     }
     *failed += 1;
     tokio::time::sleep(delay).await;

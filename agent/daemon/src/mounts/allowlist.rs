@@ -9,9 +9,9 @@ pub(crate) fn canonical_allowed_path(
     allowed: &[PathBuf],
 ) -> Result<PathBuf, String> {
     let shown = wanted.display();
-    let refused = |why: String| format!("this node does not give `mount:{shown}`: {why}");
+    let refused = |why: String| format!("cannot use `mount:{shown}` on this node: {why}");
     let remedy = format!(
-        "start its agent with `--mount {}`",
+        "start the agent with `--mount {}`",
         wanted.parent().filter(|parent| parent.as_os_str().len() > 1).unwrap_or(wanted).display()
     );
     if !wanted.is_absolute() {
@@ -23,12 +23,12 @@ pub(crate) fn canonical_allowed_path(
     };
     match wanted.canonicalize() {
         Ok(real) if below(&real) => Ok(real),
-        Ok(_) if allowed.is_empty() => Err(refused(format!("it allows no mounts; {remedy}"))),
+        Ok(_) if allowed.is_empty() => Err(refused(format!("no mounts are allowed; {remedy}"))),
         Ok(real) => {
             let list: Vec<String> = allowed.iter().map(|one| one.display().to_string()).collect();
             let list = list.join(", ");
             let real = real.display();
-            Err(refused(format!("`{real}` is not below what it allows ({list}); {remedy}")))
+            Err(refused(format!("`{real}` is not under an allowed directory ({list}); {remedy}")))
         }
         Err(error) => Err(refused(error.to_string())),
     }

@@ -64,10 +64,8 @@ impl MountScanner {
 
     /// Requests a scan of `mount` that starts no earlier than now.
     pub(crate) fn begin(self: &Arc<Self>, mount: &ScanTarget) -> Result<PendingScan, String> {
-        let (place, asked) = self
-            .lines
-            .enter(mount)
-            .ok_or("too many other mounts are being looked into, or do not answer")?;
+        let (place, asked) =
+            self.lines.enter(mount).ok_or("too many other mount scans are running or hung")?;
         if let Some(asked) = asked {
             let (scanner, one) = (Arc::clone(self), mount.clone());
             let progress = Arc::clone(&place.progress);
@@ -76,7 +74,7 @@ impl MountScanner {
             let thread = std::thread::Builder::new().name("survey".into()).spawn(looking);
             if let Err(error) = thread {
                 while self.lines.next(mount).is_some() {}
-                return Err(format!("no thread can be started: {error}"));
+                return Err(format!("failed to start the scan thread: {error}"));
             }
         }
         let moved = (0, Instant::now());
@@ -86,7 +84,7 @@ impl MountScanner {
     /// Runs the requested scan, then any scans requested in the meantime.
     fn scan(&self, mount: &ScanTarget, seen: &WalkProgress, asked: ScanResultSender) {
         if let Some(Err(error)) = mount.user.as_ref().map(Account::assume_fs_identity) {
-            tracing::warn!(%error, "a mount is looked into as the agent's own user");
+            tracing::warn!(%error, "failed to switch to the stage user; scanning mount as the agent's user");
         }
         let mut asked = Some(asked);
         while let Some(one) = asked {
@@ -111,7 +109,7 @@ impl PendingScan {
         let answer = self.place.answer.wait_for(Option::is_some);
         match tokio::time::timeout(PROGRESS_INTERVAL, answer).await {
             Ok(Ok(answer)) => return answer.clone(),
-            Ok(Err(_)) => return Some(Err("looking into it broke off".into())),
+            Ok(Err(_)) => return Some(Err("the scan was interrupted".into())),
             Err(_) => {}
         }
         let (seen, now) = (self.files() + self.bytes(), Instant::now());
@@ -124,10 +122,10 @@ impl PendingScan {
         let listed_for = self.begun.filter(|_| !self.content).map(|begun| now - begun);
         if listed_for.is_some_and(|time| time >= LISTING_TIMEOUT) {
             let (files, within) = (self.files(), LISTING_TIMEOUT.as_secs());
-            return Some(Err(format!("it could not be listed within {within} s ({files} files)")));
+            return Some(Err(format!("listing timed out after {within} s ({files} files)")));
         }
         let silent = now - self.moved.1 >= STALL_TIMEOUT;
-        silent.then(|| Err(format!("its file system does not answer for {STALL_TIMEOUT:?}")))
+        silent.then(|| Err(format!("the file system has not responded for {STALL_TIMEOUT:?}")))
     }
 
     fn files(&self) -> u64 {
@@ -168,7 +166,7 @@ pub(crate) async fn handle_scan_request(
             Ok(_) => return,
             Err(status) => {
                 // The next leader repeats the request.
-                tracing::debug!(%status, "nobody took what a mount holds");
+                tracing::debug!(%status, "failed to report mount scan");
                 return;
             }
         }
@@ -210,19 +208,18 @@ pub(crate) async fn verify_unchanged(
             };
             let looked = tokio::select! {
                 // Cancel-safe: a token, and a scan that is abandoned when it has no waiters.
-                () = skip_optional.cancelled() => Err("it was asked to stop meanwhile".to_owned()),
+                () = skip_optional.cancelled() => Err("the scan was cancelled by a stop request".to_owned()),
                 looked = scan(scanner, &mount) => looked,
             };
-            let what = format!("the input `{}` (`mount:{}`)", input.name, input.mount);
+            let what = format!("input `{}` (`mount:{}`)", input.name, input.mount);
             held.why = match looked {
                 Ok(found) if found.digest.to_string() == input.mount_digest => continue,
                 Ok(_) => format!(
-                    "{what} did not hold here what it held when the run looked for equal work: it was changed \
-                     meanwhile, or is another folder on this node. The result is not used again for later runs"
+                    "{what} differs from its contents at the cache lookup: it has changed since, or is a \
+                     different directory on this node. The result is not cached for later runs"
                 ),
                 Err(why) => format!(
-                    "whether {what} stayed as it was could not be told ({why}). The result is not used again for \
-                     later runs"
+                    "failed to verify that {what} is unchanged ({why}). The result is not cached for later runs"
                 ),
             };
         }

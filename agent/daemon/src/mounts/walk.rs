@@ -64,7 +64,7 @@ pub(crate) struct WalkProgress {
 /// The reason why a digest could not be computed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum WalkError {
-    #[error("`{}` cannot be read", path.display())]
+    #[error("failed to read `{}`", path.display())]
     Unreadable {
         path: PathBuf,
         #[source]
@@ -72,15 +72,16 @@ pub(super) enum WalkError {
     },
     /// A symlink points outside the mount, so its target could change undetected.
     #[error(
-        "`{}` is a link out of it, to `{}`, where no change would be seen: mount a folder that holds both",
+        "`{}` is a symlink to `{}`, outside the mount, where changes cannot be detected; mount a directory \
+         that contains both",
         link.display(), to.display()
     )]
     LeadsOut { link: PathBuf, to: PathBuf },
-    #[error("`{}` was written to meanwhile", path.display())]
+    #[error("`{}` was modified during the scan", path.display())]
     Changing { path: PathBuf },
-    #[error("`{}` holds {what}", path.display())]
+    #[error("`{}` contains {what}", path.display())]
     TooLarge { path: PathBuf, what: &'static str },
-    #[error("nobody waits for it any more")]
+    #[error("the scan was cancelled")]
     Unwanted,
 }
 
@@ -168,7 +169,7 @@ impl MountWalker<'_> {
             let path = folder.path.join(OsStr::from_bytes(name.to_bytes()));
             if let Some(below) = self.entry(&folder.dir, &name, now, &path)? {
                 if open.len() >= DEPTH_MAX {
-                    let what = "folders nested too deeply";
+                    let what = "too many levels of directories";
                     return Err(WalkError::TooLarge { path: self.root.join(path), what });
                 }
                 open.push(self.list(below, path)?);

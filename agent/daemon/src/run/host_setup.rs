@@ -51,16 +51,16 @@ impl HostServices {
         if let Some(cgroup) = &cgroups.shims
             && let Err(error) = launcher.set_shim_cgroup(cgroup)
         {
-            tracing::warn!(%error, cgroup = %cgroup.display(), "shims stay in the agent's cgroup");
+            tracing::warn!(%error, cgroup = %cgroup.display(), "failed to set shim cgroup; shims remain in the agent's cgroup");
         }
         let probe: PathBuf = paths.root.join("probe");
         let _ = fs_err::remove_dir_all(&probe);
-        fs_err::create_dir(&probe).map_err(AgentError::io("make the folder", &probe))?;
+        fs_err::create_dir(&probe).map_err(AgentError::io("create directory", &probe))?;
         let isolation = Isolation::probe_with(&launcher, &probe, cgroups)?;
         let users = &config.stage_users;
         if users.has_accounts() {
             grant_stage_user_access(paths, users)
-                .map_err(AgentError::io("open to stages", &paths.root))?;
+                .map_err(AgentError::io("grant stage users access to", &paths.root))?;
         }
         for account in users.accounts() {
             let path = paths.spaces();
@@ -70,7 +70,9 @@ impl HostServices {
             }
         }
         if isolation.root && users.others.is_none() {
-            tracing::warn!("stages run as root; --stage-user NAME gives them a user of their own");
+            tracing::warn!(
+                "stages run as root; use --stage-user NAME to run them as a separate user"
+            );
         }
         let _ = fs_err::remove_dir_all(&probe);
         if !isolation.missing.is_empty() {
@@ -81,9 +83,9 @@ impl HostServices {
             processes: ProcessHost {
                 launcher,
                 shim_pool: WorkerDirPool::open(&shims)
-                    .map_err(AgentError::io("look into", &shims))?,
+                    .map_err(AgentError::io("read directory", &shims))?,
                 workspace_pool: WorkspacePool::open(&spaces, users.has_accounts())
-                    .map_err(AgentError::io("look into", &spaces))?,
+                    .map_err(AgentError::io("read directory", &spaces))?,
                 isolation,
             },
             file_cache: BlobCache::open(&paths.cached_files(), config.cache_bytes)?,
@@ -99,7 +101,7 @@ impl HostServices {
 /// see symlinks in the host's `/tmp`.
 fn environments(config: &AgentConfig, paths: &AgentPaths) -> Result<EnvironmentCache, AgentError> {
     let dir = config.environments.clone().unwrap_or_else(|| paths.environments());
-    fs_err::create_dir_all(&dir).map_err(AgentError::io("make the folder", &dir))?;
-    let dir = dir.canonicalize().map_err(AgentError::io("open the folder", &dir))?;
+    fs_err::create_dir_all(&dir).map_err(AgentError::io("create directory", &dir))?;
+    let dir = dir.canonicalize().map_err(AgentError::io("open directory", &dir))?;
     Ok(EnvironmentCache::new(dir))
 }

@@ -90,7 +90,7 @@ pub async fn run(mut config: AgentConfig, stop: CancellationToken) -> Result<(),
     let (inbox, inputs) = ReconcilerInbox::channel();
     let core = AgentCore::new(paths.load_desired_set_version());
     let (tasks, watchdog) = TaskSpawner::start(stop.child_token())
-        .map_err(AgentError::io("start the control thread of", &paths.root))?;
+        .map_err(AgentError::io("start the control thread for", &paths.root))?;
     let agent = Components {
         registry: Arc::new(WorkerRegistry::new(memory.agent.clone(), &paths, tasks.stop.clone())?),
         host: Arc::new(host.processes),
@@ -173,7 +173,7 @@ fn adopt_workers(ctx: &WorkerContext) -> Result<Vec<RecoveredWorker>, AgentError
     });
     let _ = looked.recv_timeout(EXEC_KILL_TIMEOUT);
     let path = ctx.paths.spaces();
-    worker::scan(ctx).map_err(AgentError::io("look for workers in", &path))
+    worker::scan(ctx).map_err(AgentError::io("scan for workers in", &path))
 }
 
 /// Waits a limited time for the engine and GPU probes begun at startup, which may be slow or hang.
@@ -241,7 +241,7 @@ fn start_session(
 
 /// Drains the gateway, saves device usage, and then stops all tasks. Workers keep running.
 async fn shut_down(agent: &Components) {
-    tracing::info!("agent stops; its workers run on");
+    tracing::info!("agent stopping; workers keep running");
     // Drain while the session is still open: a node that is silent for two seconds becomes
     // unreachable.
     if let Some(gateway) = &agent.gateway {
@@ -255,14 +255,14 @@ async fn shut_down(agent: &Components) {
     stop.cancel();
     tracker.close();
     if tokio::time::timeout(STOP_TIMEOUT, tracker.wait()).await.is_err() {
-        tracing::debug!(left = tracker.len(), "tasks outlast the agent");
+        tracing::debug!(left = tracker.len(), "timed out waiting for agent tasks to stop");
     }
 }
 
 async fn watch_workers(registry: Arc<WorkerRegistry>) {
     if let Err(error) = registry.watcher.run().await {
         // Workers are still polled every few seconds.
-        tracing::error!(%error, "workers are no longer watched");
+        tracing::error!(%error, "worker watcher failed; falling back to polling");
     }
 }
 
@@ -285,7 +285,7 @@ async fn expire(cache: Arc<CacheContext>, outbox: Arc<ReportOutbox>, inbox: Reco
         tick.tick().await;
         let one = cache.clone();
         if let Err(error) = tokio::task::spawn_blocking(move || cache::enforce_limits(&one)).await {
-            tracing::error!(%error, "what is kept could not be held to its limits");
+            tracing::error!(%error, "failed to enforce cache limits");
         }
         for (key, uid) in cache.registry.released(&outbox) {
             let paths = cache.paths.clone();

@@ -15,7 +15,7 @@ use crate::worker::WorkerRegistry;
 
 /// The drain reason reported to the cluster. It remains visible after the agent exits, until the
 /// node returns.
-pub(crate) const REASON: &str = "its pod or job was told to end";
+pub(crate) const REASON: &str = "the node's pod or job is terminating";
 /// The agent exits after having no workers for this long. By then the leader knows of the drain and
 /// sends no more.
 const QUIET_PERIOD: Duration = Duration::from_secs(3);
@@ -29,7 +29,7 @@ pub(crate) async fn stop_when_drained(
     stop: CancellationToken,
 ) {
     leave.cancelled().await;
-    tracing::info!("this host is about to go; what runs here is asked to leave");
+    tracing::info!("host is shutting down; draining workers");
     let mut empty_since = Instant::now();
     while empty_since.elapsed() < QUIET_PERIOD {
         tokio::time::sleep(POLL_INTERVAL).await;

@@ -62,7 +62,7 @@ pub(crate) fn start(
     ctx: &Arc<HeartbeatContext>,
     beats: watch::Receiver<Option<HeartbeatConfig>>,
 ) -> Result<Handle, AgentError> {
-    let failed = || AgentError::io("start the heartbeat of", &ctx.state_dir);
+    let failed = || AgentError::io("start the heartbeat thread for", &ctx.state_dir);
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(failed())?;
     let (agent, handle) = (ctx.clone(), runtime.handle().clone());
@@ -95,9 +95,10 @@ async fn beat(ctx: &HeartbeatContext, mut beats: watch::Receiver<Option<Heartbea
             match is_stuck {
                 true => tracing::error!(
                     state_dir = %ctx.state_dir.display(),
-                    "the agent is stuck, as when the disk of its state directory hangs; its workers run on, and nothing new comes until it goes on"
+                    "agent stalled, possibly because the state directory's disk hangs; workers keep \
+                     running, but no new work is accepted until it recovers"
                 ),
-                false => tracing::info!("the agent goes on"),
+                false => tracing::info!("agent recovered from stall"),
             }
         }
         if !is_stuck {
@@ -145,7 +146,7 @@ async fn send(
             let sent_ms = answer.get_ref().sent_boottime_ms;
             ctx.inbox.try_send_input(CoreInput::Heard { sent_ms });
         }
-        Err(status) => tracing::debug!(%status, "a heartbeat was not confirmed"),
+        Err(status) => tracing::debug!(%status, "heartbeat not acknowledged"),
     }
 }
 

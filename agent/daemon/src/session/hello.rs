@@ -78,14 +78,15 @@ fn isolation(ctx: &SessionContext) -> String {
     if ctx.config.stage_users.others.is_none() {
         let who = match isolation.root {
             true => {
-                "they run as root, who can read this agent's key and undo the rest (`agent --stage-user NAME`)"
+                "stages run as root and can read this agent's key and undo their isolation (use `agent \
+                 --stage-user NAME`)"
             }
-            false => "they run as this agent's own, who can read its key",
+            false => "stages run as the agent's user and can read its key",
         };
-        missing.push(format!("a user for stages: {who}"));
+        missing.push(format!("stage user: {who}"));
     }
     if !missing.is_empty() {
-        text = format!("{text} (without: {})", missing.join("; "));
+        text = format!("{text} (missing: {})", missing.join("; "));
     }
     let (users, containers) = (&ctx.config.stage_users, ctx.containers.describe());
     format!("{text}; {users}; containers: {containers}")

@@ -115,11 +115,16 @@ async fn join(
     let answer = answer.map_err(|status| refused(&status))?;
     let answer = answer.into_inner();
     if answer.ca_der.as_ref() != ca.as_ref() {
-        return Err(AgentError::Refused("it answered with another CA than it showed".into()));
+        return Err(AgentError::Refused(
+            "the CA in the response differs from the one the coordinator presented".into(),
+        ));
     }
     let named = NodeName::new(&answer.node).ok();
     if named.as_ref() != Some(&config.node) {
-        return Err(AgentError::Refused(format!("it named this node `{}`", answer.node)));
+        return Err(AgentError::Refused(format!(
+            "the coordinator returned a different node name, `{}`",
+            answer.node
+        )));
     }
     memory.addresses = answer.addresses;
     let identity = key.with_certificate(answer.certificate_der.to_vec().into(), ca)?;

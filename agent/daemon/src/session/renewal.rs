@@ -47,7 +47,9 @@ enum RenewalError {
 }
 
 /// The message logged for the operator, once per rejection reason.
-const REFUSED: &str = "the group refuses to renew this agent's certificate; when it ends the node is cut off, and its workers run on. If the node was removed, stop this agent; else give it a new state directory and a fresh token of `runyard token create agent`";
+const REFUSED: &str = "the cluster refused to renew this agent's certificate; when it expires, the node is disconnected and \
+     its workers keep running. If the node was removed, stop this agent; otherwise give it a new state \
+     directory and a new token from `runyard token create agent`";
 
 /// The last rejection reason logged, used to suppress repeats.
 #[derive(Debug, Default)]
@@ -85,7 +87,7 @@ pub(crate) async fn renew_periodically(
         let validity = match identity.validity() {
             Ok(validity) => validity,
             Err(error) => {
-                tracing::error!(%error, "the certificate's dates cannot be read; it is not renewed");
+                tracing::error!(%error, "failed to read certificate validity period; it will not be renewed");
                 return;
             }
         };
@@ -101,7 +103,7 @@ pub(crate) async fn renew_periodically(
                 DELAY_AFTER_SUCCESS
             }
             Err(RenewalError::Unreached(status)) => {
-                tracing::info!(%status, hours_left = hours_left(validity), "certificate not renewed yet");
+                tracing::info!(%status, hours_left = hours_left(validity), "failed to renew certificate; retrying");
                 failed += 1;
                 RETRY_BACKOFF.delay(failed, rand::random())
             }
@@ -117,7 +119,7 @@ pub(crate) async fn renew_periodically(
                 tracing::error!(
                     error = chain(&error),
                     hours_left = hours_left(validity),
-                    "the renewed certificate cannot be kept, and is not used; tried again"
+                    "failed to save renewed certificate; keeping the old one and retrying"
                 );
                 failed += 1;
                 RETRY_BACKOFF.delay(failed, rand::random())
@@ -135,7 +137,7 @@ pub(super) fn renew_now(ctx: &Arc<RenewalContext>, tasks: &TaskSpawner, target: 
         for _ in 0..ON_DEMAND_ATTEMPTS {
             let Some(identity) = load_identity(&agent).await else { return };
             let Err(failed) = renew_once(&agent, &target, &identity).await else { return };
-            tracing::warn!(?failed, "the certificate is not renewed as asked");
+            tracing::warn!(?failed, "requested certificate renewal failed");
             // Certificate times are whole seconds, so a second certificate issued in the same
             // second would expire no later.
             tokio::time::sleep(Duration::from_secs(1)).await;
@@ -149,7 +151,7 @@ async fn load_identity(ctx: &RenewalContext) -> Option<AgentIdentity> {
     let loaded = tokio::task::spawn_blocking(move || AgentIdentity::load(&path)).await.ok()?;
     loaded
         .inspect_err(|error| {
-            tracing::warn!(error = chain(error), "the kept identity is unreadable");
+            tracing::warn!(error = chain(error), "failed to load saved identity");
         })
         .ok()
 }
@@ -177,7 +179,7 @@ async fn renew_once(
     let is_news = is_early(old) || renewed.authorities() != identity.authorities();
     if new.not_after_ms <= old.not_after_ms && !is_news {
         return Err(RenewalError::Refused(
-            "the certificate that it gave ends no later than the one at hand; look at the coordinator's clock".into(),
+            "the new certificate expires no later than the current one; check the coordinator's clock".into(),
         ));
     }
     let (kept, path) = (renewed.clone(), ctx.paths.identity());

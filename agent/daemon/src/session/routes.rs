@@ -10,7 +10,7 @@ pub(crate) fn routes(routes: &[wire::Route]) -> Vec<Route> {
     let converted = routes.iter().filter_map(|one| match route(one) {
         Ok(route) => Some(route),
         Err(error) => {
-            tracing::warn!(deployment = one.deployment, error, "a route is malformed");
+            tracing::warn!(deployment = one.deployment, error, "skipping malformed route");
             None
         }
     });

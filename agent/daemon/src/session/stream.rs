@@ -70,8 +70,8 @@ pub(crate) async fn run(mut session: CoordinatorSession) {
         session.beats.send_replace(None);
         failed = consecutive_failures(failed, opened.as_ref().map(Instant::elapsed));
         match ended {
-            Ok(why) => tracing::info!(why, "the session ended"),
-            Err(status) => tracing::info!(%status, failed, "no session"),
+            Ok(why) => tracing::info!(why, "session ended"),
+            Err(status) => tracing::info!(%status, failed, "session failed; reconnecting"),
         }
         tokio::time::sleep(RECONNECT_BACKOFF.delay(failed, rand::random())).await;
         failed = failed.saturating_add(1);
@@ -101,7 +101,7 @@ impl CoordinatorSession {
         let mut client =
             AgentClient::new(channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX);
         let opening = client.session(ReceiverStream::new(receive));
-        let late = |_| Status::deadline_exceeded("no answer to the hello");
+        let late = |_| Status::deadline_exceeded("timed out waiting for the response to the hello");
         let mut incoming =
             tokio::time::timeout(HELLO_TIMEOUT, opening).await.map_err(late)??.into_inner();
         *opened = Some(Instant::now());
@@ -113,17 +113,17 @@ impl CoordinatorSession {
         // Cancel-safe: the first branch to finish ends the session, and the next hello marks every
         // report as unsent again.
         tokio::select! {
-            ended = self.listen(&mut incoming, &channel) => ended.map(|()| "the coordinator closed it"),
-            ended = self.send_reports(send) => ended.map(|()| "nothing is left to tell"),
-            _ = renewals.changed() => Ok("it goes on with the renewed certificate"),
-            _ = engines.changed() => Ok("it goes on with a hello that names what runs containers here"),
+            ended = self.listen(&mut incoming, &channel) => ended.map(|()| "closed by the coordinator"),
+            ended = self.send_reports(send) => ended.map(|()| "report stream ended"),
+            _ = renewals.changed() => Ok("reconnecting with the renewed certificate"),
+            _ = engines.changed() => Ok("reconnecting to report a container engine change"),
             // The driver may respond only after the hello. Until a cluster's upgrade is finalized,
             // it accepts new devices only in a hello.
             () = wait_for_devices(self.devices.clone()), if !has_devices => {
-                Ok("it goes on with a hello that names the devices")
+                Ok("reconnecting to report detected devices")
             }
             () = self.session_rejected.notified() => {
-                Err(Status::aborted("the coordinator no longer knows the session"))
+                Err(Status::aborted("the coordinator no longer recognizes the session"))
             }
         }
     }
@@ -145,7 +145,7 @@ impl CoordinatorSession {
         self.memory.session_counter = (self.memory.session_counter + 1).max(clock::utc_ms());
         self.memory.addresses = self.target.addresses();
         if let Err(error) = self.memory.save(&ctx.paths) {
-            tracing::warn!(%error, "the session counter is not kept");
+            tracing::warn!(%error, "failed to save session counter");
         }
         let seen = ctx.paths.load_desired_set_version();
         Hello {
@@ -210,7 +210,7 @@ impl CoordinatorSession {
         if memory.addresses != self.memory.addresses
             && let Err(error) = memory.save(&self.ctx.paths)
         {
-            tracing::warn!(%error, "the group's new addresses are not kept");
+            tracing::warn!(%error, "failed to save new coordinator addresses");
         }
     }
 
@@ -221,7 +221,7 @@ impl CoordinatorSession {
         // The core makes the same check in memory. Repeat it here so that the specs and routes of a
         // stale set are ignored too.
         if set.at < ctx.paths.load_desired_set_version() {
-            tracing::warn!(at = ?set.at, "a set that is older than one obeyed; passed over");
+            tracing::warn!(at = ?set.at, "ignoring stale desired set");
             return;
         }
         for (key, spec) in specs {
@@ -286,7 +286,7 @@ impl CoordinatorSession {
                 }
                 let message = FromAgent { message: Some(from_agent::Message::Report(report)) };
                 if send.send(message).await.is_err() {
-                    return Err(Status::unavailable("the coordinator takes no reports any more"));
+                    return Err(Status::unavailable("the coordinator closed the report stream"));
                 }
                 next = ctx.outbox.take(all);
             }

@@ -138,7 +138,7 @@ impl StateDir {
                 .recursive(true)
                 .mode(0o700)
                 .create(path)
-                .map_err(AgentError::io("make the folder", path))
+                .map_err(AgentError::io("create directory", path))
         };
         make(root)?;
         let root = root.canonicalize().map_err(AgentError::io("open", root))?;
@@ -194,7 +194,7 @@ pub(crate) fn grant_stage_user_access(
 /// reboot, cannot harm running workers; the cluster must then detect two agents acting as one node.
 fn reject_copied_state_dir(root: &Path) -> Result<(), AgentError> {
     use std::os::unix::fs::MetadataExt as _;
-    let metadata = fs::metadata(root).map_err(AgentError::io("look at", root))?;
+    let metadata = fs::metadata(root).map_err(AgentError::io("read the metadata of", root))?;
     let now = DirIdentity {
         boot_id: runyard_runtime::clock::boot_id(),
         inode: metadata.ino(),
@@ -211,7 +211,7 @@ fn reject_copied_state_dir(root: &Path) -> Result<(), AgentError> {
         // The host rebooted or the directory was renamed: rewrite the marker.
         Some(_) | None => {}
     }
-    let text = serde_json::to_vec_pretty(&now).expect("names and numbers are JSON");
+    let text = serde_json::to_vec_pretty(&now).expect("strings and numbers serialize to JSON");
     replace_durably(&mark, &text).map_err(AgentError::io("write", &mark))
 }
 
@@ -236,7 +236,8 @@ impl PersistedAgentState {
             Err(error) => error,
         };
         let spaces = paths.spaces();
-        let mut workers = fs::read_dir(&spaces).map_err(AgentError::io("look into", &spaces))?;
+        let mut workers =
+            fs::read_dir(&spaces).map_err(AgentError::io("read directory", &spaces))?;
         // A pooled directory belongs to no worker.
         let is_one = |entry: std::io::Result<fs::DirEntry>| {
             entry.map_or(true, |entry| !is_non_worker_dir(&entry.file_name()))
@@ -245,14 +246,14 @@ impl PersistedAgentState {
             return Err(AgentError::Forgotten { path, spaces, why });
         }
         if why.kind() != std::io::ErrorKind::NotFound {
-            tracing::warn!(error = %why, path = %path.display(), "unreadable; begun anew");
+            tracing::warn!(error = %why, path = %path.display(), "failed to read agent state; starting with a new state");
         }
         Ok(fresh())
     }
 
     pub(crate) fn save(&self, paths: &AgentPaths) -> Result<(), AgentError> {
         let path = paths.memory();
-        let text = serde_json::to_vec_pretty(self).expect("names and numbers are JSON");
+        let text = serde_json::to_vec_pretty(self).expect("strings and numbers serialize to JSON");
         replace_durably(&path, &text).map_err(AgentError::io("write", &path))
     }
 }

@@ -29,10 +29,10 @@ pub(crate) fn scan(ctx: &WorkerContext) -> std::io::Result<Vec<RecoveredWorker>>
         let known = directory::wanted(&path)?.and_then(|wanted| Some((key(&wanted)?, wanted)));
         let Some((key, wanted)) = known.filter(|(key, _)| is_own(ctx, key, &path)) else {
             if may_live(&ctx.paths.workers().join(path.file_name().unwrap_or_default())) {
-                tracing::warn!(path = %path.display(), "not a worker's folder; a shim of its name may live, so it stays");
+                tracing::warn!(path = %path.display(), "keeping unrecognized worker directory; its shim may still be running");
                 continue;
             }
-            tracing::warn!(path = %path.display(), "not a worker's folder; removed");
+            tracing::warn!(path = %path.display(), "removing unrecognized worker directory");
             remove(&path);
             continue;
         };
@@ -47,7 +47,7 @@ pub(crate) fn scan(ctx: &WorkerContext) -> std::io::Result<Vec<RecoveredWorker>>
 
 fn remove(folder: &Path) {
     if let Err(error) = remove_all(folder) {
-        tracing::warn!(%error, "a workspace stays");
+        tracing::warn!(%error, "failed to remove workspace");
     }
 }
 
@@ -66,7 +66,7 @@ fn remove_stray_shim_dirs(paths: &AgentPaths) -> std::io::Result<()> {
                     tracing::warn!(uid = worker.uid(), error = chain(&error), "stays");
                 }
             }
-            state => tracing::warn!(uid = worker.uid(), ?state, "a shim that nobody knows"),
+            state => tracing::warn!(uid = worker.uid(), ?state, "found orphaned shim"),
         }
     }
     Ok(())
@@ -115,7 +115,7 @@ fn step(
             // The shim may be alive. The supervising task checks again.
             Err(error) => {
                 let error = chain(&error);
-                tracing::warn!(%key, error, "cannot be looked at; taken for one that runs");
+                tracing::warn!(%key, error, "failed to read worker state; assuming it is running");
                 (None, WorkerDirState::Running)
             }
         };

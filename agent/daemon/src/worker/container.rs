@@ -57,7 +57,7 @@ pub(super) fn shim_spec(
     let space = job.workspace(&ctx.paths);
     let other = root_squash_user(ctx, job, prepared);
     if let Some(account) = other {
-        tracing::info!(worker = %job.key, user = account.name, "a file server refuses root one of its mounts");
+        tracing::info!(worker = %job.key, user = account.name, "file server denies root access to a mount; running the container as the stage user");
         space.give_to(&account.user).map_err(|error| WorkerFailure::with_cause_chain(&error))?;
         introduce(&mut inner, &account.name);
     }
@@ -196,14 +196,15 @@ pub(super) fn status(seen: ExitStatus, began: bool, told: Option<ContainerExitIn
     match seen.code {
         Some(code) if seen.reason == ExitReason::Exit && !began && CLIENTS_OWN.contains(&code) => {
             let error = format!(
-                "its container did not begin (exit status {code}); the last lines of its log say why"
+                "container failed to start (exit status {code}); see the last lines of the log"
             );
             ExitStatus { reason: ExitReason::NotStarted, error: Some(error), ..seen }
         }
         // A stage that itself exits with 125 is retried needlessly, which is better than losing its
         // work by blaming it for a lost container.
         Some(LOST) if seen.reason == ExitReason::Exit && began && told.is_some() => {
-            let error = "its container was lost, as when docker's daemon is started again (exit status 125)";
+            let error =
+                "container lost, possibly because the Docker daemon restarted (exit status 125)";
             ExitStatus { error: Some(error.to_owned()), ..seen }
         }
         Some(code @ 129..=159) => ExitStatus { code: None, signal: Some(code - 128), ..seen },
@@ -249,7 +250,7 @@ fn remove(ctx: &WorkerContext, job: &WorkerHandle) -> Result<(), WorkerFailure> 
     if engine.has_daemon() && engine.ran_out_of_memory(&job.uid).unwrap_or(false) {
         let noted = fs_err::write(job.folder(&ctx.paths).join(directory::OOM), "");
         if let Err(error) = noted {
-            tracing::warn!(worker = %job.key, %error, "that memory had run out is not noted");
+            tracing::warn!(worker = %job.key, %error, "failed to record OOM kill");
         }
     }
     engine.remove(&job.uid).map_err(|error| WorkerFailure::with_cause_chain(&error))
@@ -273,9 +274,9 @@ pub(super) async fn clear(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>) {
         let (agent, one) = (ctx.clone(), job.clone());
         let removed = blocking(move || remove(&agent, &one));
         let Err(fault) = removed.await else { return };
-        tracing::warn!(worker = %job.key, reason = fault.reason, "its container is not gone yet");
+        tracing::warn!(worker = %job.key, reason = fault.reason, "failed to remove container; retrying");
         if begun.elapsed() >= RESULT_DELAY_MAX {
-            let text = format!("its container cannot be removed: {}", fault.reason);
+            let text = format!("failed to remove the container: {}", fault.reason);
             ctx.outbox.update_now(&job.key, |report| report.wedged = text);
             ctx.inbox.send_input(CoreInput::Wedged { key: job.key.clone() }).await;
         }

@@ -96,7 +96,7 @@ fn left_on(devices: &DeviceManager, uuid: &str, is_wedged: bool) -> Option<Strin
         Err(error) => error.kind() == ErrorKind::PermissionDenied,
     };
     let is_free = !processes.is_empty() && processes.iter().all(|process| is_elses(process.pid));
-    (!is_free).then(|| format!("its device {uuid} is not empty ({words})"))
+    (!is_free).then(|| format!("device {uuid} is still in use ({words})"))
 }
 
 /// Returns whether an environment belongs to a worker's process.

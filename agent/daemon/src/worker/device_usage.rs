@@ -42,14 +42,14 @@ impl DeviceUsageRecorder {
                     // The worker is still being prepared.
                     Err(error) if error.kind() == ErrorKind::NotFound => {}
                     Err(error) => {
-                        tracing::warn!(worker = %job.key, %error, "what it makes of its devices is not noted: a restart forgets it");
+                        tracing::warn!(worker = %job.key, %error, "failed to save device usage; it will be lost if the agent restarts");
                     }
                     Ok(()) => {}
                 }
             }
         });
         if let Err(error) = kept.await {
-            tracing::error!(%error, "what workers make of their devices is not noted");
+            tracing::error!(%error, "failed to save device usage");
         }
     }
 }

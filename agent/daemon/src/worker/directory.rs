@@ -49,8 +49,9 @@ pub(super) fn take_pooled_directory(
 /// Creates the worker's directory, first removing any left by an earlier preparation that never
 /// started.
 pub(super) fn make(folder: &Path, wanted: &DesiredWorker) -> Result<Workspace, WorkerFailure> {
-    let failed =
-        |error: std::io::Error| WorkerFailure::error(format!("cannot make its folder: {error}"));
+    let failed = |error: std::io::Error| {
+        WorkerFailure::error(format!("failed to create the worker directory: {error}"))
+    };
     match fs::create_dir(folder) {
         Err(error) if error.kind() == ErrorKind::AlreadyExists => {
             remove_all(folder).map_err(failed)?;
@@ -127,7 +128,7 @@ pub(crate) async fn clean_up_directories(
             .tracker
             .spawn_blocking(move || jobs.iter().for_each(|job| remove(&agent, job)));
         if let Err(error) = removed.await {
-            tracing::error!(%error, "workers' folders stay until the next start");
+            tracing::error!(%error, "failed to remove worker directories; they remain until the agent restarts");
         }
     }
 }
@@ -150,11 +151,15 @@ fn remove(ctx: &WorkerContext, job: &WorkerHandle) {
         // The next agent start checks both directories again.
         Err(error @ WorkerError::Alive { .. }) => {
             let error = chain(&error);
-            tracing::warn!(uid, error, "a worker's folder and workspace stay");
+            tracing::warn!(
+                uid,
+                error,
+                "worker still has processes; keeping its directory and workspace"
+            );
             return;
         }
         Err(error) => {
-            tracing::warn!(uid, error = chain(&error), "a worker's folder stays");
+            tracing::warn!(uid, error = chain(&error), "failed to remove worker directory");
         }
     }
     let is_kept = match job.take_workspace_fingerprint() {
@@ -169,7 +174,7 @@ fn remove(ctx: &WorkerContext, job: &WorkerHandle) {
         return;
     }
     if let Err(error) = remove_all(&folder) {
-        tracing::warn!(uid, %error, "a worker's workspace stays");
+        tracing::warn!(uid, %error, "failed to remove workspace");
     }
     ctx.host.workspace_pool.fill();
 }

@@ -131,7 +131,7 @@ fn prepend_python_path(
     let named = at.map(|at| own.swap_remove(at).1).filter(|text| !text.is_empty());
     let all = sources.iter().cloned().chain(named.iter().flat_map(std::env::split_paths));
     let joined = std::env::join_paths(all).map_err(|error| {
-        WorkerFailure::error(format!("the agent's folder can't be in a path: {error}"))
+        WorkerFailure::error(format!("cannot add the agent's directory to PYTHONPATH: {error}"))
     })?;
     own.push((PYTHONPATH.to_owned(), joined.to_string_lossy().into_owned()));
     Ok(own)

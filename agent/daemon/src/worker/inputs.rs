@@ -137,7 +137,11 @@ async fn mount(
     };
     if !ctx.host.isolation.read_only_mounts {
         let path = &input.mount;
-        tracing::warn!(input = name, path, "a stage could write into it: no read-only mounts here");
+        tracing::warn!(
+            input = name,
+            path,
+            "read-only mounts are unavailable; the stage can write to this input"
+        );
     }
     blocking(move || {
         let check = || check_mount(&name, &wanted, &allowed);
@@ -172,8 +176,8 @@ fn reject_output_in_mount(input: &Input, outputs: &[OutputSpec]) -> Result<(), W
         // An invalid path is rejected later, when the outputs are collected.
         if path.is_ok_and(|path| Path::new(path.as_str()).starts_with(place.as_str())) {
             return Err(WorkerFailure::failure(format!(
-                "output `{}`: `{}` lies in `{}`, where the input `{}` shows `mount:{}` read-only; \
-                 give one of them another path",
+                "output `{}`: `{}` is inside `{}`, where input `{}` provides `mount:{}` read-only; change \
+                 one of the two paths",
                 output.name,
                 output.path,
                 place.as_str(),
@@ -198,8 +202,8 @@ pub(super) fn reject_symlink_in_path(
         if path.symlink_metadata().is_ok_and(|found| found.is_symlink()) {
             let link = path.strip_prefix(work).unwrap_or(&path).display();
             return Err(WorkerFailure::failure(format!(
-                "input `{name}`: `at: {}`: `{link}` is a link or a `mount:` input, and nothing is \
-                 placed in one; give it another `at`",
+                "input `{name}`: `at: {}`: cannot place files in `{link}`, which is a symlink or a `mount:` \
+                 input; use a different `at`",
                 at.as_str()
             )));
         }

@@ -21,7 +21,7 @@ pub(crate) async fn renew_lease(paths: &AgentPaths, job: &Arc<WorkerHandle>) {
             Ok(Some(shim)) => shim,
             Ok(None) => return,
             Err(error) => {
-                tracing::warn!(worker = %job.key, error = chain(&error), "its lease is not renewed");
+                tracing::warn!(worker = %job.key, error = chain(&error), "failed to renew lease");
                 continue;
             }
         };
@@ -31,7 +31,7 @@ pub(crate) async fn renew_lease(paths: &AgentPaths, job: &Arc<WorkerHandle>) {
             told => told.map_err(|error| WorkerFailure::with_cause_chain(&error)),
         };
         if let Err(fault) = blocking(tell).await {
-            tracing::warn!(worker = %job.key, reason = fault.reason, "its lease is not renewed");
+            tracing::warn!(worker = %job.key, reason = fault.reason, "failed to renew lease");
         }
     }
 }

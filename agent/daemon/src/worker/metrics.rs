@@ -42,9 +42,9 @@ impl MetricsTracker {
     pub(crate) fn complaint(&self) -> Option<String> {
         let first = self.last.first_refused.as_ref()?;
         Some(match self.last.refused {
-            1 => format!("one line of $RUNYARD_METRICS was passed over: {first}"),
+            1 => format!("skipped 1 line of $RUNYARD_METRICS: {first}"),
             count => {
-                format!("{count} lines of $RUNYARD_METRICS were passed over, first {first}")
+                format!("skipped {count} lines of $RUNYARD_METRICS, starting with {first}")
             }
         })
     }

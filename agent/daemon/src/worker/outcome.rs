@@ -42,10 +42,10 @@ pub(super) fn warning(status: &ExitStatus, spec: &WorkerSpec) -> String {
         return String::new();
     }
     let refused = words().find_map(|word| word.strip_prefix("no-read-only-mounts:"));
-    let why = refused.unwrap_or("it has no mounts of its own");
+    let why = refused.unwrap_or("the stage has no mount namespace");
     format!(
-        "the node could not protect what `mount:` gives the stage from being written to ({why}): check that nothing was \
-         changed in the input{} {}",
+        "the node could not make `mount:` inputs read-only ({why}): check that nothing was modified in \
+         input{} {}",
         if mounts.len() == 1 { "" } else { "s" },
         mounts.join(", ")
     )
@@ -77,10 +77,10 @@ pub(super) fn adjust_for_device_errors(
             Some((WorkloadImpact::Excused | WorkloadImpact::Stopped, words)),
         ) => Outcome::Ended {
             cause: Cause::Error,
-            reason: format!("{words} (it ended by {reason})"),
+            reason: format!("{words} (the stage ended with: {reason})"),
         },
         (Outcome::Ended { cause: Cause::Failure, reason }, Some((WorkloadImpact::Own, words))) => {
-            let reason = format!("{reason}; {words}, which is the program's own doing as a rule");
+            let reason = format!("{reason}; {words}, which is usually caused by the application");
             Outcome::Ended { cause: Cause::Failure, reason }
         }
         (outcome, _) => outcome,
@@ -98,12 +98,12 @@ pub(super) fn adjust_for_save_request(
     match (asked, outcome) {
         (Some(SaveReason::ForItsPlace), _) => Outcome::Ended {
             cause: Cause::Cancelled,
-            reason: "it was asked to save a checkpoint and leave".into(),
+            reason: "asked to save a checkpoint and exit".into(),
         },
         (Some(SaveReason::ByItsLimit), Outcome::Ended { cause: Cause::Failure, reason }) => {
             let limit = duration(spec.timeout_ms);
             let reason = format!(
-                "its time limit of {limit} was near, and it was asked to save a checkpoint and leave ({reason})"
+                "asked to save a checkpoint and exit before the timeout of {limit} ({reason})"
             );
             Outcome::Ended { cause: Cause::Failure, reason }
         }
@@ -115,31 +115,29 @@ fn fault(status: &ExitStatus, spec: &WorkerSpec, asked: bool) -> Option<WorkerFa
     match status.reason {
         ExitReason::Timeout => {
             let limit = duration(spec.timeout_ms);
-            return Some(WorkerFailure::failure(format!(
-                "it ran longer than its time limit of {limit}"
-            )));
+            return Some(WorkerFailure::failure(format!("timed out after {limit}")));
         }
         // A replica is wanted until the cluster stops it, and then the cluster already knows.
         // Otherwise it was stopped locally, for example at the end of `runyard dev` or of a Slurm
         // job, and must be replaced.
         ExitReason::Stopped if !asked || spec.serve.is_some() => {
-            return Some(WorkerFailure::error("it was stopped on its host"));
+            return Some(WorkerFailure::error("stopped locally on its host"));
         }
         ExitReason::Stopped => {
             return Some(WorkerFailure {
                 cause: Cause::Cancelled,
-                reason: "it was asked to stop".into(),
+                reason: "stopped on request".into(),
             });
         }
         ExitReason::Deadline => {
-            let text = "its lease ran out: the node could not reach the group in time";
+            let text = "lease expired: the node could not reach the cluster in time";
             return Some(WorkerFailure::error(text));
         }
         ExitReason::NotStarted => return Some(not_started(status, spec)),
         ExitReason::Exit => {}
     }
     if let Some(error) = &status.error {
-        return Some(WorkerFailure::error(format!("its shim failed: {error}")));
+        return Some(WorkerFailure::error(format!("shim failed: {error}")));
     }
     if status.oom() {
         return Some(WorkerFailure::failure(oom_message(status, spec)));
@@ -151,7 +149,7 @@ fn fault(status: &ExitStatus, spec: &WorkerSpec, asked: bool) -> Option<WorkerFa
             Some(WorkerFailure::failure(format!("killed by {}", signal_name(signal))))
         }
         (None, None) => {
-            Some(WorkerFailure::error("its shim saw neither an exit status nor a signal"))
+            Some(WorkerFailure::error("the shim recorded neither an exit status nor a signal"))
         }
     }
 }
@@ -159,12 +157,12 @@ fn fault(status: &ExitStatus, spec: &WorkerSpec, asked: bool) -> Option<WorkerFa
 /// Decides whether the user or the host is responsible for a stage that never started.
 fn not_started(status: &ExitStatus, spec: &WorkerSpec) -> WorkerFailure {
     let why = status.error.clone().unwrap_or_else(|| "no reason was given".into());
-    let text = format!("it could not be started: {why}");
+    let text = format!("failed to start: {why}");
     let is_shell = spec.per_gpu || spec.argv.first().is_none_or(|program| program == SHELL);
     // An exit code means that a process was created but its exec failed.
     match (spec.image.is_empty(), status.code) {
         (true, Some(_)) if is_shell => WorkerFailure::error(format!(
-            "{text}. That is its host's doing, not the command's: `sudo runyard doctor` there looks at what stages need"
+            "{text}. This is a problem with the host, not the command: run `sudo runyard doctor` on that host"
         )),
         // Either a binary that the user named, or an image without a usable shell.
         (true, Some(_)) | (false, Some(126 | 127)) => WorkerFailure::failure(text),
@@ -187,12 +185,12 @@ fn oom_message(status: &ExitStatus, spec: &WorkerSpec) -> String {
     let peak = Some(status.peak_memory_bytes).filter(|bytes| *bytes > 0).map(size);
     let asked = spec.resources.as_ref().map_or(0, |resources| resources.memory_bytes);
     match (peak, asked) {
-        (None, 0) => "out of memory; ask for more with `resources: memory:`".into(),
+        (None, 0) => "out of memory; request more with `resources: memory:`".into(),
         (Some(peak), 0) => {
-            format!("out of memory (peak {peak}); ask for more with `resources: memory:`")
+            format!("out of memory (peak {peak}); request more with `resources: memory:`")
         }
         (peak, asked) => format!(
-            "out of memory: it used {} the {} it asked for; raise `resources: memory:`",
+            "out of memory: used {} the {} requested; raise `resources: memory:`",
             peak.map_or("all".into(), |peak| format!("{peak} of")),
             size(asked)
         ),

@@ -33,7 +33,7 @@ pub(super) fn read(bytes: &[u8]) -> Result<BTreeMap<String, String>, String> {
             Some(mark) => {
                 let (key, end) = (line[..mark].trim(), line[mark + 2..].trim());
                 if end.is_empty() {
-                    return Err(at("there is no end mark behind `<<`".into()));
+                    return Err(at("missing delimiter after `<<`".into()));
                 }
                 let mut value = Vec::new();
                 loop {
@@ -41,7 +41,7 @@ pub(super) fn read(bytes: &[u8]) -> Result<BTreeMap<String, String>, String> {
                         Some((_, line)) if line == end => break,
                         Some((_, line)) => value.push(line),
                         None => {
-                            return Err(at(format!("its end mark `{}` is missing", shown(end))));
+                            return Err(at(format!("missing closing delimiter `{}`", shown(end))));
                         }
                     }
                 }
@@ -57,7 +57,9 @@ pub(super) fn read(bytes: &[u8]) -> Result<BTreeMap<String, String>, String> {
         let part = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.');
         if key.is_empty() || key.len() > 128 || !key.chars().all(part) {
             let key = shown(key);
-            return Err(at(format!("`{key}` is not a key (1 to 128 of a-z, A-Z, 0-9, _ - .)")));
+            return Err(at(format!(
+                "invalid key `{key}` (expected 1 to 128 characters from a-z, A-Z, 0-9, _ - .)"
+            )));
         }
         values.insert(key.to_owned(), value);
         if values.len() > VALUES_MAX {

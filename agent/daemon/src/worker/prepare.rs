@@ -89,7 +89,7 @@ pub(crate) async fn prepare(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>) {
             ctx.inbox.send_input(mark_worker_prepared(job, prepared)).await;
         }
         Err(fault) => {
-            tracing::info!(worker = %key, reason = fault.reason, "not prepared");
+            tracing::info!(worker = %key, reason = fault.reason, "failed to prepare worker");
             let outcome: Outcome = fault.outcome();
             ctx.inbox.send_input(CoreInput::NotStarted { key, outcome }).await;
         }
@@ -215,7 +215,7 @@ fn progress(job: &WorkerHandle, what: &str) -> ProgressCallback {
         let step = now.wire_bytes / PROGRESS_INTERVAL_BYTES;
         if told.swap(step, std::sync::atomic::Ordering::Relaxed) != step {
             let (done, all) = (now.bytes >> 20, now.bytes_total >> 20);
-            tracing::info!(worker = %key, what, done, all, "fetching, MiB");
+            tracing::info!(worker = %key, what, done, all, "download progress (MiB)");
         }
     })
 }
@@ -225,7 +225,7 @@ pub(super) fn digest(what: &str, root: &str) -> Result<Digest, WorkerFailure> {
 }
 
 pub(super) fn refused(what: &str, error: &dyn std::error::Error) -> WorkerFailure {
-    WorkerFailure::error(format!("cannot fetch {what}: {}", chain(error)))
+    WorkerFailure::error(format!("failed to fetch {what}: {}", chain(error)))
 }
 
 /// Picks a free port and returns a listener that reserves it on this host. A gang's first worker

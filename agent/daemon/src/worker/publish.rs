@@ -137,7 +137,7 @@ async fn take(
         return Ok(());
     }
     if stopped && has_outputs(&ctx.paths, job, &spec) {
-        let reason = "it was asked to stop as it ended, and its outputs were not taken";
+        let reason = "asked to stop just as it finished; outputs were not collected";
         return Err(WorkerFailure { cause: Cause::Cancelled, reason: reason.into() });
     }
     if stopped {
@@ -148,7 +148,7 @@ async fn take(
         mounts::verify_unchanged(&ctx.mount_scanner, user, &spec.inputs, &job.skip_optional).await;
     (report.mounts_held, report.mounts_unsure) = (held.all, held.unsure);
     if !held.why.is_empty() {
-        tracing::info!(worker = %job.key, why = held.why, "its mounts are not what they were");
+        tracing::info!(worker = %job.key, why = held.why, "mounts changed or could not be verified");
         warn(report, held.why);
     }
     if has_outputs(&ctx.paths, job, &spec) {
@@ -179,7 +179,8 @@ fn ended(
     }
     // This reads one small file, which is not worth a blocking thread.
     let status = job.status(&ctx.paths).map_err(|error| WorkerFailure::with_cause_chain(&error))?;
-    let status = status.ok_or_else(|| WorkerFailure::error("shim lost: it left no status"))?;
+    let status =
+        status.ok_or_else(|| WorkerFailure::error("shim lost: no exit status was recorded"))?;
     let status = match spec.image.is_empty() {
         true => status,
         false => {
@@ -199,7 +200,7 @@ fn ended(
     let ended = outcome::outcome(&status, spec, stopped);
     if let Some((WorkloadImpact::Excused | WorkloadImpact::Stopped, words)) = &struck {
         match ended {
-            Outcome::Succeeded => warn(report, format!("look at what it made: {words}")),
+            Outcome::Succeeded => warn(report, format!("verify this stage's results: {words}")),
             // The device fault is then the cause of the gang's end, whichever worker ended first.
             Outcome::Ended { .. } => report.struck.clone_from(words),
         }
@@ -229,7 +230,8 @@ async fn read_stage_files(
                     told.detail = metrics.complaint().unwrap_or_default();
                     if bytes > SERIES_BYTES_MAX {
                         told.detail = format!(
-                            "$RUNYARD_METRICS has {}, and its series end at {}; the last values are those of all{}{}",
+                            "$RUNYARD_METRICS is {}, so its series are truncated at {}; the last values \
+                             come from the whole file{}{}",
                             ByteSize(bytes),
                             ByteSize(SERIES_BYTES_MAX),
                             if told.detail.is_empty() { "" } else { "; " },
@@ -237,18 +239,18 @@ async fn read_stage_files(
                         );
                     }
                 }
-                Err(why) => told.detail = format!("$RUNYARD_METRICS cannot be read: {why}"),
+                Err(why) => told.detail = format!("failed to read $RUNYARD_METRICS: {why}"),
             }
         }
         if summaries > 0 {
             match summary(&root) {
                 Ok(text) => told.summary = text,
-                Err(why) => told.detail = format!("$RUNYARD_SUMMARY cannot be read: {why}"),
+                Err(why) => told.detail = format!("failed to read $RUNYARD_SUMMARY: {why}"),
             }
         }
         if values > 0 {
             let read = stage_files::read(&root, "run/output", output_values::FILE_BYTES_MAX);
-            let read = read.map_err(|why| format!("$RUNYARD_OUTPUT cannot be read: {why}"));
+            let read = read.map_err(|why| format!("failed to read $RUNYARD_OUTPUT: {why}"));
             match read.and_then(|bytes| output_values::read(&bytes)) {
                 Ok(values) => told.values = values,
                 Err(why) => refused = Some(why),
@@ -295,7 +297,7 @@ fn summary(root: &std::path::Path) -> Result<String, String> {
     file.take(SUMMARY_BYTES_MAX).read_to_end(&mut bytes).map_err(|error| error.to_string())?;
     let mut text = String::from_utf8_lossy(&bytes).into_owned();
     if size > SUMMARY_BYTES_MAX {
-        text.push_str(&format!("\n\n… cut at {SUMMARY_BYTES_MAX} of {size} bytes\n"));
+        text.push_str(&format!("\n\n… truncated at {SUMMARY_BYTES_MAX} of {size} bytes\n"));
     }
     Ok(text)
 }
@@ -365,7 +367,7 @@ async fn results_of(
     if found.is_empty() {
         let patterns = spec.results.join("`, `");
         return Err(WorkerFailure::failure(format!(
-            "no results: the stage left no file that `{patterns}` names in its working directory"
+            "no results: no file in the stage's working directory matches `{patterns}`"
         )));
     }
     let work = space.work();
@@ -394,7 +396,7 @@ where
             Ok(Ok(published)) => return Ok(published),
             Ok(Err(error)) => error,
             Err(error) => {
-                return Err(WorkerFailure::error(format!("{what} could not be stored: {error}")));
+                return Err(WorkerFailure::error(format!("failed to upload {what}: {error}")));
             }
         };
         if let Some(fault) = users(what, &error) {
@@ -406,11 +408,11 @@ where
             failing_since = None;
         } else if since.elapsed() >= STORE_TIMEOUT || !is_remote(&error) {
             return Err(WorkerFailure::error(format!(
-                "{what} could not be stored: {}",
+                "failed to upload {what}: {}",
                 chain(&error)
             )));
         }
-        tracing::warn!(what, error = chain(&error), "not stored yet; trying again");
+        tracing::warn!(what, error = chain(&error), "upload failed; retrying");
         tokio::time::sleep(STORE_RETRY_INTERVAL).await;
     }
 }
@@ -422,12 +424,14 @@ fn is_remote(error: &TransferError) -> bool {
 /// Returns a user failure that names the output if the stage left it missing or invalid.
 fn users(what: &str, error: &TransferError) -> Option<WorkerFailure> {
     let text = match error {
-        TransferError::File(FileError::Missing(path, _)) => format!(
-            "{what} is missing: the stage left nothing at `{path}` in its working directory"
-        ),
+        TransferError::File(FileError::Missing(path, _)) => {
+            format!("{what} is missing: `{path}` does not exist in the stage's working directory")
+        }
         TransferError::File(FileError::Io { .. }) => return None,
-        TransferError::File(error) => format!("{what} is refused: {error}"),
-        TransferError::Growing(_) | TransferError::Tree(_) => format!("{what} is refused: {error}"),
+        TransferError::File(error) => format!("cannot upload {what}: {error}"),
+        TransferError::Growing(_) | TransferError::Tree(_) => {
+            format!("cannot upload {what}: {error}")
+        }
         _ => return None,
     };
     Some(WorkerFailure::failure(text))
@@ -451,6 +455,6 @@ async fn keep(paths: &AgentPaths, job: &WorkerHandle, report: &WorkerReport) {
             .map_err(|error| WorkerFailure::error(error.to_string()))
     });
     if let Err(fault) = kept.await {
-        tracing::warn!(worker = %job.key, reason = fault.reason, "its result is not kept");
+        tracing::warn!(worker = %job.key, reason = fault.reason, "failed to save worker result");
     }
 }

@@ -27,7 +27,7 @@ impl Project {
             toml::from_str(text).map_err(|error| error.message().to_owned())?;
         let project = file
             .remove("project")
-            .ok_or("it has no `[project]` table; name a requirements file instead")?;
+            .ok_or("no `[project]` table; use a requirements file instead")?;
         let mut project: Self =
             project.try_into().map_err(|error: toml::de::Error| error.message().to_owned())?;
         let mut at = file.get("tool");
@@ -50,8 +50,7 @@ impl Project {
         match (is_dynamic, self.lists.is_empty()) {
             (false, _) => Ok(&[]),
             (true, false) => Ok(&self.lists),
-            (true, true) => Err("its dependencies are made up when it is built; name a \
-                                 requirements file instead"
+            (true, true) => Err("the dependencies are dynamic (computed at build time); use a requirements file instead"
                 .to_owned()),
         }
     }

@@ -100,7 +100,7 @@ fn of_host(venv: &str, work: &Path) -> Result<ResolvedPythonEnv, WorkerFailure> 
         return Ok(ResolvedPythonEnv { path, built: None, sources: Vec::new() });
     }
     Err(WorkerFailure::error(format!(
-        "`python: venv: {venv}`: there is no `{}` on this node",
+        "`python: venv: {venv}`: `{}` does not exist on this node",
         path.join("bin/python").display()
     )))
 }
@@ -114,7 +114,7 @@ fn requirements(
     let path = &python.requirements_path;
     if path.is_empty() {
         return requirements::of_text(work, &python.requirements)
-            .map_err(|why| WorkerFailure::failure(format!("the Python environment: {why}")));
+            .map_err(|why| WorkerFailure::failure(format!("Python environment: {why}")));
     }
     let read = match path.rsplit('/').next() {
         Some("uv.lock") => {

@@ -116,7 +116,7 @@ impl<'a> RequirementsReader<'a> {
                 && !place.starts_with('/')
             {
                 return Err(format!(
-                    "`{line}`: package files of the code can't be installed; publish them to an index"
+                    "`{line}`: cannot install package files from the code snapshot; publish them to an index"
                 ));
             }
             let editable = option(&line, "-e", "--editable");
@@ -170,8 +170,8 @@ impl<'a> RequirementsReader<'a> {
             self.check_legacy_project(folder)?;
         } else {
             return Err(format!(
-                "there is no Python project in `{folder}`: neither pyproject.toml nor setup.py; \
-                 package files of the code can't be installed"
+                "no Python project in `{folder}`: found neither pyproject.toml nor setup.py; package files \
+                 from the code snapshot cannot be installed"
             ));
         }
         Ok(())
@@ -185,8 +185,8 @@ impl<'a> RequirementsReader<'a> {
             let file = within(folder, name)?;
             if self.work.join(&file).exists() && self.text(&file)?.contains("install_requires") {
                 return Err(format!(
-                    "`{file}` has dependencies of its own, which can't be read without running it; \
-                     name them in the list of requirements or in a pyproject.toml"
+                    "`{file}` declares dependencies that cannot be read without running it; list them in \
+                     the requirements or in a pyproject.toml"
                 ));
             }
         }
@@ -199,7 +199,7 @@ impl<'a> RequirementsReader<'a> {
 fn logical_lines(text: &str) -> Vec<String> {
     let mut lines = vec![String::new()];
     for line in text.lines() {
-        let last = lines.last_mut().expect("there is one");
+        let last = lines.last_mut().expect("`lines` is never empty");
         match line.strip_suffix('\\') {
             Some(begun) => last.push_str(begun),
             None => {
@@ -249,7 +249,7 @@ fn folder_of(path: &str) -> &str {
 
 /// Resolves `path` against `folder`. The result is relative to the snapshot, with `.` for its root.
 fn within(folder: &str, path: &str) -> Result<String, String> {
-    let leaves = || format!("`{path}` lies outside the code snapshot");
+    let leaves = || format!("`{path}` is outside the code snapshot");
     if path.starts_with('/') {
         return Err(leaves());
     }

@@ -43,7 +43,10 @@ fn walk(
     for entry in std::fs::read_dir(&path).map_err(failed)? {
         let entry = entry.map_err(failed)?;
         *left = left.checked_sub(1).ok_or_else(|| {
-            format!("the working directory has more than {ENTRIES_MAX} entries; name the results' files one by one, or write them to $RUNYARD_RESULTS")
+            format!(
+                "the working directory has more than {ENTRIES_MAX} entries; list the results files \
+                 individually, or write them to $RUNYARD_RESULTS"
+            )
         })?;
         // Skip names that a stored tree cannot represent. As part of a result, such a name is
         // rejected later.

@@ -71,13 +71,14 @@ pub(super) async fn fetch(
     let mut secrets = WorkerSecrets::default();
     for one in answer.secrets {
         let value = String::from_utf8(one.value.into());
-        let value =
-            value.map_err(|_| WorkerFailure::failure(format!("secret {} is no text", one.name)))?;
+        let value = value.map_err(|_| {
+            WorkerFailure::failure(format!("secret {} is not valid UTF-8", one.name))
+        })?;
         secrets.0.push((one.name, value));
     }
     match wanted.iter().find(|name| !secrets.0.iter().any(|(known, _)| known == *name)) {
         Some(name) => {
-            Err(WorkerFailure::error(format!("the coordinator did not give secret {name}")))
+            Err(WorkerFailure::error(format!("the coordinator did not return secret {name}")))
         }
         None => Ok(secrets),
     }
@@ -88,7 +89,7 @@ pub(super) async fn fetch(
 fn fault(status: &Status) -> WorkerFailure {
     match status.code() {
         Code::FailedPrecondition => WorkerFailure::failure(status.message()),
-        _ => WorkerFailure::error(format!("its secrets were not to be had: {}", status.message())),
+        _ => WorkerFailure::error(format!("failed to fetch secrets: {}", status.message())),
     }
 }
 

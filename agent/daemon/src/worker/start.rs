@@ -47,7 +47,7 @@ pub(crate) async fn start(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>) {
             CoreInput::Started { key }
         }
         Err(fault) => {
-            tracing::warn!(worker = %key, reason = fault.reason, "not started");
+            tracing::warn!(worker = %key, reason = fault.reason, "failed to start worker");
             CoreInput::NotStarted { key, outcome: fault.outcome() }
         }
     };
@@ -65,9 +65,9 @@ fn launch(
     job: &WorkerHandle,
     secrets: &WorkerSecrets,
 ) -> Result<(), WorkerFailure> {
-    let mut prepared = job
-        .take_prepared()
-        .ok_or_else(|| WorkerFailure::error("the agent lost what it had prepared; try again"))?;
+    let mut prepared = job.take_prepared().ok_or_else(|| {
+        WorkerFailure::error("the agent lost the worker's prepared state; try again")
+    })?;
     if !job.spec().devices.is_empty() {
         // The agent may have only just started. The first device poll establishes which devices
         // belong to others and which are real.
@@ -88,7 +88,7 @@ fn launch(
     drop(prepared);
     ctx.host.launcher.launch(worker.path(), secrets.pairs()).map_err(|error| match error {
         LaunchError::Refused { why, .. } => {
-            WorkerFailure::error(format!("its shim refused to start: {why}"))
+            WorkerFailure::error(format!("the shim refused to start: {why}"))
         }
         other => WorkerFailure::with_cause_chain(&other),
     })

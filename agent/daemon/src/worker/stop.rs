@@ -37,7 +37,7 @@ pub(crate) async fn stop(paths: &AgentPaths, job: &Arc<WorkerHandle>, grace_ms: 
             },
             Err(error) => WorkerFailure::with_cause_chain(&error),
         };
-        tracing::warn!(worker = %job.key, reason = fault.reason, "it can't be stopped yet");
+        tracing::warn!(worker = %job.key, reason = fault.reason, "failed to stop worker; retrying");
         tokio::time::sleep(STOP_RETRY_INTERVAL).await;
     }
 }
@@ -68,12 +68,13 @@ impl UnansweredCalls {
         let Some(deaf) = self.deaf(grace, Instant::now()) else { return Err(error) };
         let seconds = deaf.as_secs();
         let why = format!(
-            "it was asked to stop, did not answer for {seconds} s, and was killed; does the file system of its program answer?"
+            "killed after not responding to a stop request for {seconds} s; check whether the file system \
+             that holds its executable is hung"
         );
         if !worker.kill(&why)? {
             return Err(error);
         }
-        tracing::warn!(worker = worker.uid(), seconds, "its shim did not answer and was killed");
+        tracing::warn!(worker = worker.uid(), seconds, "killed unresponsive shim");
         Ok(())
     }
 

@@ -24,13 +24,13 @@ pub(crate) async fn remove_stray_containers(registry: Arc<WorkerRegistry>, paths
             for uid in
                 all.into_iter().filter(|uid| !registry.contains_uid(uid) && !may_live(&paths, uid))
             {
-                tracing::info!(uid, "a container that no worker has; removed");
+                tracing::info!(uid, "removing stray container");
                 engine.remove(&uid).map_err(|error| WorkerFailure::with_cause_chain(&error))?;
             }
             Ok(())
         });
         if let Err(fault) = removed.await {
-            tracing::warn!(reason = fault.reason, "containers that no worker has may be left");
+            tracing::warn!(reason = fault.reason, "failed to remove stray containers");
         }
     }
 }

@@ -43,7 +43,9 @@ pub(crate) async fn supervise(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>)
         }
         match state {
             Ok(None) => {
-                job.set_lost("its folder is gone from the node's state directory".into());
+                job.set_lost(
+                    "the worker directory is missing from the node's state directory".into(),
+                );
                 break;
             }
             Ok(Some((WorkerDirState::Released, _))) => break,
@@ -62,7 +64,7 @@ pub(crate) async fn supervise(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>)
             Ok(Some((WorkerDirState::Prepared, worker))) if job.is_adopted() => {
                 match worker.remove() {
                     Ok(()) => {
-                        job.set_lost("the agent went down before it began".into());
+                        job.set_lost("the agent went down before the worker started".into());
                         break;
                     }
                     Err(error) => {
@@ -83,7 +85,7 @@ pub(crate) async fn supervise(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>)
             // The worker may still be alive, so do not report its end.
             Err(error) => {
                 blind = true;
-                tracing::warn!(worker = %job.key, error = chain(&error), "cannot be looked at");
+                tracing::warn!(worker = %job.key, error = chain(&error), "failed to read worker state");
             }
         }
         // Cancel-safe: it only observes a counter and a timer.
@@ -101,7 +103,7 @@ pub(crate) async fn supervise(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>)
 }
 
 fn worker_lost_reason(worker: &WorkerDir) -> String {
-    let unknown = || "its shim was lost (killed, or crashed) while it ran".to_owned();
+    let unknown = || "the shim was killed or crashed while the worker was running".to_owned();
     worker.killed().unwrap_or_else(unknown)
 }
 
@@ -113,7 +115,7 @@ async fn kill_orphaned_processes(
     rebooted: bool,
 ) {
     job.set_lost(match rebooted {
-        true => "the machine went down while it ran".to_owned(),
+        true => "the host went down while the worker was running".to_owned(),
         false => worker_lost_reason(&worker),
     });
     let begun = Instant::now();
@@ -135,7 +137,7 @@ async fn kill_orphaned_processes(
             Ok(left) if begun.elapsed() >= WEDGED_AFTER => wedged(ctx, job, left).await,
             Ok(_) => {}
             Err(fault) => {
-                tracing::warn!(worker = %job.key, reason = fault.reason, "cannot be cleared away");
+                tracing::warn!(worker = %job.key, reason = fault.reason, "failed to kill leftover processes");
                 tokio::time::sleep(CLEANUP_TIMEOUT).await;
             }
         }
@@ -172,8 +174,8 @@ async fn wedged(ctx: &WorkerContext, job: &WorkerHandle, left: Vec<LeftoverProce
     let named: Vec<String> =
         left.iter().map(|one| format!("{} (pid {}, {})", one.name, one.pid, one.state)).collect();
     let text = match named.is_empty() {
-        true => "its shim does not end".to_owned(),
-        false => format!("{} outlived SIGKILL", named.join(", ")),
+        true => "the shim has not exited".to_owned(),
+        false => format!("{} survived SIGKILL", named.join(", ")),
     };
     if ctx.outbox.get(&job.key).is_none_or(|report| report.wedged != text) {
         ctx.outbox.update_now(&job.key, |report| report.wedged = text);

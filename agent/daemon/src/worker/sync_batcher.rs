@@ -78,7 +78,7 @@ impl SyncBatcher {
         if let Err(fault) = done {
             tracing::error!(
                 worker = %job.key, reason = fault.reason,
-                "what it wrote is not durable yet; a power cut now would cut its log"
+                "failed to sync worker output; a power failure now could truncate its log"
             );
         }
     }

@@ -60,7 +60,7 @@ impl WorkerWatcher {
         let watched = self.watch.lock().unwrap_or_else(PoisonError::into_inner).worker(worker);
         let failed_before = self.watch_failed.swap(watched.is_err(), Ordering::Relaxed);
         if let (Err(error), false) = (&watched, failed_before) {
-            tracing::warn!(%error, "workers can't be watched; their ends are noticed seconds later");
+            tracing::warn!(%error, "failed to watch workers; exits will be detected a few seconds late");
         }
         watched.is_ok()
     }

@@ -82,7 +82,7 @@ impl CgroupLayout {
             for c in ["memory", "pids", "cpu"] {
                 if !has(&given, c) {
                     let why = handed.as_ref().err().filter(|_| has(&offered, c));
-                    let why = why.map_or("not delegated to us", |e| e.as_str());
+                    let why = why.map_or("not delegated to the agent", |e| e.as_str());
                     layout.refused.insert(c.into(), why.into());
                 }
             }
@@ -134,8 +134,7 @@ impl CgroupLayout {
         } else {
             // Do not fall back to our own cgroup, or the agent could not be restarted while its
             // workers run.
-            let why =
-                format!("{} is not there; `{name}` has to run before the agent", dir.display());
+            let why = format!("{} does not exist; start `{name}` before the agent", dir.display());
             self.refused.extend(["memory", "pids", "cpu"].map(|c| (c.into(), why.clone())));
         }
     }
@@ -148,7 +147,8 @@ impl CgroupLayout {
             let probe = path.join(&name);
             let made = std::fs::create_dir(&probe);
             if let Err(e) = &made {
-                refused.insert(controller.clone(), format!("cannot make {}: {e}", probe.display()));
+                refused
+                    .insert(controller.clone(), format!("cannot create {}: {e}", probe.display()));
             }
             let _ = std::fs::remove_dir(&probe);
             made.is_ok()

@@ -109,14 +109,14 @@ pub struct ContainerSpec<'a> {
 pub enum ContainerError {
     /// A path cannot be expressed in the engine's mount options.
     #[error(
-        "{path:?} cannot be shown in a container: its name holds a comma, a quote or a control character"
+        "cannot mount {path:?} in a container: the path contains a comma, a quote or a control character"
     )]
     Path {
         /// The rejected path.
         path: PathBuf,
     },
     /// A file system operation failed.
-    #[error("cannot prepare its container")]
+    #[error("failed to prepare the container")]
     Io(#[from] io::Error),
 }
 

@@ -68,7 +68,7 @@ pub enum EngineUnavailable {
     #[error("neither podman nor docker is on the agent's PATH")]
     Absent,
     /// An engine is installed but does not work.
-    #[error("{program} does not work here: {why}")]
+    #[error("{program} is not working: {why}")]
     Broken {
         /// The engine's name.
         program: String,
@@ -92,7 +92,7 @@ pub enum EngineError {
         said: String,
     },
     /// The command was cancelled or timed out.
-    #[error("`{command}` did not end in time")]
+    #[error("`{command}` timed out")]
     Slow {
         /// The command, shortened.
         command: String,
@@ -188,7 +188,7 @@ impl ContainerEngine {
             (word(), word(), word(), word(), word());
         // If the docker daemon is unreachable, the client prints the other fields but no version.
         if version.is_empty() {
-            return Err(lines.last().cloned().unwrap_or_else(|| "it said nothing".to_owned()));
+            return Err(lines.last().cloned().unwrap_or_else(|| "no output".to_owned()));
         }
         engine.rootless = rootless.contains("true") || rootless.contains("rootless");
         // Only systemd's v2 tree can be delegated to users. Otherwise rootless limits are rejected,
@@ -239,7 +239,7 @@ impl ContainerEngine {
     /// features and known vulnerabilities.
     pub fn describe(&self) -> String {
         let root = if self.rootless { "rootless" } else { "as root" };
-        let mut text = format!("{}, {root}, cgroups by {}", self.name(), self.cgroups);
+        let mut text = format!("{}, {root}, cgroup manager {}", self.name(), self.cgroups);
         for missing in self.missing() {
             text.push_str("; without ");
             text.push_str(missing);
@@ -252,8 +252,8 @@ impl ContainerEngine {
 
     /// Lists the features that containerized stages lack on this host.
     fn missing(&self) -> impl Iterator<Item = &'static str> {
-        let init = "an init (install catatonit): a stage that does not handle TERM is killed after its grace";
-        let limits = "limits of memory and processes";
+        let init = "an init (install catatonit): a stage that does not handle SIGTERM is killed after its grace period";
+        let limits = "memory and process limits";
         let lacks_init = self.kind == EngineKind::Podman && self.init.is_none();
         [lacks_init.then_some(init), (!self.limits).then_some(limits)].into_iter().flatten()
     }
@@ -393,7 +393,7 @@ impl ContainerEngine {
 /// Returns the last non-empty line of a command's output, which is usually the most informative.
 pub(super) fn last_line(said: &str) -> &str {
     let lines = said.lines().rev().map(str::trim);
-    lines.into_iter().find(|line| !line.is_empty()).unwrap_or("it said nothing")
+    lines.into_iter().find(|line| !line.is_empty()).unwrap_or("no output")
 }
 
 pub(super) fn find_on_path(name: &str) -> Option<PathBuf> {

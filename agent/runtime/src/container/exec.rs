@@ -127,7 +127,7 @@ fn create_env_fifo(door: &Path, user: Option<(u32, u32)>, text: Vec<u8>) -> io::
     let give = move || {
         if let Err(error) = hand_over(&door, text) {
             // The command at the other end reports the failure too.
-            tracing::warn!(%error, "a command in a container did not get its variables");
+            tracing::warn!(%error, "failed to pass environment variables to command in container");
         }
         let _ = std::fs::remove_file(&door);
     };

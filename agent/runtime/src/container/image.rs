@@ -32,8 +32,8 @@ pub enum ImagePullError {
     /// The registry requires authentication. Some registries also respond this way for images that
     /// do not exist.
     #[error(
-        "{registry} does not give the image {image}: there is none of that name, or it is not public; for the latter \
-         `{program} login {registry}` on this node, as the agent's user ({said})"
+        "{registry} denied access to image {image}: it does not exist or is private; if it is private, run \
+         `{program} login {registry}` on this node as the agent's user ({said})"
     )]
     Denied {
         /// The image.
@@ -46,7 +46,7 @@ pub enum ImagePullError {
         said: String,
     },
     /// The registry has no such image.
-    #[error("{registry} has no image {image} ({said})")]
+    #[error("image {image} not found in {registry} ({said})")]
     Unknown {
         /// The image.
         image: String,
@@ -57,8 +57,8 @@ pub enum ImagePullError {
     },
     /// The node has no free disk space for the image.
     #[error(
-        "no room on this node for the image {image} ({said}); `{program} image prune --all` removes those that no \
-         container uses"
+        "not enough disk space on this node for image {image} ({said}); `{program} image prune --all` \
+         removes unused images"
     )]
     Full {
         /// The image.
@@ -69,7 +69,7 @@ pub enum ImagePullError {
         said: String,
     },
     /// Any other failure, such as an unreachable registry.
-    #[error("the image {image} cannot be had from {registry}: {said}")]
+    #[error("failed to get image {image} from {registry}: {said}")]
     Failed {
         /// The image.
         image: String,
@@ -79,7 +79,7 @@ pub enum ImagePullError {
         said: String,
     },
     /// The pull was cancelled.
-    #[error("getting the image {image} was called off")]
+    #[error("the pull of image {image} was cancelled")]
     Cancelled {
         /// The image.
         image: String,
@@ -129,7 +129,7 @@ impl ContainerEngine {
         bytes.map(Some).ok_or_else(|| ImagePullError::Failed {
             image: name,
             registry: image.registry().to_owned(),
-            said: "its size cannot be read".to_owned(),
+            said: "cannot read the image size".to_owned(),
         })
     }
 
@@ -147,7 +147,7 @@ impl ContainerEngine {
         found.ok_or_else(|| ImagePullError::Failed {
             image: image.to_string(),
             registry: image.registry().to_owned(),
-            said: "its command cannot be read".to_owned(),
+            said: "cannot read the image's default command".to_owned(),
         })
     }
 
@@ -200,7 +200,7 @@ impl ContainerEngine {
         digest.ok_or_else(|| ImagePullError::Failed {
             image: image.to_string(),
             registry: image.registry().to_owned(),
-            said: "it has no digest".to_owned(),
+            said: "the image has no digest".to_owned(),
         })
     }
 

@@ -88,8 +88,8 @@ impl VulnerableRuntime {
         let mended: Vec<String> =
             newest.mended.iter().map(|version| format_runtime_version(*version)).collect();
         format!(
-            "`apt-get install --only-upgrade {package}` or `dnf upgrade {package}` for {} or newer, unless your distribution has \
-             mended the old one: {}",
+            "run `apt-get install --only-upgrade {package}` or `dnf upgrade {package}` to get {} or newer, \
+             unless your distribution has backported the fix: {}",
             mended.join(", "),
             newest.source
         )
@@ -100,7 +100,7 @@ impl fmt::Display for VulnerableRuntime {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let names: Vec<&str> = self.holes.iter().map(|hole| hole.names).collect();
         let (program, version) = (self.program.name, format_runtime_version(self.version));
-        write!(f, "{program} {version} may let an image out ({})", names.join(", "))
+        write!(f, "{program} {version} may allow a container escape ({})", names.join(", "))
     }
 }
 

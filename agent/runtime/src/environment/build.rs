@@ -255,7 +255,7 @@ impl<L: FnMut(&str) -> ControlFlow<()>> EnvironmentBuild<'_, L> {
         }
         // Sync before writing the marker. The contents are never verified again, so a crash must
         // not leave the marker without them.
-        sync_file_system(self.path).map_err(failed("write out", self.path))?;
+        sync_file_system(self.path).map_err(failed("sync", self.path))?;
         let mark = self.path.join(COMPLETE);
         let text = format!("{}\n{}\n", self.python.version, self.python.path.display());
         place(&mark, text.as_bytes()).map_err(failed("write", &mark))
@@ -263,7 +263,7 @@ impl<L: FnMut(&str) -> ControlFlow<()>> EnvironmentBuild<'_, L> {
 
     fn give_to(&self, user: &UnixUser) -> Result<(), EnvironmentError> {
         give(self.path, user)
-            .map_err(|error| failed("give away", self.path)(io::Error::other(error)))
+            .map_err(|error| failed("change the owner of", self.path)(io::Error::other(error)))
     }
 
     /// Runs one build command and streams its output to the log.

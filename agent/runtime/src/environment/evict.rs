@@ -96,7 +96,10 @@ impl EnvironmentCache {
                 Ok(false) => {}
                 Err(error) => {
                     let error = &error as &dyn std::error::Error;
-                    tracing::warn!(error, "a Python environment stays, and others go for it");
+                    tracing::warn!(
+                        error,
+                        "failed to evict Python environment; trying the next one"
+                    );
                 }
             }
         }

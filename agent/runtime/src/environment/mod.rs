@@ -24,7 +24,9 @@ use crate::step::StepError;
 #[derive(Debug, thiserror::Error)]
 pub enum EnvironmentError {
     /// No interpreter of the requested version was found.
-    #[error("no Python {wanted} on PATH ({tried}); install it, or `uv`, which fetches it")]
+    #[error(
+        "Python {wanted} not found on PATH ({tried}); install it, or install `uv` to download it automatically"
+    )]
     NoPython {
         /// The requested version, or `3`.
         wanted: String,
@@ -33,8 +35,8 @@ pub enum EnvironmentError {
     },
     /// The lock file requires uv, which is not installed.
     #[error(
-        "uv.lock is read by `uv`, which is not on this node's PATH for the user of its stages: install it \
-         (`pip install uv`), or name a requirements file (`uv export -o requirements.txt`)"
+        "uv.lock requires `uv`, which is not on the stage user's PATH on this node: install it (`pip \
+         install uv`), or use a requirements file (`uv export -o requirements.txt`)"
     )]
     NoUv,
     /// uv could not read the lock file.

@@ -40,8 +40,8 @@ impl ShimCommand {
         let mut words = line.split_ascii_whitespace();
         let (verb, number) = (words.next().unwrap_or(""), words.next());
         let number = || -> Result<u64, String> {
-            let text = number.ok_or(format!("{verb}: a number is missing"))?;
-            text.parse().map_err(|_| format!("{verb}: {text} is no number"))
+            let text = number.ok_or(format!("{verb}: missing numeric argument"))?;
+            text.parse().map_err(|_| format!("{verb}: {text} is not a number"))
         };
         match verb {
             "ping" => Ok(Self::Ping),
@@ -49,9 +49,9 @@ impl ShimCommand {
             "deadline" => Ok(Self::Deadline { boottime_ms: number()? }),
             "signal" => match number()? {
                 n @ 1..=64 => Ok(Self::Signal(n as i32)),
-                n => Err(format!("signal: {n} is no signal")),
+                n => Err(format!("signal: {n} is not a valid signal")),
             },
-            other => Err(format!("{other}: not a command of protocol 1")),
+            other => Err(format!("{other}: unknown command in protocol 1")),
         }
     }
 }

@@ -212,16 +212,16 @@ impl<'a> ShimLoop<'a> {
             })
             .map_err(|e| format!("cannot wait for the stage: {e}"))?;
         if self.deadline.is_some_and(|at| at <= boottime_ms()) {
-            return Err("its lease was over before it began".into());
+            return Err("the lease expired before the stage started".into());
         }
-        let pipe = || pipe2(OFlag::O_CLOEXEC).map_err(|e| format!("cannot make a pipe: {e}"));
+        let pipe = || pipe2(OFlag::O_CLOEXEC).map_err(|e| format!("cannot create a pipe: {e}"));
         let (out, stdout) = pipe()?;
         let (err, stderr) = pipe()?;
         let env = self.environment();
         // The engine's client stays outside the cgroups. Its container enters them through a hook.
         let entrances = if self.is_client() { Vec::new() } else { group.entrances() };
         let stdin = container_env::input(&self.spec.inner, &self.secrets)
-            .map_err(|e| format!("cannot hand its variables over: {e}"))?;
+            .map_err(|e| format!("cannot pass environment variables to the container: {e}"))?;
         let stage = StageCommand { spec: self.spec, env, entrances, stdin, stdout, stderr };
         let (main, said) = stage
             .start(proof, scratch)

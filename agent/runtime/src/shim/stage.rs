@@ -82,7 +82,7 @@ impl StageCommand<'_> {
         nix::unistd::dup2_stdout(&self.stdout).map_err(|e| format!("standard output: {e}"))?;
         nix::unistd::dup2_stderr(&self.stderr).map_err(|e| format!("standard error: {e}"))?;
         if let Some(user) = &spec.user {
-            let failed = |e: Errno| format!("cannot become user {}: {e}", user.uid);
+            let failed = |e: Errno| format!("cannot switch to user {}: {e}", user.uid);
             let groups: Vec<Gid> = user.groups.iter().map(|g| Gid::from_raw(*g)).collect();
             nix::unistd::setgroups(&groups).map_err(failed)?;
             let (gid, uid) = (Gid::from_raw(user.gid), Uid::from_raw(user.uid));
@@ -93,7 +93,7 @@ impl StageCommand<'_> {
         // engine's client is exempt because it may need a setuid binary (newuidmap); it sets the
         // same flag on its container.
         if spec.inner.is_empty() {
-            prctl::set_no_new_privs().map_err(|e| format!("cannot renounce privileges: {e}"))?;
+            prctl::set_no_new_privs().map_err(|e| format!("cannot set no_new_privs: {e}"))?;
         }
         nix::unistd::chdir(&spec.cwd)
             .map_err(|e| format!("working directory {}: {}", spec.cwd.display(), e.desc()))?;

@@ -96,7 +96,10 @@ fn claim(dir: &Path, pid: u32) -> io::Result<Flock<File>> {
                 std::thread::sleep(Duration::from_millis(1));
             }
             Err((_, e)) => {
-                return Err(io::Error::other(format!("{}: another shim: {e}", path.display())));
+                return Err(io::Error::other(format!(
+                    "{}: locked by another shim: {e}",
+                    path.display()
+                )));
             }
         }
     };
@@ -104,7 +107,7 @@ fn claim(dir: &Path, pid: u32) -> io::Result<Flock<File>> {
     lock.read_at(&mut text, 0)?;
     // A reused directory (`WorkerDirPool`) has a lock file filled with spaces.
     if !text.trim_ascii().is_empty() {
-        return Err(io::Error::other(format!("{}: was started before", dir.display())));
+        return Err(io::Error::other(format!("{}: already started", dir.display())));
     }
     // While we waited, the directory may have been reused for another worker, in which case the
     // path no longer leads to our lock file.

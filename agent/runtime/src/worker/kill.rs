@@ -33,7 +33,7 @@ impl WorkerDir {
         // disk must not prevent the kill.
         let note = self.path().join(NOTE);
         if let Err(error) = fs::write(&note, why) {
-            tracing::warn!(%error, "why a shim is killed is not kept");
+            tracing::warn!(%error, "failed to record reason for killing shim");
         }
         match shim.signal(Signal::SIGKILL) {
             Ok(()) => Ok(true),
@@ -43,7 +43,7 @@ impl WorkerDir {
                 if gone {
                     Ok(false)
                 } else {
-                    Err(io::Error::other(format!("cannot kill its shim: {error}")).into())
+                    Err(io::Error::other(format!("failed to kill the shim: {error}")).into())
                 }
             }
         }

@@ -50,7 +50,7 @@ pub enum WorkerError {
         source: StatusError,
     },
     /// The shim did not respond, and the cause is not on the caller's side.
-    #[error("the shim of worker {uid} does not answer `{command}`")]
+    #[error("the shim of worker {uid} did not respond to `{command}`")]
     Silent {
         /// The worker's UID.
         uid: String,
@@ -60,7 +60,7 @@ pub enum WorkerError {
         source: io::Error,
     },
     /// The shim rejected a command.
-    #[error("the shim of worker {uid} refused `{command}`: {why}")]
+    #[error("the shim of worker {uid} rejected `{command}`: {why}")]
     Refused {
         /// The worker's UID.
         uid: String,
@@ -316,6 +316,6 @@ struct LockRecord {
 fn make_private(path: &Path) -> io::Result<()> {
     use std::os::unix::fs::DirBuilderExt;
     std::fs::DirBuilder::new().mode(0o700).create(path).map_err(|e| {
-        io::Error::new(e.kind(), format!("cannot make the folder {}: {e}", path.display()))
+        io::Error::new(e.kind(), format!("cannot create directory {}: {e}", path.display()))
     })
 }

@@ -26,7 +26,6 @@ impl WorkerDir {
 /// for any number of statuses and spools.
 pub fn sync_file_system(path: &Path) -> io::Result<()> {
     let file = fs::File::open(path)?;
-    nix::unistd::syncfs(file.file()).map_err(|e| {
-        io::Error::other(format!("syncfs of the file system of {}: {e}", path.display()))
-    })
+    nix::unistd::syncfs(file.file())
+        .map_err(|e| io::Error::other(format!("syncfs failed for {}: {e}", path.display())))
 }

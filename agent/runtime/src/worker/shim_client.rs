@@ -105,7 +105,7 @@ impl WorkerDir {
             return WorkerError::Silent { uid, command, source: error };
         }
         let socket = self.path().join("sock");
-        let said = format!("no answer to `{command}` at {}: {error}", socket.display());
+        let said = format!("no response to `{command}` at {}: {error}", socket.display());
         WorkerError::Io(io::Error::new(error.kind(), said))
     }
 

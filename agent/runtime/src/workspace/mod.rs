@@ -58,7 +58,8 @@ impl Workspace {
             std::fs::File::create_new(&file).map_err(failed("make", &file))?;
         }
         let open = std::fs::Permissions::from_mode(0o1777);
-        std::fs::set_permissions(this.tmp(), open).map_err(failed("open up", &this.tmp()))?;
+        std::fs::set_permissions(this.tmp(), open)
+            .map_err(failed("set permissions on", &this.tmp()))?;
         Ok(this)
     }
 
@@ -123,10 +124,10 @@ impl Workspace {
 }
 
 pub(crate) fn give(path: &Path, user: &UnixUser) -> Result<(), WorkspaceError> {
-    let found = path.symlink_metadata().map_err(failed("look at", path))?;
+    let found = path.symlink_metadata().map_err(failed("read the metadata of", path))?;
     if (found.uid(), found.gid()) != (user.uid, user.gid) {
         std::os::unix::fs::lchown(path, Some(user.uid), Some(user.gid))
-            .map_err(failed("give away", path))?;
+            .map_err(failed("change the owner of", path))?;
     }
     if found.is_dir() {
         // Traverse through an open descriptor, because the new owner could replace the directory

@@ -34,10 +34,10 @@ pub(super) async fn dial_with_retry(
             }
             Err(error) if !has_warned => {
                 let seconds = RETRY_POLICY.budget.as_secs();
-                printer.note(&format!("{error}; trying again for {seconds} s"));
+                printer.note(&format!("{error}; retrying for up to {seconds} s"));
                 has_warned = true;
             }
-            Err(error) => tracing::info!(%error, "no coordinator answers; trying again"),
+            Err(error) => tracing::info!(%error, "no coordinator responded; retrying"),
         }
         backoff.sleep(None).await;
     }
@@ -71,10 +71,12 @@ fn explain(connection: &ConnectionConfig, error: DialError) -> CliError {
     let error = error.with_message(told);
     match error.kind == CliErrorKind::Unreachable && is_here(connection) {
         true if connection.is_dev => error.help(
-            "`runyard dev`, called where it was called before, starts it again; `runyard doctor` checks the way",
+            "restart it by running `runyard dev` in the same directory as before; `runyard doctor` checks \
+             the connection",
         ),
         true => error.help(
-            "is the coordinator running? `systemctl status runyard-server` tells of a service, `runyard server --dir DIR` starts one by hand",
+            "is the coordinator running? Check the service with `systemctl status runyard-server`, or start \
+             one manually with `runyard server --dir DIR`",
         ),
         false => error,
     }

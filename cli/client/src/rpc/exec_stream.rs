@@ -75,7 +75,7 @@ impl Client {
             }
             _ => Err(CliError::new(
                 CliErrorKind::Internal,
-                "the coordinator does not say which worker it is",
+                "the coordinator's response does not identify the worker",
             )),
         }
     }
@@ -124,7 +124,7 @@ impl ExecStream {
                     Some(worker_output::Part::Entered(_)) | None => {}
                 }
             }
-            Err(lost(&worker, Status::unavailable("the answer ended too early")))
+            Err(lost(&worker, Status::unavailable("the response stream ended unexpectedly")))
         };
         let feeding = async {
             let data = |bytes| input_request(worker_input::Part::Data(bytes));
@@ -154,7 +154,7 @@ impl ExecStream {
 fn closed(error: io::Error) -> CliError {
     match error.kind() {
         io::ErrorKind::BrokenPipe => CliError::new(CliErrorKind::OutputClosed, "output closed"),
-        _ => CliError::failed("cannot write what came").because(error),
+        _ => CliError::failed("failed to write the received data").because(error),
     }
 }
 
@@ -163,10 +163,10 @@ fn lost(worker: &str, status: Status) -> CliError {
     match error.kind {
         CliErrorKind::Unreachable => {
             let told = format!(
-                "the way into {worker} was lost, and what ran there for you with it: {}",
+                "lost the connection to {worker}, which ended your session there: {}",
                 error.message()
             );
-            error.with_message(told).help("the worker itself goes on: try again")
+            error.with_message(told).help("the worker is still running; try again")
         }
         _ => error,
     }

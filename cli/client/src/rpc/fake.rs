@@ -85,7 +85,7 @@ impl FakeCoordinator {
     }
 
     pub fn script(&self) -> MutexGuard<'_, FakeScript> {
-        self.script.lock().expect("no test panics while it holds this")
+        self.script.lock().expect("the script lock is not poisoned")
     }
 }
 
@@ -93,14 +93,14 @@ struct FakeService(Arc<Mutex<FakeScript>>);
 
 impl FakeService {
     fn script(&self) -> MutexGuard<'_, FakeScript> {
-        self.0.lock().expect("nothing panics while it holds this")
+        self.0.lock().expect("the script lock is not poisoned")
     }
 }
 
 type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 fn unused<T>() -> Result<Response<T>, Status> {
-    Err(Status::unimplemented("not in this fake"))
+    Err(Status::unimplemented("not implemented by the fake coordinator"))
 }
 
 #[tonic::async_trait]
@@ -128,7 +128,7 @@ impl Runs for FakeService {
         let run = match script.states.len() {
             0 => {
                 return Err(Status::not_found(format!(
-                    "there is no run `{}`",
+                    "run `{}` not found",
                     request.get_ref().run
                 )));
             }

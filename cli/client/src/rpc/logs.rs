@@ -63,7 +63,7 @@ impl LogStream {
                     }
                 }
                 Err(status) if is_retryable(&status) && self.failures < FAILURES_MAX => {
-                    tracing::info!(%status, "the log's stream broke; reading on");
+                    tracing::info!(%status, "log stream interrupted; resuming");
                     self.stream = None;
                     self.failures += 1;
                     self.backoff.sleep(Some(&status)).await;

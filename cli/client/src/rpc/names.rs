@@ -79,13 +79,13 @@ impl Client {
             let (_, runs) = self.list(true, 1).await?;
             let last = runs.into_iter().max_by_key(|run| run.created_ms);
             return last.map(|run| run.name).ok_or_else(|| {
-                CliError::not_found("there is no run yet").help("`runyard run` makes one")
+                CliError::not_found("no runs yet").help("start one with `runyard run`")
             });
         }
         let prefix = head.to_ascii_uppercase();
         if prefix.len() < PREFIX_MIN || !prefix.bytes().all(|b| b.is_ascii_alphanumeric()) {
-            return Err(CliError::usage(format!("`{head}` is not a run"))
-                .help("runs look like digits-42; `runyard ps -a` lists them"));
+            return Err(CliError::usage(format!("invalid run name `{head}`"))
+                .help("run names look like digits-42; list them with `runyard ps -a`"));
         }
         let (_, runs) = self.list(true, 0).await?;
         let found: Vec<&v1::Run> = runs.iter().filter(|run| run.uid.starts_with(&prefix)).collect();
@@ -95,16 +95,21 @@ impl Client {
                 let of_pipeline = runs.iter().filter(|run| run.pipeline == head);
                 let newest = of_pipeline.max_by_key(|run| run.created_ms);
                 let help = match newest {
-                    Some(run) => format!("the newest of this pipeline is {}", run.name),
-                    None => "`runyard ps -a` lists them, with -o wide their uids, too".to_owned(),
+                    Some(run) => format!("the latest run of this pipeline is {}", run.name),
+                    None => {
+                        "list runs with `runyard ps -a`; add -o wide to show their uids".to_owned()
+                    }
                 };
-                Err(CliError::not_found(format!("there is no run `{head}`")).help(help))
+                Err(CliError::not_found(format!("run `{head}` not found")).help(help))
             }
             several => {
                 let names: Vec<&str> =
                     several.iter().take(5).map(|run| run.name.as_str()).collect();
-                Err(CliError::usage(format!("{} runs' uids begin with `{head}`", several.len()))
-                    .help(format!("write more of it, or the name: {}", names.join(", "))))
+                Err(CliError::usage(format!(
+                    "ambiguous uid prefix: {} runs match `{head}`",
+                    several.len()
+                ))
+                .help(format!("use a longer prefix or the run's name: {}", names.join(", "))))
             }
         }
     }
@@ -135,7 +140,7 @@ fn index_of(run: &v1::Run, stage: &str, label: &str) -> Result<u32> {
         let labels: Vec<&str> =
             found.tasks.iter().take(5).map(|task| task.label.as_str()).collect();
         CliError::not_found(format!("{}/{stage} has no task `{label}`", run.name))
-            .help(format!("its tasks are labelled {}", labels.join(" · ")))
+            .help(format!("task labels: {}", labels.join(" · ")))
     })
 }
 

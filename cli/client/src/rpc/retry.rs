@@ -65,7 +65,9 @@ async fn with_deadline<T>(
 ) -> Result<Response<T>, Status> {
     match tokio::time::timeout(ATTEMPT_TIMEOUT, call).await {
         Ok(answer) => answer,
-        Err(_) => Err(Status::deadline_exceeded(format!("no answer within {ATTEMPT_TIMEOUT:?}"))),
+        Err(_) => Err(Status::deadline_exceeded(format!(
+            "timed out after {ATTEMPT_TIMEOUT:?} waiting for a response"
+        ))),
     }
 }
 
@@ -96,7 +98,7 @@ where
                 return Err(status.into());
             }
             Err(status) => {
-                tracing::info!(%status, "no answer; trying again");
+                tracing::info!(%status, "request failed; retrying");
                 backoff.sleep(Some(&status)).await;
             }
         }

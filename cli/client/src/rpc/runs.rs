@@ -98,9 +98,9 @@ impl Client {
             Ok(run) => run,
             Err(_) => Err(CliError::new(
                 CliErrorKind::Pending,
-                format!("{run} is not over after {limit:?}"),
+                format!("timed out after {limit:?} waiting for {run} to finish"),
             )
-            .help(format!("it goes on; `runyard watch {run}` waits again"))),
+            .help(format!("the run continues; use `runyard watch {run}` to keep waiting"))),
         }
     }
 

@@ -75,7 +75,7 @@ impl Client {
         let Ok(status) = once(fleet.status(v1::StatusRequest {})).await else { return };
         if status.age_ms > 0 && status.peers.iter().all(|peer| peer.role != "leader") {
             stale_reads.is_active.store(true, Ordering::Relaxed);
-            stale_reads.printer.set_staleness("no coordinator leads now: ", status.age_ms);
+            stale_reads.printer.set_staleness("the cluster has no leader: ", status.age_ms);
         }
     }
 }

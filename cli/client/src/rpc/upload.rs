@@ -49,10 +49,13 @@ impl Client {
         let sent = uploader.1.snapshot_code(&folder).await;
         uploader.0.finish();
         let published = sent.map_err(|error| {
-            transfer(error, &format!("cannot send the code in `{}`", folder.display()))
+            transfer(error, &format!("failed to upload the code in `{}`", folder.display()))
         })?;
         for skipped in &published.skipped {
-            progress.line(&format!("left out of the code: {} ({})", skipped.path, skipped.why));
+            progress.line(&format!(
+                "excluded from the code snapshot: {} ({})",
+                skipped.path, skipped.why
+            ));
         }
         Ok(published.into())
     }
@@ -71,13 +74,13 @@ impl Client {
         if let Ok(real) = fs_err::canonicalize(&named)
             && real != named
         {
-            progress.line(&format!("● file:{path} is a link to {}", real.display()));
+            progress.line(&format!("● file:{path} is a symlink to {}", real.display()));
         }
         let uploader = self.uploader("sending", "input", &folder, path, paths, progress)?;
         let sent = uploader.1.publish_user_path(&named).await;
         uploader.0.finish();
         let published =
-            sent.map_err(|error| transfer(error, &format!("cannot send `file:{path}`")))?;
+            sent.map_err(|error| transfer(error, &format!("failed to upload `file:{path}`")))?;
         Ok(published.into())
     }
 
@@ -90,12 +93,12 @@ impl Client {
     ) -> Result<UploadedTree> {
         let client = Self { project: PROGRAMS_PROJECT.to_owned(), ..self.clone() };
         let file = fs_err::canonicalize(file)
-            .context(CliErrorKind::NotFound, || format!("there is no file `{}`", file.display()))?;
+            .context(CliErrorKind::NotFound, || format!("file `{}` not found", file.display()))?;
         let uploader = client.uploader("sending", "program", &file, "", paths, progress)?;
         let sent = uploader.1.publish_user_path(&file).await;
         uploader.0.finish();
-        let published =
-            sent.map_err(|error| transfer(error, &format!("cannot send `{}`", file.display())))?;
+        let published = sent
+            .map_err(|error| transfer(error, &format!("failed to upload `{}`", file.display())))?;
         Ok(published.into())
     }
 
@@ -108,7 +111,7 @@ impl Client {
         progress: &Progress,
     ) -> Result<()> {
         let root = Digest::parse(root).context(CliErrorKind::Internal, || {
-            format!("the coordinator names no digest: `{root}`")
+            format!("the coordinator returned an invalid digest: `{root}`")
         })?;
         let name = place.file_name().unwrap_or_default().to_string_lossy();
         let part = place.with_file_name(format!(".{name}.{}.part", std::process::id()));
@@ -120,7 +123,9 @@ impl Client {
         bar.finish();
         let put = match fetched {
             Ok(_) => move_download_into_place(&part, place, replace),
-            Err(error) => Err(transfer(error, &format!("cannot fetch `{}`", place.display()))),
+            Err(error) => {
+                Err(transfer(error, &format!("failed to download `{}`", place.display())))
+            }
         };
         if put.is_err() {
             // Remove the partial download. If that fails too, the original error is the more useful
@@ -162,14 +167,14 @@ impl Client {
 /// Canonicalizes `folder`, so that each directory has exactly one name.
 pub(super) fn whole(folder: &Path) -> Result<PathBuf> {
     fs_err::canonicalize(folder)
-        .context(CliErrorKind::NotFound, || format!("there is no folder `{}`", folder.display()))
+        .context(CliErrorKind::NotFound, || format!("directory `{}` not found", folder.display()))
 }
 
 /// Returns the path of a `file:` input. Rejects a symlink that leads out of `folder` and may have
 /// been committed to git.
 pub(super) fn named(folder: &Path, path: &str) -> Result<PathBuf> {
     let within = RelPath::parse(path).context(CliErrorKind::Usage, || {
-        format!("`file:{path}` is no path beside the pipeline file")
+        format!("`file:{path}` is not a valid path inside the pipeline file's directory")
     })?;
     let place = folder.join(within.as_str());
     // Cloning a repository must not let its symlinks upload arbitrary files from the user's host.
@@ -177,8 +182,9 @@ pub(super) fn named(folder: &Path, path: &str) -> Result<PathBuf> {
         && !real.starts_with(folder)
         && let Some(whose) = committed(folder, within.as_str())
     {
-        let error = format!("`file:{path}` is a link to {}, and {whose}", real.display());
-        let help = "where that is meant, remove it from git: `git rm --cached` keeps the link";
+        let error = format!("`file:{path}` is a symlink to {}, and {whose}", real.display());
+        let help =
+            "if the symlink is intended, untrack it with `git rm --cached`, which keeps it on disk";
         return Err(CliError::new(CliErrorKind::Usage, error).help(help));
     }
     Ok(place)
@@ -197,9 +203,9 @@ fn committed(folder: &Path, path: &str) -> Option<&'static str> {
         git.arg("--literal-pathspecs").arg("-C").arg(parent);
         git.args(["ls-files", "--error-unmatch", "--"]).arg(name);
         match git.output().ok().and_then(|said| said.status.code()) {
-            Some(0) => Some("was committed so"),
+            Some(0) => Some("the symlink is tracked by git"),
             Some(1) => None,
-            _ => Some("`git ls-files` can't tell whether it was committed so"),
+            _ => Some("`git ls-files` could not determine whether the symlink is tracked by git"),
         }
     })
 }
@@ -207,18 +213,21 @@ fn committed(folder: &Path, path: &str) -> Option<&'static str> {
 fn move_download_into_place(part: &Path, place: &Path, replace: bool) -> Result<()> {
     if let Ok(there) = place.symlink_metadata() {
         if !replace {
-            let error = format!("`{}` is there already", place.display());
-            return Err(CliError::new(CliErrorKind::Conflict, error).help("--force replaces it"));
+            let error = format!("`{}` already exists", place.display());
+            return Err(
+                CliError::new(CliErrorKind::Conflict, error).help("use --force to overwrite it")
+            );
         }
         let removed = match there.is_dir() {
             true => fs_err::remove_dir_all(place),
             false => fs_err::remove_file(place),
         };
         removed
-            .context(CliErrorKind::Failed, || format!("cannot replace `{}`", place.display()))?;
+            .context(CliErrorKind::Failed, || format!("failed to replace `{}`", place.display()))?;
     }
-    fs_err::rename(part, place)
-        .context(CliErrorKind::Failed, || format!("cannot put `{}` in its place", place.display()))
+    fs_err::rename(part, place).context(CliErrorKind::Failed, || {
+        format!("failed to move the download to `{}`", place.display())
+    })
 }
 
 /// Converts a transfer error into a `CliError`.
@@ -230,7 +239,8 @@ pub(super) fn transfer(error: TransferError, tried: &str) -> CliError {
             error.with_message(told)
         }
         TransferError::File(_) | TransferError::Tree(_) => {
-            let help = "what is a link elsewhere can be named by `mount:`; .runyardignore leaves files out of the code";
+            let help = "use `mount:` for data that is symlinked from elsewhere, or .runyardignore to exclude files \
+                 from the code snapshot";
             CliError::usage(tried).because(error).help(help)
         }
         other => CliError::failed(tried).because(other),

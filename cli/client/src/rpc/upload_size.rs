@@ -16,14 +16,14 @@ use crate::paths::CliPaths;
 pub fn source_size<'p>(folder: &Path, inputs: impl IntoIterator<Item = &'p String>) -> Result<u64> {
     let folder = whole(folder)?;
     let code = scan_code(&folder, ScanLimits::default()).map_err(|error| {
-        let tried = format!("cannot read the code in `{}`", folder.display());
+        let tried = format!("failed to read the code in `{}`", folder.display());
         transfer(TransferError::File(error), &tried)
     })?;
     let mut bytes = code.bytes();
     for path in inputs {
         let input =
             scan_user_path(&named(&folder, path)?, ScanLimits::default()).map_err(|error| {
-                transfer(TransferError::File(error), &format!("cannot read `file:{path}`"))
+                transfer(TransferError::File(error), &format!("failed to read `file:{path}`"))
             })?;
         bytes += input.bytes();
     }
@@ -43,7 +43,7 @@ impl Client {
         let measured = uploader.measure_code(&folder).await;
         bar.finish();
         measured.map_err(|error| {
-            transfer(error, &format!("cannot read the code in `{}`", folder.display()))
+            transfer(error, &format!("failed to read the code in `{}`", folder.display()))
         })
     }
 
@@ -60,6 +60,6 @@ impl Client {
         let (bar, uploader) = self.uploader("reading", "input", &folder, path, paths, progress)?;
         let measured = uploader.measure_user_path(&named).await;
         bar.finish();
-        measured.map_err(|error| transfer(error, &format!("cannot read `file:{path}`")))
+        measured.map_err(|error| transfer(error, &format!("failed to read `file:{path}`")))
     }
 }

@@ -96,19 +96,23 @@ impl<'a> PipelineComposer<'a> {
         match (&repository.serve, &self.model) {
             (Some(serve), Some(_)) => self.serve(serve),
             (Some(serve), None) => {
-                self.notes.push(format!("{} is not in the file: it needs the model", serve.path));
+                self.notes
+                    .push(format!("no stage was generated for {}: it needs the model", serve.path));
             }
             (None, _) => {}
         }
         for (folder, files) in &repository.scattered {
             self.notes.push(format!(
-                "{files} files in {folder} are no inputs, for git has others there: put them in a folder of their own"
+                "{files} files in {folder} are not used as inputs because git tracks other files there: \
+                 move them to their own directory"
             ));
         }
         for absent in &repository.absent {
             if !self.made.iter().any(|(_, path)| *path == absent.path) {
-                self.notes
-                    .push(format!("`{}`, which {} reads, is not here", absent.path, absent.script));
+                self.notes.push(format!(
+                    "`{}` does not exist, but {} reads it",
+                    absent.path, absent.script
+                ));
             }
         }
     }
@@ -119,17 +123,16 @@ impl<'a> PipelineComposer<'a> {
     }
 
     fn hello(&mut self) {
-        self.line("  # No script that trains was found: neither a train.py, nor a command or a target of make of that");
-        self.line("  # name. Put the command here that does the work, and name what it writes:");
+        self.line("  # No training script was found: there is no train.py, and no command or make target named");
+        self.line("  # `train`. Put your training command here and declare its outputs:");
         self.line("  #   run: python fit.py");
         self.line("  #   outputs: { model: { path: out, type: model } }");
         self.line("  hello:");
         self.line("    run: echo \"put your command here\"");
-        self.notes.push("no script that trains was found; edit the stage `hello`".into());
+        self.notes.push("no training script found; edit the stage `hello`".into());
         if self.repository.notebooks {
             self.notes.push(
-                "notebooks are not read; `jupyter nbconvert --to script` makes a script of one"
-                    .into(),
+                "notebooks are ignored; convert them with `jupyter nbconvert --to script`".into(),
             );
         }
     }
@@ -146,7 +149,7 @@ impl<'a> PipelineComposer<'a> {
         }
         if self.made.is_empty() {
             self.notes.push(format!(
-                "{} is not in the file: make it a stage with outputs if runs should repeat it",
+                "no stage was generated for {}: add one with outputs if it should be part of each run",
                 script.path
             ));
             return;
@@ -174,7 +177,7 @@ impl<'a> PipelineComposer<'a> {
             .map(|(name, path)| format!("{name}: {{ path: {} }}", yaml::text(path)))
             .collect();
         self.line(
-            "  # Makes the data that is not here; it runs again only when something of it changes.",
+            "  # Generates the missing data. Runs again only when its code, inputs or parameters change.",
         );
         self.line("  prepare:");
         self.line(&format!("    run: {}", quoted(&command)));
@@ -207,10 +210,10 @@ impl<'a> PipelineComposer<'a> {
                 ));
             }
             None => {
-                self.line("    # Name what it writes, so that other stages can take it:");
+                self.line("    # Declare the outputs so that other stages can use them:");
                 self.line("    # outputs: { model: { path: out, type: model } }");
                 self.notes.push(format!(
-                    "where does {} write its model? say it under `outputs:`",
+                    "cannot determine where {} writes its model; declare it under `outputs:`",
                     script.path
                 ));
             }
@@ -222,7 +225,7 @@ impl<'a> PipelineComposer<'a> {
     /// location is unknown.
     fn unfinished(&mut self, train: &Script, script: &Script) {
         self.line(&format!(
-            "\n  # {} needs the model. Name its place under `outputs:` above, then uncomment this.",
+            "\n  # {} needs the model. Declare its path under `outputs:` above, then uncomment this.",
             script.path
         ));
         let before = self.text.len();
@@ -233,7 +236,7 @@ impl<'a> PipelineComposer<'a> {
         let block = self.text.split_off(before);
         self.text.push_str(&commented(block.trim_start_matches('\n')));
         self.notes.push(format!(
-            "the stage `eval` is commented out: it is not known where {} writes the model",
+            "the stage `eval` is commented out: cannot determine where {} writes the model",
             train.path
         ));
     }

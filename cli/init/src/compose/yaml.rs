@@ -61,7 +61,7 @@ pub(super) fn params(options: &[ScriptOption]) -> String {
             fields.push(format!("help: {}", serde_json::Value::from(help.replace("%%", "%"))));
         }
         let must = match &option.default {
-            None => format!("   # must be given: runyard run -p {}=…", option.name),
+            None => format!("   # required: runyard run -p {}=…", option.name),
             Some(_) => String::new(),
         };
         out.push_str(&format!("  {}: {{ {} }}{must}\n", option.name, fields.join(", ")));

@@ -60,22 +60,23 @@ impl Environment {
             return Self { file, sources: vec![own.into()], gpu: has_gpu(&project), note: None };
         }
         let others = [
-            ("pyproject.toml", "`poetry export -o requirements.txt` makes one"),
+            ("pyproject.toml", "run `poetry export -o requirements.txt`"),
             (
                 "environment.yml",
-                "`pip list --format freeze > requirements.txt` within it makes one",
+                "run `pip list --format freeze > requirements.txt` in that environment",
             ),
             (
                 "environment.yaml",
-                "`pip list --format freeze > requirements.txt` within it makes one",
+                "run `pip list --format freeze > requirements.txt` in that environment",
             ),
-            ("Pipfile", "`pipenv requirements > requirements.txt` makes one"),
+            ("Pipfile", "run `pipenv requirements > requirements.txt`"),
         ];
         let other = others.iter().find(|(name, _)| files.has(name));
         let other =
             other.filter(|(name, _)| *name != "pyproject.toml" || project.contains("[tool.poetry"));
         let note = other.map(|(name, remedy)| {
-            format!("{name} is not read: stages need a list of requirements, and {remedy}; name it under `defaults: {{ python: … }}`")
+            format!("{name} is not supported: stages need a requirements file; {remedy}, then reference it in \
+                 `defaults: {{ python: … }}`")
         });
         Self { gpu: other.is_some_and(|(name, _)| has_gpu(&text(name))), note, ..Self::default() }
     }

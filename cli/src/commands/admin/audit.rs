@@ -105,7 +105,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     while let Some(entry) = stream.message().await? {
         if entry.missing {
             env.printer.warn(&format!(
-                "notes of coordinator {} are missing: {}",
+                "audit log entries from coordinator {} are missing: {}",
                 entry.peer,
                 plain(&entry.message)
             ));
@@ -147,7 +147,7 @@ impl ListItem for v1::AuditEntry {
             Column::wide("COORDINATOR"),
             Column::wide("MESSAGE"),
         ];
-        let mut table = Table::new(columns, "Nothing was noted.");
+        let mut table = Table::new(columns, "No audit log entries.");
         for entry in items {
             table.row([
                 Cell::time(look, entry.at_ms),

@@ -96,7 +96,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             let size = fs_err::metadata(&file).map_or(0, |meta| meta.len());
             let age = match saved.age_ms {
                 0 => String::new(),
-                ms => format!("; what it holds may be {} s old", ms.div_ceil(1_000)),
+                ms => format!("; its contents may be {} s out of date", ms.div_ceil(1_000)),
             };
             env.printer.note(&format!("saved {} to {}{age}", bytes(size), file.display()));
             show(&saved, json!({ "file": file, "bytes": size }), env)?;
@@ -139,7 +139,8 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             let as_of = time(summary.saved_ms.saturating_sub(summary.age_ms));
             if !env.printer.is_structured_format() {
                 let text = format!(
-                    "group        {}\ngeneration   {}\nas of        {}\ndirectory    {shown}\npin          {}\nadmin token  {} (mode 0600; keep it)\n",
+                    "cluster      {}\ngeneration   {}\nas of        {}\ndirectory    {shown}\npin          \
+                     {}\nadmin token  {} (mode 0600; keep it safe)\n",
                     made.group,
                     restored.generation,
                     as_of,
@@ -159,7 +160,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                 }
                 false => {
                     env.printer.note(&format!(
-                        "its blobs are not in a backup: bring back {} as {shown}/blobs first",
+                        "backups do not include blobs: restore {} to {shown}/blobs first",
                         store.dir
                     ));
                     env.printer.next(&format!("runyard server --dir {shown}"));
@@ -172,28 +173,29 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
 
 /// The kinds of change that a restore undoes, each with the commands that reapply it.
 const TAKEN_BACK: [(&str, &str); 7] = [
-    ("tokens that were revoked are good again", "runyard token revoke ID"),
+    ("revoked tokens are valid again", "runyard token revoke ID"),
     (
-        "users that were removed or disabled are back, with the roles of then",
+        "removed or disabled users are back, with their old roles",
         "runyard user rm NAME, runyard user set NAME --disable",
     ),
     (
-        "secrets that were replaced have their old values, and removed ones are back",
+        "replaced secrets have their old values, and removed secrets are back",
         "runyard secrets set NAME, runyard secrets rm NAME",
     ),
-    ("quotas are those of then", "runyard quota set PROJECT"),
+    ("quotas have their old values", "runyard quota set PROJECT"),
     (
-        "nodes that were removed are back, and those that joined are unknown",
+        "removed nodes are back, and newly joined nodes are unknown",
         "runyard nodes rm NODE, runyard token create agent",
     ),
-    ("runs that were cancelled go on", "runyard cancel RUN"),
-    ("aliases and deployments are those of then", "runyard models ls, runyard deploy ls"),
+    ("cancelled runs resume", "runyard cancel RUN"),
+    ("aliases and deployments are reverted", "runyard models ls, runyard deploy ls"),
 ];
 
 fn forgotten(as_of: &str) -> String {
     let lines = TAKEN_BACK.iter().map(|(what, command)| format!("  {what}: {command}\n"));
     format!(
-        "The group is as it was at {as_of}. Once it runs, change again what was changed since:\n{}docs/guide/recover.md has more.",
+        "The cluster was restored to its state at {as_of}. Once it is running, reapply any later \
+         changes:\n{}See docs/guide/recover.md for details.",
         lines.collect::<String>()
     )
 }
@@ -201,11 +203,16 @@ fn forgotten(as_of: &str) -> String {
 /// Returns the steps that users and nodes must take after a restore with a new CA. If the
 /// encryption key was not given (`is_open` is false), projects must also set their secrets again.
 fn unknown(pin: &str, is_open: bool) -> String {
-    let secrets =
-        if is_open { "" } else { "\n  projects set their secrets anew: runyard secrets set NAME" };
+    let secrets = if is_open {
+        ""
+    } else {
+        "\n  projects must set their secrets again: runyard secrets set NAME"
+    };
     format!(
-        "Nobody knows its new authority yet. Once it runs:\n  users log in anew: runyard login HOST:7443 --pin {pin}\n  nodes join anew: runyard \
-         nodes rm NODE --force, runyard token create agent{secrets}\ndocs/guide/recover.md says how, under `Restore without the sealing key`."
+        "The cluster has a new CA, which no client or node trusts yet. Once it is running:\n  users must \
+         log in again: runyard login HOST:7443 --pin {pin}\n  nodes must rejoin: runyard nodes rm NODE \
+         --force, runyard token create agent{secrets}\nSee `Restore without the sealing key` in \
+         docs/guide/recover.md."
     )
 }
 
@@ -223,7 +230,7 @@ fn show(summary: &BackupSummary, more: Value, env: &CommandContext) -> Result<()
 
 fn text(summary: &BackupSummary) -> String {
     let BackupSummary { store, .. } = summary;
-    let place = if store.shared { "shared by the group" } else { "the coordinator's own" };
+    let place = if store.shared { "shared by the cluster" } else { "local to the coordinator" };
     let lines = [
         ("group", format!("{}, generation {}", summary.group, summary.generation)),
         ("saved", format!("{} by coordinator {}", time(summary.saved_ms), summary.peer)),
@@ -257,11 +264,11 @@ fn verdict(verified: &VerifiedBackup, env: &CommandContext) -> Result<ExitOutcom
     } else {
         env.printer.data(text(&verified.summary).as_bytes())?;
         let key = match verified.opened {
-            true => "nobody changed it, and its key opens",
-            false => "--key FILE would tell whether somebody changed it",
+            true => "it has not been tampered with, and the sealing key decrypts it",
+            false => "use --key FILE to check for tampering",
         };
         env.printer.note(&format!(
-            "it is whole; its state of {} loads; {key}",
+            "the backup is intact and its state ({}) loads; {key}",
             bytes(verified.state_bytes)
         ));
         if let Some(blobs) = &verified.blobs {
@@ -277,17 +284,17 @@ pub(super) fn explain(error: BackupError) -> CliError {
     let (kind, help) = match &error {
         BackupError::Init(InitError::Exists { .. }) => (
             CliErrorKind::Conflict,
-            "the group that is there is untouched; --dir names another directory".to_owned(),
+            "the existing cluster was not modified; use --dir to choose another directory".to_owned(),
         ),
         BackupError::Init(InitError::Missing { .. }) => {
-            (CliErrorKind::NotFound, "--dir names the coordinator's directory".into())
+            (CliErrorKind::NotFound, "use --dir to specify the coordinator's directory".into())
         }
         BackupError::Damaged { .. } | BackupError::State { .. } | BackupError::Changed { .. } => {
-            (CliErrorKind::Failed, "nothing was changed; take an older backup".into())
+            (CliErrorKind::Failed, "nothing was changed; use an older backup".into())
         }
         BackupError::OtherKey { .. } | BackupError::NoKey { .. } | BackupError::Key { .. } => (
             CliErrorKind::Auth,
-            "the key is the file sealing.key in the directory of any coordinator of that group"
+            "the key is the file sealing.key in the directory of any of that cluster's coordinators"
                 .into(),
         ),
         BackupError::OtherUser { owner, .. } => {
@@ -298,7 +305,7 @@ pub(super) fn explain(error: BackupError) -> CliError {
             (CliErrorKind::Conflict, format!("runyard server --dir {}", dir.display()))
         }
         BackupError::Directory { .. } => {
-            (CliErrorKind::Conflict, "the coordinator must be stopped; nothing was changed".into())
+            (CliErrorKind::Conflict, "stop the coordinator first; nothing was changed".into())
         }
         BackupError::Io { source, .. } if source.kind() == std::io::ErrorKind::NotFound => {
             (CliErrorKind::NotFound, String::new())

@@ -56,7 +56,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
             let (unused_ms, keep_bytes) = (older_than.map(ms), keep.map(ByteSize::get));
             if unused_ms.is_none() && keep_bytes.is_none() && !dry_run {
-                env.confirm("remove all that no worker needs now? it has to be fetched again")?;
+                env.confirm("remove all cache entries that are not in use? they will be fetched again when needed")?;
             }
             (nodes, Some(v1::CachePrune { unused_ms, keep_bytes, dry_run }))
         }
@@ -91,7 +91,7 @@ fn stays<'a>(node: &'a str, items: &'a [v1::CacheItem]) -> impl Iterator<Item = 
     let troubled = items.iter().filter(|item| !item.trouble.is_empty());
     troubled.map(move |item| {
         let (kind, name, trouble) = (&item.kind, plain(&item.name), plain(&item.trouble));
-        format!("{node} still has the {kind} {name}: {trouble}")
+        format!("failed to remove {kind} {name} from {node}: {trouble}")
     })
 }
 
@@ -104,7 +104,9 @@ async fn ready(client: &Client) -> Result<Vec<String>> {
     let ready: Vec<String> =
         nodes.filter(|node| node.liveness == "ready").map(|node| node.name).collect();
     match ready.is_empty() {
-        true => Err(CliError::not_found("no node is ready").help("`runyard nodes ls` says why")),
+        true => {
+            Err(CliError::not_found("no node is ready").help("run `runyard nodes ls` to see why"))
+        }
         false => Ok(ready),
     }
 }
@@ -154,7 +156,7 @@ impl Printable for NodeCacheList {
             Column::wide_if("PRUNED", !self.is_pruned),
             Column::new("NEEDED BY"),
         ];
-        let mut table = Table::new(columns, "Nothing is kept yet.");
+        let mut table = Table::new(columns, "Nothing is cached yet.");
         for (node, item) in self.found.iter().flat_map(|(n, f)| f.items.iter().map(move |i| (n, i)))
         {
             let name = match item.kind.as_str() {

@@ -111,7 +111,7 @@ async fn renew(env: &CommandContext, rotate: RotateArgs) -> Result<()> {
         let (there, away): (Vec<_>, Vec<_>) =
             known.items.into_iter().partition(|node| node.liveness == "ready");
         for node in away {
-            env.printer.warn(&format!("{} is {}, and was not asked", node.name, node.liveness));
+            env.printer.warn(&format!("skipped {}: the node is {}", node.name, node.liveness));
         }
         nodes = there.into_iter().map(|node| node.name).collect();
     }
@@ -142,7 +142,7 @@ async fn heard(env: &CommandContext, client: &Client) -> Result<Vec<String>> {
     let (away, there): (Vec<_>, Vec<_>) =
         peers.into_iter().partition(|peer| peer.silent_ms.is_some() || peer.role == "halted");
     for peer in away {
-        env.printer.warn(&format!("{} is away, and was not asked", peer.id));
+        env.printer.warn(&format!("skipped {}: the coordinator is unavailable", peer.id));
     }
     Ok(there.into_iter().map(|peer| peer.id).collect())
 }
@@ -175,8 +175,10 @@ async fn wait_for_cert_renewal(
             return Ok(());
         }
         if Instant::now() >= give_up {
-            return Err(CliError::failed(format!("{name} was asked, and has not renewed yet"))
-                .help(format!("its log says why: `runyard logs {name} --system`")));
+            return Err(CliError::failed(format!(
+                "timed out waiting for {name} to renew its certificate"
+            ))
+            .help(format!("check its log with `runyard logs {name} --system`")));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }

@@ -136,17 +136,18 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             peers::show(env, status)?;
             // Skip the warning while an upgrade awaits finalization; that is reported below.
             if !backups.trouble.is_empty() && known <= version {
-                env.printer.warn(&format!("the next backup: {}", backups.trouble));
+                env.printer.warn(&format!("the next backup is blocked: {}", backups.trouble));
             }
             if known > version {
                 env.printer.note(&format!(
-                    "the state has version {version}, and all coordinators know {known}: the way back to the old program is open"
+                    "the state version is {version}, and all coordinators support {known}; you can still \
+                     downgrade until you finalize the upgrade"
                 ));
                 env.printer.next("runyard cluster finalize");
             }
         }
         ClusterCommand::Finalize { oldest_agent } => {
-            env.confirm("end the upgrade? an older version can't be started any more after that")?;
+            env.confirm("finalize the upgrade? you will no longer be able to downgrade")?;
             let client = env.client().await?;
             let status = retry(|| {
                 let (mut fleet, oldest_agent) = (client.fleet(), oldest_agent.clone());
@@ -155,7 +156,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             .await?;
             let (version, oldest) = (status.state_version, status.oldest_agent.clone());
             peers::show(env, status)?;
-            env.printer.note(&format!("the state has version {version}"));
+            env.printer.note(&format!("the state version is {version}"));
             if !oldest.is_empty() {
                 env.printer.note(&format!("agents older than {oldest} get no new work"));
             }
@@ -170,15 +171,14 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                 })
                 .await?;
             if !made.peer.is_empty() {
-                env.printer.note(&format!("{} is in the group already: {}", made.host, made.peer));
+                env.printer
+                    .note(&format!("{} is already in the cluster as {}", made.host, made.peer));
                 env.printer.next("runyard cluster status");
             }
             invite::show(env, &made)?;
         }
         ClusterCommand::Replace { id, host } => {
-            env.confirm(&format!(
-                "put another coordinator in the place of {id}, which leaves for ever then?"
-            ))?;
+            env.confirm(&format!("replace coordinator {id}? it will then be removed permanently"))?;
             let client = env.client().await?;
             let made = client
                 .write(|client| {
@@ -187,12 +187,12 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                 })
                 .await?;
             if !made.peer.is_empty() {
-                env.printer.note(&format!("{} has come to take the place of {id}", made.peer));
+                env.printer.note(&format!("{} has joined to replace {id}", made.peer));
             }
             invite::show(env, &made)?;
         }
         ClusterCommand::Remove { id, two } => {
-            env.confirm(&format!("take coordinator {id} out of the group for ever?"))?;
+            env.confirm(&format!("permanently remove coordinator {id} from the cluster?"))?;
             let client = env.client().await?;
             let status = retry(|| {
                 let (mut fleet, id) = (client.fleet(), id.clone());
@@ -200,7 +200,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             })
             .await?;
             peers::show(env, status)?;
-            env.printer.note(&format!("{id} has left; stop its process and remove its directory"));
+            env.printer.note(&format!("removed {id}; stop its process and delete its directory"));
         }
         ClusterCommand::TransferLeader { id } => transfer_leader(env, id).await?,
     }
@@ -220,7 +220,7 @@ async fn transfer_leader(env: &CommandContext, to: String) -> Result<()> {
     })
     .await?;
     if to.is_empty() {
-        env.printer.note("another coordinator takes over");
+        env.printer.note("transferring leadership to another coordinator");
         env.printer.next("runyard cluster status");
         return Ok(());
     }
@@ -228,13 +228,14 @@ async fn transfer_leader(env: &CommandContext, to: String) -> Result<()> {
     loop {
         let leader = leader(&client).await?;
         if leader == to {
-            env.printer.note(&format!("{to} leads now"));
+            env.printer.note(&format!("{to} is now the leader"));
             return Ok(());
         }
         if Instant::now() >= give_up {
             let leader = if leader.is_empty() { "nobody" } else { &leader };
-            return Err(CliError::failed(format!("{to} was asked to lead, and {leader} leads"))
-                .help("`runyard cluster status` says how each of them is; the log of that one says why it did not take over"));
+            return Err(CliError::failed(format!("timed out transferring leadership to {to}; {leader} is the leader"))
+                .help("`runyard cluster status` shows each coordinator's state; check the target's log to see \
+                     why it did not take over"));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -253,11 +254,13 @@ fn recover(dir: &Path, env: &CommandContext) -> Result<ExitOutcome> {
     let can_ask = std::io::stdin().is_terminal() && env.printer.stderr_tty;
     if !global.yes && !can_ask {
         return Err(CliError::usage(
-            "nothing was changed: this gives up the other coordinators for ever",
+            "recovery permanently removes the other coordinators and must be confirmed; nothing was changed",
         )
-        .help("--yes says that they are lost, and that you know what is lost with them"));
+        .help("pass --yes to confirm that they are lost and that you accept the possible data loss"));
     }
-    env.confirm("give the others up for ever, and go on with what is here?")?;
+    env.confirm(
+        "permanently remove the other coordinators and recover from this coordinator's data?",
+    )?;
     let recovered = recovery.carry_out().map_err(super::backup::explain)?;
     env.printer.answer(&json!({
         "group": recovered.group,
@@ -270,7 +273,7 @@ fn recover(dir: &Path, env: &CommandContext) -> Result<ExitOutcome> {
         "dir": dir,
     }))?;
     let (group, peer) = (&recovered.group, &recovered.peer);
-    env.printer.note(&format!("coordinator {peer} is all of group {group} now"));
+    env.printer.note(&format!("coordinator {peer} is now the only member of cluster {group}"));
     env.printer.next(&format!("runyard server --dir {}", dir.display()));
     Ok(ExitOutcome::OK)
 }
@@ -281,9 +284,10 @@ fn losses(found: &RecoveryReport, now_ms: u64) -> String {
     let others: String =
         found.others.iter().map(|(id, address)| format!("  {id}  {address}\n")).collect();
     format!(
-        "Coordinator {} of group {} has all entries up to {last_index}; of those up to {committed} it knows that a \
-         majority had them.\nThe newest is of {}, {} ago. Whatever the others acknowledged after that is lost.\nThey are \
-         given up for ever, and must not run any more:\n{}",
+        "Coordinator {} of cluster {} has log entries up to {last_index}; entries up to {committed} are \
+         known to be committed.\nThe latest entry is from {}, {} ago. Any writes that the other \
+         coordinators acknowledged after that will be lost.\nThese coordinators will be removed permanently \
+         and must never run again:\n{}",
         found.peer,
         found.group,
         time(*newest_ms),

@@ -133,7 +133,8 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             if env.printer.is_structured_format() {
                 env.printer.show(&crate::commands::inspect::describe::NodeView(node.clone()))?;
             }
-            env.printer.note(&format!("{} is cordoned: nothing more is placed there", node.name));
+            env.printer
+                .note(&format!("cordoned {}: no new work will be scheduled on it", node.name));
             env.printer.next(&format!("runyard nodes uncordon {}", node.name));
         }
         NodesCommand::Drain { name, deadline, wait, reason } => {
@@ -148,7 +149,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             if env.printer.is_structured_format() {
                 env.printer.show(&crate::commands::inspect::describe::NodeView(node.clone()))?;
             }
-            env.printer.note(&format!("{} is open", node.name));
+            env.printer.note(&format!("uncordoned {}", node.name));
             env.printer.next("runyard nodes ls");
         }
         NodesCommand::Label(args) => labels::run(args, &client, env).await?,
@@ -168,14 +169,16 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                 env.printer.show(&crate::commands::inspect::describe::NodeView(node.clone()))?;
             }
             env.printer.note(&match node.taints.as_slice() {
-                [] => format!("{} has no taint", node.name),
-                taints => format!("{} takes only what tolerates {}", node.name, taints.join(", ")),
+                [] => format!("{} has no taints", node.name),
+                taints => {
+                    format!("{} accepts only work that tolerates {}", node.name, taints.join(", "))
+                }
             });
             env.printer.next(&format!("runyard nodes get {}", node.name));
         }
         NodesCommand::Rm { name, force } => {
-            let lost = if force { ", with all that it runs" } else { "" };
-            env.confirm(&format!("take {name} out of the group{lost}?"))?;
+            let lost = if force { ", along with all work running on it" } else { "" };
+            env.confirm(&format!("remove {name} from the cluster{lost}?"))?;
             client
                 .write(|client| {
                     let (mut fleet, name) = (client.fleet(), name.clone());
@@ -184,11 +187,11 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                 .await
                 .map_err(unknown)?;
             env.printer.answer(&serde_json::json!({ "node": name, "removed": true }))?;
-            env.printer.note(&format!("{name} is removed: it needs a new join token to come back"));
+            env.printer.note(&format!("removed {name}; it needs a new join token to rejoin"));
             env.printer.next("runyard nodes ls");
         }
         NodesCommand::StopOrphan { node, worker, reason } => {
-            env.confirm(&format!("stop {worker} on {node}? what it did is lost"))?;
+            env.confirm(&format!("stop {worker} on {node}? its work will be lost"))?;
             let request = v1::StopOrphanRequest { node, worker, reason };
             let node = client
                 .write(|client| {
@@ -199,7 +202,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             if env.printer.is_structured_format() {
                 env.printer.show(&crate::commands::inspect::describe::NodeView(node.clone()))?;
             }
-            env.printer.note(&format!("{} is asked to stop", request.worker));
+            env.printer.note(&format!("stopping {}", request.worker));
             env.printer.next(&format!("runyard nodes get {}", node.name));
         }
     }
@@ -247,7 +250,7 @@ async fn set(client: &Client, request: v1::SetEligibilityRequest) -> Result<v1::
 /// Adds a hint about `runyard nodes ls` to a not-found error.
 fn unknown(error: CliError) -> CliError {
     match error.kind {
-        CliErrorKind::NotFound => error.help("`runyard nodes ls` lists them"),
+        CliErrorKind::NotFound => error.help("`runyard nodes ls` lists the nodes"),
         _ => error,
     }
 }
@@ -289,8 +292,8 @@ fn build_taint_request(name: String, taints: &[String]) -> Result<v1::TaintNodeR
             continue;
         }
         let taint: Taint = plain(text).parse().map_err(|error| {
-            CliError::usage(format!("{text} can't be put on a node")).because(error).help(
-                "a taint keeps new work away and has no other effect; `runyard nodes drain` moves what runs",
+            CliError::usage(format!("invalid taint `{text}`")).because(error).help(
+                "taints only keep new work off a node; use `runyard nodes drain` to move running work",
             )
         })?;
         request.add.push(taint.as_str().to_owned());
@@ -306,7 +309,7 @@ async fn drain(
 ) -> Result<ExitOutcome> {
     let mut node = set(client, request).await?;
     let name = node.name.clone();
-    env.printer.note(&format!("{name} is draining: nothing more is placed there"));
+    env.printer.note(&format!("draining {name}: no new work will be scheduled on it"));
     let mut told = Vec::new();
     // Create the future once, so that a Ctrl-C between iterations is not missed.
     let mut interrupted = std::pin::pin!(tokio::signal::ctrl_c());
@@ -326,7 +329,7 @@ async fn drain(
             // Both branches are cancel-safe: polling is read-only, and the signal future is reused.
             found = look => node = found?,
             _ = &mut interrupted => {
-                env.printer.note(&format!("{name} goes on draining"));
+                env.printer.note(&format!("{name} is still draining"));
                 break ExitOutcome::of(CliErrorKind::Interrupted);
             }
         }
@@ -335,7 +338,7 @@ async fn drain(
         env.printer.show(&crate::commands::inspect::describe::NodeView(node.clone()))?;
     }
     if is_empty(&node) {
-        env.printer.note(&format!("{name} is empty"));
+        env.printer.note(&format!("{name} is drained"));
         env.printer.next(&format!("runyard nodes uncordon {name}"));
     } else {
         env.printer.next(&format!("runyard nodes get {name}"));
@@ -347,11 +350,11 @@ async fn drain(
 /// an operator stops them.
 fn awaited(node: &v1::Node) -> Vec<String> {
     let known = node.awaited.iter();
-    let known = known.map(|one| format!("waits for {}: {}", plain(&one.key), plain(&one.why)));
+    let known = known.map(|one| format!("waiting for {}: {}", plain(&one.key), plain(&one.why)));
     let orphans = node.orphans.iter().map(|key| {
         let (name, key) = (plain(&node.name), plain(key));
         format!(
-            "waits for {key}: nobody knows it; `runyard nodes stop-orphan {name} {key}` stops it"
+            "waiting for orphaned worker {key}; stop it with `runyard nodes stop-orphan {name} {key}`"
         )
     });
     known.chain(orphans).collect()
@@ -393,8 +396,10 @@ impl Printable for NodeList {
             Column::wide("GATEWAY"),
             Column::wide("LABELS"),
         ];
-        let mut table =
-            Table::new(columns, "No nodes yet; `runyard agent --join TOKEN@HOST:PORT` adds one.");
+        let mut table = Table::new(
+            columns,
+            "No nodes yet; add one with `runyard agent --join TOKEN@HOST:PORT`.",
+        );
         for node in &self.0.items {
             let orphans = match node.orphans.len() {
                 0 => String::new(),

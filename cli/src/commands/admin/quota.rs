@@ -51,7 +51,9 @@ impl FromStr for QuotaLimit {
         if text == "none" {
             return Ok(Self(None));
         }
-        text.parse().map(|most| Self(Some(most))).map_err(|_| "say a number, or `none`".to_owned())
+        text.parse()
+            .map(|most| Self(Some(most)))
+            .map_err(|_| "expected a number or `none`".to_owned())
     }
 }
 
@@ -81,7 +83,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         }
         QuotaCommand::Set { project, runs, tasks, gpus, stored } => {
             if project.is_empty() {
-                return Err(CliError::usage("say of which project the quota is"));
+                return Err(CliError::usage("a project name is required"));
             }
             let is_unbound = |bound: Option<QuotaLimit>| bound == Some(QuotaLimit(None));
             let request = v1::SetQuotaRequest {
@@ -117,7 +119,8 @@ fn slip(quota: &v1::Quota) -> Option<String> {
     let is_bound = runs.or(*tasks).or(*gpus).is_some() || stored_bytes.is_some();
     (*is_new && is_bound).then(|| {
         format!(
-            "the quota is set, but project {name} has never had a run, a user or anything stored; if its name is a slip, `none` for each number takes the quota back"
+            "the quota is set, but project {name} has never had any runs, users or stored data; if the name \
+             is a typo, set each limit to `none` to remove the quota"
         )
     })
 }
@@ -141,7 +144,7 @@ impl ListItem for v1::Quota {
             Column::new("STORED"),
             Column::new("MOST STORED"),
         ];
-        let mut table = Table::new(columns, "No project holds anything, or has a quota.");
+        let mut table = Table::new(columns, "No project has any usage or a quota.");
         let most = |bound: Option<u32>| bound.map_or_else(|| "-".to_owned(), |n| n.to_string());
         for quota in items {
             let used = quota.stored_bytes_used;

@@ -43,7 +43,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     match args.verb {
         SecretsCommand::Set { name } => {
             // Validate the name before prompting for the value.
-            SecretName::new(&name).context(CliErrorKind::Usage, || "the name is refused".into())?;
+            SecretName::new(&name).context(CliErrorKind::Usage, || "invalid secret name".into())?;
             let value = value(env, &name)?;
             let client = env.client().await?;
             let set = client
@@ -56,7 +56,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                 .await?;
             env.printer.show(&IndexedList { index: 0, items: vec![set] })?;
             env.printer.next(&format!(
-                "`secrets: [{name}]` at the top of runyard.yaml, and at each stage that needs it"
+                "add `secrets: [{name}]` at the top of runyard.yaml and to each stage that needs it"
             ));
         }
         SecretsCommand::Ls => {
@@ -69,7 +69,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             env.printer.show(&IndexedList { index: answer.index, items: answer.items })?;
         }
         SecretsCommand::Rm { name } => {
-            env.confirm(&format!("remove the secret {name} of project {}?", env.project))?;
+            env.confirm(&format!("remove secret {name} from project {}?", env.project))?;
             let client = env.client().await?;
             client
                 .write(|client| {
@@ -79,10 +79,10 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                 })
                 .await
                 .map_err(|error| match error.kind {
-                    CliErrorKind::NotFound => error.help("`runyard secrets ls` lists them"),
+                    CliErrorKind::NotFound => error.help("`runyard secrets ls` lists the secrets"),
                     _ => error,
                 })?;
-            env.printer.note(&format!("the secret {name} is removed"));
+            env.printer.note(&format!("removed secret {name}"));
             env.printer.answer(&json!({ "name": name, "removed": true }))?;
         }
         SecretsCommand::RotateKey => {
@@ -94,7 +94,8 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             let key = rotated.await?.key;
             // The old key cannot decrypt backups made from now on.
             env.printer.warn(&format!(
-                "the group has sealing key {key} now: copy `sealing.key` anew from a coordinator's directory to where you keep it, for backups from now on don't open with the old copy"
+                "the cluster's sealing key is now {key}; copy `sealing.key` from a coordinator's directory \
+                 to a safe place again, because the old key cannot decrypt new backups"
             ));
             env.printer.answer(&json!({ "key": key }))?;
         }
@@ -113,8 +114,9 @@ fn value(env: &CommandContext, name: &str) -> Result<String> {
     let end = value.strip_suffix('\n').map(|text| text.strip_suffix('\r').unwrap_or(text).len());
     value.truncate(end.unwrap_or(value.len()));
     if value.is_empty() {
-        return Err(CliError::usage("the secret is empty")
-            .help(format!("`runyard secrets set {name} < FILE`, or paste it when asked")));
+        return Err(CliError::usage("the secret is empty").help(format!(
+            "use `runyard secrets set {name} < FILE`, or paste the value at the prompt"
+        )));
     }
     Ok(value)
 }

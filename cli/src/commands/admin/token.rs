@@ -72,7 +72,7 @@ struct NodeBindingArgs {
 
 fn label(text: &str) -> Result<(String, String), String> {
     let found = text.split_once('=').filter(|(key, _)| !key.is_empty());
-    let (key, value) = found.ok_or_else(|| "a label is KEY=VALUE".to_owned())?;
+    let (key, value) = found.ok_or_else(|| "expected KEY=VALUE".to_owned())?;
     Price::check_label(key, value).map_err(|error| error.to_string())?;
     Ok((key.to_owned(), value.to_owned()))
 }
@@ -115,10 +115,10 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     match args.verb {
         TokenCommand::Create { kind, name, user, role, expires, binding } => {
             if user.is_some() && kind != TokenKindArg::User {
-                return Err(CliError::usage("--user is for the token of a user"));
+                return Err(CliError::usage("--user applies only to user tokens"));
             }
             if matches!(role, Some(RoleArg::None)) {
-                return Err(CliError::usage("a token without a role would open nothing"));
+                return Err(CliError::usage("a token with role `none` would grant no access"));
             }
             let request = v1::CreateTokenRequest {
                 kind: kind.as_str().to_owned(),
@@ -142,7 +142,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         TokenCommand::Revoke { id } => {
             let listed = list(&client, explicit_project_flag(env)).await?.items;
             let id = whole(id_of(&id), &listed)?;
-            env.confirm(&format!("make token {id} worthless, for whoever uses it?"))?;
+            env.confirm(&format!("revoke token {id}? anyone using it will lose access"))?;
             let revoked = client.write(|client| {
                 let (mut fleet, id, project) =
                     (client.fleet(), id.clone(), explicit_project_flag(env));
@@ -150,11 +150,11 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             });
             revoked.await.map_err(|error| match error.kind {
                 runyard_errors::CliErrorKind::NotFound => {
-                    error.help("`runyard token ls` lists them")
+                    error.help("`runyard token ls` lists the tokens")
                 }
                 _ => error,
             })?;
-            env.printer.note(&format!("token {id} is revoked"));
+            env.printer.note(&format!("revoked token {id}"));
             env.printer.answer(&json!({ "id": id, "revoked": true }))?;
         }
     }
@@ -181,10 +181,8 @@ fn whole(text: String, tokens: &[v1::TokenInfo]) -> Result<String> {
         [] => Ok(text),
         all if all.contains(&text.as_str()) || text.len() < PREFIX_MIN => Ok(text),
         [one] => Ok((*one).to_owned()),
-        several => {
-            Err(CliError::usage(format!("{} tokens' ids begin with `{text}`", several.len()))
-                .help(format!("write more of it: {}", several[..several.len().min(5)].join(", "))))
-        }
+        several => Err(CliError::usage(format!("{} token IDs start with `{text}`", several.len()))
+            .help(format!("use a longer prefix: {}", several[..several.len().min(5)].join(", ")))),
     }
 }
 
@@ -201,7 +199,7 @@ async fn create(
     let created = created.await.map_err(|error| match error.kind {
         runyard_errors::CliErrorKind::NotFound if kind == TokenKindArg::User => {
             error.help(format!(
-                "`runyard user set {} --role submitter --project NAME` makes the user known",
+                "create the user with `runyard user set {} --role submitter --project NAME`",
                 plain(&request.name)
             ))
         }
@@ -216,13 +214,14 @@ async fn create(
     env.printer.data(format!("{}\n", created.token).as_bytes())?;
     let until = match created.expires_ms {
         0 => String::new(),
-        at => format!(", good until {}", time(at)),
+        at => format!(", valid until {}", time(at)),
     };
-    env.printer.note(&format!("token {}{until}; it is not shown again", created.id));
+    env.printer.note(&format!("created token {}{until}; it will not be shown again", created.id));
     match kind {
         TokenKindArg::Agent => env.printer.next("runyard agent --join TOKEN@HOST:PORT"),
         TokenKindArg::Peer => env.printer.next("runyard server join TOKEN@HOST:PORT"),
-        TokenKindArg::User => env.printer.next("runyard login HOST:PORT --pin SHA256 (paste it when asked; `runyard cert ls` has the pin)"),
+        TokenKindArg::User => env.printer.next("runyard login HOST:PORT --pin SHA256 (paste the token at the prompt; `runyard cert ls` shows \
+             the pin)"),
     }
     Ok(())
 }
@@ -246,7 +245,7 @@ async fn verify_token_restrictions(
             return Ok(());
         }
         Ok(_) => CliError::failed(
-            "the coordinator is too old to keep a token to less, and made one that opens everything",
+            "the coordinator is too old to support token restrictions, and created an unrestricted token",
         )
         .help("upgrade all coordinators first"),
         Err(error) => error,
@@ -258,7 +257,7 @@ async fn verify_token_restrictions(
     Err(match revoked.await {
         Ok(_) => wrong,
         Err(_) => wrong.help(format!(
-            "token {id} could not be checked, nor revoked: do that with `runyard token revoke {id}`"
+            "failed to verify or revoke token {id}; revoke it with `runyard token revoke {id}`"
         )),
     })
 }
@@ -328,16 +327,16 @@ fn opens(token: &v1::TokenInfo) -> String {
     if let Some(v1::NodeBinding { labels, networks, devices, taints }) = &token.binding {
         let labels = labels.iter().map(|(key, value)| format!("{key}={value}"));
         let networks = networks.iter().map(|name| format!("in {name}"));
-        let devices = devices.map(|most| format!("{most} GPUs at most"));
+        let devices = devices.map(|most| format!("at most {most} GPUs"));
         let taints = taints.iter().map(|taint| format!("tainted {taint}"));
         let all: Vec<String> = labels.chain(networks).chain(devices).chain(taints).collect();
-        return format!("a way in, once: {}", all.join(", "));
+        return format!("one-time join: {}", all.join(", "));
     }
     match (token.kind.as_str(), token.role.as_str(), place) {
-        ("user", "", place) if place.is_empty() => "what its user may".to_owned(),
-        ("user", "", place) => format!("what its user may {place}"),
+        ("user", "", place) if place.is_empty() => "same as its user".to_owned(),
+        ("user", "", place) => format!("same as its user {place}"),
         ("user", role, place) => format!("{role} {place}").trim_end().to_owned(),
-        _ => "a way in, once".to_owned(),
+        _ => "one-time join".to_owned(),
     }
 }
 

@@ -101,8 +101,8 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         }
         UserCommand::Set { name, role, all_projects, disable, enable } => {
             if role.is_some() && all_projects != project.is_empty() {
-                return Err(CliError::usage("say where the role holds").help(
-                    "--project NAME, or --all-projects for every one, those to come included",
+                return Err(CliError::usage("--role requires exactly one of --project and --all-projects").help(
+                    "use --project NAME for one project, or --all-projects for all current and future projects",
                 ));
             }
             let request = v1::SetUserRequest {
@@ -126,7 +126,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             }
         }
         UserCommand::Rm { name } => {
-            env.confirm(&format!("forget user {name}, and make all its tokens worthless?"))?;
+            env.confirm(&format!("remove user {name} and revoke all their tokens?"))?;
             let client = env.client().await?;
             client
                 .write(|client| {
@@ -134,7 +134,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                     async move { fleet.remove_user(v1::RemoveUserRequest { name }).await }
                 })
                 .await?;
-            env.printer.note(&format!("{name} is gone, and so is what its tokens opened"));
+            env.printer.note(&format!("removed user {name}; their tokens are no longer valid"));
             env.printer.answer(&json!({ "name": name, "removed": true }))?;
         }
     }

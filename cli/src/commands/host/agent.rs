@@ -179,7 +179,7 @@ fn parse_duration_or_never(text: &str) -> Result<OptionalDuration, String> {
 fn gpu_checks(text: &str) -> Result<OptionalDuration, String> {
     match parse_duration_or_never(text)? {
         OptionalDuration(Some(every)) if every < GPU_CHECKS_MIN => {
-            Err(format!("{GPU_CHECKS_MIN:?} at least, or `never`"))
+            Err(format!("must be at least {GPU_CHECKS_MIN:?}, or `never`"))
         }
         every => Ok(every),
     }
@@ -232,7 +232,7 @@ async fn tell(
         let now = *phase.borrow_and_update();
         manager.ready(match now {
             AgentPhase::Starting => continue,
-            AgentPhase::Alone => "no coordinator answers; workers run on",
+            AgentPhase::Alone => "no coordinator is reachable; workers keep running",
             AgentPhase::Connected => "connected",
         });
         if let Some(running) = &mut running {
@@ -260,7 +260,7 @@ fn config(args: AgentRunArgs) -> Result<AgentConfig> {
         None => host_name()?,
     };
     let node = NodeName::new(&name).map_err(|error| {
-        CliError::usage(format!("--node: {error}")).help("give a name with --node NAME")
+        CliError::usage(format!("--node: {error}")).help("specify a name with --node NAME")
     })?;
     let (join, addresses) = match &args.join {
         Some(text) => {
@@ -272,10 +272,10 @@ fn config(args: AgentRunArgs) -> Result<AgentConfig> {
     for mount in &args.mounts {
         if !mount.is_absolute() {
             return Err(CliError::usage(format!(
-                "--mount {}: the path is relative",
+                "--mount {}: the path must be absolute",
                 mount.display()
             ))
-            .help("name a folder of this host from its root"));
+            .help("specify the full path of a directory on this host"));
         }
     }
     let mut config = AgentConfig::new(dir, addresses, node);
@@ -304,14 +304,14 @@ fn config(args: AgentRunArgs) -> Result<AgentConfig> {
 /// Parses `TOKEN@HOST:PORT[,HOST:PORT]`. `who` is `agent` or `peer`. Errors do not contain the
 /// token.
 pub(super) fn parse_join_argument(text: &str, who: &str) -> Result<(JoinToken, Vec<String>)> {
-    let help = format!("write TOKEN@HOST:PORT with a token of `runyard token create {who}`");
+    let help = format!("use TOKEN@HOST:PORT with a token from `runyard token create {who}`");
     let (token, addresses) = text
         .trim()
         .split_once('@')
-        .ok_or_else(|| CliError::usage("the text to join with has no address").help(&help))?;
+        .ok_or_else(|| CliError::usage("the join string has no address").help(&help))?;
     let token: JoinToken = token
         .parse()
-        .context(CliErrorKind::Usage, || "the text to join with has no join token".into())
+        .context(CliErrorKind::Usage, || "the join string has no valid join token".into())
         .map_err(|e| e.help(&help))?;
     Ok((token, split_addresses(addresses)?))
 }
@@ -329,7 +329,8 @@ fn stage_users(given: &[String]) -> Result<StageUsers> {
             None => (None, text.as_str()),
         };
         if users.insert(project, stage_user(name)?).is_some() {
-            return Err(refused("the same stages have a user already").help("name one of both"));
+            return Err(refused("a user is already set for these stages")
+                .help("specify only one of the two"));
         }
     }
     let others = users.remove(&None::<ProjectName>);
@@ -337,8 +338,10 @@ fn stage_users(given: &[String]) -> Result<StageUsers> {
         users.into_iter().filter_map(|(project, user)| Some((project?, user))).collect();
     match (others, projects.is_empty()) {
         // Stages must run as root only by explicit choice, never as the fallback.
-        (None, false) => Err(CliError::usage("--stage-user names no user for all other projects")
-            .help("name theirs as well, without a project: `--stage-user NAME`")),
+        (None, false) => {
+            Err(CliError::usage("--stage-user sets no default user for other projects")
+                .help("add one without a project: `--stage-user NAME`"))
+        }
         (others, _) => Ok(StageUsers { others: others.flatten(), projects }),
     }
 }
@@ -347,20 +350,20 @@ fn stage_users(given: &[String]) -> Result<StageUsers> {
 fn stage_user(name: &str) -> Result<Option<Account>> {
     let refused = |why: &str| CliError::usage(format!("--stage-user {name}: {why}"));
     let found = Account::find(name)
-        .context(CliErrorKind::Failed, || "this host's users can't be asked for".into())?
+        .context(CliErrorKind::Failed, || "failed to look up users on this host".into())?
         .ok_or_else(|| {
-            refused("this host has no such user")
+            refused("no such user on this host")
                 .help(format!(
-                    "make it: `useradd --system --shell /bin/bash {name} && usermod --expiredate 1 {name}`, by which ssh leads into \
-                     his stages and nobody gets on this host as him"
+                    "create it with `useradd --system --shell /bin/bash {name} && usermod --expiredate 1 \
+                     {name}`, which allows ssh into its stages but prevents logins to this host"
                 ))
         })?;
     let own = nix::unistd::Uid::effective();
     match (found.user.uid == own.as_raw(), own.is_root()) {
         (true, _) => Ok(None),
         (false, true) => Ok(Some(found)),
-        (false, false) => Err(refused("only root runs stages as somebody else").help(
-            "leave it out, or RUNYARD_STAGE_USER empty: this agent's stages run as its own user",
+        (false, false) => Err(refused("only root can run stages as another user").help(
+            "omit the flag, or leave RUNYARD_STAGE_USER empty, to run stages as the agent's own user",
         )),
     }
 }
@@ -368,10 +371,10 @@ fn stage_user(name: &str) -> Result<Option<Account>> {
 fn cgroup_name(name: String) -> Result<String> {
     match name.is_empty() || name.contains('/') || name.starts_with('.') {
         false => Ok(name),
-        true => {
-            Err(CliError::usage(format!("--workers-cgroup {name}: this is no name of a neighbour"))
-                .help("name it without its path, as `runyard-workers.service`"))
-        }
+        true => Err(CliError::usage(format!(
+            "--workers-cgroup {name}: invalid name for a sibling cgroup"
+        ))
+        .help("use a name without a path, such as `runyard-workers.service`")),
     }
 }
 
@@ -381,11 +384,11 @@ fn labels(given: &[String]) -> Result<BTreeMap<String, String>> {
             Some((key, value)) if !key.is_empty() => match Price::check_label(key, value) {
                 Ok(()) => Ok((key.to_owned(), value.to_owned())),
                 Err(error) => {
-                    Err(CliError::usage(format!("--label {text} says no price")).because(error))
+                    Err(CliError::usage(format!("invalid price in --label {text}")).because(error))
                 }
             },
             _ => Err(CliError::usage(format!("--label {text} has no value"))
-                .help("write --label KEY=VALUE")),
+                .help("use --label KEY=VALUE")),
         });
     pairs.collect()
 }
@@ -393,40 +396,45 @@ fn labels(given: &[String]) -> Result<BTreeMap<String, String>> {
 /// Returns the host name up to its first dot, in lower case.
 fn host_name() -> Result<String> {
     let name = nix::unistd::gethostname()
-        .context(CliErrorKind::Failed, || "this host's name is unknown".into())
-        .map_err(|error| error.help("give one with --node NAME"))?;
+        .context(CliErrorKind::Failed, || "failed to get the hostname".into())
+        .map_err(|error| error.help("specify a name with --node NAME"))?;
     let name = name.to_string_lossy().to_lowercase();
     Ok(name.split('.').next().unwrap_or_default().to_owned())
 }
 
 fn explain(error: AgentError) -> CliError {
     let (kind, help) = match &error {
-        AgentError::Locked(_) => (CliErrorKind::Conflict, "--dir DIR names another directory"),
+        AgentError::Locked(_) => {
+            (CliErrorKind::Conflict, "use --dir DIR to choose another directory")
+        }
         AgentError::Io { .. } => (
             CliErrorKind::Failed,
-            "the directory must be writable by this user; --dir names another",
+            "the directory must be writable by this user; use --dir to choose another",
         ),
-        AgentError::NotJoined => {
-            (CliErrorKind::Auth, "an admin makes one with `runyard token create agent`")
-        }
+        AgentError::NotJoined => (
+            CliErrorKind::Auth,
+            "an admin can create a join token with `runyard token create agent`",
+        ),
         AgentError::Refused(_) => (
             CliErrorKind::Auth,
-            "a join token is good once and for a short time; make a new one with `runyard token create agent`",
+            "join tokens are single-use and short-lived; create a new one with `runyard token create agent`",
         ),
         AgentError::NameTaken(_) => (
             CliErrorKind::Auth,
-            "--node NAME gives this host another name; if that node is this host, and its directory was lost, `runyard nodes rm NODE` removes it first; the join token is still good",
+            "choose another name with --node NAME; if that node is this host and its directory was lost, \
+             first remove it with `runyard nodes rm NODE`; the join token is still valid",
         ),
         AgentError::Gateway(_) => {
-            (CliErrorKind::Conflict, "--gateway IP:PORT names another address")
+            (CliErrorKind::Conflict, "use --gateway IP:PORT to choose another address")
         }
         AgentError::Metrics { .. } => {
-            (CliErrorKind::Conflict, "--metrics IP:PORT names another address")
+            (CliErrorKind::Conflict, "use --metrics IP:PORT to choose another address")
         }
-        AgentError::Dial(_) => {
-            (CliErrorKind::Unreachable, "is the coordinator running, and the address right?")
-        }
-        _ => (CliErrorKind::Failed, "`runyard doctor` checks this host"),
+        AgentError::Dial(_) => (
+            CliErrorKind::Unreachable,
+            "check that the coordinator is running and the address is correct",
+        ),
+        _ => (CliErrorKind::Failed, "run `runyard doctor` to check this host"),
     };
     CliError::new(kind, error.to_string()).because(error).help(help)
 }

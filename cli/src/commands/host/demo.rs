@@ -72,7 +72,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         outcome = Box::pin(story(&handle, &dir, env, &narrator, &args, &stop)) => outcome,
         () = stop.cancelled() => Err(CliError::new(CliErrorKind::Interrupted, "interrupted")),
     };
-    env.printer.note("stopping what the demo started");
+    env.printer.note("stopping the demo cluster");
     let stopped = handle.with(|cluster| cluster.stop(GRACE)).await?;
     let interrupted = matches!(&outcome, Err(error) if error.kind == CliErrorKind::Interrupted);
     if outcome.is_ok() || interrupted {
@@ -82,11 +82,12 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     match outcome {
         Ok(()) => Ok(ExitOutcome::OK),
         Err(error) if interrupted => {
-            env.printer.warn(&format!("{}: nothing is left of the demo", error.message()));
+            env.printer
+                .warn(&format!("{}: the demo cluster was stopped and removed", error.message()));
             Ok(ExitOutcome::of(CliErrorKind::Interrupted))
         }
         Err(error) => Err(error.help(format!(
-            "the logs of its processes are in `{}`",
+            "the demo cluster's logs are in `{}`",
             dir.join("cluster/logs").display()
         ))),
     }
@@ -116,17 +117,16 @@ fn fresh(parent: &Path) -> Result<PathBuf> {
     use std::os::unix::fs::DirBuilderExt;
     let name = ulid::Ulid::generate().to_string().to_lowercase();
     let dir = parent.join(name);
-    std::fs::DirBuilder::new()
-        .mode(0o700)
-        .create(&dir)
-        .context(CliErrorKind::Failed, || format!("cannot make the folder `{}`", dir.display()))?;
+    std::fs::DirBuilder::new().mode(0o700).create(&dir).context(CliErrorKind::Failed, || {
+        format!("failed to create directory `{}`", dir.display())
+    })?;
     fs_err::canonicalize(&dir)
-        .context(CliErrorKind::Failed, || "cannot find the demo's own folder".into())
+        .context(CliErrorKind::Failed, || "failed to resolve the demo directory".into())
 }
 
 fn options(dir: &Path, env: &CommandContext) -> Result<ClusterOptions> {
     let binary = std::env::current_exe()
-        .context(CliErrorKind::Failed, || "cannot find this program's own file".into())?;
+        .context(CliErrorKind::Failed, || "failed to locate the runyard binary".into())?;
     let any_port = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
     Ok(ClusterOptions {
         binary,
@@ -147,8 +147,10 @@ async fn story(
     args: &Args,
     stop: &CancellationToken,
 ) -> Result<()> {
-    narrator.heading("Runyard: a change to a model is trained, judged, deployed, and rolled back when it misbehaves")?;
-    narrator.say("Everything below is real: real processes, real training, real statistics, real requests.\nOnly the GPUs are simulated, and say so.")?;
+    narrator.heading("Runyard demo: train, evaluate, deploy and roll back a model")?;
+    narrator.say("This demo starts a temporary cluster on your machine and runs one pipeline four times, to \
+         build\nand serve a classifier for handwritten digits. The processes, training, statistics and \
+         HTTP\nrequests are real. Only the GPUs are simulated, and they are labelled as such.")?;
     let file = files::write(dir).await?;
     handle.try_with(Cluster::start).await?;
     let client = handle.client(env).await?;
@@ -159,9 +161,10 @@ async fn story(
     })
     .await?;
     introduce(handle, narrator, &nodes, &status).await?;
-    let gateway = handle.with(|cluster| cluster.gateway()).await?.ok_or_else(|| {
-        CliError::new(CliErrorKind::Internal, "the demo's cluster has no gateway")
-    })?;
+    let gateway = handle
+        .with(|cluster| cluster.gateway())
+        .await?
+        .ok_or_else(|| CliError::new(CliErrorKind::Internal, "the demo cluster has no gateway"))?;
     let asker = PredictionClient::new(gateway, MODEL, files::request()?)?;
     let scene = DemoContext {
         env,
@@ -179,7 +182,7 @@ async fn story(
     ];
     finish(&scene, &seen, &status.page, args.stay).await?;
     if args.stay {
-        narrator.say("The cluster stays up until Ctrl-C.")?;
+        narrator.say("The cluster is still running. Press Ctrl-C to stop it.")?;
         stop.cancelled().await;
     }
     Ok(())
@@ -196,7 +199,7 @@ async fn introduce(
     narrator.event(
         "ready",
         &format!(
-            "coordinator on {address}, process {}, status page {}",
+            "coordinator listening on {address} (pid {}), status page at {}",
             pid.unwrap_or_default(),
             status.page
         ),
@@ -210,7 +213,7 @@ async fn introduce(
         narrator.event(
             "ready",
             &format!(
-                "agent {}, process {}: {} CPUs, {simulated} simulated GPUs",
+                "agent {} (pid {}): {} CPUs, {simulated} simulated GPUs",
                 plain(&node.name),
                 pid.unwrap_or_default(),
                 number(node.cpu_milli as f64 / 1_000.0)
@@ -227,9 +230,9 @@ async fn finish(
     stay: bool,
 ) -> Result<()> {
     let narrator = &scene.narrator;
-    narrator.heading("What was seen")?;
+    narrator.heading("Summary")?;
     let mut table =
-        Table::new([Column::new("STEP"), Column::new("WHAT"), Column::new("CAME OF IT")], "");
+        Table::new([Column::new("STEP"), Column::new("WHAT"), Column::new("RESULT")], "");
     for (number, seen) in seen.iter().enumerate() {
         table.row([
             Cell::new((number + 1).to_string()),
@@ -238,16 +241,14 @@ async fn finish(
         ]);
     }
     narrator.raw(&table.render(&scene.env.printer.look()))?;
-    narrator.heading("runyard why digits@champion")?;
+    narrator.heading("Where the live model came from: `runyard why digits@champion`")?;
     let why = scene.handle.try_with(|cluster| cluster.verb(&["why", "digits@champion"])).await?;
     narrator.raw(&why)?;
     narrator.heading("Next")?;
-    let while_up = if stay { "" } else { "  (while it is up; `runyard demo --stay` keeps it)" };
+    let while_up = if stay { "" } else { "  (use `runyard demo --stay` to keep it up)" };
     narrator.raw(&format!(
-        "  status page  {page}{while_up}\n  \
-         runyard dev       a cluster for pipelines of your own\n  \
-         runyard init      writes a runyard.yaml for the repository you are in\n  \
-         runyard run       runs it\n"
+        "  status page   {page}{while_up}\n  runyard dev   start a local cluster for your own pipelines\n  \
+         runyard init  generate a runyard.yaml for your repository\n  runyard run   run that pipeline\n"
     ))?;
     narrator.raw(&format!(
         "\n{}\n",

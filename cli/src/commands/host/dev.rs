@@ -62,7 +62,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     let stopped = halt(&handle, env).await;
     outcome?;
     stopped?;
-    env.printer.note("everything is stopped; the next `runyard dev` here goes on from this state");
+    env.printer.note("cluster stopped; run `runyard dev` here again to resume from this state");
     Ok(ExitOutcome::OK)
 }
 
@@ -94,11 +94,11 @@ async fn keep(
         for change in handle.with(Cluster::watch).await? {
             env.printer.warn(&match change {
                 SupervisorEvent::Died { name, how, pause } => {
-                    format!("✗ {name} died ({how}); starting it again in {} ms", pause.as_millis())
+                    format!("✗ {name} died ({how}); restarting in {} ms", pause.as_millis())
                 }
-                SupervisorEvent::Restarted { name } => format!("✓ {name} runs again"),
+                SupervisorEvent::Restarted { name } => format!("✓ {name} restarted"),
                 SupervisorEvent::Failed { name, error } => {
-                    format!("✗ {name} did not start: {error}")
+                    format!("✗ {name} failed to start: {error}")
                 }
             });
         }
@@ -107,11 +107,13 @@ async fn keep(
 
 /// Cancels the runs, then stops the processes.
 async fn halt(handle: &DevClusterHandle, env: &CommandContext) -> Result<()> {
-    env.printer.note("\nstopping: runs, agents, replicas, coordinator");
+    env.printer.note("\nstopping runs, agents, replicas and the coordinator");
     if let Ok(Ok(client)) = tokio::time::timeout(Duration::from_secs(2), handle.client(env)).await
         && let Err(error) = tokio::time::timeout(RUN_CANCEL_TIMEOUT, cancel_runs(&client, env))
             .await
-            .unwrap_or_else(|_| Err(CliError::failed("runs did not end in time; they are killed")))
+            .unwrap_or_else(|_| {
+                Err(CliError::failed("timed out waiting for runs to stop; killing them"))
+            })
     {
         env.printer.warn(&format!("warning: {}", error.message()));
     }
@@ -123,7 +125,7 @@ async fn halt(handle: &DevClusterHandle, env: &CommandContext) -> Result<()> {
 async fn cancel_runs(client: &Client, env: &CommandContext) -> Result<()> {
     let (_, runs) =
         tokio::time::timeout(Duration::from_secs(3), client.list(false, 0)).await.map_err(
-            |_| CliError::new(CliErrorKind::Unreachable, "the coordinator does not answer"),
+            |_| CliError::new(CliErrorKind::Unreachable, "the coordinator is not responding"),
         )??;
     for run in runs.iter().filter(|run| !is_finished(&run.state)) {
         let cancelled = client.write(|client| {
@@ -187,20 +189,21 @@ async fn tell(
         env.printer.data(text.as_bytes())?;
     }
     if !adopted.is_empty() {
-        env.printer.note(&format!("adopted what was left running: {}", adopted.join(", ")));
+        env.printer
+            .note(&format!("adopted processes that were still running: {}", adopted.join(", ")));
     }
-    env.printer.note("Ctrl-C stops it all. In another terminal here:");
+    env.printer.note("Press Ctrl-C to stop the cluster. In another terminal, from this directory:");
     env.printer.next("runyard run");
     Ok(())
 }
 
 fn options(args: &Args, env: &CommandContext) -> Result<ClusterOptions> {
     let binary = std::env::current_exe()
-        .context(CliErrorKind::Failed, || "cannot find this program's own file".into())?;
+        .context(CliErrorKind::Failed, || "failed to locate the runyard binary".into())?;
     let known = args.dir.join("ports.json").exists();
     let mounts = args.mounts.iter().map(|mount| {
         fs_err::canonicalize(mount).context(CliErrorKind::NotFound, || {
-            format!("--mount: there is no `{}`", mount.display())
+            format!("--mount: cannot find `{}`", mount.display())
         })
     });
     let mounts = mounts.collect::<Result<Vec<_>>>()?;

@@ -145,7 +145,7 @@ pub(super) fn state_dir(what: &str) -> Result<PathBuf> {
         .map(|state| state.join("runyard").join(what))
         .ok_or_else(|| {
             CliError::usage("neither XDG_STATE_HOME nor HOME is set")
-                .help("name a directory with --dir DIR")
+                .help("specify a directory with --dir DIR")
         })
 }
 
@@ -167,7 +167,8 @@ fn init(dir: &Path, given: Option<&ExternalCa>, env: &CommandContext) -> Result<
     }
     env.printer.data(
         format!(
-            "group        {}\ndirectory    {dir}\npin          {}\nadmin token  {} (mode 0600; keep it)\nsealing key  {} (mode 0600; keep a copy elsewhere: it opens backups)\n",
+            "cluster      {}\ndirectory    {dir}\npin          {}\nadmin token  {} (mode 0600; keep it \
+             safe)\nsealing key  {} (mode 0600; keep a copy elsewhere: it decrypts backups)\n",
             made.group,
             made.pin,
             made.admin_file.display(),
@@ -194,7 +195,7 @@ async fn enter(dir: &Path, join: &str, env: &CommandContext) -> Result<ExitOutco
         env.printer.answer(&value)?;
         return Ok(ExitOutcome::OK);
     }
-    let text = format!("group      {}\npeer       {peer}\ndirectory  {dir}\n", entered.group);
+    let text = format!("cluster    {}\npeer       {peer}\ndirectory  {dir}\n", entered.group);
     env.printer.data(text.as_bytes())?;
     env.printer.next(&format!("runyard server --dir {dir} --host HOST"));
     Ok(ExitOutcome::OK)
@@ -209,7 +210,7 @@ async fn serve(args: ServeArgs, env: &CommandContext) -> Result<ExitOutcome> {
     // processes.
     let stop = signals::stop_on_signals(true)?;
     let program = std::env::current_exe()
-        .context(CliErrorKind::Failed, || "cannot find this program's own file".into())?;
+        .context(CliErrorKind::Failed, || "failed to locate the runyard binary".into())?;
     let next = current_binary()?;
     let mut hosts = args.hosts;
     if hosts.is_empty() {
@@ -263,12 +264,11 @@ fn announce(dir: &Path, started: &RunningServer) -> Result<()> {
         // Keep serving: requests that end work and free disk space must still reach the
         // coordinator.
         Err(error) if error.kind() == std::io::ErrorKind::StorageFull => {
-            tracing::warn!(%error, "there is no room to say where this server listens");
+            tracing::warn!(%error, "failed to write address file: disk is full");
             Ok(())
         }
-        said => {
-            said.context(CliErrorKind::Failed, || "cannot say where this server listens".into())
-        }
+        said => said
+            .context(CliErrorKind::Failed, || "failed to write the server's address file".into()),
     }
 }
 
@@ -298,10 +298,10 @@ fn refused(error: JoinClusterError) -> CliError {
         JoinClusterError::Dial(error) => return error.into(),
         JoinClusterError::Refused(_) => (
             CliErrorKind::Auth,
-            "a token is good once and for a short time; make a new one with `runyard cluster add`",
+            "join tokens are single-use and short-lived; create a new one with `runyard cluster add`",
         ),
         JoinClusterError::Alone => {
-            (CliErrorKind::Conflict, "nothing was changed, and the token is good still")
+            (CliErrorKind::Conflict, "nothing was changed, and the token is still valid")
         }
     };
     CliError::new(kind, error.to_string()).help(help)
@@ -309,34 +309,39 @@ fn refused(error: JoinClusterError) -> CliError {
 
 /// The hint for a coordinator that lost its data. It cannot rejoin with an empty log, because it
 /// would have forgotten entries that it acknowledged.
-const SUCCESSOR: &str = "a coordinator of a group that had its data here can't come back without it: `runyard cluster replace ID`, asked of the others, prints the `runyard server join` that puts a new one in its place (`runyard cluster status` lists the ids); one that was alone comes back by `runyard backup restore`";
+const SUCCESSOR: &str = "a coordinator that lost its data cannot rejoin its cluster: run `runyard cluster replace ID` against \
+     the other coordinators to get the `runyard server join` command for a replacement (`runyard cluster \
+     status` lists the IDs); if it was the only coordinator, use `runyard backup restore`";
 
 /// Converts a coordinator error into a user-facing error with a hint.
 fn explain(error: ServerError) -> CliError {
     let (kind, help) = match &error {
         ServerError::Init(InitError::Missing { dir }) => (
             CliErrorKind::NotFound,
-            format!("`runyard server init --dir {}` makes a new group; {SUCCESSOR}", dir.display()),
+            format!(
+                "create a new cluster with `runyard server init --dir {}`; {SUCCESSOR}",
+                dir.display()
+            ),
         ),
         ServerError::Init(InitError::Exists { .. }) => (
             CliErrorKind::Conflict,
-            "a group is made once; the one that is there is untouched".into(),
+            "a cluster is initialized only once; the existing cluster was not modified".into(),
         ),
         ServerError::Init(InitError::Authority { .. }) => {
-            (CliErrorKind::Usage, "nothing was made".into())
+            (CliErrorKind::Usage, "nothing was created".into())
         }
         ServerError::Init(InitError::Io { .. } | InitError::Log { .. }) => (
             CliErrorKind::Failed,
-            "the directory must be writable by this user; --dir names another".into(),
+            "the directory must be writable by this user; use --dir to choose another".into(),
         ),
         ServerError::Listen(_) => (
             CliErrorKind::Conflict,
-            "--listen IP:PORT names another address; port 0 takes a free one".into(),
+            "use --listen IP:PORT to choose another address; port 0 picks a free port".into(),
         ),
         lost if lost.has_lost_log() => (CliErrorKind::Failed, SUCCESSOR.into()),
         ServerError::Consensus { .. } => (
             CliErrorKind::Conflict,
-            "one server at a time works on a directory; --dir names another".into(),
+            "only one server can use a directory at a time; use --dir to choose another".into(),
         ),
         _ => (CliErrorKind::Failed, String::new()),
     };

@@ -8,7 +8,7 @@ use tokio_util::sync::CancellationToken;
 /// Returns a token that the first SIGINT, SIGTERM or SIGHUP cancels. Later signals are ignored,
 /// unless `impatient` is set: then the third exits the process immediately.
 pub(crate) fn stop_on_signals(impatient: bool) -> Result<CancellationToken> {
-    let failed = || "cannot listen for signals".to_owned();
+    let failed = || "failed to install signal handlers".to_owned();
     let mut interrupt = signal(SignalKind::interrupt()).context(CliErrorKind::Failed, failed)?;
     let mut terminate = signal(SignalKind::terminate()).context(CliErrorKind::Failed, failed)?;
     let mut hangup = signal(SignalKind::hangup()).context(CliErrorKind::Failed, failed)?;

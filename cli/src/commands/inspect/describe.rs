@@ -83,11 +83,14 @@ async fn other(client: &Client, name: &str) -> Result<Vec<(&'static str, Box<dyn
         true => {
             let help = match name.split_once('@') {
                 Some((head, _)) => format!(
-                    "`runyard why {name}` tells where a version of a model comes from, `runyard deploy get {head}` of a deployment's revisions"
+                    "`runyard why {name}` shows a model version's lineage; `runyard deploy get {head}` \
+                     shows a deployment's revisions"
                 ),
-                None => "`runyard ps -a`, `runyard nodes ls`, `runyard models ls` and `runyard deploy ls` list what there is".to_owned(),
+                None => "list names with `runyard ps -a`, `runyard nodes ls`, `runyard models ls` or `runyard \
+                     deploy ls`".to_owned(),
             };
-            Err(CliError::not_found(format!("nothing is called `{name}`")).help(help))
+            Err(CliError::not_found(format!("no run, node, model or deployment named `{name}`"))
+                .help(help))
         }
     }
 }

@@ -144,7 +144,7 @@ impl Printable for EventList {
             Column::new("MESSAGE"),
             Column::wide("TIME"),
         ];
-        let mut table = Table::new(columns, "Nothing has happened.");
+        let mut table = Table::new(columns, "No events.");
         for event in &self.0 {
             table.row([
                 Cell::new(event.index),

@@ -51,7 +51,8 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     env.printer.show(&ExplanationList(answers))?;
     if let Some(first) = left.first() {
         let more: usize = left.iter().map(|one| one.alike + 1).sum();
-        env.printer.note(&format!("… and {more} more; `runyard why {}` tells of one", first.key));
+        env.printer
+            .note(&format!("… and {more} more; `runyard why {}` explains one of them", first.key));
     }
     if let Some(next) = next {
         env.printer.next(&plain(&next));
@@ -230,7 +231,7 @@ impl TaskExplanation {
             out.push_str(&format!("  {line}\n"));
         }
         if !self.last_lines.is_empty() {
-            out.push_str(&format!("  the last lines of {}:\n", plain(&why.log)));
+            out.push_str(&format!("  last log lines of {}:\n", plain(&why.log)));
             for line in &self.last_lines {
                 out.push_str(&format!("  │ {}\n", plain(line)));
             }
@@ -242,10 +243,10 @@ impl TaskExplanation {
             out.push_str(&format!("\n{table}"));
         }
         if why.position > 0 {
-            out.push_str(&format!("\nposition in the queue: {}\n", why.position));
+            out.push_str(&format!("\nqueue position: {}\n", why.position));
         }
         if !why.cheapest_change.is_empty() {
-            out.push_str(&format!("the cheapest change: {}\n", plain(&why.cheapest_change)));
+            out.push_str(&format!("smallest fix: {}\n", plain(&why.cheapest_change)));
         }
         out
     }

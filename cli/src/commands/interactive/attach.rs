@@ -19,7 +19,8 @@ pub(crate) struct Args {
 /// still gets its last lines and exit status.
 async fn opening(env: &CommandContext, name: &str) -> Result<String> {
     let goes_on = format!(
-        "stages read nothing that is typed here; `runyard shell {name}` goes in; Ctrl-C leaves it alone"
+        "input is not sent to the stage; use `runyard shell {name}` for a shell; Ctrl-C detaches without \
+         stopping it"
     );
     // A deployment's replica does not belong to a run.
     if name.split_once('@').is_some_and(|(deployment, _)| !deployment.is_empty()) {
@@ -32,9 +33,7 @@ async fn opening(env: &CommandContext, name: &str) -> Result<String> {
     let mut meant = tasks.filter(|task| target.covers(&task.key)).peekable();
     if meant.peek().is_some() && meant.all(|task| ended(&task.state)) {
         let key = target.key();
-        return Ok(format!(
-            "nothing of {key} runs any more; `runyard logs {key}` prints all that it wrote"
-        ));
+        return Ok(format!("{key} is no longer running; `runyard logs {key}` prints its full log"));
     }
     Ok(goes_on)
 }

@@ -51,7 +51,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             let client = env.client().await?;
             let (copy, warning) = fetch(&client, &place(target), &path, &to).await?;
             if let Some(warning) = warning {
-                env.printer.warn(&format!("copied while it changed: {warning}"));
+                env.printer.warn(&format!("the source changed during the copy: {warning}"));
             }
             env.printer.note(&format!("{} -> {}", args.from, copy.display()));
         }
@@ -62,11 +62,11 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         }
         (CopyEndpoint::Here(_), CopyEndpoint::Here(_)) => {
             return Err(CliError::usage("neither path is in a worker")
-                .help("write one as NAME:PATH, e.g. digits-42/train:out/model.pt"));
+                .help("specify one as NAME:PATH, e.g. digits-42/train:out/model.pt"));
         }
         (CopyEndpoint::There { .. }, CopyEndpoint::There { .. }) => {
             return Err(CliError::usage("both paths are in workers")
-                .help("copy to a folder here first, and from there"));
+                .help("copy to a local directory first, then to the other worker"));
         }
     }
     Ok(ExitOutcome::OK)
@@ -79,7 +79,7 @@ fn pipe() -> Result<(UnixStream, tokio::net::UnixStream)> {
         there.set_nonblocking(true)?;
         Ok((here, tokio::net::UnixStream::from_std(there)?))
     });
-    made.context(CliErrorKind::Failed, || "cannot make a pipe".to_owned())
+    made.context(CliErrorKind::Failed, || "failed to create a pipe".to_owned())
 }
 
 /// Copies from a worker. Returns the local path of the copy, and a warning if `tar` gave one.
@@ -97,9 +97,9 @@ async fn fetch(
     if copy.is_dir() {
         return Err(CliError::new(
             CliErrorKind::Conflict,
-            format!("there is a folder {} already", copy.display()),
+            format!("directory {} already exists", copy.display()),
         )
-        .help("move it away, or name another place"));
+        .help("move it, or choose another destination"));
     }
     let (here, there) = pipe()?;
     let (target, top) = (copy.clone(), name.to_owned());
@@ -132,10 +132,10 @@ fn whole(
 
 /// Copies a local file or directory to a worker.
 async fn send(client: &Client, place: &WorkerTargetArgs, from: &Path, path: &str) -> Result<()> {
-    let failed = || format!("cannot read {}", from.display());
+    let failed = || format!("failed to read {}", from.display());
     let from = from.canonicalize().context(CliErrorKind::NotFound, failed)?;
     let name = from.file_name().map(|name| name.to_string_lossy().into_owned());
-    let name = name.ok_or_else(|| CliError::usage("the root folder has no name"))?;
+    let name = name.ok_or_else(|| CliError::usage("cannot copy the root directory"))?;
     let (here, there) = pipe()?;
     let packing = tokio::task::spawn_blocking(move || archive::write(here, &from));
     let path = if path.is_empty() { "." } else { path };

@@ -34,9 +34,8 @@ pub(crate) struct Args {
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let Args { place, interactive, tty, env: given, command } = args;
     if interactive && tty && !remote_command::is_stdin_terminal() {
-        return Err(
-            CliError::usage("stdin is no terminal").help("leave -t out, or call it from one")
-        );
+        return Err(CliError::usage("stdin is not a terminal")
+            .help("omit -t, or run the command from a terminal"));
     }
     let client = env.client().await?;
     let streams = StdioOptions { input: interactive, terminal: tty };
@@ -46,8 +45,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
 fn variables(given: &[String]) -> Result<BTreeMap<String, String>> {
     let pair = |text: &String| match text.split_once('=') {
         Some((name, value)) if !name.is_empty() => Ok((name.to_owned(), value.to_owned())),
-        _ => Err(CliError::usage(format!("--env {text} has no name and value"))
-            .help("write --env NAME=VALUE")),
+        _ => Err(CliError::usage(format!("invalid --env `{text}`")).help("use --env NAME=VALUE")),
     };
     given.iter().map(pair).collect()
 }

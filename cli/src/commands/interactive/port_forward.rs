@@ -32,10 +32,10 @@ struct PortMapping {
 
 impl PortMapping {
     fn parse(text: &str) -> Result<Self, String> {
-        let port = |text: &str| text.parse::<u16>().map_err(|_| format!("`{text}` is no port"));
+        let port = |text: &str| text.parse::<u16>().map_err(|_| format!("invalid port `{text}`"));
         let (local, remote) = text.split_once(':').unwrap_or((text, text));
         match port(remote)? {
-            0 => Err("nothing listens at port 0".to_owned()),
+            0 => Err("the remote port cannot be 0".to_owned()),
             remote => Ok(Self { local: port(local)?, remote }),
         }
     }
@@ -54,12 +54,14 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, ports.local)).await;
         let listener = listener
             .context(CliErrorKind::Conflict, || {
-                format!("cannot listen at port {} here", ports.local)
+                format!("failed to listen on local port {}", ports.local)
             })
-            .map_err(|error| error.help(format!("`0:{}` takes any that is free", ports.remote)))?;
-        let here = listener
-            .local_addr()
-            .context(CliErrorKind::Failed, || "a port has no number".into())?;
+            .map_err(|error| {
+                error.help(format!("use `0:{}` to pick a free local port", ports.remote))
+            })?;
+        let here = listener.local_addr().context(CliErrorKind::Failed, || {
+            "failed to get the listener's local address".into()
+        })?;
         env.printer.data(format!("{here} -> {worker} port {}\n", ports.remote).as_bytes())?;
         let (client, worker, printer) = (client.clone(), worker.clone(), env.printer.clone());
         drop(task::spawn("listen", async move {
@@ -71,8 +73,8 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         // Dropping this future closes the stream.
         ended = staying.serve(silence, sink(), sink()) => {
             ended?;
-            Err(CliError::failed(format!("{worker} has ended"))
-                .help(format!("`runyard logs {worker}` has what it wrote")))
+            Err(CliError::failed(format!("{worker} has exited"))
+                .help(format!("`runyard logs {worker}` shows its output")))
         }
         _ = tokio::signal::ctrl_c() => Ok(ExitOutcome::of(CliErrorKind::Interrupted)),
     }
@@ -96,7 +98,7 @@ async fn accept(
             match forward(&client, &worker, port, stream).await {
                 // `OutputClosed` means that the local client disconnected, which is normal.
                 Err(error) if error.kind != CliErrorKind::OutputClosed => {
-                    printer.warn(&format!("a connection to port {port} is over: {error}"));
+                    printer.warn(&format!("connection to port {port} failed: {error}"));
                 }
                 _ => {}
             }

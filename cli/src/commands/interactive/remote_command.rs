@@ -85,7 +85,7 @@ impl ExecOutcome {
         let Self { code, said, what } = self;
         match code {
             0 => Ok(()),
-            _ => Err(CliError::failed(format!("{what} ended with exit code {code}")).because(said)),
+            _ => Err(CliError::failed(format!("{what} exited with code {code}")).because(said)),
         }
     }
 }
@@ -171,7 +171,7 @@ struct RawModeGuard(Termios);
 
 impl RawModeGuard {
     fn set() -> Result<Self> {
-        let failed = || "cannot hand the terminal over".to_owned();
+        let failed = || "failed to put the terminal in raw mode".to_owned();
         let before = tcgetattr(std::io::stdin()).context(CliErrorKind::Failed, failed)?;
         let mut raw = before.clone();
         cfmakeraw(&mut raw);

@@ -101,10 +101,10 @@ async fn wait(client: &Client, progress: &Progress, run: &str) -> Result<()> {
     };
     if is_finished(&now.state) {
         return Err(CliError::failed(format!(
-            "{run} is {}, and nobody was in it",
+            "{run} finished ({}) before the shell could be opened",
             plain(&now.state)
         ))
-        .help(format!("`runyard why {run}` tells why")));
+        .help(format!("run `runyard why {run}` for details")));
     }
     Ok(())
 }
@@ -121,7 +121,7 @@ async fn end(client: &Client, env: &CommandContext, run: &str) {
         // The run may have finished already.
         && error.kind != CliErrorKind::Conflict
     {
-        env.printer.warn(&format!("{run} may still be there: {error}"));
+        env.printer.warn(&format!("failed to cancel {run}, which may still be running: {error}"));
     }
 }
 
@@ -130,7 +130,7 @@ async fn cancel(client: &Client, run: &str) -> Result<()> {
         let request = v1::CancelRequest {
             project: client.project.clone(),
             run: run.to_owned(),
-            reason: "its shell was left".to_owned(),
+            reason: "the shell exited".to_owned(),
         };
         let mut runs = client.runs();
         async move { runs.cancel(request).await }
@@ -142,7 +142,8 @@ async fn cancel(client: &Client, run: &str) -> Result<()> {
 fn waiting(idle: Duration) -> Result<String> {
     let idle = idle.as_secs();
     if idle == 0 {
-        return Err(CliError::usage("--idle is less than a second").help("write e.g. --idle 30m"));
+        return Err(CliError::usage("--idle must be at least one second")
+            .help("for example, use --idle 30m"));
     }
     // Polling is cheap, and the timeout need not be more precise than this.
     let step = (idle / 20).clamp(1, 15);

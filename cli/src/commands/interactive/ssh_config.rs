@@ -77,8 +77,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     let client = env.client().await?;
     if let Some(key) = &args.serve {
         let key = fs_err::read_to_string(key).context(CliErrorKind::NotFound, || {
-            "the key that was made for this connection is gone; call `runyard ssh-config` again"
-                .into()
+            "failed to read the SSH key for this connection; run `runyard ssh-config` again".into()
         })?;
         let argv = ["/bin/sh", "-c", SERVE, "ssh", key.trim()].map(str::to_owned).to_vec();
         let streams = StdioOptions { input: true, terminal: false };
@@ -112,13 +111,18 @@ async fn who(client: &Client, place: &WorkerTargetArgs) -> Result<(String, Strin
     let is_name =
         !user.is_empty() && user.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c));
     if code != 0 || !is_name {
-        return Err(CliError::failed(format!("the user of {worker} has no name on its host"))
-            .help("ssh needs one; `runyard shell` does not"));
+        return Err(CliError::failed(format!(
+            "the user that {worker} runs as has no user name on its host"
+        ))
+        .help("ssh requires a user name; `runyard shell` does not"));
     }
     if !has_shell(entry) {
-        let text = format!("{user}, the user of {worker}, has no shell, and ssh begins with that");
+        let text = format!(
+            "{user}, the user that {worker} runs as, has no login shell, which ssh requires"
+        );
         return Err(CliError::failed(text).help(format!(
-            "as root on its host: `usermod --shell /bin/bash --expiredate 1 {user}`; `runyard shell` needs none"
+            "run `usermod --shell /bin/bash --expiredate 1 {user}` as root on its host, or use `runyard \
+             shell`, which needs no login shell"
         )));
     }
     Ok((worker, user.to_owned()))
@@ -142,7 +146,7 @@ fn host(worker: &str) -> String {
 /// Generates an ssh key for one worker, replacing any earlier one. Returns the path of the private
 /// key.
 async fn make_key(folder: &Path, host: &str) -> Result<PathBuf> {
-    let failed = || format!("cannot make a key in {}", folder.display());
+    let failed = || format!("failed to create an SSH key in {}", folder.display());
     let mut private = DirBuilder::new();
     private.recursive(true).mode(0o700).create(folder).context(CliErrorKind::Failed, failed)?;
     let key = folder.join(host);
@@ -159,7 +163,7 @@ async fn make_key(folder: &Path, host: &str) -> Result<PathBuf> {
     let made = make
         .output()
         .await
-        .context(CliErrorKind::Failed, || "cannot call ssh-keygen".to_owned())?;
+        .context(CliErrorKind::Failed, || "failed to run ssh-keygen".to_owned())?;
     match made.status.success() {
         true => Ok(key),
         false => {
@@ -172,9 +176,9 @@ async fn make_key(folder: &Path, host: &str) -> Result<PathBuf> {
 /// flags.
 fn proxy(env: &CommandContext, key: &Path, worker: &str) -> Result<String> {
     let here = std::env::current_dir()
-        .context(CliErrorKind::Failed, || "the working directory is gone".into())?;
-    let program =
-        std::env::current_exe().context(CliErrorKind::Failed, || "this program is gone".into())?;
+        .context(CliErrorKind::Failed, || "failed to get the current directory".into())?;
+    let program = std::env::current_exe()
+        .context(CliErrorKind::Failed, || "failed to locate the runyard binary".into())?;
     let text = |path: &Path| path.display().to_string();
     let mut words = ["sh", "-c", r#"cd "$0" && exec "$@""#].map(str::to_owned).to_vec();
     words.extend([text(&here), text(&program), "--project".to_owned(), env.project.clone()]);

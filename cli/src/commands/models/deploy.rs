@@ -44,7 +44,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             env.printer.show(&DeploymentView(get(&client, &name).await?))?
         }
         DeployCommand::Rm { name } => {
-            env.confirm(&format!("stop serving {name} and forget its revisions?"))?;
+            env.confirm(&format!("stop serving {name} and delete its revisions?"))?;
             client
                 .write(|client| {
                     let mut models = client.models();
@@ -53,7 +53,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                     async move { models.remove_deployment(request).await }
                 })
                 .await?;
-            env.printer.note(&format!("{name} is removed; requests in flight go to their end"));
+            env.printer.note(&format!("removed {name}; in-flight requests will complete"));
             env.printer.answer(&json!({ "deployment": name, "removed": true }))?;
             env.printer.next("runyard deploy ls");
         }
@@ -104,7 +104,7 @@ impl ListItem for v1::Deployment {
             Column::new("ADDRESS"),
         ];
         let mut table =
-            Table::new(columns, "No deployments yet; a stage with `deploy:` makes one.");
+            Table::new(columns, "No deployments yet; a stage with `deploy:` creates one.");
         for deployment in items {
             let serving =
                 deployment.revisions.iter().find(|r| r.number == deployment.serving_revision);

@@ -64,7 +64,9 @@ async fn decide(
 ) -> Result<ExitOutcome> {
     let reason = decision.reason.trim();
     if reason.is_empty() {
-        return Err(CliError::usage("a decision needs a reason").help("write --reason TEXT"));
+        return Err(
+            CliError::usage("a reason is required to approve or reject").help("use --reason TEXT")
+        );
     }
     let target = client.target(&decision.name).await?.key();
     let request = v1::DecideGateRequest {

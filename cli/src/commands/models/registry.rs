@@ -55,7 +55,8 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         ModelsCommand::Get { name } => env.printer.show(&ModelView(get(&client, &name).await?))?,
         ModelsCommand::Alias { name, version, remove, override_reason, if_revision } => {
             let (model, alias) = name.split_once('@').ok_or_else(|| {
-                CliError::usage(format!("`{name}` names no alias")).help("write MODEL@ALIAS")
+                CliError::usage(format!("`{name}` does not specify an alias"))
+                    .help("use MODEL@ALIAS")
             })?;
             let request = v1::SetAliasRequest {
                 project: client.project.clone(),
@@ -68,8 +69,8 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             };
             let moved = set_alias(&client, request).await?;
             env.printer.note(&match version {
-                Some(version) => format!("{model}@{alias} is version {version}"),
-                None => format!("{model}@{alias} is removed"),
+                Some(version) => format!("{model}@{alias} now points to version {version}"),
+                None => format!("removed {model}@{alias}"),
             });
             if env.printer.is_structured_format() {
                 env.printer.show(&ModelView(moved))?;
@@ -87,7 +88,7 @@ async fn set_alias(client: &Client, request: v1::SetAliasRequest) -> Result<v1::
     });
     let protected = |error: &CliError| error.message().contains("is protected");
     moved.await.map_err(|error| match protected(&error) && request.override_reason.is_empty() {
-        true => error.help("--override-reason TEXT moves it past its gate; the reason is recorded"),
+        true => error.help("use --override-reason TEXT to bypass the gate; the reason is recorded"),
         false => error,
     })
 }

@@ -45,7 +45,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         Results::Rows(rows) => rows,
         Results::Flat(flat) => {
             env.printer.show(&FlatMetricsView(flat.values.into_iter().collect()))?;
-            env.printer.note("no rows per example: absolute checks only, without intervals");
+            env.printer.note("no per-example rows: only absolute checks are possible, without confidence intervals");
             return Ok(ExitOutcome::OK);
         }
     };
@@ -55,7 +55,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             Results::Rows(rows) => Some(rows),
             Results::Flat(_) => {
                 return Err(CliError::usage(
-                    "--against needs rows per example, not a metrics.json",
+                    "--against requires per-example rows, not a metrics.json",
                 ));
             }
         },
@@ -67,8 +67,8 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         return Ok(ExitOutcome::OK);
     }
     env.printer.warn(
-        "the two are not about the same examples: a gate could not compare them (cannot_test)\n\
-         → give both the same ids and targets; evaluate the other model on these examples, too",
+        "the two results cover different examples, so a gate cannot compare them (cannot_test)\n→ use the \
+         same ids and targets in both; evaluate the other model on these examples too",
     );
     Ok(ExitOutcome::of(CliErrorKind::Failed))
 }
@@ -82,21 +82,21 @@ fn read(paths: &[PathBuf], id: Option<&str>) -> Result<Results> {
             true => CliErrorKind::Failed,
             false => CliErrorKind::NotFound,
         };
-        total += path.metadata().context(kind, || format!("cannot read `{shown}`"))?.len();
+        total += path.metadata().context(kind, || format!("failed to read `{shown}`"))?.len();
         if total > BYTES_MAX {
             return Err(CliError::usage(format!(
-                "`{shown}` is too large: {BYTES_MAX} bytes in all"
+                "`{shown}` is too large: the limit is {BYTES_MAX} bytes for all files combined"
             )));
         }
         let bytes = fs_err::read(path)
-            .context(CliErrorKind::Failed, || format!("cannot read `{shown}`"))?;
+            .context(CliErrorKind::Failed, || format!("failed to read `{shown}`"))?;
         files.push((shown, bytes));
     }
     let named: Vec<(&str, &[u8])> =
         files.iter().map(|(name, bytes)| (name.as_str(), bytes.as_slice())).collect();
     let options = ResultsOptions { id: id.map(str::to_owned), ..ResultsOptions::default() };
     results::parse(&named, &options)
-        .context(CliErrorKind::Usage, || format!("{} is not understood as results", files[0].0))
+        .context(CliErrorKind::Usage, || format!("failed to parse {} as results", files[0].0))
 }
 
 /// Printable view of a flat `metrics.json`.
@@ -144,7 +144,7 @@ impl Printable for ResultsCheckView {
             Column::new("DETECTABLE"),
             Column::new("DISCORDANCE"),
         ];
-        let mut table = Table::new(columns, "No column is a metric.");
+        let mut table = Table::new(columns, "No metric columns.");
         for (name, column) in &self.0.metrics {
             let discordance = self.0.pair.as_ref().and_then(|pair| pair.discordance.get(name));
             let kind = if column.binary { "0/1" } else { "numbers" };
@@ -170,16 +170,13 @@ impl Printable for ResultsCheckView {
         let pair = d.pair.as_ref().map(|pair| match pair.same_set {
             true => "the same examples".to_owned(),
             false => format!(
-                "other examples: only here {}; only there {}",
+                "different examples: only in these results: {}; only in --against: {}",
                 pair.only_here.join(", "),
                 pair.only_there.join(", ")
             ),
         });
         let head = fields(&[
-            (
-                "examples",
-                format!("{} ({} rows, {} without an answer)", d.examples, d.rows, d.error_rows),
-            ),
+            ("examples", format!("{} ({} rows, {} error rows)", d.examples, d.rows, d.error_rows)),
             ("id", d.id_column.clone()),
             ("slices", slices.join(", ")),
             ("ignored", ignored.join(", ")),

@@ -56,15 +56,16 @@ fn told(before: &v1::Deployment, after: &v1::Deployment) -> String {
         |revision: &v1::Revision| matches!(revision.state.as_str(), "failed" | "rolled_back");
     let mut new = after.revisions.iter().filter(|revision| revision.number > last);
     let Some(anew) = new.rfind(|revision| !is_finished(revision)) else {
-        return format!("{name} goes back to revision {serving}");
+        return format!("rolling {name} back to revision {serving}");
     };
     let meanwhile = if serving == 0 || serving == anew.number {
-        "nothing answers until that is ready".to_owned()
+        "no requests are served until it is ready".to_owned()
     } else {
-        format!("revision {serving} serves until that is ready")
+        format!("revision {serving} keeps serving until it is ready")
     };
     format!(
-        "{name} goes back to {}@{}: its replicas were gone, so it is started anew as revision {}; {meanwhile}",
+        "rolling {name} back to {}@{}: its replicas are no longer running, so it restarts as revision {}; \
+         {meanwhile}",
         after.model, anew.model_version, anew.number
     )
 }

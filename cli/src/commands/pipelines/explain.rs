@@ -37,8 +37,8 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             env.printer.data(format!("{}\n", page.trim_end()).as_bytes())?;
             Ok(ExitOutcome::OK)
         }
-        None => Err(CliError::not_found(format!("there is no diagnostic `{code}`"))
-            .help("`runyard explain` lists them")),
+        None => Err(CliError::not_found(format!("unknown diagnostic code `{code}`"))
+            .help("`runyard explain` lists all codes")),
     }
 }
 

@@ -29,19 +29,20 @@ pub(crate) struct Args {
 /// Runs `runyard init`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let root = fs_err::canonicalize(&args.dir).context(CliErrorKind::NotFound, || {
-        format!("there is no folder `{}`", args.dir.display())
+        format!("cannot find directory `{}`", args.dir.display())
     })?;
     let name = args.name.clone().unwrap_or_else(|| pipeline_name_for_dir(&root));
-    runyard_types::PipelineName::new(&name)
-        .map_err(|error| CliError::usage(error.to_string()).help("give another with --name"))?;
+    runyard_types::PipelineName::new(&name).map_err(|error| {
+        CliError::usage(error.to_string()).help("choose another name with --name")
+    })?;
     let file = root.join(DEFAULT_NAME);
     let there = file.symlink_metadata().is_ok();
     if there && !args.force && !args.dry_run {
         return Err(CliError::new(
             CliErrorKind::Conflict,
-            format!("`{}` is there already", file.display()),
+            format!("`{}` already exists", file.display()),
         )
-        .help("--force replaces it, --dry-run prints what would be written"));
+        .help("use --force to overwrite it, or --dry-run to print the generated file"));
     }
     let generated = runyard_init::generate(&root, &name);
     check(&generated.text)?;
@@ -68,7 +69,8 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         env.printer.note(&format!("  found {} ({options})", script.path));
     }
     for data in &generated.data {
-        let link = data.link.as_ref().map(|link| format!(", a link to {link}")).unwrap_or_default();
+        let link =
+            data.link.as_ref().map(|link| format!(", a symlink to {link}")).unwrap_or_default();
         let size = runyard_output::bytes(data.bytes);
         env.printer.note(&plain(&format!("  found data {} ({size}{link})", data.path)));
     }
@@ -84,9 +86,10 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
 fn check(text: &str) -> Result<()> {
     runyard_pipeline::parse(DEFAULT_NAME, text).map(|_| ()).map_err(|found| {
         let shown: Vec<String> = found.iter().map(|diagnostic| diagnostic.render(text)).collect();
-        CliError::new(CliErrorKind::Internal, "the file that `init` made is not right; nothing was written")
+        CliError::new(CliErrorKind::Internal, "`init` generated an invalid pipeline file; nothing was written")
             .because(shown.join("\n"))
-            .help("please report it with the scripts' options; `runyard schema` helps to write one by hand")
+            .help("please report this bug and include your scripts' options; `runyard schema` can help you \
+                 write the file by hand")
     })
 }
 

@@ -80,7 +80,7 @@ impl PipelineFile {
         match missing {
             0 => Ok(found.len()),
             _ => Err(CliError::not_found(format!(
-                "`{}` names {} that {} not there",
+                "`{}` references {} that {} missing",
                 self.name(),
                 runyard_output::count(missing as u64, "file"),
                 if missing == 1 { "is" } else { "are" }
@@ -118,10 +118,10 @@ pub(crate) fn load(
     };
     let text = files::read_text(path).map_err(|error| match (error.kind, &above) {
         (CliErrorKind::NotFound, Some(above)) => error.help(format!(
-            "-f names one; `{}` lies above, but not in a git repository with this folder",
+            "specify a file with -f; `{}` exists in a parent directory, but not in the same Git repository",
             above.path.display()
         )),
-        (CliErrorKind::NotFound, None) => error.help("`runyard init` writes one; -f names another"),
+        (CliErrorKind::NotFound, None) => error.help("create one with `runyard init`, or specify another file with -f"),
         _ => error,
     })?;
     parse(env, path.to_owned(), text, format)
@@ -177,7 +177,9 @@ pub(crate) fn parse(
             let error = CliError::usage(format!("`{name}` has {what}"));
             let first = found.iter().find(|d| d.severity == Severity::Error);
             Err(match first {
-                Some(first) => error.help(format!("`runyard explain {}` tells more", first.code)),
+                Some(first) => {
+                    error.help(format!("run `runyard explain {}` for details", first.code))
+                }
                 None => error,
             })
         }

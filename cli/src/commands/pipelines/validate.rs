@@ -34,12 +34,12 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     let warnings = file.report(env, format, &[], Severity::Warning)?;
     if args.strict && warnings > 0 {
         return Err(CliError::usage(format!("`{}` has {warnings} warnings", file.name()))
-            .help("--strict refuses warnings"));
+            .help("--strict treats warnings as errors"));
     }
     let stages = file.pipeline.stages.len();
     let plural = |n: usize| if n == 1 { "" } else { "s" };
     env.printer.note(&format!(
-        "✓ {} is right: {stages} stage{}, {warnings} warning{}",
+        "✓ {} is valid: {stages} stage{}, {warnings} warning{}",
         file.name(),
         plural(stages),
         plural(warnings)

@@ -137,7 +137,7 @@ fn choose(
 ) -> Result<Vec<ArtifactEntry>> {
     if items.is_empty() {
         return Err(CliError::not_found(format!("{} has no outputs (yet)", target.key()))
-            .help(format!("`runyard describe {}` shows how far it is", target.run)));
+            .help(format!("`runyard describe {}` shows its progress", target.run)));
     }
     for name in names {
         if !items.iter().any(|item| item.output.name == *name) {
@@ -145,7 +145,7 @@ fn choose(
             known.sort_unstable();
             known.dedup();
             return Err(CliError::not_found(format!("{} has no output `{name}`", target.key()))
-                .help(format!("it has {}", known.join(", "))));
+                .help(format!("available outputs: {}", known.join(", "))));
         }
     }
     Ok(items
@@ -159,7 +159,7 @@ fn choose(
 fn own_folder(here: &Path, run: &str) -> Result<PathBuf> {
     let folder = here.join(FOLDER).join(safe(run)?);
     let ignore = folder.join(".gitignore");
-    let failed = || format!("cannot write `{}`", ignore.display());
+    let failed = || format!("failed to write `{}`", ignore.display());
     fs_err::create_dir_all(&folder).context(CliErrorKind::Failed, failed)?;
     if !ignore.exists() {
         fs_err::write(&ignore, "*\n").context(CliErrorKind::Failed, failed)?;
@@ -182,13 +182,14 @@ fn places(items: &[ArtifactEntry], into: &Path, force: bool) -> Result<Vec<PathB
         if place.symlink_metadata().is_ok() && !force {
             return Err(CliError::new(
                 CliErrorKind::Conflict,
-                format!("`{}` is there already", place.display()),
+                format!("`{}` already exists", place.display()),
             )
-            .help("--force replaces it, --into DIR goes elsewhere"));
+            .help("use --force to overwrite it, or --into DIR to download elsewhere"));
         }
         if let Some(parent) = place.parent() {
-            fs_err::create_dir_all(parent)
-                .context(CliErrorKind::Failed, || format!("cannot make `{}`", parent.display()))?;
+            fs_err::create_dir_all(parent).context(CliErrorKind::Failed, || {
+                format!("failed to create `{}`", parent.display())
+            })?;
         }
         places.push(place);
     }
@@ -200,7 +201,7 @@ fn safe(part: &str) -> Result<&str> {
     match part.is_empty() || matches!(part, "." | "..") || part.contains(['/', '\0']) {
         true => Err(CliError::new(
             CliErrorKind::Internal,
-            format!("`{}` is no name for a folder", part.escape_debug()),
+            format!("invalid directory name `{}`", part.escape_debug()),
         )),
         false => Ok(part),
     }

@@ -19,8 +19,9 @@ pub(super) async fn each(
         let one = async {
             let target = client.target(name).await?;
             if !target.rest.is_empty() {
-                return Err(CliError::usage(format!("`{name}` is a part of a run"))
-                    .help(format!("this is for whole runs: `runyard {verb} {}`", target.run)));
+                return Err(CliError::usage(format!("`{name}` is only part of a run")).help(
+                    format!("this command applies to whole runs: `runyard {verb} {}`", target.run),
+                ));
             }
             act(&target.run).await
         };

@@ -36,11 +36,11 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             })
             .await?;
         let stops = match answer.stopped {
-            0 => "nothing of it was running".to_owned(),
-            1 => "its running attempt stops".to_owned(),
-            count => format!("its {count} running attempts stop"),
+            0 => "no attempts were running".to_owned(),
+            1 => "stopping 1 running attempt".to_owned(),
+            count => format!("stopping {count} running attempts"),
         };
-        env.printer.note(&format!("{run} is cancelled; {stops}"));
+        env.printer.note(&format!("cancelled {run}; {stops}"));
         env.printer.next(&format!("runyard describe {run}"));
         Ok(json!({ "run": run, "stopped": answer.stopped }))
     };

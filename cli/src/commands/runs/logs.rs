@@ -98,7 +98,9 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     };
     let attempt = match (&target, args.previous) {
         (Some(target), true) => previous(&client, target).await?,
-        (None, true) => return Err(CliError::usage("--previous needs a task of a run")),
+        (None, true) => {
+            return Err(CliError::usage("--previous applies only to the tasks of a run"));
+        }
         (_, false) => args.attempt.unwrap_or(0),
     };
     let since_ms = match &args.since {
@@ -133,7 +135,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             && !stage.needs.is_empty()
         {
             let (name, needs) = (plain(&stage.name), plain(&stage.needs.join(", ")));
-            env.printer.note(&format!("{} {name} waits for {needs}", glyph(&stage.state)));
+            env.printer.note(&format!("{} {name} is waiting for {needs}", glyph(&stage.state)));
         }
         // Settle the prefixes before the first line, so that all lines have the same layout.
         lines.expect(&run, Some(target));
@@ -158,10 +160,8 @@ fn check_target_has_log(run: &v1::Run, target: &RunTarget) -> Result<()> {
     let is_gate =
         |stage: &v1::Stage| Some(stage.name.as_str()) == target.stage() && stage.kind == "gate";
     match run.stages.iter().any(is_gate) {
-        true => {
-            Err(CliError::not_found(format!("{} is a gate, which writes no log", target.key()))
-                .help(format!("`runyard gate show {}` shows what it decided", target.key())))
-        }
+        true => Err(CliError::not_found(format!("{} is a gate and has no log", target.key()))
+            .help(format!("`runyard gate show {}` shows its decision", target.key()))),
         false => Ok(()),
     }
 }
@@ -273,7 +273,7 @@ async fn previous(client: &Client, target: &RunTarget) -> Result<u32> {
         .unwrap_or(0);
     match u32::try_from(attempts) {
         Ok(attempts) if attempts > 1 => Ok(attempts - 1),
-        _ => Err(CliError::not_found(format!("{} has no attempt before its latest", target.key()))),
+        _ => Err(CliError::not_found(format!("{} has no previous attempt", target.key()))),
     }
 }
 
@@ -284,9 +284,9 @@ pub(crate) fn past(flag: &str, text: &str, now_ms: u64) -> Result<u64> {
         return Ok(now_ms.saturating_sub(ago.get()).max(1));
     }
     let at = humantime::parse_rfc3339_weak(text).map_err(|error| {
-        CliError::usage(format!("`{text}` is no time for {flag}"))
+        CliError::usage(format!("invalid time `{text}` for {flag}"))
             .because(error)
-            .help("write a duration (10m) or an instant in UTC (2026-01-31T12:00:00Z)")
+            .help("use a duration (10m) or a UTC timestamp (2026-01-31T12:00:00Z)")
     })?;
     let since = at.duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
     Ok(u64::try_from(since.as_millis()).unwrap_or(u64::MAX).max(1))

@@ -74,7 +74,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                 "{target} has no metric {}",
                 missing.join(", ")
             ))
-            .help(format!("`runyard metrics {target}` lists what it has")));
+            .help(format!("`runyard metrics {target}` lists the available metrics")));
         }
         if args.watch && env.printer.stdout_tty && !env.printer.is_machine_readable() {
             env.printer.data(b"\x1b[H\x1b[J")?;
@@ -130,7 +130,7 @@ impl Printable for MetricsView {
     }
 
     fn table(&self, _look: &RenderOptions) -> Table {
-        let empty = "No metrics; a stage writes JSON lines to $RUNYARD_METRICS.";
+        let empty = "No metrics; stages report them by writing JSON lines to $RUNYARD_METRICS.";
         if self.csv {
             let columns = [
                 Column::new("TASK"),
@@ -214,7 +214,7 @@ impl Printable for DeviceMetricsView {
             Column::new("TEMP"),
             Column::new("POWER"),
         ];
-        let mut table = Table::new(columns, "It holds no devices now, and had none.");
+        let mut table = Table::new(columns, "No current or past GPU usage.");
         for series in &self.answer.devices {
             let samples = &series.samples;
             let shown = if self.csv {

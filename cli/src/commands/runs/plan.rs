@@ -59,14 +59,14 @@ impl Printable for PlanView {
         let mut out = self.table(look).render(look);
         let sent: u64 = self.estimate.parts.iter().map(|(_, _, missing)| missing).sum();
         match sent {
-            0 => out.push_str("\nto send: nothing, all of it is in the store\n"),
-            sent => out.push_str(&format!("\nto send: {}\n", bytes(sent))),
+            0 => out.push_str("\nto upload: nothing, everything is already in the blob store\n"),
+            sent => out.push_str(&format!("\nto upload: {}\n", bytes(sent))),
         }
         for (name, all, missing) in self.estimate.parts.iter().filter(|(.., missing)| *missing > 0)
         {
             // `missing` can exceed `all`, because the file list is uploaded too.
             let part = match missing >= all {
-                true => format!("all of it, {}", bytes(*all)),
+                true => format!("all {}", bytes(*all)),
                 false => format!("{} of {}", bytes(*missing), bytes(*all)),
             };
             out.push_str(&format!("  {}: {part}\n", plain(name)));

@@ -78,7 +78,7 @@ impl Printable for RunList {
             Column::wide("UID"),
         ];
         let empty = match self.all {
-            true => "No runs yet; `runyard run` makes one.",
+            true => "No runs yet; start one with `runyard run`.",
             false => "No active runs; `runyard ps -a` shows finished ones.",
         };
         let mut table = Table::new(columns, empty);

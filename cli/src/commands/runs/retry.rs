@@ -37,7 +37,8 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             env.printer.data(format!("{}\n", runyard_output::plain(&run)).as_bytes())?;
         }
         let old = &target.run;
-        env.printer.note(&format!("{old} is in the archive, where nothing changes: {run} does it again, and takes what succeeded from the cache"));
+        env.printer.note(&format!("{old} is archived and read-only, so it was resubmitted as {run}; tasks that succeeded are \
+             restored from the cache"));
         env.printer.next(&format!("runyard logs {run}"));
         return Ok(ExitOutcome::OK);
     }
@@ -45,10 +46,11 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         env.printer.data(format!("{}\n", runyard_output::plain(task)).as_bytes())?;
     }
     match answer.tasks.is_empty() {
-        true => env.printer.note("nothing to run again"),
+        true => env.printer.note("nothing to retry"),
         false => {
-            env.printer
-                .note("with the code that it had; `runyard run` takes what was changed since");
+            env.printer.note(
+                "retrying with the original code; use `runyard run` to include later changes",
+            );
             env.printer.next(&format!("runyard logs {}", target.run));
         }
     }

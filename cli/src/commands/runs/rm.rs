@@ -24,7 +24,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         [one] => one.clone(),
         all => count(all.len() as u64, "run"),
     };
-    env.confirm(&format!("delete {what} for ever, with logs and metrics?"))?;
+    env.confirm(&format!("permanently delete {what}, including logs and metrics?"))?;
     let client = env.client().await?;
     let delete = async |run: &str| {
         let deleted = client.write(|client| {
@@ -32,7 +32,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             async move { runs.delete(v1::DeleteRequest { project: client.project, run }).await }
         });
         deleted.await?;
-        env.printer.note(&format!("{run} is deleted"));
+        env.printer.note(&format!("deleted {run}"));
         Ok(json!({ "run": run, "deleted": true }))
     };
     batch::each(env, &client, &names, "rm", delete).await

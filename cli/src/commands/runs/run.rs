@@ -61,7 +61,7 @@ fn idempotency_key(text: &str) -> Result<Ulid, String> {
     let digits: String = text.chars().filter(|c| *c != '-').collect();
     let of_uuid = || u128::from_str_radix(&digits, 16).ok().map(Ulid::from);
     let key = if digits.len() == 32 { of_uuid() } else { Ulid::from_string(text).ok() };
-    key.ok_or_else(|| "it is neither a ULID nor a UUID".to_owned())
+    key.ok_or_else(|| "expected a ULID or a UUID".to_owned())
 }
 
 /// Runs `runyard run`.
@@ -76,7 +76,8 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         // request, so it is never partial.
         _ = tokio::signal::ctrl_c() => {
             progress.clear();
-            env.printer.warn("stopped before the run was known to be submitted; `runyard ps` tells");
+            env.printer.warn("interrupted before the submission was confirmed; check `runyard ps` to see whether the run \
+                 was created");
             return Ok(ExitOutcome::of(CliErrorKind::Interrupted));
         }
     };
@@ -120,7 +121,7 @@ async fn submit(
     let key = request.idempotency_key.clone();
     let answer = client.submit(request).await.map_err(|error| match error.kind {
         CliErrorKind::Unreachable => error.help(format!(
-            "it may have been submitted all the same: with `--idempotency-key {key}` the same call makes no second run"
+            "the run may still have been submitted; retry with `--idempotency-key {key}` to avoid a duplicate"
         )),
         _ => error,
     })?;
@@ -139,7 +140,7 @@ async fn finish(
     args: &Args,
     run: v1::Run,
 ) -> Result<ExitOutcome> {
-    debug_assert!(is_finished(&run.state), "attaching ends with the run");
+    debug_assert!(is_finished(&run.state), "attach returns only finished runs");
     if args.wait || env.printer.is_machine_readable() {
         let report = report::RunReport::collect(client, run.clone()).await?;
         env.printer.show(&report)?;

@@ -52,8 +52,8 @@ fn state_of<'a>(run: &'a v1::Run, target: &RunTarget) -> Result<&'a str> {
     stage.map(|stage| stage.state.as_str()).or(task.map(|task| task.state.as_str())).ok_or_else(
         || {
             let stages: Vec<&str> = run.stages.iter().map(|stage| stage.name.as_str()).collect();
-            CliError::not_found(format!("{} has no `{}`", run.name, target.rest))
-                .help(format!("its stages are {}", stages.join(", ")))
+            CliError::not_found(format!("{} has no stage or task `{}`", run.name, target.rest))
+                .help(format!("available stages: {}", stages.join(", ")))
         },
     )
 }
@@ -86,8 +86,9 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         return until(&client, env, &progress, &target, wanted, args.timeout).await;
     }
     if !target.rest.is_empty() {
-        return Err(CliError::usage(format!("`{}` is a part of a run", target.key()))
-            .help(format!("`runyard watch {run}` watches it all, --wait-for STATE a part of it")));
+        return Err(CliError::usage(format!("`{}` is only part of a run", target.key()))
+            .help(format!("use `runyard watch {run}` to watch the whole run, or --wait-for STATE to wait for a stage \
+                 or task")));
     }
     let watching = follow(&client, &progress, &run, |_| Ok(false));
     let over = match attached(env, &progress, &run, args.timeout, watching).await? {
@@ -129,8 +130,10 @@ pub(super) async fn until(
             env.printer.note(&format!("{} {key} is {}", glyph(state), plain(state)));
             Ok(ExitOutcome::OK)
         }
-        false => Err(CliError::failed(format!("{key} is {state}; it never was {wanted}"))
-            .help(format!("`runyard why {key}` tells why"))),
+        false => Err(CliError::failed(format!(
+            "{key} finished in state {state} without reaching {wanted}"
+        ))
+        .help(format!("run `runyard why {key}` for details"))),
     }
 }
 

@@ -46,10 +46,10 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         ContextCommand::Use { name } => {
             let name = Name::new(&name).map_err(|error| CliError::usage(error.to_string()))?;
             contexts.set_current(&name)?;
-            env.printer.note(&format!("context `{name}` is in use"));
+            env.printer.note(&format!("switched to context `{name}`"));
             env.printer.answer(&json!({ "context": name.to_string(), "current": true }))?;
             if env.paths.local.is_some() {
-                env.printer.note("(here, ./.runyard/config.toml goes before it)");
+                env.printer.note("(./.runyard/config.toml takes precedence in this directory)");
             }
         }
     }
@@ -80,8 +80,10 @@ impl Printable for ContextList {
 
     fn table(&self, _look: &RenderOptions) -> Table {
         let columns = [Column::new("CURRENT"), Column::new("NAME"), Column::new("ADDRESSES")];
-        let mut table =
-            Table::new(columns, "No contexts; `runyard login HOST:PORT --pin SHA256` makes one.");
+        let mut table = Table::new(
+            columns,
+            "No contexts; create one with `runyard login HOST:PORT --pin SHA256`.",
+        );
         for row in &self.0 {
             table.row([
                 Cell::with_raw(if row.current { "*" } else { "" }, row.current),

@@ -47,12 +47,13 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     let ca = match (&args.ca_file, &args.pin) {
         (Some(file), _) => read_ca(file)?,
         (None, Some(pin)) => {
-            let pin: CaPin =
-                pin.parse().context(CliErrorKind::Usage, || "--pin is no fingerprint".into())?;
+            let pin: CaPin = pin
+                .parse()
+                .context(CliErrorKind::Usage, || "--pin is not a valid fingerprint".into())?;
             // The pin is verified in the TLS handshake, before the token is read or sent.
             vec![runyard_transport::fetch_ca(&addresses, pin).await?]
         }
-        (None, None) => return Err(CliError::usage("give --pin or --ca-file")),
+        (None, None) => return Err(CliError::usage("either --pin or --ca-file is required")),
     };
     let token = token(env)?;
     let connection = ConnectionConfig {
@@ -76,12 +77,12 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     contexts.save(&name, &CredentialsFile { addresses, ca, token: Some(token) })?;
     contexts.set_current(&name)?;
     env.printer
-        .note(&format!("logged in as {}; context `{name}` is in use", plain(&status.principal)));
+        .note(&format!("logged in as {}; switched to context `{name}`", plain(&status.principal)));
     env.printer.answer(&serde_json::json!({
         "context": name.to_string(), "principal": status.principal,
     }))?;
     if env.paths.local.is_some() {
-        env.printer.note("(here, ./.runyard/config.toml goes before it)");
+        env.printer.note("(./.runyard/config.toml takes precedence in this directory)");
     }
     env.printer.next("runyard nodes ls");
     Ok(ExitOutcome::OK)
@@ -93,5 +94,5 @@ fn token(env: &CommandContext) -> Result<UserToken> {
         _ if std::io::stdin().is_terminal() => stdin::hidden(env, "the token")?,
         _ => stdin::text()?,
     };
-    read_token(&text).map_err(|error| error.help("a user's token looks like runyard_ID_SECRET"))
+    read_token(&text).map_err(|error| error.help("user tokens have the form runyard_ID_SECRET"))
 }

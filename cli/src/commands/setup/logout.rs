@@ -21,7 +21,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     };
     contexts.remove(&name)?;
     env.printer
-        .note(&format!("forgot context `{name}`; its token stays valid until it is revoked"));
+        .note(&format!("removed context `{name}`; its token remains valid until it is revoked"));
     env.printer.answer(&serde_json::json!({ "context": name.to_string(), "forgotten": true }))?;
     env.printer.next("runyard context ls");
     Ok(ExitOutcome::OK)

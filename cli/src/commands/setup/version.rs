@@ -27,7 +27,9 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         };
         match status.await {
             Ok(status) => view.coordinator = Some(status),
-            Err(error) => env.printer.note(&format!("the coordinator's is unknown: {error}")),
+            Err(error) => {
+                env.printer.note(&format!("failed to get the coordinator's version: {error}"))
+            }
         }
     }
     env.printer.show(&view)?;

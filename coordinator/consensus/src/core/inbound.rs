@@ -44,7 +44,7 @@ impl RaftCore {
         self.refused += 1;
         if self.refused.is_power_of_two() {
             let (peer, refused) = (PeerId(message.from), self.refused);
-            tracing::error!(%peer, why, refused, "a member says what none would say");
+            tracing::error!(%peer, why, refused, "rejected invalid Raft message from a member");
         }
     }
 
@@ -77,8 +77,10 @@ impl RaftCore {
             }
             // This peer already has those entries. raft-rs responds with its position.
             Some(mark) if self.is_snapshot_consistent_with_log(&mark) => self.step_raft(message),
-            Some(_) => self.refuse(&message, "its snapshot is not of our log", out),
-            None => self.refuse(&message, "its snapshot's name is garbled", out),
+            Some(_) => {
+                self.refuse(&message, "the snapshot is inconsistent with the local log", out)
+            }
+            None => self.refuse(&message, "the snapshot metadata is malformed", out),
         }
     }
 

@@ -85,15 +85,15 @@ impl MembershipTracker {
         if leads {
             let refuse = |why| Err(ProposeError::Membership { why });
             match change {
-                MembershipChange::Add(PeerId(0)) => return refuse("0 is not a peer's id"),
+                MembershipChange::Add(PeerId(0)) => return refuse("0 is not a valid peer ID"),
                 MembershipChange::Add(peer) if members.has(peer) => {
-                    return refuse("the peer is a member");
+                    return refuse("the peer is already a member");
                 }
                 MembershipChange::Remove(peer) if !members.has(peer) => {
-                    return refuse("the peer is no member");
+                    return refuse("the peer is not a member");
                 }
                 MembershipChange::Remove(peer) if peer.0 == own => {
-                    return refuse("the leader cannot remove itself; let another peer lead first");
+                    return refuse("the leader cannot remove itself; transfer leadership first");
                 }
                 MembershipChange::Add(_) | MembershipChange::Remove(_) => {}
             }
@@ -206,7 +206,7 @@ impl MembershipTracker {
             promoted.iter().map(|id| (ConfChangeType::AddNode, *id)).collect();
         if !steps.is_empty() && self.change(raw, members, &steps).is_ok() {
             let peers: Vec<PeerId> = promoted.iter().copied().map(PeerId).collect();
-            tracing::info!(?peers, "learners have kept up and are to vote");
+            tracing::info!(?peers, "promoting caught-up learners to voters");
         }
     }
 

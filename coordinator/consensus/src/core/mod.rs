@@ -142,7 +142,7 @@ impl RaftCore {
         let members = Arc::new(boot.members.clone());
         let tail = LogTail::new(boot);
         let raw = RawNode::new(&raft, tail, &logger::to_tracing())
-            .map_err(|error| FatalError::Broken(format!("raft does not start: {error}")))?;
+            .map_err(|error| FatalError::Broken(format!("failed to start Raft: {error}")))?;
         let mut core = Self {
             raw,
             elections: ElectionTimer::new(config.seed, config.peer.0, config.election_ticks),
@@ -177,7 +177,9 @@ impl RaftCore {
         };
         core.settle();
         core.campaign_if_sole_member().map_err(|error| {
-            FatalError::Broken(format!("a group of one has no leader: {error}"))
+            FatalError::Broken(format!(
+                "failed to become leader of a single-member cluster: {error}"
+            ))
         })?;
         Ok(core)
     }
@@ -200,7 +202,7 @@ impl RaftCore {
         // The last remaining member receives no ticks, so it would never start an election
         // otherwise.
         if let Err(error) = self.campaign_if_sole_member() {
-            tracing::error!(%error, "a group of one has no leader");
+            tracing::error!(%error, "failed to become leader of a single-member cluster");
         }
         if has_committed_in_own_term(&self.raw) {
             self.reads.ask(&mut self.raw);

@@ -198,7 +198,9 @@ impl RaftCore {
                 }
             }
             // Every peer rejects the change in the same way, so the cluster stays consistent.
-            Err(error) => tracing::error!(index = entry.index, %error, "membership change refused"),
+            Err(error) => {
+                tracing::error!(index = entry.index, %error, "membership change rejected")
+            }
         }
     }
 

@@ -30,36 +30,45 @@ impl RaftCore {
             message.commit_term,
             message.reject_hint,
         ];
-        require(numbers.iter().all(|number| *number < NUMBER_MAX), "a number in it is impossible")?;
-        require(message.from != 0, "it has no sender")?;
+        require(
+            numbers.iter().all(|number| *number < NUMBER_MAX),
+            "a term or index is out of range",
+        )?;
+        require(message.from != 0, "the sender is missing")?;
         // ReadIndex requests are the only messages that raft-rs sends without a term.
         let is_timeless = kind == MessageType::MsgReadIndex;
-        require((message.term == 0) == is_timeless, "its term is impossible")?;
+        require((message.term == 0) == is_timeless, "the term is invalid for the message type")?;
         match kind {
             MessageType::MsgAppend => check_entries(message),
             MessageType::MsgSnapshot => {
                 let term = message.get_snapshot().get_metadata().term;
-                require((1..=message.term).contains(&term), "its snapshot is of a later term")
+                require(
+                    (1..=message.term).contains(&term),
+                    "the snapshot's term is 0 or later than the message's",
+                )
             }
             // A heartbeat's commit index never exceeds what this peer has acknowledged.
             MessageType::MsgHeartbeat => require(
                 message.commit <= raft.raft_log.last_index(),
-                "entries are committed that this peer has lost: its disk was put back to an older state, or is damaged; \
-                 replace this peer by a new one",
+                "this peer has lost committed entries: its disk was rolled back to an older state or is \
+                 corrupt; replace this peer",
             ),
             MessageType::MsgAppendResponse => {
-                require(message.request_snapshot == 0, "it asks for a snapshot out of turn")?;
+                require(message.request_snapshot == 0, "unexpected snapshot request")?;
                 let is_beyond = message.index > raft.raft_log.last_index();
                 let is_answer = self.leads() && message.term == raft.term && !message.reject;
-                require(!(is_beyond && is_answer), "it has entries that the leader has not")
+                require(
+                    !(is_beyond && is_answer),
+                    "it acknowledges entries that the leader does not have",
+                )
             }
             // This peer requests votes only once its whole log is durable.
             MessageType::MsgRequestVoteResponse => {
                 let asks = raft.state == StateRole::Candidate;
-                require(message.reject || !asks || self.is_durable(), "nobody asked for its vote")
+                require(message.reject || !asks || self.is_durable(), "no vote was requested")
             }
             MessageType::MsgReadIndex | MessageType::MsgReadIndexResp => {
-                require(message.entries.len() == 1, "it asks for no read")
+                require(message.entries.len() == 1, "expected exactly one read request")
             }
             MessageType::MsgRequestVote
             | MessageType::MsgRequestPreVote
@@ -73,7 +82,7 @@ impl RaftCore {
             | MessageType::MsgUnreachable
             | MessageType::MsgSnapStatus
             | MessageType::MsgCheckQuorum
-            | MessageType::MsgTransferLeader => Err("a peer says this to itself only"),
+            | MessageType::MsgTransferLeader => Err("the message type is local-only"),
         }
     }
 
@@ -89,12 +98,15 @@ impl RaftCore {
 /// later than the leader's.
 fn check_entries(message: &Message) -> Result<(), &'static str> {
     let mut before = (message.index, message.log_term);
-    require(before.0 > 0 && before.1 > 0, "its entries follow upon nothing")?;
+    require(before.0 > 0 && before.1 > 0, "the previous index or term is 0")?;
     for entry in &message.entries {
-        require(entry.index == before.0 + 1 && entry.term >= before.1, "its entries have gaps")?;
+        require(
+            entry.index == before.0 + 1 && entry.term >= before.1,
+            "the entries are not contiguous",
+        )?;
         before = (entry.index, entry.term);
     }
-    require(before.1 <= message.term, "its entries are of a later term")
+    require(before.1 <= message.term, "an entry's term is later than the message's")
 }
 
 fn require(holds: bool, otherwise: &'static str) -> Result<(), &'static str> {

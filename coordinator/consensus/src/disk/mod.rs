@@ -63,7 +63,7 @@ pub enum LockError {
         pid: Option<u32>,
     },
     /// The lock file could not be created or locked.
-    #[error("its lock file cannot be used")]
+    #[error("failed to create or lock the lock file")]
     Io(#[source] io::Error),
 }
 

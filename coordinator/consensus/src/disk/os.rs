@@ -90,7 +90,7 @@ impl Disk for OsDisk {
         // The PID only improves a second server's error message. The `flock` provides the
         // exclusion, even on a full disk.
         if let Err(error) = file.set_len(0).and_then(|()| write!(file, "{}", std::process::id())) {
-            tracing::warn!(path = %path.display(), %error, "the pid could not be noted in the lock");
+            tracing::warn!(path = %path.display(), %error, "failed to write PID to lock file");
         }
         Ok(Box::new(OsLock { file }))
     }

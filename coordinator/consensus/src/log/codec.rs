@@ -37,7 +37,7 @@ impl<'a> FieldReader<'a> {
 
     pub(crate) fn take(&mut self, count: usize) -> Result<&'a [u8], MalformedRecord> {
         let (taken, rest) =
-            self.rest.split_at_checked(count).ok_or(MalformedRecord("a field ends too early"))?;
+            self.rest.split_at_checked(count).ok_or(MalformedRecord("truncated field"))?;
         self.rest = rest;
         Ok(taken)
     }

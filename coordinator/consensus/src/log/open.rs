@@ -100,7 +100,7 @@ pub(crate) fn open(
         let scanned = scan::scan(&read.bytes, read.header.previous_crc, read.header.first_record)
             .map_err(|found| rot(found.offset, found.what))?;
         if sequence != last && scanned.tail != SegmentEnd::Clean {
-            return Err(rot(scanned.end, "a record is torn although the log goes on after it"));
+            return Err(rot(scanned.end, "torn record before the end of the WAL"));
         }
         let mut last_index = 0;
         let mut scanned = scanned;
@@ -114,7 +114,7 @@ pub(crate) fn open(
         if sequence == last {
             if let SegmentEnd::Torn { until } = scanned.tail {
                 notes.push(format!(
-                    "{}: a write that was never acknowledged was cut off at byte {}",
+                    "{}: truncated an unacknowledged write at byte {}",
                     path.display(),
                     scanned.end,
                 ));
@@ -176,7 +176,7 @@ fn read(disk: &dyn Disk, path: &Path) -> Result<LoadedSegment, StartError> {
         return Err(StartError::corrupt(
             path,
             bytes.len(),
-            "its size is not the one it was made with",
+            "the file size does not match the segment header",
         ));
     }
     Ok(LoadedSegment { file, bytes, header })
@@ -191,17 +191,17 @@ fn check_header(
     let header = &read.header;
     let wrong = |what| Err(StartError::corrupt(path, 0, what));
     if header.sequence != sequence {
-        return wrong("it is another segment than its name says");
+        return wrong("the sequence number does not match the file name");
     }
     let Some((earlier, scanned)) = before else { return Ok(()) };
     if (header.group, header.peer) != (earlier.group, earlier.peer) {
-        return wrong("it belongs to another group or peer");
+        return wrong("the segment belongs to another cluster or peer");
     }
     if header.sequence != earlier.sequence + 1 {
-        return wrong("the segment before it is missing");
+        return wrong("the previous segment is missing");
     }
     if header.previous_crc != scanned.crc || header.first_record != scanned.next_record {
-        return wrong("it does not continue the segment before it");
+        return wrong("the segment does not continue the previous one");
     }
     Ok(())
 }

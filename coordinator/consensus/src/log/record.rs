@@ -106,7 +106,7 @@ impl WalItem {
                     0 => EntryType::EntryNormal,
                     1 => EntryType::EntryConfChange,
                     2 => EntryType::EntryConfChangeV2,
-                    _ => return Err(MalformedRecord("an entry is of an unknown type")),
+                    _ => return Err(MalformedRecord("unknown entry type")),
                 };
                 Self::Entry(Entry {
                     entry_type,
@@ -120,9 +120,7 @@ impl WalItem {
             COMMIT => Self::Commit(from.u64()?),
             SNAPSHOT => Self::Snapshot(SnapshotMeta::decode(from)?),
             _ => {
-                return Err(MalformedRecord(
-                    "an item is of a kind that this version does not know",
-                ));
+                return Err(MalformedRecord("item type unknown to this version"));
             }
         })
     }

@@ -115,11 +115,12 @@ impl RecoveredWal {
         }
         if let Some(first) = self.entries.first().map(|first| first.index) {
             if entry.index > self.last_index() + 1 {
-                return Err("entries are missing between two others");
+                return Err("gap between entries");
             }
             // The entries being replaced may start in a segment that has since been deleted, and
             // continue in this one.
-            let at = usize::try_from(entry.index.saturating_sub(first)).map_err(|_| "too many")?;
+            let at = usize::try_from(entry.index.saturating_sub(first))
+                .map_err(|_| "too many entries")?;
             if planted(Bug::SuffixKept) && at < self.entries.len() {
                 self.entries[at] = entry;
                 return Ok(());
@@ -130,7 +131,7 @@ impl RecoveredWal {
         // since been compacted. Startup checks that the log continues the selected snapshot.
         let before = self.entries.last().map_or(0, |last| last.term);
         if entry.term < before {
-            return Err("an entry is of an older term than the one before it");
+            return Err("an entry has an older term than the previous entry");
         }
         self.entries.push(entry);
         Ok(())

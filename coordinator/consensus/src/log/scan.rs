@@ -55,17 +55,17 @@ pub(crate) fn scan(
             SectorMarker::Unwritten => break,
             SectorMarker::First => {}
             SectorMarker::Header | SectorMarker::Continued => {
-                return rot("a record begins in its middle");
+                return rot("expected the first sector of a record");
             }
-            SectorMarker::Unknown => return rot("a sector's marker is damaged"),
+            SectorMarker::Unknown => return rot("invalid sector marker"),
         }
         // The first sector was fully written, so a bad header is corruption. Its length must not be
         // used to decide which sectors belong to the record.
         let Some(header) = RecordHeader::decode(&first[..PAYLOAD]) else {
-            return rot("a record's header has a wrong checksum");
+            return rot("record header checksum mismatch");
         };
         let Some(sectors) = segment.get(at.end..at.end + header.sectors() * SECTOR) else {
-            return rot("a record is longer than its segment");
+            return rot("a record extends past the end of its segment");
         };
         if !complete(sectors, at.end)? {
             break;
@@ -73,16 +73,16 @@ pub(crate) fn scan(
         let payload = sector::unpack(sectors);
         let body = &payload[RECORD_HEADER..RECORD_HEADER + header.length];
         if header.sequence != at.next_record {
-            return rot("a record is not the one that follows");
+            return rot("unexpected record sequence number");
         }
         if record::rolling_crc(at.crc, header.sequence, body) != header.crc {
-            return rot("a record's checksum is wrong");
+            return rot("record checksum mismatch");
         }
         if !sector::is_zero(&payload[RECORD_HEADER + header.length..]) {
-            return rot("the padding behind a record is damaged");
+            return rot("invalid padding after a record");
         }
         let Ok(items) = record::items(body) else {
-            return rot("a record holds what this version does not understand");
+            return rot("this version cannot decode the record");
         };
         let offset = at.end;
         at.items.extend(items.into_iter().map(|item| (offset, item)));
@@ -104,7 +104,7 @@ fn complete(sectors: &[u8], offset: usize) -> Result<bool, Corruption> {
             SectorMarker::Unwritten => complete = false,
             SectorMarker::First | SectorMarker::Header | SectorMarker::Unknown => {
                 let offset = offset + number * SECTOR;
-                return Err(Corruption { offset, what: "a sector inside a record is damaged" });
+                return Err(Corruption { offset, what: "invalid sector inside a record" });
             }
         }
     }
@@ -124,14 +124,11 @@ fn tail(segment: &[u8], end: usize) -> Result<SegmentEnd, Corruption> {
             SectorMarker::First => {
                 return Err(Corruption {
                     offset: end,
-                    what: "a record is gone, and a later one is there",
+                    what: "a record is missing, but a later one exists",
                 });
             }
             SectorMarker::Continued | SectorMarker::Header | SectorMarker::Unknown => {
-                return Err(Corruption {
-                    offset,
-                    what: "what lies behind the last record is damaged",
-                });
+                return Err(Corruption { offset, what: "invalid data after the last record" });
             }
         }
         if !sector::is_zero(sector) {

@@ -60,11 +60,11 @@ impl SegmentHeader {
     pub(crate) fn decode(first: &[u8]) -> Result<Self, SegmentHeaderError> {
         let damaged = SegmentHeaderError::Damaged;
         if first.len() != SECTOR || SectorMarker::of(first) != SectorMarker::Header {
-            return Err(damaged("its first sector is not a segment's header"));
+            return Err(damaged("the first sector is not a segment header"));
         }
         let mut from = FieldReader::new(first);
         if from.take(MAGIC.len()) != Ok(MAGIC) {
-            return Err(damaged("it does not begin as a segment does"));
+            return Err(damaged("invalid segment magic number"));
         }
         let format = from.u32().map_err(|e| damaged(e.0))?;
         // Verify the checksum first, so that a corrupt format number is not mistaken for a newer
@@ -84,7 +84,7 @@ impl SegmentHeader {
         let (header, crc) =
             parse(&mut from).map_err(|e: super::codec::MalformedRecord| damaged(e.0))?;
         if crc != crc32c::crc32c(&first[..HEADER_BYTES]) {
-            return Err(damaged("its header's checksum is wrong"));
+            return Err(damaged("header checksum mismatch"));
         }
         if format != FORMAT {
             return Err(SegmentHeaderError::Newer(format));

@@ -41,7 +41,7 @@ pub(crate) enum ReserveState {
 pub(crate) enum AppendError {
     /// The active segment is full and there is no reserve. The items from index `written` on were
     /// not written, and can be retried once there is a reserve.
-    #[error("the log is full and has no reserve segment")]
+    #[error("the WAL is full and has no reserve segment")]
     NoRoom {
         /// Number of leading items that are durable.
         written: usize,
@@ -116,8 +116,11 @@ impl WalWriter {
         };
         let (bytes, crc) = record::pack(items, self.next_record, self.crc);
         if self.at + bytes.len() as u64 > self.file_bytes {
-            let what =
-                format!("a record of {} bytes in a segment of {}", bytes.len(), self.file_bytes);
+            let what = format!(
+                "a record of {} bytes does not fit in a segment of {} bytes",
+                bytes.len(),
+                self.file_bytes
+            );
             return Err(self.fatal("fitting", io::Error::other(what)).into());
         }
         self.file.write_at(self.at, &bytes).map_err(|e| self.fatal("writing", e))?;
@@ -147,8 +150,9 @@ impl WalWriter {
         let reserve = segment::reserve_path(&self.dir);
         let path = self.dir.join(segment::file_name(sequence));
         let fatal = |what, e| FatalError::new(what, &path, e);
-        let file = self.disk.open(&reserve).map_err(|e| fatal("opening the reserve for", e))?;
-        let bytes = file.size().map_err(|e| fatal("opening the reserve for", e))?;
+        let file =
+            self.disk.open(&reserve).map_err(|e| fatal("opening the reserve segment for", e))?;
+        let bytes = file.size().map_err(|e| fatal("opening the reserve segment for", e))?;
         let header = SegmentHeader {
             group: self.group,
             peer: self.peer,
@@ -160,7 +164,7 @@ impl WalWriter {
         file.write_at(0, &header.encode()).map_err(|e| fatal("writing the header of", e))?;
         file.sync().map_err(|e| fatal("syncing the header of", e))?;
         self.disk.rename(&reserve, &path).map_err(|e| fatal("naming", e))?;
-        self.disk.sync_dir(&self.dir).map_err(|e| fatal("syncing the name of", e))?;
+        self.disk.sync_dir(&self.dir).map_err(|e| fatal("syncing the directory entry of", e))?;
         self.file = file;
         self.file_bytes = bytes;
         self.at = SECTOR as u64;
@@ -204,7 +208,9 @@ impl WalWriter {
             match segment::make_reserve(self.disk.as_ref(), &self.dir, self.segment_bytes) {
                 Ok(()) => self.reserve = true,
                 Err(error) if error.kind() == io::ErrorKind::StorageFull => {}
-                Err(error) => return Err(FatalError::new("making a segment in", &self.dir, error)),
+                Err(error) => {
+                    return Err(FatalError::new("creating a segment in", &self.dir, error));
+                }
             }
         }
         Ok(self.reserve)

@@ -178,7 +178,7 @@ impl<S: StateMachine> ApplyThread<S> {
         match HelperThread::spawn("snapshot", save, done) {
             Ok(helper) => self.saving = Some(helper),
             Err(error) => {
-                tracing::warn!(%error, "no thread to save a snapshot; trying again");
+                tracing::warn!(%error, "failed to spawn snapshot thread; will retry");
                 self.applier.record_snapshot_save_failure();
                 self.save_again_at = Some(Instant::now() + SNAPSHOT_RETRY_INTERVAL);
             }

@@ -70,8 +70,7 @@ impl PeerThreads {
         log: LogThread<S::Reply>,
         apply: ApplyThread<S>,
     ) -> io::Result<()> {
-        let serve =
-            move || raft.serve(driver).map_err(|WorkerPanicked| panicked("a step of the core"));
+        let serve = move || raft.serve(driver).map_err(|WorkerPanicked| panicked("the Raft core"));
         self.raft = Some(spawn("raft", end.clone(), serve)?);
         self.spawn_writer_thread("raft-log", end, move || log.run())?;
         self.spawn_writer_thread("raft-apply", end, move || apply.run())
@@ -266,7 +265,7 @@ impl<R: Send + 'static> RaftHandle<R> {
     /// Fails if the snapshot is missing or corrupt. The other peer will be offered another one.
     pub fn snapshot_file(&self, mark: &SnapshotMeta) -> io::Result<SnapshotFile> {
         SnapshotFile::open(self.disk.as_ref(), &self.dir, mark).inspect_err(|error| {
-            tracing::warn!(dir = %self.dir.display(), %error, "a snapshot cannot be handed on");
+            tracing::warn!(dir = %self.dir.display(), %error, "failed to open snapshot for transfer");
             self.raft.leave(DriverMessage::Input(RaftInput::SnapshotDamaged { index: mark.index }));
         })
     }
@@ -390,7 +389,7 @@ fn spawn(
     thread::Builder::new().name(name.into()).spawn(move || {
         // A panic on one thread must not leave the others waiting forever.
         let result = catch_unwind(AssertUnwindSafe(body))
-            .unwrap_or_else(|_| Err(panicked(&format!("the thread {name}"))));
+            .unwrap_or_else(|_| Err(panicked(&format!("thread {name}"))));
         if let Err(fatal) = result {
             end(&fatal);
         }

@@ -8,7 +8,7 @@ use std::{
 
 /// A helper thread panicked. Reported so that its owner does not wait forever.
 #[derive(Debug, thiserror::Error)]
-#[error("the thread {0} panicked; see the message above")]
+#[error("thread {0} panicked; see the message above")]
 pub(super) struct HelperPanicked(&'static str);
 
 /// A background thread that writes to the peer's directory. Dropping this joins the thread, because

@@ -146,7 +146,7 @@ impl<R: Send + 'static> LogThread<R> {
         match HelperThread::spawn("log-reserve", make, done) {
             Ok(helper) => self.making_reserve = Some(helper),
             Err(error) => {
-                tracing::warn!(%error, "no thread to make the next log segment; trying again");
+                tracing::warn!(%error, "failed to spawn thread to allocate the next WAL segment; will retry");
                 self.retry_at = Some(Instant::now() + RETRY_INTERVAL);
             }
         }
@@ -157,11 +157,13 @@ impl<R: Send + 'static> LogThread<R> {
         match made {
             Ok(()) => (self.log.reserve, self.refused) = (true, false),
             Err(error) if error.kind() == io::ErrorKind::StorageFull => {
-                tracing::error!(dir = %self.log.dir.display(), "no room for the next log segment");
+                tracing::error!(dir = %self.log.dir.display(), "failed to allocate the next WAL segment: disk is full");
                 self.refused = true;
                 self.retry_at = Some(Instant::now() + RETRY_INTERVAL);
             }
-            Err(error) => return Err(FatalError::new("making a segment in", &self.log.dir, error)),
+            Err(error) => {
+                return Err(FatalError::new("creating a segment in", &self.log.dir, error));
+            }
         }
         self.report_disk_space();
         Ok(())

@@ -60,7 +60,7 @@ pub(super) fn after(world: &SimFileSystem, plan: &CrashMode) -> SimFileSystem {
     writes.sort_by_key(|(_, write)| write.order);
     let (mut passed, mut sector) = (0_usize, 0_u32);
     for (id, write) in writes {
-        let file = bytes.get_mut(&id).expect("made from the same files");
+        let file = bytes.get_mut(&id).expect("both maps contain the same files");
         for (offset, piece) in pieces(write) {
             let keep = match plan {
                 CrashMode::KeepNothing => 0,

@@ -91,7 +91,7 @@ impl SimDisk {
     pub fn overwrite(&self, path: &Path, bytes: Vec<u8>) -> io::Result<()> {
         let mut world = self.world();
         let id = world.id(path)?;
-        let file = world.files.get_mut(&id).expect("a name leads to a file");
+        let file = world.files.get_mut(&id).expect("every directory entry refers to a file");
         file.durable.clone_from(&bytes);
         file.current = bytes;
         file.pending.clear();

@@ -19,13 +19,13 @@ pub(super) struct ArchiveManifest {
 /// An error from reading or writing the archive.
 #[derive(Debug, thiserror::Error)]
 pub enum ArchiveError {
-    #[error("cannot use the archive's blobs")]
+    #[error("failed to access the archive's blobs")]
     Store(#[from] Arc<StoreError>),
-    #[error("cannot use a segment of the archive")]
+    #[error("failed to read or write an archive segment")]
     Segment(#[from] SegmentError),
-    #[error("cannot read the archive")]
+    #[error("failed to decode the archive")]
     Decode(#[from] DecodeError),
-    #[error("the archive is damaged: {0}")]
+    #[error("the archive is corrupt: {0}")]
     Damaged(String),
 }
 

@@ -27,7 +27,7 @@ pub fn run_at(
             break;
         }
     }
-    found.ok_or_else(|| ArchiveError::Damaged(format!("no run begins at {offset}")))
+    found.ok_or_else(|| ArchiveError::Damaged(format!("no run starts at offset {offset}")))
 }
 
 /// Collects the records of one run from `offset` into `found`. Returns `true` on reaching a record
@@ -51,7 +51,7 @@ fn gather(
 pub(super) fn part(record: &SegmentRecord) -> Result<Option<ArchiveRecord>, ArchiveError> {
     match record.data.is_empty() {
         true => Ok(None),
-        false => Ok(Some(decode("a part of the archive", &record.data)?)),
+        false => Ok(Some(decode("an archive record", &record.data)?)),
     }
 }
 

@@ -67,7 +67,9 @@ pub fn replica_at(
     let mut last = offset;
     while let Some(earlier) = found.earlier.take() {
         if earlier.offset >= last {
-            return Err(ArchiveError::Damaged(format!("the replica at {offset} has no beginning")));
+            return Err(ArchiveError::Damaged(format!(
+                "the replica at offset {offset} has an invalid link to its earlier attempts"
+            )));
         }
         last = earlier.offset;
         let before = one(store, project, archive, last)?;
@@ -83,7 +85,7 @@ fn one(
     archive: &Archive,
     offset: u64,
 ) -> Result<Task, ArchiveError> {
-    let missing = || ArchiveError::Damaged(format!("no replica is at {offset}"));
+    let missing = || ArchiveError::Damaged(format!("no replica at offset {offset}"));
     let segments = segments_in(store, project, archive, offset..offset + 1)?;
     let segment = segments.first().ok_or_else(missing)?;
     let opened = Segment::open(store.get_blob(project, &segment.digest)?)?;

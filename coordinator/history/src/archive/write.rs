@@ -64,7 +64,7 @@ pub(super) fn settle(store: &LocalStore, project: &ProjectName) {
     if store.is_shared()
         && let Err(error) = store.settle(project)
     {
-        tracing::warn!(%error, "other coordinators will find what was archived later");
+        tracing::warn!(%error, "failed to sync archive; other coordinators will see the new records later");
     }
 }
 
@@ -100,5 +100,5 @@ pub(super) fn chapter(
     project: &ProjectName,
     digest: &Digest,
 ) -> Result<ArchiveManifest, ArchiveError> {
-    Ok(decode("a list of the archive's segments", &store.get_blob(project, digest)?)?)
+    Ok(decode("an archive manifest", &store.get_blob(project, digest)?)?)
 }

@@ -12,29 +12,30 @@ pub enum ReadModelError {
     #[error("the read model is being built from the state; try again in a moment")]
     NotReady,
     /// The requested events are no longer stored anywhere.
-    #[error("events up to {}.{} are no longer kept; list again and go on from there", floor.0, floor.1)]
+    #[error("events up to {}.{} are no longer retained; list again and resume from there", floor.0, floor.1)]
     Compacted { floor: EventNumber },
-    #[error("there is no run `{0}` to go on from; begin the list again")]
+    #[error("cannot continue the list from run `{0}`: run not found; restart the list")]
     Cursor(String),
-    #[error("cannot use the read model's files")]
+    #[error("failed to access the read model's files")]
     Sled(#[source] sled::Error),
     /// The latest batch could not be written because the disk is full. Existing rows are intact.
     #[error(
-        "the disk of the coordinator's log has no room for what came last of lists and searches; make some, and they go on by themselves"
+        "the coordinator's WAL disk is full, so lists and searches cannot be updated; free some disk space \
+         and they resume automatically"
     )]
     Full,
     #[error(transparent)]
     Decode(#[from] DecodeError),
-    #[error("a page of events cannot be packed or unpacked")]
+    #[error("failed to compress or decompress an event page")]
     Zstd(#[source] std::io::Error),
     /// The archive is unreadable. The read model itself is not at fault.
     #[error(transparent)]
     Archive(#[from] ArchiveError),
     /// The read model's rows are inconsistent with each other.
-    #[error("the read model is damaged: {0}")]
+    #[error("the read model is corrupt: {0}")]
     Damaged(String),
     /// sled panicked on files that it could not parse.
-    #[error("reading the read model's files failed: {0}")]
+    #[error("failed to read the read model's files: {0}")]
     Panicked(String),
 }
 

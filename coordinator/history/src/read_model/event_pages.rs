@@ -191,7 +191,9 @@ pub(super) fn about<'a>(
             None if !db.contains_key(&key)? => Ok(Vec::new()),
             None => {
                 let (index, n) = number;
-                Err(ReadModelError::Damaged(format!("the events from {index}.{n} on are missing")))
+                Err(ReadModelError::Damaged(format!(
+                    "the events starting at {index}.{n} are missing"
+                )))
             }
         }
     }))
@@ -205,7 +207,7 @@ fn row(zstd: &mut Compressor<'_>, events: &[Arc<Event>]) -> Result<Vec<u8>, Read
 
 fn events(row: &[u8]) -> Result<Vec<Arc<Event>>, ReadModelError> {
     let plain = zstd::decode_all(row).map_err(ReadModelError::Zstd)?;
-    Ok(decode("events of the read model", &plain)?)
+    Ok(decode("an event page in the read model", &plain)?)
 }
 
 /// A hash that identifies a subject together with all of its parts.

@@ -47,7 +47,7 @@ pub(super) fn number(key: &[u8]) -> Result<EventNumber, ReadModelError> {
         let (_, index) = rest.split_last_chunk()?;
         Some((u64::from_be_bytes(*index), u32::from_be_bytes(*n)))
     };
-    number().ok_or_else(|| ReadModelError::Damaged("a key without a number".to_owned()))
+    number().ok_or_else(|| ReadModelError::Damaged("a key has no event number".to_owned()))
 }
 
 /// Extracts the creation time and UID from the end of a run's key.

@@ -36,7 +36,7 @@ pub struct RunQuery {
 
 pub(super) fn meta(db: &sled::Db) -> Result<ReadModelMeta, ReadModelError> {
     let bytes = db.get(META)?.ok_or(ReadModelError::NotReady)?;
-    Ok(decode("the place of the read model", &bytes)?)
+    Ok(decode("the read model's metadata", &bytes)?)
 }
 
 /// Returns project and cluster-wide events starting at `from`. A non-empty `subject` restricts them
@@ -91,7 +91,7 @@ pub(super) fn runs(
     let mut items: Vec<RunRow> = Vec::new();
     let mut passed = None;
     for (looked, row) in db.range(first..end).rev().enumerate() {
-        let row: RunRow = decode("a run of the read model", &row?.1)?;
+        let row: RunRow = decode("a run in the read model", &row?.1)?;
         if items.len() == query.limit || looked == SCANNED_MAX {
             return Ok((items, passed));
         }
@@ -141,7 +141,7 @@ pub(super) fn archived_runs(
     };
     let mut items = Vec::new();
     for row in db.range(first..end).rev() {
-        let row: RunRow = decode("a run of the read model", &row?.1)?;
+        let row: RunRow = decode("a run in the read model", &row?.1)?;
         if row.archived.is_some() {
             items.push(row);
         }
@@ -159,7 +159,7 @@ pub(super) fn place(
 ) -> Result<Option<(u64, u64)>, ReadModelError> {
     let Some(key) = db.get(keys::name(project, run))? else { return Ok(None) };
     let Some(bytes) = db.get(&key)? else { return Ok(None) };
-    let row: RunRow = decode("a run of the read model", &bytes)?;
+    let row: RunRow = decode("a run in the read model", &bytes)?;
     Ok(row.archived.map(|archived| (archived.offset, row.created_ms)))
 }
 
@@ -172,7 +172,7 @@ pub(super) fn runs_by_uid(
     for row in db.scan_prefix(keys::runs(project)) {
         let (key, value) = row?;
         if keys::created(&key).is_some_and(|(_, uid)| uid.to_string().starts_with(beginning)) {
-            let row: RunRow = decode("a run of the read model", &value)?;
+            let row: RunRow = decode("a run in the read model", &value)?;
             names.push(row.name);
         }
         if names.len() == 2 {

@@ -99,7 +99,9 @@ impl ReadModel {
                 if !has_room(&self.dir) {
                     return Err(ReadModelError::Full);
                 }
-                tracing::info!("there is room again: lists and searches go on");
+                tracing::info!(
+                    "disk space is available again; resuming updates to lists and searches"
+                );
                 // From here on, queries report that the read model is not ready, rather than that
                 // the disk is full.
                 self.is_full.store(false, Ordering::Relaxed);
@@ -124,7 +126,7 @@ impl ReadModel {
                     }
                 };
                 if has_all && is_ahead(&meta, state) {
-                    tracing::warn!("the read model has more than ever happened, and is rebuilt");
+                    tracing::warn!("read model is ahead of the state; rebuilding it");
                     *self.readers.write().unwrap_or_else(PoisonError::into_inner) = None;
                     db.clear()?;
                     (meta, writer.gaps) = (
@@ -170,13 +172,16 @@ impl ReadModel {
         match error {
             ReadModelError::Archive(error) => {
                 let error = error_chain(error);
-                tracing::warn!(error, "the archive cannot be read now; what is in it is not found");
+                tracing::warn!(
+                    error,
+                    "failed to read archive; its contents cannot be looked up for now"
+                );
             }
             ReadModelError::Full => {
                 if !self.is_full.swap(true, Ordering::Relaxed) {
                     tracing::warn!(
                         dir = %self.dir.display(),
-                        "the disk is full: lists and searches stay as they are until there is room"
+                        "disk is full; lists and searches are not updated until space is freed"
                     );
                 }
             }
@@ -193,19 +198,19 @@ impl ReadModel {
             let aside = aside(&self.dir);
             tracing::error!(
                 error = error_chain(error), dir = %self.dir.display(), aside = %aside.display(),
-                "the read model is broken; it is set aside and rebuilt, nothing else is affected"
+                "read model is corrupt; moving it aside and rebuilding it; nothing else is affected"
             );
             prune_quarantined_databases(&self.dir);
             if self.dir.exists()
                 && let Err(error) = fs_err::rename(&self.dir, &aside)
             {
-                tracing::error!(%error, "the broken read model cannot be moved; lists come from the live state alone");
+                tracing::error!(%error, "failed to move corrupt read model aside; serving lists from the live state only");
                 return;
             }
             match open(&self.dir) {
                 Ok(db) => writer.db = Some(db),
                 Err(error) => {
-                    tracing::error!(error = error_chain(&error), "there is no read model; lists come from the live state alone");
+                    tracing::error!(error = error_chain(&error), "failed to open read model; serving lists from the live state only");
                 }
             }
         });
@@ -368,15 +373,15 @@ fn check(db: &sled::Db, source: &(String, u64)) -> Result<ReadModelMeta, ReadMod
     let damaged = |what: String| Err(ReadModelError::Damaged(what));
     let Some(_) = db.get(META)? else {
         if first.0.first() == Some(&LAYOUT) {
-            return damaged("its place is missing".to_owned());
+            return damaged("its metadata is missing".to_owned());
         }
-        tracing::info!("the read model has another layout and is rebuilt");
+        tracing::info!("read model has a different layout; rebuilding it");
         db.clear()?;
         return Ok(fresh);
     };
     let meta = query::meta(db)?;
     if meta.source != *source {
-        tracing::warn!("the read model belongs to another history and is rebuilt");
+        tracing::warn!("read model belongs to a different cluster history; rebuilding it");
         db.clear()?;
         return Ok(fresh);
     }
@@ -384,14 +389,14 @@ fn check(db: &sled::Db, source: &(String, u64)) -> Result<ReadModelMeta, ReadMod
         db.scan_prefix(prefix).try_fold(0, |count, row| row.map(|_| count + 1).map_err(Into::into))
     };
     for (what, prefix, expected) in [
-        ("pages of events", EVENTS, meta.pages),
-        ("lists of subjects", SUBJECTS, meta.pages),
+        ("event pages", EVENTS, meta.pages),
+        ("subject indexes", SUBJECTS, meta.pages),
         ("runs", RUNS, meta.runs),
-        ("names of runs", NAMES, meta.runs),
+        ("run names", NAMES, meta.runs),
     ] {
         let found = count(prefix)?;
         if found != expected {
-            return damaged(format!("it has {found} {what} where {expected} were written"));
+            return damaged(format!("found {found} {what}, expected {expected}"));
         }
     }
     Ok(meta)
@@ -423,7 +428,7 @@ fn prune_quarantined_databases(dir: &Path) {
     old.sort();
     for path in old.iter().take((old.len() + 1).saturating_sub(ASIDE_MAX)) {
         if let Err(error) = fs_err::remove_dir_all(path) {
-            tracing::warn!(%error, "an old broken read model cannot be removed");
+            tracing::warn!(%error, "failed to remove old corrupt read model");
         }
     }
 }

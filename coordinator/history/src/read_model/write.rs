@@ -72,7 +72,7 @@ fn bridge(db: &sled::Db, meta: &mut ReadModelMeta, state: &State) -> Result<(), 
     if is_lost && meta.next > (0, 0) {
         tracing::warn!(
             from = ?meta.next, to = ?state.events_lost,
-            "events between were given up by the state before the read model saw them"
+            "events were dropped from the state before the read model indexed them"
         );
     }
     let runs: Vec<_> = state.runs.values().collect();
@@ -172,7 +172,7 @@ impl<'a> ReadModelBatch<'a> {
     ) -> Result<(), ReadModelError> {
         let Some(key) = self.db.get(keys::name(project, &run.to_string()))? else { return Ok(()) };
         let Some(bytes) = self.db.get(&key)? else { return Ok(()) };
-        let mut row: RunRow = decode("a run of the read model", &bytes)?;
+        let mut row: RunRow = decode("a run in the read model", &bytes)?;
         for event in events.iter().filter(|event| event.project.as_ref() == Some(project)) {
             if let EventKind::RunFinished { run: own, state, .. } = &event.kind
                 && own == run

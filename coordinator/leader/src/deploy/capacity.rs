@@ -68,10 +68,10 @@ fn retire(
             .find(|task| !protected || next.is_some_and(|next| is_of(task, deployment, next)))?;
         let by = match task.project == deployment.project {
             true => task.to_string(),
-            false => "work of another project".to_owned(),
+            false => "a task in another project".to_owned(),
         };
         let reason = format!(
-            "gave its room to {by}; `runyard rollback {}` can start it anew",
+            "evicted to free capacity for {by}; `runyard rollback {}` can restart it",
             deployment.name
         );
         Some(step(deployment, revision.number, RevisionStep::Retire, reason))
@@ -129,12 +129,17 @@ pub fn rollout_capacity_warning(
     }
     let measured = match last_startup_duration(state, project, &deploy.name) {
         Some(took) => {
-            format!(": the last start took {took}, and so would a rollback, which is a cold one")
+            format!(
+                ": the last start took {took}, and a rollback is a cold start that would take as long"
+            )
         }
-        None => ", as during a rollback, which is a cold one".to_owned(),
+        None => ", or during a rollback, which is a cold start".to_owned(),
     };
     Some(format!(
-        "stage {}: there is no room for two revisions of {}: revision {} is stopped before the new one starts (recreate), and started anew if that fails. Nothing answers meanwhile{measured}. Once the new one serves, gateways have nothing to go back to by themselves: if it proves bad, use `runyard rollback {}`",
+        "stage {}: not enough capacity for two revisions of {}: revision {} will be stopped before the new \
+         one starts (recreate), and restarted if the new one fails. No requests are served in the \
+         meantime{measured}. Once the new revision is serving, gateways cannot roll back automatically: if \
+         it turns out to be bad, use `runyard rollback {}`",
         stage.name, deploy.name, serving.number, deploy.name
     ))
 }

@@ -147,7 +147,8 @@ fn current_secret_revisions<'a>(
     let value = |name: &SecretName| {
         let known = state.secrets.get(&(project.clone(), name.clone()));
         known.map(|secret| (name.clone(), secret.revision)).ok_or_else(|| {
-            format!("project {project} has no secret {name} any more; an admin sets it: `runyard secrets set {name}`")
+            format!("secret {name} no longer exists in project {project}; an admin can set it with `runyard \
+                 secrets set {name}`")
         })
     };
     names.map(value).collect()
@@ -162,7 +163,7 @@ fn spec(
     task: &Task,
 ) -> Result<RevisionSpec, String> {
     let model = state.model(&run.project, &deploy.model.name).ok_or_else(|| {
-        format!("there is no model `{}`; a gate's `promote` registers one", deploy.model.name)
+        format!("model `{}` not found; register it with a gate's `promote`", deploy.model.name)
     })?;
     let (number, alias) = match &deploy.model.at {
         ModelAt::Version(number) => (*number, None),
@@ -170,13 +171,13 @@ fn spec(
             let found = model
                 .aliases
                 .get(alias)
-                .ok_or_else(|| format!("there is no alias `{}`", deploy.model))?;
+                .ok_or_else(|| format!("alias `{}` not found", deploy.model))?;
             (found.version, Some(alias.clone()))
         }
     };
     let version = model
         .version(number)
-        .ok_or_else(|| format!("there is no version {number} of `{}`", deploy.model.name))?;
+        .ok_or_else(|| format!("version {number} of model `{}` not found", deploy.model.name))?;
     let mut variables = TaskEnv { state, run, stage, task }.variables()?;
     for (name, value) in stage_spec::visible_params(run, stage) {
         variables.insert(runyard_pipeline::param_variable(&name), value);
@@ -184,7 +185,7 @@ fn spec(
     let warm_up = match (&deploy.ready.warm_up, run.code_root) {
         (Some(path), Some(root)) => read(run, root, path)?,
         (Some(path), None) => {
-            return Err(format!("warm-up: there is no code snapshot that could hold {path}"));
+            return Err(format!("warm-up: cannot read {path}: the run has no code snapshot"));
         }
         (None, _) => String::new(),
     };
@@ -270,7 +271,7 @@ fn judge(
             let limit = revision.spec.ready_within.0.saturating_add(PREPARE_MS_MAX);
             if elapsed > limit {
                 let reason = format!(
-                    "its replicas were not placed and prepared within {} s",
+                    "timed out after {} s waiting for replicas to be placed and prepared",
                     elapsed / 1_000
                 );
                 return (report(RevisionOutcome::Failed { reason }), None);

@@ -38,12 +38,12 @@ pub(super) fn told(
             Ok(true) => Command::StopAttempt(StopAttempt {
                 attempt,
                 cause: Cause::Error,
-                reason: size_limits::reason(&format!("{why}; it is whole in the store")),
+                reason: size_limits::reason(&format!("{why}; the checkpoint is intact in the blob store")),
                 give_back: false,
             }),
             Err(error) => {
                 let error = &error as &dyn std::error::Error;
-                tracing::warn!(worker = %key, error, "what it begins from cannot be looked up");
+                tracing::warn!(worker = %key, error, "failed to look up the checkpoint to resume from");
                 return false;
             }
         });
@@ -60,12 +60,12 @@ pub(super) fn told(
             })),
             // The agent reported a checkpoint that it did not fully upload.
             Ok(false) => {
-                tracing::debug!(worker = %key, step = saved.step, "not whole in the store")
+                tracing::debug!(worker = %key, step = saved.step, "checkpoint is incomplete in the blob store")
             }
             Err(error) => {
                 let passes = error.is_transient();
                 let error = &error as &dyn std::error::Error;
-                tracing::warn!(worker = %key, step = saved.step, error, "it cannot be looked up");
+                tracing::warn!(worker = %key, step = saved.step, error, "failed to look up checkpoint");
                 if passes {
                     return false;
                 }
@@ -182,7 +182,8 @@ pub fn complaint(
         .find_map(|(report, rank)| report.checkpoints.iter().find(|saved| is_other(rank, saved)));
     if let Some(again) = again {
         return Some(format!(
-            "checkpoint `{}` was saved again, and only the first one of that name is kept: each of a gang's needs a name of its own, unless its first worker saves alone (`from: first`)",
+            "checkpoint `{}` was saved more than once, and only the first is kept: each checkpoint of a \
+             gang needs a unique name, unless only the first worker saves (`from: first`)",
             again.step
         ));
     }
@@ -204,7 +205,9 @@ fn incomplete_checkpoints_warning(attempt: &Attempt, reports: &[WorkerReport]) -
     let ranks = attempt.workers.len();
     (parts.len() > 1 && *most < ranks).then(|| {
         size_limits::reason(&format!(
-            "no checkpoint can be gone on from: `{step}` was saved by {most} of {ranks} workers. All save their parts under one name, unless the first one saves alone (`from: first`)"
+            "no checkpoint can be resumed from: `{step}` was saved by only {most} of {ranks} workers. All \
+             workers must save their parts under the same name, unless only the first worker saves (`from: \
+             first`)"
         ))
     })
 }

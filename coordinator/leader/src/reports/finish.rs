@@ -88,7 +88,7 @@ pub(super) fn finish(
             Err(CollectOutputsError::Later(error)) => {
                 tracing::error!(
                     attempt = %key.attempt, error = &error as &dyn std::error::Error,
-                    "its outputs cannot be looked up; trying again"
+                    "failed to look up attempt outputs; will retry"
                 );
                 return Some(FinishAction::Later);
             }
@@ -176,7 +176,7 @@ pub(super) fn mounts_held(ctx: &impl LeaderContext, state: &State, key: &Attempt
         ctx.live().worker(&worker).is_some_and(|report| report.mounts_held)
     });
     if !held && task.content_key.is_some() {
-        tracing::info!(attempt = %key, "its result is not cached: its mounts did not hold what was found there before");
+        tracing::info!(attempt = %key, "result not cached: mounts did not match their fingerprints");
     }
     held
 }

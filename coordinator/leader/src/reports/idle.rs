@@ -29,7 +29,9 @@ pub(crate) fn follows(
         return Some(Command::StopAttempt(StopAttempt {
             attempt: key.attempt.clone(),
             cause: Cause::Failure,
-            reason: format!("it left devices idle, and `idle` of its stage is `stop`: {reason}"),
+            reason: format!(
+                "stopped for leaving devices idle (the stage's `idle` is `stop`): {reason}"
+            ),
             give_back: false,
         }));
     }

@@ -65,7 +65,7 @@ pub fn ingest_reports(
             continue;
         };
         if worker.node != *node {
-            tracing::warn!(%node, worker = %key, owner = %worker.node, "a report on another node's worker was refused");
+            tracing::warn!(%node, worker = %key, owner = %worker.node, "rejected report for another node's worker");
             // This happens after a restore: the attempt was placed again elsewhere, and this worker
             // is still running.
             if report.phase != Phase::Released as i32 {
@@ -187,7 +187,7 @@ fn in_turn(
         match convert::worker_key(&report.project, &report.key) {
             Ok(key) => Some((key, report)),
             Err(_) => {
-                tracing::warn!(%node, worker = report.key, "a report names no worker");
+                tracing::warn!(%node, worker = report.key, "ignoring report with an invalid worker key");
                 None
             }
         }

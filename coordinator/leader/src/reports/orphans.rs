@@ -43,7 +43,7 @@ pub fn news(live: &LeaderSoftState, state: &State, node: &NodeName) -> Option<Co
     if is_listed && state.forgotten_orphans(node).is_empty() {
         return None;
     }
-    tracing::warn!(%node, orphans = orphans.len(), "the workers that nobody knows are others now");
+    tracing::warn!(%node, orphans = orphans.len(), "set of orphaned workers changed");
     let orphans = orphans.into_iter().collect();
     Some(Command::SetOrphans(SetOrphans { node: node.clone(), orphans }))
 }

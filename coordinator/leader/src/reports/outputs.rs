@@ -83,7 +83,7 @@ fn check(
         Ok(false) => {
             let root = root.short();
             let reason =
-                format!("output {name} ({root}) is not whole in the store; publish it again");
+                format!("output {name} ({root}) is incomplete in the blob store; publish it again");
             Err(ends(Cause::Error, reason))
         }
         Err(error) => Err(refused(name, &root.short(), Arc::new(error))),
@@ -101,20 +101,21 @@ fn merge(
         StoreError::Tree(TreeError::Clash { path, first, second }) => {
             let rank = |at: usize| parts.get(at).map_or(at, |(rank, _)| *rank);
             let reason = format!(
-                "output {name}: workers {} and {} both left `{path}`; let one of them write it, or each under a name of its own, as with $NODE_RANK",
+                "output {name}: workers {} and {} both wrote `{path}`; write it from only one worker, or \
+                 use a different name on each, for example with $NODE_RANK",
                 rank(*first),
                 rank(*second)
             );
             ends(Cause::Failure, reason)
         }
-        _ => refused(name, "of all workers", error),
+        _ => refused(name, "merged from all workers", error),
     })
 }
 
 fn refused(name: &str, which: &str, error: Arc<StoreError>) -> CollectOutputsError {
     match error.is_transient() {
         true => CollectOutputsError::Later(error),
-        false => ends(Cause::Error, format!("output {name} ({which}) is refused: {error}")),
+        false => ends(Cause::Error, format!("output {name} ({which}) was rejected: {error}")),
     }
 }
 

@@ -23,14 +23,14 @@ pub(super) fn bound(outcome: &mut Outcome, result: &mut TaskResult) {
         *reason = shortened(reason, REASON_BYTES_MAX);
     }
     let parts = [
-        ("its values ($RUNYARD_OUTPUT)", encode(&result.values).len()),
-        ("its summary ($RUNYARD_SUMMARY)", result.summary.len()),
+        ("the task's values ($RUNYARD_OUTPUT)", encode(&result.values).len()),
+        ("the task's summary ($RUNYARD_SUMMARY)", result.summary.len()),
         (
-            "its metrics ($RUNYARD_METRICS), of which the last value of each name counts",
+            "the task's metrics ($RUNYARD_METRICS), counting the last value of each name",
             encode(&result.metrics).len(),
         ),
-        ("the list of its outputs", encode(&result.outputs).len()),
-        ("the list of its inputs", encode(&result.mounts_unsure).len()),
+        ("the task's list of outputs", encode(&result.outputs).len()),
+        ("the task's list of inputs", encode(&result.mounts_unsure).len()),
     ];
     let sum: usize = parts.iter().map(|(_, bytes)| bytes).sum();
     if sum <= RESULT_BYTES_MAX {
@@ -38,14 +38,16 @@ pub(super) fn bound(outcome: &mut Outcome, result: &mut TaskResult) {
     }
     let (what, bytes) = parts.into_iter().max_by_key(|(_, bytes)| *bytes).unwrap_or_default();
     let too_large = format!(
-        "{what}: {bytes} bytes, and all that a task leaves beside the bytes of its outputs may take {RESULT_BYTES_MAX}; write what is large to a file, and declare that as an output"
+        "{what}: {bytes} bytes, but a task's whole result, excluding the contents of its outputs, is \
+         limited to {RESULT_BYTES_MAX} bytes; write large data to a file and declare that as an output"
     );
     *result = TaskResult::default();
     *outcome = match std::mem::replace(outcome, Outcome::Succeeded) {
         Outcome::Succeeded => Outcome::Ended { cause: Cause::Failure, reason: too_large },
-        Outcome::Ended { cause, reason } => {
-            Outcome::Ended { cause, reason: format!("{reason}. Also left out: {too_large}") }
-        }
+        Outcome::Ended { cause, reason } => Outcome::Ended {
+            cause,
+            reason: format!("{reason}. The result was also dropped: {too_large}"),
+        },
     };
 }
 

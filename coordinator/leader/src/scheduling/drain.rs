@@ -66,8 +66,8 @@ fn evict_from<'a>(
             moved.push(revision);
         }
         let reason = match node.reason.as_str() {
-            "" => format!("node {} is drained", node.name),
-            why => format!("node {} is drained ({why})", node.name),
+            "" => format!("node {} is being drained", node.name),
+            why => format!("node {} is being drained ({why})", node.name),
         };
         commands.push(Command::EvictAttempt(EvictAttempt { attempt: key.attempt.clone(), reason }));
     }
@@ -76,7 +76,7 @@ fn evict_from<'a>(
 
 /// Returns commands that evict every worker from a node whose host is about to shut down.
 pub fn evict_all(state: &State, node: &Node) -> Vec<Command> {
-    let why = node.trouble.as_deref().unwrap_or("its host is about to go");
+    let why = node.trouble.as_deref().unwrap_or("its host is about to shut down");
     let reason = format!("node {}: {why}", node.name);
     let staying =
         node.workers.iter().filter(|key| state.supports_eviction() && !is_leaving(state, key));
@@ -93,31 +93,31 @@ pub fn awaited<'a>(
 ) -> impl Iterator<Item = (&'a WorkerKey, String)> {
     let workers = node.workers.iter().filter(|_| node.eligibility == Eligibility::Draining);
     workers.map(|key| match fate(live, state, key) {
-        DrainAction::Leaves => (key, "it is about to be asked to leave".to_owned()),
+        DrainAction::Leaves => (key, "it is about to be evicted".to_owned()),
         DrainAction::Stays(why) => (key, why.to_owned()),
     })
 }
 
 fn fate(live: &LeaderSoftState, state: &State, key: &WorkerKey) -> DrainAction {
     let Some((task, attempt)) = state.attempt(&key.attempt) else {
-        return DrainAction::Stays("nobody knows it");
+        return DrainAction::Stays("it is unknown to the coordinator");
     };
     if attempt.outcome.is_some() {
-        return DrainAction::Stays("it has ended, and is being cleared away");
+        return DrainAction::Stays("it has ended and is being cleaned up");
     }
     if attempt.stop.is_some() {
-        return DrainAction::Stays("it was asked to leave");
+        return DrainAction::Stays("it is stopping");
     }
     if attempt.started_at.is_none() || state.stage_checkpoint_config(&task.key).is_some() {
         return DrainAction::Leaves;
     }
     let Parent::Revision { deployment, revision } = &task.key.parent else {
-        return DrainAction::Stays("it saves no checkpoints, and may end by itself");
+        return DrainAction::Stays("it saves no checkpoints, so it may run to completion");
     };
     let replicas = || state.replicas(&task.key.project, deployment, *revision);
     let all = replicas().count() as u32;
     if all < 2 {
-        return DrainAction::Stays("it is the only replica, and moving it would leave a gap");
+        return DrainAction::Stays("it is the only replica, so moving it would cause downtime");
     }
     let revision = (task.key.project.clone(), deployment.clone(), *revision);
     let gateways = live.revision(&revision);
@@ -128,7 +128,7 @@ fn fate(live: &LeaderSoftState, state: &State, key: &WorkerKey) -> DrainAction {
         && replicas().all(|replica| is_running(replica));
     match all_serve {
         true => DrainAction::Leaves,
-        false => DrainAction::Stays("it serves until all other replicas do"),
+        false => DrainAction::Stays("it keeps serving until all other replicas are ready"),
     }
 }
 

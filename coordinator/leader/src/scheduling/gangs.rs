@@ -33,7 +33,7 @@ pub(crate) fn stop_gang_survivors(state: &State, now: DurationMs) -> Option<Comm
             Command::StopAttempt(StopAttempt {
                 attempt: AttemptKey { task: task.key.clone(), number: rest.number },
                 cause: Cause::Error,
-                reason: format!("{reason}; there is room for its gang without that node"),
+                reason: format!("{reason}; the gang can be rescheduled without that node"),
                 give_back: false,
             })
         })

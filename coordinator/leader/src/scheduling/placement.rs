@@ -222,7 +222,9 @@ pub fn cluster(state: &State) -> ClusterSnapshot {
                 memory: node.memory,
                 cpu_used: node.used.cpu,
                 memory_used: node.used.memory,
-                devices: devices(node, ToString::to_string, |worker| format!("{worker} is wedged")),
+                devices: devices(node, ToString::to_string, |worker| {
+                    format!("{worker} cannot be killed")
+                }),
                 availability,
                 networks: node.networks.clone(),
                 behind: node.reach.behind.clone(),

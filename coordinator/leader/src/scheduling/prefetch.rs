@@ -80,7 +80,7 @@ pub(super) fn overdue(state: &State, now: DurationMs) -> Vec<Command> {
                     attempt: key.clone(),
                     cause: Cause::Error,
                     reason: format!(
-                        "{} has its room for {} s already",
+                        "{} has already held the allocation for {} s",
                         line.head,
                         had_room / 1_000
                     ),

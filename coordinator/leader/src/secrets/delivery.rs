@@ -50,7 +50,7 @@ fn authorized_secret_names(
     let is_open = attempt.outcome.is_none() && attempt.stop.is_none();
     if !is_latest || !is_open || worker.phase >= WorkerPhase::Running {
         return Err(Status::failed_precondition(format!(
-            "worker {key} is not about to start, so it is given no secrets"
+            "cannot deliver secrets to worker {key}: it is not about to start"
         )));
     }
     let project = &key.attempt.task.project;
@@ -83,15 +83,16 @@ fn open(
     let project = &worker.attempt.task.project;
     let mut secrets = Vec::new();
     for name in names {
-        let remedy = format!("an admin sets it: `runyard secrets set {name}`");
+        let remedy = format!("an admin can set it with `runyard secrets set {name}`");
         let known = state.secrets.get(&(project.clone(), name.clone())).ok_or_else(|| {
             Status::failed_precondition(format!(
-                "project {project} has no secret {name} any more; {remedy}"
+                "secret {name} no longer exists in project {project}; {remedy}"
             ))
         })?;
         let value = decrypt_secret(key, project, name, &known.sealed).ok_or_else(|| {
             Status::failed_precondition(format!(
-                "the secret {name} was sealed with another key than the group has now; {remedy}"
+                "cannot decrypt secret {name}: it was not encrypted with the cluster's current sealing key; \
+                 {remedy}"
             ))
         })?;
         secrets.push(Secret { name: name.to_string(), value: value.into() });
@@ -99,7 +100,8 @@ fn open(
     let bytes: usize = secrets.iter().map(|one| one.name.len() + one.value.len() + 2).sum();
     if bytes > BYTES_MAX {
         return Err(Status::failed_precondition(format!(
-            "the secrets of {worker} take {bytes} bytes, over the limit of {BYTES_MAX} for one stage; give it fewer"
+            "the secrets of {worker} total {bytes} bytes, over the limit of {BYTES_MAX} per stage; use \
+             fewer secrets"
         )));
     }
     Ok(secrets)

@@ -20,18 +20,20 @@ fn check(value: &[u8]) -> Result<(), Status> {
     let refuse = |why: String| Err(Status::invalid_argument(why));
     let text = std::str::from_utf8(value).unwrap_or("\0");
     if text.contains('\0') {
-        return refuse("a secret is text, without NUL: a variable can hold nothing else; encode it, such as by base64".to_owned());
+        return refuse("a secret must be UTF-8 text without NUL bytes, because it is passed in an environment \
+             variable; encode it, for example with base64".to_owned());
     }
     // Log masking ignores surrounding whitespace.
     let bytes = text.trim_ascii().len();
     if bytes < BYTES_MIN {
         return refuse(format!(
-            "the secret has {bytes} bytes, under {BYTES_MIN}: so short a text can't be masked in logs, and is soon guessed"
+            "the secret is {bytes} bytes, below the minimum of {BYTES_MIN}: such a short value cannot be \
+             masked in logs and is easy to guess"
         ));
     }
     if value.len() > BYTES_MAX {
         return refuse(format!(
-            "the secret has {} bytes, over the limit of {BYTES_MAX}",
+            "the secret is {} bytes, over the limit of {BYTES_MAX}",
             value.len()
         ));
     }

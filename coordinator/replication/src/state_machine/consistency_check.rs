@@ -77,8 +77,9 @@ impl ConsistencySnapshots {
 pub fn state_digest(state: &State) -> Digest {
     let (hasher, began) = (blake3::Hasher::new(), Instant::now());
     let mut out = BufWriter::with_capacity(1 << 16, ThrottledHasher { hasher, began });
-    write_state(state, &mut out).expect("a state has a form, and a hasher takes all");
-    let unhurried = out.into_inner().map_err(|_| ()).expect("a hasher takes all");
+    write_state(state, &mut out)
+        .expect("the state is serializable, and writing to a hasher cannot fail");
+    let unhurried = out.into_inner().map_err(|_| ()).expect("writing to a hasher cannot fail");
     Digest::from_bytes(*unhurried.hasher.finalize().as_bytes())
 }
 

@@ -135,7 +135,8 @@ struct StateSnapshotHeader {
 
 const SNAPSHOT_FORMAT: u32 = 1;
 /// Advice for an operator who starts an older binary after `cluster finalize`.
-const WAY_BACK: &str = "The way back behind `runyard cluster finalize` is a backup of before: see `kept` in the coordinator's directory, and `runyard backup restore --help`";
+const WAY_BACK: &str = "To downgrade after `runyard cluster finalize`, restore an earlier backup: see `kept` in the \
+     coordinator's directory, and `runyard backup restore --help`";
 
 /// Streams the state to `out` in the snapshot file format.
 pub fn write_state(
@@ -154,7 +155,8 @@ pub fn encode_state(state: State) -> Vec<u8> {
 pub fn unsupported_version_message(version: u32) -> Option<String> {
     (version > STATE_VERSION).then(|| {
         format!(
-            "the state has version {version}, and this is version {} of runyard, which knows up to {STATE_VERSION}; start the version that wrote it, or a newer one. {WAY_BACK}",
+            "the state has version {version}, but runyard {} supports only state versions up to \
+             {STATE_VERSION}; start the version that wrote it, or a newer one. {WAY_BACK}",
             VERSION
         )
     })
@@ -221,7 +223,8 @@ impl StateMachine for RaftStateMachine {
         let needed = head.min_version.max(self.state.version);
         if needed > STATE_VERSION {
             return Err(CannotApply(format!(
-                "it needs state version {needed}, and this is version {} of runyard, which knows up to {STATE_VERSION}; start the version that wrote it, or a newer one. {WAY_BACK}",
+                "it requires state version {needed}, but runyard {} supports only state versions up to \
+                 {STATE_VERSION}; start the version that wrote it, or a newer one. {WAY_BACK}",
                 VERSION
             )));
         }
@@ -286,13 +289,15 @@ impl StateMachine for RaftStateMachine {
         };
         if format > SNAPSHOT_FORMAT {
             return Err(refuse(format!(
-                "the snapshot has format {format}, this program reads up to {SNAPSHOT_FORMAT}; start the newer version"
+                "the snapshot has format {format}, but this binary supports only formats up to \
+                 {SNAPSHOT_FORMAT}; start the newer version"
             )));
         }
         let form = form.map_err(|e| refuse(error_chain(&e)))?;
         if form.state.version > STATE_VERSION {
             return Err(refuse(format!(
-                "the state has version {}, and this is version {} of runyard, which knows up to {STATE_VERSION}; start version {} or newer. {WAY_BACK}",
+                "the state has version {}, but runyard {} supports only state versions up to \
+                 {STATE_VERSION}; start version {} or newer. {WAY_BACK}",
                 form.state.version, VERSION, form.written_by
             )));
         }
@@ -307,7 +312,9 @@ impl StateMachine for RaftStateMachine {
 fn divergence_error(halt: &HaltPeer) -> CannotApply {
     let HaltPeer { peer, index } = halt;
     CannotApply(format!(
-        "at entry {index} the state of this coordinator was not that of the others, which go on without it. `runyard cluster replace {peer:016x}` puts a new one in its place; keep this directory for whoever looks for the cause"
+        "this coordinator's state diverged from the other coordinators' at entry {index}, and they continue \
+         without it. Replace it with `runyard cluster replace {peer:016x}`, and keep this directory to \
+         investigate the cause"
     ))
 }
 

@@ -67,7 +67,9 @@ impl DiskMonitor {
 
     /// Returns a monitor whose blob directory last responded `silent` ago.
     pub(crate) fn with_blob_dir_unresponsive_for(silent: Duration) -> Self {
-        let at = Instant::now().checked_sub(silent).expect("the host is up for longer");
+        let at = Instant::now()
+            .checked_sub(silent)
+            .expect("the host's uptime exceeds the silent period");
         let space = DiskSpace { all: 1 << 40, free: 1 << 40 };
         Self { blobs: Mutex::new(Some((space, at))), ..Self::default() }
     }

@@ -116,9 +116,10 @@ impl AdmissionControl {
     /// `ResourceExhausted`, with a retry delay.
     pub(crate) fn acquire_stream_permit(&self, user: &str) -> Result<FairPermit<String>, Status> {
         self.streams.try_acquire_for_owner(user.to_owned()).ok_or_else(|| {
-            self.count("too many open logs and events");
+            self.count("too many open log and event streams");
             busy(format!(
-                "so many logs and events are open at this coordinator that {user} gets no further one; end some (`logs -f`, `events -f`, `run`), or give it more memory"
+                "too many log and event streams are open on this coordinator to open another for {user}; \
+                 close some (`logs -f`, `events -f`, `run`), or give the coordinator more memory"
             ))
         })
     }
@@ -132,9 +133,10 @@ impl AdmissionControl {
         if used <= self.memory_max / 100 * FULL_PERCENT {
             return Ok(());
         }
-        self.count("its memory is used up");
+        self.count("low on memory");
         Err(busy(format!(
-            "the coordinator has {} of {} MiB of memory in use, and takes on nothing new for the moment; if that stays so, give it more",
+            "the coordinator is using {} of {} MiB of memory and is temporarily rejecting new work; if this \
+             persists, give it more memory",
             used >> 20,
             self.memory_max >> 20
         )))
@@ -149,8 +151,8 @@ impl AdmissionControl {
     }
 
     fn shed(&self) -> Status {
-        self.count("too many calls at once");
-        busy("the coordinator has too much to do at the moment; try again in a moment")
+        self.count("too many concurrent requests");
+        busy("the coordinator is overloaded; try again in a moment")
     }
 
     /// Counts a shed request. Logs only the 1st, 2nd, 4th, 8th and so on, so that a flood of
@@ -158,7 +160,7 @@ impl AdmissionControl {
     fn count(&self, why: &str) {
         let count = self.shed.fetch_add(1, Ordering::Relaxed) + 1;
         if count.is_power_of_two() {
-            tracing::warn!(why, count, "calls are sent away for a moment");
+            tracing::warn!(why, count, "shedding requests");
         }
     }
 }

@@ -26,20 +26,20 @@ pub(crate) fn readiness(
     if status.stopped {
         return Err("stopped\n");
     } else if !status.ready {
-        return Err("the log is being replayed\n");
+        return Err("replaying the WAL\n");
     } else if status.leader.is_none() {
-        return Err("no leader is known\n");
+        return Err("no known leader\n");
     }
     let mut words = "ok\n".to_owned();
     if status.disk != DiskState::Ready {
-        words.push_str("the disk of the log is full: no new work is taken\n");
+        words.push_str("the WAL disk is full: new work is rejected\n");
     }
     match disks.blobs().map(|room| room.state).as_deref() {
         Some(FULL) => {
-            words.push_str("the disk of the blobs is full: no code and no results are taken\n");
+            words.push_str("the blob disk is full: code and results cannot be uploaded\n");
         }
         Some(AWAY) => words.push_str(
-            "the folder of the blobs is out of reach: no code and no results are taken or given\n",
+            "the blob directory is unreachable: code and results cannot be uploaded or downloaded\n",
         ),
         _ => {}
     }

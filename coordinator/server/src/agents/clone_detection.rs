@@ -89,7 +89,7 @@ pub(super) async fn cordon_cloned_node(
     one: &AgentProcess,
     other: &AgentProcess,
 ) {
-    tracing::error!(%node, %one, %other, "two agents answer as this node; it is cordoned");
+    tracing::error!(%node, %one, %other, "two agents claim to be this node; cordoning it");
     let view = ctx.replicated.local_view();
     let Some(known) = view.state.nodes.get(node) else { return };
     let eligibility = match known.eligibility {
@@ -100,13 +100,14 @@ pub(super) async fn cordon_cloned_node(
         node: node.clone(),
         eligibility,
         reason: format!(
-            "two agents answer as this node: {one} and {other}; its state directory was copied. Stop one of them and give it a directory and a join token of its own, then `runyard nodes uncordon {node}`"
+            "two agents claim to be this node: {one} and {other}; its state directory was copied. Stop one \
+             of them and give it its own directory and join token, then run `runyard nodes uncordon {node}`"
         ),
         principal: "coordinator".to_owned(),
     };
     if let Err(error) = ctx.replicated.propose(Command::SetEligibility(command)).await {
         // The agents keep alternating, so they will be detected again.
-        tracing::warn!(%node, %error, "the node could not be cordoned");
+        tracing::warn!(%node, %error, "failed to cordon node");
     }
 }
 

@@ -87,11 +87,11 @@ impl NodeBandwidth {
         let has_fallen = last < PER_SECOND_SURE.min(best / PART_MIN);
         let is_slow = last < PER_SECOND_MIN || has_fallen;
         let before = match has_fallen {
-            true => format!(", and was {}/s before", ByteSize(best)),
+            true => format!(", down from {}/s", ByteSize(best)),
             false => String::new(),
         };
         (last > 0 && is_slow)
-            .then(|| format!("its way to other nodes takes only {}/s{before}", ByteSize(last)))
+            .then(|| format!("bandwidth to other nodes is only {}/s{before}", ByteSize(last)))
     }
 }
 
@@ -126,14 +126,14 @@ async fn pass(ctx: &ConnectivityContext) -> Duration {
     });
     if let Some((way, bytes)) = &due {
         let report = tokio::time::timeout(TIMEOUT, check(ctx, way, *bytes)).await.ok().flatten();
-        tracing::debug!(?way, ?report, "a way between two nodes was tried");
+        tracing::debug!(?way, ?report, "probed connectivity between two nodes");
         ctx.connectivity.with(|known| known.note(way, report));
     }
     let view = ctx.replicated.local_view();
     for set in ctx.connectivity.with(|known| planner::news(&view.state, &ways, &known.ways, can)) {
         // On failure, the next pass proposes the change again.
         if let Err(error) = ctx.replicated.propose(Command::SetApart(set)).await {
-            tracing::debug!(%error, "whether nodes reach each other could not be noted");
+            tracing::debug!(%error, "failed to record node connectivity");
         }
     }
     if due.is_some() { NEXT_AFTER } else { POLL_INTERVAL }

@@ -99,7 +99,7 @@ pub(super) fn certificate(
     let signed = sign(ctx, csr_der, &node)?;
     let known = ctx.replicated.local_view().state.nodes.get(&node).map(|node| node.fingerprint);
     if known.as_ref() != Some(&signed.fingerprint) {
-        return Err(Status::permission_denied(format!("node {node} joined with another key")));
+        return Err(Status::permission_denied(format!("node {node} joined with a different key")));
     }
     Ok(response(ctx, &node, signed.certificate.to_vec()))
 }
@@ -107,7 +107,9 @@ pub(super) fn certificate(
 fn sign(ctx: &SessionContext, csr_der: &[u8], node: &NodeName) -> Result<AgentCertificate, Status> {
     let authorities = ctx.group.authorities();
     let signed = authorities.newest().sign_agent(csr_der, node, SystemTime::now());
-    signed.map_err(|e| Status::invalid_argument(format!("the signing request is refused: {e}")))
+    signed.map_err(|e| {
+        Status::invalid_argument(format!("the certificate signing request was rejected: {e}"))
+    })
 }
 
 fn response(ctx: &SessionContext, node: &NodeName, certificate: Vec<u8>) -> JoinResponse {

@@ -75,7 +75,7 @@ pub(crate) async fn ingest(
     let refused = ingest_host_health(ctx, node, devices, report.health.as_ref()).await;
     if let Err(error) = ingest_work(ctx, node, report).await {
         // The liveness monitor retries the worker reports.
-        tracing::warn!(%node, %error, "a report could not be taken in");
+        tracing::warn!(%node, %error, "failed to apply agent report");
     }
     if is_news {
         ctx.live.notify();
@@ -93,7 +93,7 @@ async fn ingest_host_health(
     let mut refused = Report::default();
     if !devices.is_empty() {
         if let Err(error) = devices::note(ctx, node, &devices).await {
-            tracing::warn!(%node, %error, "how its devices are could not be noted; it is tried again");
+            tracing::warn!(%node, %error, "failed to record device health; will retry");
             refused.devices.clone_from(&devices);
         }
         ctx.live.set_devices(node, devices);
@@ -101,7 +101,7 @@ async fn ingest_host_health(
     if let Some(health) = health {
         ctx.live.set_health(node, health.clone());
         if let Err(error) = note_health(ctx, node, convert::trouble(health)).await {
-            tracing::warn!(%node, %error, "how the host is could not be noted; it is tried again");
+            tracing::warn!(%node, %error, "failed to record host health; will retry");
             refused.health = Some(health.clone());
         }
     }
@@ -171,7 +171,7 @@ pub(crate) async fn ingest_workers(
     let answers = ctx.replicated.propose_all(commands).await.map_err(grpc_status::status)?;
     for answer in &answers {
         if let Err(refusal) = &answer.outcome {
-            tracing::debug!(%node, %refusal, "a report was refused");
+            tracing::debug!(%node, %refusal, "agent report rejected");
         }
     }
     stage_cache::remember(&ctx.replicated, &ctx.store, &reusable).await;

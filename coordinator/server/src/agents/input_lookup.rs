@@ -234,7 +234,7 @@ async fn settle(
     let survey = match found {
         Ok(found) => LookupStatus::Found(found),
         Err(why) => {
-            tracing::info!(subject = %question.subject, why, "no agent could tell");
+            tracing::info!(subject = %question.subject, why, "input lookup failed");
             LookupStatus::Unknown(why)
         }
     };

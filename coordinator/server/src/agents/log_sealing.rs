@@ -23,7 +23,7 @@ pub(super) async fn seal(
     let channel = match Channel::try_from(request.channel) {
         Ok(Channel::Log) => SealChannel::Log,
         Ok(Channel::Metrics) => SealChannel::Metrics,
-        _ => return Err(Status::invalid_argument("an unknown channel")),
+        _ => return Err(Status::invalid_argument("unknown channel")),
     };
     let view = ctx.replicated.local_view();
     let sealed = match sealed(&view.state, &node, &worker, channel, &request)? {

@@ -35,7 +35,7 @@ pub(crate) async fn seal_logs_of_removed_nodes(ctx: &ReportContext, state: &Stat
         }
         let why = format!("node {} was removed", worker.node);
         if let Err(error) = close(ctx, &worker.node, &key, attempt, worker, &why).await {
-            tracing::warn!(worker = %key, %error, "the log of a removed node stays open for now");
+            tracing::warn!(worker = %key, %error, "failed to close log of a removed node; will retry");
         }
     }
 }
@@ -67,10 +67,12 @@ pub(super) async fn settle(
             match close(&ctx, &node, &key, attempt, worker, &why).await {
                 Ok(end) => tracing::warn!(
                     %node, worker = %key, sealed_to = worker.log.to, end,
-                    "the agent no longer has the rest of this log; it is closed with a cut"
+                    "agent no longer has the rest of the log; closed it with a gap marker"
                 ),
                 // A concurrent seal won, or there is no leader. The next iteration checks again.
-                Err(error) => tracing::warn!(%node, worker = %key, %error, "a lost log stays open"),
+                Err(error) => {
+                    tracing::warn!(%node, worker = %key, %error, "failed to close lost log")
+                }
             }
         }
         tokio::select! {
@@ -152,7 +154,7 @@ fn record(why: &str, from: u64, end: Option<u64>, at_ms: u64) -> Option<SegmentR
         Some(_) => None,
         None => {
             let text =
-                format!("runyard: what this worker wrote from byte {from} on is lost; {why}\n");
+                format!("runyard: this worker's output from byte {from} onward is lost; {why}\n");
             Some(SegmentRecord { data: Bytes::from(text), ..cut })
         }
     }

@@ -90,17 +90,17 @@ impl AgentService {
         ) = identity
         else {
             return Err(Status::unauthenticated(
-                "this call needs an agent's certificate; join the group first",
+                "this request requires an agent certificate; join the cluster first",
             ));
         };
         let view = self.ctx.replicated.local_view();
         match view.state.nodes.get(node) {
             Some(known) if known.fingerprint == *fingerprint => Ok(node.clone()),
             Some(_) => {
-                Err(Status::permission_denied(format!("node {node} joined with another key")))
+                Err(Status::permission_denied(format!("node {node} joined with a different key")))
             }
             None => Err(Status::permission_denied(format!(
-                "node {node} is not part of this group; join it first"
+                "node {node} is not a member of this cluster; join it first"
             ))),
         }
     }
@@ -122,16 +122,15 @@ impl Agent for AgentService {
         let caller = StreamOwner::connection_owner(request.extensions())
             .ok_or_else(|| authentication::certificate_expired_error(&node))?;
         let mut incoming = request.into_inner();
-        let first = incoming
-            .next()
-            .await
-            .ok_or_else(|| Status::invalid_argument("the session ended before its hello"))??;
+        let first = incoming.next().await.ok_or_else(|| {
+            Status::invalid_argument("the session ended before its hello message")
+        })??;
         let Some(from_agent::Message::Hello(hello)) = first.message else {
-            return Err(Status::invalid_argument("a session begins with a hello"));
+            return Err(Status::invalid_argument("a session must begin with a hello message"));
         };
         if hello.protocol == 0 {
             return Err(Status::failed_precondition(
-                "the hello names no protocol version; upgrade the agent",
+                "the hello message has no protocol version; upgrade the agent",
             ));
         }
         admit(&node, &hello, self.ctx.group.generation, self.ctx.replicated.local_view().index)?;
@@ -164,7 +163,7 @@ impl Agent for AgentService {
             .is_err()
         {
             self.ctx.live.close_session(&node, session);
-            return Err(Status::cancelled("the agent left"));
+            return Err(Status::cancelled("the agent disconnected"));
         }
         tracing::info!(%node, session, version = hello.version, "session opened");
         let opened = AcceptedSession { node, session, nonce, caller, has, send, incoming };
@@ -173,7 +172,7 @@ impl Agent for AgentService {
             Some(before) => {
                 let (service, workers) = (self.clone(), hello.workers);
                 drop(task::spawn("session-probation", async move {
-                    tracing::info!(node = %opened.node, session, "another process had this session; it waits");
+                    tracing::info!(node = %opened.node, session, "previous session belonged to another process; waiting before takeover");
                     if takeover::pass(&service.ctx, &opened.node, session, &before).await {
                         service.begin(opened, workers).await;
                     }
@@ -291,12 +290,14 @@ impl Agent for AgentService {
         self.node(&request)?;
         let mut output = request.into_inner();
         let first = output.message().await?;
-        let first = first.ok_or_else(|| Status::invalid_argument("no ticket was shown"))?;
+        let first = first.ok_or_else(|| Status::invalid_argument("the request has no ticket"))?;
         let (input, receive) = mpsc::channel(INPUT_MAX);
         let ticket = first.ticket.clone();
         match self.ctx.exec_tunnels.deliver(&ticket, AgentStream { first, output, input }).await {
             true => Ok(Response::new(ReceiverStream::new(receive))),
-            false => Err(Status::cancelled("whoever asked for it has left")),
+            false => {
+                Err(Status::cancelled("the client that requested the tunnel has disconnected"))
+            }
         }
     }
 
@@ -359,7 +360,7 @@ impl AgentService {
         self.clones().accept_agent_process(&node, nonce);
         if let Err(error) = ingest::ingest_hello(&self.ctx.report_context(), &node, workers).await {
             // The liveness monitor retries them.
-            tracing::warn!(%node, %error, "the hello's workers could not be taken in");
+            tracing::warn!(%node, %error, "failed to apply worker reports from hello");
         }
         let lost = logs::missing(&self.ctx.replicated.local_view().state, &node, &has);
         if !lost.is_empty() {
@@ -431,7 +432,7 @@ async fn receive_agent_reports(
                     waiting.extend(report);
                 }
                 Some(Err(error)) => {
-                    tracing::info!(%node, session, %error, "session broke");
+                    tracing::info!(%node, session, %error, "session failed");
                     break 'session;
                 }
                 None => {

@@ -47,7 +47,7 @@ fn gate_task<'a>(state: &'a State, project: &str, target: &str) -> Result<&'a Ta
     let first = gates.next().ok_or_else(|| Status::not_found(format!("`{target}` has no gate")))?;
     match (gates.next(), &found) {
         (Some(second), ResolvedTarget::Run(_)) => Err(Status::invalid_argument(format!(
-            "`{target}` has several gates; name one, such as {} or {}",
+            "`{target}` has multiple gates; specify one, such as {} or {}",
             first.key, second.key
         ))),
         _ => Ok(first),
@@ -82,7 +82,9 @@ impl Models for ModelsService {
         let (project, name) = (names::project(&request.project)?, names::model(&request.name)?);
         let view = self.ctx.replicated.linearizable_view().await.map_err(status)?;
         let model = view.state.model(&project, &name).ok_or_else(|| {
-            Status::not_found(format!("there is no model `{name}`; `runyard models ls` lists them"))
+            Status::not_found(format!(
+                "model `{name}` not found; list models with `runyard models ls`"
+            ))
         })?;
         Ok(Response::new(view::model(&view.state, model)))
     }
@@ -111,7 +113,7 @@ impl Models for ModelsService {
         let model = view
             .state
             .model(&project, &model)
-            .ok_or_else(|| Status::not_found("the model is gone"))?;
+            .ok_or_else(|| Status::not_found("the model no longer exists"))?;
         Ok(Response::new(view::model(&view.state, model)))
     }
 
@@ -159,8 +161,11 @@ impl Models for ModelsService {
         propose_idempotent(&self.ctx.replicated, principal.key, Command::ApproveGate(command))
             .await?;
         let view = self.ctx.replicated.local_view();
-        let task =
-            view.state.tasks.get(&key).ok_or_else(|| Status::not_found("the gate is gone"))?;
+        let task = view
+            .state
+            .tasks
+            .get(&key)
+            .ok_or_else(|| Status::not_found("the gate no longer exists"))?;
         Ok(Response::new(view::gate(&self.ctx, task)))
     }
 
@@ -236,7 +241,7 @@ impl ModelsService {
         let known = state.deployment(&project, &name).filter(|known| !known.is_removed());
         let deployment = known.ok_or_else(|| {
             Status::not_found(format!(
-                "there is no deployment `{name}`; `runyard deploy ls` lists them"
+                "deployment `{name}` not found; list deployments with `runyard deploy ls`"
             ))
         })?;
         Ok(Response::new(view::deployment(&self.ctx, state, deployment)))

@@ -50,7 +50,7 @@ pub(super) fn run<'a>(
     if text == "@last" {
         return own
             .max_by_key(|run| (run.created_at, run.uid))
-            .ok_or_else(|| Status::not_found("there is no run yet; `runyard run` submits one"));
+            .ok_or_else(|| Status::not_found("no runs yet; submit one with `runyard run`"));
     }
     if let Ok(name) = text.parse::<RunName>()
         && let Some(run) = state.run(project, &name)
@@ -64,13 +64,13 @@ pub(super) fn run<'a>(
             return match found.next() {
                 None => Ok(first),
                 Some(second) => Err(Status::invalid_argument(format!(
-                    "`{text}` is the beginning of several uids ({}, {}, …); write more of it",
+                    "UID prefix `{text}` is ambiguous ({}, {}, …); use a longer prefix",
                     first.name, second.name
                 ))),
             };
         }
     }
-    Err(Status::not_found(format!("there is no run `{text}`; `runyard ps -a` lists them")))
+    Err(Status::not_found(format!("run `{text}` not found; list runs with `runyard ps -a`")))
 }
 
 /// The entity that a target refers to, from a whole run down to a single worker.
@@ -101,7 +101,7 @@ pub(super) fn target<'a>(
     };
     let missing = || {
         Status::not_found(format!(
-            "there is no `{text}`; `runyard describe {head}` shows what there is"
+            "`{text}` not found; see `runyard describe {head}` for valid targets"
         ))
     };
     if !head.contains('@') || head == "@last" {

@@ -59,7 +59,7 @@ pub(super) async fn set(
     request: SetQuotaRequest,
 ) -> Result<Quota, Status> {
     if request.name.is_empty() {
-        return Err(Status::invalid_argument("say of which project the quota is"));
+        return Err(Status::invalid_argument("a quota requires a project name"));
     }
     let project = names::project(&request.name)?;
     let view = ctx.replicated.linearizable_view().await.map_err(status)?;

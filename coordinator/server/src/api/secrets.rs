@@ -65,7 +65,7 @@ pub(super) async fn set(
     let secret = view.state.secrets.get(&place);
     secret
         .map(|secret| shown(&place.1, secret))
-        .ok_or_else(|| Status::not_found(format!("the secret {} is gone again", place.1)))
+        .ok_or_else(|| Status::not_found(format!("secret {} no longer exists", place.1)))
 }
 
 pub(super) async fn remove(

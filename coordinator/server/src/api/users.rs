@@ -38,7 +38,10 @@ const JOIN_TTL_MS_MAX: u64 = 3_600_000;
 fn role(text: &str) -> Result<Role, Status> {
     Role::parse(text).ok_or_else(|| {
         let known: Vec<_> = Role::ALL.iter().map(|role| role.as_str()).collect();
-        Status::invalid_argument(format!("`{text}` is no role; say {}", known.join(", ")))
+        Status::invalid_argument(format!(
+            "unknown role `{text}`; expected one of {}",
+            known.join(", ")
+        ))
     })
 }
 
@@ -105,7 +108,7 @@ pub(super) async fn set_user(
     let view = ctx.replicated.local_view();
     let user = view.state.users.get(&name);
     user.map(|user| shown(user, project.as_ref()))
-        .ok_or_else(|| Status::not_found(format!("user {name} is gone")))
+        .ok_or_else(|| Status::not_found(format!("user {name} no longer exists")))
 }
 
 pub(super) async fn create_token(
@@ -115,9 +118,7 @@ pub(super) async fn create_token(
 ) -> Result<CreateTokenResponse, Status> {
     let binding = request.binding.map(binding).transpose()?.unwrap_or_default();
     if !binding.is_empty() && request.kind != "agent" {
-        return Err(Status::invalid_argument(
-            "only the token of an agent says something of a node",
-        ));
+        return Err(Status::invalid_argument("only an agent token can have node settings"));
     }
     // Derive the token from the idempotency key, so that a retry returns the same token. Otherwise
     // the first token, which the client never saw, would stay valid.
@@ -148,7 +149,7 @@ pub(super) async fn create_token(
             // a single project.
             if !request.project.is_empty() || !request.role.is_empty() {
                 return Err(Status::invalid_argument(format!(
-                    "a token for an {kind} to join with is for no project and no role"
+                    "{kind} join tokens cannot have a project or a role"
                 )));
             }
             let token = JoinToken::of(&call, ctx.group.authorities().shown.pin());
@@ -166,7 +167,7 @@ pub(super) async fn create_token(
         }
         other => {
             return Err(Status::invalid_argument(format!(
-                "`{other}` is no kind of token; say agent, peer or user"
+                "unknown token kind `{other}`; expected agent, peer or user"
             )));
         }
     };
@@ -235,7 +236,9 @@ pub(super) async fn revoke_token(
     // A project's admin must learn nothing about tokens that give access to other projects.
     if project.is_some() && view.state.tokens.get(&id).is_none_or(|token| token.project != project)
     {
-        return Err(Status::not_found(format!("there is no token `{id}` for this project alone")));
+        return Err(Status::not_found(format!(
+            "token `{id}` not found among the tokens limited to this project"
+        )));
     }
     let command = RevokeToken { id, principal: principal.token };
     propose_idempotent(&ctx.replicated, principal.key, Command::RevokeToken(command))

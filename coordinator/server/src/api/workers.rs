@@ -73,7 +73,8 @@ impl WorkersService {
             // Treat a state that has shut down like a timeout.
             if !matches!(timeout_at(give_up, changes.changed()).await, Ok(Ok(()))) {
                 return Err(Status::failed_precondition(format!(
-                    "{target} is being prepared; `runyard watch {target} --wait-for running` waits for it"
+                    "{target} is still being prepared; wait for it with `runyard watch {target} --wait-for \
+                     running`"
                 )));
             }
             view = self.ctx.replicated.local_view();
@@ -85,13 +86,14 @@ impl WorkersService {
         let WorkerLocation { worker, node } = place;
         let away = || {
             Status::failed_precondition(format!(
-                "node {node} is not connected, so nobody gets to {worker} now; it runs on"
+                "cannot reach {worker}: node {node} is not connected; the worker keeps running"
             ))
         };
         let session = self.ctx.live.wait_for_session(node).await.ok_or_else(away)?;
         if !session.capabilities.enter {
             return Err(Status::failed_precondition(format!(
-                "the agent of node {node} is older than this coordinator and lets nobody in; upgrade it, its work goes on meanwhile"
+                "the agent on node {node} is older than this coordinator and does not support tunnels into \
+                 workers; upgrade it (its workers keep running)"
             )));
         }
         let (project, worker) = (worker.attempt.task.project.to_string(), worker.to_string());
@@ -104,7 +106,7 @@ impl WorkersService {
         let arrival = tokio::time::timeout(TIMEOUT, ticket.parts.recv()).await.ok().flatten();
         let arrival = arrival.ok_or_else(|| {
             Status::failed_precondition(format!(
-                "the agent of node {node} did not come within {TIMEOUT:?}; try again"
+                "timed out after {TIMEOUT:?} waiting for the agent on node {node} to open the tunnel; try again"
             ))
         })?;
         match arrival.first.refused.as_str() {
@@ -126,7 +128,7 @@ impl Workers for WorkersService {
         let address = admission::address(request.extensions());
         let mut incoming = request.into_inner();
         let first = incoming.message().await?;
-        let first = first.ok_or_else(|| Status::invalid_argument("the call says nothing"))?;
+        let first = first.ok_or_else(|| Status::invalid_argument("the request is empty"))?;
         let project = names::project(&first.project)?;
         let place = self.place(&project, &first.target, first.rank).await?;
         let view = self.ctx.replicated.local_view();
@@ -135,10 +137,14 @@ impl Workers for WorkersService {
         let what = match &errand.what {
             Some(What::Exec(exec)) => exec.argv.join(" "),
             Some(What::Port(port)) => format!("port {port}"),
-            None => return Err(Status::invalid_argument("neither a command nor a port is named")),
+            None => {
+                return Err(Status::invalid_argument(
+                    "the request specifies neither a command nor a port",
+                ));
+            }
         };
         let seat = self.open.try_acquire_for_owner(principal.name.clone()).ok_or_else(|| {
-            busy("too many ways into workers are open; close some, or try again in a moment")
+            busy("too many tunnels into workers are open; close some, or try again in a moment")
         })?;
         principal.told.say(format!("{} on node {}: {what}", place.worker, place.node));
         let arrival = self.call(&place, errand).await?;

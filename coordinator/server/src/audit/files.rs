@@ -56,7 +56,7 @@ impl AuditFileWriter {
             if let Err(error) = &written
                 && !self.fails
             {
-                tracing::error!(%error, dir = %self.dir.display(), "the audit can't be written");
+                tracing::error!(%error, dir = %self.dir.display(), "failed to write audit log");
             }
             self.fails = written.is_err();
         }
@@ -99,7 +99,7 @@ impl AuditFileWriter {
         if is_full && !std::mem::replace(&mut self.is_full, true) {
             tracing::warn!(
                 bytes_max = self.bytes_max,
-                "the audit has more to tell than its folder may hold: from now on its oldest files go"
+                "audit log reached its size limit; the oldest files will be deleted from now on"
             );
         }
         let mut options = OpenOptions::new();
@@ -146,7 +146,7 @@ pub(super) fn make_room(
         total = total.saturating_sub(bytes(old));
         // A failed deletion must not block writing.
         if let Err(error) = fs_err::remove_file(path(dir, old)) {
-            tracing::warn!(%error, "an old audit file stays");
+            tracing::warn!(%error, "failed to delete old audit log file");
         }
     }
     is_full

@@ -145,7 +145,7 @@ impl Drop for AuditLog {
         self.send.lock().unwrap_or_else(PoisonError::into_inner).take();
         // Flush queued records before the process exits.
         if let Some(Err(_)) = self.writer.take().map(JoinHandle::join) {
-            tracing::error!("the audit's writer had panicked");
+            tracing::error!("audit log writer panicked");
         }
     }
 }
@@ -177,7 +177,7 @@ fn write(
             records.push(AuditRecord {
                 at_ms: wall_ms(),
                 result: "failed".to_owned(),
-                message: "lines were lost: the disk did not keep up".to_owned(),
+                message: "records were dropped: the disk could not keep up".to_owned(),
                 times,
                 ..AuditRecord::default()
             });

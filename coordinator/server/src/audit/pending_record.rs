@@ -184,7 +184,7 @@ impl Drop for PendingAuditRecord {
     fn drop(&mut self) {
         // Record only authorized requests; the others had no effect.
         if let Some(audit) = self.audit.take().filter(|_| self.is_let_in) {
-            audit.note(self.record("left", "the caller did not wait for the answer"));
+            audit.note(self.record("left", "the client disconnected before the response"));
         }
     }
 }

@@ -48,7 +48,7 @@ pub(crate) fn mirror_audit_log(
                 Err(error) => {
                     failed += 1;
                     if failed.is_power_of_two() {
-                        tracing::warn!(%error, failed, "the audit can't be copied beside the blobs");
+                        tracing::warn!(%error, failed, "failed to copy audit log to the shared blob directory");
                     }
                 }
             }
@@ -85,7 +85,7 @@ impl AuditLogMirror {
         // If the store is not mounted, copying would create a local directory that no reader finds
         // and that obstructs the mount.
         if !self.to.ancestors().nth(2).is_some_and(is_marked) {
-            let away = "the folder of the blobs is not there; is it mounted?";
+            let away = "the blob directory is missing; is it mounted?";
             return Err(std::io::Error::new(std::io::ErrorKind::NotFound, away));
         }
         // Create the directory even if there are no records yet, because readers report a missing

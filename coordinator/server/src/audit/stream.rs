@@ -27,7 +27,7 @@ pub(crate) fn of_folder(
         request.clone();
     if limit > NEWEST_MAX {
         return Err(Status::invalid_argument(format!(
-            "at most {NEWEST_MAX} can be had as the newest; without a limit all come"
+            "the limit must be at most {NEWEST_MAX}; omit it to get all entries"
         )));
     }
     let (send, receive) = mpsc::channel(WAITING_MAX);
@@ -52,7 +52,7 @@ pub(crate) fn of_folder(
             }
         };
         if let Err(error) = done {
-            let status = Status::internal(format!("the audit files cannot be read: {error}"));
+            let status = Status::internal(format!("failed to read the audit log: {error}"));
             let _ = send.blocking_send(Err(status));
         }
     }));

@@ -111,6 +111,7 @@ fn verify_token<'a>(state: &'a State, token: &UserToken) -> Option<&'a Token> {
 /// Returns the error for an agent whose certificate expired while its connection was open.
 pub(crate) fn certificate_expired_error(node: &NodeName) -> Status {
     Status::unauthenticated(format!(
-        "the certificate of node {node} is over, or not good yet by this coordinator's clock; it can only be renewed with it"
+        "the certificate of node {node} has expired, or is not yet valid by this coordinator's clock; it \
+         can only be used for renewal"
     ))
 }

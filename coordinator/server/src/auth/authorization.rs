@@ -67,7 +67,7 @@ impl AuthzContext {
         let token = state.tokens.get(&self.token).filter(|token| is_good(state, token));
         let token = token.ok_or_else(|| {
             Status::unauthenticated(
-                "the token was revoked or has expired while the call was open; get a new one from an admin",
+                "the token was revoked or expired during the request; get a new one from an admin",
             )
         })?;
         match self.role {
@@ -100,12 +100,13 @@ impl AuthzContext {
         let own = state.users.get(name).and_then(|user| place.role(&user.grants));
         if own >= Some(role) {
             return Status::permission_denied(format!(
-                "this needs the role {role_word} {place}; {name} has it, but this token was made for less: use another one"
+                "this requires the {role_word} role {place}; {name} has it, but this token has a narrower \
+                 scope: use a different token"
             ));
         }
         let held = place.role(&state.grants_of(token));
         let held =
-            held.map_or_else(|| "no role".to_owned(), |held| format!("the role {}", held.as_str()));
+            held.map_or_else(|| "no role".to_owned(), |held| format!("the {} role", held.as_str()));
         let mut admins: Vec<&str> = state
             .users
             .values()
@@ -123,7 +124,8 @@ impl AuthzContext {
         };
         let elsewhere = self.elsewhere(&state.grants_of(token), role);
         Status::permission_denied(format!(
-            "this needs the role {role_word} {place}, and {name} has {held} there{elsewhere}; {} can give it: `runyard user set {name} --role {role_word} {flag}`",
+            "this requires the {role_word} role {place}, and {name} has {held} there{elsewhere}; {} can \
+             grant it: `runyard user set {name} --role {role_word} {flag}`",
             admins.join(" or ")
         ))
     }
@@ -164,7 +166,7 @@ pub(crate) fn authorize_pipeline_run(
     let pass = AuthzContext { token: principal.token.clone(), role: Some(Role::Operator), place };
     pass.permit(state).map_err(|status| {
         Status::permission_denied(format!(
-            "{acts}: {}; without such stages (`--stage`, `--only`) a submitter may run it",
+            "{acts}: {}; a submitter can run the pipeline without such stages (`--stage`, `--only`)",
             status.message()
         ))
     })

@@ -35,7 +35,7 @@ pub(crate) fn blobs(
         }
         let known = view.state.nodes.get(node).filter(|known| known.fingerprint == *fingerprint);
         let Some(known) = known else {
-            return Err(Status::permission_denied("this node is not part of the group"));
+            return Err(Status::permission_denied("this node is not a member of the cluster"));
         };
         let works = known.workers.iter().any(|key| key.attempt.task.project == *project)
             || live.is_granted(node, project);

@@ -13,7 +13,7 @@ pub(crate) fn credentials(headers: &HeaderMap) -> Result<String, Status> {
     if let Some(value) = headers.get(AUTHORIZATION) {
         let text = value
             .to_str()
-            .map_err(|_| Status::unauthenticated("the authorization header is not text"))?;
+            .map_err(|_| Status::unauthenticated("the authorization header is not valid text"))?;
         return Ok(text.to_owned());
     }
     let cookies = headers.get_all(COOKIE).iter().filter_map(|value| value.to_str().ok());
@@ -24,7 +24,7 @@ pub(crate) fn credentials(headers: &HeaderMap) -> Result<String, Status> {
     match found {
         Some((_, token)) => Ok(format!("Bearer {token}")),
         None => Err(Status::unauthenticated(
-            "log in on the page, or send `Authorization: Bearer` with a token",
+            "log in on the status page, or send `Authorization: Bearer` with a token",
         )),
     }
 }

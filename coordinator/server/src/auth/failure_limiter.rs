@@ -74,7 +74,7 @@ impl AuthFailureLimiter {
             return Ok(());
         }
         Err(retry::busy(
-            "too many wrong tokens came from this address, so it is not listened to for a moment; try again with the right one",
+            "this address is temporarily blocked after too many invalid tokens; try again with a valid token",
         ))
     }
 
@@ -101,7 +101,7 @@ impl AuthFailureLimiter {
         shown.forgotten = now + left;
         shown.is_told &= !before.is_zero();
         if left > LISTENED_TO && !std::mem::replace(&mut shown.is_told, true) {
-            tracing::warn!(%ip, "too many wrong tokens; this address is not listened to for a while");
+            tracing::warn!(%ip, "too many invalid tokens; temporarily blocking address");
         }
     }
 

@@ -41,7 +41,8 @@ pub(crate) struct PresentedToken {
 impl PresentedToken {
     /// Parses a token's ID and secret, sent from address `from`.
     pub(crate) fn read(id: &str, secret: &str, from: Option<IpAddr>) -> Result<Self, Status> {
-        let malformed = || Status::unauthenticated("the join token is malformed; copy it whole");
+        let malformed =
+            || Status::unauthenticated("the join token is malformed; make sure to copy all of it");
         let id = TokenId::parse(id).ok_or_else(malformed)?;
         let secret = TokenSecret::parse(secret).ok_or_else(malformed)?;
         Ok(Self { hash: hash(TokenPurpose::Join, &id, &secret), id, from })
@@ -103,7 +104,8 @@ impl JoinTokenVerifier {
             auth_failures.record_failure(shown.from, shown.id.as_str());
             let word = self.word();
             Status::permission_denied(format!(
-                "the join token is unknown here, or for something else; make a new one with `runyard token create {word}`"
+                "the join token is unknown or of the wrong kind; create a new one with `runyard token \
+                 create {word}`"
             ))
         })?;
         Ok(why_over(known).map(|_| known.clone()))
@@ -141,21 +143,24 @@ async fn raise_alarm(
         asked = asked.as_ref().map(NodeName::as_str),
         first = token.used_by.as_ref().map(ToString::to_string),
         times,
-        "a join token came that lets nobody in any more; it may have been stolen"
+        "a used, expired or revoked join token was presented; it may have been stolen"
     );
     let (id, secret_hash) = (token.id, token.hash);
     let command = RaiseTokenAlarm { id, secret_hash, asked, address, times };
     if let Err(error) = replicated.propose(Command::RaiseTokenAlarm(command)).await {
-        tracing::warn!(%error, "the alarm is in this log only");
+        tracing::warn!(%error, "failed to record join token alarm; it appears only in this log");
     }
 }
 
 fn refusal(token: &Token, word: &str) -> String {
     let id = &token.id;
-    let anew = format!("a new one is made with `runyard token create {word}`");
+    let anew = format!("create a new token with `runyard token create {word}`");
     let stolen = |by: &str, look: &str, out: &str| {
         format!(
-            "the join token {id} was used already: it let in {by}. If that is none of yours (`{look}`), the token was stolen: put it out with `{out}`, and revoke tokens that lay beside this one with `runyard token revoke`. If it is this very host, whose answer was lost, put it out all the same; {anew}"
+            "the join token {id} was already used by {by}. If you do not recognize it (`{look}`), the token \
+             was stolen: remove that member with `{out}`, and revoke any tokens stored with this one with \
+             `runyard token revoke`. If it is this host and the join response was lost, remove it anyway; \
+             {anew}"
         )
     };
     match &token.used_by {
@@ -170,7 +175,7 @@ fn refusal(token: &Token, word: &str) -> String {
         None => {
             let why = why_over(token).unwrap_or("used");
             format!(
-                "the join token {id} is {why}; `runyard events {id}` tells its story, and {anew}"
+                "the join token {id} is {why}; see `runyard events {id}` for its history, and {anew}"
             )
         }
     }

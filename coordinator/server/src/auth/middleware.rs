@@ -58,7 +58,7 @@ async fn call(
 ) -> Response<Body> {
     let Some(rule) = find(CALLS, request.uri().path()) else {
         // The client may be newer than this coordinator.
-        return Status::unimplemented("this coordinator does not know the call").into_http();
+        return Status::unimplemented("this coordinator does not implement this RPC").into_http();
     };
     let begun = Instant::now();
     let answered = |code| ctx.counters.timings.answered(rule.name(), code, begun.elapsed());
@@ -84,7 +84,7 @@ async fn call(
         }
         CallerKind::Newcomers | CallerKind::Everybody => Ok(None),
         CallerKind::Peers => Err(Status::permission_denied(
-            "only coordinators of the group are answered, at a port of their own",
+            "this RPC is only available to the cluster's coordinators, on the peer port",
         )),
     };
     if rule.whom == CallerKind::Agents {
@@ -114,7 +114,7 @@ async fn visit(
     next: Next,
 ) -> Response<Body> {
     let Some(rule) = find(ROUTES, path) else {
-        return http_error::refuse(Status::permission_denied("nobody may ask for this"));
+        return http_error::refuse(Status::permission_denied("access to this path is not allowed"));
     };
     let _here = match enter(&ctx, rule, request.extensions()) {
         Ok(here) => here,
@@ -128,7 +128,7 @@ async fn visit(
     let pass = match rule.whom {
         CallerKind::Everybody => Ok(None),
         CallerKind::Users(need) => visitor(&ctx, need, &request, &mut note).map(Some),
-        _ => Err(Status::permission_denied("this is not answered here")),
+        _ => Err(Status::permission_denied("this path is not served here")),
     };
     let pass = match pass {
         Ok(pass) => pass,

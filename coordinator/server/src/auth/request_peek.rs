@@ -25,19 +25,27 @@ pub(super) async fn message(body: Body) -> Result<(Bytes, Body), Status> {
 
 /// Buffers the entire body of a unary request.
 pub(super) async fn whole(body: Body) -> Result<Body, Status> {
-    let late =
-        |_| Status::deadline_exceeded(format!("the call was not said within {BODY_TIMEOUT:?}"));
+    let late = |_| {
+        Status::deadline_exceeded(format!(
+            "timed out after {BODY_TIMEOUT:?} waiting for the request body"
+        ))
+    };
     let said = Limited::new(body, PREFIX + MESSAGE_BYTES_MAX).collect();
     let said = tokio::time::timeout(BODY_TIMEOUT, said).await.map_err(late)?;
     said.map(Body::new).map_err(|error| match error.is::<LengthLimitError>() {
-        true => Status::out_of_range(format!("a message has at most {MESSAGE_BYTES_MAX} bytes")),
-        false => Status::cancelled(format!("the call broke off before it was said: {error}")),
+        true => Status::out_of_range(format!(
+            "the message exceeds the limit of {MESSAGE_BYTES_MAX} bytes"
+        )),
+        false => Status::cancelled(format!("failed to read the request body: {error}")),
     })
 }
 
 async fn read_message_with_timeout(body: Body, limit: Duration) -> Result<(Bytes, Body), Status> {
-    let late =
-        |_| Status::deadline_exceeded(format!("the first message did not come within {limit:?}"));
+    let late = |_| {
+        Status::deadline_exceeded(format!(
+            "timed out after {limit:?} waiting for the first message"
+        ))
+    };
     tokio::time::timeout(limit, read(body)).await.map_err(late)?
 }
 
@@ -50,7 +58,7 @@ async fn read(mut body: Body) -> Result<(Bytes, Body), Status> {
         }
         let frame = match body.frame().await {
             Some(frame) => frame.map_err(|error| {
-                Status::cancelled(format!("the call broke off before its first message: {error}"))
+                Status::cancelled(format!("failed to read the request's first message: {error}"))
             })?,
             None => break None,
         };
@@ -70,12 +78,12 @@ fn end(held: &[u8]) -> Result<Option<usize>, Status> {
     if compressed != 0 {
         // No service accepts compressed messages, and a message that cannot be read cannot be
         // authorized.
-        return Err(Status::unimplemented("compressed messages are not taken"));
+        return Err(Status::unimplemented("compressed messages are not supported"));
     }
     let length = u32::from_be_bytes([a, b, c, d]) as usize;
     if length > MESSAGE_BYTES_MAX {
         return Err(Status::out_of_range(format!(
-            "the message has {length} bytes, the limit is {MESSAGE_BYTES_MAX}"
+            "the message is {length} bytes, over the limit of {MESSAGE_BYTES_MAX}"
         )));
     }
     Ok(Some(PREFIX + length))
@@ -120,7 +128,7 @@ pub(super) enum ProtoFieldValue<'a> {
 }
 
 fn garbled() -> Status {
-    Status::invalid_argument("the message cannot be read")
+    Status::invalid_argument("failed to decode the message")
 }
 
 /// Returns the value of field `number`. If it occurs more than once, the last value wins, as in

@@ -55,7 +55,7 @@ impl StreamOwner {
                     return Ok(());
                 }
                 Err(Status::unauthenticated(format!(
-                    "node {node} was removed, or its certificate ended, while the call was open"
+                    "node {node} was removed, or its certificate expired, during the request"
                 )))
             }
         }

@@ -33,13 +33,14 @@ const RENEW_MAX: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Status message for a coordinator that has joined but never started.
-const NOT_STARTED: &str = "it has joined and never run: start it by the second command that was printed for it, or take it out with `runyard cluster remove`";
+const NOT_STARTED: &str = "it joined but never started: start it with the second command that was printed for it, or remove it \
+     with `runyard cluster remove`";
 
 /// Parses a coordinator ID, as listed by `cluster status`.
 pub(crate) fn peer_id(text: &str) -> Result<u64, Status> {
     u64::from_str_radix(text, 16).map_err(|_| {
         Status::invalid_argument(format!(
-            "`{text}` is no coordinator's id; `runyard cluster status` lists them"
+            "invalid coordinator ID `{text}`; list coordinators with `runyard cluster status`"
         ))
     })
 }
@@ -81,7 +82,9 @@ pub(crate) fn quorum_loss_message(replicated: &ReplicatedState) -> Option<String
     let heard = voters.iter().filter(is_heard).count();
     (!has_known_leader(&status) && heard <= voters.len() / 2).then(|| {
         format!(
-            "no majority: this coordinator hears {heard} of the {} that vote, itself included, and nothing can be changed; start the others again, or mend the way to them; only if they are lost for good, `runyard cluster recover` lets it go on alone",
+            "no quorum: this coordinator can reach {heard} of {} voters, including itself, so no changes \
+             are possible; restart the others or restore connectivity to them; only if they are permanently \
+             lost, run `runyard cluster recover` to continue with this one alone",
             voters.len()
         )
     })
@@ -165,7 +168,7 @@ pub(crate) fn views(ctx: &ClusterContext) -> Vec<PeerView> {
                 Some(_) if peer.addresses.is_empty() => NOT_STARTED.to_owned(),
                 Some(silent_ms) if has_known_leader(&status) => lost(silent_ms, &place),
                 // The remedy is given once for the whole cluster; see `quorum_loss_message`.
-                Some(silent_ms) => format!("it has not been heard for {} s", silent_ms / 1_000),
+                Some(silent_ms) => format!("unreachable for {} s", silent_ms / 1_000),
                 None => trouble(peer, off_ms.unwrap_or_default(), health, &place),
             },
             silent_ms,
@@ -192,25 +195,26 @@ fn alone(group: &ClusterIdentity) -> Peer {
 /// Returns advice on replacing a peer, or says that a replacement is pending.
 fn place(id: u64, is_replaced: bool) -> String {
     match is_replaced {
-        true => "another one is to take its place".to_owned(),
-        false => format!("`runyard cluster replace {id:016x}` puts another one in its place"),
+        true => "its replacement is pending".to_owned(),
+        false => format!("replace it with `runyard cluster replace {id:016x}`"),
     }
 }
 
 fn put_back(place: &str) -> String {
-    format!("its disk was put back to an older state, so it takes part no more: {place}")
+    format!("its disk was rolled back to an older state, so it no longer participates: {place}")
 }
 
 fn lost(silence_ms: u64, place: &str) -> String {
     let seconds = silence_ms / 1_000;
-    format!("it has not been heard for {seconds} s: start it again; if its disk is lost, {place}")
+    format!("unreachable for {seconds} s: restart it; if its disk is lost, {place}")
 }
 
 /// Returns the message for a peer that is silent because a certificate is outside its validity
 /// period. The peer may be healthy, so this advises against replacing it right away.
 fn untimely(silence_ms: u64) -> String {
     format!(
-        "it has not been heard for {} s, because a certificate is not good at this time: compare its clock with the others' before you replace it, see docs/guide/recover.md, \"Fix clock skew\"",
+        "unreachable for {} s because a certificate is expired or not yet valid: compare its clock with the \
+         others' before you replace it; see docs/guide/recover.md, \"Fix clock skew\"",
         silence_ms / 1_000
     )
 }
@@ -222,19 +226,20 @@ fn trouble(peer: &Peer, off_ms: i64, health: Option<&PeerHealth>, place: &str) -
     }
     if peer.halted_at > 0 {
         return format!(
-            "it has stopped, because its state was not that of the others at entry {}: {place}",
+            "it halted because its state diverged from the others' at index {}: {place}",
             peer.halted_at
         );
     }
     let clock = (off_ms.abs() > OFF_MS_MAX).then(|| {
         format!(
-            "its clock is {}: it leaves leading to them until that is put right, where most agree on the time; see whether NTP works on its host",
+            "its clock is {}: if a majority agrees on the time, it will not lead until this is fixed; check \
+             NTP on its host",
             describe_skew(off_ms)
         )
     });
     let room = health.and_then(|health| health.log_disk.as_ref());
     let disk = room.filter(|room| room.state != OK).map(|_| {
-        "the disk of its log is full: make room there, and it goes on by itself".to_owned()
+        "its WAL disk is full: free up disk space, and it will resume automatically".to_owned()
     });
     [clock, disk].into_iter().flatten().collect::<Vec<_>>().join("; ")
 }
@@ -253,7 +258,8 @@ fn wanted(replicated: &ReplicatedState, peer: u64, wants_two: bool) -> Option<St
     let heard = stay.iter().filter(|id| silence_ms(replicated, &status, **id).is_none()).count();
     (!leaving.is_empty() && heard <= stay.len() / 2).then(|| {
         format!(
-            "of the {} others that vote only {heard} would be heard, and they could agree on nothing any more; start {silent:016x} first, or take that one out",
+            "of the {} remaining voters only {heard} would be reachable, which is not a quorum; start or \
+             remove {silent:016x} first",
             stay.len()
         )
     })
@@ -280,12 +286,12 @@ pub(crate) async fn remove(
             false => transfer(ctx, &format!("{peer:016x}"), "")?,
         }
         return Err(Status::unavailable(
-            "another coordinator must lead before this one can leave; try again",
+            "another coordinator must become the leader before this one can be removed; try again",
         ));
     }
     if let Some(why) = wanted(&ctx.replicated, peer, wants_two) {
         return Err(Status::failed_precondition(format!(
-            "coordinator {id} can't leave now: {why}"
+            "cannot remove coordinator {id} now: {why}"
         )));
     }
     set_allow_two_voters(ctx, wants_two, &principal).await?;
@@ -297,7 +303,7 @@ pub(crate) async fn remove(
     };
     tokio::time::timeout(LEAVE_MAX, left).await.map_err(|_| {
         Status::unavailable(format!(
-            "a majority of the coordinators has not agreed yet that {id} leaves: let it run, and try again"
+            "a quorum has not yet committed the removal of {id}; keep it running and try again"
         ))
     })
 }
@@ -308,7 +314,7 @@ pub(crate) fn transfer(ctx: &ClusterContext, from: &str, to: &str) -> Result<(),
         return transfer_to(ctx, peer_id(to)?);
     }
     if ctx.replicated.status().members.voters.len() < 2 {
-        return Err(Status::failed_precondition("no other coordinator could lead"));
+        return Err(Status::failed_precondition("no other coordinator can become the leader"));
     }
     if from != format!("{:016x}", ctx.group.peer) {
         return Ok(());
@@ -322,12 +328,15 @@ fn transfer_to(ctx: &ClusterContext, peer: u64) -> Result<(), Status> {
         return Ok(());
     }
     let id = format!("{peer:016x}");
-    let refused =
-        |why: &str| Status::failed_precondition(format!("coordinator {id} can't lead now: {why}"));
+    let refused = |why: &str| {
+        Status::failed_precondition(format!(
+            "cannot transfer leadership to coordinator {id} now: {why}"
+        ))
+    };
     match views(ctx).into_iter().find(|view| view.id == id) {
         None => Err(unknown(&id)),
         Some(view) if view.role != "voter" => {
-            Err(refused(&format!("it does not vote, but is {}", view.role)))
+            Err(refused(&format!("it is not a voter (role: {})", view.role)))
         }
         Some(view) if !view.trouble.is_empty() => Err(refused(&view.trouble)),
         Some(_) => {
@@ -342,7 +351,9 @@ pub(crate) async fn renew_certificates(ctx: &ClusterContext, id: &str) -> Result
     let peer = peer_id(id)?;
     if peer == ctx.group.peer {
         return ctx.group.certificates.renew().await.map_err(|why| {
-            Status::failed_precondition(format!("coordinator {id} made no new certificates: {why}"))
+            Status::failed_precondition(format!(
+                "failed to renew the certificates of coordinator {id}: {why}"
+            ))
         });
     }
     let is_here = |known: &Peer| !known.removed;
@@ -350,13 +361,14 @@ pub(crate) async fn renew_certificates(ctx: &ClusterContext, id: &str) -> Result
     let links = ctx.links.as_ref().filter(|_| view.state.peers.get(&peer).is_some_and(is_here));
     let mut client = links.ok_or_else(|| unknown(id))?.client(peer)?;
     let answer = tokio::time::timeout(RENEW_MAX, client.renew(RenewRequest {})).await;
-    let answer = answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("it does not answer")));
+    let answer = answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("it is not responding")));
     answer.map(|renewed| renewed.into_inner().until_ms).map_err(|status| match status.code() {
         Code::Unimplemented => Status::failed_precondition(format!(
-            "coordinator {id} has an older version, which makes new certificates only when it is started: restart it"
+            "coordinator {id} runs an older version that renews its certificates only at startup; restart it"
         )),
         _ => Status::failed_precondition(format!(
-            "coordinator {id} made no new certificates: {}; try again when `runyard cluster status` finds nothing wrong with it",
+            "failed to renew the certificates of coordinator {id}: {}; try again when `runyard cluster \
+             status` shows it as healthy",
             status.message()
         )),
     })
@@ -364,7 +376,7 @@ pub(crate) async fn renew_certificates(ctx: &ClusterContext, id: &str) -> Result
 
 fn unknown(id: &str) -> Status {
     Status::not_found(format!(
-        "there is no coordinator {id} in the group; `runyard cluster status` lists them"
+        "coordinator {id} not found in the cluster; list coordinators with `runyard cluster status`"
     ))
 }
 

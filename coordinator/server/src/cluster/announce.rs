@@ -40,7 +40,8 @@ pub(crate) async fn announce(
         let known = view.state.peers.get(&own.peer);
         if known.is_some_and(|known| known.removed) {
             tracing::error!(
-                "this coordinator leaves its group; once `runyard cluster remove` has answered, stop it, and remove its directory"
+                "this coordinator is being removed from the cluster; once `runyard cluster remove` returns, \
+                 stop it and delete its directory"
             );
             drop(view);
             return leave(&links, &replicated, &stop).await;
@@ -109,7 +110,7 @@ async fn tell(links: &PeerTransport, replicated: &ReplicatedState, command: SetP
         match PeerClient::new(channel).announce(request).await {
             Ok(_) => return,
             Err(status) => {
-                tracing::info!(%address, %status, "a peer does not take the announcement")
+                tracing::info!(%address, %status, "failed to send announcement to peer")
             }
         }
     }

@@ -35,7 +35,7 @@ pub(crate) async fn follow(
                     changes.changed().await.is_ok()
                 }
                 Err(why) => {
-                    tracing::error!(%why, "the group's new authority or sealing key is not taken up yet");
+                    tracing::error!(%why, "failed to apply the cluster's new CA or sealing key; will retry");
                     tokio::time::sleep(RETRY_INTERVAL).await;
                     true
                 }
@@ -66,7 +66,7 @@ async fn take_over(
         None => {}
     }
     group.certificates.renew().await?;
-    tracing::info!(pins = ?group.authorities().pins(), "the group has other authorities");
+    tracing::info!(pins = ?group.authorities().pins(), "cluster CAs updated");
     Ok(())
 }
 

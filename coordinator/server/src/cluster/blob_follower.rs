@@ -30,7 +30,7 @@ pub(crate) async fn follow(store: Arc<LocalStore>, stop: CancellationToken) {
                 failed += 1;
                 if failed.is_power_of_two() {
                     let error = &error as &dyn std::error::Error;
-                    tracing::warn!(error, failed, "cannot keep up with the group's blobs");
+                    tracing::warn!(error, failed, "failed to refresh the shared blob index");
                 }
             }
             Err(_) => return,

@@ -107,7 +107,7 @@ impl BlobMigration {
         // If the coordinator is being stopped for another reason, abandon the migration.
         if !self.stop.is_cancelled() {
             remember(&self.home, to).map_err(|error| error_chain(&error))?;
-            tracing::info!(to = %to.display(), "the blobs are copied; beginning anew with them there");
+            tracing::info!(to = %to.display(), "blobs copied; restarting with the new blob directory");
             self.is_done.store(true, Ordering::Release);
             self.stop.cancel();
         }
@@ -144,14 +144,15 @@ async fn ask(ctx: &ClusterContext, dir: &str) -> Result<MoveBlobsResponse, Statu
     let to = PathBuf::from(dir);
     if !to.is_absolute() {
         return Err(Status::invalid_argument(format!(
-            "`{dir}` is no absolute path of a folder, as the coordinator's host sees it"
+            "`{dir}` is not an absolute path; specify a directory on the coordinator's host"
         )));
     }
     let (moving, from) = (&ctx.blob_migration, ctx.store.dir().to_owned());
     if ctx.store.is_shared() {
         if !is_same(&from, &to) {
             return Err(Status::failed_precondition(format!(
-                "the blobs lie in {} already, which all coordinators share; how they get to another folder stands in docs/guide/recover.md, under `A disk is full`",
+                "the blobs are already in the shared directory {}; to move them elsewhere, see \
+                 docs/guide/recover.md, under `A disk is full`",
                 from.display()
             )));
         }
@@ -161,7 +162,7 @@ async fn ask(ctx: &ClusterContext, dir: &str) -> Result<MoveBlobsResponse, Statu
     }
     if to.starts_with(&from) {
         return Err(Status::invalid_argument(format!(
-            "`{dir}` lies in the folder that the blobs are to leave; name one elsewhere"
+            "`{dir}` is inside the current blob directory; specify a directory outside it"
         )));
     }
     let known = moving.way().clone();
@@ -169,12 +170,13 @@ async fn ask(ctx: &ClusterContext, dir: &str) -> Result<MoveBlobsResponse, Statu
         Some(MigrationProgress { failed: Some(why), .. }) => {
             moving.way().take();
             return Err(Status::failed_precondition(format!(
-                "the blobs stay where they are: {why}; asked again, it goes on from there"
+                "failed to move the blobs: {why}; they remain in place, and repeating the command resumes \
+                 the move"
             )));
         }
         Some(way) if way.to != to => {
             return Err(Status::failed_precondition(format!(
-                "the blobs are on their way to {} already",
+                "the blobs are already being moved to {}",
                 way.to.display()
             )));
         }
@@ -201,7 +203,7 @@ async fn carry(moving: Arc<BlobMigration>, from: PathBuf, to: PathBuf) {
     let carried =
         carried.unwrap_or_else(|error| Err(grpc_status::task_failure("copy the blobs", &error)));
     if let Err(why) = carried {
-        tracing::warn!(%why, "the blobs could not be moved");
+        tracing::warn!(%why, "failed to move blobs");
         if let Some(way) = moving.way().as_mut() {
             way.failed = Some(why);
         }
@@ -217,13 +219,14 @@ async fn check(ctx: &ClusterContext, to: &Path) -> Result<(), Status> {
         // Otherwise a typo or an unmounted file server would result in a directory on a local disk.
         if let Some(above) = to.parent().filter(|above| !above.is_dir()) {
             return Err(format!(
-                "there is no folder {} on the coordinator's host: mount what is to be there, or make it first",
+                "directory {} does not exist on the coordinator's host; mount or create it first",
                 above.display()
             ));
         }
         std::net::TcpListener::bind(moving.peer_listen).map_err(|error| {
             format!(
-                "other coordinators could not be answered at {}: {error}; start this one with another --peer-listen",
+                "cannot listen for other coordinators on {}: {error}; start this one with a different \
+                 --peer-listen",
                 moving.peer_listen
             )
         })?;

@@ -25,13 +25,13 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(3_600);
 /// An error renewing the server's own certificate.
 #[derive(Debug, thiserror::Error)]
 pub enum CertRenewalError {
-    #[error("cannot make the server's certificate")]
+    #[error("failed to create the server certificate")]
     Make(#[from] CaError),
-    #[error("the server's own certificate cannot be read")]
+    #[error("failed to read the server certificate")]
     Read(#[from] CertRoleError),
-    #[error("the server's own certificate cannot be read")]
+    #[error("failed to read the server certificate")]
     Key(#[from] PinError),
-    #[error("the listener does not take the server's new certificate")]
+    #[error("failed to install the new server certificate on the listener")]
     Take(#[from] TlsConfigError),
 }
 
@@ -158,13 +158,13 @@ pub(crate) async fn run(
         };
         let trouble = match tended {
             Ok(true) => {
-                tracing::info!("the server's certificate was renewed");
+                tracing::info!("server certificate renewed");
                 None
             }
             Ok(false) => None,
             Err(error) => {
                 let cause = std::error::Error::source(&error).map(ToString::to_string);
-                tracing::error!(%error, cause, "the server's certificate was not renewed");
+                tracing::error!(%error, cause, "failed to renew server certificate");
                 Some(
                     [Some(error.to_string()), cause]
                         .into_iter()

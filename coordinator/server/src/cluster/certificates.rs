@@ -40,8 +40,8 @@ pub(crate) async fn certificates(ctx: &ClusterContext) -> Vec<PeerCertificates> 
             address: peer.addresses.first().cloned().unwrap_or_default(),
             peer_address: peer.address.clone(),
             shown: ask(ctx, *id).await.map_err(|status| match status.code() {
-                Code::Unimplemented => "it has an older version: upgrade it".to_owned(),
-                _ => format!("it does not answer: {}", why(&status)),
+                Code::Unimplemented => "it runs an older version: upgrade it".to_owned(),
+                _ => format!("it is not responding: {}", why(&status)),
             }),
         }
     });
@@ -65,7 +65,7 @@ async fn ask(ctx: &ClusterContext, peer: u64) -> Result<ShownCertificates, Statu
     let answer = tokio::time::timeout(ANSWER_MAX, client.certificates(CertificatesRequest {}));
     match answer.await {
         Ok(answer) => Ok(answer?.into_inner()),
-        Err(_) => Err(Status::deadline_exceeded(format!("nothing came within {ANSWER_MAX:?}"))),
+        Err(_) => Err(Status::deadline_exceeded(format!("timed out after {ANSWER_MAX:?}"))),
     }
 }
 

@@ -69,10 +69,11 @@ impl ClockGossipReceiver {
             consensus.set_abstaining(wrong.is_some());
             match wrong {
                 Some(off_ms) => tracing::error!(
-                    "the clock of this coordinator is {}: it leaves leading to them until its clock is right; see whether NTP works on this host",
+                    "this coordinator's clock is {}: it will not lead until this is fixed; check NTP on \
+                     this host",
                     describe_skew(off_ms)
                 ),
-                None => tracing::info!("the clock of this coordinator is right again"),
+                None => tracing::info!("this coordinator's clock is back in sync"),
             }
         }
         if wrong.is_some() {

@@ -61,7 +61,7 @@ pub(crate) async fn run(ctx: ClusterContext, links: PeerTransport, stop: Cancell
                 act(&ctx, index, verdict, halt).await;
             }
             Ok(None) => {}
-            Err(error) => tracing::debug!(%error, "the coordinators' states are not compared now"),
+            Err(error) => tracing::debug!(%error, "state consistency check skipped"),
         }
     }
 }
@@ -93,12 +93,7 @@ async fn compare(
     let mut digests: BTreeMap<u64, Digest> = answers.into_iter().flatten().collect();
     digests.insert(own, own_digest);
     let verdict = judge(&members.voters, &digests);
-    tracing::debug!(
-        index,
-        peers = digests.len(),
-        ?verdict,
-        "the coordinators' states are compared"
-    );
+    tracing::debug!(index, peers = digests.len(), ?verdict, "state consistency check completed");
     Ok(Some((index, verdict)))
 }
 
@@ -139,7 +134,8 @@ async fn act(
         ConsistencyVerdict::Equal => {}
         ConsistencyVerdict::Open => tracing::error!(
             index,
-            "the coordinators have different states, and no majority has the same, so that none can be halted; keep a backup of each, and look at what they answer"
+            "coordinator states diverged and no majority agrees, so none can be halted; back up each \
+             coordinator and compare their responses"
         ),
         ConsistencyVerdict::Odd(odd) => {
             // Halt this peer last, because it stops before applying its own halt entry.
@@ -149,10 +145,10 @@ async fn act(
                 tracing::error!(
                     peer = format_args!("{peer:016x}"),
                     index,
-                    "the state of a coordinator is not that of the others: it is halted"
+                    "coordinator state diverged from the majority; halting it"
                 );
                 if let Err(error) = ctx.replicated.propose(halt(peer, index)).await {
-                    tracing::warn!(%error, "it is halted when it is found again");
+                    tracing::warn!(%error, "failed to halt coordinator; will retry when the divergence is next detected");
                 }
             }
         }

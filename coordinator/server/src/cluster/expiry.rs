@@ -62,7 +62,8 @@ pub(crate) fn ending(
     ending.extend(late.map(|(name, until_ms)| EndingCertificate {
         kind: "node".into(),
         remedy: format!(
-            "its agent could not renew it: `runyard cert rotate {name}` tries again, `runyard logs --system {name}` says why"
+            "its agent failed to renew it: retry with `runyard cert rotate {name}`, and see `runyard logs \
+             --system {name}` for the cause"
         ),
         name,
         until_ms,

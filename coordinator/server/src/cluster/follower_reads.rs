@@ -86,7 +86,8 @@ impl FollowerReads {
         if is_too_old(path, age_ms) {
             // Not `Unavailable`, because an immediate retry would not help.
             return Err(Status::failed_precondition(format!(
-                "this coordinator has heard no leader for {}, and does not know whose token is good now; ask another one, or wait for a leader without --stale",
+                "this coordinator has had no contact with a leader for {} and cannot tell which tokens are \
+                 still valid; try another coordinator, or omit --stale to wait for a leader",
                 DurationMs(age_ms)
             )));
         }

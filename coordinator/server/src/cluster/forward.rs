@@ -138,7 +138,7 @@ impl LeaderForwarder {
             // Dropping the request looks like a client disconnect to the leader.
             answer = answer => answer,
             () = over.cancelled() => {
-                return unavailable(is_grpc, "another coordinator leads now; try again");
+                return unavailable(is_grpc, "the leader has changed; try again");
             }
         };
         let silent = answer.is_err().then_some(leader);
@@ -146,8 +146,8 @@ impl LeaderForwarder {
         match answer {
             Ok(response) => until(response.map(Body::new), over),
             Err(error) => {
-                tracing::info!(leader = format_args!("{leader:016x}"), %error, "the leader does not answer");
-                let why = "the leader does not answer; another will be elected; try again";
+                tracing::info!(leader = format_args!("{leader:016x}"), %error, "leader is not responding");
+                let why = "the leader is not responding; a new one will be elected; try again";
                 match is_not_executed(&Status::from_error(Box::new(error))) {
                     // The connection was never established, so the request was not executed.
                     true => unavailable_not_executed(is_grpc, why),

@@ -17,7 +17,7 @@ const HEADER: HeaderName = HeaderName::from_static("runyard-caller");
 /// Adds the caller's identity to a request that is about to be forwarded.
 pub(super) fn write<B>(request: &mut Request<B>) -> Result<(), Status> {
     let info = request.extensions().get::<ConnectInfo>();
-    let info = info.ok_or_else(|| Status::internal("the call came by no connection"))?;
+    let info = info.ok_or_else(|| Status::internal("the request has no connection info"))?;
     let mut caller = Caller {
         address: info.peer_addr.to_string(),
         not_after_ms: info.not_after_ms.unwrap_or_default(),
@@ -33,7 +33,7 @@ pub(super) fn write<B>(request: &mut Request<B>) -> Result<(), Status> {
             caller.expired = matches!(info.identity, ClientIdentity::ExpiredAgent { .. });
         }
         ClientIdentity::Peer { .. } => {
-            return Err(Status::permission_denied("peers call the leader themselves"));
+            return Err(Status::permission_denied("peers must contact the leader directly"));
         }
     }
     let value = HeaderValue::from_str(&hex::encode(caller.encode_to_vec()));
@@ -52,7 +52,7 @@ fn authority<B>(request: &Request<B>) -> Option<String> {
 
 /// Restores the caller's connection info and host on a forwarded request.
 pub(super) fn read<B>(request: &mut Request<B>) -> Result<(), Status> {
-    let garbled = || Status::invalid_argument("a peer handed on a call without its caller");
+    let garbled = || Status::invalid_argument("the forwarded request has no valid caller identity");
     let value = request.headers_mut().remove(HEADER).ok_or_else(garbled)?;
     let bytes = hex::decode(value.as_bytes()).map_err(|_| garbled())?;
     let caller = Caller::decode(bytes.as_slice()).map_err(|_| garbled())?;

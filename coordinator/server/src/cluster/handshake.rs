@@ -38,22 +38,25 @@ impl From<&RaftStatus> for PeerProgress {
 /// The reason why a peer's hello is rejected.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum PeerHandshakeError {
-    #[error("the stream did not begin with a hello")]
+    #[error("the stream did not begin with a hello message")]
     NoHello,
-    #[error("the hello is from peer {said:016x}, but its certificate is that of {certified:016x}")]
+    #[error("the hello is from peer {said:016x}, but the certificate belongs to {certified:016x}")]
     OtherPeer { said: u64, certified: u64 },
-    #[error("the hello is for peer {to:016x}, and this is {own:016x}; check the addresses")]
+    #[error("the hello is for peer {to:016x}, but this is {own:016x}; check the addresses")]
     OtherAddressee { to: u64, own: u64 },
-    #[error("the hello is of group {said:032x}, and this is group {own:032x}")]
+    #[error("the hello is from cluster {said:032x}, but this is cluster {own:032x}")]
     OtherGroup { said: u128, own: u128 },
     #[error(
-        "peer {peer:016x} is of generation {said}, and this group is at {own}: one of the two was restored since; let the older peer enter anew"
+        "peer {peer:016x} is at generation {said}, but this cluster is at {own}: one of them has been \
+         restored; rejoin the peer with the older generation"
     )]
     OtherGeneration { peer: u64, said: u64, own: u64 },
-    #[error("peer {peer:016x} was removed from the group for ever")]
+    #[error("peer {peer:016x} was permanently removed from the cluster")]
     Removed { peer: u64 },
     #[error(
-        "peer {peer:016x} is behind what it once said (start {}, term {}, entry {} then; start {}, term {}, entry {} now): its disk was put back to an older state, so it may neither vote nor lead. `runyard cluster replace {peer:016x}` puts a new one in its place",
+        "peer {peer:016x} is behind its previously reported progress (was start {}, term {}, index {}; now \
+         start {}, term {}, index {}): its disk was rolled back to an older state, so it can neither vote \
+         nor lead. Replace it with `runyard cluster replace {peer:016x}`",
         before.start_count, before.term, before.kept_index, now.start_count, now.term, now.kept_index
     )]
     Behind { peer: u64, before: PeerProgress, now: PeerProgress },

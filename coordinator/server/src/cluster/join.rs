@@ -42,12 +42,13 @@ const KEY: &str = "entering.key";
 pub enum JoinClusterError {
     #[error(transparent)]
     Init(#[from] InitError),
-    #[error("cannot reach the group")]
+    #[error("cannot reach the cluster")]
     Dial(#[from] DialError),
-    #[error("the group does not let this coordinator in: {}", .0.message())]
+    #[error("the cluster rejected this coordinator: {}", .0.message())]
     Refused(Box<Status>),
     #[error(
-        "the coordinator there is alone and has its blobs on its own disk; `runyard cluster move-blobs DIR` moves them to a folder that all coordinators will share"
+        "the existing coordinator is standalone and stores its blobs on a local disk; `runyard cluster \
+         move-blobs DIR` moves them to a directory that all coordinators will share"
     )]
     Alone,
 }
@@ -126,7 +127,7 @@ pub async fn join(
             first_token: None,
             sealing_key: &sealing_key,
             // Empty until the cluster's original CA is rotated.
-            authorities: decode("the group's authorities", &answer.authorities).ok().as_ref(),
+            authorities: decode("the cluster's CAs", &answer.authorities).ok().as_ref(),
             state: None,
         },
     )?;
@@ -232,7 +233,8 @@ impl Group for PeerJoinService {
         let wanted = self.ctx.replicated.local_view().state.version;
         if request.state_version.max(1) < wanted {
             return Err(Status::failed_precondition(format!(
-                "it runs version {} of runyard, which does not know the group's state version {wanted}; install the group's version there, the token is good still",
+                "it runs runyard {}, which does not support the cluster's state version {wanted}; install \
+                 the cluster's version on it; the token is still valid",
                 request.version
             )));
         }
@@ -252,7 +254,7 @@ impl Group for PeerJoinService {
         tracing::info!(
             peer = format_args!("{peer:016x}"),
             version = request.version,
-            "a peer enters"
+            "peer joining"
         );
         self.welcome(peer)
     }

@@ -60,7 +60,7 @@ impl LeaderEligibility {
                     failed += 1;
                     if failed.is_power_of_two() {
                         let error = &error as &dyn std::error::Error;
-                        tracing::warn!(error, failed, "cannot reach the group's folder of blobs");
+                        tracing::warn!(error, failed, "cannot reach the shared blob directory");
                     }
                 }
                 Err(_) => return,
@@ -105,7 +105,8 @@ impl LeaderEligibility {
             if let (Some(next), Some(consensus)) = (next, self.0.consensus()) {
                 tries += 1;
                 tracing::warn!(
-                    "this coordinator can't use the group's folder of blobs, or its own disk is full, and another one can lead: that one is to"
+                    "shared blob directory is unusable or the WAL disk is full; transferring leadership to \
+                     another coordinator"
                 );
                 consensus.transfer_leadership_to(*next);
             }

@@ -44,12 +44,12 @@ pub(crate) async fn run(ctx: ClusterContext, stop: CancellationToken) {
             let done = Box::new(move |changed: Result<_, _>| drop(send.send(changed.map(drop))));
             replicated.consensus().change_members(change, done);
             match receive.await {
-                Ok(Ok(())) => tracing::info!(?change, "the group's members changed"),
+                Ok(Ok(())) => tracing::info!(?change, "cluster membership changed"),
                 // Another change is in progress, or is so recent that some peers may not know of
                 // it.
                 Ok(Err(ProposeError::Busy)) | Err(_) => {}
                 Ok(Err(error)) => {
-                    tracing::warn!(?change, %error, "the group's members did not change")
+                    tracing::warn!(?change, %error, "failed to change cluster membership")
                 }
             }
         }
@@ -100,9 +100,9 @@ async fn relieve(ctx: &ClusterContext) {
     for (by, remove) in relieved.into_iter().filter(|(by, _)| is_heard(ctx, *by)) {
         let peer = format!("{:016x}", remove.peer);
         match ctx.replicated.propose(Command::RemovePeer(remove)).await {
-            Ok(_) => tracing::info!(peer, by = format_args!("{by:016x}"), "a peer is replaced"),
+            Ok(_) => tracing::info!(peer, by = format_args!("{by:016x}"), "peer replaced"),
             Err(error) => {
-                tracing::warn!(peer, %error, "a peer that was replaced does not leave yet")
+                tracing::warn!(peer, %error, "failed to remove replaced peer; will retry")
             }
         }
     }

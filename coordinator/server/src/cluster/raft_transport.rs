@@ -224,7 +224,7 @@ impl PeerTransport {
     }
 
     fn address(&self, peer: u64) -> Result<String, Status> {
-        let unknown = || format!("it is not known where peer {peer:016x} is");
+        let unknown = || format!("the address of peer {peer:016x} is unknown");
         self.0.book.address(peer).ok_or_else(|| Status::unavailable(unknown()))
     }
 
@@ -339,7 +339,7 @@ impl PeerTransport {
     pub(super) fn note_left(&self) {
         if !self.0.left.is_cancelled() {
             tracing::error!(
-                "this coordinator was removed from its group; stop it, and remove its directory"
+                "this coordinator was removed from the cluster; stop it and delete its directory"
             );
             self.0.left.cancel();
         }
@@ -355,7 +355,8 @@ impl PeerTransport {
     pub(crate) fn put_back(&self) -> Option<String> {
         let why = self.0.heard.put_back()?;
         Some(format!(
-            "this coordinator takes part in its group no more: {why}; keep this directory until that one votes"
+            "this coordinator no longer participates in the cluster: {why}; keep this directory until the \
+             replacement is a voter"
         ))
     }
 
@@ -387,7 +388,9 @@ impl PeerTransport {
             let hello = tokio_stream::once(self.0.own.hello(peer, now));
             let mut client = self.client(peer)?;
             let answer = tokio::time::timeout(CONNECT_MAX, client.deliver(hello)).await;
-            answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer")))
+            answer.unwrap_or_else(|_| {
+                Err(Status::deadline_exceeded("timed out waiting for a response"))
+            })
         });
         // Errors from unreachable peers have no effect.
         for refusal in join_all(greeted).await.into_iter().filter_map(Result::err) {
@@ -480,7 +483,7 @@ impl PeerTransport {
                     if !is_told || is_news {
                         is_told = true;
                         let peer = format_args!("{peer:016x}");
-                        tracing::warn!(%peer, %status, "the way to a peer is cut");
+                        tracing::warn!(%peer, %status, "connection to peer failed");
                     }
                 }
             }
@@ -565,9 +568,9 @@ impl PeerTransport {
             // Whichever branch finishes ends the stream. Raft retransmits any lost messages.
             ended = client.deliver(ReceiverStream::new(receive)) => {
                 ended?;
-                Err(Status::unavailable("the peer ended the stream"))
+                Err(Status::unavailable("the peer closed the stream"))
             }
-            () = pulse.cancelled() => Err(Status::unavailable("the peer does not hear heartbeats")),
+            () = pulse.cancelled() => Err(Status::unavailable("the heartbeat stream to the peer failed")),
             () = say => Ok(()),
         }
     }

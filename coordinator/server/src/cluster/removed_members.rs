@@ -41,8 +41,8 @@ pub(super) fn elsewhere(state: &State, own: u64) -> Status {
     let others: Vec<&str> =
         others.filter_map(|(_, peer)| peer.addresses.first()).map(String::as_str).collect();
     Status::failed_precondition(format!(
-        "this coordinator was removed from its group for ever; ask another one instead ({})",
-        if others.is_empty() { "none is known here".to_owned() } else { others.join(", ") }
+        "this coordinator was permanently removed from the cluster; use another one ({})",
+        if others.is_empty() { "none known".to_owned() } else { others.join(", ") }
     ))
 }
 

@@ -59,7 +59,7 @@ impl PeerProgressStore {
         let path = dir.join("heard.json");
         let kept = match fs_err::read(&path) {
             Ok(text) => serde_json::from_slice(&text).unwrap_or_else(|error| {
-                tracing::warn!(path = %path.display(), %error, "what was heard of other coordinators is unreadable");
+                tracing::warn!(path = %path.display(), %error, "failed to parse peer progress file");
                 PeerProgressFile::default()
             }),
             Err(_) => PeerProgressFile::default(),
@@ -145,10 +145,10 @@ impl PeerProgressStore {
             return;
         }
         let text = serde_json::to_string_pretty(&known.kept)
-            .expect("numbers and strings have a JSON form");
+            .expect("numbers and strings serialize to JSON");
         drop(known);
         if let Err(error) = runyard_transport::write_secret(&self.path, &text) {
-            tracing::warn!(path = %self.path.display(), %error, "what was heard of other coordinators was not kept");
+            tracing::warn!(path = %self.path.display(), %error, "failed to save peer progress file");
             self.known().is_newer = true;
         }
     }

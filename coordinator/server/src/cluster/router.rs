@@ -114,7 +114,7 @@ impl LeaderRouter {
 
     /// Switches to a new route, cancelling the requests started under the previous one.
     pub(crate) fn take(&self, seat: RequestRoute) {
-        tracing::info!(?seat, "calls are answered anew");
+        tracing::info!(?seat, "request routing changed");
         let before = self.seat.swap(Arc::new((seat, CancellationToken::new())));
         before.1.cancel();
     }
@@ -140,7 +140,7 @@ impl LeaderRouter {
         let is_handed_on = by.is_some();
         let read = match by {
             Some(id) if has_left(&self.replicated, id) => Err(removed_members::refusal(
-                "the coordinator that was asked has left the group".into(),
+                "the coordinator that received the request has left the cluster".into(),
             )),
             Some(_) => forwarded_caller::read(&mut request),
             None => {
@@ -196,7 +196,7 @@ impl LeaderRouter {
                         Err(never) => match never {},
                     },
                     () = over.cancelled() => {
-                        unavailable(is_grpc, "another coordinator leads now; try again")
+                        unavailable(is_grpc, "the leader has changed; try again")
                     }
                 }
             }
@@ -204,7 +204,7 @@ impl LeaderRouter {
             // request back and forth.
             RequestRoute::Forward(_) if is_handed_on => unavailable_not_executed(
                 is_grpc,
-                "this coordinator does not lead any more; try again",
+                "this coordinator is no longer the leader; try again",
             ),
             RequestRoute::Forward(leader) => {
                 let response = self.forwarder.forward(*leader, request, over).await;
@@ -316,7 +316,7 @@ pub(crate) async fn hand_over(
             Ok(Ok(now)) => {
                 let peer = now.peer.unwrap_or_default();
                 let peer = format_args!("{peer:016x}");
-                tracing::info!(%peer, "another coordinator leads now, so this one can stop");
+                tracing::info!(%peer, "leadership transferred; ready to stop");
                 return;
             }
             // Consensus has stopped, so there is nothing to wait for.
@@ -324,7 +324,7 @@ pub(crate) async fn hand_over(
             Err(_) => {}
         }
     }
-    tracing::warn!("no other coordinator took over");
+    tracing::warn!("failed to transfer leadership: no other coordinator took over");
 }
 
 #[cfg(test)]

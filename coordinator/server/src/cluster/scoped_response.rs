@@ -90,13 +90,13 @@ impl hyper::body::Body for LeaderScopedBody {
         }
         match Pin::new(&mut this.inner).poll_frame(cx) {
             Poll::Ready(Some(Err(error))) => {
-                let why = format!("the leader was lost in the middle of the answer: {error}");
+                let why = format!("lost the connection to the leader during the response: {error}");
                 Poll::Ready(Some(this.cut(&why)))
             }
             Poll::Ready(frame) => Poll::Ready(frame),
             Poll::Pending => {
                 std::task::ready!(this.over.as_mut().poll(cx));
-                Poll::Ready(Some(this.cut("another coordinator leads now; try again")))
+                Poll::Ready(Some(this.cut("the leader has changed; try again")))
             }
         }
     }

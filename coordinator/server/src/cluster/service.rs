@@ -56,7 +56,9 @@ impl PeerService {
     fn caller<T>(&self, request: &Request<T>) -> Result<u64, Status> {
         let info = ConnectInfo::of(request);
         let Some(ConnectInfo { identity: ClientIdentity::Peer { id, .. }, .. }) = info else {
-            return Err(Status::permission_denied("only peers of the group are answered here"));
+            return Err(Status::permission_denied(
+                "only peers of the cluster may use this service",
+            ));
         };
         if has_left(&self.replicated, *id) {
             return Err(refuse(&PeerHandshakeError::Removed { peer: *id }));
@@ -75,7 +77,7 @@ impl PeerService {
 }
 
 fn refuse(why: &PeerHandshakeError) -> Status {
-    tracing::error!(%why, "a peer is refused");
+    tracing::error!(%why, "peer rejected");
     match why {
         PeerHandshakeError::Removed { .. } => removed_members::refusal(why.to_string()),
         PeerHandshakeError::Behind { .. } => rollback_detection::refusal(why.to_string()),
@@ -117,7 +119,9 @@ impl Peer for PeerService {
             // This peer may still be greeting the others at startup. Wait rather than reject,
             // because the caller would back off.
             let inlet = self.links.wait_for_raft_input_sender().await;
-            let inlet = inlet.ok_or_else(|| Status::unavailable("it takes no part"))?;
+            let inlet = inlet.ok_or_else(|| {
+                Status::unavailable("this coordinator is not participating in consensus")
+            })?;
             // The caller may have been removed since its hello without knowing it, because no peer
             // sends it anything.
             if has_left(&self.replicated, peer) {
@@ -169,10 +173,10 @@ impl Peer for PeerService {
             .ok()
             .flatten();
         let marked = marked.ok_or_else(|| {
-            Status::unavailable(format!("there is no copy of the state at entry {index} here"))
+            Status::unavailable(format!("no copy of the state at index {index} is available"))
         })?;
         let made = tokio::task::spawn_blocking(move || state_digest(&marked.state)).await;
-        let digest = made.map_err(|_| Status::internal("making the digest broke off"))?;
+        let digest = made.map_err(|_| Status::internal("failed to compute the state digest"))?;
         let (digest, version) = (digest.as_bytes().to_vec().into(), VERSION.to_owned());
         Ok(Response::new(StateDigest { digest, version }))
     }
@@ -195,7 +199,7 @@ impl Peer for PeerService {
         self.caller(&request)?;
         match self.links.can_lead(&self.replicated.status().members.voters) {
             true => Ok(Response::new(Reached {})),
-            false => Err(Status::unavailable("this coordinator could not lead either")),
+            false => Err(Status::unavailable("this coordinator is not eligible to lead either")),
         }
     }
 }

@@ -33,12 +33,12 @@ pub(super) async fn fetch(links: PeerTransport, from: u64, mut download: Snapsho
     let (index, bytes) = (download.mark().index, download.mark().bytes);
     let taken_up = spawn_blocking(move || {
         if let Err(error) = download.take_up() {
-            tracing::warn!(index, %error, "what has arrived of a snapshot can't be used");
+            tracing::warn!(index, %error, "cannot resume partial snapshot download");
         }
         download
     });
     let Ok(mut download) = taken_up.await else { return };
-    tracing::info!(index, bytes, arrived = download.arrived(), "fetching a snapshot");
+    tracing::info!(index, bytes, arrived = download.arrived(), "downloading snapshot");
     let mut in_vain = 0;
     while !download.is_whole() {
         let before = download.arrived();
@@ -47,7 +47,7 @@ pub(super) async fn fetch(links: PeerTransport, from: u64, mut download: Snapsho
         let Some(back) = back else { return };
         download = back;
         if let Err(status) = ended {
-            tracing::info!(index, arrived = download.arrived(), %status, "a snapshot's transfer broke off");
+            tracing::info!(index, arrived = download.arrived(), %status, "snapshot download interrupted");
         }
         in_vain = if download.arrived() > before { 0 } else { in_vain + 1 };
         if in_vain >= TRIES {
@@ -58,8 +58,8 @@ pub(super) async fn fetch(links: PeerTransport, from: u64, mut download: Snapsho
         }
     }
     match spawn_blocking(move || download.finish()).await {
-        Ok(Ok(())) => tracing::info!(index, bytes, "a snapshot is here"),
-        Ok(Err(error)) => tracing::error!(index, %error, "a snapshot is of no use"),
+        Ok(Ok(())) => tracing::info!(index, bytes, "snapshot downloaded"),
+        Ok(Err(error)) => tracing::error!(index, %error, "downloaded snapshot is unusable"),
         Err(_) => {}
     }
 }
@@ -101,7 +101,7 @@ async fn transfer(
             Ok((_, Err(error @ DownloadError::Damaged { .. }))) => {
                 return (None, Err(Status::data_loss(error.to_string())));
             }
-            Err(_) => return (None, Err(Status::internal("the writer was lost"))),
+            Err(_) => return (None, Err(Status::internal("the snapshot writer thread failed"))),
         }
         match chunk {
             Ok(Some(_)) => {}
@@ -118,7 +118,7 @@ pub(super) fn serve(
     request: &SnapshotRequest,
 ) -> Result<mpsc::Receiver<Result<SnapshotChunk, Status>>, Status> {
     let mark = SnapshotMeta::from_bytes(&request.mark)
-        .ok_or_else(|| Status::invalid_argument("the snapshot's name is garbled"))?;
+        .ok_or_else(|| Status::invalid_argument("the snapshot ID is malformed"))?;
     let consensus = links.consensus().ok_or_else(|| Status::unavailable("stopping"))?;
     // Keep the buffer small. Progress is recorded when a chunk is read, so a large buffer would
     // make a slow peer look stalled.

@@ -23,7 +23,8 @@ const KEPT_MAX: usize = 3;
 /// The pre-upgrade backup failed, so this version cannot start.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "version {VERSION} starts here for the first time, and the state can't be kept as it is before that; nothing was changed, and the version of before goes on as ever"
+    "failed to back up the state before the first start of version {VERSION}; nothing was changed, and the \
+     previous version can still be run"
 )]
 pub struct PreUpgradeBackupError(#[source] std::io::Error);
 
@@ -49,7 +50,7 @@ pub(crate) fn pre_upgrade_backup(
             save(replicated, store, group, &dir.join(KEPT)).map_err(PreUpgradeBackupError)?;
         tracing::info!(
             %before, now = VERSION, kept = %kept.display(),
-            "another version of runyard works here from now on; the state of before is kept aside"
+            "runyard version changed; saved a backup of the previous state"
         );
     }
     replace(&ran, &ran.with_extension("new"), |file| {
@@ -93,7 +94,7 @@ pub(crate) async fn begin(replicated: &ReplicatedState) {
     }
     let command = SetVersion { version: STATE_VERSION, principal: "server init".to_owned() };
     if let Err(error) = replicated.propose(Command::SetVersion(command)).await {
-        tracing::warn!(%error, "the group begins with an older state version; `runyard cluster finalize` raises it");
+        tracing::warn!(%error, "cluster starts at an older state version; raise it with `runyard cluster finalize`");
     }
 }
 
@@ -122,7 +123,8 @@ pub(crate) async fn finalize(
     // This leader would halt at the first entry after the version change.
     if version > STATE_VERSION {
         return Err(Status::failed_precondition(format!(
-            "the coordinator that leads, {:016x}, runs version {VERSION} of runyard, which knows state version {STATE_VERSION} and not {version}; upgrade it first",
+            "the leader, {:016x}, runs runyard {VERSION}, which supports state version {STATE_VERSION} but \
+             not {version}; upgrade it first",
             group.peer
         )));
     }
@@ -143,10 +145,10 @@ fn oldest(text: &str) -> Result<ReleaseVersion, Status> {
     let own = ReleaseVersion::parse(VERSION);
     match ReleaseVersion::parse(text) {
         None => Err(Status::invalid_argument(format!(
-            "`{text}` is no version of runyard; say one like {VERSION}"
+            "invalid runyard version `{text}`; expected a version such as {VERSION}"
         ))),
         version if version > own => Err(Status::invalid_argument(format!(
-            "the coordinators are of version {VERSION}; agents can't have to be of {text}"
+            "cannot require agent version {text}: it is newer than the coordinators' version {VERSION}"
         ))),
         Some(version) => Ok(version),
     }

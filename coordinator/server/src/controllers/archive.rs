@@ -55,19 +55,19 @@ async fn move_out(ctx: &ControllerContext, leaving: ArchiveBatch) -> Result<bool
         Ok(written) => written,
         Err(error) => {
             let cause = std::error::Error::source(&error).map(ToString::to_string);
-            tracing::warn!(%project, %error, cause, "finished runs stay in the state for now");
+            tracing::warn!(%project, %error, cause, "failed to archive finished runs; will retry");
             return Ok(false);
         }
     };
     let to = written.end;
     match ctx.replicated.propose(Command::ArchiveRuns(leaving.command(written))).await {
         Ok(_) => {
-            tracing::info!(%project, runs, to, "finished runs left the state for the archive");
+            tracing::info!(%project, runs, to, "finished runs archived");
             Ok(true)
         }
         // One of the runs was retried in the meantime.
         Err(ProposalError::Refused(refusal)) => {
-            tracing::info!(%project, %refusal, "finished runs stay in the state for now");
+            tracing::info!(%project, %refusal, "archiving of finished runs was rejected; will retry");
             Ok(false)
         }
         Err(denied) => Err(grpc_status::status(denied)),

@@ -55,7 +55,7 @@ pub(crate) async fn run(ctx: ControllerContext, stop: CancellationToken) {
                         saved = save(&ctx, due) => saved,
                     };
                     failed = saved.err().map(|error| {
-                        tracing::warn!(%error, "a backup by schedule is to be tried again");
+                        tracing::warn!(%error, "scheduled backup failed; will retry");
                         Instant::now()
                     });
                     continue;
@@ -69,8 +69,8 @@ pub(crate) async fn run(ctx: ControllerContext, stop: CancellationToken) {
             let prune_old = move || prune(&ctx.store, &ctx.group, keep).map_err(Box::new);
             match tokio::task::spawn_blocking(prune_old).await {
                 Ok(Ok(())) => tidied = wanted,
-                Ok(Err(error)) => tracing::warn!(%error, "old backups stay for now"),
-                Err(error) => tracing::error!(%error, "old backups stay for now"),
+                Ok(Err(error)) => tracing::warn!(%error, "failed to prune old backups"),
+                Err(error) => tracing::error!(%error, "failed to prune old backups"),
             }
         }
         tokio::select! {
@@ -117,7 +117,7 @@ async fn save(ctx: &ControllerContext, due: TimestampMs) -> Result<(), Status> {
             let first = Some(&error as &dyn std::error::Error);
             let cause = std::iter::successors(first, |error| error.source()).last();
             let cause = cause.map(ToString::to_string).unwrap_or_default();
-            let reason = format!("cannot write to the backups in {dir}: {cause}");
+            let reason = format!("failed to write a backup in {dir}: {cause}");
             (RecordBackup::Failed { reason }, Some(Status::internal(error.to_string())))
         }
     };

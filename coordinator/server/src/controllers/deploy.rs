@@ -23,7 +23,7 @@ pub(super) async fn pass(ctx: ControllerContext) -> Result<Requeue, Status> {
     for command in commands {
         // Propose commands one at a time. A rejection just means that the decision was stale.
         if let Err(ProposalError::Refused(refusal)) = ctx.replicated.propose(command).await {
-            tracing::debug!(%refusal, "a step of a deployment was refused");
+            tracing::debug!(%refusal, "deployment step rejected");
         }
     }
     Ok(due
@@ -41,7 +41,7 @@ fn read_text(
     let tree = ctx.store.tree(&run.project, root).map_err(|error| format!("warm-up: {error}"))?;
     let bytes = tree
         .read(&source, &at, WARM_UP_BYTES_MAX)
-        .map_err(|error| format!("warm-up: {path} cannot be read: {error}"))?
-        .ok_or_else(|| format!("warm-up: there is no {path} in the code snapshot"))?;
+        .map_err(|error| format!("warm-up: failed to read {path}: {error}"))?
+        .ok_or_else(|| format!("warm-up: {path} not found in the code snapshot"))?;
     String::from_utf8(bytes).map_err(|_| format!("warm-up: {path} is not UTF-8"))
 }

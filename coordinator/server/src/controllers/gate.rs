@@ -61,7 +61,7 @@ pub(super) async fn pass(ctx: ControllerContext) -> Result<Requeue, Status> {
             Some((found, key)) = steps.next() => {
                 under_way.remove(&key);
                 let found = found.unwrap_or_else(|error| {
-                    tracing::warn!(gate = %key, %error, "a gate's step failed and is tried again");
+                    tracing::warn!(gate = %key, %error, "gate step failed; will retry");
                     Requeue::After(IDLE)
                 });
                 next = if found == Requeue::OnChange { next } else { found };
@@ -102,7 +102,7 @@ async fn advance(
     let known = match view_with_champion_gate_run(ctx, view, &run.project, gate).await {
         Ok(known) => known,
         Err(status) => {
-            tracing::debug!(gate = %key, %status, "a gate waits for its champion's rows");
+            tracing::debug!(gate = %key, %status, "gate is waiting for the champion's rows");
             return Ok(Requeue::After(IDLE));
         }
     };
@@ -136,7 +136,7 @@ async fn advance(
     };
     match ctx.replicated.propose(command).await {
         Err(ProposalError::Refused(refusal)) => {
-            tracing::debug!(%refusal, "a gate's step was refused")
+            tracing::debug!(%refusal, "gate step rejected")
         }
         proposed => drop(proposed.map_err(status)?),
     }
@@ -177,7 +177,7 @@ fn prepare(
     let evaluation = run
         .pipeline
         .stage(gate.results.as_str())
-        .ok_or_else(|| format!("there is no stage {}", gate.results))?;
+        .ok_or_else(|| format!("stage {} not found", gate.results))?;
     let candidates: Vec<&Task> =
         state.stage_tasks(&run.project, &run.name, &gate.results).map(|task| &**task).collect();
     let options = evaluation.results.clone().unwrap_or_default();
@@ -208,7 +208,7 @@ fn prepare(
                     (Some((key, files)), _) => side(key, files),
                     (None, None) => {
                         return Err(format!(
-                            "stage {} names no model that could be swapped: write `evaluates:` so that {} can be judged by it",
+                            "stage {} has no model input to swap; add `evaluates:` so that it can evaluate {}",
                             gate.results, against.model
                         ));
                     }
@@ -326,7 +326,7 @@ fn evaluation_key(
 ) -> Result<String, String> {
     let code = match run.code_root {
         Some(root) => content_key::code_files(&ctx.store, &run.project, root, stage)
-            .map_err(|error| format!("the code snapshot cannot be read: {error}"))?,
+            .map_err(|error| format!("failed to read the code snapshot: {error}"))?,
         None => BTreeMap::new(),
     };
     let env = TaskEnv { state, run, stage, task }.variables()?;
@@ -361,7 +361,8 @@ fn reference(
 ) -> Result<ReferenceLookup, String> {
     if evaluation.matrix.is_some() {
         return Ok(ReferenceLookup::Broken(format!(
-            "stage {} has a matrix, and a champion can only be judged by a stage without one; compare inside one task",
+            "stage {} has a matrix, but only a stage without one can evaluate a champion; do the comparison \
+             within one task",
             evaluation.name
         )));
     }
@@ -387,7 +388,7 @@ fn reference(
         }
         TaskState::Failed | TaskState::Error | TaskState::Cancelled | TaskState::Skipped => {
             Ok(ReferenceLookup::Broken(format!(
-                "the champion could not be evaluated ({}): {}; see `runyard logs {}`",
+                "failed to evaluate the champion ({}): {}; see `runyard logs {}`",
                 task.state.as_str(),
                 task.reason,
                 task.key
@@ -420,7 +421,7 @@ fn reference_task<'a>(
 
 fn results(task: &Task) -> Result<&OutputRoot, String> {
     task.result.outputs.get(RESULTS).ok_or_else(|| {
-        format!("{} has left no results; write rows to $RUNYARD_RESULTS/ or name the files in `results:`", task.key)
+        format!("{} produced no results; write rows to $RUNYARD_RESULTS/ or list the files in `results:`", task.key)
     })
 }
 

@@ -95,13 +95,13 @@ async fn run(
         let next = match pass {
             Ok(Ok(next)) => next,
             Ok(Err(error)) => {
-                tracing::warn!(reconciler = name, %error, "a pass failed and is tried again");
+                tracing::warn!(reconciler = name, %error, "controller pass failed; will retry");
                 Requeue::After(IDLE)
             }
             // Keep the loop alive: nothing else does its work while this peer is the leader.
             Err(panic) => {
                 let panic = task::panic_text(&*panic);
-                tracing::error!(reconciler = name, panic, "a pass panicked and is tried again");
+                tracing::error!(reconciler = name, panic, "controller pass panicked; will retry");
                 Requeue::After(IDLE)
             }
         };

@@ -61,7 +61,7 @@ fn batches(items: Vec<(TaskKey, Resolution)>) -> Vec<Vec<(TaskKey, Resolution)>>
         let size = encode(&resolution).len();
         let resolution = if size > ITEM_BYTES_MAX {
             let reason = format!(
-                "its inputs and variables take {size} bytes, over the limit of {ITEM_BYTES_MAX}"
+                "its inputs and variables total {size} bytes, over the limit of {ITEM_BYTES_MAX}"
             );
             Resolution::Fail { cause: Cause::Failure, reason }
         } else {
@@ -221,7 +221,7 @@ fn decide(
         *code = Some(match run.code_root {
             Some(root) => {
                 content_key::code_files(&ctx.store, &run.project, root, stage).map_err(|error| {
-                    (Cause::Error, format!("the code snapshot cannot be read: {error}"))
+                    (Cause::Error, format!("failed to read the code snapshot: {error}"))
                 })?
             }
             None => BTreeMap::new(),
@@ -235,17 +235,14 @@ fn decide(
     let cached = usable.then(|| stage_cache::find(&ctx.store, &run.project, &key)).flatten();
     let reason = match (cached, &held) {
         (Some(cached), FingerprintStatus::Assumed(mounts)) => {
-            format!(
-                "restored if {mounts} still holds what it held for {}, else run",
-                cached.attempt
-            )
+            format!("restored if {mounts} is unchanged since {}, otherwise run", cached.attempt)
         }
         (Some(cached), _) => {
             return done(Resolution::Restore {
                 content_key: key,
                 inputs,
                 result: cached.result,
-                reason: format!("nothing that it depends on has changed since {}", cached.attempt),
+                reason: format!("no dependency has changed since {}", cached.attempt),
             });
         }
         (None, _) => miss_reason((ctx, latest), run, stage, task, &components, &held),
@@ -266,7 +263,7 @@ fn miss_reason(
     held: &FingerprintStatus,
 ) -> String {
     if run.no_cache {
-        return "the run asked for no cache".to_owned();
+        return "the cache is disabled for this run".to_owned();
     }
     if !stage.cache {
         return "the stage has `cache: false`".to_owned();
@@ -279,7 +276,7 @@ fn miss_reason(
         Some(before) => {
             let changed = now.describe_changes_since(&before);
             match changed.len() {
-                0 => "its earlier result is no longer kept, or did not succeed".to_owned(),
+                0 => "its previous result is no longer cached, or it did not succeed".to_owned(),
                 1..=3 => format!("changed: {}", changed.join(", ")),
                 n => format!("changed: {} and {} more", changed[..3].join(", "), n - 3),
             }

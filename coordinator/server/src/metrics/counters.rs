@@ -108,29 +108,30 @@ impl EventCounters {
                 family.sample(&[(label, word)], *count as f64);
             }
         };
-        let help = "Runs that came to their end since this coordinator began, by how.";
+        let help = "Runs finished since this coordinator started, by final state.";
         by(&mut all.counter("runyard_runs_finished_total", help), "state", &counts.runs);
-        let help = "Attempts that ended since this coordinator began, by how: `failure` is the stage's own, `error` is the machine's or ours, `given_back` left its place for others or a drain.";
+        let help = "Attempts finished since this coordinator started, by outcome: `failure` is caused by the \
+             stage, `error` by the infrastructure or Runyard, and `given_back` by preemption or a drain.";
         by(&mut all.counter("runyard_attempts_finished_total", help), "outcome", &counts.attempts);
-        let help = "Attempts whose node was silent for longer than they are waited for.";
+        let help = "Attempts lost because their node was unreachable for longer than the timeout.";
         all.counter("runyard_attempts_lost_total", help).sample(&[], counts.lost as f64);
-        let help = "Attempts that came after another one of their task, by how that ended; `asked`: somebody wanted it done again.";
+        let help = "Retry attempts, by the outcome of the previous attempt; `asked` is a retry requested by a user.";
         let mut family = all.counter("runyard_retries_total", help);
         for (reason, count) in &counts.retries {
             family.sample(&[("reason", reason)], *count as f64);
         }
-        let help = "Attempts that were asked to give their place to work of a higher class.";
+        let help = "Attempts preempted for higher-priority work.";
         all.counter("runyard_preemptions_total", help).sample(&[], counts.preemptions as f64);
-        let help = "Deployments that went back to an earlier revision.";
+        let help = "Deployment rollbacks to an earlier revision.";
         all.counter("runyard_rollbacks_total", help).sample(&[], counts.rollbacks as f64);
-        let help = "Tasks for which the stage cache was asked.";
+        let help = "Stage cache lookups for tasks, by result.";
         all.counter("runyard_cache_requests_total", help)
             .sample(&[("result", "hit")], counts.cache_hits as f64)
             .sample(&[("result", "miss")], counts.cache_misses as f64);
-        let help = "How long tasks waited for their place.";
+        let help = "Time that tasks spent queued before placement.";
         all.histogram("runyard_queue_wait_seconds", help)
             .add_histogram_samples(&[], &counts.queued);
-        let help = "How long tasks had their last place, of those that came to their end.";
+        let help = "Duration of finished tasks, measured from their last placement.";
         let mut family = all.histogram("runyard_stage_duration_seconds", help);
         for ([pipeline, stage, result], took) in &counts.took {
             let labels: [(&str, &str); 3] =

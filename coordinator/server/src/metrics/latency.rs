@@ -78,32 +78,33 @@ impl LatencyMetrics {
     pub(crate) fn families(&self, all: &mut PrometheusEncoder) {
         // Work on a copy, so that WAL writes do not wait for the lock during formatting.
         let inner = self.inner().clone();
-        let help = "How long the log's disk took to write entries and make them durable.";
+        let help = "Time to write and fsync WAL entries.";
         all.histogram("runyard_raft_fsync_seconds", help)
             .add_histogram_samples(&[], &inner.written);
-        let help = "How long passes of the scheduler took that had something to look at.";
+        let help = "Duration of scheduler passes that had work to consider.";
         all.histogram("runyard_schedule_duration_seconds", help)
             .add_histogram_samples(&[], &inner.scheduled);
-        let help = "Calls of users and agents, by gRPC's code of how they ended.";
+        let help = "Requests from users and agents, by gRPC status code.";
         let mut family = all.counter("runyard_grpc_requests_total", help);
         for ((service, code), count) in &inner.calls {
             let code = format!("{:?}", Code::from_i32(*code));
             family.sample(&[("service", service), ("code", &code)], *count as f64);
         }
-        let help = "How long calls of users and agents took until their answer began.";
+        let help = "Time until the response started, for requests from users and agents.";
         let mut family = all.histogram("runyard_grpc_request_duration_seconds", help);
         for (service, took) in &inner.answered {
             family.add_histogram_samples(&[("service", service)], took);
         }
-        let help = "Bytes of code, inputs, outputs and logs that came and went by calls.";
+        let help = "Bytes of code, inputs, outputs and logs received and sent through RPCs.";
         let BlobTraffic { received, sent } = &*self.traffic;
         let mut family = all.counter("runyard_artifact_bytes_total", help);
         for (direction, bytes) in [("received", received), ("sent", sent)] {
             family.sample(&[("direction", direction)], bytes.load(Ordering::Relaxed) as f64);
         }
-        let help = "Bytes that workers wrote to their logs, once those are in the store.";
+        let help = "Bytes of worker logs written to the store.";
         all.counter("runyard_log_bytes_total", help).sample(&[], inner.log_bytes as f64);
-        let help = "Bytes of workers' logs that are in no store: beyond a log's quota, or lost with their node's disk.";
+        let help =
+            "Bytes of worker logs dropped: over the log quota, or lost with the node's disk.";
         all.counter("runyard_log_dropped_total", help).sample(&[], inner.log_dropped as f64);
     }
 }

@@ -32,7 +32,7 @@ pub(crate) async fn run(
         match now.peer {
             Some(_) if now.is_own => {
                 switch
-                    .take(RequestRoute::Unavailable("this coordinator is taking over; try again"));
+                    .take(RequestRoute::Unavailable("this coordinator is taking over as leader; try again"));
                 let term = stop.child_token();
                 tokio::select! {
                     // Cancel-safe: the tasks that `lead` started stop with the term's token.
@@ -45,7 +45,7 @@ pub(crate) async fn run(
             }
             Some(leader) => switch.take(RequestRoute::Forward(leader)),
             None => switch.take(RequestRoute::Unavailable(
-                "no coordinator leads now; try again, or take an old answer with --stale",
+                "the cluster has no leader; try again, or use --stale to accept possibly outdated data",
             )),
         }
         tokio::select! {
@@ -103,7 +103,7 @@ async fn take_over(base: &BaseContext, number: u64, refused: &OnceLock<Instant>)
                 refused.get_or_init(Instant::now);
                 if tries.is_power_of_two() {
                     let cause = std::error::Error::source(&error).map(ToString::to_string);
-                    tracing::warn!(%error, cause, tries, "cannot take over yet");
+                    tracing::warn!(%error, cause, tries, "failed to take over as leader; will retry");
                 }
             }
         }

@@ -77,13 +77,13 @@ const DRAIN: Duration = Duration::from_secs(2);
 pub enum ServerError {
     #[error(transparent)]
     Init(#[from] InitError),
-    #[error("cannot start from {}", dir.display())]
+    #[error("failed to start from {}", dir.display())]
     Consensus {
         dir: PathBuf,
         #[source]
         source: Box<StartError>,
     },
-    #[error("the log in {} was not replayed within {} s", dir.display(), REPLAY_MAX.as_secs())]
+    #[error("failed to replay the WAL in {}: timed out after {} s", dir.display(), REPLAY_MAX.as_secs())]
     Replay { dir: PathBuf },
     /// The coordinator cannot continue, for example because the log has an entry that this binary
     /// does not understand.
@@ -91,31 +91,32 @@ pub enum ServerError {
     Stopped(String),
     /// A member of a multi-coordinator cluster was started without the shared blob directory. It
     /// would act as if it were the whole cluster.
-    #[error("the coordinator in {} is one of several; start it with --blobs DIR, the folder that they share: it is remembered from then on", dir.display())]
+    #[error("the coordinator in {} belongs to a multi-coordinator cluster; start it with --blobs DIR, the \
+         shared blob directory, which is remembered for later starts", dir.display())]
     OneOfSeveral { dir: PathBuf },
     #[error(transparent)]
     Shared(#[from] SharedBlobDirError),
-    #[error("this coordinator can't lead yet: {0}")]
+    #[error("this coordinator cannot lead yet: {0}")]
     NotLeading(String),
-    #[error("cannot open the blob store in {}", dir.display())]
+    #[error("failed to open the blob store in {}", dir.display())]
     Store {
         dir: PathBuf,
         #[source]
         source: Box<StoreError>,
     },
-    #[error("cannot serve users and agents")]
+    #[error("failed to listen for users and agents")]
     Listen(#[from] ListenError),
-    #[error("cannot make the server's certificate")]
+    #[error("failed to create the server certificate")]
     Certificate(#[from] runyard_transport::ca::CaError),
     #[error(transparent)]
     Renew(#[from] CertRenewalError),
     #[error(transparent)]
     Authority(#[from] CaSetError),
-    #[error("serving broke off")]
+    #[error("failed to serve requests")]
     Serve(#[source] tonic::transport::Error),
     #[error(transparent)]
     Keep(#[from] PreUpgradeBackupError),
-    #[error("a background thread was lost while {0}")]
+    #[error("a background thread failed while {0}")]
     Lost(&'static str),
 }
 
@@ -199,7 +200,7 @@ impl BaseContext {
         let ((read, state_after), (taken, blobs_after)) = tokio::join!(state, blobs);
         read?;
         taken?;
-        tracing::info!(term, ?state_after, ?blobs_after, "took over");
+        tracing::info!(term, ?state_after, ?blobs_after, "took over as leader");
         Ok(self.ctx())
     }
 
@@ -261,7 +262,7 @@ pub async fn start(
     };
     // An online blob migration could not be finished. The blobs were only copied, so the old
     // directory still has them all.
-    tracing::error!(to = %to.display(), %why, "the blobs could not be moved, and stay where they are");
+    tracing::error!(to = %to.display(), %why, "failed to move blobs; keeping the current blob directory");
     forget(&config.dir)?;
     Box::pin(try_start(config, asked, Some((to, why)))).await
 }
@@ -343,7 +344,7 @@ async fn try_start(
     }
     let status = consensus.status();
     for note in &status.notes {
-        tracing::warn!(%note, "found at the start");
+        tracing::warn!(%note, "issue found at startup");
     }
     let is_alone = status.members.is_only(PeerId(identity.peer));
     if shared.is_none() && !is_alone {
@@ -417,7 +418,7 @@ async fn try_start(
         versions::pre_upgrade_backup(&ctx.replicated, &ctx.store, &ctx.group, &dir)
     })
     .await
-    .map_err(|_| ServerError::Lost("keeping the state of another version"))??;
+    .map_err(|_| ServerError::Lost("creating the pre-upgrade backup"))??;
 
     let tracker = TaskTracker::new();
     let peer_address = way.as_ref().map(|way| way.listener.local_addr());
@@ -507,7 +508,7 @@ async fn replayed(
     stopped: &Arc<OnceLock<String>>,
 ) -> Result<ConsensusHandle, ServerError> {
     let waited = tokio::task::spawn_blocking(move || (consensus.wait_ready(REPLAY_MAX), consensus));
-    let waited = waited.await.map_err(|_| ServerError::Lost("replaying the log"))?;
+    let waited = waited.await.map_err(|_| ServerError::Lost("replaying the WAL"))?;
     match (waited, stopped.get()) {
         ((true, consensus), _) => Ok(consensus),
         (_, Some(why)) => Err(ServerError::Stopped(why.clone())),
@@ -582,7 +583,7 @@ fn on_fatal(
     let (stopped, stop) = (Arc::clone(stopped), stop.clone());
     Arc::new(move |fatal| match fatal {
         FatalError::CannotApply { .. } => {
-            tracing::error!(error = %fatal, "consensus stops the coordinator");
+            tracing::error!(error = %fatal, "fatal consensus error; stopping the coordinator");
             let _ = stopped.set(fatal.to_string());
             stop.cancel();
         }
@@ -599,7 +600,7 @@ async fn stop_on_disk_rollback(
     if stop.run_until_cancelled(links.wait_for_rollback_report()).await.is_some()
         && let Some(why) = links.put_back()
     {
-        tracing::error!(%why, "another coordinator stops this one");
+        tracing::error!(%why, "a peer reported a disk rollback; stopping the coordinator");
         let _ = stopped.set(why);
         stop.cancel();
     }
@@ -619,6 +620,6 @@ async fn store_initial_admin_token(ctx: &ServerContext, (id, hash): &(String, Di
         principal: "server init".to_owned(),
     };
     if let Err(error) = ctx.replicated.propose(Command::CreateToken(command)).await {
-        tracing::error!(%error, "the first token could not be stored; restart the server");
+        tracing::error!(%error, "failed to store the initial admin token; restart the server");
     }
 }

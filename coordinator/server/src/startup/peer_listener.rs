@@ -110,7 +110,7 @@ impl PeerListener {
                 .serve_with_incoming_shutdown(listener, async move { stopping.cancelled().await })
                 .await;
             if let Err(error) = served {
-                tracing::error!(%error, "serving peers broke off");
+                tracing::error!(%error, "failed to serve peers");
             }
         }));
         // Greet only after serving has begun, so that two peers that start together do not wait for

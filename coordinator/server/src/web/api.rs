@@ -114,9 +114,9 @@ pub(super) fn read_model(error: ReadModelError) -> ApiError {
         ReadModelError::Cursor(_) => Status::invalid_argument(text),
         ReadModelError::NotReady | ReadModelError::Full => Status::unavailable(text),
         _ => {
-            tracing::error!(%error, "the read model gave no answer");
+            tracing::error!(%error, "read model query failed");
             Status::unavailable(
-                "the read model is damaged and is being rebuilt; try again in a moment",
+                "the read model is corrupt and is being rebuilt; try again in a moment",
             )
         }
     })

@@ -101,7 +101,9 @@ fn number(text: &str) -> Result<EventNumber, Status> {
         Some((index.parse().ok()?, n.parse().ok()?))
     };
     parse().ok_or_else(|| {
-        Status::invalid_argument(format!("`{text}` is no event number; write it as 1234.0"))
+        Status::invalid_argument(format!(
+            "invalid event number `{text}`; expected a number such as 1234.0"
+        ))
     })
 }
 

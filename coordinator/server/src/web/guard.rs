@@ -66,26 +66,26 @@ fn judge(
     uri: &Uri,
     headers: &HeaderMap,
 ) -> Result<(), String> {
-    let host = authority(uri, headers).ok_or("the request names no host, or two")?;
+    let host = authority(uri, headers).ok_or("the request has no host, or conflicting hosts")?;
     if !is_ours(addresses, &host) {
         return Err(format!(
-            "this coordinator is not known as {host:?}; use one of its addresses, or name this host with `--host`"
+            "unknown host {host:?}; use one of this coordinator's addresses, or add the host with `--host`"
         ));
     }
     let value = |name: HeaderName| headers.get(name).map(|value| value.to_str().unwrap_or("?"));
     match value(ORIGIN) {
         Some(origin) if origin.eq_ignore_ascii_case(&format!("https://{host}")) => Ok(()),
-        Some(origin) => Err(format!("requests from pages of {origin:?} are refused")),
+        Some(origin) => Err(format!("requests from origin {origin:?} are not allowed")),
         None if method == Method::GET || method == Method::HEAD => {
             match value(HeaderName::from_static("sec-fetch-site")) {
                 // Typed URLs and links from other sites may open the page. Every other request must
                 // come from the page itself.
                 None | Some("same-origin" | "none") => Ok(()),
                 Some(_) if uri.path() == "/" => Ok(()),
-                Some(site) => Err(format!("a {site} page asked for this")),
+                Some(site) => Err(format!("{site} requests are not allowed")),
             }
         }
-        None => Err("a request that changes something must name its origin".to_owned()),
+        None => Err("a state-changing request must have an Origin header".to_owned()),
     }
 }
 

@@ -16,7 +16,7 @@ pub(super) type JsonResult = Result<Json<Value>, ApiError>;
 /// Converts a message of the protobuf type `name` to JSON.
 pub(super) fn value(name: &str, message: &impl prost::Message) -> Result<Value, ApiError> {
     runyard_proto::to_json(name, message).map_err(|error| {
-        ApiError(Status::internal(format!("cannot show the answer as JSON: {error}")))
+        ApiError(Status::internal(format!("failed to encode the response as JSON: {error}")))
     })
 }
 
@@ -51,6 +51,6 @@ pub(super) async fn unknown(request: Request) -> Response {
     error(
         StatusCode::NOT_FOUND,
         "not_found",
-        "there is nothing here; the page is at /, the JSON under /api/v1/",
+        "not found; the status page is at /, and the JSON API is under /api/v1/",
     )
 }

@@ -33,7 +33,7 @@ pub(super) fn request<T>(headers: &HeaderMap, message: T) -> Result<Request<T>, 
     let mut request = Request::new(message);
     let value = value
         .parse()
-        .map_err(|_| Status::unauthenticated("the token has characters that no token has"))?;
+        .map_err(|_| Status::unauthenticated("the token contains invalid characters"))?;
     request.metadata_mut().insert("authorization", value);
     Ok(request)
 }
@@ -60,7 +60,7 @@ fn cookie(token: &str, seconds: u32) -> Result<HeaderValue, Status> {
         "{COOKIE_NAME}={token}; Path=/; Max-Age={seconds}; Secure; HttpOnly; SameSite=Strict"
     );
     let mut value = HeaderValue::try_from(text)
-        .map_err(|_| Status::unauthenticated("the token has characters that no token has"))?;
+        .map_err(|_| Status::unauthenticated("the token contains invalid characters"))?;
     value.set_sensitive(true);
     Ok(value)
 }

@@ -93,11 +93,11 @@ fn raft(ctx: &ServerContext, all: &mut PrometheusEncoder) {
             "The highest log index applied on this peer.",
             status.applied as f64,
         ),
-        ("runyard_raft_leader", "Whether this peer leads the group.", leads),
+        ("runyard_raft_leader", "Whether this peer is the cluster's leader.", leads),
     ] {
         all.gauge(name, help).sample(&[], value);
     }
-    let help = "How long entries of the log took to be applied on this peer.";
+    let help = "Time to apply log entries on this peer.";
     all.histogram("runyard_raft_apply_seconds", help)
         .add_histogram_samples(&[], &ctx.replicated.took());
 }
@@ -105,7 +105,7 @@ fn raft(ctx: &ServerContext, all: &mut PrometheusEncoder) {
 fn disks(ctx: &ServerContext, all: &mut PrometheusEncoder) {
     let mut family = all.gauge(
         "runyard_disk_free_bytes",
-        "What the disks have left that this coordinator needs: of its log, and of the blobs.",
+        "Free space on this coordinator's WAL disk and blob disk.",
     );
     for (disk, room) in
         [("log", ctx.disks.log(ctx.replicated.status().disk)), ("blobs", ctx.disks.blobs())]
@@ -119,7 +119,8 @@ fn disks(ctx: &ServerContext, all: &mut PrometheusEncoder) {
 fn read_model(ctx: &ServerContext, all: &mut PrometheusEncoder) {
     let mut family = all.gauge(
         "runyard_read_model_rebuilt_timestamp_seconds",
-        "When this coordinator last found the files of its lists and searches broken, and built them anew. If that comes again, look at its disk.",
+        "When this coordinator last rebuilt its read model (used for lists and searches) because it was \
+         corrupt. If this recurs, check the disk.",
     );
     let rebuilt_ms = ctx.read_model.rebuilt_ms();
     if rebuilt_ms > 0 {
@@ -131,7 +132,8 @@ fn clocks(ctx: &ServerContext, all: &mut PrometheusEncoder) {
     let clocks = ctx.replicated.clocks();
     let mut family = all.gauge(
         "runyard_clock_offset_seconds",
-        "How far a coordinator's clock is ahead of the others', as this one hears them. One that is over 5 s off does not lead: set it right.",
+        "How far a coordinator's clock is ahead of the others', as measured by this one. A coordinator that \
+         is more than 5 s off does not lead; fix its clock.",
     );
     for (peer, off_ms) in clocks.offsets(ctx.group.peer, clocks.now()) {
         family.sample(&[("peer", &format!("{peer:016x}"))], off_ms as f64 / 1_000.0);
@@ -142,7 +144,7 @@ fn halted(state: &Truth, all: &mut PrometheusEncoder) {
     let halted = state.peers.values().filter(|peer| peer.halted_at > 0).count();
     all.gauge(
         "runyard_peers_halted",
-        "Coordinators that stopped because their state was not that of the others. Replace them.",
+        "Coordinators halted because their state diverged from the others'. Replace them.",
     )
     .sample(&[], halted as f64);
 }
@@ -150,7 +152,8 @@ fn halted(state: &Truth, all: &mut PrometheusEncoder) {
 fn certificates(ctx: &ServerContext, all: &mut PrometheusEncoder) {
     let mut family = all.gauge(
         "runyard_certificate_expiry_timestamp_seconds",
-        "When certificates end: the authority's, this coordinator's own, and, from the leader, those of nodes. All but the authority's are renewed with a third of their time left.",
+        "Expiry time of the CA certificate, this coordinator's certificates and, on the leader, node \
+         certificates. All but the CA's are renewed when a third of their lifetime remains.",
     );
     for (kind, name, until_ms) in expiry::ends(&ctx.replicated, &ctx.live, &ctx.group) {
         family.sample(&[("kind", kind), ("name", &name)], (until_ms / 1_000) as f64);
@@ -160,7 +163,8 @@ fn certificates(ctx: &ServerContext, all: &mut PrometheusEncoder) {
 fn backups(state: &Truth, all: &mut PrometheusEncoder) {
     let mut family = all.gauge(
         "runyard_backup_age_seconds",
-        "The age of the newest backup by schedule. One that grows over twice the time between them can't be made.",
+        "Age of the newest scheduled backup. More than twice the backup interval means that backups are \
+         failing.",
     );
     if let Some(made) = &state.backups.made {
         let age_ms = wall_ms().saturating_sub(made.saved.0);
@@ -168,7 +172,7 @@ fn backups(state: &Truth, all: &mut PrometheusEncoder) {
     }
     all.gauge(
         "runyard_backup_failing",
-        "1 while the next backup by schedule can't be made; `runyard cluster status` says why.",
+        "1 while scheduled backups are failing; `runyard cluster status` shows why.",
     )
     .sample(&[], f64::from(u8::from(state.backups.trouble.is_some())));
 }
@@ -182,7 +186,7 @@ fn runs(state: &Truth, all: &mut PrometheusEncoder) {
         RunState::Error,
         RunState::Cancelled,
     ];
-    let mut family = all.gauge("runyard_runs", "Runs in the live state, by their state.");
+    let mut family = all.gauge("runyard_runs", "Runs in the live state, by state.");
     for wanted in known {
         let count = state.runs.values().filter(|run| run.state == wanted).count();
         family.sample(&[("state", wanted.as_str())], count as f64);
@@ -224,12 +228,12 @@ fn queue(ctx: &ServerContext, state: &Truth, all: &mut PrometheusEncoder) {
     }
     let mut family = all.gauge(
         "runyard_queue_depth",
-        "Tasks that wait, by project: for a `place`, or for the end of a `pause` before they are tried again.",
+        "Waiting tasks, by project and reason: `place` is waiting for placement, `pause` for a retry backoff.",
     );
     for ((project, reason), count) in waiting {
         family.sample(&[("queue", project.as_str()), ("reason", reason)], count as f64);
     }
-    let help = "Since when the task waits that has waited longest, by project.";
+    let help = "When the longest-waiting task started waiting, by project.";
     let mut family = all.gauge("runyard_queue_oldest_timestamp_seconds", help);
     for (project, since) in oldest {
         family.sample(&[("queue", project.as_str())], since.0 as f64 / 1_000.0);
@@ -248,7 +252,7 @@ fn fleet(state: &Truth, all: &mut PrometheusEncoder) {
             *devices.entry((device_state(node, device), device.model.as_str())).or_default() += 1;
         }
     }
-    let help = "Nodes, by what is heard of them, whether they take work, and whether they could.";
+    let help = "Nodes, by liveness, eligibility and health.";
     let mut family = all.gauge("runyard_nodes", help);
     for ((liveness, eligibility, health), count) in nodes {
         let labels = [("liveness", liveness), ("eligibility", eligibility), ("health", health)];
@@ -258,10 +262,10 @@ fn fleet(state: &Truth, all: &mut PrometheusEncoder) {
     let idle = state.nodes.values().flat_map(|node| node.workers.iter()).filter(is_idle).count();
     all.gauge(
         "runyard_workers_idle",
-        "Workers that leave devices idle for longer than their stage allows.",
+        "Workers whose devices have been idle for longer than their stage allows.",
     )
     .sample(&[], idle as f64);
-    let mut family = all.gauge("runyard_gpus", "Devices, by what they are doing and their model.");
+    let mut family = all.gauge("runyard_gpus", "Devices, by state and model.");
     for ((state, model), count) in devices {
         family.sample(&[("state", state), ("model", model)], count as f64);
     }
@@ -272,12 +276,13 @@ fn links(ctx: &ServerContext, state: &Truth, all: &mut PrometheusEncoder) {
     let apart = state.nodes.values().filter(|node| !node.apart.is_empty()).count();
     all.gauge(
         "runyard_nodes_apart",
-        "Nodes that no gang can span, as they and their neighbours do not reach each other; `runyard nodes get` says why.",
+        "Nodes excluded from gangs because of failed connectivity to or from their neighbours; `runyard \
+         nodes get` shows why.",
     )
     .sample(&[], apart as f64);
     let mut family = all.gauge(
         "runyard_node_link_bytes_per_second",
-        "The most that came through between a node and one of its neighbours when that was last tried.",
+        "Highest bandwidth between a node and any of its neighbours in the latest probes.",
     );
     for node in state.nodes.values() {
         let speed = ctx.connectivity.speed(&node.name).last;

@@ -40,7 +40,7 @@ pub(super) fn answer<T: Send + 'static>(
 ) -> Result<Response, ApiError> {
     let permit = STREAMS.try_acquire().map_err(|_| {
         Status::resource_exhausted(format!(
-            "{STREAMS_MAX} streams are open; close some pages, or use `runyard logs`"
+            "too many open streams (limit {STREAMS_MAX}); close some pages, or use `runyard logs`"
         ))
     })?;
     let (send, receive) = mpsc::channel::<Result<Event, Infallible>>(WAITING_MAX);

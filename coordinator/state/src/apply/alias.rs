@@ -28,18 +28,19 @@ impl State {
         let known = model.aliases.get(alias);
         let revision = known.map_or(0, |known| known.revision);
         if command.expected_revision.is_some_and(|expected| expected != revision) {
-            let now = known.map_or("not there".to_owned(), |known| {
+            let now = known.map_or("unset".to_owned(), |known| {
                 format!("version {} (revision {revision})", known.version)
             });
             return Err(CommandError::precondition(format!(
-                "{name}@{alias} was moved meanwhile: it is {now} by now; look at it again"
+                "{name}@{alias} was changed concurrently and is now {now}; check it and try again"
             )));
         }
         let reason = override_reason.as_deref().map(str::trim).filter(|reason| !reason.is_empty());
         if known.is_some_and(|alias| alias.protected) && reason.is_none() {
             return Err(CommandError::Denied {
                 what: format!(
-                    "{name}@{alias} is protected: it moves by its gate or by rollback; an admin may override it with a reason"
+                    "{name}@{alias} is protected: only its gate or a rollback can move it; an admin can \
+                     override this by giving a reason"
                 ),
             });
         }

@@ -33,12 +33,12 @@ impl State {
         let mut archive = known.map_or_else(Archive::default, |known| Archive::clone(known));
         if behind.is_some() && behind != archive.manifest {
             return Err(CommandError::precondition(format!(
-                "the archive of {project} was written anew meanwhile"
+                "the archive of {project} was rewritten concurrently"
             )));
         }
         if archive.end != from || to <= from {
             return Err(CommandError::precondition(format!(
-                "the archive of {project} ends at {}, and what lies from {from} to {to} does not follow",
+                "cannot append range {from} to {to}: the archive of {project} ends at {}",
                 archive.end
             )));
         }
@@ -47,13 +47,13 @@ impl State {
                 self.run(&project, name).ok_or_else(|| CommandError::not_found("run", name))?;
             if !self.may_leave(run) && !planted(Bug::ArchiveDropsLive) {
                 return Err(CommandError::precondition(format!(
-                    "run {name} has something left to do"
+                    "cannot archive run {name}: it still has pending work"
                 )));
             }
         }
         if self.archived_runs_digest(&project, &runs) != copies && !planted(Bug::ArchiveDropsLive) {
             return Err(CommandError::precondition(
-                "a run was begun again, or got more metrics, after it was copied to the archive",
+                "a run was retried or received more metrics after it was copied to the archive",
             ));
         }
         for replica in &replicas {
@@ -145,7 +145,7 @@ impl State {
     pub(super) fn missing(&self, project: &ProjectName, run: &RunName) -> CommandError {
         match self.is_archived(project, run) {
             true => CommandError::precondition(format!(
-                "run {run} is over and in the archive, where nothing changes; `runyard retry {run}` begins another that does it again"
+                "run {run} is archived and cannot be changed; `runyard retry {run}` resubmits it as a new run"
             )),
             false => CommandError::not_found("run", run),
         }

@@ -16,7 +16,7 @@ impl State {
         let known = self.authorities.as_ref().map_or(0, |known| known.revision);
         if authorities.revision != known + 1 {
             return Err(CommandError::conflict(
-                "somebody else changed the group's authorities meanwhile; look at them (`runyard cert ls`), and try again",
+                "the cluster's CAs were changed concurrently; check them with `runyard cert ls` and try again",
             ));
         }
         let change = match (&authorities.next, &authorities.last) {

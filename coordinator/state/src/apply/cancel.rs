@@ -19,7 +19,7 @@ impl State {
             .ok_or_else(|| self.missing(&command.project, &command.run))?;
         if run.state.is_final() {
             return Err(CommandError::precondition(format!(
-                "run {} is {} already",
+                "run {} has already finished ({})",
                 command.run,
                 run.state.as_str()
             )));

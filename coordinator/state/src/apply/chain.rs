@@ -30,48 +30,50 @@ impl State {
         let key = &task.key;
         let refuse = |why: String| {
             Err(CommandError::precondition(format!(
-                "task {key} can't wait for the room of {before}: {why}"
+                "task {key} cannot wait for the allocation of {before}: {why}"
             )))
         };
         // The new attempt would supersede the lost one, which may still be running, without having
         // an allocation itself.
         if self.replaceable.contains_key(key) {
-            return refuse("its attempt on a lost node is replaced by one with a room".to_owned());
+            return refuse(
+                "the replacement for an attempt on a lost node needs its own allocation".to_owned(),
+            );
         }
         let [worker] = placement.workers.as_slice() else {
-            return refuse("it is a gang".to_owned());
+            return refuse("the task is a gang".to_owned());
         };
         let (other, ahead) =
             self.attempt(before).ok_or_else(|| CommandError::not_found("attempt", before))?;
         let Some(node) = self.nodes.get(&worker.node).filter(|node| node.chains) else {
-            return refuse(format!("the agent of {} does not know how", worker.node));
+            return refuse(format!("the agent on {} does not support prefetching", worker.node));
         };
         let [room] = ahead.workers.as_slice() else {
-            return refuse("that one is a gang".to_owned());
+            return refuse("that attempt is a gang".to_owned());
         };
         if room.node != worker.node {
-            return refuse(format!("that is on {}", room.node));
+            return refuse(format!("that attempt is on {}", room.node));
         }
         if before.task.parent != key.parent || key.run().is_none() {
-            return refuse("it is of another stage".to_owned());
+            return refuse("that attempt belongs to another stage".to_owned());
         }
         if other.resources != task.resources || task.resources.gpu.count > 0 {
-            return refuse("their resources differ, or hold devices".to_owned());
+            return refuse("their resources differ or include devices".to_owned());
         }
         if let Some(next) = node.next.get(before) {
-            return refuse(format!("{next} does so already"));
+            return refuse(format!("{next} is already waiting for it"));
         }
         let mut waits = 1;
         let mut at = ahead;
         loop {
             let wedged = at.workers.iter().any(|worker| worker.wedged.is_some());
             if at.is_released() || at.outcome.is_some() || at.stop.is_some() || wedged {
-                return refuse("it ends, or has ended".to_owned());
+                return refuse("that attempt is stopping or has ended".to_owned());
             }
             let Some(earlier) = &at.after else { return Ok(()) };
             waits += 1;
             if waits > CHAIN_MAX {
-                return refuse(format!("{CHAIN_MAX} wait for that room already"));
+                return refuse(format!("{CHAIN_MAX} attempts are already waiting for it"));
             }
             (_, at) =
                 self.attempt(earlier).ok_or_else(|| CommandError::not_found("attempt", earlier))?;

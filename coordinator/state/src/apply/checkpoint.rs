@@ -27,12 +27,12 @@ impl State {
         })?;
         if rule.from == Collect::First && worker.rank != 0 {
             return Err(CommandError::precondition(format!(
-                "{worker} saves no checkpoints: by `from: first` they are the first worker's alone"
+                "{worker} cannot save checkpoints: with `from: first`, only the first worker does"
             )));
         }
         if step.is_empty() || step.len() > STEP_BYTES_MAX {
             return Err(CommandError::Invalid {
-                what: "a checkpoint has a name of 1 to 255 bytes".into(),
+                what: "a checkpoint name must be 1 to 255 bytes long".into(),
             });
         }
         let task = self.task_mut(&key.task)?;
@@ -50,7 +50,7 @@ impl State {
         };
         if attempt.progress.iter().flat_map(|progress| &progress.saved).any(known) {
             return Err(CommandError::precondition(format!(
-                "checkpoint {step} of {worker} is known"
+                "checkpoint {step} of {worker} is already recorded"
             )));
         }
         let progress = attempt.progress.get_or_insert_default();
@@ -59,7 +59,8 @@ impl State {
         let begun = progress.saved.iter().position(|one| parts > 1 && one.step == step);
         if parts > 1 && begun.is_none() && progress.is_crowded(saved_at) {
             return Err(CommandError::precondition(format!(
-                "checkpoint {step} of {worker} is older than all that wait for the parts of other workers"
+                "checkpoint {step} of {worker} is older than all checkpoints still waiting for other \
+                 workers' parts"
             )));
         }
         let in_turn = || progress.saved.partition_point(|one| one.saved_at <= saved_at);
@@ -100,7 +101,7 @@ impl State {
             self.attempt(key).and_then(|(_, attempt)| attempt.progress.as_ref()?.from.clone());
         let Some(point) = began else {
             return Err(CommandError::precondition(format!(
-                "attempt {key} begins from no checkpoint"
+                "attempt {key} does not resume from a checkpoint"
             )));
         };
         let task = self.task_mut(&key.task)?;

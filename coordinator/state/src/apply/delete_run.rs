@@ -24,13 +24,14 @@ impl State {
         match self.run(&project, &name) {
             Some(run) if !run.state.is_final() => {
                 return Err(CommandError::precondition(format!(
-                    "run {name} is {}; cancel it first, or wait for its end",
+                    "run {name} is {}; cancel it first, or wait for it to finish",
                     run.state.as_str()
                 )));
             }
             Some(run) if !self.may_leave(run) => {
                 return Err(CommandError::precondition(format!(
-                    "run {name} is over, and the last of its logs and metrics are still on their way; delete it in a moment"
+                    "run {name} has finished, but its last logs and metrics are still being uploaded; try \
+                     again in a moment"
                 )));
             }
             None if !archive.has(&name) => return Err(self.missing(&project, &name)),
@@ -38,7 +39,8 @@ impl State {
         }
         if let Some(what) = self.describe_run_dependant(&project, &name) {
             return Err(CommandError::precondition(format!(
-                "run {name} made {what}, which would be without its origin; move that first"
+                "cannot delete run {name}: it produced {what}, which would lose its lineage; move that to \
+                 another version first"
             )));
         }
         self.let_go(&project, &name, &mut archive);
@@ -80,7 +82,7 @@ impl State {
         let archive = self.archives.get_mut(&project).map(Arc::make_mut);
         let Some(archive) = archive.filter(|archive| archive.manifest == Some(from)) else {
             return Err(CommandError::precondition(format!(
-                "the archive of {project} has grown since it was written anew"
+                "the archive of {project} grew while it was being rewritten"
             )));
         };
         archive.manifest = Some(to);
@@ -115,7 +117,7 @@ impl State {
             let mut serving = serving.filter(|(_, revision)| {
                 made(&revision.spec.model, revision.spec.model_version).is_some()
             });
-            serving.next().map(|(own, _)| format!("what deployment {} serves", own.name))
+            serving.next().map(|(own, _)| format!("the model that deployment {} serves", own.name))
         })
     }
 }

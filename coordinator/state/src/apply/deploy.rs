@@ -31,7 +31,7 @@ impl State {
             let deploys = matches!(self.kind_of(task), Some(StageKind::Deploy(_)));
             if !deploys || entity.state != TaskState::Active || entity.revision.is_some() {
                 return Err(CommandError::precondition(format!(
-                    "{task} is no deploy stage that waits for its revision"
+                    "{task} is not a deploy stage waiting for a revision"
                 )));
             }
         }
@@ -39,7 +39,7 @@ impl State {
             self.model(&project, &spec.model).and_then(|model| model.version(spec.model_version));
         if version.is_none_or(|version| version.root != spec.model_root) {
             return Err(CommandError::precondition(format!(
-                "{}@{} is not {}",
+                "{}@{} does not have digest {}",
                 spec.model,
                 spec.model_version,
                 spec.model_root.short()
@@ -50,7 +50,7 @@ impl State {
             self.deployments.get(&key).and_then(|deployment| deployment.rolling())
         {
             return Err(CommandError::precondition(format!(
-                "{name} is rolling out revision {}; one at a time",
+                "{name} is already rolling out revision {}; only one rollout can run at a time",
                 rolling.number
             )));
         }

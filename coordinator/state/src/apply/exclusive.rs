@@ -35,7 +35,8 @@ impl State {
         let unheard = held.filter_map(|worker| self.silence(worker)).min().unwrap_or_default();
         if unheard < lease {
             return Err(CommandError::precondition(format!(
-                "attempt {key} is of an exclusive stage with a lease of {lease}, and its node is not heard for {unheard} only"
+                "attempt {key} belongs to an exclusive stage with a lease of {lease}, but its node has been \
+                 silent for only {unheard}"
             )));
         }
         let task = self.task_mut(&key.task)?;

@@ -38,18 +38,20 @@ impl State {
         let key = command.attempt;
         let ranks = self.attempt(&key).map_or(0, |(_, attempt)| attempt.workers.len());
         if command.log_ends.len() > ranks {
-            return Err(CommandError::precondition(format!("attempt {key} has {ranks} workers")));
+            return Err(CommandError::precondition(format!(
+                "attempt {key} has only {ranks} workers"
+            )));
         }
         if let Some((_, attempt)) = self.attempt(&key)
             && command.outcome == Outcome::Succeeded
             && !attempt.go
         {
             let why = match &attempt.after {
-                Some(before) => format!("{before} is not released"),
+                Some(before) => format!("{before} has not been released"),
                 None => "its gang was never prepared".to_owned(),
             };
             return Err(CommandError::precondition(format!(
-                "attempt {key} can't have succeeded: {why}"
+                "attempt {key} cannot have succeeded: {why}"
             )));
         }
         let keeps_known_ends = self.keeps_known_ends();
@@ -103,7 +105,7 @@ impl State {
         // running.
         if !self.attempt(&command.attempt).is_some_and(|(_, attempt)| attempt.is_behind()) {
             return Err(CommandError::precondition(format!(
-                "attempt {} waits for nobody's room",
+                "attempt {} is not waiting for another attempt's allocation",
                 command.attempt
             )));
         }

@@ -23,7 +23,7 @@ impl State {
         let DecideGate { task: key, verdict, record, summary, inconclusive, promote, champion } =
             command;
         self.check_undecided(&key)?;
-        self.check_champion(&key, champion, "it is judged again")?;
+        self.check_champion(&key, champion, "the gate will be re-evaluated")?;
         if let Some(promotion) = &promote {
             self.check_promotion(&key, promotion)?;
         }
@@ -89,12 +89,12 @@ impl State {
         let Some(gate) = task.gate.as_ref().filter(|gate| gate.decision == GateDecision::Waiting)
         else {
             return Err(CommandError::precondition(format!(
-                "gate {key} does not wait for an approver"
+                "gate {key} is not waiting for approval"
             )));
         };
         if task.state != TaskState::Active {
             return Err(CommandError::precondition(format!(
-                "gate {key} is {} already",
+                "gate {key} is no longer active ({})",
                 task.state.as_str()
             )));
         }
@@ -105,7 +105,7 @@ impl State {
         }
         let (record, champion) = (gate.record, gate.champion);
         if approve {
-            let remedy = "it is judged again; see `runyard gate show` then";
+            let remedy = "the gate will be re-evaluated; check the result with `runyard gate show`";
             self.check_champion(&key, champion, remedy)?;
             if let Some(promotion) = &promote {
                 self.check_promotion(&key, promotion)?;
@@ -150,7 +150,7 @@ impl State {
         let task = self.tasks.get(key).ok_or_else(|| CommandError::not_found("task", key))?;
         if task.state != TaskState::Active || !task.attempts.is_empty() || task.revision.is_some() {
             return Err(CommandError::precondition(format!(
-                "{key} is not carried out by the leader now"
+                "{key} is not currently being executed by the leader"
             )));
         }
         let outcome = Outcome::Ended { cause: command.cause, reason: command.reason.clone() };
@@ -163,7 +163,7 @@ impl State {
         let gate = matches!(self.kind_of(key), Some(StageKind::Gate(_)));
         if !gate || task.state != TaskState::Active || !self.is_undecided(task) {
             return Err(CommandError::precondition(format!(
-                "{key} is no gate that waits for its verdict"
+                "{key} is not a gate waiting for a verdict"
             )));
         }
         Ok(())
@@ -206,7 +206,7 @@ impl State {
         }
         let word = |root: Option<Digest>| root.map_or("none".to_owned(), |root| root.short());
         Err(CommandError::precondition(format!(
-            "gate {gate} was judged against the champion {}, which is {} by now; {then}",
+            "gate {gate} was evaluated against champion {}, but the champion is now {}; {then}",
             word(judged),
             word(now)
         )))
@@ -216,7 +216,7 @@ impl State {
     /// task's output and was evaluated.
     fn check_promotion(&self, gate: &TaskKey, promotion: &Promotion) -> Result<(), CommandError> {
         let Some(StageKind::Gate(definition)) = self.kind_of(gate) else {
-            return Err(CommandError::precondition(format!("{gate} is no gate")));
+            return Err(CommandError::precondition(format!("{gate} is not a gate")));
         };
         let named = definition.promote.as_ref().filter(|promote| {
             promote.model == promotion.model
@@ -246,7 +246,7 @@ impl State {
         }
         if !self.was_model_evaluated(gate, &definition.results, root) {
             return Err(CommandError::precondition(format!(
-                "{} did not judge {} of {}",
+                "{} did not evaluate {} from {}",
                 definition.results,
                 root.short(),
                 promotion.from

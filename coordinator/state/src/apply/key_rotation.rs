@@ -46,7 +46,7 @@ impl State {
         if number == self.sealing_key() {
             return Ok(());
         }
-        Err(CommandError::conflict("the group has had another sealing key since; try again"))
+        Err(CommandError::conflict("the cluster's sealing key was rotated concurrently; try again"))
     }
 
     pub(crate) fn set_encryption_key(
@@ -59,7 +59,7 @@ impl State {
         let is_next = number == self.sealing_key() + 1;
         if !is_next || revision(authorities.as_ref()) != revision(self.authorities.as_deref()) {
             return Err(CommandError::conflict(
-                "somebody else changed the group's sealing key or its authorities meanwhile; try again",
+                "the cluster's sealing key or CAs were changed concurrently; try again",
             ));
         }
         let mut keys = self.sealing.as_deref().cloned().unwrap_or_default();
@@ -84,8 +84,8 @@ impl State {
         // A secret that was set in the meantime has the current key and a different value, which
         // must not be overwritten.
         let secret = known.filter(|secret| secret.key < key);
-        let secret =
-            secret.ok_or_else(|| CommandError::not_found("secret of an older key", &name))?;
+        let secret = secret
+            .ok_or_else(|| CommandError::not_found("secret awaiting re-encryption", &name))?;
         let secret = Arc::make_mut(secret);
         (secret.sealed, secret.key) = (sealed, key);
         Ok(CommandReply::Done)

@@ -21,13 +21,14 @@ impl State {
         let node = self.nodes.get(&name).ok_or_else(|| CommandError::not_found("node", &name))?;
         for key in add.keys().chain(&remove) {
             if node.binding.labels.contains_key(key) {
-                return Err(from_token(&format!("the label {key}"), &name));
+                return Err(from_token(&format!("label {key}"), &name));
             }
         }
         for key in &remove {
             if node.labels.contains_key(key) && !node.given_labels.contains_key(key) {
                 return Err(CommandError::precondition(format!(
-                    "the label {key} of node {name} comes from its agent: start that without `--label {key}=…`, or give the label another value"
+                    "label {key} of node {name} is set by its agent: restart the agent without `--label \
+                     {key}=…`, or override the label with another value"
                 )));
             }
         }
@@ -39,7 +40,7 @@ impl State {
         }
         if labels.len() > LABELS_MAX {
             return Err(CommandError::Invalid {
-                what: format!("a node has {LABELS_MAX} labels of operators at most"),
+                what: format!("a node can have at most {LABELS_MAX} operator labels"),
             });
         }
         self.node_mut(&name)?.given_labels.clone_from(&labels);

@@ -23,7 +23,7 @@ impl State {
         };
         if command.to < command.from || command.from != sealed.to {
             return Err(CommandError::precondition(format!(
-                "worker {} is sealed to {}, a seal from {} to {} does not follow",
+                "worker {} is sealed up to offset {}; cannot seal the range {} to {}",
                 command.worker, sealed.to, command.from, command.to
             )));
         }
@@ -31,7 +31,7 @@ impl State {
         // started by a restarted agent, and then has a log after all.
         if sealed.complete && command.to > sealed.to && attempt.outcome.is_some() {
             return Err(CommandError::precondition(format!(
-                "worker {} ended its bytes at {}, nothing can follow",
+                "the stream of worker {} ended at offset {}; cannot append to it",
                 command.worker, sealed.to
             )));
         }

@@ -24,7 +24,7 @@ impl State {
         }
         self.check_current(&key)?;
         if !self.is_on_lost_node(&key) {
-            return Err(CommandError::precondition(format!("no node of attempt {key} is lost")));
+            return Err(CommandError::precondition(format!("attempt {key} is not on a lost node")));
         }
         if self.replaceable.contains_key(&key.task) {
             return Ok(CommandReply::Done);

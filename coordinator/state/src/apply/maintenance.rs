@@ -27,13 +27,15 @@ impl State {
         let invalid = |what: String| Err(CommandError::Invalid { what });
         if lasts == DurationMs::ZERO || lasts > DURATION_MAX || lead > DURATION_MAX {
             return invalid(format!(
-                "maintenance lasts up to {DURATION_MAX}, and so does the time before"
+                "the maintenance duration must be above zero, and neither it nor the lead time may exceed \
+                 {DURATION_MAX}"
             ));
         }
         let takes = DurationMs(lasts.0.saturating_add(lead.0));
         if let Some(every) = every.filter(|every| *every <= takes || *every > DURATION_MAX) {
             return invalid(format!(
-                "every {every} can't be: the next maintenance begins when the one before is over, and within {DURATION_MAX}"
+                "cannot repeat maintenance every {every}: the interval must be longer than the duration \
+                 plus the lead time, and at most {DURATION_MAX}"
             ));
         }
         let until = TimestampMs(from.0.saturating_add(lasts.0));
@@ -46,18 +48,19 @@ impl State {
             false => first.next(self.clock.wall),
         };
         let Some(planned) = planned else {
-            return invalid("the time for this maintenance is over already".to_owned());
+            return invalid("this maintenance window is in the past".to_owned());
         };
         let whom = &planned.whom;
         if !self.nodes.values().any(|node| whom.is(node)) {
             let what = match whom {
                 NodeSelector::Node(_) => "node",
-                NodeSelector::Label(..) => "node with the label",
+                NodeSelector::Label(..) => "node with label",
             };
             return Err(CommandError::not_found(what, whom));
         }
         if self.maintenance.size() >= PLANNED_MAX {
-            let what = format!("{PLANNED_MAX} times are planned already: cancel some");
+            let what =
+                format!("{PLANNED_MAX} maintenance windows are already planned; cancel some first");
             return Err(CommandError::Exhausted { what });
         }
         self.maintenance_number += 1;
@@ -156,7 +159,7 @@ impl State {
         let wall = self.clock.wall;
         if wall < planned.until {
             return Err(CommandError::precondition(format!(
-                "maintenance {number} is not over yet"
+                "maintenance {number} has not ended yet"
             )));
         }
         self.release_maintenance_nodes(ctx, number, planned.next(wall), &planned.principal)?;
@@ -281,6 +284,6 @@ impl State {
 
     fn planned(&self, number: u64) -> Result<Arc<Maintenance>, CommandError> {
         let known = self.maintenance.get(&number).cloned();
-        known.ok_or_else(|| CommandError::not_found("planned maintenance", number))
+        known.ok_or_else(|| CommandError::not_found("maintenance window", number))
     }
 }

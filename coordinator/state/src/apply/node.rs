@@ -26,7 +26,7 @@ impl State {
         self.check_token(TokenKind::AgentJoin, &token, &secret_hash)?;
         if let Some(node) = self.nodes.get(&name) {
             return Err(CommandError::conflict(format!(
-                "there is a node `{name}` already ({}); give this one another name, or remove that one",
+                "node `{name}` already exists ({}); choose another name, or remove the existing node",
                 node.liveness.as_str()
             )));
         }

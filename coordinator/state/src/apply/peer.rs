@@ -16,7 +16,7 @@ impl State {
         let JoinPeer { peer, token, secret_hash } = command;
         self.check_token(TokenKind::PeerJoin, token, secret_hash)?;
         if self.peers.contains_key(peer) {
-            return Err(CommandError::conflict(format!("there is a peer {peer:016x} already")));
+            return Err(CommandError::conflict(format!("peer {peer:016x} already exists")));
         }
         self.mark_join_token_used(token, JoinedMember::Peer(*peer));
         self.peers.insert_mut(*peer, Peer::default());
@@ -36,7 +36,7 @@ impl State {
         let known = self.peers.get(&peer);
         if known.is_some_and(|known| known.removed) {
             return Err(CommandError::precondition(format!(
-                "peer {peer:016x} was removed for ever"
+                "peer {peer:016x} was permanently removed"
             )));
         }
         // A halted peer that announces itself again has adopted the other peers' state.
@@ -88,7 +88,7 @@ impl State {
         };
         if !self.peers.iter().any(|one| others(&one)) {
             return Err(CommandError::precondition(
-                "the last peer of a group cannot leave it".to_owned(),
+                "cannot remove the last peer of a cluster".to_owned(),
             ));
         }
         self.peers.insert_mut(*peer, Peer { removed: true, replacement, ..Peer::default() });
@@ -110,7 +110,7 @@ impl State {
         let known = known.ok_or_else(|| CommandError::not_found("peer", format!("{peer:016x}")))?;
         if let Some(by) = known.replacement.as_ref().and_then(|replacement| replacement.by) {
             return Err(CommandError::conflict(format!(
-                "peer {by:016x} takes the place of {peer:016x} already"
+                "peer {by:016x} is already replacing {peer:016x}"
             )));
         }
         known.replacement = Some(PendingReplacement { token, by: None, principal });

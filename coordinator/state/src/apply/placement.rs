@@ -143,9 +143,7 @@ impl State {
             )));
         }
         if task.not_before > self.clock.elapsed {
-            return Err(CommandError::precondition(format!(
-                "task {key} waits before it is tried again"
-            )));
+            return Err(CommandError::precondition(format!("task {key} is in retry backoff")));
         }
         if placement.workers.len() != task.nodes as usize {
             return Err(CommandError::precondition(format!(
@@ -156,7 +154,7 @@ impl State {
         // Check all attempts, not only the last: a lost node may have returned with an older one.
         if let Some(before) = self.holding(task) {
             return Err(CommandError::precondition(format!(
-                "attempt {key}.{} is not released",
+                "attempt {key}.{} has not been released",
                 before.number
             )));
         }
@@ -169,7 +167,7 @@ impl State {
             self.check_worker(task, node, worker, placement.after.is_some())?;
             if !nodes.insert(&worker.node) {
                 return Err(CommandError::precondition(format!(
-                    "two workers of {key} on node {}",
+                    "cannot place two workers of {key} on node {}",
                     worker.node
                 )));
             }
@@ -202,7 +200,7 @@ impl State {
         }
         if let Some(trouble) = node.unwell() {
             return Err(CommandError::precondition(format!(
-                "node {name} takes no new work: {trouble}"
+                "node {name} is not accepting new work: {trouble}"
             )));
         }
         let fits = |used: u64, wanted: u64, all: u64| {
@@ -210,11 +208,13 @@ impl State {
         };
         // A prefetched attempt inherits its predecessor's allocation, so it needs no free capacity.
         if !behind && !fits(node.used.cpu.0, task.resources.cpu.0, node.cpu.0) {
-            return Err(CommandError::precondition(format!("node {name} has too little CPU left")));
+            return Err(CommandError::precondition(format!(
+                "node {name} has insufficient free CPU"
+            )));
         }
         if !behind && !fits(node.used.memory.0, task.resources.memory.0, node.memory.0) {
             return Err(CommandError::precondition(format!(
-                "node {name} has too little memory left"
+                "node {name} has insufficient free memory"
             )));
         }
         if worker.devices.len() != task.resources.gpu.count as usize {
@@ -249,7 +249,7 @@ impl State {
             }
             if !seen.insert(uuid) {
                 return Err(CommandError::precondition(format!(
-                    "device {name}/{uuid} is named twice"
+                    "device {name}/{uuid} is listed twice"
                 )));
             }
         }

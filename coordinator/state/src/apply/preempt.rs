@@ -66,17 +66,17 @@ impl State {
             return Err(CommandError::not_found("attempt", key));
         };
         let why = if attempt.stop.is_some() {
-            "it leaves already"
+            "it is already stopping"
         } else if key.task.run().is_none() {
-            "it serves"
+            "it is a deployment replica"
         } else if self.lease_of(&key.task).is_some() {
             "its stage is exclusive"
         } else if task.class() >= class {
-            "its class is as high"
+            "its priority class is not lower"
         } else {
             return Ok(());
         };
-        Err(CommandError::precondition(format!("attempt {key} does not give way: {why}")))
+        Err(CommandError::precondition(format!("cannot preempt attempt {key}: {why}")))
     }
 
     /// Returns whether any victim of the preemption still holds resources.

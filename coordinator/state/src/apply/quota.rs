@@ -117,12 +117,12 @@ impl State {
             Quota { runs: Some(most), .. } if runs >= most => {
                 format!("has {runs} live runs, and its quota is {most}")
             }
-            Quota { tasks: Some(most), .. } if tasks.saturating_add(count) > most => format!(
-                "has {tasks} open tasks, and with {count} more it would pass its quota of {most}"
-            ),
+            Quota { tasks: Some(most), .. } if tasks.saturating_add(count) > most => {
+                format!("has {tasks} open tasks, and {count} more would exceed its quota of {most}")
+            }
             _ => return Ok(()),
         };
-        Err(self.exhausted(project, &over, "wait for runs to end, cancel some, or "))
+        Err(self.exhausted(project, &over, "wait for runs to finish, cancel some, or "))
     }
 
     /// Checks that a project that stores `has` bytes in the blob store may upload more. Running
@@ -146,7 +146,8 @@ impl State {
         let admins = if admins.is_empty() { "an admin".to_owned() } else { admins.join(" or ") };
         CommandError::Exhausted {
             what: format!(
-                "project {project} {over}; {or}ask {admins} for more: `runyard quota set {project}`"
+                "project {project} {over}; {or}ask {admins} to raise the quota with `runyard quota set \
+                 {project}`"
             ),
         }
     }
@@ -191,7 +192,7 @@ pub(crate) fn check_task_count_invariant(state: &State, mut found: impl FnMut(St
         state.project_tasks.iter().map(|(project, count)| (project.clone(), *count)).collect();
     let actual = open_tasks(state);
     if counted != actual {
-        found(format!("open tasks by project are {actual:?}, {counted:?} are counted"));
+        found(format!("open tasks per project are {actual:?}, but the counters say {counted:?}"));
     }
 }
 

@@ -31,7 +31,7 @@ impl State {
         }
         if run.stages.contains_key(&added) {
             return Err(CommandError::conflict(format!(
-                "run {name} has a stage `{added}` already"
+                "run {name} already has a stage `{added}`"
             )));
         }
         let definition = run

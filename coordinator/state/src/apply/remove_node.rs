@@ -22,20 +22,24 @@ impl State {
         let heard = matches!(node.liveness, Liveness::Ready | Liveness::Unreachable);
         if heard && !force {
             return Err(CommandError::precondition(format!(
-                "node {name} is {}: stop its agent and wait until it is lost, or use --force, which gives up what runs there",
+                "node {name} is {}: stop its agent and wait until the node is lost, or use --force to \
+                 abandon its workers",
                 node.liveness.as_str()
             )));
         }
         if !node.workers.is_empty() && !force {
             return Err(CommandError::precondition(format!(
-                "node {name} has {} workers that may still run there, such as {}: wait until it is back, or use --force, which gives them up",
+                "node {name} has {} workers that may still be running, such as {}: wait for the node to \
+                 return, or use --force to abandon them",
                 node.workers.len(),
                 node.workers.first().map(ToString::to_string).unwrap_or_default()
             )));
         }
         if let Some((attempt, lease)) = self.exclusive_attempt_on_node(node) {
             return Err(CommandError::precondition(format!(
-                "attempt {attempt} of an exclusive stage may live on node {name}, and another must not begin beside it: cancel its run, or stop the node's agent and wait until the node is lost and its lease of {lease} is over"
+                "attempt {attempt} of an exclusive stage may still be running on node {name}, so a \
+                 replacement must not start: cancel its run, or stop the node's agent and wait until the \
+                 node is lost and the lease of {lease} has expired"
             )));
         }
         let workers: Vec<WorkerKey> = node.workers.iter().cloned().collect();

@@ -44,11 +44,13 @@ impl State {
         let task = self.tasks.get(key).filter(|task| task.key.project == *project);
         let task = task.ok_or_else(|| CommandError::not_found("replica", key))?;
         if self.last_archivable_attempt(task).is_none_or(|last| last < *to) {
-            return Err(CommandError::precondition(format!("{key} has something left to do")));
+            return Err(CommandError::precondition(format!(
+                "cannot archive {key}: it still has pending work"
+            )));
         }
         if self.archived_attempts_digest(task, *to) != *copy {
             return Err(CommandError::precondition(format!(
-                "{key} got more metrics after it was copied to the archive"
+                "{key} received more metrics after it was copied to the archive"
             )));
         }
         Ok(())

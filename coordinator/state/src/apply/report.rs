@@ -43,10 +43,12 @@ impl State {
             }
             WorkerStep::Running { .. } if !go => {
                 let why = match &attempt.after {
-                    Some(before) => format!("{before} is not released"),
+                    Some(before) => format!("{before} has not been released"),
                     None => "its gang is not prepared".to_owned(),
                 };
-                return Err(CommandError::precondition(format!("worker {key} may not run: {why}")));
+                return Err(CommandError::precondition(format!(
+                    "worker {key} cannot run yet: {why}"
+                )));
             }
             WorkerStep::Running { port } => {
                 self.forward(key, phase, WorkerPhase::Running, port, ended)?
@@ -237,5 +239,5 @@ impl State {
 }
 
 fn backward(key: &WorkerKey, phase: WorkerPhase) -> CommandError {
-    CommandError::precondition(format!("worker {key} is past that step already ({phase:?})"))
+    CommandError::precondition(format!("worker {key} is already past that step ({phase:?})"))
 }

@@ -49,7 +49,7 @@ impl State {
                 needs.iter().find(|need| run.stages.get(*need).is_some_and(|p| !p.is_final()))
             {
                 return Err(CommandError::precondition(format!(
-                    "task {key} still waits for {open}"
+                    "task {key} is still waiting for {open}"
                 )));
             }
         }
@@ -61,9 +61,9 @@ impl State {
         };
         if !fits {
             return Err(CommandError::precondition(if leaders {
-                format!("{key} is carried out by the leader, no worker can run it")
+                format!("{key} is executed by the leader and cannot run on a worker")
             } else {
-                format!("{key} runs on a worker, the leader can't carry it out")
+                format!("{key} runs on a worker and cannot be executed by the leader")
             }));
         }
         match resolution {

@@ -21,7 +21,7 @@ impl State {
         let run = self.run(project, name).ok_or_else(|| self.missing(project, name))?.clone();
         if !run.state.is_final() {
             return Err(CommandError::precondition(format!(
-                "run {name} is {}; cancel it first, or wait for its end",
+                "run {name} is {}; cancel it first, or wait for it to finish",
                 run.state.as_str()
             )));
         }

@@ -26,7 +26,7 @@ impl State {
             .ok_or_else(|| CommandError::not_found("revision", format!("{number} of {name}")))?;
         if *number <= deployment.latch && *to != RevisionStep::Retire {
             return Err(CommandError::precondition(format!(
-                "{name} revision {number} was rolled back; revisions up to {} are refused",
+                "{name} revision {number} was rolled back; revisions up to {} cannot be advanced",
                 deployment.latch
             )));
         }

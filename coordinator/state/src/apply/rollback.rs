@@ -23,7 +23,7 @@ impl State {
             Some(rolling) => rolling.number,
             None => deployment.serving.ok_or_else(|| {
                 CommandError::precondition(format!(
-                    "{name} serves nothing that could be rolled back"
+                    "cannot roll back {name}: no revision is serving"
                 ))
             })?,
         };
@@ -381,11 +381,13 @@ fn no_rollback_target_error(
     let can = target.map_or_else(|| "none".to_owned(), |target| format!("revision {target}"));
     CommandError::precondition(match to {
         Some(to) => format!(
-            "revision {to} of {name} has not served, or was rolled back; {can} can be rolled back to"
+            "cannot roll back to revision {to} of {name}: it never served, or was rolled back; available \
+             target: {can}"
         ),
         None => {
             format!(
-                "no earlier revision of {name} has served that differs from this one and was not rolled back; deploy an earlier version instead"
+                "cannot roll back {name}: every earlier revision never served, is identical to this one, or \
+                 was rolled back; deploy an earlier version instead"
             )
         }
     })

@@ -27,7 +27,8 @@ impl State {
             if own >= SECRETS_MAX {
                 return Err(CommandError::Exhausted {
                     what: format!(
-                        "project {project} has {own} secrets, its limit is {SECRETS_MAX}; remove one first: `runyard secrets rm NAME`"
+                        "project {project} has {own} secrets, and its limit is {SECRETS_MAX}; remove one \
+                         first with `runyard secrets rm NAME`"
                     ),
                 });
             }

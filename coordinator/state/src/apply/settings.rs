@@ -19,11 +19,13 @@ fn check(schedule: &BackupSchedule) -> Result<(), CommandError> {
     let (shortest, longest) = BACKUP_INTERVAL_RANGE;
     match schedule {
         BackupSchedule { every: Some(every), .. } if !(shortest..=longest).contains(every) => {
-            refuse(format!("a backup every {every} can't be: say {shortest} to {longest}"))
+            refuse(format!(
+                "invalid backup interval {every}: must be between {shortest} and {longest}"
+            ))
         }
-        BackupSchedule { keep, .. } if !(1..=KEEP_MAX).contains(keep) => {
-            refuse(format!("{keep} backups can't be kept: say 1 to {KEEP_MAX}"))
-        }
+        BackupSchedule { keep, .. } if !(1..=KEEP_MAX).contains(keep) => refuse(format!(
+            "cannot keep {keep} backups: the number must be between 1 and {KEEP_MAX}"
+        )),
         _ => Ok(()),
     }
 }
@@ -39,7 +41,8 @@ impl State {
         let known = self.settings.revision;
         if expected_revision != known {
             return Err(CommandError::conflict(format!(
-                "somebody else changed the group's settings meanwhile: they are at revision {known}, not {expected_revision}; look at them, and try again"
+                "the cluster's settings were changed concurrently: they are at revision {known}, not \
+                 {expected_revision}; check them and try again"
             )));
         }
         check(&backups)?;

@@ -23,7 +23,8 @@ impl State {
         if let Some(known) = self.remembered.get(&key) {
             if known.request != command.idempotency.request {
                 return Err(CommandError::conflict(format!(
-                    "the idempotency key {} was used for another request, which became {}; use a new key",
+                    "idempotency key {} was already used for a different request, which created {}; use a \
+                     new key",
                     key.1, known.run
                 )));
             }
@@ -113,20 +114,23 @@ impl State {
         let age = now.saturating_sub(at);
         if age > limit.0 {
             return Err(CommandError::precondition(format!(
-                "the idempotency key {key} is {} old, over the {limit} that keys are accepted for; use a new key, and if this one is new, compare this machine's clock with the coordinator's",
+                "idempotency key {key} is {} old, over the limit of {limit}; use a new key or, if this key \
+                 is new, compare this machine's clock with the coordinator's",
                 DurationMs(age)
             )));
         }
         let ahead = at.saturating_sub(now);
         if ahead > limit.0 {
             return Err(CommandError::precondition(format!(
-                "the idempotency key {key} is dated {} ahead, over {limit}; set this machine's clock, or the coordinator's, and use a new key",
+                "idempotency key {key} is dated {} in the future, over the limit of {limit}; correct this \
+                 machine's or the coordinator's clock, and use a new key",
                 DurationMs(ahead)
             )));
         }
         if at <= self.keys_floor.0 {
             return Err(CommandError::precondition(format!(
-                "the idempotency key {key} is as old as keys that are forgotten already, so it cannot be told whether it was used; use a new key, and check the coordinator's clock, which went back"
+                "cannot determine whether idempotency key {key} was already used: it is as old as keys that \
+                 have expired; use a new key, and check the coordinator's clock, which went backwards"
             )));
         }
         Ok(())
@@ -139,7 +143,8 @@ impl State {
         if live >= self.limits.live_runs {
             return Err(CommandError::Exhausted {
                 what: format!(
-                    "project {project} has {live} live runs, its limit is {}; wait for runs to end, or cancel some",
+                    "project {project} has {live} live runs, and its limit is {}; wait for runs to finish, \
+                     or cancel some",
                     self.limits.live_runs
                 ),
             });
@@ -148,7 +153,8 @@ impl State {
         if self.open_tasks.saturating_add(count) > self.limits.open_tasks {
             return Err(CommandError::Exhausted {
                 what: format!(
-                    "the group holds {} open tasks and {count} more would pass its limit of {}; wait for runs to end, or cancel some",
+                    "the cluster has {} open tasks, and {count} more would exceed its limit of {}; wait for \
+                     runs to finish, or cancel some",
                     self.open_tasks, self.limits.open_tasks
                 ),
             });
@@ -210,11 +216,11 @@ fn expand(pipeline: &Pipeline, most: u32) -> Result<(u32, Vec<Vec<Point>>), Comm
         }
         if let Some(need) = stage.needs.iter().find(|need| pipeline.stage(need.as_str()).is_none())
         {
-            return Err(invalid(format!("stage {} needs {need}, which is no stage", stage.name)));
+            return Err(invalid(format!("stage {} needs unknown stage {need}", stage.name)));
         }
     }
     if count == 0 {
-        return Err(invalid(format!("pipeline {} has no stage", pipeline.name)));
+        return Err(invalid(format!("pipeline {} has no stages", pipeline.name)));
     }
     Ok((count, all))
 }

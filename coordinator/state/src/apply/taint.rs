@@ -16,7 +16,8 @@ const TAINTS_MAX: usize = 64;
 /// Returns the error for changing a label or taint that is fixed by the node's join token.
 pub(super) fn from_token(what: &str, node: &NodeName) -> CommandError {
     CommandError::precondition(format!(
-        "{what} of node {node} comes from the token that it joined with: take the node out of the group, and let it join with another one"
+        "{what} of node {node} is fixed by its join token: remove the node from the cluster and rejoin it \
+         with another token"
     ))
 }
 
@@ -31,11 +32,11 @@ impl State {
         let has = |taints: &BTreeSet<Taint>, key: &str| taints.iter().any(|one| one.key() == key);
         for key in &remove {
             if has(&node.binding.taints, key) {
-                return Err(from_token(&format!("the taint {key}"), &name));
+                return Err(from_token(&format!("taint {key}"), &name));
             }
             if has(&node.own_taints, key) {
                 return Err(CommandError::precondition(format!(
-                    "the taint {key} of node {name} comes from its agent: start that without `--taint {key}`"
+                    "taint {key} of node {name} is set by its agent: restart the agent without `--taint {key}`"
                 )));
             }
         }
@@ -48,7 +49,7 @@ impl State {
         }
         if taints.len() > TAINTS_MAX {
             return Err(CommandError::Invalid {
-                what: format!("a node has {TAINTS_MAX} taints at most"),
+                what: format!("a node can have at most {TAINTS_MAX} taints"),
             });
         }
         self.node_mut(&name)?.taints.clone_from(&taints);

@@ -41,7 +41,7 @@ impl State {
         ttl: Option<DurationMs>,
     ) -> Result<Token, CommandError> {
         if self.tokens.contains_key(&id) {
-            return Err(CommandError::conflict(format!("there is a token `{id}` already")));
+            return Err(CommandError::conflict(format!("token `{id}` already exists")));
         }
         let created_at = self.clock.wall;
         let expires_at = ttl.map(|ttl| TimestampMs(created_at.0.saturating_add(ttl.0)));
@@ -122,7 +122,8 @@ impl State {
                 && token.why_over(self.clock.wall).is_none()
         };
         self.tokens.get(id).filter(good).map(drop).ok_or_else(|| CommandError::Denied {
-            what: "the join token is unknown, used, revoked or expired; make a new one with `runyard token create`"
+            what: "the join token is unknown, used, revoked or expired; create a new one with `runyard token \
+                 create`"
                 .to_owned(),
         })
     }
@@ -135,8 +136,7 @@ impl State {
             .tokens
             .get_mut(&id)
             .filter(|token| token.kind == TokenKind::AgentJoin && !token.used);
-        let token =
-            open.ok_or_else(|| CommandError::not_found("unused join token of an agent", &id))?;
+        let token = open.ok_or_else(|| CommandError::not_found("unused agent join token", &id))?;
         token.binding = binding;
         Ok(CommandReply::Done)
     }
@@ -160,7 +160,7 @@ impl State {
             .filter(|token| token.kind != TokenKind::User && token.hash == secret_hash)
             .ok_or_else(|| CommandError::not_found("join token", &id))?;
         let Some(why) = token.why_over(self.clock.wall) else {
-            return Err(CommandError::precondition(format!("the join token `{id}` is good")));
+            return Err(CommandError::precondition(format!("join token `{id}` is still valid")));
         };
         let (why, first) = (why.to_owned(), token.used_by.clone());
         self.emit(ctx, None, EventKind::TokenAlarm { id, why, first, asked, address, times });

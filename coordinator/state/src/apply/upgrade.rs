@@ -18,7 +18,9 @@ impl State {
         let BeginUpgrade { version, programs, nodes, batch, settle, within, principal } = command;
         self.upgrade.as_deref().map_or(Ok(()), check_upgrade_finished)?;
         if programs.is_empty() || nodes.is_empty() || batch == 0 {
-            let what = "an upgrade needs a program, and at least one node at a time".to_owned();
+            let what =
+                "an upgrade needs a binary, at least one node, and a batch size of at least 1"
+                    .to_owned();
             return Err(CommandError::Invalid { what });
         }
         let mut upgrade = Upgrade {
@@ -109,7 +111,7 @@ impl State {
         let node = upgrade
             .nodes
             .get_mut(&name)
-            .ok_or_else(|| CommandError::not_found("upgrade of", &name))?;
+            .ok_or_else(|| CommandError::not_found("upgrade of node", &name))?;
         let next = match (&*node, step) {
             (NodeUpgrade::Waiting, UpgradeStep::Ask)
                 if state == UpgradeState::Running && moving < batch =>
@@ -133,7 +135,7 @@ impl State {
             ) if order.number == said => NodeUpgrade::Failed { reason },
             (node, step) => {
                 return Err(CommandError::precondition(format!(
-                    "node {name} is {} in an upgrade that is {}, which does not go with {step:?}",
+                    "node {name} is {} and the upgrade is {}, so step {step:?} is invalid",
                     node.as_str(),
                     state.as_str()
                 )));
@@ -160,7 +162,7 @@ impl State {
 
     fn upgrade_mut(&mut self) -> Result<&mut Upgrade, CommandError> {
         let upgrade = self.upgrade.as_mut().map(Arc::make_mut);
-        upgrade.ok_or_else(|| CommandError::precondition("no upgrade of nodes was begun"))
+        upgrade.ok_or_else(|| CommandError::precondition("no node upgrade has been started"))
     }
 
     /// Marks the upgrade as done if no node is waiting, in progress or failed.
@@ -196,13 +198,13 @@ impl State {
 fn check_upgrade_finished(upgrade: &Upgrade) -> Result<(), CommandError> {
     if let Some((node, _)) = upgrade.moving().next() {
         return Err(CommandError::conflict(format!(
-            "node {node} is on its way to {}; wait for it: `runyard nodes upgrade status`",
+            "node {node} is still upgrading to {}; wait for it to finish (see `runyard nodes upgrade status`)",
             upgrade.version
         )));
     }
     match upgrade.state {
         UpgradeState::Running | UpgradeState::Paused => Err(CommandError::conflict(format!(
-            "the upgrade to {} is {}; `runyard nodes upgrade cancel` calls it off",
+            "the upgrade to {} is {}; cancel it with `runyard nodes upgrade cancel`",
             upgrade.version,
             upgrade.state.as_str()
         ))),

@@ -178,7 +178,7 @@ impl State {
         let place =
             project.map_or_else(|| "of all projects".to_owned(), |p| format!("of project {p}"));
         let with = if asker.by_token { " with this token" } else { " any more" };
-        Err(CommandError::Denied { what: format!("{} is no admin {place}{with}", asker.name) })
+        Err(CommandError::Denied { what: format!("{} is not an admin {place}{with}", asker.name) })
     }
 
     /// Checks that a change to `user` leaves at least one valid token with admin rights over all
@@ -204,7 +204,8 @@ impl State {
             return Ok(());
         }
         Err(CommandError::precondition(
-            "the last token of an admin of all projects goes with it; make another one first, for somebody who stays: `runyard token create user NAME`",
+            "this would remove the last token with admin rights over all projects; first create one for a \
+             remaining admin with `runyard token create user NAME`",
         ))
     }
 
@@ -212,7 +213,8 @@ impl State {
         let is_admin = self.users.get(name).is_some_and(User::is_admin);
         if is_admin && !self.users.values().any(|other| other.name != name && other.is_admin()) {
             return Err(CommandError::precondition(format!(
-                "{name} is the last admin of all projects; make another one first: `runyard user set NAME --role admin --all-projects`"
+                "{name} is the last admin of all projects; first add another with `runyard user set NAME \
+                 --role admin --all-projects`"
             )));
         }
         Ok(())
@@ -247,7 +249,7 @@ fn check_may_issue_token_for(
     }
     Err(CommandError::Denied {
         what: format!(
-            "{} has roles outside this project: an admin of all projects can make the token",
+            "{} has roles outside this project, so only an admin of all projects can create the token",
             user.name
         ),
     })
@@ -257,17 +259,20 @@ fn check_may_issue_token_for(
 /// belongs to an existing user.
 pub(crate) fn check_users(state: &State, mut found: impl FnMut(String)) {
     if !state.users.is_empty() && !state.users.values().any(User::is_admin) {
-        found("nobody is admin of all projects".to_owned());
+        found("no user is an admin of all projects".to_owned());
     }
     for (name, user) in state.users.iter() {
         if user.name != *name {
-            found(format!("user {} is kept as {name}", user.name));
+            found(format!("user {} is stored under the name {name}", user.name));
         }
     }
     for token in state.tokens.values() {
         if token.kind == TokenKind::User && !token.revoked && !state.users.contains_key(&token.name)
         {
-            found(format!("token {} is good, and its user {} is gone", token.id, token.name));
+            found(format!(
+                "token {} is not revoked, but its user {} does not exist",
+                token.id, token.name
+            ));
         }
     }
 }

@@ -17,7 +17,8 @@ impl State {
         }
         if version < self.version {
             return Err(CommandError::precondition(format!(
-                "the state has version {} and never goes back; a backup of before the upgrade does",
+                "the state has version {} and cannot be downgraded; restore a backup from before the \
+                 upgrade instead",
                 self.version
             )));
         }
@@ -28,7 +29,9 @@ impl State {
         });
         if let Some((id, peer)) = behind {
             return Err(CommandError::precondition(format!(
-                "coordinator {id:016x} at {} runs version {} of runyard, which knows state version {} and not {version}; upgrade it first, or take it out of the group with `runyard cluster remove {id:016x}`",
+                "coordinator {id:016x} at {} runs runyard {}, which supports state version {} but not \
+                 {version}; upgrade it first, or remove it from the cluster with `runyard cluster remove \
+                 {id:016x}`",
                 peer.address,
                 peer.version,
                 peer.max_state_version()

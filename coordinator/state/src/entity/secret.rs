@@ -54,7 +54,7 @@ impl<'de> Deserialize<'de> for Ciphertext {
         impl serde::de::Visitor<'_> for CiphertextVisitor {
             type Value = Vec<u8>;
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("a sealed value")
+                f.write_str("an encrypted value")
             }
             fn visit_bytes<E>(self, bytes: &[u8]) -> Result<Vec<u8>, E> {
                 Ok(bytes.to_vec())

@@ -152,7 +152,7 @@ event_kinds! {
             };
             match from.as_str() {
                 "" => placed,
-                from => format!("{placed}, goes on from checkpoint {from}"),
+                from => format!("{placed}, resuming from checkpoint {from}"),
             }
         },
     }
@@ -173,20 +173,20 @@ event_kinds! {
         name: "attempt.lost",
         subject: attempt.clone(),
         run: task.run(),
-        message: format!("another may take its place{}", because(reason)),
+        message: format!("lost, and may be replaced{}", because(reason)),
     }
     /// A lost attempt's node returned before the attempt was replaced.
     AttemptKept { attempt: String, task: TaskKey } => {
         name: "attempt.kept",
         subject: attempt.clone(),
         run: task.run(),
-        message: "its node is back, and it goes on".into(),
+        message: "continues because its node reconnected".into(),
     }
     AttemptStopping { attempt: String, task: TaskKey, reason: String } => {
         name: "attempt.stopping",
         subject: attempt.clone(),
         run: task.run(),
-        message: format!("asked to stop{}", because(reason)),
+        message: format!("stop requested{}", because(reason)),
     }
     /// An attempt is being preempted by a higher-priority task.
     AttemptPreempted {
@@ -198,13 +198,13 @@ event_kinds! {
         name: "attempt.preempted",
         subject: attempt.clone(),
         run: task.run(),
-        message: format!("gives its place to {by}"),
+        message: format!("preempted by {by}"),
     }
     WorkerWedged { worker: String, task: TaskKey, reason: String } => {
         name: "worker.wedged",
         subject: worker.clone(),
         run: task.run(),
-        message: format!("can't be killed, keeps its devices{}", because(reason)),
+        message: format!("cannot be killed, and still holds its devices{}", because(reason)),
     }
     /// A worker has left devices idle for longer than its stage allows. An empty reason means that
     /// it uses them again.
@@ -213,8 +213,8 @@ event_kinds! {
         subject: worker.clone(),
         run: task.run(),
         message: match reason.as_str() {
-            "" => "uses its devices again".into(),
-            reason => format!("leaves devices idle: {reason}"),
+            "" => "is using its devices again".into(),
+            reason => format!("has idle devices: {reason}"),
         },
     }
     GateDecided { task: TaskKey, verdict: String, decision: String, summary: String } => {
@@ -313,8 +313,8 @@ event_kinds! {
         name: "node.tainted",
         subject: node.to_string(),
         message: match taints.as_slice() {
-            [] => format!("has no taint any more, by {principal}"),
-            taints => format!("tainted {}, by {principal}", taints.join(", ")),
+            [] => format!("all operator taints removed by {principal}"),
+            taints => format!("taints set to {} by {principal}", taints.join(", ")),
         },
     }
     /// A node's operator labels changed. Lists all of them.
@@ -322,8 +322,8 @@ event_kinds! {
         name: "node.labelled",
         subject: node.to_string(),
         message: match labels.as_slice() {
-            [] => format!("has no label of operators any more, by {principal}"),
-            labels => format!("labelled {}, by {principal}", labels.join(", ")),
+            [] => format!("all operator labels removed by {principal}"),
+            labels => format!("labels set to {} by {principal}", labels.join(", ")),
         },
     }
     MaintenancePlanned {
@@ -339,8 +339,8 @@ event_kinds! {
         name: "maintenance.planned",
         subject: format!("maintenance {number}"),
         message: {
-            let again = every.map_or_else(String::new, |every| format!(", again every {every}"));
-            format!("planned for {whom}, in {ahead} and for {lasts}{again}, by {principal}")
+            let again = every.map_or_else(String::new, |every| format!(", repeating every {every}"));
+            format!("planned by {principal} for {whom}: starts in {ahead}, lasts {lasts}{again}")
         },
     }
     MaintenanceCancelled { number: u64, principal: String } => {
@@ -354,8 +354,8 @@ event_kinds! {
         name: "node.health",
         subject: node.to_string(),
         message: match trouble.as_str() {
-            "" => "is well, and takes new work again".into(),
-            trouble => format!("takes no new work: {trouble}"),
+            "" => "is healthy and accepting new work again".into(),
+            trouble => format!("is not accepting new work: {trouble}"),
         },
     }
     /// A device became unhealthy or shows a warning. An empty `trouble` means that the problem has
@@ -372,10 +372,10 @@ event_kinds! {
         name: "device.health",
         subject: node.to_string(),
         message: match (trouble.as_str(), offered) {
-            ("", false) => format!("its device {device} is well, and is offered again"),
-            ("", true) => format!("its device {device} shows no sign any more"),
-            (trouble, false) => format!("its device {device} is not offered: {trouble}"),
-            (trouble, true) => format!("its device {device} shows a sign: {trouble}"),
+            ("", false) => format!("device {device} is healthy and available again"),
+            ("", true) => format!("device {device} no longer has a warning"),
+            (trouble, false) => format!("device {device} is unavailable: {trouble}"),
+            (trouble, true) => format!("device {device} has a warning: {trouble}"),
         },
     }
     /// A node cannot join multi-node gangs because connectivity probes failed. An empty `why` means
@@ -384,17 +384,18 @@ event_kinds! {
         name: "node.apart",
         subject: node.to_string(),
         message: match why.as_str() {
-            "" => "reaches its neighbours, and gangs may span it again".into(),
-            why => format!("is in no gang: {why}"),
+            "" => "can reach other nodes and join gangs again".into(),
+            why => format!("is excluded from gangs: {why}"),
         },
     }
     NodeOrphans { node: NodeName, workers: Vec<String> } => {
         name: "node.orphans",
         subject: node.to_string(),
         message: match workers.as_slice() {
-            [] => "has no unknown worker any more".into(),
+            [] => "no longer has orphaned workers".into(),
             [first, ..] => format!(
-                "has {} worker(s) that nobody knows, such as {first}; they run until `runyard nodes stop-orphan`",
+                "has {} orphaned worker(s), such as {first}; they run until stopped with `runyard nodes \
+                 stop-orphan`",
                 workers.len()
             ),
         },
@@ -402,20 +403,20 @@ event_kinds! {
     OrphanStopping { node: NodeName, worker: String, principal: String, reason: String } => {
         name: "node.orphan_stopping",
         subject: node.to_string(),
-        message: format!("its orphan {worker} is stopped by {principal}{}", because(reason)),
+        message: format!("orphan {worker} is being stopped by {principal}{}", because(reason)),
     }
     NodeRemoved { node: NodeName, principal: String, gave_up: u32 } => {
         name: "node.removed",
         subject: node.to_string(),
         message: match gave_up {
             0 => format!("removed by {principal}"),
-            n => format!("removed by {principal}; {n} workers were given up"),
+            n => format!("removed by {principal}; {n} workers were abandoned"),
         },
     }
     PeerJoined { peer: u64 } => {
         name: "peer.joined",
         subject: format!("{peer:016x}"),
-        message: "joined the group of coordinators".into(),
+        message: "joined the cluster as a coordinator".into(),
     }
     PeerRemoved { peer: u64, principal: String } => {
         name: "peer.removed",
@@ -430,7 +431,8 @@ event_kinds! {
         name: "peer.halted",
         subject: format!("{peer:016x}"),
         message: format!(
-            "stopped: at entry {at_index} its state was not that of the others; `runyard cluster replace {peer:016x}` puts another one in its place"
+            "halted: its state diverged from the other coordinators' at entry {at_index}; replace it with \
+             `runyard cluster replace {peer:016x}`"
         ),
     }
     TokenCreated { id: String, kind: String, principal: String } => {
@@ -462,10 +464,10 @@ event_kinds! {
                 Some(node) => format!("to join as node {node}"),
                 None => "to join as a coordinator".to_owned(),
             };
-            let first = first.as_ref().map(|one| format!("; it had let in {one}"));
+            let first = first.as_ref().map(|one| format!("; it was first used by {one}"));
             let first = first.unwrap_or_default();
             let more = if *times > 1 { format!(" ({times} times)") } else { String::new() };
-            format!("{why}, and shown by {address}{more} {asked}{first}")
+            format!("{why} token presented by {address}{more} {asked}{first}")
         },
     }
     /// A user was created or changed. `change` is empty for a new user with no roles.
@@ -473,7 +475,7 @@ event_kinds! {
         name: "user.changed",
         subject: name.clone(),
         message: match change.as_str() {
-            "" => format!("made known by {principal}"),
+            "" => format!("created by {principal}"),
             change => format!("{change}, by {principal}"),
         },
     }
@@ -487,7 +489,7 @@ event_kinds! {
         subject: name.clone(),
         message: match revision {
             1 => format!("set by {principal}"),
-            n => format!("set anew by {principal}, to its revision {n}"),
+            n => format!("updated to revision {n} by {principal}"),
         },
     }
     SecretRemoved { name: String, principal: String } => {
@@ -509,12 +511,12 @@ event_kinds! {
         subject: "quota".to_owned(),
         message: {
             let bound = |bound: &Option<u32>| {
-                bound.map_or_else(|| "any number of".to_owned(), |bound| bound.to_string())
+                bound.map_or_else(|| "unlimited".to_owned(), |bound| bound.to_string())
             };
             let gpus = gpus.map(|most| format!(", {most} GPUs"));
             let stored = stored.map(|most| format!(", and {most} in the blob store"));
             format!(
-                "now {} runs and {} tasks{}{}, by {principal}",
+                "set to {} runs and {} tasks{}{}, by {principal}",
                 bound(runs),
                 bound(tasks),
                 gpus.unwrap_or_default(),
@@ -527,7 +529,8 @@ event_kinds! {
         name: "quota.filled",
         subject: "quota".to_owned(),
         message: format!(
-            "{stored} are in the blob store, and its quota is {most}: nothing new is taken there; what runs still stores logs and results"
+            "{stored} stored in the blob store, and the quota is {most}: new uploads are rejected, but \
+             running tasks still store logs and results"
         ),
     }
     /// The backup schedule changed. If `every` is `None`, scheduled backups are disabled.
@@ -536,9 +539,9 @@ event_kinds! {
         subject: "backup".to_owned(),
         message: match every {
             Some(every) => {
-                format!("one every {every} from now on, of which {keep} stay, by {principal}")
+                format!("scheduled every {every}, keeping {keep}, by {principal}")
             }
-            None => format!("none by schedule from now on, by {principal}"),
+            None => format!("scheduled backups disabled by {principal}"),
         },
     }
     /// The minimum agent version changed. Older agents get no new work; `None` allows any version.
@@ -547,9 +550,9 @@ event_kinds! {
         subject: "group".to_owned(),
         message: match oldest {
             Some(oldest) => {
-                format!("agents older than {oldest} get no new work from now on, by {principal}")
+                format!("minimum agent version set to {oldest} by {principal}; older agents get no new work")
             }
-            None => format!("agents of any version get work from now on, by {principal}"),
+            None => format!("minimum agent version removed by {principal}"),
         },
     }
     /// The rotation of the cluster's CA advanced by a step.
@@ -563,7 +566,7 @@ event_kinds! {
         name: "sealing_key.replaced",
         subject: "sealing key".to_owned(),
         message: format!(
-            "by {principal}: backups from now on open with the `sealing.key` that coordinators have now"
+            "rotated by {principal}: new backups require the coordinators' current `sealing.key`"
         ),
     }
     BackupMade { file: String, bytes: u64 } => {
@@ -575,13 +578,13 @@ event_kinds! {
     BackupFailed { reason: String } => {
         name: "backup.failed",
         subject: "backup".to_owned(),
-        message: format!("could not be made: {reason}"),
+        message: format!("failed: {reason}"),
     }
     /// The state version was raised, so older binaries can no longer run this state.
     VersionRaised { from: u32, to: u32, principal: String } => {
         name: "group.finalized",
         subject: "group".to_owned(),
-        message: format!("state version {to} instead of {from}, by {principal}"),
+        message: format!("state version raised from {from} to {to} by {principal}"),
     }
     /// An agent upgrade was started, paused, halted, resumed, finished or cancelled.
     UpgradeMoved {
@@ -609,9 +612,9 @@ event_kinds! {
         name: "node.upgraded",
         subject: node.to_string(),
         message: match outcome.as_str() {
-            "done" => format!("its agent is version {version} now"),
-            "left" => format!("its agent was left as it is{}", because(reason)),
-            _ => format!("its agent did not become version {version}{}", because(reason)),
+            "done" => format!("agent upgraded to version {version}"),
+            "left" => format!("agent upgrade skipped{}", because(reason)),
+            _ => format!("agent upgrade to version {version} failed{}", because(reason)),
         },
     }
 }

@@ -31,7 +31,7 @@ use state::BlobCacheState;
 #[derive(Debug, thiserror::Error)]
 pub enum CacheError {
     /// A file system operation failed.
-    #[error("cannot {what} {path} of the blob cache")]
+    #[error("cannot {what} {path} in the blob cache")]
     Io {
         what: &'static str,
         path: PathBuf,
@@ -39,7 +39,7 @@ pub enum CacheError {
         source: std::io::Error,
     },
     /// An object failed verification and was removed from the cache.
-    #[error("chunk {0} was corrupt in the cache; it was dropped")]
+    #[error("cached chunk {0} was corrupt and has been removed")]
     Corrupt(Digest),
 }
 
@@ -185,7 +185,7 @@ impl BlobCache {
 
     /// Removes an object that was found to be corrupt or missing.
     pub(crate) fn drop_object(&self, id: &Digest) {
-        tracing::warn!(object = %id, "an object of the blob cache is damaged or gone; dropped");
+        tracing::warn!(object = %id, "removed corrupt or missing object from the blob cache");
         let mut state = self.lock();
         state.forget(id);
         let aside = self.move_evicted_to_temp(&state, vec![*id]);

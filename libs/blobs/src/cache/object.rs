@@ -123,13 +123,13 @@ impl ObjectWriter {
 
     /// Appends bytes that the caller has verified.
     pub fn write(&mut self, data: &[u8]) -> Result<(), CacheError> {
-        let file = self.file.as_mut().expect("it is there until the commit");
+        let file = self.file.as_mut().expect("the file is open until commit");
         file.write_all(data).map_err(CacheError::io("write", &self.temp))
     }
 
     /// Appends several buffers that the caller has verified.
     pub(crate) fn write_slices(&mut self, data: &[Bytes]) -> Result<(), CacheError> {
-        let file = self.file.as_mut().expect("it is there until the commit");
+        let file = self.file.as_mut().expect("the file is open until commit");
         crate::files::write_slices(file, data).map_err(CacheError::io("write", &self.temp))
     }
 
@@ -142,7 +142,7 @@ impl ObjectWriter {
         self.file = None;
         let id = object_id(chunks);
         let path = self.cache.object_path(&id);
-        let shard = path.parent().expect("an object lies in a shard");
+        let shard = path.parent().expect("an object path has a shard directory");
         if !shard.is_dir() {
             fs::create_dir_all(shard).map_err(CacheError::io("create", shard))?;
         }

@@ -213,7 +213,7 @@ impl Downloader {
         let Some(cache) = self.cache.clone() else { return Ok(()) };
         blocking(move || {
             if let Err(error) = cache.put(&node) {
-                tracing::warn!(%error, "a node is not kept in the cache");
+                tracing::warn!(%error, "failed to cache tree node");
             }
             Ok(())
         })
@@ -264,7 +264,8 @@ fn distribute_across_lanes(jobs: Vec<DownloadJob>) -> Vec<Vec<DownloadJob>> {
     let mut jobs = jobs;
     jobs.sort_by_key(|job| std::cmp::Reverse(job.size));
     for job in jobs {
-        let lane = lanes.iter_mut().min_by_key(|(load, _)| *load).expect("there are lanes");
+        let lane =
+            lanes.iter_mut().min_by_key(|(load, _)| *load).expect("there is at least one lane");
         lane.0 += job.size + PER_FILE * job.places.len() as u64;
         lane.1.push(job);
     }

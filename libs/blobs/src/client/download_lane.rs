@@ -139,7 +139,7 @@ impl DownloadContext {
                 // After any other cache error (such as a missing file), the data can still be
                 // fetched from the store.
                 Err(error) => {
-                    tracing::warn!(%error, "a cached object cannot be used");
+                    tracing::warn!(%error, "failed to use cached object");
                     self.clear(job)?;
                     return Ok(Some(job.chunks[0].id));
                 }
@@ -232,7 +232,7 @@ impl<'a> DownloadSink<'a> {
             None => None,
             Some(Ok(writer)) => writer,
             Some(Err(error)) => {
-                tracing::warn!(%error, "a fetched file is not kept in the cache");
+                tracing::warn!(%error, "failed to cache downloaded file");
                 None
             }
         };
@@ -266,7 +266,7 @@ impl<'a> DownloadSink<'a> {
                 return Err(error.into());
             }
             // A full cache disk must not fail a workspace on another disk.
-            tracing::warn!(%error, "a fetched file is not kept in the cache");
+            tracing::warn!(%error, "failed to cache downloaded file");
             self.cached = None;
         }
         Ok(())
@@ -283,7 +283,7 @@ impl<'a> DownloadSink<'a> {
             if direct.is_none() {
                 return Err(error.into());
             }
-            tracing::warn!(%error, "a fetched file is not kept in the cache");
+            tracing::warn!(%error, "failed to cache downloaded file");
         }
         let done = usize::from(direct.is_some());
         let mut rest = &job.places[done..];
@@ -294,7 +294,7 @@ impl<'a> DownloadSink<'a> {
             while let Some(((path, executable), after)) = rest.split_first() {
                 let file = site.dest.create_file(path, *executable)?;
                 if let Err(error) = pinned.place(&job.chunks, &file, site.share) {
-                    tracing::warn!(%error, "a cached object cannot be used");
+                    tracing::warn!(%error, "failed to use cached object");
                     site.dest.remove_file(path)?;
                     break;
                 }

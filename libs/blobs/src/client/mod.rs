@@ -44,13 +44,13 @@ pub enum TransferError {
     #[error(transparent)]
     Tree(#[from] TreeError),
     /// A chunk arrived corrupt, and again on retry.
-    #[error("chunk {chunk} of `{path}` arrived corrupt twice; publish its source again")]
+    #[error("chunk {chunk} of `{path}` was corrupt in two downloads; publish its source again")]
     Corrupt { chunk: Digest, path: String },
     /// The response does not match the request.
-    #[error("the blob service answered out of order")]
+    #[error("the blob service sent an out-of-order response")]
     Protocol,
     /// A file is growing faster than it can be read.
-    #[error("`{0}` grows while it is read; publish it when its writer has finished")]
+    #[error("`{0}` grew while being read; publish it once it is fully written")]
     Growing(String),
     /// Another local failure, such as being unable to allocate memory for compression.
     #[error("cannot {what}")]
@@ -60,7 +60,7 @@ pub enum TransferError {
         source: std::io::Error,
     },
     /// Another part of the transfer failed; that part's error is the one reported.
-    #[error("the transfer was stopped")]
+    #[error("the transfer was aborted")]
     Stopped,
 }
 

@@ -22,7 +22,7 @@ pub(super) fn pack(
     mut chunks: mpsc::Receiver<Vec<Chunk>>,
     out: &mpsc::Sender<UploadUnit>,
 ) -> Result<(), TransferError> {
-    let io = |source| TransferError::Io { what: "make a pack", source };
+    let io = |source| TransferError::Io { what: "build a pack", source };
     let send = |parcel| out.blocking_send(parcel).map_err(|_| TransferError::Stopped);
     let mut builder = PackBuilder::new().map_err(io)?;
     let (mut loose, mut loose_bytes) = (Vec::new(), 0);

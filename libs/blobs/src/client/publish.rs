@@ -286,7 +286,7 @@ impl Uploader {
             }
         }
         if let Some(error) = noted.then(|| cache.save(file)).and_then(Result::err) {
-            tracing::warn!(path = %file.display(), %error, "the stat cache cannot be written");
+            tracing::warn!(path = %file.display(), %error, "failed to write stat cache");
         }
     }
 }

@@ -76,7 +76,7 @@ impl ReadQueue {
         let seen = SystemTime::now();
         let file = self.root.read(&found.path)?;
         if !file.metadata().map_err(failed)?.is_file() {
-            let kind = "no regular file any more";
+            let kind = "no longer a regular file";
             return Err(FileError::Kind { path: found.path.to_string(), kind }.into());
         }
         let before = FileStat::stat_open_file(&file).map_err(failed)?;

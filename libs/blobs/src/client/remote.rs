@@ -123,7 +123,7 @@ impl RemoteStore {
         for ids in ids.chunks(IDS_MAX) {
             let message = FindMissingRequest { project: self.project(), chunks: wire_ids(ids) };
             let answer = self
-                .repeat("ask which chunks are missing", async |mut client| {
+                .repeat("query missing chunks", async |mut client| {
                     client.find_missing(self.request(message.clone())).await
                 })
                 .await?;
@@ -161,7 +161,8 @@ impl RemoteStore {
     pub async fn put_blob(&self, data: impl Into<Bytes>) -> Result<Digest, TransferError> {
         let chunk = Chunk::new(data.into());
         if chunk.data.is_empty() || chunk.data.len() > CHUNK_BYTES_MAX {
-            let text = format!("a blob has 1 to {CHUNK_BYTES_MAX} bytes, not {}", chunk.data.len());
+            let text =
+                format!("blob size must be 1 to {CHUNK_BYTES_MAX} bytes, got {}", chunk.data.len());
             let source = Status::invalid_argument(text);
             return Err(TransferError::Remote { what: "store a blob", source });
         }
@@ -170,7 +171,7 @@ impl RemoteStore {
             self.put_chunks(&[chunk]).await?;
             return Ok(id);
         }
-        let io = |source| TransferError::Io { what: "make a pack", source };
+        let io = |source| TransferError::Io { what: "build a pack", source };
         let pack = super::blocking(move || {
             let mut builder = PackBuilder::new().map_err(io)?;
             builder.push(&chunk);
@@ -244,7 +245,7 @@ impl RemoteStore {
     ) -> Result<(), Status> {
         let mut grpc = tonic::client::Grpc::new(self.channel.clone());
         let ready = grpc.ready().await;
-        ready.map_err(|error| Status::unavailable(format!("no connection: {error}")))?;
+        ready.map_err(|error| Status::unavailable(format!("connection unavailable: {error}")))?;
         let path = PathAndQuery::from_static("/runyard.v1.Blobs/UploadPack");
         let request = self.request(tokio_stream::iter(messages));
         grpc.client_streaming(request, path, PackCodec).await.map(drop)
@@ -344,13 +345,13 @@ impl RemoteStore {
         for id in ids {
             let mut whole = BytesMut::new();
             let data = loop {
-                let cut = || Status::unavailable("the answer ended too early");
+                let cut = || Status::unavailable("the response ended unexpectedly");
                 let part = stream.message().await?.ok_or_else(cut)?;
                 let fits = part.chunk == id.as_bytes().as_slice()
                     && part.offset == whole.len() as u64
                     && whole.len() + part.data.len() <= CHUNK_BYTES_MAX;
                 if !fits {
-                    return Err(Status::internal("the chunks came out of order"));
+                    return Err(Status::internal("received chunks out of order"));
                 }
                 if part.last && whole.is_empty() {
                     break part.data;

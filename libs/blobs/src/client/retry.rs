@@ -54,7 +54,7 @@ impl TransferRetryPolicy {
             return Err(status);
         }
         let pause = self.pause.saturating_mul(1 << failed.saturating_sub(1).min(16));
-        tracing::debug!(%status, failed, "a blob call is made again");
+        tracing::debug!(%status, failed, "retrying blob request");
         tokio::time::sleep(spread(pause.min(self.pause_max))).await;
         Ok(())
     }

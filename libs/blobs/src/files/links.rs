@@ -38,7 +38,7 @@ pub(super) fn resolve(
         let before = copier.listing.copies.len();
         copier.copy(link, target)?;
         if copier.listing.copies.len() == before {
-            copier.listing.skip(link, "a link to what is left out itself");
+            copier.listing.skip(link, "a symlink to an excluded path");
         }
     }
     Ok(())
@@ -47,13 +47,13 @@ pub(super) fn resolve(
 /// Returns the link's target relative to `whole`, or the reason to skip the link.
 fn target(whole: &Path, link: &RelPath) -> Result<String, &'static str> {
     let Ok(real) = whole.join(link.as_str()).canonicalize() else {
-        return Err("a link that leads nowhere");
+        return Err("a broken symlink");
     };
     let Some(inside) = real.strip_prefix(whole).ok().and_then(Path::to_str) else {
-        return Err("a link to a place outside");
+        return Err("a symlink that points outside the directory");
     };
     match inside.is_empty() || below(link.as_str(), inside).is_some() {
-        true => Err("a link to a folder that it lies in"),
+        true => Err("a symlink to one of its parent directories"),
         false => Ok(inside.to_owned()),
     }
 }

@@ -36,21 +36,22 @@ pub enum FileError {
         source: std::io::Error,
     },
     /// A path traverses a symlink or escapes its root.
-    #[error("`{0}` leads through a symbolic link; only files and directories below {1} are read")]
+    #[error("`{0}` traverses a symbolic link; only files and directories under {1} can be read")]
     Link(String, PathBuf),
     /// An entry is neither a regular file nor a directory.
     #[error(
-        "`{path}` is {kind}; an artifact holds regular files and directories only: remove it or write its content to a file"
+        "`{path}` is {kind}; an artifact can contain only regular files and directories: remove it or write \
+         its content to a file"
     )]
     Kind { path: String, kind: &'static str },
     /// An entry is a hard link to another user's file.
-    #[error("`{0}` is a hard link to a file of another user; copy the file instead")]
+    #[error("`{0}` is a hard link to another user's file; copy the file instead")]
     HardLink(String),
     /// A name is not valid in a tree.
     #[error(transparent)]
     Name(#[from] NameError),
     /// A limit was exceeded.
-    #[error("{path} holds more than {limit} {what}")]
+    #[error("{path} exceeds the limit of {limit} {what}")]
     TooLarge { path: PathBuf, what: &'static str, limit: u64 },
     /// An input or output does not exist.
     #[error("`{0}` does not exist in {1}")]

@@ -209,11 +209,7 @@ impl FileScanner {
             if depth > self.limits.depth {
                 let at = self.listing.root.path().to_owned();
                 let limit = self.limits.depth as u64;
-                return Err(FileError::TooLarge {
-                    path: at,
-                    what: "directories within each other",
-                    limit,
-                });
+                return Err(FileError::TooLarge { path: at, what: "nested directories", limit });
             }
             let fd = self.listing.root.dir(&path)?;
             let at = self.listing.root.path().join(path.as_str());

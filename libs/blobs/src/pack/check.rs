@@ -33,17 +33,17 @@ impl PackVerifier {
         let size = usize::try_from(size).ok().filter(|&size| size as u64 <= PACK_BYTES_MAX);
         let index_at = size
             .and_then(|size| size.checked_sub(index.len() + FOOTER_BYTES))
-            .ok_or(PackError::Malformed("its size does not fit its index"))?;
+            .ok_or(PackError::Malformed("size does not match the index"))?;
         let entries = parse_entries(index, index_at)?;
         let mut end = HEADER_BYTES;
         for entry in &entries {
             if entry.offset as usize != end {
-                return Err(PackError::Malformed("its chunks do not lie side by side"));
+                return Err(PackError::Malformed("chunks are not contiguous"));
             }
             end += entry.stored as usize;
         }
         if end != index_at {
-            return Err(PackError::Malformed("its size does not fit its index"));
+            return Err(PackError::Malformed("size does not match the index"));
         }
         let tail = [index, &encode_footer(index_at, index)].concat();
         let (hasher, held) = (blake3::Hasher::new(), Vec::new());
@@ -110,7 +110,7 @@ impl PackVerifier {
                     whole.then(|| Digest::from_bytes(*self.hasher.finalize().as_bytes()))
                 };
                 if id.is_some_and(|id| id != entry.id) {
-                    let why = "its bytes do not have its digest";
+                    let why = "digest mismatch";
                     return Err(PackError::Corrupt { chunk: entry.id, why });
                 }
             }
@@ -134,10 +134,10 @@ impl PackVerifier {
 fn expect(expected: &[u8], data: &[u8]) -> Result<usize, PackError> {
     let len = expected.len().min(data.len());
     if len == 0 {
-        return Err(PackError::Malformed("something follows its end"));
+        return Err(PackError::Malformed("unexpected data after the footer"));
     }
     if expected[..len] != data[..len] {
-        return Err(PackError::Malformed("its header, index or footer is not as announced"));
+        return Err(PackError::Malformed("header, index or footer differs from the declared one"));
     }
     Ok(len)
 }

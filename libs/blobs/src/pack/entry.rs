@@ -44,9 +44,9 @@ impl PackEntry {
 
     pub(super) fn read(bytes: &[u8; ENTRY_BYTES]) -> Result<Self, PackError> {
         let number = |at: usize| {
-            u32::from_le_bytes(bytes[at..at + 4].try_into().expect("four bytes were taken"))
+            u32::from_le_bytes(bytes[at..at + 4].try_into().expect("the slice is 4 bytes long"))
         };
-        let id = Digest::from_slice(&bytes[..32]).expect("32 bytes were taken");
+        let id = Digest::from_slice(&bytes[..32]).expect("the slice is 32 bytes long");
         let (offset, stored, raw) = (number(32), number(36), number(40));
         let encoding = match bytes[44] {
             0 if stored == raw => ChunkEncoding::Raw,
@@ -54,7 +54,7 @@ impl PackEntry {
             _ => return Err(PackError::Malformed("an entry has an unknown encoding")),
         };
         if raw == 0 || stored == 0 || raw as usize > CHUNK_BYTES_MAX {
-            return Err(PackError::Malformed("an entry has an impossible length"));
+            return Err(PackError::Malformed("an entry has an invalid length"));
         }
         Ok(Self { id, offset, stored, raw, encoding })
     }
@@ -64,7 +64,7 @@ impl PackEntry {
 pub fn decode_stored_chunk(entry: &PackEntry, stored: Bytes) -> Result<Bytes, PackError> {
     let data = unpack(entry, stored)?;
     if Digest::of(&data) != entry.id {
-        let why = "its bytes do not have its digest";
+        let why = "digest mismatch";
         return Err(PackError::Corrupt { chunk: entry.id, why });
     }
     Ok(data)
@@ -74,16 +74,16 @@ pub fn decode_stored_chunk(entry: &PackEntry, stored: Bytes) -> Result<Bytes, Pa
 pub(crate) fn unpack(entry: &PackEntry, stored: Bytes) -> Result<Bytes, PackError> {
     let corrupt = |why| PackError::Corrupt { chunk: entry.id, why };
     if stored.len() != entry.stored as usize {
-        return Err(corrupt("its stored bytes are cut short"));
+        return Err(corrupt("stored data is truncated"));
     }
     let data = match entry.encoding {
         ChunkEncoding::Raw => stored,
         ChunkEncoding::Zstd => zstd::bulk::decompress(&stored, entry.raw as usize)
-            .map_err(|_| corrupt("it does not decompress"))?
+            .map_err(|_| corrupt("decompression failed"))?
             .into(),
     };
     if data.len() != entry.raw as usize {
-        return Err(corrupt("it has another length"));
+        return Err(corrupt("length mismatch"));
     }
     Ok(data)
 }

@@ -17,9 +17,9 @@ struct PackFooter {
 /// Reads the index of a pack file of `len` bytes. Chunks are verified later, when they are read.
 pub fn read_index(file: &File, len: u64) -> Result<Vec<PackEntry>, PackError> {
     let len = usize::try_from(len).ok().filter(|&len| len as u64 <= PACK_BYTES_MAX);
-    let len = len.ok_or(PackError::Malformed("it is larger than any pack"))?;
+    let len = len.ok_or(PackError::Malformed("file exceeds the maximum pack size"))?;
     if len < HEADER_BYTES + FOOTER_BYTES {
-        return Err(PackError::Malformed("it is too short"));
+        return Err(PackError::Malformed("file is too short"));
     }
     let mut header = [0; HEADER_BYTES];
     file.read_exact_at(&mut header, 0)?;
@@ -41,7 +41,7 @@ pub(crate) fn decode_index(index: &[u8]) -> Result<Vec<PackEntry>, PackError> {
 pub(super) fn parse_entries(index: &[u8], index_at: usize) -> Result<Vec<PackEntry>, PackError> {
     let (entries, rest) = index.as_chunks::<ENTRY_BYTES>();
     if !rest.is_empty() {
-        return Err(PackError::Malformed("its index is cut short"));
+        return Err(PackError::Malformed("index is truncated"));
     }
     entries
         .iter()
@@ -49,7 +49,7 @@ pub(super) fn parse_entries(index: &[u8], index_at: usize) -> Result<Vec<PackEnt
             let entry = PackEntry::read(bytes)?;
             let end = entry.offset as usize + entry.stored as usize;
             if (entry.offset as usize) < HEADER_BYTES || end > index_at {
-                return Err(PackError::Malformed("an entry lies outside it"));
+                return Err(PackError::Malformed("an entry is out of bounds"));
             }
             Ok(entry)
         })
@@ -63,14 +63,14 @@ fn check_versions(
     footer: &[u8; FOOTER_BYTES],
 ) -> Result<(), PackError> {
     if &header[..6] != MAGIC {
-        return Err(PackError::Malformed("it does not begin like one"));
+        return Err(PackError::Malformed("bad magic number"));
     }
     let version = u16::from_le_bytes([header[6], header[7]]);
     let ends_alike = &footer[14..] == END;
     match (version == VERSION, u16::from_le_bytes([footer[12], footer[13]]) == VERSION) {
         (true, true) => Ok(()),
         (true, false) | (false, true) if ends_alike => {
-            Err(PackError::Malformed("its beginning and its end are of different formats"))
+            Err(PackError::Malformed("header and footer have different format versions"))
         }
         // A pack without the end marker is torn; [`parse_footer`] reports that.
         (true, _) => Ok(()),
@@ -80,22 +80,22 @@ fn check_versions(
 
 fn parse_footer(bytes: &[u8; FOOTER_BYTES], len: usize) -> Result<PackFooter, PackError> {
     let number = |at: usize| {
-        u32::from_le_bytes(bytes[at..at + 4].try_into().expect("four bytes were taken"))
+        u32::from_le_bytes(bytes[at..at + 4].try_into().expect("the slice is 4 bytes long"))
     };
     if &bytes[14..] != END {
-        return Err(PackError::Malformed("its end is missing"));
+        return Err(PackError::Malformed("end marker is missing"));
     }
     let (index_at, count, crc) = (number(0) as usize, number(4) as usize, number(8));
     let end = count.checked_mul(ENTRY_BYTES).and_then(|size| size.checked_add(index_at));
     if index_at < HEADER_BYTES || end != Some(len - FOOTER_BYTES) {
-        return Err(PackError::Malformed("its index lies outside it"));
+        return Err(PackError::Malformed("index is out of bounds"));
     }
     Ok(PackFooter { index_at, count, crc })
 }
 
 fn parse_index(footer: &PackFooter, index: &[u8]) -> Result<Vec<PackEntry>, PackError> {
     if crc32c::crc32c(index) != footer.crc {
-        return Err(PackError::Malformed("its index is damaged"));
+        return Err(PackError::Malformed("index checksum mismatch"));
     }
     parse_entries(index, footer.index_at)
 }

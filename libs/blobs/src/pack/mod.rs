@@ -49,10 +49,10 @@ pub enum PackError {
     #[error("cannot read the pack")]
     Io(#[from] std::io::Error),
     /// The file is not a pack, or is torn.
-    #[error("not a pack: {0}")]
+    #[error("invalid pack: {0}")]
     Malformed(&'static str),
     /// The format version is newer than this binary supports.
-    #[error("pack format {0} is not known to this version of runyard; upgrade it")]
+    #[error("unsupported pack format {0}; upgrade runyard")]
     Version(u16),
     /// A chunk's data does not match its digest.
     #[error("chunk {chunk} is corrupt: {why}")]

@@ -37,9 +37,11 @@ pub struct SegmentManifest {
 /// Why a segment cannot be appended to a manifest.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ManifestError {
-    #[error("the log is sealed to {sealed_to}; a segment from {from} to {to} does not follow")]
+    #[error(
+        "the log is sealed up to offset {sealed_to}; cannot append a segment from {from} to {to}"
+    )]
     Gap { sealed_to: u64, from: u64, to: u64 },
-    #[error("the log is complete at {0}; nothing can follow")]
+    #[error("cannot append a segment: the log is complete at offset {0}")]
     Complete(u64),
 }
 

@@ -9,7 +9,7 @@ use crate::{LocalStore, StoreError};
 /// An error reading a log's manifests.
 #[derive(Debug, thiserror::Error)]
 pub enum ManifestChainError {
-    #[error("cannot read a list of a log's segments")]
+    #[error("cannot read a log manifest")]
     Store(#[from] StoreError),
     #[error(transparent)]
     Decode(#[from] DecodeError),

@@ -59,16 +59,16 @@ impl SegmentRecord {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SegmentError {
     /// A record does not start where the previous one ended.
-    #[error("a log record begins at {got}, but {expected} bytes are there")]
+    #[error("log record starts at offset {got}, expected {expected}")]
     Gap { expected: u64, got: u64 },
     /// A record exceeds the maximum block size.
-    #[error("a log record of {0} bytes; at most {BLOCK_BYTES_MAX} are possible")]
+    #[error("log record of {0} bytes exceeds the limit of {BLOCK_BYTES_MAX}")]
     TooLarge(usize),
     /// The data is corrupt or is not a segment.
-    #[error("not a log segment: {0}")]
+    #[error("invalid log segment: {0}")]
     Malformed(&'static str),
     /// The format version is newer than this binary supports.
-    #[error("segment format {0} is not known to this version of runyard; upgrade it")]
+    #[error("unsupported segment format {0}; upgrade runyard")]
     Version(u16),
     /// zstd compression failed.
     #[error("cannot compress a log segment: {0}")]

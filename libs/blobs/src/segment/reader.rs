@@ -31,7 +31,7 @@ impl Segment {
     pub fn open(bytes: Bytes) -> Result<Self, SegmentError> {
         use SegmentError::Malformed;
         if bytes.len() < HEADER_BYTES + FOOTER_BYTES || !bytes.starts_with(MAGIC) {
-            return Err(Malformed("it does not begin like one"));
+            return Err(Malformed("too short or bad magic number"));
         }
         check_version(&bytes[6..8])?;
         let footer_at = bytes.len() - FOOTER_BYTES;
@@ -41,20 +41,20 @@ impl Segment {
         let crc = footer.get_u32_le();
         check_version(&footer.split_to(2))?;
         if footer != END.as_slice() {
-            return Err(Malformed("its end is missing"));
+            return Err(Malformed("end marker is missing"));
         }
         let index_end = count.checked_mul(BLOCK_ENTRY_BYTES).and_then(|n| n.checked_add(index_pos));
         if index_pos < HEADER_BYTES || index_end != Some(footer_at) {
-            return Err(Malformed("its index lies outside it"));
+            return Err(Malformed("index is out of bounds"));
         }
         let index = bytes.slice(index_pos..footer_at);
         // The checksum covers only the index. `end` is validated when the last block is read.
         if crc32c::crc32c(&index) != crc {
-            return Err(Malformed("its index is damaged"));
+            return Err(Malformed("index checksum mismatch"));
         }
         let blocks = parse_blocks(index, index_pos)?;
         if blocks.last().is_some_and(|last| last.first > end) {
-            return Err(Malformed("its offsets go back"));
+            return Err(Malformed("offsets are out of order"));
         }
         Ok(Self { bytes, blocks, end })
     }
@@ -107,12 +107,12 @@ impl Segment {
     fn open_block(&self, block: &SegmentBlock) -> Result<Bytes, SegmentError> {
         let stored = &self.bytes[block.pos..block.pos + block.stored];
         if crc32c::crc32c(stored) != block.crc {
-            return Err(SegmentError::Malformed("a block is damaged"));
+            return Err(SegmentError::Malformed("block checksum mismatch"));
         }
         let raw = zstd::bulk::decompress(stored, block.raw)
-            .map_err(|_| SegmentError::Malformed("a block does not decompress"))?;
+            .map_err(|_| SegmentError::Malformed("failed to decompress a block"))?;
         if raw.len() != block.raw {
-            return Err(SegmentError::Malformed("a block has another length"));
+            return Err(SegmentError::Malformed("block length mismatch"));
         }
         Ok(raw.into())
     }
@@ -122,7 +122,7 @@ fn check_version(bytes: &[u8]) -> Result<(), SegmentError> {
     match *bytes {
         [low, high] if u16::from_le_bytes([low, high]) == VERSION => Ok(()),
         [low, high] => Err(SegmentError::Version(u16::from_le_bytes([low, high]))),
-        _ => Err(SegmentError::Malformed("it has no version")),
+        _ => Err(SegmentError::Malformed("version is missing")),
     }
 }
 
@@ -134,10 +134,10 @@ fn parse_blocks(mut index: Bytes, data_end: usize) -> Result<Vec<SegmentBlock>, 
         let (raw, lines) = (index.get_u32_le() as usize, index.get_u32_le());
         let crc = index.get_u32_le();
         if pos < HEADER_BYTES || pos + stored > data_end || raw > BLOCK_BYTES_MAX {
-            return Err(SegmentError::Malformed("a block lies outside it"));
+            return Err(SegmentError::Malformed("a block is out of bounds"));
         }
         if blocks.last().is_some_and(|last| last.first > first) {
-            return Err(SegmentError::Malformed("its offsets go back"));
+            return Err(SegmentError::Malformed("offsets are out of order"));
         }
         blocks.push(SegmentBlock { first, at_ms, pos, stored, raw, lines, crc });
     }
@@ -181,7 +181,7 @@ impl SegmentRecords<'_> {
                 return if whole { Ok(None) } else { Err(SegmentError::Malformed(ENDS)) };
             };
             if self.at != block.first {
-                return Err(SegmentError::Malformed("a block does not follow the one before it"));
+                return Err(SegmentError::Malformed("blocks are not contiguous"));
             }
             self.open = self.segment.open_block(block)?;
             (self.base_ms, self.block) = (block.at_ms, self.block + 1);
@@ -201,8 +201,8 @@ impl SegmentRecords<'_> {
     }
 }
 
-const SHORT: SegmentError = SegmentError::Malformed("a record is cut short");
-const ENDS: &str = "its records do not reach its end";
+const SHORT: SegmentError = SegmentError::Malformed("a record is truncated");
+const ENDS: &str = "records do not match the end offset";
 
 /// Removes the part of `record` before offset `from`.
 fn trim(mut record: SegmentRecord, from: u64) -> SegmentRecord {

@@ -90,7 +90,7 @@ impl ActionCache {
     pub(super) fn get(&mut self, key: &Digest, may_write: bool) -> Option<Vec<u8>> {
         let place = *self.known().places.get(key)?;
         let Some(value) = self.read(key, place) else {
-            tracing::warn!(%key, "an action object is damaged or gone; dropped");
+            tracing::warn!(%key, "removed corrupt or missing action object");
             self.known().places.remove(key);
             return None;
         };
@@ -123,12 +123,12 @@ impl ActionCache {
         if self.known.is_none() {
             let found = self.find().unwrap_or_else(|error| {
                 let error = &error as &dyn std::error::Error;
-                tracing::warn!(error, "the stage cache can't be read, and begins anew");
+                tracing::warn!(error, "failed to read stage cache; starting with an empty cache");
                 ActionIndex::default()
             });
             self.known = Some(found);
         }
-        self.known.as_mut().expect("it was just looked for")
+        self.known.as_mut().expect("the index was just loaded")
     }
 
     fn find(&self) -> Result<ActionIndex, StoreError> {
@@ -148,7 +148,7 @@ impl ActionCache {
                 // Track the file anyway, so that it is eventually evicted like any other.
                 Err(error) => {
                     known.files.insert(file, 0);
-                    tracing::warn!(%error, "results in a file of the stage cache are missed");
+                    tracing::warn!(%error, "failed to read stage cache file; its results will be cache misses");
                 }
             }
         }
@@ -177,7 +177,7 @@ impl ActionCache {
         let known = self.known();
         let at = known.files.get(&file).copied().unwrap_or_default();
         let record = record(key, value);
-        let (_, open) = known.open.as_ref().expect("it was just opened");
+        let (_, open) = known.open.as_ref().expect("the file was just opened");
         if let Err(source) = open.file().write_all_at(&record, at) {
             // A partial record may have been written, so the next record starts a new file.
             known.open = None;
@@ -266,7 +266,7 @@ impl ActionHeader {
 }
 
 fn record(key: &Digest, value: &[u8]) -> Vec<u8> {
-    let length = u32::try_from(value.len()).expect("an action object has at most a MiB");
+    let length = u32::try_from(value.len()).expect("an action object is at most 1 MiB");
     let mut record = Vec::with_capacity(HEAD_BYTES + value.len());
     record.extend([0; 4]);
     record.extend(crc32c::crc32c(value).to_le_bytes());

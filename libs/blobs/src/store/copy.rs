@@ -78,7 +78,7 @@ impl StoreCopyOptions<'_> {
             let at = folder.join(&name);
             let found = match fs::metadata(&path) {
                 Err(error) if error.kind() == ErrorKind::NotFound => continue,
-                found => found.map_err(StoreError::io("look at", &path))?,
+                found => found.map_err(StoreError::io("stat", &path))?,
             };
             match found.is_dir() {
                 true if !is_work_in_progress_dir(&at) => self.find(&at, files)?,

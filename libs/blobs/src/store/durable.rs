@@ -48,7 +48,7 @@ pub(super) fn write_atomic(
         let _ = remove(&temp);
         return Err(StoreError::io("write", path)(source));
     }
-    let dir = path.parent().expect("files of the store lie in its folders");
+    let dir = path.parent().expect("a store file has a parent directory");
     if durable { sync_dir(dir) } else { Ok(()) }
 }
 
@@ -104,7 +104,7 @@ pub(super) fn list(dir: &Path) -> Result<DirListing, StoreError> {
 }
 
 #[cfg(not(test))]
-#[expect(clippy::unnecessary_wraps, reason = "in tests a writer may be dead")]
+#[expect(clippy::unnecessary_wraps, reason = "fails in tests that simulate a crashed writer")]
 fn alive() -> io::Result<()> {
     Ok(())
 }

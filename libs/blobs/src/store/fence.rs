@@ -197,7 +197,7 @@ impl WriteClaim {
             // A stale writer may still be writing there, or hold a file open on NFS. The next
             // writer retries.
             if let Err(error) = remove_all(folder) {
-                tracing::warn!(%error, "what a writer before left unfinished could not be removed");
+                tracing::warn!(%error, "failed to remove unfinished files of a previous writer");
             }
         }
     }

@@ -254,7 +254,9 @@ fn record(bytes: &Bytes, at: usize) -> Option<(usize, Option<(PackEntry, Chunk)>
 
 fn parse_head(bytes: &[u8], at: usize) -> Option<PackEntry> {
     let head: &[u8; HEAD_BYTES] = bytes.get(..HEAD_BYTES)?.try_into().ok()?;
-    let number = |at: usize| u32::from_le_bytes(head[at..at + 4].try_into().expect("four bytes"));
+    let number = |at: usize| {
+        u32::from_le_bytes(head[at..at + 4].try_into().expect("the slice is 4 bytes long"))
+    };
     let (stored, raw) = (number(36), number(40));
     // Do the cheap checks first: after corruption, this runs at every byte offset.
     let encoding = match head[44] {

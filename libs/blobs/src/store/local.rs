@@ -105,7 +105,7 @@ impl LocalStore {
     /// Data that is later added or moved is not visible.
     pub fn view(dir: impl AsRef<Path>) -> Result<Self, StoreError> {
         let dir = dir.as_ref();
-        fs::metadata(dir).map_err(StoreError::io("look into", dir))?;
+        fs::metadata(dir).map_err(StoreError::io("access", dir))?;
         let writer = fence::highest(dir)?;
         let store = Self::over(dir, StoreOptions::default(), writer.map(|writer| writer.peer))?;
         let making = writer.map(|writer| fence::folder(dir).join(writer.to_string()));
@@ -151,8 +151,10 @@ impl LocalStore {
         if format(&self.dir)?.is_some() {
             self.is_there.store(true, Ordering::Release);
         } else if self.is_there.load(Ordering::Acquire) {
-            let gone =
-                Error::new(ErrorKind::NotFound, "the store was there; is its folder mounted?");
+            let gone = Error::new(
+                ErrorKind::NotFound,
+                "the store has disappeared; check that its directory is mounted",
+            );
             return Err(StoreError::io("find the blob store in", &self.dir)(gone));
         }
         Ok(())
@@ -501,7 +503,7 @@ fn lock(dir: &Path, is_shared: bool) -> Result<Option<Flock<std::fs::File>>, Sto
         // Fencing protects a cluster's coordinators from each other even on file systems without
         // locks.
         Err((_, error)) if is_shared && error != Errno::EWOULDBLOCK => {
-            tracing::warn!(%error, "the shared blob store can't be locked against a coordinator alone");
+            tracing::warn!(%error, "failed to lock shared blob store; a standalone coordinator could also open it");
             Ok(None)
         }
         Err(_) => Err(StoreError::InUse(dir.to_owned())),

@@ -60,22 +60,24 @@ pub enum StoreError {
         source: std::io::Error,
     },
     /// Another process has the store open.
-    #[error("the blob store {0} is in use by another process; stop that one first")]
+    #[error("the blob store {0} is in use by another process; stop that process first")]
     InUse(PathBuf),
     /// Another coordinator is, or is about to become, the writer. The write was not acknowledged.
     #[error(
-        "the blob store {} is not this coordinator's to write to: {}; try again",
+        "this coordinator cannot write to the blob store {}: {}; try again",
         dir.display(),
         whose(*term)
     )]
     Fenced { dir: PathBuf, term: u64 },
     /// The directory is not a blob store, or has a newer format.
-    #[error("{0} is not a blob store of a format this version of runyard knows: `{1}`")]
+    #[error(
+        "{0} is not a blob store, or its format is not supported by this version of runyard: `{1}`"
+    )]
     Format(PathBuf, String),
     /// A file could not be read while opening the store. Nothing was moved or changed.
     #[error(
-        "cannot read {path} of the blob store, and will not open without it: see to its disk, its permissions \
-         and the limit of open files (`ulimit -n`), then start again"
+        "cannot open the blob store: failed to read {path}; check its disk, its permissions and the open \
+         file limit (`ulimit -n`), then restart"
     )]
     Unreadable {
         path: PathBuf,
@@ -84,8 +86,7 @@ pub enum StoreError {
     },
     /// A file was written by a newer version. Nothing was moved or changed.
     #[error(
-        "{path} of the blob store has format {version}, which this version of runyard does not know: upgrade \
-         to the version that wrote it"
+        "blob store file {path} has unsupported format {version}; upgrade runyard to the version that wrote it"
     )]
     Newer { path: PathBuf, version: u16 },
     /// The project has no such chunk.
@@ -95,7 +96,7 @@ pub enum StoreError {
     #[error("chunk {0} is corrupt in the store; publish its source again")]
     Corrupt(Digest),
     /// An uploaded pack does not match its ID.
-    #[error("pack {pack} was refused: {why}")]
+    #[error("pack {pack} was rejected: {why}")]
     BadPack {
         pack: PackId,
         why: String,
@@ -103,19 +104,19 @@ pub enum StoreError {
         source: Option<PackError>,
     },
     /// Uploaded data does not continue from the bytes already received.
-    #[error("pack {pack} has {received} bytes; an upload goes on there, not at {offset}")]
+    #[error("the upload of pack {pack} must resume at offset {received}, not {offset}")]
     Gap { pack: PackId, received: u64, offset: u64 },
     /// A chunk is empty or too large.
-    #[error("a chunk of {0} bytes: 1 to {max} are possible", max = crate::chunk::CHUNK_BYTES_MAX)]
+    #[error("chunk size must be 1 to {max} bytes, got {0}", max = crate::chunk::CHUNK_BYTES_MAX)]
     ChunkSize(usize),
     /// An action object is too large.
-    #[error("an action object of {0} bytes; at most {1} are possible")]
+    #[error("action object of {0} bytes exceeds the limit of {1}")]
     ActionSize(usize, usize),
     /// Too many uploads are in progress.
-    #[error("{0} packs are arriving in this project already; try again later")]
+    #[error("{0} pack uploads are already in progress in this project; try again later")]
     Busy(usize),
     /// A tree is malformed.
-    #[error("the tree cannot be read")]
+    #[error("cannot read the tree")]
     Tree(#[from] TreeError),
 }
 
@@ -123,8 +124,8 @@ pub enum StoreError {
 fn whose(term: u64) -> String {
     match term {
         // There are no writer directories.
-        0 => "no writer is known there, as when its folder is not mounted".to_owned(),
-        term => format!("another one leads in term {term}"),
+        0 => "it has no registered writer, so its directory may not be mounted".to_owned(),
+        term => format!("another coordinator is the leader in term {term}"),
     }
 }
 

@@ -51,9 +51,9 @@ pub(super) fn sweep(
         }
         match fs::remove_file(&path) {
             Ok(()) => {
-                tracing::info!(path = %path.display(), len, "an unfinished upload was removed")
+                tracing::info!(path = %path.display(), len, "removed partial upload")
             }
-            Err(error) => tracing::warn!(%error, "an unfinished upload could not be removed"),
+            Err(error) => tracing::warn!(%error, "failed to remove partial upload"),
         }
         bytes -= len;
         count -= 1;

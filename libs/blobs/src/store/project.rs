@@ -133,7 +133,7 @@ impl ProjectStore {
         read_footer(&path).map(|entries| entries.len() as u64).map_err(|source| {
             StoreError::BadPack {
                 pack,
-                why: "it can no longer be read".into(),
+                why: "it is no longer readable".into(),
                 source: Some(source),
             }
         })

@@ -51,14 +51,14 @@ pub struct PackUpload {
 pub(super) fn check(pack: PackId, index: &[u8], size: u64) -> Result<PackVerifier, StoreError> {
     let refused = |why: String, source| StoreError::BadPack { pack, why, source };
     if size > PACK_BYTES_MAX {
-        let why = format!("{size} bytes; a pack has at most {PACK_BYTES_MAX}");
+        let why = format!("its size of {size} bytes exceeds the limit of {PACK_BYTES_MAX}");
         return Err(refused(why, None));
     }
     if PackId::for_pack_index(index) != pack {
-        return Err(refused("its index does not have its BLAKE3 digest".into(), None));
+        return Err(refused("its ID does not match the BLAKE3 digest of its index".into(), None));
     }
     PackVerifier::new(index, size)
-        .map_err(|source| refused("nothing of it was taken".into(), Some(source)))
+        .map_err(|source| refused("no data was accepted".into(), Some(source)))
 }
 
 impl PartialPack {
@@ -88,7 +88,7 @@ impl PartialPack {
             }
             self.file = Some(file);
         }
-        Ok(self.file.as_ref().expect("it was opened above"))
+        Ok(self.file.as_ref().expect("the file was opened above"))
     }
 
     fn received(&mut self) -> Result<u64, StoreError> {
@@ -177,7 +177,7 @@ impl PackUpload {
         let fresh = &data[known..];
         let size = part.check.size();
         if received + fresh.len() as u64 > size {
-            let why = format!("it is longer than the {size} bytes it was said to have");
+            let why = format!("it exceeds its declared size of {size} bytes");
             return Err(self.refused(why, None));
         }
         if fresh.is_empty() {
@@ -185,7 +185,7 @@ impl PackUpload {
         }
         part.append(fresh)?.map_err(|damage| {
             part.discard();
-            self.refused(format!("{damage}; it was thrown away"), None)
+            self.refused(format!("{damage}; the upload was discarded"), None)
         })
     }
 

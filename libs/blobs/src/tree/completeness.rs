@@ -76,10 +76,10 @@ impl SubtreeTotals {
         }
         // A path's first component has no leading `/`.
         if self.path_bytes - self.paths.min(self.path_bytes) > limits.path_bytes {
-            return too_large("bytes of paths", limits.path_bytes);
+            return too_large("bytes of total path length", limits.path_bytes);
         }
         if self.path_bytes_max > PATH_BYTES_MAX as u64 + 1 {
-            return too_large("bytes in one path", PATH_BYTES_MAX as u64);
+            return too_large("bytes per path", PATH_BYTES_MAX as u64);
         }
         Ok(())
     }
@@ -135,7 +135,7 @@ impl<S: ChunkSource, H: Fn(&Digest) -> bool> CompletenessCheck<'_, S, H> {
                     }
                 }
             }
-            let (depth, frame) = (frames.len() - 1, frames.last().expect("it was there above"));
+            let (depth, frame) = (frames.len() - 1, frames.last().expect("the stack is not empty"));
             frame.sums.check(&self.limits)?;
             self.check_depth(depth + frame.sums.height)?;
             if frame.todo.is_empty() {
@@ -185,14 +185,14 @@ impl<S: ChunkSource, H: Fn(&Digest) -> bool> CompletenessCheck<'_, S, H> {
     fn file(&mut self, content: &ContentRef) -> Result<u64, S::Error> {
         if content.depth == 0 {
             if u32::try_from(content.size).is_err() {
-                return Err(malformed(content.id)("one chunk cannot be that long").into());
+                return Err(malformed(content.id)("size is too large for a single chunk").into());
             }
             self.missing |= content.size > 0 && !(self.has)(&content.id);
             return Ok(0);
         }
         let listed = self.list(content.id, content.depth)?;
         if listed.bytes != content.size {
-            return Err(malformed(content.id)("the lengths of its chunks do not add up").into());
+            return Err(malformed(content.id)("chunk lengths do not add up to the size").into());
         }
         Ok(listed.parts)
     }
@@ -223,12 +223,12 @@ impl<S: ChunkSource, H: Fn(&Digest) -> bool> CompletenessCheck<'_, S, H> {
     fn indirect(&mut self, content: &ContentRef) -> Result<(Vec<DirEntry>, u64), S::Error> {
         let bad = malformed(content.id);
         if content.size > DIR_BYTES_MAX {
-            let what = "bytes in one directory";
+            let what = "bytes per directory node";
             return Err(TreeError::TooLarge { what, limit: DIR_BYTES_MAX }.into());
         }
         let mut parts = match u32::try_from(content.size) {
             Ok(len) => vec![ChunkRef { id: content.id, len }],
-            Err(_) => return Err(bad("one chunk cannot be that long").into()),
+            Err(_) => return Err(bad("size is too large for a single chunk").into()),
         };
         let mut listed = 0;
         for _ in 0..content.depth {
@@ -240,13 +240,13 @@ impl<S: ChunkSource, H: Fn(&Digest) -> bool> CompletenessCheck<'_, S, H> {
             parts = inner;
         }
         if parts.iter().map(|part| u64::from(part.len)).sum::<u64>() != content.size {
-            return Err(bad("the lengths of its chunks do not add up").into());
+            return Err(bad("chunk lengths do not add up to the size").into());
         }
         let mut bytes = Vec::new();
         for part in &parts {
             let chunk = self.source.chunk(&part.id)?;
             if chunk.len() != part.len as usize {
-                return Err(malformed(part.id)("its length is not as listed").into());
+                return Err(malformed(part.id)("length does not match the chunk list").into());
             }
             bytes.extend_from_slice(&chunk);
         }
@@ -274,7 +274,7 @@ impl<S: ChunkSource, H: Fn(&Digest) -> bool> CompletenessCheck<'_, S, H> {
     fn check_depth(&self, depth: usize) -> Result<(), TreeError> {
         if depth > self.limits.depth {
             let limit = self.limits.depth as u64;
-            return Err(TreeError::TooLarge { what: "directories within each other", limit });
+            return Err(TreeError::TooLarge { what: "nested directories", limit });
         }
         Ok(())
     }

@@ -50,7 +50,7 @@ impl ContentRef {
             }
             _ => {
                 let limit = (FAN_OUT * FAN_OUT) as u64;
-                Err(TreeError::TooLarge { what: "chunks in one file", limit })
+                Err(TreeError::TooLarge { what: "chunks per file", limit })
             }
         }
     }
@@ -69,7 +69,7 @@ pub(crate) fn encode_list(parts: &[ChunkRef]) -> Chunk {
 /// Decodes a chunk list, rejecting zero-length chunks.
 pub(crate) fn decode_list(bytes: &Bytes) -> Result<Vec<ChunkRef>, &'static str> {
     let (entries, []) = bytes.as_chunks::<REF_BYTES>() else {
-        return Err("a chunk list has an odd length");
+        return Err("a chunk list has an invalid length");
     };
     entries
         .iter()
@@ -78,7 +78,7 @@ pub(crate) fn decode_list(bytes: &Bytes) -> Result<Vec<ChunkRef>, &'static str> 
             let id = Digest::from_slice(id).expect("32 bytes were split off");
             let len = u32::from_le_bytes(len.try_into().expect("four bytes are left"));
             if len == 0 {
-                Err("a chunk list names an empty chunk")
+                Err("a chunk list contains an empty chunk")
             } else {
                 Ok(ChunkRef { id, len })
             }

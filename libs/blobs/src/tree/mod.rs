@@ -29,19 +29,19 @@ use runyard_types::Digest;
 #[derive(Debug, thiserror::Error)]
 pub enum TreeError {
     /// A node is not canonically encoded.
-    #[error("node {node} is not a tree: {why}")]
+    #[error("invalid tree node {node}: {why}")]
     Malformed { node: Digest, why: &'static str },
     /// A name in the tree is invalid or could escape its directory.
-    #[error("the tree has an evil name")]
+    #[error("the tree contains an invalid or unsafe name")]
     Name(#[from] NameError),
     /// The tree exceeds a limit.
-    #[error("the tree has more than {limit} {what}")]
+    #[error("the tree exceeds the limit of {limit} {what}")]
     TooLarge { what: &'static str, limit: u64 },
     /// Two entries have the same path.
-    #[error("`{0}` is named twice, or is a file as well as a directory")]
+    #[error("`{0}` appears twice, or is both a file and a directory")]
     Duplicate(String),
     /// Two trees being merged conflict at `path`. `first` and `second` are their positions in the
     /// input.
-    #[error("both of the trees {first} and {second} have `{path}`")]
+    #[error("trees {first} and {second} both contain `{path}`")]
     Clash { path: String, first: usize, second: usize },
 }

@@ -10,13 +10,13 @@ pub(super) const PATH_BYTES_MAX: usize = 3_000;
 /// Why a name or path was rejected. The offending text is escaped and truncated.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NameError {
-    #[error("`{0}` is absolute; write a path relative to the working directory")]
+    #[error("`{0}` is absolute; use a path relative to the working directory")]
     Absolute(String),
-    #[error("`{0}` leaves its directory by `..`")]
+    #[error("`{0}` escapes its directory with `..`")]
     Climbs(String),
-    #[error("`{0}` holds a NUL byte")]
+    #[error("`{0}` contains a NUL byte")]
     Nul(String),
-    #[error("`{0}` is not a file name")]
+    #[error("`{0}` is not a valid file name")]
     NotAName(String),
     #[error("the name `{0}` is not valid UTF-8; rename the file")]
     NotUtf8(String),

@@ -89,13 +89,13 @@ fn write_content(content: &ContentRef, out: &mut Vec<u8>) {
 pub fn decode_dir(bytes: &Bytes) -> Result<Vec<DirEntry>, &'static str> {
     match decode_node(bytes.clone())? {
         TreeNode::Entries(entries) => Ok(entries),
-        TreeNode::Indirect(_) => Err("it is larger than one chunk"),
+        TreeNode::Indirect(_) => Err("node is larger than one chunk"),
     }
 }
 
 pub(super) fn decode_node(mut bytes: Bytes) -> Result<TreeNode, &'static str> {
     if bytes.is_empty() {
-        return Err("it is empty");
+        return Err("node is empty");
     }
     match bytes.get_u8() {
         PLAIN => decode_entries(bytes).map(TreeNode::Entries),
@@ -106,14 +106,14 @@ pub(super) fn decode_node(mut bytes: Bytes) -> Result<TreeNode, &'static str> {
             }
             Ok(TreeNode::Indirect(content))
         }
-        _ => Err("it begins with an unknown byte"),
+        _ => Err("unknown node type"),
     }
 }
 
 /// Decodes the content that an indirect node refers to, which must be a plain node.
 pub(super) fn decode_plain(mut bytes: Bytes) -> Result<Vec<DirEntry>, &'static str> {
     if bytes.is_empty() || bytes.get_u8() != PLAIN {
-        return Err("an indirect directory leads to no plain one");
+        return Err("an indirect directory does not refer to a plain directory");
     }
     decode_entries(bytes)
 }
@@ -128,23 +128,23 @@ fn decode_entries(mut bytes: Bytes) -> Result<Vec<DirEntry>, &'static str> {
         }
         let name = bytes.split_to(usize::from(len));
         let name = std::str::from_utf8(&name).map_err(|_| "a name is not UTF-8")?.to_owned();
-        check_name(&name).map_err(|_| "a name could leave its directory (`/`, `..`, NUL)")?;
+        check_name(&name).map_err(|_| "a name could escape its directory (`/`, `..`, NUL)")?;
         if entries.last().is_some_and(|last| last.name >= name) {
-            return Err("its names are not sorted, or one stands twice");
+            return Err("names are unsorted or duplicated");
         }
         let kind = match kind {
             0 | 1 => {
                 DirEntryKind::File { executable: kind == 1, content: read_content(&mut bytes)? }
             }
             2 => DirEntryKind::Dir(read_digest(&mut bytes)?),
-            _ => return Err("an entry is neither file nor directory"),
+            _ => return Err("an entry is neither a file nor a directory"),
         };
         entries.push(DirEntry { name, kind });
     }
     Ok(entries)
 }
 
-const SHORT: &str = "it is cut short";
+const SHORT: &str = "node is truncated";
 
 fn read_digest(bytes: &mut Bytes) -> Result<Digest, &'static str> {
     if bytes.len() < 32 {

@@ -42,14 +42,14 @@ pub fn read_file<S: ChunkSource>(
     bytes_max: u64,
 ) -> Result<Vec<u8>, S::Error> {
     if file.size > bytes_max {
-        let what = "bytes in a file that is read into memory";
+        let what = "bytes per file read into memory";
         return Err(TreeError::TooLarge { what, limit: bytes_max }.into());
     }
     let mut out = Vec::new();
     for part in &file.chunks {
         let chunk = source.chunk(&part.id)?;
         if chunk.len() != part.len as usize {
-            let why = "its length is not as listed";
+            let why = "length does not match the chunk list";
             return Err(TreeError::Malformed { node: part.id, why }.into());
         }
         out.extend_from_slice(&chunk);

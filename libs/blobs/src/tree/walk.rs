@@ -180,7 +180,7 @@ impl TreeWalk {
                     for part in &parts {
                         let chunk = take(chunks, part.id)?;
                         if chunk.len() != part.len as usize {
-                            return Err(malformed(part.id)("its length is not as listed"));
+                            return Err(malformed(part.id)("length does not match the chunk list"));
                         }
                         bytes.extend_from_slice(&chunk);
                     }
@@ -194,7 +194,7 @@ impl TreeWalk {
 
     /// Returns the tree. Call only once no more chunks are needed.
     pub fn finish(mut self) -> Tree {
-        debug_assert!(self.wanted.is_empty(), "the walk is not over");
+        debug_assert!(self.wanted.is_empty(), "the walk is not finished");
         self.tree.files.sort_by(|a, b| a.path.cmp(&b.path));
         self.tree.dirs.sort();
         self.tree
@@ -208,7 +208,7 @@ impl TreeWalk {
     ) -> Result<(), TreeError> {
         if depth > self.limits.depth {
             let limit = self.limits.depth as u64;
-            return Err(TreeError::TooLarge { what: "directories within each other", limit });
+            return Err(TreeError::TooLarge { what: "nested directories", limit });
         }
         self.count(entries.len() as u64)?;
         for entry in entries {
@@ -216,7 +216,7 @@ impl TreeWalk {
             self.path_bytes = self.path_bytes.saturating_add(path.as_str().len() as u64);
             if self.path_bytes > self.limits.path_bytes {
                 let limit = self.limits.path_bytes;
-                return Err(TreeError::TooLarge { what: "bytes of paths", limit });
+                return Err(TreeError::TooLarge { what: "bytes of total path length", limit });
             }
             match entry.kind {
                 DirEntryKind::Dir(node) => {
@@ -241,13 +241,13 @@ impl TreeWalk {
         if let ContentOwner::Dir { .. } = owner
             && content.size > DIR_BYTES_MAX
         {
-            let (what, limit) = ("bytes in one directory", DIR_BYTES_MAX);
+            let (what, limit) = ("bytes per directory node", DIR_BYTES_MAX);
             return Err(TreeError::TooLarge { what, limit });
         }
         let root = match (content.depth, u32::try_from(content.size)) {
             (0, Ok(0)) => Vec::new(),
             (0, Ok(len)) => vec![ChunkRef { id: content.id, len }],
-            (0, Err(_)) => return Err(bad("one chunk cannot be that long")),
+            (0, Err(_)) => return Err(bad("size is too large for a single chunk")),
             // A list chunk's length is neither known here nor needed.
             (_, _) => vec![ChunkRef { id: content.id, len: 0 }],
         };
@@ -267,7 +267,7 @@ impl TreeWalk {
         }
         let size: u64 = parts.iter().map(|part| u64::from(part.len)).sum();
         if size != content.size {
-            return Err(malformed(content.id)("the lengths of its chunks do not add up"));
+            return Err(malformed(content.id)("chunk lengths do not add up to the size"));
         }
         match owner {
             ContentOwner::File { path, executable } => {
@@ -309,5 +309,5 @@ pub(super) fn malformed(node: Digest) -> impl Fn(&'static str) -> TreeError {
 }
 
 fn take(chunks: &HashMap<Digest, Bytes>, id: Digest) -> Result<Bytes, TreeError> {
-    chunks.get(&id).cloned().ok_or_else(|| malformed(id)("it was not supplied"))
+    chunks.get(&id).cloned().ok_or_else(|| malformed(id)("chunk was not supplied"))
 }

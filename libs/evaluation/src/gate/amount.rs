@@ -2,7 +2,9 @@
 
 /// The error returned when a margin or bound cannot be parsed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("`{0}` is not an amount; write a number, or points or percent as in `1pt` or `1%` (0.01)")]
+#[error(
+    "invalid amount `{0}`; expected a number, points or a percentage, such as `1pt` or `1%` (0.01)"
+)]
 pub struct AmountError(pub String);
 
 /// Parses a margin or bound: `0.02`, `2pt` and `2%` all give 0.02. A plain number is in the

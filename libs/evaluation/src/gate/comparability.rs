@@ -21,9 +21,8 @@ pub(crate) fn join<'a>(
     let (ours, theirs) = (rows(candidate)?, rows(other)?);
     if candidate.evaluation_key != other.evaluation_key && !stored {
         return Err(format!(
-            "{} and {} were not judged by the same evaluation (its code, data or parameters \
-             differ); evaluate {} by this one, or allow the comparison with `against: {{ stored: \
-             allow }}`",
+            "{} and {} were scored by different evaluations (code, data or parameters differ); evaluate {} \
+             with the current one, or allow the comparison with `against: {{ stored: allow }}`",
             candidate.label, other.label, other.label
         ));
     }
@@ -63,8 +62,8 @@ fn rows(side: &Side) -> Result<&Table, String> {
         Ok(Results::Rows(table)) => Ok(table),
         Err(reason) => Err(format!("results of {}: {reason}", side.label)),
         Ok(Results::Flat(_)) => Err(format!(
-            "no per-example rows of {}; a difference needs them. These three lines give them:\n\
-             {THREE_LINES}",
+            "{} has no per-example rows, which a comparison requires. Write them with these three \
+             lines:\n{THREE_LINES}",
             side.label
         )),
     }
@@ -79,7 +78,7 @@ fn unmatched(candidate: &Side, ours: &Table, other: &Side, theirs: &Table) -> St
         count => format!("{count} only in {label}: {}", five(&ids.iter().collect::<Vec<_>>())),
     };
     format!(
-        "the examples do not join: {}; {}",
+        "the examples do not match: {}; {}",
         part(&candidate.label, alone(ours, theirs)),
         part(&other.label, alone(theirs, ours))
     )

@@ -76,7 +76,7 @@ fn relative(
         }
         Against::Nothing => {
             let reason = format!(
-                "there is no {what} to compare with; `if-none: absolute` lets the bounds alone decide"
+                "there is no {what} to compare with; set `if-none: absolute` to check only the bounds"
             );
             return vec![question.cannot_test_record(None, reason)];
         }
@@ -84,7 +84,8 @@ fn relative(
     if !other.model.is_empty() && input.candidate.model == other.model {
         // Identical models pass without a test: random noise could make them look different, and no
         // number of examples could prove them equal.
-        let reason = format!("it is the {what} itself, byte for byte: nothing gets worse");
+        let reason =
+            format!("the candidate is byte-identical to the {what}, so it cannot be worse");
         return vec![ConditionRecord {
             verdict: Verdict::Pass,
             ..question.cannot_test_record(None, reason)
@@ -113,7 +114,8 @@ fn evaluate_per_slice(
     let asked = column.iter().enumerate().filter(|(example, _)| is_asked(*example));
     let values: BTreeSet<&str> = asked.map(|(_, value)| value.as_str()).collect();
     if values.len() > SLICES_MAX {
-        let reason = format!("`{name}` has {} values; at most {SLICES_MAX} slices", values.len());
+        let reason =
+            format!("`{name}` has {} values; the limit is {SLICES_MAX} slices", values.len());
         return vec![question.cannot_test_record(None, reason)];
     }
     let of = |value| {
@@ -125,9 +127,9 @@ fn evaluate_per_slice(
 
 fn missing_slice_message(table: &Table, name: &str) -> String {
     if let Some(reason) = table.notes().ignored.get(name) {
-        return format!("`by: {name}`: that column is not used ({reason})");
+        return format!("`by: {name}`: the column is ignored ({reason})");
     }
     let known: Vec<&str> = table.slices().keys().map(String::as_str).collect();
     let known = if known.is_empty() { "none".to_owned() } else { known.join(", ") };
-    format!("`by: {name}`: there is no such text column; there are {known}")
+    format!("`by: {name}`: no such text column; available: {known}")
 }

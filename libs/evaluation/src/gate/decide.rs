@@ -52,7 +52,7 @@ pub fn decide(input: &GateInput<'_>) -> Result<DecisionRecord, SpecError> {
 #[non_exhaustive]
 pub enum RecomputeError {
     /// The results or the model differ from those in the record.
-    #[error("the {which} is not the one that was judged: {what} differs")]
+    #[error("the {which} does not match the decision record: {what} differs")]
     Other {
         /// The side that differs: candidate, champion or anchor.
         which: &'static str,
@@ -60,7 +60,7 @@ pub enum RecomputeError {
         what: &'static str,
     },
     /// The record's format version differs from the one this version writes.
-    #[error("the record has format {found}, this version makes {RECORD_FORMAT}")]
+    #[error("the record has format {found}, but this version writes format {RECORD_FORMAT}")]
     Format {
         /// The record's format version.
         found: u32,
@@ -109,7 +109,7 @@ fn same(
             other("the evaluation's key")
         }
         (Some(_), Some(_)) => other("the results' digest"),
-        (None, Some(_)) | (Some(_), None) => other("whether it was there"),
+        (None, Some(_)) | (Some(_), None) => other("its presence"),
     }
 }
 
@@ -140,7 +140,7 @@ fn adjust(input: &GateInput<'_>, checks: &mut [CheckRecord], family: OnFail) {
     let p: Vec<f64> = conditions.iter().filter_map(|(condition, _)| condition.p_fail).collect();
     let (adjusted, name) = match input.spec.correct {
         Correction::Holm => (holm(&p), "Holm's"),
-        Correction::Bh => (benjamini_hochberg(&p), "Benjamini and Hochberg's"),
+        Correction::Bh => (benjamini_hochberg(&p), "Benjamini-Hochberg"),
         Correction::None => return,
     };
     let count = p.len();
@@ -149,8 +149,7 @@ fn adjust(input: &GateInput<'_>, checks: &mut [CheckRecord], family: OnFail) {
         if count > 1 && condition.verdict == Verdict::Fail && p > *alpha {
             condition.verdict = Verdict::Inconclusive;
             condition.reason.push_str(&format!(
-                "; not enough to call one of {count} conditions a failure (p {p:.4} after {name} \
-                 correction)"
+                "; not a significant failure among {count} conditions (p {p:.4} after {name} correction)"
             ));
         }
     }
@@ -161,9 +160,9 @@ fn overall_verdict(checks: &[CheckRecord]) -> (Verdict, Vec<String>) {
     let judged: Vec<Verdict> = deciding().filter_map(|check| check.verdict).collect();
     if judged.is_empty() {
         let reason = if deciding().next().is_none() {
-            "no check decides: all of them only warn"
+            "no check can decide the verdict: all checks are warn-only"
         } else {
-            "there is no champion, and no check has a bound of its own (min or max)"
+            "there is no champion, and no check has an absolute bound (min or max)"
         };
         return (Verdict::CannotTest, vec![reason.to_owned()]);
     }
@@ -197,13 +196,16 @@ fn different_evaluation_note(input: &GateInput<'_>) -> Option<String> {
     join(input.candidate, champion, true).ok()?;
     let (ours, theirs) = (side_record(input.candidate), side_record(champion));
     let what = if ours.evaluation_key != theirs.evaluation_key {
-        "the evaluation's code, data or parameters were others"
+        "the evaluation's code, data or parameters differed"
     } else if ours.set_digest != theirs.set_digest {
-        "the targets of its examples were others"
+        "the examples' targets differed"
     } else {
         return None;
     };
-    Some(format!("compared with stored results of an older test of {}: {what}", champion.label))
+    Some(format!(
+        "compared with stored results from an earlier evaluation of {}: {what}",
+        champion.label
+    ))
 }
 
 fn words(check: &CheckRecord, wanted: Verdict, prefix: &str) -> Vec<String> {

@@ -35,7 +35,7 @@ impl Estimator {
         };
         fits(method, check, sample)?;
         let judged = sample.judged();
-        let summary = MeanSummary::of(&judged).ok_or("no example is left to judge")?;
+        let summary = MeanSummary::of(&judged).ok_or("no usable examples remain")?;
         let successes = || judged.iter().filter(|value| **value == 1.0).count() as u64;
         let n = judged.len() as u64;
         let spread = |what: &str| {
@@ -43,12 +43,12 @@ impl Estimator {
                 return Ok(());
             }
             Err(format!(
-                "zero variance: {what} is {} for every one of {n} examples, which gives no interval",
+                "zero variance: {what} is {} for all {n} examples, so no interval can be computed",
                 summary.mean
             ))
         };
         let what = if sample.other.is_some() { "the difference" } else { "the value" };
-        let counts = || sample.counts().ok_or_else(|| misfit(method, check, "pairs of 0 and 1"));
+        let counts = || sample.counts().ok_or_else(|| misfit(method, check, "pairs of 0/1 values"));
         Ok(match method {
             MethodName::Wilson => Self::Wilson { successes: successes(), n },
             MethodName::ClopperPearson => Self::ClopperPearson { successes: successes(), n },
@@ -115,7 +115,7 @@ impl Estimator {
             Self::Newcombe(counts) => counts.newcombe(tail),
             Self::AgrestiMin(counts) => counts.agresti_min(tail),
             Self::T(summary) => {
-                summary.t_interval(tail).expect("`choose` refuses a sample without variance")
+                summary.t_interval(tail).expect("`choose` rejects a sample with zero variance")
             }
             Self::Clustered(mean) => mean.interval(tail),
             Self::Bca(bootstrap) => bootstrap.interval(tail).interval,
@@ -192,30 +192,34 @@ fn fits(method: MethodName, check: &CheckSpec, sample: &ConditionSample) -> Resu
     let resampled = matches!(method, Bca | Percentile);
     match method {
         Wilson | ClopperPearson if paired || !sample.binary => {
-            return needs("0/1 values of one model");
+            return needs("0/1 values from a single model");
         }
         Newcombe | AgrestiMin if !paired || !sample.binary => return needs("pairs of 0/1 values"),
-        Clustered if sample.clusters.is_none() => return needs("a cluster_id with groups"),
-        OrderStatistics if is_mean || paired => return needs("a quantile of one model"),
+        Clustered if sample.clusters.is_none() => {
+            return needs("a cluster_id column that groups examples");
+        }
+        OrderStatistics if is_mean || paired => return needs("a quantile of a single model"),
         Wilson | ClopperPearson | Newcombe | AgrestiMin | T | Clustered if !is_mean => {
             return needs("`stat: mean`");
         }
-        Bca if !is_mean => return needs("`stat: mean`; a quantile takes `percentile`"),
-        Percentile if !is_mean && !paired => return needs("a pair; else take `order-statistics`"),
+        Bca if !is_mean => return needs("`stat: mean`; use `percentile` for a quantile"),
+        Percentile if !is_mean && !paired => {
+            return needs("two models to compare; use `order-statistics` for one");
+        }
         _ => {}
     }
     if sample.weights.is_some() && !(resampled && is_mean) {
-        return needs("examples of equal weight");
+        return needs("equally weighted examples");
     }
     let knows_clusters = method == Clustered || (resampled && is_mean);
     if sample.clusters.is_some() && !knows_clusters {
-        return needs("independent examples, and cluster_id says that some belong together");
+        return needs("independent examples, but cluster_id groups some of them");
     }
     Ok(())
 }
 
 fn misfit(method: MethodName, check: &CheckSpec, what: &str) -> String {
-    format!("`{}` of `{}`: the method {method} needs {what}", check.stat, check.metric)
+    format!("`{}` of `{}`: method {method} requires {what}", check.stat, check.metric)
 }
 
 fn bootstrap(

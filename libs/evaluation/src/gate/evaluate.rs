@@ -72,7 +72,7 @@ impl ConditionSpec<'_> {
     pub(crate) fn evaluate_on_aggregate(&self, flat: &FlatMetrics) -> ConditionRecord {
         let name = &self.check.metric;
         if self.check.stat != Stat::Mean || self.check.by.is_some() {
-            let reason = format!("`{name}` has no per-example rows, which `stat` and `by` need");
+            let reason = format!("`{name}` has no per-example rows, which `stat` and `by` require");
             return self.cannot_test_record(None, reason);
         }
         if flat.not_finite.contains(name) {
@@ -80,7 +80,7 @@ impl ConditionSpec<'_> {
         }
         let Some(value) = flat.values.get(name).copied() else {
             let known: Vec<&str> = flat.values.keys().map(String::as_str).collect();
-            let reason = format!("there is no metric `{name}`; there are {}", known.join(", "));
+            let reason = format!("unknown metric `{name}`; available: {}", known.join(", "));
             return self.cannot_test_record(None, reason);
         };
         let holds = match self.kind {
@@ -90,7 +90,7 @@ impl ConditionSpec<'_> {
         let (verdict, relation) = if holds { (Verdict::Pass, "") } else { (Verdict::Fail, "not ") };
         let side = if self.kind == ConditionKind::Min { "at least" } else { "at most" };
         let reason = format!(
-            "{} is {relation}{side} {} (no interval: a number without its examples)",
+            "{} is {relation}{side} {} (no interval: no per-example rows)",
             format::value(value, false),
             format::value(self.bound, false)
         );

@@ -18,7 +18,7 @@ pub struct Side {
 
 /// A baseline (champion or anchor) that the candidate is compared with.
 #[derive(Debug, Clone, PartialEq)]
-#[expect(clippy::large_enum_variant, reason = "a decision holds three at most")]
+#[expect(clippy::large_enum_variant, reason = "a decision has at most three of these")]
 pub enum Against {
     /// There is no such model yet, or the gate names none.
     Nothing,

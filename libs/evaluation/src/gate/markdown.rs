@@ -39,7 +39,7 @@ impl DecisionRecord {
             row(&mut out, check, condition);
         }
         if count > ROWS_MAX {
-            let _ = writeln!(out, "\n{} more rows are in the record.", count - ROWS_MAX);
+            let _ = writeln!(out, "\nSee the decision record for {} more rows.", count - ROWS_MAX);
         }
         out.push('\n');
         for reason in &self.reasons {
@@ -70,7 +70,7 @@ fn row(out: &mut String, check: &CheckRecord, condition: &ConditionRecord) {
         ConditionKind::Max => format!("≤ {}", format::value(condition.bound, share)),
         ConditionKind::Margin => format!("margin {}", format::size(condition.bound, share)),
         ConditionKind::AnchorMargin => {
-            format!("anchor's margin {}", format::size(condition.bound, share))
+            format!("anchor margin {}", format::size(condition.bound, share))
         }
     };
     let adjusted = condition
@@ -104,7 +104,7 @@ fn detectable(out: &mut String, check: &CheckRecord) {
     };
     let _ = writeln!(
         out,
-        "\n{}: {} examples could have shown a difference of {} or more (power 80 %).",
+        "\n{}: {} examples can detect a difference of {} or more (power 80 %).",
         escape(&check.name),
         condition.n,
         format::size(size, condition.is_share)

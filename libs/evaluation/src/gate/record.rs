@@ -167,10 +167,12 @@ pub struct TestRecord {
 #[derive(Debug, thiserror::Error)]
 pub enum RecordError {
     /// The bytes are not a valid record.
-    #[error("not a decision record")]
+    #[error("invalid decision record")]
     Syntax(#[from] serde_json::Error),
     /// The record has a newer format than this version supports.
-    #[error("a decision record of format {found}; this version reads up to {RECORD_FORMAT}")]
+    #[error(
+        "the decision record has format {found}; this version supports formats up to {RECORD_FORMAT}"
+    )]
     Newer {
         /// The record's format version.
         found: u32,
@@ -181,7 +183,7 @@ impl DecisionRecord {
     /// Serializes the record to canonical JSON: fields in format order, no whitespace, and the
     /// shortest form of each number.
     pub fn to_bytes(&self) -> Vec<u8> {
-        serde_json::to_vec(self).expect("keys are strings and no field can fail")
+        serde_json::to_vec(self).expect("a record always serializes to JSON")
     }
 
     /// Decodes a record serialized by [`DecisionRecord::to_bytes`].

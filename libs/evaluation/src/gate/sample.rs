@@ -113,7 +113,7 @@ fn metric<'a>(table: &'a Table, name: &str, whose: &str) -> Result<&'a Metric, S
     table.metric(name).ok_or_else(|| {
         let known: Vec<&str> = table.metrics().keys().map(String::as_str).collect();
         let known = if known.is_empty() { "none".to_owned() } else { known.join(", ") };
-        format!("{whose} results have no metric `{name}`; they have {known}")
+        format!("{whose} results have no metric `{name}`; available: {known}")
     })
 }
 
@@ -136,7 +136,7 @@ fn reject_errors_scored_as_best(
         return Ok(());
     }
     Err(format!(
-        "{} examples have no answer ({}), and 0 would be their best value, since less is better in \
+        "{} examples have no answer ({}) and would score 0, the best value, because lower is better for \
          `{}`; set `error-rows: drop` or `fail`",
         ids.len(),
         five(&ids),
@@ -159,8 +159,8 @@ fn reject_missing_examples(
         return Ok(());
     }
     let remedy = match policy {
-        Missing::Refuse => "; `missing: drop <= 1%` would leave out a few".to_owned(),
-        Missing::DropUpTo(_) => format!(", over the {:.2} % allowed", allowed * 100.0),
+        Missing::Refuse => "; set `missing: drop <= 1%` to tolerate a few".to_owned(),
+        Missing::DropUpTo(_) => format!(", more than the {:.2} % allowed", allowed * 100.0),
     };
     Err(format!(
         "`{}` is NaN or missing for {} of {n} examples ({}){remedy}",
@@ -172,8 +172,8 @@ fn reject_missing_examples(
 
 fn reject_small_sample(n: usize) -> Result<(), String> {
     match n {
-        0 => Err("no example is left to judge".to_owned()),
-        1 => Err("an evaluation set of one example has no spread to judge by".to_owned()),
+        0 => Err("no usable examples remain".to_owned()),
+        1 => Err("cannot estimate variance from a single example".to_owned()),
         _ => Ok(()),
     }
 }

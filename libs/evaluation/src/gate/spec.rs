@@ -159,13 +159,13 @@ pub enum SpecError {
     #[error("the gate has no checks")]
     NoChecks,
     /// A check's name is duplicated or empty.
-    #[error("two checks are called `{0}`, or one has no name")]
+    #[error("check name `{0}` is duplicated or empty")]
     Name(String),
     /// A check has no condition.
-    #[error("check `{0}` demands nothing; give it min, max or margin")]
+    #[error("check `{0}` has no condition; set min, max or margin")]
     NoCondition(String),
     /// A number is out of range.
-    #[error("{place}: {what} is {value}, which is not {range}")]
+    #[error("{place}: {what} is {value}, but must be {range}")]
     Range {
         /// The check or gate that contains the number.
         place: String,
@@ -177,12 +177,12 @@ pub enum SpecError {
         range: &'static str,
     },
     /// The statistic is unknown.
-    #[error("`stat: {0}` is not known; write mean, median, or a percentile such as p95")]
+    #[error("unknown statistic in `stat: {0}`; expected mean, median, or a percentile such as p95")]
     Stat(String),
     /// The method is unknown.
     #[error(
-        "`method: {0}` is not known; the methods are wilson, clopper-pearson, newcombe, \
-         agresti-min, t, bca, percentile, clustered, order-statistics"
+        "unknown method in `method: {0}`; expected one of wilson, clopper-pearson, newcombe, agresti-min, \
+         t, bca, percentile, clustered, order-statistics"
     )]
     Method(String),
 }

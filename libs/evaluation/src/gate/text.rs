@@ -31,8 +31,8 @@ pub(crate) fn reason(record: &ConditionRecord, goal: Goal) -> String {
     let meaning = match (record.verdict, record.kind) {
         (Verdict::Pass, ConditionKind::Min) => format!("at least {bound}"),
         (Verdict::Pass, ConditionKind::Max) => format!("at most {bound}"),
-        (Verdict::Fail, ConditionKind::Min) => format!("certainly under {bound}"),
-        (Verdict::Fail, ConditionKind::Max) => format!("certainly over {bound}"),
+        (Verdict::Fail, ConditionKind::Min) => format!("significantly below {bound}"),
+        (Verdict::Fail, ConditionKind::Max) => format!("significantly above {bound}"),
         (Verdict::Pass, _) if record.bound == 0.0 => format!("better than the {other}"),
         (Verdict::Pass, _) => {
             format!("not {worse} than the {other} by the margin of {bound}")
@@ -42,11 +42,11 @@ pub(crate) fn reason(record: &ConditionRecord, goal: Goal) -> String {
             format!("{worse} than the {other} by more than the margin of {bound}")
         }
         (Verdict::Inconclusive | Verdict::CannotTest, _) => {
-            let what = if is_difference { "the margin of " } else { "the bound " };
+            let what = if is_difference { "the margin of " } else { "the bound of " };
             let needed = record.examples_needed.map_or_else(String::new, |needed| {
-                format!("; about {} more examples would tell", needed - record.n)
+                format!("; about {} more examples are needed", needed - record.n)
             });
-            format!("{what}{bound} is neither kept nor broken for certain{needed}")
+            format!("cannot determine whether {what}{bound} is met{needed}")
         }
     };
     format!("{figures}: {meaning}")
@@ -89,7 +89,7 @@ impl DecisionRecord {
             };
             let _ = writeln!(
                 out,
-                "this evaluation set has judged {times} before; figures grow optimistic with reuse"
+                "this evaluation set has been used {times} before; reuse makes results optimistic"
             );
         }
         replace_control_chars(&out)
@@ -104,8 +104,8 @@ impl DecisionRecord {
 
     fn write_check_lines(&self, out: &mut String, check: &CheckRecord) {
         let verdict =
-            check.verdict.map_or_else(|| "not judged".to_owned(), |verdict| verdict.to_string());
-        let warns = if check.on_fail == OnFail::Warn { ", only warns" } else { "" };
+            check.verdict.map_or_else(|| "skipped".to_owned(), |verdict| verdict.to_string());
+        let warns = if check.on_fail == OnFail::Warn { ", warn-only" } else { "" };
         let _ =
             writeln!(out, "{}  {} of {}{warns}: {verdict}", check.name, check.stat, check.metric);
         for condition in &check.conditions {
@@ -155,7 +155,7 @@ impl DecisionRecord {
         if let Some(detectable) = condition.detectable {
             let _ = writeln!(
                 out,
-                "    smallest {} these examples could have shown: {} (power 80 %)",
+                "    smallest detectable {}: {} (power 80 %)",
                 if condition.champion.is_some() { "difference" } else { "distance to the bound" },
                 format::size(detectable, share)
             );
@@ -179,10 +179,10 @@ fn format_evidence(condition: &ConditionRecord) -> String {
         parts.push(format!("in {clusters} clusters"));
     }
     if condition.left_out > 0 {
-        parts.push(format!("{} left out", condition.left_out));
+        parts.push(format!("{} excluded", condition.left_out));
     }
     if let Some([candidate, champion]) = condition.discordant {
-        parts.push(format!("only candidate right {candidate}, only champion right {champion}"));
+        parts.push(format!("only candidate correct {candidate}, only champion correct {champion}"));
     }
     if let Some(method) = &condition.method {
         parts.push(format!("interval {method}"));

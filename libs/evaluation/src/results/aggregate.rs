@@ -276,7 +276,7 @@ fn slices(
                     slices.insert(name.clone(), values);
                     continue;
                 }
-                "over 1,000 different values"
+                "more than 1,000 distinct values"
             }
         };
         notes.ignored.insert(name.clone(), reason.to_owned());

@@ -95,7 +95,7 @@ impl ColumnRoles {
     fn place(&mut self, name: &str, cells: &[Cell]) {
         let numeric = cells.iter().all(|cell| cell.number().is_some());
         if cells.iter().any(|cell| cell.kind == CellKind::Nested) {
-            self.ignored.insert(name.to_owned(), "holds lists or objects".to_owned());
+            self.ignored.insert(name.to_owned(), "contains lists or objects".to_owned());
         } else if let Some(class) = name.strip_prefix(CLASS_PREFIX).filter(|_| numeric) {
             self.probabilities.push((class.to_owned(), name.to_owned()));
         } else if cells.iter().all(Cell::is_blank) {

@@ -13,7 +13,7 @@ pub(crate) fn read(file: &str, bytes: &[u8]) -> Result<RawTable, ResultsError> {
     let header = reader.headers().map_err(|error| explain(file, &error))?.clone();
     let names: Vec<&str> = header.iter().map(str::trim).collect();
     if names.len() == 1 && names[0].contains([';', '\t']) {
-        return Err(syntax(1, "one column only; separate columns by commas".to_owned()));
+        return Err(syntax(1, "found only one column; separate columns with commas".to_owned()));
     }
     let mut table = RawTable::new(file);
     for name in names.iter().filter(|name| !is_pandas_index(name)) {
@@ -45,9 +45,11 @@ fn explain(file: &str, error: &csv::Error) -> ResultsError {
     let line = error.position().map_or(1, csv::Position::line);
     let problem = match error.kind() {
         csv::ErrorKind::UnequalLengths { expected_len, len, .. } => {
-            format!("{len} cells where the header names {expected_len} columns")
+            format!("the row has {len} cells, but the header has {expected_len} columns")
         }
-        csv::ErrorKind::Utf8 { .. } => "not UTF-8; write the file with encoding='utf-8'".to_owned(),
+        csv::ErrorKind::Utf8 { .. } => {
+            "invalid UTF-8; write the file with encoding='utf-8'".to_owned()
+        }
         _ => error.to_string(),
     };
     ResultsError::Syntax { file: file.to_owned(), line, problem }

@@ -164,29 +164,30 @@ impl Table {
         let mut notes = Vec::new();
         if self.metrics.is_empty() {
             notes.push(
-                "no metric: add a numeric or boolean column, or y_true and y_pred".to_owned(),
+                "no metrics found: add a numeric or boolean column, or y_true and y_pred"
+                    .to_owned(),
             );
         }
         if self.len() < 2 {
-            notes.push("an evaluation set of one example cannot be tested".to_owned());
+            notes.push("an evaluation set with a single example cannot be tested".to_owned());
         }
         if let Some(groups) = looks_grouped(&self.ids).filter(|_| self.clusters.is_none()) {
             notes.push(format!(
-                "the ids look like parts of {groups} groups; if examples of a group belong \
-                 together, say so in a cluster_id column, or intervals come out too narrow"
+                "the ids appear to form {groups} groups; if examples in a group are correlated, add a \
+                 cluster_id column, or intervals will be too narrow"
             ));
         }
         if self.targets.is_none() {
             notes.push(
-                "no y_true, target, label or target_hash: that two models were judged on the same \
-                 answers is checked by ids alone"
+                "no y_true, target, label or target_hash column: only ids can be used to check that two \
+                 models were scored against the same targets"
                     .to_owned(),
             );
         }
         if self.notes.seeds.len() > 1 {
             notes.push(format!(
-                "{} seeds: their mean is judged, and the interval covers the choice of examples, \
-                 not of seeds",
+                "{} seeds: their mean is tested, and the interval covers variation between examples, not \
+                 between seeds",
                 self.notes.seeds.len()
             ));
         }
@@ -195,7 +196,7 @@ impl Table {
                 "the two files have the same ids but different targets".to_owned()
             } else {
                 format!(
-                    "the two files are not of the same examples; only here: {}; only there: {}",
+                    "the two files have different examples; only in this file: {}; only in the other: {}",
                     list(&pair.only_here),
                     list(&pair.only_there)
                 )
@@ -237,7 +238,7 @@ impl Description {
             let _ = writeln!(out, "  {name}  slice with {values} values");
         }
         for (name, reason) in &self.ignored {
-            let _ = writeln!(out, "  {name}  not used: {reason}");
+            let _ = writeln!(out, "  {name}  ignored: {reason}");
         }
         for note in &self.notes {
             let _ = writeln!(out, "note: {note}");
@@ -263,8 +264,8 @@ impl Description {
         let how = if measured.is_some() { "measured" } else { "assumed" };
         let _ = writeln!(
             out,
-            "    {} examples cannot show a drop under {:.1} points ({how} discordance {:.1} %, \
-             level 5 %, power 80 %)",
+            "    {} examples cannot detect a drop below {:.1} points ({how} discordance {:.1} %, level 5 %, \
+             power 80 %)",
             metric.examples,
             detectable * 100.0,
             discordance * 100.0

@@ -5,12 +5,10 @@
 #[non_exhaustive]
 pub enum ResultsError {
     /// No file was given.
-    #[error(
-        "no results: the stage wrote no file that matches `results:`, nor any to $RUNYARD_RESULTS"
-    )]
+    #[error("no results: the stage wrote no file matching `results:` and none to $RUNYARD_RESULTS")]
     NoFile,
     /// The file type is not supported.
-    #[error("{file}: results are csv or jsonl, one row per example{hint}")]
+    #[error("{file}: results must be csv or jsonl, with one row per example{hint}")]
     Kind {
         /// The file's name.
         file: String,
@@ -35,9 +33,9 @@ pub enum ResultsError {
     },
     /// No ID column was found.
     #[error(
-        "{file}: no column names the example. Write one called example_id (or id, doc_id, \
-         sample_id), or say which it is: `results: {{ files: …, id: COLUMN }}`. The order of rows \
-         is never used. Columns: {columns}"
+        "{file}: no id column found. Add a column named example_id (or id, doc_id, sample_id), or specify \
+         one with `results: {{ files: …, id: COLUMN }}`. Rows are never matched by order. Columns: \
+         {columns}"
     )]
     NoId {
         /// The file's name.
@@ -46,7 +44,7 @@ pub enum ResultsError {
         columns: String,
     },
     /// The configured ID column does not exist.
-    #[error("{file}: the id column `{id}` is not there. Columns: {columns}")]
+    #[error("{file}: id column `{id}` not found. Columns: {columns}")]
     IdNotThere {
         /// The file's name.
         file: String,
@@ -56,7 +54,7 @@ pub enum ResultsError {
         columns: String,
     },
     /// A row has an empty ID.
-    #[error("{file}, row {row}: `{column}` is empty; every row needs the id of its example")]
+    #[error("{file}, row {row}: `{column}` is empty; every row needs an example id")]
     BlankId {
         /// The file's name.
         file: String,
@@ -67,8 +65,8 @@ pub enum ResultsError {
     },
     /// Several rows have the same ID, sample and seed.
     #[error(
-        "{count} examples have more than one row ({ids}). One row per example, or a `sample` or \
-         `seed` column that tells the rows of one example apart"
+        "{count} examples have more than one row ({ids}). Write one row per example, or add a `sample` or \
+         `seed` column to distinguish them"
     )]
     Duplicates {
         /// The number of affected IDs.
@@ -77,7 +75,7 @@ pub enum ResultsError {
         ids: String,
     },
     /// There are error rows (rows without an answer) and `error-rows: fail` is set.
-    #[error("{count} rows have no answer ({ids}), and `error-rows: fail` refuses them")]
+    #[error("{count} rows have no answer ({ids}), and `error-rows: fail` is set")]
     ErrorRows {
         /// The number of error rows.
         count: usize,
@@ -85,7 +83,7 @@ pub enum ResultsError {
         ids: String,
     },
     /// Rows of the same example disagree on a column that must be constant per example.
-    #[error("example {id} has two values of `{column}`: `{first}` and `{second}`")]
+    #[error("example {id} has conflicting values for `{column}`: `{first}` and `{second}`")]
     Disagreement {
         /// The example's ID.
         id: String,
@@ -98,8 +96,8 @@ pub enum ResultsError {
     },
     /// Two files hold results for the same lm-evaluation-harness task.
     #[error(
-        "{first} and {second} are two results of task {task}; remove the older one, or write each \
-         run to a folder of its own"
+        "{first} and {second} both contain results for task {task}; remove the older file, or write each \
+         run to its own directory"
     )]
     TwoTimes {
         /// The task's name.
@@ -118,7 +116,7 @@ pub enum ResultsError {
         weight: f64,
     },
     /// A column name or ID exceeds its length limit.
-    #[error("{file}: {what} of {bytes} bytes (`{start}…`); at most {limit} are taken")]
+    #[error("{file}: {what} of {bytes} bytes (`{start}…`) exceeds the limit of {limit}")]
     TooLong {
         /// The file's name.
         file: String,
@@ -133,8 +131,8 @@ pub enum ResultsError {
     },
     /// The file has too many columns or cells.
     #[error(
-        "{file}, row {row}: {columns} columns, too many for so many rows; at most {columns_max} columns \
-         and {cells_max} cells are taken. Write one row per example with the same few columns"
+        "{file}, row {row}: too many columns ({columns}) for this number of rows; the limits are \
+         {columns_max} columns and {cells_max} cells. Write one row per example with the same few columns"
     )]
     TooLarge {
         /// The file's name.
@@ -149,7 +147,7 @@ pub enum ResultsError {
         cells_max: usize,
     },
     /// A column name appears twice in the header.
-    #[error("{file}: the column `{column}` stands twice in the header")]
+    #[error("{file}: duplicate column `{column}` in the header")]
     ColumnTwice {
         /// The file's name.
         file: String,

@@ -13,7 +13,7 @@ use super::{csv, json};
 
 /// The results that an evaluation produced.
 #[derive(Debug, Clone, PartialEq)]
-#[expect(clippy::large_enum_variant, reason = "a decision holds three at most")]
+#[expect(clippy::large_enum_variant, reason = "a decision has at most three of these")]
 pub enum Results {
     /// One row per example.
     Rows(Table),
@@ -62,29 +62,30 @@ fn read(name: &str, bytes: &[u8]) -> Result<ParsedFile, ResultsError> {
         "csv" => csv::read(name, bytes).map(ParsedFile::Rows),
         "jsonl" | "ndjson" => json::read_lines(name, bytes).map(ParsedFile::Rows),
         "json" => read_json(name, bytes),
-        "parquet" => {
-            Err(kind("; parquet is not built yet: write it with to_csv or to_json(lines=True)"))
-        }
-        "tsv" => Err(kind("; write the columns separated by commas")),
+        "parquet" => Err(kind("; parquet is not supported yet: use to_csv or to_json(lines=True)")),
+        "tsv" => Err(kind("; separate columns with commas")),
         _ => Err(kind("")),
     }
 }
 
 fn read_json(name: &str, bytes: &[u8]) -> Result<ParsedFile, ResultsError> {
     let syntax = |line, problem| ResultsError::Syntax { file: name.to_owned(), line, problem };
-    let text = std::str::from_utf8(bytes).map_err(|_| syntax(1, "not UTF-8".to_owned()))?;
+    let text = std::str::from_utf8(bytes).map_err(|_| syntax(1, "invalid UTF-8".to_owned()))?;
     let value = json::parse_value(text.trim_start_matches('\u{feff}'))
-        .map_err(|error| syntax(error.line() as u64, format!("not JSON: {error}")))?;
+        .map_err(|error| syntax(error.line() as u64, format!("invalid JSON: {error}")))?;
     let Value::Object(object) = value else {
         return Err(syntax(
             1,
-            "not an object; for rows write one object per line, as .jsonl".into(),
+            "expected a JSON object; for rows, write one object per line to a .jsonl file".into(),
         ));
     };
     if let Some(table) = json::read_split(name, &object) {
         return table.map(ParsedFile::Rows);
     }
     FlatMetrics::of(&object).map(ParsedFile::Flat).ok_or_else(|| {
-        syntax(1, "neither metrics (numbers by name) nor a table (`columns` and `data`)".into())
+        syntax(
+            1,
+            "expected metrics (names with numeric values) or a table (`columns` and `data`)".into(),
+        )
     })
 }

@@ -12,14 +12,16 @@ pub(crate) fn read_lines(file: &str, bytes: &[u8]) -> Result<RawTable, ResultsEr
     for (number, line) in (1..).zip(bytes.split(|byte| *byte == b'\n')) {
         let syntax =
             |problem: String| ResultsError::Syntax { file: file.to_owned(), line: number, problem };
-        let line = std::str::from_utf8(line).map_err(|_| syntax("not UTF-8".to_owned()))?;
+        let line = std::str::from_utf8(line).map_err(|_| syntax("invalid UTF-8".to_owned()))?;
         let line = line.trim().trim_start_matches('\u{feff}');
         if line.is_empty() {
             continue;
         }
-        let value = parse_value(line).map_err(|error| syntax(format!("not JSON: {error}")))?;
+        let value = parse_value(line).map_err(|error| syntax(format!("invalid JSON: {error}")))?;
         let Value::Object(object) = value else {
-            return Err(syntax("not an object; write one {\"id\": …} per line".to_owned()));
+            return Err(syntax(
+                "expected a JSON object; write one {\"id\": …} per line".to_owned(),
+            ));
         };
         table.push_row(cells(object))?;
     }
@@ -43,7 +45,8 @@ fn split_rows(file: &str, names: &[String], data: &[Value]) -> Result<RawTable, 
     for (index, row) in data.iter().enumerate() {
         let row = row.as_array().filter(|row| row.len() == names.len());
         let Some(row) = row else {
-            let problem = format!("row {} of `data` has not {} cells", index + 1, names.len());
+            let problem =
+                format!("row {} of `data` does not have {} cells", index + 1, names.len());
             return Err(ResultsError::Syntax { file: file.to_owned(), line: 1, problem });
         };
         table.push_row(names.iter().cloned().zip(row.iter().map(cell)))?;

@@ -45,10 +45,10 @@ pub enum Missing {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum OptionError {
     /// The `error-rows` policy is unknown.
-    #[error("`error-rows: {0}` is not known; write zero, drop or fail")]
+    #[error("unknown policy in `error-rows: {0}`; expected zero, drop or fail")]
     ErrorRows(String),
     /// The `missing` policy is unknown.
-    #[error("`missing: {0}` is not known; write `refuse`, or a share as in `drop <= 1%`")]
+    #[error("unknown policy in `missing: {0}`; expected `refuse`, or a limit such as `drop <= 1%`")]
     Missing(String),
 }
 

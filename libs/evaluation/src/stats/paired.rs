@@ -66,7 +66,7 @@ impl PairedCounts {
             return McNemar { exact: 1.0, mid_p: 1.0 };
         }
         let cdf = binomial_cdf(k, total, 0.5);
-        let pmf = Binomial::new(0.5, total).expect("one half is a probability").pmf(k);
+        let pmf = Binomial::new(0.5, total).expect("0.5 is a valid probability").pmf(k);
         let mid_p = if b == c { 1.0 - pmf / 2.0 } else { 2.0 * cdf - pmf };
         McNemar { exact: (2.0 * cdf).min(1.0), mid_p: mid_p.min(1.0) }
     }

@@ -9,7 +9,7 @@ use super::tail::ln_beta_upper;
 /// no information.
 #[derive(Debug, Clone, Copy, PartialEq, thiserror::Error)]
 #[error(
-    "a canary's share of the traffic lies between 0 and 1, not {0}: with one revision serving, \
+    "a canary's traffic share must be strictly between 0 and 1, got {0}; if only one revision is serving, \
      watch its error rate instead"
 )]
 pub struct WeightError(pub f64);

@@ -40,13 +40,14 @@ fn variables<'d>(
     for (name, span) in names {
         let suffix = variable_suffix(name.as_str());
         if let Some((other, place)) = seen.get(&suffix) {
-            let message = format!("the {what} `{other}` and `{name}` are both `${prefix}{suffix}`");
+            let message =
+                format!("the {what} `{other}` and `{name}` both map to `${prefix}{suffix}`");
             // Report the error at whichever name comes later in the file.
             let (first, second) =
                 if place.start < span.start { (place, &span) } else { (&span, place) };
             let (first, second) = (first.clone(), second.clone());
             cx.error(Code::NamesCollide, &second, message);
-            cx.also(&first, "the other one");
+            cx.also(&first, "conflicts with this name");
             cx.help("rename one of them");
         } else {
             seen.insert(suffix, (name, span));
@@ -78,10 +79,10 @@ fn checkpoints(cx: &mut ReadContext<'_>, stage: &StageDraft) {
         if holds(at, &checkpoint.path) || holds(&checkpoint.path, at) {
             let span = stage.spot(&StagePart::Checkpoint);
             let message =
-                format!("checkpoints in `{}` and the input `{name}` collide", checkpoint.path);
+                format!("checkpoint path `{}` overlaps the input `{name}`", checkpoint.path);
             cx.error(Code::PathsCollide, &span, message);
-            cx.also(&stage.spot(&StagePart::Input(name.clone())), "the input");
-            cx.help("give the checkpoints a folder of their own");
+            cx.also(&stage.spot(&StagePart::Input(name.clone())), "input defined here");
+            cx.help("use a separate directory for checkpoints");
         }
     }
 }
@@ -96,14 +97,14 @@ fn overlaps(cx: &mut ReadContext<'_>, what: &str, mut paths: Vec<(&str, &Name, R
             let inside = path.strip_prefix(outer_path);
             if inside.is_some_and(|rest| rest.is_empty() || rest.starts_with('/')) {
                 let message = if path == *outer_path {
-                    format!("the {what} `{outer_name}` and `{name}` have one path, `{path}`")
+                    format!("the {what} `{outer_name}` and `{name}` have the same path `{path}`")
                 } else {
                     format!(
-                        "the path `{path}` of `{name}` lies inside `{outer_path}` of `{outer_name}`"
+                        "path `{path}` of `{name}` is inside path `{outer_path}` of `{outer_name}`"
                     )
                 };
                 cx.error(Code::PathsCollide, &span, message);
-                cx.also(outer_span, "the other one");
+                cx.also(outer_span, "conflicts with this path");
                 continue;
             }
         }

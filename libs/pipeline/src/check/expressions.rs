@@ -57,9 +57,9 @@ fn condition(
         cx.error(
             Code::Interpolation,
             span,
-            "`if` is an expression already; `${{ }}` is for `env:`",
+            "`if` is already an expression; `${{ }}` is only allowed in `env:`",
         );
-        cx.help("write it without `${{` and `}}`");
+        cx.help("remove `${{` and `}}`");
         return;
     }
     let expr = match Expr::parse(text) {
@@ -69,9 +69,9 @@ fn condition(
     for (reference, at) in expr.references() {
         let place = cx.inner(span, text, &at);
         if let Reference::Matrix(axis) = reference {
-            let message = format!("`matrix.{}` has no value in `if`", shown(axis));
+            let message = format!("`matrix.{}` is not available in `if`", shown(axis));
             cx.error(Code::UnknownName, &place, message);
-            cx.help("a condition is decided once for the whole stage; use `exclude` to leave out points");
+            cx.help("a condition is evaluated once for the whole stage; use `exclude` to skip matrix combinations");
         } else {
             known(cx, scope, stage, reference, place);
         }
@@ -79,13 +79,13 @@ fn condition(
     match expr.infer(&|reference| scope.type_of(reference)) {
         Ok(Type::Bool | Type::Any) => {}
         Ok(other) => {
-            cx.error(Code::ExpressionType, span, format!("`if` is a bool, but this is {other}"));
+            cx.error(Code::ExpressionType, span, format!("`if` must be a bool, but it is {other}"));
             cx.help(match other {
                 Type::String => {
-                    "compare it: `… == \"main\"`; `… != \"\"` asks whether there is any"
+                    "add a comparison, such as `… == \"main\"`, or `… != \"\"` to test for a non-empty string"
                 }
-                Type::List => "compare it: `size(…) > 0` asks whether there is any",
-                _ => "compare it: `… > 0`",
+                Type::List => "add a comparison, such as `size(…) > 0` to test for a non-empty list",
+                _ => "add a comparison, such as `… > 0`",
             });
         }
         Err(error) => report(cx, &error, text, span),
@@ -110,8 +110,8 @@ fn variable(
     for (expr, at) in template.expressions() {
         match expr.infer(&|reference| scope.type_of(reference)) {
             Ok(Type::List) => {
-                cx.error(Code::ExpressionType, span, "a list has no text");
-                cx.help("take one value of it, or write the text out");
+                cx.error(Code::ExpressionType, span, "cannot convert a list to a string");
+                cx.help("select one element, or use a literal string");
             }
             Ok(_) => {}
             Err(mut error) => {
@@ -130,9 +130,10 @@ fn report(cx: &mut ReadContext<'_>, error: &ExprError, text: &str, span: &Range<
         ExprErrorKind::Type | ExprErrorKind::Arithmetic => Code::ExpressionType,
     };
     let place = cx.inner(span, text, &error.span);
-    cx.error(code, &place, format!("in the expression: {}", error.message));
+    cx.error(code, &place, format!("invalid expression: {}", error.message));
     if error.kind == ExprErrorKind::Type {
-        cx.help("values never turn into one another: write both sides alike (`0.1` is a number, `\"0.1\"` a text), or convert one with `int(…)`, `float(…)` or `string(…)`");
+        cx.help("there are no implicit conversions: use the same type on both sides (`0.1` is a number, \
+             `\"0.1\"` a string), or convert one with `int(…)`, `float(…)` or `string(…)`");
     }
 }
 
@@ -147,7 +148,7 @@ fn known(
         Reference::Param(name) => {
             let names = || scope.names.iter().map(|(name, _)| name.as_str());
             if !names().any(|known| known == name) {
-                let message = format!("there is no parameter `{}`", shown(name));
+                let message = format!("unknown parameter `{}`", shown(name));
                 cx.error(Code::UnknownName, &place, message);
                 if !cx.suggest(name, names()) {
                     cx.help("declare it under `params:`");
@@ -156,10 +157,10 @@ fn known(
         }
         Reference::Git(name) => {
             if !GIT_NAMES.contains(&name.as_str()) {
-                let message = format!("there is no `git.{}`", shown(name));
+                let message = format!("unknown field `git.{}`", shown(name));
                 cx.error(Code::UnknownName, &place, message);
                 if !cx.suggest(name, GIT_NAMES.iter().copied()) {
-                    cx.help(format!("there are {}", GIT_NAMES.join(", ")));
+                    cx.help(format!("available fields: {}", GIT_NAMES.join(", ")));
                 }
             }
         }
@@ -167,7 +168,7 @@ fn known(
             let axes = stage.stage.matrix.as_ref().map(|matrix| &matrix.axes);
             let names = || axes.into_iter().flat_map(|axes| axes.keys().map(Name::as_str));
             if !names().any(|known| known == axis) {
-                let message = format!("the stage has no axis `{}`", shown(axis));
+                let message = format!("the stage has no matrix axis `{}`", shown(axis));
                 cx.error(Code::UnknownName, &place, message);
                 cx.suggest(axis, names());
             }

@@ -17,8 +17,8 @@ pub(super) fn check(cx: &mut ReadContext<'_>, draft: &PipelineDraft) {
                 judged.stage.kind.noun()
             );
             cx.error(Code::WrongStage, &stage.spot(&StagePart::GateResults), message);
-            cx.also(&judged.span, "the stage");
-            cx.help("say what it hands over: `results: rows.csv`");
+            cx.also(&judged.span, "stage defined here");
+            cx.help("declare its results file: `results: rows.csv`");
             continue;
         }
         if let Some(against) = &gate.against {
@@ -43,12 +43,12 @@ fn check_evaluation_comparable(
     }
     if judged.stage.matrix.is_some() {
         let message = format!(
-            "`{}` has a matrix, and `{}` can only be judged by a stage without one",
+            "`{}` has a matrix, but a comparison with `{}` requires an evaluation without one",
             judged.stage.name, against.model
         );
         cx.error(Code::WrongStage, &stage.spot(&StagePart::Against), message);
-        cx.also(&judged.span, "the evaluation");
-        cx.help("evaluate all of it in one task, and name the part in a column: `by: suite`");
+        cx.also(&judged.span, "evaluation defined here");
+        cx.help("evaluate everything in one task, and group the rows by a column: `by: suite`");
         return;
     }
     if judged.stage.evaluates.len() == 1 {
@@ -60,17 +60,17 @@ fn check_evaluation_comparable(
     }
     let message = match judged.stage.evaluates.len() {
         0 => format!(
-            "`{}` cannot be run on `{}`: it says not what it evaluates",
+            "cannot run `{}` on `{}`: the stage does not declare which model it evaluates",
             judged.stage.name, against.model
         ),
         n => format!(
-            "`{}` evaluates {n} models; which one `{}` takes the place of is not said",
+            "`{}` evaluates {n} models, so it is ambiguous which one `{}` replaces",
             judged.stage.name, against.model
         ),
     };
     cx.error(Code::WrongStage, &stage.spot(&StagePart::Against), message);
-    cx.also(&judged.span, "the evaluation");
-    cx.help("name the one model there: `evaluates: { model: train.model }`");
+    cx.also(&judged.span, "evaluation defined here");
+    cx.help("declare exactly one model in that stage: `evaluates: { model: train.model }`");
 }
 
 fn input_spots(stage: &StageDraft) -> usize {
@@ -83,11 +83,12 @@ fn absolute(cx: &mut ReadContext<'_>, stage: &StageDraft, gate: &Gate, against: 
     };
     if against.if_none == IfNone::Absolute && !gate.checks.values().any(holds) {
         let message = format!(
-            "without `{}` no check has a `min` or `max` to hold the first model to",
+            "if `{}` does not exist yet, the first model passes unchecked: no rejecting check has a `min` \
+             or `max`",
             against.model
         );
         cx.warn(Code::NothingAbsolute, &stage.spot(&StagePart::Checks), message);
-        cx.help("give a check a `min` or `max`, or write `if-none: block`");
+        cx.help("add a `min` or `max` to a check, or set `if-none: block`");
     }
 }
 
@@ -106,12 +107,12 @@ fn promoted(cx: &mut ReadContext<'_>, stage: &StageDraft, judged: &StageDraft, g
         return;
     }
     let message = format!(
-        "the gate promotes `{}.{}`, but `{}` does not judge it",
+        "the gate promotes `{}.{}`, but `{}` does not evaluate it",
         promote.stage, promote.output, judged.stage.name
     );
     cx.error(Code::WrongStage, &stage.spot(&StagePart::Promote), message);
-    cx.also(&judged.span, "the evaluation");
-    cx.help("only what was tested may pass: promote an input of the evaluation");
+    cx.also(&judged.span, "evaluation defined here");
+    cx.help("a gate can only promote what was evaluated: promote an input of the evaluation");
 }
 
 /// Rejects gates that promote or compare the output of a matrix stage. A matrix produces one model
@@ -137,8 +138,8 @@ fn reject_matrix_model_gate(
         from.stage.matrix.is_some().then_some((from, spot))
     });
     let Some((from, spot)) = many else { return };
-    let message = format!("`{}` has a matrix, and so leaves many models", from.stage.name);
+    let message = format!("`{}` has a matrix, so it produces multiple models", from.stage.name);
     cx.error(Code::WrongStage, &stage.spot(&spot), message);
-    cx.also(&from.span, "the stage");
-    cx.help("pick one in a stage of its own, and judge and promote that stage's output");
+    cx.also(&from.span, "stage defined here");
+    cx.help("select one model in a separate stage, then evaluate and promote that stage's output");
 }

@@ -41,8 +41,8 @@ fn report(cx: &mut ReadContext<'_>, draft: &PipelineDraft, circle: &[usize]) {
     let name = |index: usize| &draft.stages[index].stage.name;
     let path: Vec<_> = circle.iter().chain(circle.first()).map(|i| name(*i).as_str()).collect();
     let message = match circle {
-        [one] => format!("the stage `{}` needs itself", name(*one)),
-        _ => format!("stages need each other: {}", shorten(&path)),
+        [one] => format!("stage `{}` depends on itself", name(*one)),
+        _ => format!("dependency cycle: {}", shorten(&path)),
     };
     let mut edges = circle.iter().zip(circle.iter().cycle().skip(1)).filter_map(|(from, to)| {
         let stage = &draft.stages[*from];
@@ -55,7 +55,7 @@ fn report(cx: &mut ReadContext<'_>, draft: &PipelineDraft, circle: &[usize]) {
     for (link, text) in edges.take(EDGES_SHOWN - 1) {
         cx.also(&link.span, text);
     }
-    cx.help("remove one of these needs");
+    cx.help("remove one of these dependencies");
 }
 
 /// Maximum number of a cycle's edges to show with their source locations.

@@ -13,13 +13,13 @@ pub(super) fn check(cx: &mut ReadContext<'_>, draft: &PipelineDraft) {
     for stage in &draft.stages {
         for link in &stage.links {
             let Some(target) = stages.get(link.to.as_str()) else {
-                let message = format!("there is no stage `{}`", link.to);
+                let message = format!("unknown stage `{}`", link.to);
                 cx.error(Code::UnknownStage, &link.span, message);
                 cx.note(format!("`{}` {} it", stage.stage.name, link.kind.verb()));
                 if !cx.suggest(link.to.as_str(), stages.keys().copied())
                     && link.kind == LinkKind::Input
                 {
-                    cx.help("a file is written `file:PATH`");
+                    cx.help("to refer to a file, use `file:PATH`");
                 }
                 continue;
             };
@@ -41,14 +41,14 @@ fn check_output_declared(
     if target.stage.outputs.contains_key(output) || target.spans.contains_key(&spot) {
         return;
     }
-    let message = format!("the stage `{}` has no output `{output}`", target.stage.name);
+    let message = format!("stage `{}` has no output `{output}`", target.stage.name);
     cx.error(Code::UnknownOutput, span, message);
-    cx.also(&target.span, "the stage");
+    cx.also(&target.span, "stage defined here");
     let outputs: Vec<_> = target.stage.outputs.keys().map(Name::as_str).collect();
     if !cx.suggest(output.as_str(), outputs.iter().copied()) {
         cx.help(match outputs.as_slice() {
             [] => format!("declare it: `outputs: {{ {output}: PATH }}`"),
-            some => format!("it has {}", some.join(", ")),
+            some => format!("available outputs: {}", some.join(", ")),
         });
     }
 }

@@ -18,23 +18,23 @@ pub(super) fn check(cx: &mut ReadContext<'_>, draft: &PipelineDraft) {
             given.insert(name);
             let place = stage.spot(&StagePart::Secret(name.clone()));
             if !draft.secrets.contains_key(name) {
-                cx.error(Code::UnknownSecret, &place, format!("there is no secret `{name}` here"));
+                cx.error(Code::UnknownSecret, &place, format!("secret `{name}` is not declared"));
                 let near = nearest(name.as_str(), known.keys().map(String::as_str));
                 cx.help(match near.and_then(|near| known.get(near)) {
                     Some(near) => format!("did you mean `{near}`?"),
-                    None => format!("name it at the top of the file: `secrets: [{name}]`"),
+                    None => format!("declare it at the top level: `secrets: [{name}]`"),
                 });
             }
             if stage.stage.env.contains_key(name.as_str()) {
                 let message = format!("`{name}` is both a secret and a variable under `env:`");
                 cx.error(Code::NamesCollide, &place, message);
-                cx.also(&stage.spot(&StagePart::Env(name.to_string())), "the variable");
+                cx.also(&stage.spot(&StagePart::Env(name.to_string())), "variable defined here");
                 cx.help("rename one of them");
             }
         }
     }
     for (name, place) in draft.secrets.iter().filter(|(name, _)| !given.contains(name)) {
-        cx.warn(Code::UnusedSecret, place, format!("no stage is given the secret `{name}`"));
-        cx.help(format!("a stage gets it by `secrets: [{name}]`, as the variable `${name}`"));
+        cx.warn(Code::UnusedSecret, place, format!("secret `{name}` is not used by any stage"));
+        cx.help(format!("add `secrets: [{name}]` to a stage to pass it as `${name}`"));
     }
 }

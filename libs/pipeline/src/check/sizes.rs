@@ -17,7 +17,7 @@ pub(super) fn check(cx: &mut ReadContext<'_>, draft: &PipelineDraft) {
                 // Cannot overflow: there are at most 20,000 stages of 4,096 tasks.
                 total += tasks;
                 if let Some(Err(MatrixError::Empty)) = stage.stage.matrix.as_ref().map(expand) {
-                    let message = format!("`exclude` leaves no task of `{}`", stage.stage.name);
+                    let message = format!("`exclude` removes every task of `{}`", stage.stage.name);
                     cx.error(Code::OutOfRange, &stage.spot(&StagePart::Matrix), message);
                 }
                 if largest.is_none_or(|(most, _)| tasks > most) {
@@ -27,17 +27,17 @@ pub(super) fn check(cx: &mut ReadContext<'_>, draft: &PipelineDraft) {
             None => {
                 let count = tasks.map_or("more than 2^64".into(), |tasks| tasks.to_string());
                 let message = format!(
-                    "the matrix of `{}` has {count} tasks; a stage has at most {STAGE_TASKS_MAX}",
+                    "the matrix of `{}` has {count} tasks; the limit per stage is {STAGE_TASKS_MAX}",
                     stage.stage.name
                 );
                 cx.error(Code::MatrixTooLarge, &stage.spot(&StagePart::Matrix), message);
-                cx.help("counted as the product of the axes, before `exclude`");
+                cx.help("the count is the product of the axis sizes, before `exclude` is applied");
             }
         }
     }
     if let (true, Some((most, stage))) = (total > RUN_TASKS_MAX, largest) {
-        let message = format!("the run has {total} tasks; at most {RUN_TASKS_MAX} are allowed");
+        let message = format!("the run has {total} tasks; the limit is {RUN_TASKS_MAX}");
         cx.error(Code::RunTooLarge, &stage.spot(&StagePart::Matrix), message);
-        cx.note(format!("the largest stage, with {most}"));
+        cx.note(format!("the largest stage, with {most} tasks"));
     }
 }

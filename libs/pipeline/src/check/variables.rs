@@ -40,10 +40,11 @@ fn unused(cx: &mut ReadContext<'_>, draft: &PipelineDraft) {
     for (name, span) in &draft.param_names {
         let variable = param_variable(name);
         if !used.contains(name.as_str()) && !read.contains(variable.as_str()) {
-            let text = format!("no stage mentions the parameter `{name}`");
+            let text = format!("parameter `{name}` is not referenced by any stage");
             cx.warn(Code::UnusedParameter, span, text);
             cx.help(format!(
-                "a command reads it as `${variable}`; so may a script, as all are given it"
+                "use `${variable}` in a command; ignore this if a script reads it, since it is passed to \
+                 every stage"
             ));
         }
     }
@@ -95,7 +96,7 @@ fn unknown(cx: &mut ReadContext<'_>, stage: &StageDraft, params: &[String]) {
         // edit distance.
         match near.filter(|near| strsim::levenshtein(near, word) <= 3) {
             Some(near) => cx.help(format!("did you mean `${near}`?")),
-            None => cx.help("declare the input, parameter or axis that it stands for"),
+            None => cx.help("declare the corresponding input, parameter or matrix axis"),
         }
     }
 }
@@ -110,18 +111,20 @@ fn check_torchrun_stage(cx: &mut ReadContext<'_>, stage: &StageDraft) {
     }
     let message = match stage.stage.launch {
         Launch::PerGpu => {
-            "`launch: per-gpu` starts a process for each device, and `torchrun` more in each"
+            "`launch: per-gpu` starts one process per device, and `torchrun` would start more inside each"
         }
         Launch::Torchrun => {
-            "`launch: torchrun` puts `torchrun` before the command, and `run` begins with another one"
+            "`launch: torchrun` prepends `torchrun` to the command, but `run` already begins with it"
         }
         Launch::None => {
-            "`run` begins with `torchrun`, which starts processes that Runyard could start itself"
+            "`run` begins with `torchrun`, but Runyard can start these processes itself"
         }
     };
     cx.warn(Code::TorchrunInRun, &stage.spot(&StagePart::Run), message);
     cx.help(match stage.stage.launch {
-        Launch::Torchrun => "write the command without it, as `python train.py`",
-        Launch::PerGpu | Launch::None => "write the command without it, and `launch: per-gpu`",
+        Launch::Torchrun => "remove `torchrun` from the command, e.g. `python train.py`",
+        Launch::PerGpu | Launch::None => {
+            "remove `torchrun` from the command and use `launch: per-gpu`"
+        }
     });
 }

@@ -176,8 +176,9 @@ impl Ast {
             let message = format!("the expression is nested deeper than {DEPTH_MAX} levels");
             return Err(ExprError::new(ExprErrorKind::Limit, span, message));
         }
-        let id =
-            NodeId(u32::try_from(self.items.len()).expect("a source of 4 KiB has fewer nodes"));
+        let id = NodeId(
+            u32::try_from(self.items.len()).expect("a 4 KiB source has fewer than 2^32 nodes"),
+        );
         self.items.push(AstItem { node, span, height });
         Ok(id)
     }

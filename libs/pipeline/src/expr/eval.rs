@@ -29,7 +29,8 @@ impl Evaluator<'_> {
         self.steps += 1;
         let span = self.ast.span(id);
         if self.steps > STEPS_MAX {
-            let message = format!("the expression took more than {STEPS_MAX} steps");
+            let message =
+                format!("the expression exceeded the limit of {STEPS_MAX} evaluation steps");
             return Err(ExprError::new(ExprErrorKind::Limit, span, message));
         }
         match self.ast.node(id) {
@@ -81,7 +82,7 @@ impl Evaluator<'_> {
                 (BinaryOp::Or | BinaryOp::And, Value::Bool(_)) => false,
                 (BinaryOp::Or | BinaryOp::And, other) => {
                     let message =
-                        format!("`{}` takes bools, but this is {}", op.symbol(), other.kind());
+                        format!("`{}` expects bools, but this is {}", op.symbol(), other.kind());
                     return Err(ExprError::new(ExprErrorKind::Type, span, message));
                 }
                 _ => false,
@@ -98,7 +99,7 @@ impl Evaluator<'_> {
         match self.value(id)? {
             Value::Bool(value) => Ok(value),
             other => {
-                let message = format!("{what} takes a bool, but this is {}", other.kind());
+                let message = format!("{what} expects a bool, but this is {}", other.kind());
                 Err(ExprError::new(ExprErrorKind::Type, self.ast.span(id), message))
             }
         }
@@ -108,11 +109,11 @@ impl Evaluator<'_> {
         let span = self.ast.span(id);
         match self.value(id)? {
             Value::Int(value) => value.checked_neg().map(Value::Int).ok_or_else(|| {
-                ExprError::new(ExprErrorKind::Arithmetic, span, "the result of `-` does not fit")
+                ExprError::new(ExprErrorKind::Arithmetic, span, "the result of `-` overflows")
             }),
             Value::Float(value) => Ok(Value::Float(-value)),
             other => {
-                let message = format!("`-` takes a number, but this is {}", other.kind());
+                let message = format!("`-` expects a number, but this is {}", other.kind());
                 Err(ExprError::new(ExprErrorKind::Type, span, message))
             }
         }
@@ -126,12 +127,15 @@ impl Evaluator<'_> {
             (Value::List(mut items), Value::Int(position)) => {
                 let found = usize::try_from(position).ok().filter(|p| *p < items.len());
                 found.map(|p| items.swap_remove(p)).ok_or_else(|| {
-                    let message = format!("the list has {} items, none at {position}", items.len());
+                    let message = format!(
+                        "index {position} is out of range for a list of length {}",
+                        items.len()
+                    );
                     ExprError::new(ExprErrorKind::Undefined, span, message)
                 })
             }
             (items, position) => {
-                let message = format!("{} indexed by {}", items.kind(), position.kind());
+                let message = format!("cannot index {} with {}", items.kind(), position.kind());
                 Err(ExprError::new(ExprErrorKind::Type, span, message))
             }
         }

@@ -31,12 +31,12 @@ fn kind(ast: &Ast, types: &dyn Fn(&Reference) -> Type, id: NodeId) -> Result<Typ
         ExprNode::Name(reference) => Ok(types(reference)),
         ExprNode::Status(_) | ExprNode::Always => Ok(Type::Bool),
         ExprNode::Not(operand) => {
-            demand(ast, *operand, of(*operand)?, &[Type::Bool], "`!` takes a bool")?;
+            demand(ast, *operand, of(*operand)?, &[Type::Bool], "`!` expects a bool")?;
             Ok(Type::Bool)
         }
         ExprNode::Negate(operand) => {
             let found = of(*operand)?;
-            demand(ast, *operand, found, &[Type::Int, Type::Float], "`-` takes a number")?;
+            demand(ast, *operand, found, &[Type::Int, Type::Float], "`-` expects a number")?;
             Ok(found)
         }
         ExprNode::Binary(..) => {
@@ -54,7 +54,7 @@ fn kind(ast: &Ast, types: &dyn Fn(&Reference) -> Type, id: NodeId) -> Result<Typ
             Ok(left)
         }
         ExprNode::Choose { condition, yes, no } => {
-            demand(ast, *condition, of(*condition)?, &[Type::Bool], "`?` takes a bool")?;
+            demand(ast, *condition, of(*condition)?, &[Type::Bool], "`?` expects a bool")?;
             let (yes, no) = (of(*yes)?, of(*no)?);
             Ok(if yes == no { yes } else { Type::Any })
         }
@@ -65,8 +65,8 @@ fn kind(ast: &Ast, types: &dyn Fn(&Reference) -> Type, id: NodeId) -> Result<Typ
             Ok(Type::List)
         }
         ExprNode::Index(list, index) => {
-            demand(ast, *list, of(*list)?, &[Type::List], "`[ ]` takes a list")?;
-            demand(ast, *index, of(*index)?, &[Type::Int], "`[ ]` takes an int")?;
+            demand(ast, *list, of(*list)?, &[Type::List], "`[ ]` expects a list")?;
+            demand(ast, *index, of(*index)?, &[Type::Int], "`[ ]` expects an int index")?;
             Ok(Type::Any)
         }
         ExprNode::Call(function, arguments) => {

@@ -42,7 +42,7 @@ pub(super) fn tokens(source: &str) -> Result<Vec<(Token, Range<usize>)>, ExprErr
             (Token::Symbol(symbol), symbol.len())
         } else {
             let span = at..at + first.len_utf8();
-            let message = format!("`{}` has no meaning here", shown(&first.to_string()));
+            let message = format!("unexpected character `{}`", shown(&first.to_string()));
             return Err(ExprError::new(ExprErrorKind::Syntax, span, message));
         };
         tokens.push((token, at..at + len));
@@ -85,7 +85,7 @@ fn number(rest: &str, at: usize) -> Result<(Token, usize), ExprError> {
         Some(token) if !glued => Ok((token, len)),
         _ => {
             let len = len + word_len(&rest[len..]);
-            let message = format!("`{}` is no number of 64 bits", shown(&rest[..len]));
+            let message = format!("`{}` is not a valid 64-bit number", shown(&rest[..len]));
             Err(ExprError::new(ExprErrorKind::Syntax, at..at + len, message))
         }
     }
@@ -109,11 +109,11 @@ fn text(rest: &str, quote: char, at: usize) -> Result<(Token, usize), ExprError>
             other => {
                 let len = other.map_or(1, |(_, c)| 1 + c.len_utf8());
                 let span = at + offset..at + offset + len;
-                let message = "an escape is one of `\\n`, `\\t`, `\\\\`, `\\\"`, `\\'`";
+                let message = "unknown escape; expected `\\n`, `\\t`, `\\\\`, `\\\"` or `\\'`";
                 return Err(ExprError::new(ExprErrorKind::Syntax, span, message));
             }
         }
     }
     let span = at..at + rest.len();
-    Err(ExprError::new(ExprErrorKind::Syntax, span, "the text has no closing quote"))
+    Err(ExprError::new(ExprErrorKind::Syntax, span, "unterminated string"))
 }

@@ -125,7 +125,7 @@ impl Expr {
         match self.eval(env)? {
             Value::Bool(value) => Ok(value),
             other => {
-                let message = format!("a condition is a bool, but this is {}", other.kind());
+                let message = format!("a condition must be a bool, but this is {}", other.kind());
                 Err(ExprError::new(ExprErrorKind::Type, self.ast.root_span(), message))
             }
         }

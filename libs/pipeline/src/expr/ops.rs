@@ -10,7 +10,7 @@ use crate::params::{TWO_63, compare_int};
 pub(super) type OpError = (ExprErrorKind, String);
 
 fn mismatch(op: BinaryOp, left: Type, right: Type) -> OpError {
-    (ExprErrorKind::Type, format!("`{}` between {left} and {right}", op.symbol()))
+    (ExprErrorKind::Type, format!("cannot apply `{}` to {left} and {right}", op.symbol()))
 }
 
 /// Returns the type of `left op right`. `Any` is compatible with every type.
@@ -140,15 +140,15 @@ fn arithmetic(op: BinaryOp, left: Value, right: Value) -> Result<Value, OpError>
 fn arithmetic_fault(op: BinaryOp, zero: bool) -> OpError {
     let divides = matches!(op, BinaryOp::Divide | BinaryOp::Remainder);
     let message = if zero && divides {
-        "a division by zero".to_owned()
+        "division by zero".to_owned()
     } else {
-        format!("the result of `{}` does not fit", op.symbol())
+        format!("the result of `{}` overflows", op.symbol())
     };
     (ExprErrorKind::Arithmetic, message)
 }
 
 fn too_long() -> String {
-    format!("a string grew beyond {STRING_BYTES_MAX} bytes")
+    format!("the string exceeds the limit of {STRING_BYTES_MAX} bytes")
 }
 
 /// Converts a number to the nearest float.
@@ -174,7 +174,7 @@ pub(super) fn call_type(function: Function, arguments: &[Type]) -> Result<Type, 
         None => Ok(result),
         Some(kind) => {
             let name = Function::ALL.iter().find(|(_, f)| *f == function).map_or("", |(n, _)| n);
-            Err((ExprErrorKind::Type, format!("`{name}` of {kind}")))
+            Err((ExprErrorKind::Type, format!("cannot apply `{name}` to {kind}")))
         }
     }
 }
@@ -200,24 +200,29 @@ pub(super) fn call(function: Function, arguments: &[Value]) -> Result<Value, OpE
         (Function::ToInt, [Value::Float(value)]) => {
             // The cast truncates, and any value within these bounds fits in an `i64`.
             if !(-TWO_63..TWO_63).contains(value) {
-                return Err(convert(format!("`{value}` does not fit an int")));
+                return Err(convert(format!("`{value}` is out of range for an int")));
             }
             Value::Int(*value as i64)
         }
         (Function::ToInt, [Value::String(text)]) => {
-            let value = text.trim().parse().map_err(|_| convert(format!("{text:?} is no int")))?;
+            let value = text
+                .trim()
+                .parse()
+                .map_err(|_| convert(format!("cannot convert {text:?} to an int")))?;
             Value::Int(value)
         }
         (Function::ToFloat, [Value::String(text)]) => {
             let value = crate::read::parse_float(text.trim());
-            Value::Float(value.ok_or_else(|| convert(format!("{text:?} is no float")))?)
+            Value::Float(
+                value.ok_or_else(|| convert(format!("cannot convert {text:?} to a float")))?,
+            )
         }
         (Function::ToFloat, [value]) => match as_float(value) {
             Some(value) => Value::Float(value),
-            None => return Err(convert("this is no float".into())),
+            None => return Err(convert("cannot convert this value to a float".into())),
         },
         (Function::ToString, [value]) => Value::String(format_expression_value(value)?),
-        _ => return Err((ExprErrorKind::Type, "the call has the wrong number of values".into())),
+        _ => return Err((ExprErrorKind::Type, "wrong number of arguments".into())),
     })
 }
 
@@ -232,6 +237,8 @@ pub(super) fn format_expression_value(value: &Value) -> Result<String, OpError> 
         Value::Int(value) => value.to_string(),
         Value::Float(value) => format!("{value:?}"),
         Value::String(value) => value.clone(),
-        Value::List(_) => return Err((ExprErrorKind::Type, "a list has no text".into())),
+        Value::List(_) => {
+            return Err((ExprErrorKind::Type, "cannot convert a list to a string".into()));
+        }
     })
 }

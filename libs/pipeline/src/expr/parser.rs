@@ -11,7 +11,7 @@ use crate::expr::{DEPTH_MAX, ExprError, ExprErrorKind, SOURCE_BYTES_MAX, Value};
 pub(super) fn parse(source: &str) -> Result<Ast, ExprError> {
     if source.len() > SOURCE_BYTES_MAX {
         let message = format!(
-            "the expression has {} bytes; at most {SOURCE_BYTES_MAX} are read",
+            "the expression is {} bytes long; the limit is {SOURCE_BYTES_MAX}",
             source.len()
         );
         return Err(ExprError::new(ExprErrorKind::Limit, 0..source.len(), message));
@@ -21,9 +21,7 @@ pub(super) fn parse(source: &str) -> Result<Ast, ExprError> {
     parser.expression(0)?;
     match parser.tokens.get(parser.at) {
         None => Ok(parser.ast),
-        Some((_, span)) => {
-            Err(syntax(span.clone(), "the expression should have ended before this"))
-        }
+        Some((_, span)) => Err(syntax(span.clone(), "expected the end of the expression")),
     }
 }
 
@@ -82,7 +80,7 @@ impl Parser {
         if self.eat(symbol) {
             return Ok(());
         }
-        Err(syntax(self.here(), format!("`{symbol}` is missing here")))
+        Err(syntax(self.here(), format!("expected `{symbol}`")))
     }
 
     /// Runs `parse` one nesting level deeper, enforcing the depth limit.
@@ -166,13 +164,13 @@ impl Parser {
                 self.at += 1;
                 Ok(found)
             }
-            _ => Err(syntax(self.here(), format!("{what} is missing here"))),
+            _ => Err(syntax(self.here(), format!("expected {what}"))),
         }
     }
 
     fn primary(&mut self) -> Result<NodeId, ExprError> {
         let Some((token, span)) = self.tokens.get(self.at).cloned() else {
-            return Err(syntax(self.here(), "a value is missing here"));
+            return Err(syntax(self.here(), "expected a value"));
         };
         self.at += 1;
         let value = match token {
@@ -189,7 +187,7 @@ impl Parser {
                 let end = self.tokens[self.at - 1].1.end;
                 return self.ast.push(ExprNode::List(items), span.start..end);
             }
-            Token::Symbol(_) => return Err(syntax(span, "a value is missing here")),
+            Token::Symbol(_) => return Err(syntax(span, "expected a value")),
             Token::Word(word) => match word.as_str() {
                 "true" => Value::Bool(true),
                 "false" => Value::Bool(false),
@@ -243,8 +241,11 @@ impl Parser {
     ) -> Result<NodeId, ExprError> {
         arguments.extend(self.list(")")?);
         if arguments.len() != function.arity() {
-            let message =
-                format!("this takes {} values, but it has {}", function.arity(), arguments.len());
+            let message = format!(
+                "wrong number of arguments: expected {}, found {}",
+                function.arity(),
+                arguments.len()
+            );
             return Err(syntax(name, message));
         }
         let end = self.tokens[self.at - 1].1.end;
@@ -272,10 +273,10 @@ impl Parser {
                         let roots = ["params", "git", "matrix", "stages"];
                         let message = match crate::diagnostic::nearest(&stage, roots) {
                             Some(root) if root != stage => {
-                                format!("there is no `{stage}`; did you mean `{root}`?")
+                                format!("unknown name `{stage}`; did you mean `{root}`?")
                             }
                             _ => format!(
-                                "`{stage}` has no `{kind}`; stages have `metrics` and `values`"
+                                "`{stage}` has no field `{kind}`; expected `metrics` or `values`"
                             ),
                         };
                         return Err(syntax(span.start..kind_end, message));
@@ -299,9 +300,9 @@ impl Parser {
                 self.expect("]")?;
                 return Ok(name);
             }
-            return Err(syntax(self.here(), "a quoted name is missing here"));
+            return Err(syntax(self.here(), "expected a quoted name"));
         }
-        Err(syntax(here, format!("a name stands alone here; write it like `{example}`")))
+        Err(syntax(here, format!("incomplete reference; expected a form such as `{example}`")))
     }
 }
 
@@ -309,8 +310,8 @@ fn unknown_function(span: Range<usize>, name: &str) -> ExprError {
     let known = Function::ALL.iter().map(|(known, _)| *known);
     let all = known.chain(["success", "failure", "always"]);
     let message = match crate::diagnostic::nearest(name, all) {
-        Some(near) => format!("there is no function `{name}`; did you mean `{near}`?"),
-        None => format!("there is no function `{name}`"),
+        Some(near) => format!("unknown function `{name}`; did you mean `{near}`?"),
+        None => format!("unknown function `{name}`"),
     };
     syntax(span, message)
 }

@@ -33,7 +33,7 @@ impl Template {
             }
             let start = open + 3;
             let Some(end) = closing(text, start) else {
-                let message = "`${{` is not closed by `}}`";
+                let message = "unclosed `${{`; expected `}}`";
                 return Err(ExprError::new(ExprErrorKind::Syntax, open..text.len(), message));
             };
             let expr = Expr::parse(&text[start..end]).map_err(|error| shift(error, start))?;
@@ -76,7 +76,9 @@ impl Template {
                     let text = format_expression_value(&value)
                         .map_err(|(kind, message)| ExprError::new(kind, *at..*at, message))?;
                     if out.len() + text.len() > STRING_BYTES_MAX {
-                        let message = format!("the text grew beyond {STRING_BYTES_MAX} bytes");
+                        let message = format!(
+                            "the expanded string exceeds the limit of {STRING_BYTES_MAX} bytes"
+                        );
                         return Err(ExprError::new(ExprErrorKind::Limit, *at..*at, message));
                     }
                     out.push_str(&text);

@@ -36,7 +36,7 @@ impl fmt::Display for Type {
             Self::Float => "a float",
             Self::String => "a string",
             Self::List => "a list",
-            Self::Any => "of any type",
+            Self::Any => "a value of any type",
         })
     }
 }

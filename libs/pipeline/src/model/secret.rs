@@ -19,12 +19,13 @@ pub struct SecretName(String);
 pub enum SecretNameError {
     /// The name is not a valid shell variable name.
     #[error(
-        "a secret is named like the variable that holds it, such as HF_TOKEN: up to 128 letters, digits and `_`, no digit first"
+        "a secret name must be a valid environment variable name, such as HF_TOKEN: up to 128 letters, \
+         digits and `_`, not starting with a digit"
     )]
     Malformed,
     /// The name starts with `RUNYARD_`, which is reserved for the variables that Runyard passes to
     /// stages.
-    #[error("names that begin with `RUNYARD_` are of variables that Runyard sets")]
+    #[error("names that begin with `RUNYARD_` are reserved for variables that Runyard sets")]
     Reserved,
 }
 

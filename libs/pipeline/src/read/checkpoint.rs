@@ -40,9 +40,9 @@ pub(super) fn checkpoint(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<Ch
     if let Some(node) = fields.get("grace") {
         checkpoint.grace = cx.duration(node, "`grace`")?;
         if checkpoint.grace > Checkpoint::GRACE_MAX {
-            let message = format!("`grace` is {} at most", Checkpoint::GRACE_MAX);
+            let message = format!("`grace` must be at most {}", Checkpoint::GRACE_MAX);
             cx.error(Code::OutOfRange, &node.span, message);
-            cx.help("whoever drains the node, or wants its devices, waits for it");
+            cx.help("a drain or preemption has to wait for the grace period");
         }
     }
     if let Some(node) = fields.get("from") {

@@ -56,7 +56,11 @@ impl<'n> MapFields<'n> {
     pub(crate) fn require(&self, cx: &mut ReadContext<'_>, key: &str) -> Option<&'n YamlNode> {
         let found = self.get(key);
         if found.is_none() {
-            cx.error(Code::MissingKey, self.span, format!("{} has no `{key}`", self.what));
+            cx.error(
+                Code::MissingKey,
+                self.span,
+                format!("{} is missing the required key `{key}`", self.what),
+            );
         }
         found
     }
@@ -159,11 +163,11 @@ impl<'a> ReadContext<'a> {
                 self.report_unimplemented(*code, &entry.key_span, &format!("`{key}`"));
                 continue;
             }
-            let message = format!("{} has no key `{}`", shape.what, shown(key));
+            let message = format!("{} does not accept the key `{}`", shape.what, shown(key));
             self.error(Code::UnknownKey, &entry.key_span, message);
             self.note("unknown key");
             if !self.suggest(key, shape.keys.iter().copied()) {
-                self.help(format!("it takes {}", list(shape.keys)));
+                self.help(format!("expected {}", list(shape.keys)));
             }
         }
         Some(MapFields { entries, span: &node.span, what: shape.what })
@@ -171,8 +175,8 @@ impl<'a> ReadContext<'a> {
 
     /// Reports a valid key or value that this release does not implement.
     pub(crate) fn report_unimplemented(&mut self, code: Code, span: &Range<usize>, thing: &str) {
-        self.error(code, span, format!("{thing} is not built yet"));
-        self.help(format!("`runyard explain {code}` says what works in its place"));
+        self.error(code, span, format!("{thing} is not implemented yet"));
+        self.help(format!("see `runyard explain {code}` for alternatives"));
     }
 
     /// Returns the entries of a map with user-defined names. Invalid names are reported and
@@ -209,11 +213,11 @@ impl<'a> ReadContext<'a> {
         let mut seen: BTreeMap<&str, &MapEntry> = BTreeMap::new();
         for entry in entries {
             if let Some(first) = seen.get(entry.key.as_str()) {
-                let message = format!("`{}` stands twice in {what}", shown(&entry.key));
+                let message = format!("duplicate key `{}` in {what}", shown(&entry.key));
                 self.error(Code::DuplicateKey, &entry.key_span, message);
-                self.note("again here");
+                self.note("redefined here");
                 let span = first.key_span.clone();
-                self.also(&span, "first here");
+                self.also(&span, "first defined here");
                 self.help("remove or rename one of them");
             } else {
                 seen.insert(&entry.key, entry);
@@ -226,13 +230,17 @@ impl<'a> ReadContext<'a> {
     pub(crate) fn report_wrong_type(&mut self, node: &YamlNode, what: &str, wanted: &str) {
         let found = match &node.value {
             YamlValue::Null => "empty",
-            YamlValue::Bool(_) => "true or false",
+            YamlValue::Bool(_) => "a bool",
             YamlValue::Number(_) => "a number",
             YamlValue::Text(_) => "a text",
             YamlValue::List(_) => "a list",
             YamlValue::Map(_) => "a map",
         };
-        self.error(Code::WrongType, &node.span, format!("{what} is {wanted}, but this is {found}"));
+        self.error(
+            Code::WrongType,
+            &node.span,
+            format!("{what} must be {wanted}, but it is {found}"),
+        );
     }
 
     /// Maps `inner`, a range within a scalar's `text`, to a byte range in the file. The result is

@@ -37,9 +37,9 @@ pub(crate) fn inputs(cx: &mut ReadContext<'_>, fields: MapFields<'_>, draft: &mu
         let Some(node) = fields.get(key) else { continue };
         for (name, entry) in cx.named(node, what, Name::new) {
             if draft.spans.contains_key(&StagePart::Input(name.clone())) {
-                let message = format!("`{name}` stands in `inputs` and in `evaluates`");
+                let message = format!("`{name}` appears in both `inputs` and `evaluates`");
                 cx.error(Code::DuplicateKey, &entry.key_span, message);
-                cx.help("what `evaluates` names is an input already");
+                cx.help("entries of `evaluates` are already inputs");
                 continue;
             }
             draft.spans.insert(StagePart::Input(name.clone()), entry.key_span.clone());
@@ -63,8 +63,8 @@ fn input(cx: &mut ReadContext<'_>, node: &YamlNode, links: &mut Vec<StageLink>) 
     let from = fields.require(cx, "from")?;
     let source = source(cx, from, digest.unwrap_or(false), links)?;
     if let (Some(entry), false) = (fields.entry("digest"), matches!(source, Source::Mount { .. })) {
-        cx.error(Code::KeyOutOfPlace, &entry.key_span, "`digest` is for `mount:` only");
-        cx.help("everything else is recorded by its digest anyway");
+        cx.error(Code::KeyOutOfPlace, &entry.key_span, "`digest` is only allowed with `mount:`");
+        cx.help("other inputs are always recorded by digest");
     }
     Some(Input { source, at })
 }
@@ -82,7 +82,7 @@ fn source(
         return None;
     }
     if text.contains("${{") {
-        let message = "`${{ }}` is substituted in `env:` only";
+        let message = "`${{ }}` is only allowed in `env:`";
         cx.error(Code::Interpolation, &node.span, message);
         return None;
     }
@@ -117,7 +117,8 @@ fn checked_path(
         Err(reason) => {
             cx.error(Code::BadPath, &node.span, format!("the path `{}` {reason}", shown(path)));
             cx.help(
-                "`file:` is relative to the pipeline's folder, `mount:` is absolute on the host",
+                "`file:` paths are relative to the pipeline file's directory; `mount:` paths are absolute \
+                 on the host",
             );
             None
         }
@@ -138,9 +139,9 @@ pub(crate) fn output_ref(
         Some((StageName::new(stage).ok()?, Name::new(output).ok()?))
     });
     let Some((stage, output)) = parts else {
-        let message = format!("`{}` is no source of an input", shown(text));
+        let message = format!("invalid input source `{}`", shown(text));
         cx.error(Code::BadReference, &node.span, message);
-        cx.help("write `stage.output`, `file:PATH`, `mount:/PATH` or `model://NAME@ALIAS`");
+        cx.help("use `stage.output`, `file:PATH`, `mount:/PATH` or `model://NAME@ALIAS`");
         return None;
     };
     let span = node.span.clone();
@@ -151,9 +152,9 @@ pub(crate) fn output_ref(
 /// Parses `NAME@VERSION-or-ALIAS`.
 pub(crate) fn model_ref(cx: &mut ReadContext<'_>, node: &YamlNode, text: &str) -> Option<ModelRef> {
     let Some((name, at)) = text.split_once('@') else {
-        let message = format!("`{}` says no version or alias", shown(text));
+        let message = format!("`{}` is missing a version or alias", shown(text));
         cx.error(Code::BadReference, &node.span, message);
-        cx.help(format!("write `{}@champion` or `{}@3`", shown(text), shown(text)));
+        cx.help(format!("use `{}@champion` or `{}@3`", shown(text), shown(text)));
         return None;
     };
     let name = match ModelName::new(name) {
@@ -166,7 +167,7 @@ pub(crate) fn model_ref(cx: &mut ReadContext<'_>, node: &YamlNode, text: &str) -
     if at.bytes().all(|b| b.is_ascii_digit()) && !at.is_empty() {
         let version = at.parse().ok().filter(|version| *version > 0);
         if version.is_none() {
-            let message = format!("`{}` is no version; they count from 1", shown(at));
+            let message = format!("invalid version `{}`; versions start at 1", shown(at));
             cx.error(Code::BadReference, &node.span, message);
         }
         return Some(ModelRef { name, at: ModelAt::Version(version?) });
@@ -224,17 +225,17 @@ pub(crate) fn env(
             && !key.starts_with(|c: char| c.is_ascii_digit())
             && key.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_');
         if !plain {
-            let message = format!("`{}` is no name of a variable", shown(key));
+            let message = format!("invalid environment variable name `{}`", shown(key));
             cx.error(Code::BadName, &entry.key_span, message);
-            cx.help("letters, digits and `_`, no digit first");
+            cx.help("use letters, digits and `_`, and do not start with a digit");
             continue;
         }
         if key.starts_with("RUNYARD_") {
-            cx.error(Code::OutOfRange, &entry.key_span, format!("`{key}` is set by Runyard"));
+            cx.error(Code::OutOfRange, &entry.key_span, format!("`{key}` is reserved for Runyard"));
             continue;
         }
         if env.contains_key(key) {
-            let message = format!("`{key}` stands twice in `env`");
+            let message = format!("duplicate key `{key}` in `env`");
             cx.error(Code::DuplicateKey, &entry.key_span, message);
             continue;
         }

@@ -111,9 +111,10 @@ fn port(cx: &mut ReadContext<'_>, node: &YamlNode, draft: &StageDraft) -> Option
     let port = cx.integer(node, "`port`", 1, u16::MAX.into())?;
     if draft.stage.image.is_none() {
         let message =
-            "a fixed `port` is for servers in containers, which have a network of their own";
+            "a fixed `port` is only allowed for a server in a container, which has its own network";
         cx.error(Code::KeyOutOfPlace, &node.span, message);
-        cx.help("let the server listen on `$PORT`, which is free at each start, or give the stage an `image:`");
+        cx.help("make the server listen on `$PORT`, a free port chosen at each start, or add an `image:` to the \
+             stage");
     }
     u16::try_from(port).ok()
 }
@@ -149,9 +150,9 @@ fn url_path(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<String> {
     if plain {
         return Some(text.to_owned());
     }
-    let message = format!("`{}` is no path of a request", shown(text));
+    let message = format!("invalid request path `{}`", shown(text));
     cx.error(Code::OutOfRange, &node.span, message);
-    cx.help("it begins with `/`, as in `/ready`");
+    cx.help("the path must begin with `/`, as in `/ready`");
     None
 }
 
@@ -190,10 +191,14 @@ fn rollout(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<Canary> {
     let items = cx.items(node, "`steps`");
     let mut weights = Vec::new();
     for item in &items {
-        weights.push(cx.permille(item, "a weight of `steps`")?);
+        weights.push(cx.permille(item, "a weight in `steps`")?);
     }
     if weights.windows(2).any(|pair| pair[0] >= pair[1]) {
-        cx.error(Code::OutOfRange, &node.span, "the weights of `steps` do not rise");
+        cx.error(
+            Code::OutOfRange,
+            &node.span,
+            "the weights in `steps` must be strictly increasing",
+        );
         return None;
     }
     if weights.last() == Some(&1_000) {
@@ -203,9 +208,9 @@ fn rollout(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<Canary> {
         [] => None,
         [weight_permille] => Some(Canary { weight_permille: *weight_permille, hold: hold? }),
         more => {
-            let thing = format!("a rollout of {} canary weights", more.len());
+            let thing = format!("a rollout with {} canary weights", more.len());
             cx.report_unimplemented(Code::RolloutNotBuilt, &node.span, &thing);
-            cx.help("one weight works: `steps: [20%, 100%]`");
+            cx.help("use a single canary weight: `steps: [20%, 100%]`");
             None
         }
     }

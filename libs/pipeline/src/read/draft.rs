@@ -73,10 +73,10 @@ impl LinkKind {
     pub(crate) fn verb(self) -> &'static str {
         match self {
             Self::Needs => "needs",
-            Self::Input => "takes an output of",
+            Self::Input => "uses an output of",
             Self::Results => "judges",
             Self::Promote => "promotes an output of",
-            Self::Expression => "asks about",
+            Self::Expression => "has an expression that refers to",
         }
     }
 }

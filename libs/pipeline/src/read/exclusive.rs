@@ -16,15 +16,15 @@ pub(super) fn exclusive(cx: &mut ReadContext<'_>, fields: MapFields<'_>, stage: 
             cx.error(
                 Code::ExclusiveStage,
                 &entry.key_span,
-                "only an exclusive stage has a `lease`",
+                "`lease` is only allowed in an exclusive stage",
             );
-            cx.help("write `exclusive: true` beside it, or remove it");
+            cx.help("add `exclusive: true`, or remove `lease`");
         }
         return;
     }
     if let Some((node, _)) = length.filter(|(_, length)| *length < LEASE_MIN) {
-        cx.error(Code::ExclusiveStage, &node.span, format!("`lease` is {LEASE_MIN} or more"));
-        cx.help("a shorter one would end the stage for a moment's disturbance of the network");
+        cx.error(Code::ExclusiveStage, &node.span, format!("`lease` must be at least {LEASE_MIN}"));
+        cx.help("with a shorter lease, a brief network outage would stop the stage");
     }
     stage.lease = Some(length.map_or(LEASE_DEFAULT, |(_, length)| length));
     // An exclusive stage's external side effects cannot be restored from the cache, so it is cached
@@ -32,14 +32,18 @@ pub(super) fn exclusive(cx: &mut ReadContext<'_>, fields: MapFields<'_>, stage: 
     stage.cache &= fields.get("cache").is_some();
     stage.lost_after = None;
     if let Some(entry) = fields.entry("lost-after") {
-        let message = "an exclusive stage has no `lost-after` beside its lease";
+        let message = "`lost-after` is not allowed in an exclusive stage";
         cx.error(Code::ExclusiveStage, &entry.key_span, message);
-        cx.help("`lease` says how long its node is waited for");
+        cx.help("use `lease` to set how long to wait for an unreachable node");
     }
     if let Some(entry) = fields.entry("nodes").filter(|_| stage.nodes > 1) {
-        cx.error(Code::ExclusiveStage, &entry.key_span, "an exclusive stage runs on one node");
+        cx.error(
+            Code::ExclusiveStage,
+            &entry.key_span,
+            "an exclusive stage must run on a single node",
+        );
         cx.help(
-            "let the gang leave an output, and an exclusive stage after it write to the outside",
+            "have the gang write an output, and do the external writes in a later exclusive stage",
         );
     }
 }

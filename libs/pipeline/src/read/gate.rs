@@ -139,9 +139,10 @@ fn check(cx: &mut ReadContext<'_>, name: &Name, node: &YamlNode, compared: bool)
     let metric = fields.require(cx, "metric").and_then(|node| {
         let metric = cx.filled(node, "`metric`")?;
         if OF_SETS.contains(&metric.to_lowercase().as_str()) {
-            let message = format!("`{}` is judged only as a column of that name", shown(metric));
+            let message = format!("`{}` is not computed from predictions; the results must have a column with that name", shown(metric));
             cx.warn(Code::SetMetric, &node.span, message);
-            cx.help("from predictions come `correct`, `brier`, `log_loss`, `absolute_error` and `squared_error`");
+            cx.help("the metrics computed from predictions are `correct`, `brier`, `log_loss`, `absolute_error` \
+                 and `squared_error`");
         }
         Some(metric)
     });
@@ -159,7 +160,7 @@ fn check(cx: &mut ReadContext<'_>, name: &Name, node: &YamlNode, compared: bool)
     if let (Some(low), Some(high), Some(node)) = (min, max, fields.get("max"))
         && low > high
     {
-        let message = format!("the check `{name}` has `min` {low} above `max` {high}");
+        let message = format!("check `{name}`: `min` {low} is greater than `max` {high}");
         cx.error(Code::OutOfRange, &node.span, message);
     }
     let alpha = fields.get("alpha").map_or(Some(ALPHA_DEFAULT), |node| alpha(cx, node));
@@ -187,14 +188,13 @@ fn check(cx: &mut ReadContext<'_>, name: &Name, node: &YamlNode, compared: bool)
 /// Rejects a check without any bound, and a margin in a gate without a baseline model.
 fn bounds(cx: &mut ReadContext<'_>, name: &Name, fields: MapFields<'_>, compared: bool) {
     if ["min", "max", "margin"].iter().all(|key| fields.get(key).is_none()) {
-        cx.error(Code::MissingKey, fields.span, format!("the check `{name}` has no bound"));
-        cx.help("give it a `min` or `max`, or a `margin` to the model that it is compared with");
+        cx.error(Code::MissingKey, fields.span, format!("check `{name}` has no bound"));
+        cx.help("add a `min` or `max`, or a `margin` relative to the baseline model");
     }
     if let (Some(entry), false) = (fields.entry("margin"), compared) {
-        let message =
-            format!("the check `{name}` has a `margin`, but the gate compares with nothing");
+        let message = format!("check `{name}` has a `margin`, but the gate has no baseline model");
         cx.error(Code::KeyOutOfPlace, &entry.key_span, message);
-        cx.help("name the model under `against:`");
+        cx.help("set the baseline model with `against:`");
     }
 }
 
@@ -206,9 +206,9 @@ fn stat(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<String> {
     if text == "mean" || quantile.is_some() {
         return Some(text.to_owned());
     }
-    let message = format!("`stat` is `mean` or a quantile, but this is `{}`", shown(text));
+    let message = format!("`stat` must be `mean` or a quantile, but it is `{}`", shown(text));
     cx.error(Code::OutOfRange, &node.span, message);
-    cx.help("write `mean`, or `p1` to `p99`");
+    cx.help("use `mean`, or `p1` to `p99`");
     None
 }
 
@@ -216,15 +216,21 @@ fn margin(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<f64> {
     if let YamlValue::Text(text) = &node.value
         && text.ends_with('%')
     {
-        let message = format!("`margin: {}` could mean points or a part of the value", shown(text));
+        let message = format!(
+            "`margin: {}` is ambiguous: it could mean percentage points or a relative change",
+            shown(text)
+        );
         cx.error(Code::OutOfRange, &node.span, message);
-        cx.help(format!("write points, `{}pt`", shown(text.trim_end_matches('%').trim_end())));
+        cx.help(format!(
+            "use percentage points: `{}pt`",
+            shown(text.trim_end_matches('%').trim_end())
+        ));
         return None;
     }
     let margin = cx.ratio(node, "`margin`")?;
     if margin < 0.0 {
-        cx.error(Code::OutOfRange, &node.span, "`margin` is below zero");
-        cx.help("a margin says how much worse is still accepted; 0 asks for better");
+        cx.error(Code::OutOfRange, &node.span, "`margin` must not be negative");
+        cx.help("the margin is how much worse the candidate may be; 0 requires it to be better");
         return None;
     }
     // Adding 0.0 normalizes -0, which would serialize differently in canonical JSON.
@@ -236,7 +242,7 @@ fn alpha(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<f64> {
     if alpha > 0.0 && alpha < 0.5 {
         return Some(alpha);
     }
-    cx.error(Code::OutOfRange, &node.span, "`alpha` lies between 0 and 0.5, exclusively");
+    cx.error(Code::OutOfRange, &node.span, "`alpha` must be greater than 0 and less than 0.5");
     None
 }
 
@@ -251,9 +257,9 @@ fn promote(cx: &mut ReadContext<'_>, node: &YamlNode, draft: &mut StageDraft) ->
     let text = cx.filled(node, "`to`")?;
     let target = model_ref(cx, node, text)?;
     let ModelAt::Alias(alias) = target.at else {
-        let message = format!("`{}` is a version; versions never move", shown(text));
+        let message = format!("cannot promote to `{}`: versions are immutable", shown(text));
         cx.error(Code::BadReference, &node.span, message);
-        cx.help(format!("name an alias, such as `{}@champion`", target.name));
+        cx.help(format!("use an alias, such as `{}@champion`", target.name));
         return None;
     };
     let (stage, output) = output?;

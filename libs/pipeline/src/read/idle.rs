@@ -28,9 +28,9 @@ pub(super) fn idle(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<Idle> {
     if let Some(node) = fields.get("after") {
         idle.after = cx.duration(node, "`after`")?;
         if idle.after < Idle::AFTER_MIN {
-            let message = format!("`after` is {} or more", Idle::AFTER_MIN);
+            let message = format!("`after` must be at least {}", Idle::AFTER_MIN);
             cx.error(Code::OutOfRange, &node.span, message);
-            cx.help("a stage that reads its data leaves its devices idle for as long");
+            cx.help("a stage can leave its devices idle that long just by loading data");
         }
     }
     Some(idle)
@@ -46,8 +46,8 @@ pub(super) fn reject_idle_without_devices(
         cx.error(
             Code::KeyOutOfPlace,
             &entry.key_span,
-            "`idle` is about devices, and this stage asks for none",
+            "`idle` applies to devices, but this stage requests none",
         );
-        cx.help("ask for them, as by `resources: { gpu: 1 }`, or remove the key");
+        cx.help("request devices, such as `resources: { gpu: 1 }`, or remove `idle`");
     }
 }

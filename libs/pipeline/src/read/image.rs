@@ -13,7 +13,7 @@ pub(crate) fn image(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<ImageRe
         Ok(image) => Some(image),
         Err(error) => {
             cx.error(Code::BadImage, &node.span, error.to_string());
-            cx.help("write it like `python:3.12` or `ghcr.io/org/tool@sha256:…`");
+            cx.help("use a reference such as `python:3.12` or `ghcr.io/org/tool@sha256:…`");
             None
         }
     }
@@ -24,8 +24,8 @@ pub(crate) fn reject_image_with_python(cx: &mut ReadContext<'_>, fields: MapFiel
     let (Some(image), Some(python)) = (fields.entry("image"), fields.entry("python")) else {
         return;
     };
-    let message = "a stage has `python` or `image`, not both";
+    let message = "a stage cannot have both `python` and `image`";
     cx.error(Code::KeyOutOfPlace, &python.key_span, message);
-    cx.also(&image.key_span, "the image has a Python of its own");
+    cx.also(&image.key_span, "the image provides its own Python");
     cx.help("install the packages in the image, or in `run`");
 }

@@ -31,7 +31,7 @@ pub(crate) fn matrix(
     let mut matrix = Matrix::default();
     let axes = fields.require(cx, "axes");
     if axes.is_none() {
-        cx.help("options never stand among names: `matrix: { axes: { seed: [0, 1] } }`");
+        cx.help("list the axes under `axes`: `matrix: { axes: { seed: [0, 1] } }`");
     }
     let axes = axes?;
     for (name, entry) in cx.named(axes, "`axes`", Name::new) {
@@ -67,24 +67,24 @@ pub(crate) fn matrix(
 
 fn values(cx: &mut ReadContext<'_>, name: &Name, node: &YamlNode) -> Option<Vec<String>> {
     let YamlValue::List(items) = &node.value else {
-        cx.report_wrong_type(node, &format!("the axis `{name}`"), "a list");
+        cx.report_wrong_type(node, &format!("axis `{name}`"), "a list");
         return None;
     };
     if items.is_empty() {
-        cx.error(Code::OutOfRange, &node.span, format!("the axis `{name}` has no values"));
+        cx.error(Code::OutOfRange, &node.span, format!("axis `{name}` has no values"));
         cx.help("a stage whose matrix is empty would never run");
         return None;
     }
     let mut values = Vec::with_capacity(items.len());
     let mut seen = std::collections::BTreeSet::new();
     for item in items {
-        let what = format!("a value of the axis `{name}`");
+        let what = format!("a value of axis `{name}`");
         let Some(text) = cx.text(item, &what) else { continue };
         if text.is_empty() || text.len() > VALUE_BYTES_MAX || text.chars().any(char::is_control) {
-            let message = format!("{what} has 1 to {VALUE_BYTES_MAX} bytes of one line");
+            let message = format!("{what} must be a single line of 1 to {VALUE_BYTES_MAX} bytes");
             cx.error(Code::OutOfRange, &item.span, message);
         } else if !seen.insert(text) {
-            let message = format!("the axis `{name}` has the value `{}` twice", shown(text));
+            let message = format!("duplicate value `{}` in axis `{name}`", shown(text));
             cx.error(Code::OutOfRange, &item.span, message);
         } else {
             values.push(text.to_owned());
@@ -105,12 +105,12 @@ fn exclude(
         let Some(text) = cx.text(&entry.node, "a value of `exclude`") else { continue };
         match matrix.axes.get(&name) {
             None => {
-                let message = format!("`exclude` names `{name}`, which is no axis");
+                let message = format!("unknown axis `{name}` in `exclude`");
                 cx.error(Code::OutOfRange, &entry.key_span, message);
                 cx.suggest(name.as_str(), matrix.axes.keys().map(Name::as_str));
             }
             Some(values) if !values.iter().any(|value| value == text) => {
-                let message = format!("the axis `{name}` has no value `{}`", shown(text));
+                let message = format!("axis `{name}` has no value `{}`", shown(text));
                 cx.error(Code::OutOfRange, &entry.node.span, message);
                 cx.suggest(text, values.iter().map(String::as_str));
             }
@@ -124,7 +124,7 @@ fn exclude(
             cx.error(
                 Code::OutOfRange,
                 &node.span,
-                "an empty entry of `exclude` leaves out everything",
+                "an empty entry in `exclude` would exclude every task",
             );
         }
         return None;

@@ -45,7 +45,7 @@ pub(crate) fn param(cx: &mut ReadContext<'_>, name: &Name, node: &YamlNode) -> O
             None => {
                 let message = format!("parameter `{name}` has neither `type` nor `default`");
                 cx.error(Code::MissingKey, fields.span, message);
-                cx.help("write `{ type: float }` for a parameter that must be given");
+                cx.help("for a required parameter, declare only its type: `{ type: float }`");
                 return None;
             }
         },
@@ -57,7 +57,7 @@ pub(crate) fn param(cx: &mut ReadContext<'_>, name: &Name, node: &YamlNode) -> O
     if let (Some(min), Some(max), Some(node)) = (param.min, param.max, fields.get("max"))
         && min > max
     {
-        let message = format!("parameter `{name}` has `min` {min} above `max` {max}");
+        let message = format!("parameter `{name}`: `min` {min} is greater than `max` {max}");
         cx.error(Code::BadParameter, &node.span, message);
     }
     if let Some(node) = fields.get("choices") {
@@ -87,7 +87,7 @@ fn literal(cx: &mut ReadContext<'_>, name: &Name, node: &YamlNode) -> Option<Par
             };
             if value.is_none() {
                 let message =
-                    format!("parameter `{name}`: `{}` is no finite decimal number", shown(text));
+                    format!("parameter `{name}`: `{}` is not a finite decimal number", shown(text));
                 cx.error(Code::BadParameter, &node.span, message);
             }
             value
@@ -126,7 +126,10 @@ fn bound(
 ) -> Option<f64> {
     let node = node?;
     if !matches!(param.kind, ParamType::Int | ParamType::Float) {
-        let message = format!("{what} is for int and float, but the parameter is {}", param.kind);
+        let message = format!(
+            "{what} only applies to int and float parameters, but this one has type {}",
+            param.kind
+        );
         cx.error(Code::BadParameter, &node.span, message);
         return None;
     }

@@ -49,14 +49,14 @@ fn environment(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<Python> {
         [] => {
             // `conda` has already been reported with its own code.
             if fields.entry("conda").is_none() {
-                let message = "`python` names no environment";
+                let message = "`python` does not specify an environment";
                 cx.error(Code::MissingKey, fields.span, message);
-                cx.help("name a file: `requirements`, `project`, `lock`, or an existing `venv`");
+                cx.help("set `requirements`, `project` or `lock` to a file, or `venv` to an existing environment");
             }
             return None;
         }
         [first, second, ..] => {
-            let message = format!("`python` takes `{}` or `{}`, not both", first.key, second.key);
+            let message = format!("`python` cannot have both `{}` and `{}`", first.key, second.key);
             cx.error(Code::KeyOutOfPlace, &second.key_span, message);
             return None;
         }
@@ -78,8 +78,12 @@ fn check_uv_lock_path(cx: &mut ReadContext<'_>, node: &YamlNode, path: String) -
     if path.rsplit('/').next() == Some("uv.lock") {
         return Some(path);
     }
-    cx.error(Code::LockNotBuilt, &node.span, format!("`{}` is no uv.lock", shown(&path)));
-    cx.help("export it to a requirements file, and name that");
+    cx.error(
+        Code::LockNotBuilt,
+        &node.span,
+        format!("unsupported lock file `{}`; only uv.lock is supported", shown(&path)),
+    );
+    cx.help("export it to a requirements file and use that instead");
     None
 }
 
@@ -96,7 +100,7 @@ fn venv(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<String> {
     let path = if text.starts_with('/') { host_path(text) } else { relative_path(text) };
     if let Err(reason) = &path {
         cx.error(Code::BadPath, &node.span, format!("`venv` `{}` {reason}", shown(text)));
-        cx.help("name an environment by its absolute path on the host, or within the snapshot");
+        cx.help("use an absolute path on the host, or a relative path inside the code snapshot");
     }
     path.ok()
 }
@@ -111,9 +115,9 @@ fn version(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<String> {
     if parts.len() <= 3 && parts.iter().all(numeric) {
         return Some(text.to_owned());
     }
-    let message = format!("`{}` is no Python version", shown(text));
+    let message = format!("invalid Python version `{}`", shown(text));
     cx.error(Code::BadQuantity, &node.span, message);
-    cx.help("write it like `3.11`");
+    cx.help("use a version such as `3.11`");
     None
 }
 
@@ -122,10 +126,12 @@ fn index(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<String> {
     let host = text.strip_prefix("https://").or_else(|| text.strip_prefix("http://"));
     let host = host.map(|rest| rest.split(['/', '?', '#']).next().unwrap_or(""));
     let problem = match host {
-        None | Some("") => "is no http(s) address",
-        Some(host) if host.contains('@') => "holds credentials, which would be kept with the run",
+        None | Some("") => "is not an HTTP(S) URL",
+        Some(host) if host.contains('@') => {
+            "contains credentials, which would be stored with the run"
+        }
         Some(_) if text.chars().any(|c| c.is_whitespace() || c.is_control()) => {
-            "holds blanks or control characters"
+            "contains whitespace or control characters"
         }
         Some(_) => return Some(text.to_owned()),
     };

@@ -131,8 +131,8 @@ fn gpu_count(cx: &mut ReadContext<'_>, node: &YamlNode, text: &str) -> Option<u3
         }
     };
     if milli == 0 {
-        cx.error(Code::OutOfRange, &node.span, "`gpu` is zero");
-        cx.help("leave the key out for no device");
+        cx.error(Code::OutOfRange, &node.span, "`gpu` must be greater than zero");
+        cx.help("omit the key to request no devices");
         return None;
     }
     if !milli.is_multiple_of(1_000) {
@@ -145,8 +145,7 @@ fn gpu_count(cx: &mut ReadContext<'_>, node: &YamlNode, text: &str) -> Option<u3
     }
     let count = u32::try_from(milli / 1_000).ok().filter(|count| *count <= DEVICES_MAX);
     if count.is_none() {
-        let message =
-            format!("`gpu` is at most {DEVICES_MAX} devices, but this is {}", milli / 1_000);
+        let message = format!("`gpu` must be at most {DEVICES_MAX}, but it is {}", milli / 1_000);
         cx.error(Code::OutOfRange, &node.span, message);
     }
     count
@@ -199,7 +198,7 @@ fn labels(cx: &mut ReadContext<'_>, node: &YamlNode) -> BTreeMap<String, BTreeSe
         let items = cx.items(&entry.node, &what);
         if matches!(&entry.node.value, YamlValue::List(none) if none.is_empty()) {
             cx.error(Code::OutOfRange, &entry.node.span, format!("{what} has no value"));
-            cx.help("name those that will do, such as `disk: [nvme, ssd]`");
+            cx.help("list the acceptable values, such as `disk: [nvme, ssd]`");
         }
         let values = items.into_iter().filter_map(|item| cx.text(item, &what).map(str::to_owned));
         labels.insert(key, values.collect());
@@ -220,9 +219,9 @@ fn model(cx: &mut ReadContext<'_>, node: &YamlNode, text: &str) -> Option<String
     if fits {
         return Some(text.to_owned());
     }
-    let message = format!("`{}` is no device model", shown(text));
+    let message = format!("invalid device model `{}`", shown(text));
     cx.error(Code::BadQuantity, &node.span, message);
-    cx.help("write `1`, `H100:4`, `24GB:2` or `{ any: [H100, A100], count: 4, memory: 80GB.. }`");
+    cx.help("use `1`, `H100:4`, `24GB:2` or `{ any: [H100, A100], count: 4, memory: 80GB.. }`");
     None
 }
 
@@ -234,7 +233,7 @@ fn memory(cx: &mut ReadContext<'_>, node: &YamlNode, text: &str) -> Option<Devic
         text => match ByteSize::parse(text) {
             Ok(size) => Some(Some(size)),
             Err(error) => {
-                cx.error(Code::BadQuantity, &node.span, format!("device memory: {error}"));
+                cx.error(Code::BadQuantity, &node.span, format!("invalid device memory: {error}"));
                 None
             }
         },
@@ -243,12 +242,16 @@ fn memory(cx: &mut ReadContext<'_>, node: &YamlNode, text: &str) -> Option<Devic
     if let (Some(min), Some(max)) = (memory.min, memory.max)
         && min > max
     {
-        let message = format!("device memory from {min} to {max} is nothing");
+        let message = format!("the device memory range from {min} to {max} is empty");
         cx.error(Code::OutOfRange, &node.span, message);
         return None;
     }
     if memory.min.is_none() && memory.max.is_none() {
-        cx.error(Code::BadQuantity, &node.span, "device memory has no bound");
+        cx.error(
+            Code::BadQuantity,
+            &node.span,
+            "the device memory range needs a minimum or a maximum",
+        );
         return None;
     }
     Some(memory)

@@ -38,9 +38,10 @@ pub(crate) fn results(cx: &mut ReadContext<'_>, node: &YamlNode) -> Results {
 fn files(cx: &mut ReadContext<'_>, node: &YamlNode, what: &str) -> Vec<String> {
     let files = cx.globs(node, what);
     if let Some(file) = files.iter().find(|file| file.to_lowercase().ends_with(".parquet")) {
-        let message = format!("{what} names `{}`", shown(file));
+        let message =
+            format!("{what} refers to `{}`, but Parquet is not supported yet", shown(file));
         cx.error(Code::ParquetNotBuilt, &node.span, message);
-        cx.help("write csv or jsonl: `to_csv(…)`, or `to_json(…, orient=\"records\", lines=True)`");
+        cx.help("write CSV or JSONL instead: `to_csv(…)`, or `to_json(…, orient=\"records\", lines=True)`");
     }
     files
 }
@@ -57,9 +58,9 @@ fn missing(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<Missing> {
     match at_most.filter(|limit| (0.0..=1.0).contains(limit)) {
         Some(at_most) => Some(Missing::Drop { at_most }),
         None => {
-            let message = format!("`missing: {}` is not understood", shown(text));
+            let message = format!("invalid policy `missing: {}`", shown(text));
             cx.error(Code::OutOfRange, &node.span, message);
-            cx.help("write `missing: drop <= 1%`");
+            cx.help("use a policy such as `missing: drop <= 1%`");
             None
         }
     }

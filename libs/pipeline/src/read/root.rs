@@ -57,9 +57,9 @@ pub(crate) fn root(cx: &mut ReadContext<'_>, node: &YamlNode) -> PipelineDraft {
         }
         for (name, entry) in named {
             if name.as_str().contains('.') {
-                let message = format!("the stage's name `{name}` holds a `.`");
+                let message = format!("stage name `{name}` must not contain `.`");
                 cx.error(Code::BadName, &entry.key_span, message);
-                cx.help("outputs are referred to as `stage.output`; use `-` or `_`");
+                cx.help("outputs are referenced as `stage.output`; use `-` or `_` instead");
             }
             draft.stages.push(stage::stage(cx, name, entry, &defaults));
         }
@@ -70,8 +70,8 @@ pub(crate) fn root(cx: &mut ReadContext<'_>, node: &YamlNode) -> PipelineDraft {
 fn version(cx: &mut ReadContext<'_>, node: &YamlNode) {
     let Some(text) = cx.text(node, "`version`") else { return };
     if text != "1" {
-        let message = format!("`version: {}` is not known", shown(text));
+        let message = format!("unsupported `version: {}`", shown(text));
         cx.error(Code::UnsupportedVersion, &node.span, message);
-        cx.help("this release reads `version: 1`");
+        cx.help("this release supports `version: 1`");
     }
 }

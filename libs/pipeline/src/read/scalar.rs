@@ -29,7 +29,7 @@ impl ReadContext<'_> {
         match text {
             None => self.report_wrong_type(node, what, "a text"),
             Some(text) if text.contains('\0') => {
-                let message = format!("{what} holds a NUL character");
+                let message = format!("{what} contains a NUL character");
                 self.error(Code::OutOfRange, &node.span, message);
                 return None;
             }
@@ -53,7 +53,7 @@ impl ReadContext<'_> {
         match &node.value {
             YamlValue::List(items) => items.iter().collect(),
             YamlValue::Map(_) | YamlValue::Null => {
-                self.report_wrong_type(node, what, "a text or a list");
+                self.report_wrong_type(node, what, "a string or a list");
                 Vec::new()
             }
             YamlValue::Bool(_) | YamlValue::Number(_) | YamlValue::Text(_) => vec![node],
@@ -100,9 +100,9 @@ impl ReadContext<'_> {
             .and_then(|percent| parse_float(&format!("{}e1", percent.trim_end())))
             .filter(|permille| (1.0..=1_000.0).contains(permille) && permille.fract() == 0.0);
         if permille.is_none() {
-            let message = format!("{what} is a percentage, but this is `{}`", shown(text));
+            let message = format!("{what} must be a percentage, but it is `{}`", shown(text));
             self.error(Code::OutOfRange, &node.span, message);
-            self.help("write one from `0.1%` to `100%`, no finer than a tenth");
+            self.help("use a value from `0.1%` to `100%`, with at most one decimal place");
         }
         // The cast is exact: the value was checked above to be whole and at most 1,000.
         permille.map(|permille| permille as u16)
@@ -111,7 +111,7 @@ impl ReadContext<'_> {
     fn report_invalid_number(&mut self, node: &YamlNode, what: &str, wanted: &str) {
         match scalar(node) {
             Some(text) => {
-                let message = format!("{what} is {wanted}, but this is `{}`", shown(text));
+                let message = format!("{what} must be {wanted}, but it is `{}`", shown(text));
                 self.error(Code::WrongType, &node.span, message);
             }
             None => self.report_wrong_type(node, what, wanted),
@@ -131,12 +131,13 @@ impl ReadContext<'_> {
             !digits.is_empty() && digits.bytes().all(|b| b.is_ascii_digit())
         });
         let Some(text) = text else {
-            self.report_invalid_number(node, what, "a whole number");
+            self.report_invalid_number(node, what, "an integer");
             return None;
         };
         let value = text.parse().ok().filter(|value| (min..=max).contains(value));
         if value.is_none() {
-            let message = format!("{what} is from {min} to {max}, but this is `{}`", shown(text));
+            let message =
+                format!("{what} must be between {min} and {max}, but it is `{}`", shown(text));
             self.error(Code::OutOfRange, &node.span, message);
         }
         value
@@ -182,8 +183,8 @@ impl ReadContext<'_> {
         value: u64,
     ) -> Option<u64> {
         if value == 0 {
-            self.error(Code::OutOfRange, &node.span, format!("{what} is zero"));
-            self.help("leave the key out for the default");
+            self.error(Code::OutOfRange, &node.span, format!("{what} must be greater than zero"));
+            self.help("omit the key to use the default");
             return None;
         }
         Some(value)
@@ -201,7 +202,7 @@ impl ReadContext<'_> {
             return Some(*value);
         }
         let words: Vec<_> = choices.iter().map(|(word, _)| *word).collect();
-        let message = format!("{what} is {}, but this is `{}`", list(&words), shown(text));
+        let message = format!("{what} must be {}, but it is `{}`", list(&words), shown(text));
         self.error(Code::OutOfRange, &node.span, message);
         self.suggest(text, words);
         None
@@ -269,17 +270,17 @@ pub(crate) fn relative_path(text: &str) -> Result<String, &'static str> {
         return Err("is longer than 1,024 bytes");
     }
     if text.chars().any(char::is_control) {
-        return Err("holds control characters");
+        return Err("contains control characters");
     }
     if text.starts_with(['/', '~', '\\']) || text.as_bytes().get(1) == Some(&b':') {
         return Err("is not relative");
     }
     if text.split(['/', '\\']).any(|part| part == "..") {
-        return Err("leaves the workspace with `..`");
+        return Err("escapes the workspace with `..`");
     }
     let parts: Vec<_> = text.split('/').filter(|part| !part.is_empty() && *part != ".").collect();
     if parts.is_empty() {
-        return Err("names nothing inside the workspace");
+        return Err("does not name anything inside the workspace");
     }
     Ok(parts.join("/"))
 }
@@ -289,7 +290,7 @@ pub(crate) fn relative_path(text: &str) -> Result<String, &'static str> {
 pub(crate) fn host_path(text: &str) -> Result<String, &'static str> {
     match text.strip_prefix('/') {
         None => Err("is not absolute"),
-        Some("") => Err("is the whole host"),
+        Some("") => Err("is the host's root directory"),
         Some(rest) => relative_path(rest).map(|path| format!("/{path}")),
     }
 }

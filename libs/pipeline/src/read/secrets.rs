@@ -20,7 +20,7 @@ pub(crate) fn secrets(
     let mut names = BTreeMap::new();
     let items = cx.items(node, "`secrets`");
     if items.len() > SECRETS_MAX {
-        let message = format!("`secrets` has {} names, {SECRETS_MAX} at most", items.len());
+        let message = format!("`secrets` has {} names; the limit is {SECRETS_MAX}", items.len());
         cx.error(Code::OutOfRange, &node.span, message);
         return names;
     }
@@ -30,12 +30,12 @@ pub(crate) fn secrets(
             Ok(name) => name,
             Err(error) => {
                 cx.error(Code::BadName, &item.span, error.to_string());
-                cx.help("its value is set by `runyard secrets set NAME`, and stands in no file");
+                cx.help("set the value with `runyard secrets set NAME`; never put it in the file");
                 continue;
             }
         };
         if names.contains_key(&name) {
-            let message = format!("`{name}` stands twice in `secrets`");
+            let message = format!("duplicate name `{name}` in `secrets`");
             cx.error(Code::DuplicateKey, &item.span, message);
             continue;
         }

@@ -295,10 +295,10 @@ fn reject_mixed_stage_blocks(cx: &mut ReadContext<'_>, fields: MapFields<'_>) {
         if first.key == "results" && other.key == "evaluates" {
             continue;
         }
-        let message = format!("a stage has `{}` or `{}`, not both", first.key, other.key);
+        let message = format!("a stage cannot have both `{}` and `{}`", first.key, other.key);
         cx.error(Code::KeyOutOfPlace, &other.key_span, message);
-        cx.also(&first.key_span, "the stage's kind follows from this");
-        cx.help("make two stages of it");
+        cx.also(&first.key_span, "this determines the stage's kind");
+        cx.help("split it into two stages");
     }
 }
 
@@ -311,10 +311,10 @@ fn reject_disallowed_keys(
 ) {
     for key in STAGE.keys.iter().filter(|key| !allowed.contains(key) && !BLOCKS.contains(key)) {
         if let Some(entry) = fields.entry(key) {
-            let message = format!("`{key}` has no meaning in a {kind} stage");
+            let message = format!("`{key}` is not allowed in {kind} stages");
             cx.error(Code::KeyOutOfPlace, &entry.key_span, message);
             if kind == "deploy" && *key == "run" {
-                cx.help("the server's command is `run` inside `deploy:`");
+                cx.help("put the server's `run` command inside `deploy:`");
             }
         }
     }
@@ -340,9 +340,9 @@ fn command(cx: &mut ReadContext<'_>, fields: MapFields<'_>, draft: &mut StageDra
     match fields.get("run") {
         Some(node) => run(cx, node, draft),
         None => {
-            let message = format!("the stage `{}` has no `run`", draft.stage.name);
+            let message = format!("stage `{}` is missing `run`", draft.stage.name);
             cx.error(Code::MissingKey, &draft.span, message);
-            cx.help("give it a command, or a `gate:` or `deploy:` block");
+            cx.help("add a `run` command, or a `gate:` or `deploy:` block");
         }
     }
     given_secrets(cx, fields, draft);
@@ -365,9 +365,9 @@ fn command(cx: &mut ReadContext<'_>, fields: MapFields<'_>, draft: &mut StageDra
             cx.error(
                 Code::OutOfRange,
                 &node.span,
-                "`launch: per-gpu` without devices starts nothing",
+                "`launch: per-gpu` requires at least one device",
             );
-            cx.help("ask for devices, such as `resources: { gpu: 2 }`");
+            cx.help("request devices, such as `resources: { gpu: 2 }`");
         }
     }
     if let Some(node) = fields.get("network") {
@@ -382,8 +382,8 @@ fn command(cx: &mut ReadContext<'_>, fields: MapFields<'_>, draft: &mut StageDra
 fn run(cx: &mut ReadContext<'_>, node: &YamlNode, draft: &mut StageDraft) {
     draft.spans.insert(StagePart::Run, node.span.clone());
     if let YamlValue::List(_) = node.value {
-        cx.report_wrong_type(node, "`run`", "one shell command");
-        cx.help("write several commands as lines of a `run: |` block");
+        cx.report_wrong_type(node, "`run`", "a single shell command");
+        cx.help("put multiple commands on separate lines of a `run: |` block");
         return;
     }
     draft.stage.run = shell(cx, node, "`run`");
@@ -396,7 +396,10 @@ pub(crate) fn shell(cx: &mut ReadContext<'_>, node: &YamlNode, what: &str) -> Op
     if let Some(at) = text.find("${{") {
         let end = text[at..].find("}}").map_or(text.len(), |end| at + end + 2);
         let span = cx.inner(&node.span, text, &(at..end));
-        let message = format!("`{}` in a command would become shell code", shown(&text[at..end]));
+        let message = format!(
+            "`{}` is not allowed in a command, because its value would run as shell code",
+            shown(&text[at..end])
+        );
         cx.error(Code::Interpolation, &span, message);
         cx.help(shell_help(&text[at..end]));
     }
@@ -411,7 +414,7 @@ fn shell_help(expression: &str) -> String {
         .or_else(|| inner.strip_prefix("matrix.").map(|name| ("RUNYARD_MATRIX_", name)));
     match variable {
         Some((prefix, name)) if name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_') => {
-            format!("write `\"${prefix}{}\"`", crate::env::variable_suffix(name))
+            format!("use `\"${prefix}{}\"`", crate::env::variable_suffix(name))
         }
         _ => "set it under `env:` and use the variable".into(),
     }
@@ -423,8 +426,8 @@ fn launch(cx: &mut ReadContext<'_>, node: &YamlNode) -> Launch {
     if matches!(&node.value, YamlValue::Text(text) if text == "mpi") {
         cx.report_unimplemented(Code::LaunchNotBuilt, &node.span, "`launch: mpi`");
         cx.help(format!(
-            "`torchrun` and `per-gpu` start a process for each device on all nodes; on one node `run:` can call `mpirun` \
-             itself; see `runyard explain {}`",
+            "`torchrun` and `per-gpu` start one process per device on every node; on a single node, `run:` \
+             can call `mpirun` directly; see `runyard explain {}`",
             Code::LaunchNotBuilt
         ));
         return Launch::None;

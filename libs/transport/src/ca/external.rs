@@ -17,49 +17,55 @@ use crate::{PinError, TlsIdentity, provider};
 /// Minimum remaining validity of an external CA.
 const REMAINING_VALIDITY_MIN: Duration = Duration::from_secs(90 * 86_400);
 /// Hint for converting any OpenSSL private key to the supported format.
-const CONVERT: &str = "`openssl pkcs8 -topk8 -nocrypt -in KEY -out NEW` turns it into one that is";
+const CONVERT: &str = "convert it with `openssl pkcs8 -topk8 -nocrypt -in KEY -out NEW`";
 
 /// The reason that an external CA cannot be used as the cluster's CA. Each message suggests a fix.
 #[derive(Debug, thiserror::Error)]
 pub enum ExternalCaError {
-    #[error("the certificates cannot be read")]
+    #[error("cannot parse the certificates")]
     Certificates(#[source] PemError),
-    #[error("the private key cannot be read; it has to be PEM, and {CONVERT}")]
+    #[error("cannot parse the private key, which must be PEM-encoded; {CONVERT}")]
     Key(#[source] PemError),
-    #[error("the private key is not in PKCS #8 form, or is locked by a password; {CONVERT}")]
+    #[error("the private key is not in PKCS #8 format, or is password-protected; {CONVERT}")]
     KeyForm,
     #[error(
-        "the private key is of a kind that cannot sign here: ECDSA on P-256 or P-384, Ed25519, and RSA of 2048 to 4096 bits can"
+        "unsupported private key type; use ECDSA P-256 or P-384, Ed25519, or RSA with 2048 to 4096 bits"
     )]
     KeyKind,
     #[error(
-        "the private key is that of none of the certificates; the authority's own has to be among them"
+        "the private key does not match any of the certificates; include the CA's own certificate"
     )]
     OtherKey,
     #[error(
-        "`{subject}` is no certificate authority: {lacks}; take one that is, or have one made below yours"
+        "`{subject}` is not a CA: {lacks}; use a CA certificate, or have your CA issue an intermediate CA"
     )]
     NoAuthority { subject: String, lacks: &'static str },
-    #[error("`{subject}` is good until {until}, and has to be for 90 days still; renew it first")]
+    #[error(
+        "`{subject}` expires at {until}, but must be valid for at least 90 more days; renew it first"
+    )]
     Ends { subject: String, until: String },
-    #[error("`{subject}` is good from {from} on only; is this host's clock right?")]
+    #[error("`{subject}` is not valid until {from}; check this host's clock")]
     Begins { subject: String, from: String },
     #[error(
-        "none of the other certificates is that of `{issuer}`, who signed `{subject}`; leave them out, or give the whole chain"
+        "the chain lacks the certificate of `{issuer}`, the issuer of `{subject}`; provide the full chain, \
+         or omit the other certificates"
     )]
     Chain { subject: String, issuer: String },
     #[error(
-        "`{subject}` allows {allowed} authorities below it, and there are {below}; take one that it signed itself, or have it made anew with a longer path"
+        "`{subject}` allows {allowed} intermediate CAs below it, but the chain has {below}; use a CA that \
+         it signed directly, or reissue it with a longer path length"
     )]
     PathLength { subject: String, allowed: u32, below: u32 },
     #[error(
-        "the name `{subject}` has parts that cannot be written again, such as two of one kind; have an authority made below it whose name is a common name alone"
+        "the subject `{subject}` has attributes that cannot be re-encoded, such as two of the same type; \
+         issue an intermediate CA whose subject has only a common name"
     )]
     Name { subject: String },
     /// Server certificates signed by the CA would fail verification, usually because of its name
     /// constraints.
     #[error(
-        "servers whose certificate `{subject}` signs would not be trusted; if it has name constraints, they have to permit `runyard`, all below that, and the hosts"
+        "server certificates signed by `{subject}` would not be trusted; if it has name constraints, they \
+         must permit `runyard`, its subdomains and the hosts"
     )]
     Untrusted {
         subject: String,
@@ -225,13 +231,13 @@ fn check(
     let subject = certificate.subject().to_string();
     let constraints = certificate.basic_constraints().ok().flatten().map(|found| found.value);
     let Some(constraints) = constraints.filter(|found| found.ca) else {
-        let lacks = "its basic constraints do not say `CA:TRUE`";
+        let lacks = "its basic constraints do not include `CA:TRUE`";
         return Err(ExternalCaError::NoAuthority { subject, lacks });
     };
     if let Ok(Some(usage)) = certificate.key_usage()
         && !usage.value.key_cert_sign()
     {
-        let lacks = "its key usage does not have `keyCertSign`";
+        let lacks = "its key usage does not include `keyCertSign`";
         return Err(ExternalCaError::NoAuthority { subject, lacks });
     }
     if let Some(allowed) = constraints.path_len_constraint.filter(|allowed| *allowed < below) {

@@ -23,12 +23,12 @@ impl DialAddress {
         let bare = bare.strip_prefix("https://").unwrap_or(bare);
         let bare = bare.strip_suffix('/').unwrap_or(bare);
         if bare.contains("://") {
-            return Err(bad("only https is spoken"));
+            return Err(bad("only https is supported"));
         }
         let authority: http::uri::Authority =
-            bare.parse().map_err(|_| bad("write it as host or host:port"))?;
+            bare.parse().map_err(|_| bad("expected host or host:port"))?;
         if authority.as_str().contains('@') {
-            return Err(bad("an address holds no user or token"));
+            return Err(bad("it must not contain a user name or token"));
         }
         let host = authority.host();
         let host = host.strip_prefix('[').and_then(|h| h.strip_suffix(']')).unwrap_or(host);
@@ -39,10 +39,10 @@ impl DialAddress {
                 .parse()
                 .ok()
                 .filter(|port| *port > 0)
-                .ok_or_else(|| bad("the port is a number from 1 to 65535"))?,
+                .ok_or_else(|| bad("the port must be a number from 1 to 65535"))?,
         };
         if host.is_empty() {
-            return Err(bad("write it as host or host:port"));
+            return Err(bad("expected host or host:port"));
         }
         Ok(Self { host: host.into(), port })
     }

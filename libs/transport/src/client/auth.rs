@@ -28,7 +28,7 @@ impl AuthInterceptor {
     pub fn new(token: &UserToken) -> Self {
         let mut header: MetadataValue<Ascii> = format!("Bearer {}", token.expose())
             .parse()
-            .expect("a token is made of letters, digits and underscores");
+            .expect("a token contains only letters, digits and underscores");
         // Keeps the value out of logs and the HPACK compression table.
         header.set_sensitive(true);
         Self { header: Some(header), ..Self::none() }

@@ -23,10 +23,10 @@ use super::verify::PinMismatch;
 #[derive(Debug, thiserror::Error)]
 pub enum DialError {
     /// No address was given.
-    #[error("no address of a coordinator was given")]
+    #[error("no coordinator address was given")]
     NoAddress,
     /// An address is malformed.
-    #[error("`{address}` is not an address: {reason}")]
+    #[error("invalid address `{address}`: {reason}")]
     Address { address: String, reason: &'static str },
     /// Name resolution or the TCP connection failed.
     #[error("cannot connect to {address}")]
@@ -36,46 +36,48 @@ pub enum DialError {
         source: io::Error,
     },
     /// Name resolution, TCP connection and TLS handshake together exceeded the timeout.
-    #[error("{address} did not answer within {} s", limit.as_secs_f64())]
+    #[error("connection to {address} timed out after {} s", limit.as_secs_f64())]
     Timeout { address: String, limit: Duration },
     /// The server responded with something other than TLS.
-    #[error("{address} does not speak TLS, so it is not a coordinator")]
+    #[error("{address} does not use TLS, so it is not a coordinator")]
     NotTls { address: String },
     /// The server's CA does not match the pin. Nothing was sent.
     #[error(
-        "{address} belongs to another group: its CA has the pin {presented}, expected {expected}; nothing was sent to it. Check the address, and where the token came from"
+        "{address} belongs to a different cluster: its CA pin is {presented}, expected {expected}; nothing \
+         was sent to it. Check the address and where the token came from"
     )]
     OtherGroup { address: String, expected: String, presented: String },
     /// The server's certificate is expired or not yet valid by the local clock. Nothing was sent.
     #[error(
-        "{address} showed a certificate that is good {when}, and the clock here says {now}; nothing was sent to it"
+        "{address} presented a certificate that is valid {when}, but the local time is {now}; nothing was \
+         sent to it"
     )]
     Clock { address: String, when: String, now: String },
     /// The server's certificate was rejected for another reason. Nothing was sent.
-    #[error("{address} showed a certificate that cannot be trusted; nothing was sent to it")]
+    #[error("{address} presented an untrusted certificate; nothing was sent to it")]
     Certificate {
         address: String,
         #[source]
         source: TlsError,
     },
     /// The TLS handshake failed.
-    #[error("no TLS connection with {address}")]
+    #[error("TLS handshake with {address} failed")]
     Tls {
         address: String,
         #[source]
         source: io::Error,
     },
     /// The client's own certificate or key cannot be used.
-    #[error("the identity cannot be used for TLS")]
+    #[error("the client certificate or key cannot be used for TLS")]
     Identity(#[source] TlsError),
     /// TLS succeeded, but the HTTP/2 connection failed.
-    #[error("no HTTP/2 connection with the coordinator")]
+    #[error("HTTP/2 connection to the coordinator failed")]
     Http(#[source] tonic::transport::Error),
     /// The dial task ended without a result, because of shutdown or a panic.
-    #[error("the attempt to connect was broken off")]
+    #[error("the connection attempt was aborted")]
     BrokenOff,
     /// All addresses failed.
-    #[error("no coordinator answered: {}", list(errors))]
+    #[error("cannot reach any coordinator: {}", list(errors))]
     All { errors: Vec<DialError> },
 }
 
@@ -264,7 +266,7 @@ impl Dialer {
         }
         // Read the addresses again, because the winner may have been discovered in the meantime.
         let answers = self.addresses().get(won.at).map(ToString::to_string);
-        tracing::info!(silent = %address, answers, "going to another coordinator");
+        tracing::info!(silent = %address, answers, "failing over to another coordinator");
         self.preferred.store(won.at, Ordering::Relaxed);
         let mut spare = self.spare.lock().unwrap_or_else(PoisonError::into_inner);
         *spare = Some((made, won));
@@ -323,7 +325,8 @@ impl Dialer {
                 () = sleep(dial_stagger_delay()), if waiting.len() > 0 => {}
             }
         }
-        let nothing = || io::Error::new(io::ErrorKind::NotFound, "the name stands for no host");
+        let nothing =
+            || io::Error::new(io::ErrorKind::NotFound, "the host name resolved to no addresses");
         Err(failed.unwrap_or_else(|| connect_failed_error(address, nothing())))
     }
 
@@ -379,7 +382,7 @@ fn explain(address: &DialAddress, error: io::Error) -> DialError {
 fn untrusted_certificate_error(address: String, reason: &CertificateError) -> DialError {
     match reason {
         CertificateError::NotValidYetContext { time, not_before } => {
-            let when = format!("from {} on", words(*not_before));
+            let when = format!("from {}", words(*not_before));
             return DialError::Clock { address, when, now: words(*time) };
         }
         CertificateError::ExpiredContext { time, not_after } => {

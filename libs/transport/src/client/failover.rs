@@ -151,7 +151,7 @@ impl AsyncRead for FailoverConnection {
                 Poll::Ready(read)
             }
             Poll::Pending if self.poll_unresponsive(cx) => {
-                let silent = "the coordinator has fallen silent, and another one answers";
+                let silent = "the coordinator stopped responding, and another one is reachable";
                 Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, silent)))
             }
             Poll::Pending => Poll::Pending,

@@ -68,7 +68,8 @@ pub(super) mod written {
     pub(in crate::client) const PREFACE: &[u8; PREFACE_BYTES] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
     pub(super) fn frame(kind: u8, flags: u8, payload: &[u8]) -> Vec<u8> {
-        let length = u32::try_from(payload.len()).expect("it is short").to_be_bytes();
+        let length =
+            u32::try_from(payload.len()).expect("the payload length fits in a u32").to_be_bytes();
         [&length[1..], &[kind, flags, 0, 0, 0, 0], payload].concat()
     }
 

@@ -37,7 +37,7 @@ impl Proxy {
         if by.uri().scheme() != Some(&Scheme::HTTP) {
             static TOLD: Once = Once::new();
             TOLD.call_once(|| {
-                tracing::warn!(proxy = %by.uri(), "only `http://` proxies are used; the way is direct");
+                tracing::warn!(proxy = %by.uri(), "only `http://` proxies are supported; connecting directly");
             });
             return None;
         }
@@ -53,7 +53,10 @@ impl Proxy {
         let connected = tunnel.call(self.to.clone()).await;
         connected.map(hyper_util::rt::TokioIo::into_inner).map_err(|error| {
             let cause = error.source().map_or_else(String::new, |cause| format!(" ({cause})"));
-            io::Error::other(format!("the proxy {}: {error}{cause}", self.by.uri()))
+            io::Error::other(format!(
+                "cannot connect through proxy {}: {error}{cause}",
+                self.by.uri()
+            ))
         })
     }
 }

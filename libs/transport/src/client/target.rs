@@ -127,7 +127,9 @@ impl ClusterTarget {
     /// Fails if the target has no client certificate, or the identity cannot be used.
     pub fn show(&self, identity: &AgentIdentity) -> Result<(), DialError> {
         let shown = self.shown.as_ref().ok_or_else(|| {
-            DialError::Identity(rustls::Error::General("the target shows no certificate".into()))
+            DialError::Identity(rustls::Error::General(
+                "the target has no client certificate".into(),
+            ))
         })?;
         shown.replace(identity.chain(), identity.key()).map_err(DialError::Identity)?;
         self.trust(identity.authorities().to_vec());
@@ -219,7 +221,7 @@ pub async fn fetch_ca(
 ) -> Result<CertificateDer<'static>, DialError> {
     let stream = ClusterTarget::user(addresses, TrustAnchor::Pin(pin))?.dial().await?;
     let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
-    let ca = pin.find(chain).expect("the handshake found the pin in this very chain");
+    let ca = pin.find(chain).expect("the handshake verified the pin against this chain");
     Ok(ca.clone().into_owned())
 }
 
@@ -231,7 +233,7 @@ fn endpoint() -> Endpoint {
     Endpoint::from_static("http://runyard")
         .origin(http::Uri::from_static("https://runyard"))
         .user_agent(concat!("runyard/", env!("CARGO_PKG_VERSION")))
-        .expect("a version is a header's value")
+        .expect("the version is a valid header value")
         .initial_stream_window_size(limits::STREAM_WINDOW_BYTES)
         .initial_connection_window_size(limits::CONNECTION_WINDOW_BYTES)
         .max_frame_size(limits::FRAME_BYTES_MAX)

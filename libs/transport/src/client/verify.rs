@@ -28,7 +28,9 @@ pub enum TrustAnchor {
 
 /// No CA in the server's chain matches the pin.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("the server belongs to another group: its CA is {presented}, not {expected}")]
+#[error(
+    "the server belongs to a different cluster: its CA pin is {presented}, expected {expected}"
+)]
 pub(super) struct PinMismatch {
     pub(super) expected: CaPin,
     pub(super) presented: String,
@@ -84,7 +86,7 @@ fn presented(chain: &[CertificateDer<'_>]) -> String {
     match chain.first().map(CaPin::of) {
         Some(Ok(pin)) => pin.to_string(),
         Some(Err(_)) => "unreadable".into(),
-        None => "not shown".into(),
+        None => "missing".into(),
     }
 }
 

@@ -138,8 +138,8 @@ fn identity_of(leaf: &CertificateDer<'_>, now: UnixTime) -> io::Result<ClientIde
     let parsed = ParsedCertificate::try_from(leaf)
         .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
     let fingerprint = Digest::of(&parsed.subject_public_key_info());
-    let (begin, end) =
-        certificate_validity_period(leaf).ok_or_else(|| invalid("the certificate has no dates"))?;
+    let (begin, end) = certificate_validity_period(leaf)
+        .ok_or_else(|| invalid("cannot read the certificate's validity period"))?;
     Ok(match role {
         CertRole::Peer(id) => ClientIdentity::Peer { id, fingerprint },
         CertRole::Agent(node) if now < begin || now > end => {
@@ -182,7 +182,7 @@ impl AsyncRead for TlsConn {
                 polled
             }
             Poll::Pending if opening.until.as_mut().poll(cx).is_ready() => {
-                let silent = "the caller said nothing in time after its handshake";
+                let silent = "timed out waiting for client data after the TLS handshake";
                 Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, silent)))
             }
             Poll::Pending => polled,

@@ -38,7 +38,7 @@ const SPEAK_TLS: &[u8] = b"HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain\
 #[derive(Debug, thiserror::Error)]
 pub enum ListenError {
     /// The port is in use by another process.
-    #[error("{addr} is taken by another process; stop it or choose another port")]
+    #[error("{addr} is already in use by another process; stop it or choose another port")]
     Taken { addr: SocketAddr },
     /// Binding the address failed for another reason.
     #[error("cannot listen on {addr}")]
@@ -193,14 +193,14 @@ async fn accept_loop(
             Err(error) => {
                 failed += 1;
                 if failed.is_power_of_two() {
-                    tracing::warn!(%error, failed, "cannot accept a connection; trying again");
+                    tracing::warn!(%error, failed, "failed to accept connection; retrying");
                 }
                 tokio::time::sleep(ACCEPT_PAUSE).await;
                 continue;
             }
         };
         let Some(mut slot) = half_open.admit(peer.ip()) else {
-            tracing::debug!(%peer, "too many of its address are at their handshakes; it is to come back");
+            tracing::debug!(%peer, "rejected connection: too many pending handshakes from this address");
             continue;
         };
         // Read the drain signal before the configuration, so that a connection accepted under an
@@ -217,7 +217,7 @@ async fn accept_loop(
             };
             match shaken {
                 Ok(Ok(conn)) => hall.receive(conn, slot).await,
-                Ok(Err(error)) => tracing::debug!(%peer, %error, "handshake refused"),
+                Ok(Err(error)) => tracing::debug!(%peer, %error, "handshake failed"),
                 Err(_) => tracing::debug!(%peer, "handshake timed out"),
             }
         });
@@ -260,7 +260,7 @@ impl AcceptQueue {
     fn record_rejected_connection(&self, ip: IpAddr) {
         let count = self.turned_away.fetch_add(1, Ordering::Relaxed) + 1;
         if count.is_power_of_two() {
-            tracing::warn!(%ip, count, "too many connections without a certificate; this one is sent away");
+            tracing::warn!(%ip, count, "rejected connection: too many connections without a client certificate");
         }
     }
 }
@@ -277,7 +277,7 @@ async fn handshake(
     let start = match timeout(EXPECTED_HANDSHAKE_TIME, greeting.as_mut()).await {
         Ok(start) => start?,
         Err(_) if slot.is_crowded() => {
-            let why = "it says nothing, and many others of its address don't either";
+            let why = "no ClientHello received, and this address has many pending handshakes";
             return Err(io::Error::new(io::ErrorKind::TimedOut, why));
         }
         Err(_) => greeting.await?,
@@ -289,7 +289,10 @@ async fn handshake(
     let is_roaming =
         configs.is_for_peers() || hello.server_name().is_some_and(|name| ROAMING.contains(&name));
     if door.is_cancelled() && is_roaming {
-        return Err(io::Error::new(io::ErrorKind::ConnectionAborted, "it is to go elsewhere"));
+        return Err(io::Error::new(
+            io::ErrorKind::ConnectionAborted,
+            "the listener is draining; the client must use another coordinator",
+        ));
     }
     let config = configs.for_name(hello.server_name());
     let mut conn = TlsConn::new(start.into_stream(config).await?, peer)?;

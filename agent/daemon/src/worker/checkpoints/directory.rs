@@ -234,7 +234,7 @@ impl CheckpointDir {
         let none = self.memory.saved.is_empty().then(|| self.unfinished.last()).flatten();
         let unfinished = none.map(|step| {
             format!(
-                "no checkpoint was saved: `{step}` was neither renamed into place nor has a `{DONE}` in it"
+                "no checkpoint was saved: `{step}` was not renamed into place and contains no `{DONE}` file"
             )
         });
         self.refused.clone().or(unfinished)
@@ -256,7 +256,7 @@ impl CheckpointDir {
             .map_err(io::Error::from)
             .and_then(|bytes| replace(&own.join(MEMORY), &bytes));
         if let Err(error) = written {
-            tracing::warn!(folder = %own.display(), %error, "what is known of checkpoints is not kept");
+            tracing::warn!(folder = %own.display(), %error, "failed to save checkpoint index");
         }
     }
 

@@ -64,13 +64,13 @@ pub(super) async fn save_checkpoints(ctx: &Arc<WorkerContext>, job: &Arc<WorkerH
         Ok((mut shelf, Err(error))) => {
             // The error may persist for the whole run, so log it only once.
             if shelf.record_scan_error(&error) {
-                tracing::warn!(worker = %job.key, %error, "its checkpoints cannot be looked at");
+                tracing::warn!(worker = %job.key, %error, "failed to scan checkpoints");
             }
             *place = Some(shelf);
             return;
         }
         Err(fault) => {
-            tracing::warn!(worker = %job.key, reason = fault.reason, "its checkpoints cannot be looked at");
+            tracing::warn!(worker = %job.key, reason = fault.reason, "failed to scan checkpoints");
             return;
         }
     };
@@ -88,7 +88,7 @@ pub(super) async fn save_checkpoints(ctx: &Arc<WorkerContext>, job: &Arc<WorkerH
             // A stage may delete its old checkpoints at any time; the next scan finds any
             // replacement.
             Err(fault) => {
-                tracing::warn!(worker = %job.key, step = one.step, reason = fault.reason, "checkpoint not saved");
+                tracing::warn!(worker = %job.key, step = one.step, reason = fault.reason, "failed to save checkpoint");
                 match shelf.is_unchanged(&one) {
                     true => shelf.refuse(&one, &fault.reason),
                     false => shelf.skip_checkpoint(&one),

@@ -65,7 +65,7 @@ impl PinnedCheckpoint {
 impl Drop for PinnedCheckpoint {
     fn drop(&mut self) {
         if let Err(error) = std::fs::remove_dir_all(&self.0) {
-            tracing::warn!(path = %self.0.display(), %error, "the names of a checkpoint stay");
+            tracing::warn!(path = %self.0.display(), %error, "failed to remove checkpoint hard links");
         }
     }
 }

@@ -25,8 +25,9 @@ pub(in crate::worker) async fn restore(
         |error: &dyn std::fmt::Display| WorkerFailure::failure(format!("`checkpoint`: {error}"));
     let path = RelPath::parse(&rule.path).map_err(|error| bad(&error))?;
     if reject_symlink_in_path("", &path, &space.work()).is_err() {
-        let words =
-            format!("`{path}` leads through a link or a `mount:` input; give it another `path`");
+        let words = format!(
+            "`{path}` passes through a symlink or a `mount:` input; use a different `path`"
+        );
         return Err(bad(&words));
     }
     let folder = space.work().join(path.as_str());
@@ -43,7 +44,7 @@ pub(in crate::worker) async fn restore(
     let shelf = blocking(move || {
         let made = fs_err::create_dir_all(&folder).and_then(|()| CheckpointDir::begin(&work, path));
         made.map_err(|error| {
-            WorkerFailure::error(format!("the folder of its checkpoints: {error}"))
+            WorkerFailure::error(format!("failed to prepare the checkpoint directory: {error}"))
         })
     });
     *job.checkpoint_dir.lock().await = Some(shelf.await?);

@@ -94,11 +94,11 @@ async fn ask(paths: &AgentPaths, job: &Arc<WorkerHandle>, why: SaveReason) -> us
     });
     match told.await {
         Ok(processes) => {
-            tracing::info!(worker = %job.key, ?why, processes, "asked to save a checkpoint and leave");
+            tracing::info!(worker = %job.key, ?why, processes, "asked worker to save a checkpoint and exit");
             processes
         }
         Err(fault) => {
-            tracing::warn!(worker = %job.key, reason = fault.reason, "it cannot be asked to save a checkpoint");
+            tracing::warn!(worker = %job.key, reason = fault.reason, "failed to request a checkpoint");
             0
         }
     }

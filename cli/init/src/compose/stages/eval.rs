@@ -31,7 +31,7 @@ impl PipelineComposer<'_> {
             "" => "train.model".to_owned(),
             at => format!("{{ from: train.model, at: {} }}", yaml::text(at)),
         };
-        self.line("    # The same stage judges any other version of the model, too.");
+        self.line("    # This stage can also evaluate any other version of the model.");
         self.line(&format!("    evaluates: {{ model: {input} }}"));
         self.line(&format!("    run: {}", quoted(&command)));
         self.inputs(script);
@@ -41,7 +41,8 @@ impl PipelineComposer<'_> {
             // `results:` key for that.
             None if rows == ResultsFormat::Examples => {}
             None => {
-                self.line("    # One row per example lets a gate compare models with an interval. Three lines give them:");
+                self.line("    # A gate needs one row per example to compute confidence intervals. Add these \
+                     three lines:");
                 for line in THREE_LINES {
                     self.line(&format!("    #   {line}"));
                 }
@@ -49,7 +50,7 @@ impl PipelineComposer<'_> {
                 let lines: String =
                     THREE_LINES.iter().map(|line| format!("      {line}\n")).collect();
                 self.notes.push(format!(
-                    "{} writes no row per example; these three lines do:\n{lines}",
+                    "{} does not write per-example results; add these three lines:\n{lines}",
                     script.path
                 ));
             }

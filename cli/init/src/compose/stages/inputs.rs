@@ -77,7 +77,7 @@ impl PipelineComposer<'_> {
         if !switches.is_empty() {
             let list = switches.join(" ");
             self.notes
-                .push(format!("{} has switches that the file leaves off: {list}", script.path));
+                .push(format!("{} has flags that the pipeline does not set: {list}", script.path));
         }
         line
     }
@@ -101,7 +101,7 @@ impl PipelineComposer<'_> {
             None => {
                 if option.required && option.default.is_none() {
                     self.notes
-                        .push(format!("`-p {}=…` must be given: it has no default", option.name));
+                        .push(format!("`-p {}=…` is required: it has no default", option.name));
                 }
                 self.params.push(option.clone());
             }
@@ -192,7 +192,7 @@ impl PipelineComposer<'_> {
             let file = serde_json::Value::from(format!("file:{}", absent.path));
             let (name, at) = (yaml::name(&absent.path), yaml::text(&absent.path));
             self.line(&format!(
-                "    #   {name}: {{ from: {file}, at: {at} }}   # it is not here yet"
+                "    #   {name}: {{ from: {file}, at: {at} }}   # does not exist yet"
             ));
         }
         let mut names: BTreeSet<String> = made.into_iter().map(|(name, _)| name).collect();
@@ -208,10 +208,10 @@ impl PipelineComposer<'_> {
         let file = serde_json::Value::from(format!("file:{}", data.path));
         if data.bytes < MOUNT_BYTES {
             let link =
-                data.link.as_ref().map(|link| format!(" behind a link to {}", yaml::comment(link)));
+                data.link.as_ref().map(|link| format!(" via a symlink to {}", yaml::comment(link)));
             let link = link.unwrap_or_default();
             self.line(&format!(
-                "      {name}: {{ from: {file}, at: {at} }}   # {size}{link}; only what changed is sent"
+                "      {name}: {{ from: {file}, at: {at} }}   # {size}{link}; only changes are uploaded"
             ));
             return;
         }
@@ -220,11 +220,14 @@ impl PipelineComposer<'_> {
             None => self.root.join(&data.path).display().to_string(),
         };
         let mount = serde_json::Value::from(format!("mount:{place}"));
-        self.line(&format!("      # {size} is much to send: it is mounted from the hosts, where each node must allow the path."));
-        self.line(&format!("      # To send it instead: {{ from: {file}, at: {at} }}"));
+        self.line(&format!(
+            "      # Large ({size}), so it is mounted from the host. Each node must allow the path."
+        ));
+        self.line(&format!("      # To upload it instead: {{ from: {file}, at: {at} }}"));
         self.line(&format!("      {name}: {{ from: {mount}, at: {at} }}"));
         self.notes.push(format!(
-            "`{}` ({size}) is a mount: have it at the same path on the nodes, or send it as `file:`",
+            "`{}` ({size}) is mounted: make it available at the same path on the nodes, or upload it with \
+             `file:`",
             data.path
         ));
     }

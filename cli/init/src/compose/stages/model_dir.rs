@@ -94,7 +94,7 @@ impl PipelineComposer<'_> {
             None => {
                 let Some((path, eval)) = self.expected() else { return ModelLocation::default() };
                 self.notes.push(format!(
-                    "{} is taken to write where {eval} reads: `{path}`",
+                    "assuming that {} writes to `{path}`, which {eval} reads",
                     script.path
                 ));
                 path

@@ -45,13 +45,15 @@ impl PipelineComposer<'_> {
             "  gate:\n    gate:\n      results: eval\n{against}      checks:\n        {checks}\n      \
              promote: {{ model: train.model, to: {name}@champion }}\n"
         );
-        self.line("\n  # Lets a model pass that is good enough and no worse than the champion, by its examples.");
+        self.line("\n  # Promotes a model that meets the bounds and is no worse than the champion on the same \
+             examples.");
         match self.rows {
             ResultsFormat::Nothing => self.text.push_str(&commented(&gate)),
             ResultsFormat::Flat if named.is_none() => {
                 self.text.push_str(&commented(&gate));
                 self.notes.push(
-                    "the gate is commented out: name a metric of the evaluation in it".into(),
+                    "the gate is commented out: set it to check one of the evaluation's metrics"
+                        .into(),
                 );
             }
             ResultsFormat::Examples | ResultsFormat::Flat if self.commented => {
@@ -60,7 +62,8 @@ impl PipelineComposer<'_> {
             ResultsFormat::Examples | ResultsFormat::Flat => {
                 self.text.push_str(&gate);
                 self.notes.push(format!(
-                    "the gate's bounds on `{metric}` are guesses: set what a model must reach, and how much worse than the champion it may be"
+                    "the gate's bounds on `{metric}` are placeholders: set the value that a model must \
+                     reach, and how much worse than the champion it may be"
                 ));
             }
         }
@@ -121,9 +124,10 @@ impl PipelineComposer<'_> {
             quoted(&command),
             ready(script)
         );
-        self.line("\n  # Serves the champion behind the gateway; goes back by itself when the new one errs.");
+        self.line("\n  # Serves the champion behind the gateway. Rolls back automatically if the error rate is \
+             too high.");
         let Some(why) = lacks else { return self.text.push_str(&block) };
-        self.line(&format!("  # Uncomment it then: {} {why}.", script.path));
+        self.line(&format!("  # Uncomment when resolved: {} {why}.", script.path));
         self.text.push_str(&commented(&block));
         self.notes.push(format!("the stage `serve` is commented out: {} {why}", script.path));
     }

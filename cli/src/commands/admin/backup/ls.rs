@@ -28,7 +28,7 @@ pub(super) async fn list(dir: Option<&Path>, env: &CommandContext) -> Result<()>
     });
     let answer = read.await?;
     let list = IndexedList { index: answer.index, items: answer.items };
-    env.printer.show(&BackupList { list, empty: "No backups by schedule yet.".to_owned() })?;
+    env.printer.show(&BackupList { list, empty: "No scheduled backups yet.".to_owned() })?;
     env.printer.note(&answer.schedule.as_ref().map(rule).unwrap_or_default());
     answer.schedule.iter().for_each(|schedule| warn(schedule, env));
     Ok(())
@@ -63,16 +63,17 @@ pub(super) async fn schedule(
 fn rule(schedule: &v1::BackupSchedule) -> String {
     match schedule.every_ms {
         Some(ms) => {
-            format!("one every {}, of which the newest {} stay", DurationMs(ms), schedule.keep)
+            format!("backing up every {}, keeping the latest {}", DurationMs(ms), schedule.keep)
         }
-        None => "none by schedule; `runyard backup schedule --every 6h` begins".to_owned(),
+        None => "scheduled backups are off; enable them with `runyard backup schedule --every 6h`"
+            .to_owned(),
     }
 }
 
 /// Prints a warning if a problem is blocking the next scheduled backup.
 fn warn(schedule: &v1::BackupSchedule, env: &CommandContext) {
     if !schedule.trouble.is_empty() {
-        env.printer.warn(&format!("the next backup: {}", schedule.trouble));
+        env.printer.warn(&format!("the next backup is blocked: {}", schedule.trouble));
     }
 }
 

@@ -30,7 +30,7 @@ impl Drop for PartialFile {
 
 /// Saves a backup of the cluster state to `file`, readable only by its owner.
 pub(super) async fn save(file: &Path, env: &CommandContext) -> Result<BackupSummary> {
-    let failed = || format!("cannot write `{}`", file.display());
+    let failed = || format!("failed to write `{}`", file.display());
     let name = file.file_name().ok_or_else(|| CliError::usage(failed()))?.to_string_lossy();
     // The PID is not unique enough: a killed process leaves its file behind, and in a container the
     // next process gets the same PID.
@@ -50,7 +50,7 @@ pub(super) async fn save(file: &Path, env: &CommandContext) -> Result<BackupSumm
         if tries == TRIES || !is_retryable(&status) {
             return Err(status.into());
         }
-        tracing::info!(%status, "the backup was cut off; beginning anew");
+        tracing::info!(%status, "backup download interrupted; restarting");
     }
     to.sync_all().context(CliErrorKind::Failed, failed)?;
     let summary = runyard_server::verify_backup_file(&aside.0).map_err(super::explain)?;
@@ -69,7 +69,7 @@ pub(super) async fn save(file: &Path, env: &CommandContext) -> Result<BackupSumm
 async fn fetch(client: &Client, to: &mut fs_err::File) -> Result<Result<(), Status>> {
     use std::io::Seek as _;
     let written =
-        |error: std::io::Error| CliError::failed("cannot write the backup").because(error);
+        |error: std::io::Error| CliError::failed("failed to write the backup").because(error);
     to.set_len(0).and_then(|()| to.rewind()).map_err(written)?;
     let mut chunks = retry(|| {
         let mut fleet = client.fleet();
@@ -78,7 +78,9 @@ async fn fetch(client: &Client, to: &mut fs_err::File) -> Result<Result<(), Stat
     .await?;
     loop {
         let next = tokio::time::timeout(READ_TIMEOUT, chunks.message()).await;
-        match next.unwrap_or_else(|_| Err(Status::deadline_exceeded("the backup came to a halt"))) {
+        match next
+            .unwrap_or_else(|_| Err(Status::deadline_exceeded("timed out waiting for backup data")))
+        {
             Ok(Some(chunk)) => to.write_all(&chunk.data).map_err(written)?,
             Ok(None) => return Ok(Ok(())),
             Err(status) => return Ok(Err(status)),

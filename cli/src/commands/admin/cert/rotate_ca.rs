@@ -35,7 +35,7 @@ pub(super) async fn rotate(env: &CommandContext, args: Args) -> Result<()> {
     let Args { authority, finish, force, given } = args;
     if given.is_given() && (finish || !authority) {
         return Err(CliError::usage(
-            "--ca-cert and --ca-key go with --authority, and not with --finish",
+            "--ca-cert and --ca-key require --authority and cannot be used with --finish",
         ));
     }
     let mut request = v1::RotateAuthorityRequest { finish, force, ..Default::default() };
@@ -44,7 +44,7 @@ pub(super) async fn rotate(env: &CommandContext, args: Args) -> Result<()> {
         request.key_pem = files::read_secret(&given.key)?;
     }
     if finish {
-        env.confirm("Whoever knows only the authority before is shut out. Go on?")?;
+        env.confirm("Clients and nodes that trust only the old CA will be locked out. Continue?")?;
     }
     let client = env.client().await?;
     let answer = retry(|| {
@@ -56,14 +56,16 @@ pub(super) async fn rotate(env: &CommandContext, args: Args) -> Result<()> {
     listed.all.retain(|one| one.kind == "authority");
     env.printer.show(&listed)?;
     if answer.is_alone {
-        env.printer.note(&format!("{} is the only one that is trusted", answer.fingerprint));
+        env.printer.note(&format!("{} is now the only trusted CA", answer.fingerprint));
         return Ok(());
     }
     env.printer.note(
-        "both are trusted now. Coordinators and nodes learn of the new one by themselves, and whoever is logged in by the next command; browsers, Prometheus and those with RUNYARD_CA need it from you:",
+        "both CAs are now trusted. Coordinators and nodes pick up the new CA automatically, and logged-in \
+         users with their next command. Distribute it to browsers, Prometheus and clients that use \
+         RUNYARD_CA:",
     );
     env.printer.next("runyard cert ca");
-    env.printer.note("when all have it:");
+    env.printer.note("once they all have it:");
     env.printer.next("runyard cert rotate --authority --finish");
     Ok(())
 }

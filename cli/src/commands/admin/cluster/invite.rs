@@ -29,8 +29,9 @@ pub(super) fn show(env: &CommandContext, made: &v1::AddPeerResponse) -> Result<(
 /// account.
 fn advice(made: &v1::AddPeerResponse) -> String {
     format!(
-        "Run these on the new host, which has to see {} as the others do. The token is good once, until {}.\nOn a host that has a \
-         coordinator already, give both another --dir, and the second its own --listen and --peer-listen.",
+        "Run these commands on the new host, which must have the same access to {} as the other \
+         coordinators. The token is single-use and expires at {}.\nIf the host already runs a coordinator, \
+         give both commands a different --dir, and the second its own --listen and --peer-listen.",
         made.blobs,
         time(made.expires_ms)
     )

@@ -21,7 +21,7 @@ pub(super) async fn move_to(env: &CommandContext, dir: String) -> Result<ExitOut
         // copying.
         moved = follow(env, dir) => moved.map(|()| ExitOutcome::OK),
         _ = tokio::signal::ctrl_c() => {
-            env.printer.note("the coordinator goes on with it");
+            env.printer.note("the move continues on the coordinator");
             env.printer.next(&again);
             Ok(ExitOutcome::of(CliErrorKind::Interrupted))
         }
@@ -56,9 +56,11 @@ async fn follow(env: &CommandContext, dir: String) -> Result<()> {
     bar.finish();
     env.printer.answer(&json_of("MoveBlobsResponse", &moved)?)?;
     let MoveBlobsResponse { left, .. } = moved;
-    env.printer.note(&format!("the blobs lie in {dir}; the coordinator remembers that"));
+    env.printer.note(&format!(
+        "the blobs are now in {dir}; the coordinator uses this directory from now on"
+    ));
     if !left.is_empty() {
-        env.printer.note(&format!("{left}, where they were, can be removed"));
+        env.printer.note(&format!("you can delete the old directory {left}"));
     }
     env.printer.next("runyard cluster add HOST");
     Ok(())

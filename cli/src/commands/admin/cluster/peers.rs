@@ -43,15 +43,15 @@ fn told(status: &v1::StatusResponse) -> ClusterSummary {
     if let [peer] = status.peers.as_slice()
         && peer.address.is_empty()
     {
-        summary.push("`runyard cluster move-blobs DIR` lets others join".into());
+        summary.push("run `runyard cluster move-blobs DIR` before adding coordinators".into());
     }
     let mut troubles = troubles(status);
     match status.blobs_disk.as_ref().map(|room| room.state.as_str()) {
         Some("full") => troubles.push(
-            "the disk of the blobs is full: new code and results wait until there is room".into(),
+            "the blob store's disk is full: new code and results are blocked until space is freed".into(),
         ),
         Some("away") => troubles.push(
-            "the folder of the blobs is out of reach: code, logs and results wait until it is mounted again".into(),
+            "the blob directory is unavailable: code, logs and results are blocked until it is remounted".into(),
         ),
         _ => {}
     }
@@ -64,7 +64,7 @@ fn told(status: &v1::StatusResponse) -> ClusterSummary {
         let host = if host.is_empty() { "a new coordinator" } else { host };
         let place = match replaces.as_str() {
             "" => String::new(),
-            id => format!(", in the place of {id}"),
+            id => format!(", to replace {id}"),
         };
         troubles.push(format!("{host} may join until {}{place}", time(*until_ms)));
     }
@@ -77,7 +77,8 @@ fn rebuilt(peer: &v1::PeerView, now_ms: u64) -> Option<String> {
     let at_ms = peer.log_disk.as_ref()?.rebuilt_ms;
     (at_ms > 0 && now_ms.saturating_sub(at_ms) < TOLD_MS).then(|| {
         format!(
-            "{}: the files of its lists and searches were broken at {}, and are built anew; nothing is lost, but look at its disk if that comes again",
+            "{}: its list and search indexes were found corrupt at {} and are rebuilt automatically; no \
+             data was lost, but check its disk if this happens again",
             peer.id,
             time(at_ms)
         )
@@ -95,9 +96,9 @@ pub(crate) fn troubles(status: &v1::StatusResponse) -> Vec<String> {
 pub(crate) fn ends(ending: &v1::EndingCertificate, now_ms: u64) -> String {
     let v1::EndingCertificate { kind, name, until_ms, .. } = ending;
     let what = match kind.as_str() {
-        "authority" => format!("the certificate of the authority {name}"),
-        "node" => format!("the certificate of node {name}"),
-        kind => format!("the coordinator's certificate for {kind}"),
+        "authority" => format!("the validity of CA certificate {name}"),
+        "node" => format!("the validity of node {name}'s certificate"),
+        kind => format!("the validity of the coordinator's certificate for {kind}"),
     };
     let ends = if *until_ms < now_ms { "ended" } else { "ends" };
     format!("{what} {ends} at {}", time(*until_ms))
@@ -184,7 +185,7 @@ impl Printable for PeerList {
                 disk(peer.log_disk.as_ref()),
                 Cell::new(&peer.version),
                 Cell::new(match peer.state_version {
-                    known if known > state_version => format!("{state_version} (knows {known})"),
+                    known if known > state_version => format!("{state_version} (max {known})"),
                     _ => state_version.to_string(),
                 }),
                 match peer.clock_off_ms {

@@ -33,8 +33,8 @@ pub(super) async fn run(args: Args, client: &Client, env: &CommandContext) -> Re
         env.printer.show(&crate::commands::inspect::describe::NodeView(node.clone()))?;
     }
     env.printer.note(&match node_label_strings(&node).as_slice() {
-        [] => format!("{} has no label", node.name),
-        labels => format!("{} is known by {}", node.name, labels.join(", ")),
+        [] => format!("{} has no labels", node.name),
+        labels => format!("{} has labels {}", node.name, labels.join(", ")),
     });
     env.printer.next("runyard nodes ls -o wide");
     Ok(())
@@ -47,9 +47,8 @@ fn build_label_request(args: Args) -> Result<v1::LabelNodeRequest> {
             request.remove.push(key.to_owned());
             continue;
         }
-        text.parse::<Label>().map_err(|error| {
-            CliError::usage(format!("{text} can't be given to a node")).because(error)
-        })?;
+        text.parse::<Label>()
+            .map_err(|error| CliError::usage(format!("invalid label `{text}`")).because(error))?;
         request.add.push(text);
     }
     Ok(request)

@@ -75,10 +75,10 @@ pub(super) async fn run(args: Args, client: &Client, env: &CommandContext) -> Re
                 async move { fleet.cancel_maintenance(request).await }
             });
             cancelled.await.map_err(|error| {
-                error.help("`runyard nodes maintenance ls` lists what is planned")
+                error.help("`runyard nodes maintenance ls` lists the scheduled windows")
             })?;
             env.printer.answer(&json!({ "number": number, "cancelled": true }))?;
-            env.printer.note(&format!("maintenance {number} is cancelled"));
+            env.printer.note(&format!("cancelled maintenance window {number}"));
         }
         None => plan(client, env, args.plan).await?,
     }
@@ -117,10 +117,11 @@ async fn plan(client: &Client, env: &CommandContext, plan: MaintenanceArgs) -> R
     }
     let again = match planned.every_ms {
         0 => String::new(),
-        ms => format!(" and again every {}", DurationMs(ms)),
+        ms => format!(", repeating every {}", DurationMs(ms)),
     };
     env.printer.note(&format!(
-        "maintenance {} is planned from {} to {}{again}: nothing is placed on {} that is likely to take longer than until then",
+        "scheduled maintenance window {} from {} to {}{again}; work that is unlikely to finish before it \
+         starts will not be placed on {}",
         planned.number,
         minute(planned.from_ms),
         minute(planned.until_ms),
@@ -137,9 +138,9 @@ fn at(text: &str, now_ms: u64) -> Result<u64> {
         return Ok(now_ms.saturating_add(ahead.get()));
     }
     let at = humantime::parse_rfc3339_weak(text).map_err(|error| {
-        CliError::usage(format!("`{text}` is no time for --at"))
+        CliError::usage(format!("invalid time `{text}` for --at"))
             .because(error)
-            .help("write a duration from now (2h) or an instant in UTC (2026-01-31T22:00:00Z)")
+            .help("use a duration from now (2h) or a UTC timestamp (2026-01-31T22:00:00Z)")
     })?;
     let at = at.duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
     Ok(u64::try_from(at.as_millis()).unwrap_or(u64::MAX))
@@ -178,7 +179,7 @@ impl Printable for MaintenanceList {
             Column::new("REASON"),
             Column::wide("BY"),
         ];
-        let mut table = Table::new(columns, "No maintenance is planned.");
+        let mut table = Table::new(columns, "No maintenance is scheduled.");
         for planned in &self.0.items {
             let duration = |ms| if ms == 0 { String::new() } else { DurationMs(ms).to_string() };
             table.row([

@@ -95,9 +95,11 @@ fn share(text: &str) -> Result<MaxUnavailable, String> {
         None => (text, MaxUnavailable::Nodes),
     };
     match digits.parse() {
-        Ok(number @ 1..) if text != digits && number > 100 => Err("that is more than all".into()),
+        Ok(number @ 1..) if text != digits && number > 100 => {
+            Err("the percentage cannot exceed 100%".into())
+        }
         Ok(number @ 1..) => Ok(make(number)),
-        _ => Err("say how many nodes, as 2, or what part of them, as 10%".into()),
+        _ => Err("expected a number of nodes (2) or a percentage (10%)".into()),
     }
 }
 
@@ -135,17 +137,15 @@ async fn begin(
     env: &CommandContext,
     begin: StartUpgradeArgs,
 ) -> Result<ExitOutcome> {
-    let labels =
-        begin.selector.iter().map(|text| match text.split_once('=') {
-            Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
-            _ => Err(CliError::usage(format!("--selector {text} names no label"))
-                .help("write KEY=VALUE")),
-        });
+    let labels = begin.selector.iter().map(|text| match text.split_once('=') {
+        Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
+        _ => Err(CliError::usage(format!("invalid --selector `{text}`")).help("use KEY=VALUE")),
+    });
     let labels = labels.collect::<Result<BTreeMap<_, _>>>()?;
     let files = match begin.to.as_slice() {
         [] => vec![
             std::env::current_exe()
-                .context(CliErrorKind::Failed, || "cannot find this program's own file".into())?,
+                .context(CliErrorKind::Failed, || "failed to locate the runyard binary".into())?,
         ],
         files => files.to_vec(),
     };
@@ -199,7 +199,7 @@ async fn version(files: &[PathBuf], said: Option<String>) -> Result<String> {
                 None => return Ok(version),
                 Some(said) => {
                     let text = format!("`{}` is version {version}, not {said}", file.display());
-                    return Err(CliError::usage(text).help("leave out --as"));
+                    return Err(CliError::usage(text).help("omit --as"));
                 }
             },
             Err(error) => refused = Some(error),
@@ -208,8 +208,8 @@ async fn version(files: &[PathBuf], said: Option<String>) -> Result<String> {
     match (said, refused) {
         (Some(said), _) => Ok(said),
         (None, Some(error)) => Err(error
-            .help("if it is for another kind of machine, say which version it is: --as VERSION")),
-        (None, None) => Err(CliError::usage("no program was named")),
+            .help("if the binary is for another platform, specify its version with --as VERSION")),
+        (None, None) => Err(CliError::usage("no binary was specified")),
     }
 }
 
@@ -218,7 +218,7 @@ async fn version(files: &[PathBuf], said: Option<String>) -> Result<String> {
 fn platform(file: &Path) -> Result<String> {
     let mut head = [0; 20];
     let read = fs_err::File::open(file).and_then(|mut file| file.read_exact(&mut head));
-    read.context(CliErrorKind::Failed, || format!("cannot read `{}`", file.display()))?;
+    read.context(CliErrorKind::Failed, || format!("failed to read `{}`", file.display()))?;
     let machine = match head {
         [b'#', b'!', ..] => return Ok("linux".to_owned()),
         // Read `e_machine` from the ELF header. The pattern accepts only little-endian files.
@@ -228,8 +228,8 @@ fn platform(file: &Path) -> Result<String> {
     match machine {
         62 => Ok("linux-x86_64".to_owned()),
         183 => Ok("linux-aarch64".to_owned()),
-        _ => Err(CliError::usage(format!("`{}` is no program for Linux", file.display()))
-            .help("name the file `runyard` itself, not its archive")),
+        _ => Err(CliError::usage(format!("`{}` is not a supported Linux binary", file.display()))
+            .help("specify the `runyard` binary itself, not its archive")),
     }
 }
 
@@ -267,7 +267,7 @@ async fn follow(
             // Both branches are cancel-safe: polling is read-only, and the signal future is reused.
             found = look => upgrade = found?,
             _ = &mut interrupted => {
-                env.printer.note("the upgrade goes on");
+                env.printer.note("the upgrade continues in the background");
                 env.printer.next("runyard nodes upgrade status");
                 return Ok(ExitOutcome::of(CliErrorKind::Interrupted));
             }
@@ -281,7 +281,7 @@ async fn follow(
     let halted = (state == "halted").then(|| plain(&upgrade.reason));
     env.printer.show(&UpgradeView(upgrade))?;
     if let Some(reason) = halted {
-        env.printer.warn(&format!("halted, no further node is asked: {reason}"));
+        env.printer.warn(&format!("upgrade halted; no more nodes will be upgraded: {reason}"));
         env.printer.next("runyard nodes upgrade resume, or cancel");
     }
     Ok(exit)

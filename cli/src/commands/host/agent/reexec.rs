@@ -27,12 +27,12 @@ impl ReexecRequest {
     /// Cancels `stop` on SIGUSR2. Call `exec_if_requested` once the agent has stopped.
     pub(super) fn on_signal(stop: CancellationToken) -> Result<Self> {
         let mut asked = signal(SignalKind::user_defined2())
-            .context(CliErrorKind::Failed, || "cannot listen for signals".into())?;
+            .context(CliErrorKind::Failed, || "failed to install signal handlers".into())?;
         let again = Self { program: current_binary()?, is_asked: Arc::default() };
         let is_asked = again.is_asked.clone();
         drop(task::spawn("again", async move {
             if asked.recv().await.is_some() {
-                tracing::info!(signal = "SIGUSR2", "beginning anew");
+                tracing::info!(signal = "SIGUSR2", "restarting agent");
                 is_asked.store(true, Ordering::Release);
                 stop.cancel();
             }
@@ -61,7 +61,7 @@ impl ReexecRequest {
 /// Replaces this process with `program`, passing the same arguments. Returns only on failure.
 pub(crate) fn exec_binary(program: &Path) -> CliError {
     let error = Command::new(program).args(std::env::args_os().skip(1)).exec();
-    CliError::failed(format!("cannot go on as `{}`", program.display())).because(error)
+    CliError::failed(format!("failed to re-execute `{}`", program.display())).because(error)
 }
 
 /// Reaps the children inherited across a re-exec as they exit, since nothing else knows about them.
@@ -86,6 +86,6 @@ pub(crate) fn current_binary() -> Result<PathBuf> {
     match called {
         Some(path) => Ok(path),
         None => std::env::current_exe()
-            .context(CliErrorKind::Failed, || "cannot find this program's own file".into()),
+            .context(CliErrorKind::Failed, || "failed to locate the runyard binary".into()),
     }
 }

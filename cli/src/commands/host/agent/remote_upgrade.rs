@@ -19,9 +19,9 @@ pub(super) fn take(dir: PathBuf) -> mpsc::Sender<UpgradeBinary> {
                 begin(&at, &program).map_err(|error| (program.order, error))
             });
             if let Ok(Err((order, error))) = begun.await {
-                let failed = format!("`runyard agent upgrade` can't be started: {error}");
+                let failed = format!("failed to start `runyard agent upgrade`: {error}");
                 let noted = UpgradeRecord { order, done: false, failed }.note(&dir);
-                tracing::warn!(order, %error, ?noted, "the upgrade did not begin");
+                tracing::warn!(order, %error, ?noted, "failed to start upgrade");
             }
         }
     }));
@@ -43,6 +43,6 @@ fn begin(dir: &Path, program: &UpgradeBinary) -> std::io::Result<()> {
     let ended = shell.process_group(0).status()?;
     match ended.success() {
         true => Ok(()),
-        false => Err(std::io::Error::other(format!("the shell ended by {ended}"))),
+        false => Err(std::io::Error::other(format!("the shell failed ({ended})"))),
     }
 }

@@ -43,21 +43,24 @@ impl AgentProcessInfo {
         let path = Self::file(dir);
         let text = match fs_err::read(&path) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
-            text => text.context(CliErrorKind::Failed, || "cannot ask for the agent".into())?,
+            text => text.context(CliErrorKind::Failed, || {
+                "failed to read the agent's status file".into()
+            })?,
         };
         let read = serde_json::from_slice(&text);
-        read.context(CliErrorKind::Failed, || format!("`{}` is damaged", path.display())).map(Some)
+        read.context(CliErrorKind::Failed, || format!("`{}` is corrupt", path.display())).map(Some)
     }
 
     /// Writes the status file for the given phase.
     pub(super) fn write(&mut self, dir: &Path, phase: AgentPhase) {
         self.connected = phase == AgentPhase::Connected;
-        let (path, text) = (Self::file(dir), serde_json::to_vec(self).expect("plain data is JSON"));
+        let (path, text) =
+            (Self::file(dir), serde_json::to_vec(self).expect("plain data serializes to JSON"));
         let aside = path.with_extension("new");
         let said = fs_err::write(&aside, text).and_then(|()| fs_err::rename(&aside, &path));
         if let Err(error) = said {
             // The agent still works; only an upgrade would fail to find it.
-            tracing::warn!(%error, "the agent cannot say that it runs");
+            tracing::warn!(%error, "failed to write agent status file");
         }
     }
 }

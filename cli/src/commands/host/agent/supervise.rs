@@ -63,7 +63,7 @@ pub(super) async fn run(dir: PathBuf, grace: Duration) -> Result<ExitOutcome> {
                 if let Some(kind) = fatal_exit_kind(code, has_worked) {
                     return Ok(ExitOutcome::of(kind));
                 }
-                tracing::warn!(code, "the agent has ended; its workers run on, and another begins");
+                tracing::warn!(code, "agent exited; restarting it while its workers keep running");
             }
             () = tokio::time::sleep_until(next), if agent.is_none() => {
                 next = Instant::now() + RESTART_DELAY;
@@ -73,7 +73,7 @@ pub(super) async fn run(dir: PathBuf, grace: Duration) -> Result<ExitOutcome> {
                     Err(error) => {
                         tracing::warn!(
                             error = &error as &dyn std::error::Error,
-                            "no agent begins; trying again"
+                            "failed to start agent; retrying"
                         );
                     }
                 }
@@ -97,7 +97,7 @@ pub(super) async fn run(dir: PathBuf, grace: Duration) -> Result<ExitOutcome> {
     let _ = tokio::time::timeout(FINAL_REPORT_TIMEOUT, gone(&mut agent, &mut ended)).await;
     tell(agent, Signal::SIGTERM);
     gone(&mut agent, &mut ended).await;
-    tracing::info!(stopped = stopped.unwrap_or_default(), "this host is left");
+    tracing::info!(stopped = stopped.unwrap_or_default(), "shutdown complete");
     Ok(ExitOutcome::OK)
 }
 
@@ -137,7 +137,7 @@ async fn gone(agent: &mut Option<Pid>, ended: &mut Signals) {
 }
 
 fn listen(kind: SignalKind) -> Result<Signals> {
-    signal(kind).context(CliErrorKind::Failed, || "cannot listen for signals".into())
+    signal(kind).context(CliErrorKind::Failed, || "failed to install signal handlers".into())
 }
 
 /// Spawns the agent with this process's arguments, minus `--supervise`.
@@ -148,7 +148,7 @@ fn start(program: &Path) -> Result<Pid> {
     // and the agent must survive until shutdown is complete.
     let started = Command::new(program).args(words).process_group(0).spawn();
     let child = started
-        .context(CliErrorKind::Failed, || format!("cannot start `{}`", program.display()))?;
+        .context(CliErrorKind::Failed, || format!("failed to start `{}`", program.display()))?;
     Ok(Pid::from_raw(child.id().cast_signed()))
 }
 

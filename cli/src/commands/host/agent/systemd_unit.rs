@@ -50,9 +50,9 @@ impl SystemdUnit {
             Ok(said) if said.status.success() => {}
             Ok(said) => {
                 let said = String::from_utf8_lossy(&said.stderr).into_owned();
-                tracing::warn!(unit = self.name, said, "systemd does not start the agent");
+                tracing::warn!(unit = self.name, said, "systemd failed to start the agent");
             }
-            Err(error) => tracing::warn!(unit = self.name, %error, "systemd can't be asked"),
+            Err(error) => tracing::warn!(unit = self.name, %error, "failed to run systemctl"),
         }
     }
 }

@@ -48,7 +48,7 @@ pub(super) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     let note = |done, failed| match order {
         Some(order) => {
             UpgradeRecord { order, done, failed }.note(&dir).context(CliErrorKind::Failed, || {
-                "the group can't be told what came of its order".into()
+                "failed to record the upgrade result for the cluster".into()
             })
         }
         None => Ok(()),
@@ -79,14 +79,15 @@ async fn upgrade(
     within: Duration,
 ) -> Result<UpgradeSummary> {
     let old = AgentProcessInfo::read(dir)?.filter(|agent| agent.process.is_alive()).ok_or_else(|| {
-        CliError::new(CliErrorKind::NotFound, format!("no agent runs in `{}`", dir.display()))
-            .help("--dir DIR names another directory; an agent that is stopped is upgraded by starting the new one")
+        CliError::new(CliErrorKind::NotFound, format!("no agent is running in `{}`", dir.display()))
+            .help("use --dir DIR to choose another directory; to upgrade a stopped agent, start it with the \
+                 new binary")
     })?;
     let _alone = alone(dir)?;
     let file = match file {
         Some(file) => file,
         None => std::env::current_exe()
-            .context(CliErrorKind::Failed, || "cannot find this program's own file".into())?,
+            .context(CliErrorKind::Failed, || "failed to locate the runyard binary".into())?,
     };
     let program = BinaryPaths::new(&old.program);
     let version = program.bring(&file).await?;
@@ -94,7 +95,7 @@ async fn upgrade(
         program.remove_new_binary();
         let says = format!("`{}` is version {version}, not {expected}", file.display());
         return Err(
-            CliError::failed(says).help("send the program again, or say which version it is")
+            CliError::failed(says).help("upload the binary again, or specify its actual version")
         );
     }
     program.put()?;
@@ -120,17 +121,17 @@ fn alone(dir: &Path) -> Result<Flock<File>> {
         format!("cannot upgrade the agent in `{}`", dir.display())
     })?;
     Flock::lock(file, FlockArg::LockExclusiveNonblock).map_err(|(_, errno)| {
-        CliError::new(CliErrorKind::Conflict, "this agent is being upgraded already")
+        CliError::new(CliErrorKind::Conflict, "an upgrade of this agent is already in progress")
             .because(std::io::Error::from(errno))
-            .help("wait a minute; then it is the new version, or the old one again")
+            .help("wait a minute for it to finish or roll back")
     })
 }
 
 /// Runs `copy`, a copy of `original`, and returns its version. This also proves that it can run on
 /// this host.
 pub(crate) async fn probe_binary_version(copy: &Path, original: &Path) -> Result<String> {
-    let failed = || format!("`{}` does not run on this host", original.display());
-    let help = "is it a `runyard` for this kind of machine, and this system not too old for it?";
+    let failed = || format!("failed to run `{}` on this host", original.display());
+    let help = "check that it is a `runyard` binary for this platform, and that the OS is recent enough for it";
     let mut command = tokio::process::Command::new(copy);
     command.args(["version", "--client", "-o", "json"]).kill_on_drop(true);
     let said = tokio::time::timeout(VERSION_TIMEOUT, command.output())
@@ -147,10 +148,10 @@ pub(crate) async fn probe_binary_version(copy: &Path, original: &Path) -> Result
 fn ask(agent: &AgentProcessInfo) -> Result<(), String> {
     let pid = agent.process.pid;
     if !agent.process.is_alive() {
-        return Err(format!("process {pid} has ended"));
+        return Err(format!("process {pid} has exited"));
     }
     kill(Pid::from_raw(pid), Signal::SIGUSR2)
-        .map_err(|errno| format!("process {pid} can't be told: {}", errno.desc()))
+        .map_err(|errno| format!("failed to signal process {pid}: {}", errno.desc()))
 }
 
 /// Waits until the agent has restarted as `version`, and has reconnected if `old` was connected.
@@ -169,8 +170,13 @@ async fn wait(
                 return Ok(());
             }
             _ if Instant::now() < give_up => tokio::time::sleep(POLL_INTERVAL).await,
-            Some(_) => return Err(format!("it has no coordinator after {} s", within.as_secs())),
-            None => return Err(format!("it does not work after {} s", within.as_secs())),
+            Some(_) => {
+                return Err(format!(
+                    "it did not connect to a coordinator within {} s",
+                    within.as_secs()
+                ));
+            }
+            None => return Err(format!("it did not start within {} s", within.as_secs())),
         }
     }
 }
@@ -184,10 +190,10 @@ async fn go_back(
     why: &str,
     within: Duration,
 ) -> CliError {
-    let failed = CliError::failed(format!("the new version was not kept: {why}"));
+    let failed = CliError::failed(format!("failed to upgrade the agent: {why}"));
     if let Err(error) = program.put_back() {
         return failed.because(error).help(format!(
-            "`{}` is the old program; put it in the place of `{}`",
+            "restore the old binary by moving `{}` to `{}`",
             program.old.display(),
             program.path.display()
         ));
@@ -200,9 +206,10 @@ async fn go_back(
         unit.start().await;
     }
     match wait(dir, &now, &old.version, within).await {
-        Ok(()) => failed.help("the old version works again; the log of the agent says more"),
+        Ok(()) => failed.help("rolled back to the old version; see the agent's log for details"),
         Err(_) => failed.help(format!(
-            "`{}` is the old version again, but the agent is down: start it; workers run on",
+            "`{}` was rolled back to the old version, but the agent is down and must be started; its \
+             workers keep running",
             program.path.display()
         )),
     }
@@ -265,7 +272,7 @@ impl BinaryPaths {
 }
 
 fn binary_install_error(error: std::io::Error) -> CliError {
-    CliError::failed("the new program can't be put in place; the agent goes on as it was")
+    CliError::failed("failed to install the new binary; the running agent is unchanged")
         .because(error)
-        .help("run this as the user who owns the program, as root usually")
+        .help("run this command as the binary's owner, usually root")
 }

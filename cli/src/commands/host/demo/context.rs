@@ -43,7 +43,7 @@ impl DemoContext<'_> {
         let shown: String = flags[3..].iter().map(|flag| format!(" {flag}")).collect();
         self.narrator.event("running", &format!("$ runyard run{shown}"))?;
         let source = DemoSubmitArgs::try_parse_from(&flags)
-            .context(CliErrorKind::Internal, || "the demo's own flags".into())?
+            .context(CliErrorKind::Internal, || "failed to parse the demo's run arguments".into())?
             .source;
         let file = source.load(self.env)?;
         let progress = Progress::new(&self.env.printer);
@@ -74,7 +74,7 @@ impl DemoContext<'_> {
         let alias = model.aliases.iter().find(|alias| alias.name == "champion");
         alias
             .map(|alias| alias.version)
-            .ok_or_else(|| failed_expectation("there is no digits@champion"))
+            .ok_or_else(|| failed_expectation("the alias digits@champion does not exist"))
     }
 
     pub(super) async fn deployment(&self) -> Result<v1::Deployment> {
@@ -95,32 +95,41 @@ impl DemoContext<'_> {
         let serving = deployment.revisions.iter().find(|r| r.number == deployment.serving_revision);
         serving
             .map(|revision| revision.model_version)
-            .ok_or_else(|| failed_expectation("nothing serves"))
+            .ok_or_else(|| failed_expectation("no revision is serving"))
     }
 
     /// Prints the decision and the report of a run's gate.
     pub(super) async fn show_gate(&self, run: &str) -> Result<v1::GateView> {
         let gate = self.client.gate(&format!("{run}/gate")).await?;
-        self.narrator.event(&gate.decision, &format!("the gate: {}", plain(&gate.decision)))?;
+        self.narrator
+            .event(&gate.decision, &format!("gate decision: {}", plain(&gate.decision)))?;
         self.narrator.block(&gate.text)?;
         Ok(gate)
     }
 
     /// Prints the request statistics.
     pub(super) fn print_traffic_stats(&self, tally: &TrafficStats) -> Result<()> {
-        let versions: Vec<String> =
-            tally.versions.iter().map(|(version, n)| format!("{n} by version {version}")).collect();
+        let versions: Vec<String> = tally
+            .versions
+            .iter()
+            .map(|(version, n)| format!("{n} from version {version}"))
+            .collect();
         let state = if tally.answered == tally.sent { "ok" } else { "warn" };
         self.narrator.event(
             state,
-            &format!("{} sent, {} answered ({})", tally.sent, tally.answered, versions.join(", ")),
+            &format!(
+                "{} requests sent, {} succeeded ({})",
+                tally.sent,
+                tally.answered,
+                versions.join(", ")
+            ),
         )
     }
 }
 
 /// Builds the error for a demo step with an unexpected outcome.
 pub(super) fn failed_expectation(what: impl Into<String>) -> CliError {
-    CliError::failed(format!("the demo did not end as described: {}", what.into()))
+    CliError::failed(format!("unexpected result in the demo: {}", what.into()))
 }
 
 /// Fails the demo unless `holds` is true.

@@ -36,13 +36,16 @@ pub(super) async fn crash(scene: &DemoContext<'_>, line: &str) -> Result<CrashRe
     let pid = scene.handle.try_with(|cluster| cluster.kill(COORDINATOR)).await?;
     let pid = pid.ok_or_else(|| failed_expectation("there was no coordinator to kill"))?;
     let at = line.split(':').next().unwrap_or(line);
-    scene.narrator.event("failed", &format!("kill -9 {pid}: the coordinator is gone, at {at}"))?;
+    scene.narrator.event(
+        "failed",
+        &format!("kill -9 {pid}: killed the coordinator on purpose, at {at} of the search"),
+    )?;
     tokio::time::sleep(DOWNTIME).await;
     scene.handle.try_with(|cluster| cluster.start_one(COORDINATOR)).await?;
     let away = begun.elapsed();
     scene.narrator.event(
         "ok",
-        "the coordinator is back, from its log on disk; the search went on meanwhile",
+        "the coordinator restarted and recovered its state from disk; training never stopped",
     )?;
     Ok(CrashReport { away })
 }
@@ -52,14 +55,12 @@ pub(super) async fn crash(scene: &DemoContext<'_>, line: &str) -> Result<CrashRe
 pub(super) async fn check_log(scene: &DemoContext<'_>, follower: &RunFollower) -> Result<usize> {
     let train = follower.stage("train").and_then(|stage| stage.tasks.first());
     let attempts = train.map_or(0, |task| task.attempts.len());
-    ensure(attempts == 1, || format!("the search had {attempts} attempts, not one"))?;
+    ensure(attempts == 1, || format!("the search took {attempts} attempts, expected 1"))?;
     let mut own = follower.logs().iter().filter(|(worker, _)| stage_of(worker) == "train");
     let (Some((_, followed)), None) = (own.next(), own.next()) else {
-        return Err(failed_expectation("the search has not the log of one worker"));
+        return Err(failed_expectation("expected a log from exactly one training worker"));
     };
-    ensure(followed.breaks == 0, || {
-        format!("the log that was followed has {} gaps", followed.breaks)
-    })?;
+    ensure(followed.breaks == 0, || format!("the streamed log has {} gaps", followed.breaks))?;
     let mut stored = Vec::new();
     let request =
         v1::LogsRequest { target: format!("{}/train", follower.run().name), ..Default::default() };
@@ -69,7 +70,7 @@ pub(super) async fn check_log(scene: &DemoContext<'_>, follower: &RunFollower) -
     }
     ensure(stored == followed.bytes, || {
         format!(
-            "the stored log has {} bytes, the one followed {}",
+            "the stored log ({} bytes) differs from the streamed log ({} bytes)",
             stored.len(),
             followed.bytes.len()
         )
@@ -78,7 +79,9 @@ pub(super) async fn check_log(scene: &DemoContext<'_>, follower: &RunFollower) -
     let seen: Vec<(u32, u32)> = text.lines().filter_map(candidate).collect();
     let of = seen.last().map_or(0, |(_, of)| *of);
     let whole: Vec<(u32, u32)> = (1..=of).map(|number| (number, of)).collect();
-    ensure(of > 0 && seen == whole, || format!("of {of} candidates, the log has {}", seen.len()))?;
+    ensure(of > 0 && seen == whole, || {
+        format!("expected {of} candidates in order, but the log has {}", seen.len())
+    })?;
     Ok(text.lines().count())
 }
 

@@ -36,9 +36,11 @@ pub(super) fn request() -> Result<String> {
     let (_, lines) = FILES
         .iter()
         .find(|(name, _)| *name == "warmup.jsonl")
-        .ok_or_else(|| CliError::new(CliErrorKind::Internal, "the example has no warm-up"))?;
+        .ok_or_else(|| CliError::new(CliErrorKind::Internal, "the example has no warm-up file"))?;
     let warm_up: WarmUpSample = serde_json::from_str(lines.lines().next().unwrap_or_default())
-        .context(CliErrorKind::Internal, || "the example's warm-up is no JSON".into())?;
+        .context(CliErrorKind::Internal, || {
+            "the example's warm-up file is not valid JSON".into()
+        })?;
     Ok(warm_up.body.to_string())
 }
 
@@ -47,16 +49,16 @@ pub(super) fn request() -> Result<String> {
 pub(super) async fn write(dir: &Path) -> Result<PathBuf> {
     let folder = dir.join("digits");
     fs_err::create_dir_all(&folder)
-        .context(CliErrorKind::Failed, || "cannot make the example's folder".into())?;
+        .context(CliErrorKind::Failed, || "failed to create the example directory".into())?;
     for (name, text) in FILES {
         fs_err::write(folder.join(name), text)
-            .context(CliErrorKind::Failed, || "cannot write the example".into())?;
+            .context(CliErrorKind::Failed, || "failed to write the example files".into())?;
     }
     if answers("git", &["--version"]).await {
         for step in [
             &["init", "-q", "-b", "main"][..],
             &["add", "."],
-            &["commit", "-q", "-m", "Digits, a first model"],
+            &["commit", "-q", "-m", "Add digits classifier"],
         ] {
             git(&folder, step).await;
         }
@@ -78,7 +80,7 @@ async fn git(folder: &Path, step: &[&str]) {
         .stdout(Stdio::null())
         .stderr(Stdio::null());
     if !command.status().await.is_ok_and(|status| status.success()) {
-        tracing::info!(?step, "git did not");
+        tracing::info!(?step, "git command failed");
     }
 }
 

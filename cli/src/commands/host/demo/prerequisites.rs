@@ -24,17 +24,15 @@ pub(super) async fn check(dir: &Path, cache: &Path) -> Result<()> {
         }
     }
     if let Err(error) = std::net::TcpListener::bind(("127.0.0.1", 0)) {
-        missing.push(format!(
-            "no port of 127.0.0.1 can be opened ({error}): allow loopback connections"
-        ));
+        missing.push(format!("cannot listen on 127.0.0.1 ({error}): allow loopback connections"));
     }
     match missing.as_slice() {
         [] => Ok(()),
-        [one] => Err(CliError::failed(format!("the demo cannot start: {one}"))),
+        [one] => Err(CliError::failed(format!("cannot start the demo: {one}"))),
         many => {
             let lines: String = many.iter().map(|line| format!("\n  - {line}")).collect();
             Err(CliError::failed(format!(
-                "the demo cannot start, {} things are missing:{lines}",
+                "cannot start the demo; {} prerequisites are missing:{lines}",
                 many.len()
             )))
         }
@@ -47,16 +45,16 @@ async fn python() -> Result<(), String> {
         tokio::process::Command::new("python3").args(["-c", PYTHON]).stdin(Stdio::null()).output();
     let answer = match asked.await {
         Ok(answer) => answer,
-        Err(_) => return Err(format!("there is no `python3` and no `uv` on the PATH: {remedy}")),
+        Err(_) => return Err(format!("neither `python3` nor `uv` was found in PATH: {remedy}")),
     };
     let version = String::from_utf8_lossy(&answer.stdout).trim().to_owned();
     match answer.status.code() {
         Some(0) => Ok(()),
-        Some(9) => Err(format!("`python3` is {version}, too old: {remedy}")),
+        Some(9) => Err(format!("`python3` is too old ({version}): {remedy}")),
         _ => {
             let said = String::from_utf8_lossy(&answer.stderr);
-            let last = said.lines().last().unwrap_or("it failed").to_owned();
-            Err(format!("`python3` has no venv with pip ({last}): {remedy}"))
+            let last = said.lines().last().unwrap_or("no error output").to_owned();
+            Err(format!("`python3` lacks venv or pip ({last}): {remedy}"))
         }
     }
 }
@@ -75,16 +73,19 @@ fn room(folder: &Path) -> Result<(), String> {
         .and_then(|()| std::fs::write(&probe, b"x"))
         .and_then(|()| std::fs::remove_file(&probe))
         .map_err(|error| {
-            format!("cannot be written to ({error}): make it writable, or set XDG_CACHE_HOME")
+            format!("is not writable ({error}): make it writable, or set XDG_CACHE_HOME")
         })?;
-    let stat =
-        nix::sys::statvfs::statvfs(folder).map_err(|error| format!("is of no use ({error})"))?;
-    #[expect(clippy::useless_conversion, reason = "the width of these numbers differs by platform")]
+    let stat = nix::sys::statvfs::statvfs(folder)
+        .map_err(|error| format!("cannot be checked for free space ({error})"))?;
+    #[expect(
+        clippy::useless_conversion,
+        reason = "the width of these integers differs by platform"
+    )]
     let free = u64::from(stat.blocks_available()).saturating_mul(u64::from(stat.fragment_size()));
     match free >= SPACE {
         true => Ok(()),
         false => Err(format!(
-            "has {} free, and 1 GiB is needed: make room, or set XDG_CACHE_HOME",
+            "has {} free, but 1 GiB is required: free up disk space, or set XDG_CACHE_HOME",
             runyard_output::bytes(free)
         )),
     }

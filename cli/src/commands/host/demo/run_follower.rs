@@ -128,7 +128,7 @@ impl RunFollower {
                 // Cancel-safe: a tick that is not consumed fires again.
                 _ = self.telemetry.tick() => self.report_devices().await?,
                 () = tokio::time::sleep_until(self.give_up) => {
-                    let told = format!("{} is not over after {} s", self.run.name, RUN_TIMEOUT.as_secs());
+                    let told = format!("timed out: {} did not finish within {} s", self.run.name, RUN_TIMEOUT.as_secs());
                     return Err(CliError::new(CliErrorKind::Failed, told));
                 }
             }
@@ -141,7 +141,7 @@ impl RunFollower {
         if error.kind != CliErrorKind::Unreachable {
             return Err(error);
         }
-        tracing::info!(error = error.message(), "following anew");
+        tracing::info!(error = error.message(), "reconnecting to follow the run");
         tokio::time::sleep(RETRY_INTERVAL).await;
         self.follow = self.client.follow(&self.run.name);
         Ok(())

@@ -28,10 +28,12 @@ pub(super) struct StepSummary {
 
 /// Step 1: trains, gates and deploys a first model.
 pub(super) async fn first(scene: &DemoContext<'_>) -> Result<StepSummary> {
-    scene.narrator.heading("1 of 4  A first model")?;
+    scene.narrator.heading("Step 1 of 4: Train and deploy a first model")?;
     scene.narrator.say(
-        "A logistic regression on half of scikit-learn's digits. There is no champion yet, so the gate\n\
-         asks only whether its accuracy is above 0.85, by the lower bound of the confidence interval.",
+        "The pipeline trains a logistic regression on half of scikit-learn's digits dataset and \
+         evaluates\nit on the other half. A gate then decides whether the model becomes the champion: the \
+         version\nthat is deployed. With no champion to compare against yet, the gate checks only that \
+         accuracy\nis above 0.85, using the lower bound of the confidence interval.",
     )?;
     let run = scene.submit(&[]).await?;
     let mut follower = RunFollower::new(&scene.client, &scene.narrator, &run);
@@ -41,16 +43,20 @@ pub(super) async fn first(scene: &DemoContext<'_>) -> Result<StepSummary> {
     }
     let gate = decided(gate)?;
     succeeded(follower.run())?;
-    ensure(gate.decision == "promoted", || format!("the gate said {}", gate.decision))?;
+    ensure(gate.decision == "promoted", || {
+        format!("the gate's decision is {}, expected promoted", gate.decision)
+    })?;
     let (champion, serving) = (scene.champion().await?, scene.serving().await?);
     ensure((champion, serving) == (1, 1), || {
-        format!("champion is version {champion}, and version {serving} serves")
+        format!(
+            "the champion is version {champion} and version {serving} is serving; both should be 1"
+        )
     })?;
     let answer = scene.asker.ask().await?;
     scene.narrator.event(
         "ok",
         &format!(
-            "POST {} → digits {:?} by version {}",
+            "POST {} → predicted digits {:?} (model version {})",
             scene.asker.uri(),
             answer.digits,
             answer.version
@@ -58,26 +64,27 @@ pub(super) async fn first(scene: &DemoContext<'_>) -> Result<StepSummary> {
     )?;
     ensure(answer.version == "1" && answer.digits == super::files::DIGITS, || {
         format!(
-            "version {} read {:?}, not {:?}",
+            "version {} predicted {:?}, expected {:?}",
             answer.version,
             answer.digits,
             super::files::DIGITS
         )
     })?;
     Ok(StepSummary {
-        what: "a first model",
-        came: "passed on its own, registered as version 1, champion, serving".into(),
+        what: "first model",
+        came: "passed the gate; version 1 became the champion and was deployed".into(),
     })
 }
 
 /// Step 2: trains and rolls out a better model, killing the coordinator during training.
 pub(super) async fn better(scene: &DemoContext<'_>) -> Result<StepSummary> {
-    scene.narrator.heading("2 of 4  A better model, and a crash in the middle")?;
+    scene.narrator.heading("Step 2 of 4: Roll out a better model, and survive a crash")?;
     scene.narrator.say(&format!(
-        "A cross-validated search. The stages that did not change come from the cache. While it\n\
-         searches, this demo kills its own coordinator; the search must not notice. Then the new model\n\
-         is judged against the live one on the same 899 examples, and takes its place under {RATE}\n\
-         requests a second."
+        "This run searches for a better model with cross-validation. Unchanged stages are restored \
+         from\nthe cache. Partway through the search, the demo kills the coordinator (the server that \
+         schedules\nthe work) to show that training keeps running. The gate then compares the new model \
+         with the\nchampion on the same 899 examples, and the new model takes over under a load of {RATE} \
+         requests/s."
     ))?;
     let run = scene.submit(&["model=search"]).await?;
     let mut follower = RunFollower::new(&scene.client, &scene.narrator, &run);
@@ -92,41 +99,49 @@ pub(super) async fn better(scene: &DemoContext<'_>) -> Result<StepSummary> {
             crash = Some(crash::crash(scene, line).await?);
         }
         if traffic.is_none() && begun(&follower, "serve") {
-            scene.narrator.event("running", &format!("{RATE} requests a second from now on"))?;
+            scene.narrator.event(
+                "running",
+                &format!("sending {RATE} requests per second to the deployment"),
+            )?;
             traffic = Some(scene.asker.stream());
         }
         show_gate(scene, &follower, &mut gate).await?;
     }
     let gate = decided(gate)?;
     succeeded(follower.run())?;
-    ensure(gate.decision == "promoted", || format!("the gate said {}", gate.decision))?;
+    ensure(gate.decision == "promoted", || {
+        format!("the gate's decision is {}, expected promoted", gate.decision)
+    })?;
     let traffic = traffic.ok_or_else(|| failed_expectation("the new model was not rolled out"))?;
     tokio::time::sleep(TRAILING_TRAFFIC).await;
     let tally = traffic.finish().await;
     scene.print_traffic_stats(&tally)?;
     ensure(tally.answered == tally.sent, || unanswered(&tally))?;
     ensure(tally.versions.contains_key("1") && tally.versions.contains_key("2"), || {
-        format!("the answers came from {:?}, not from both versions", tally.versions.keys())
+        format!("responses came from versions {:?}, expected both 1 and 2", tally.versions.keys())
     })?;
     let (champion, serving) = (scene.champion().await?, scene.serving().await?);
     ensure((champion, serving) == (2, 2), || {
-        format!("champion is version {champion}, and version {serving} serves")
+        format!(
+            "the champion is version {champion} and version {serving} is serving; both should be 2"
+        )
     })?;
-    let crash = crash
-        .ok_or_else(|| failed_expectation("the search ended before it could be interrupted"))?;
+    let crash = crash.ok_or_else(|| {
+        failed_expectation("the search finished before the coordinator could be killed")
+    })?;
     let lines = crash::check_log(scene, &follower).await?;
     scene.narrator.event(
         "ok",
         &format!(
-            "the coordinator was away for {:.1} s; the search has one attempt, and all {lines} lines of \
-             its log are there, in order",
+            "the coordinator was down for {:.1} s; training did not restart, and all {lines} log lines \
+             arrived in order",
             crash.away.as_secs_f64()
         ),
     )?;
     Ok(StepSummary {
-        what: "a better model, a killed coordinator",
+        what: "better model, coordinator killed",
         came: format!(
-            "no log line lost; version 2 replaced version 1: {} sent, {} answered",
+            "no logs lost; version 2 rolled out: {} requests, {} succeeded",
             tally.sent, tally.answered
         ),
     })
@@ -134,10 +149,11 @@ pub(super) async fn better(scene: &DemoContext<'_>) -> Result<StepSummary> {
 
 /// Step 3: trains a worse model, which the gate rejects.
 pub(super) async fn worse(scene: &DemoContext<'_>) -> Result<StepSummary> {
-    scene.narrator.heading("3 of 4  A worse model")?;
-    scene
-        .narrator
-        .say("Trained on a fiftieth of the data. The gate has to see it, and to say why.")?;
+    scene.narrator.heading("Step 3 of 4: Reject a worse model")?;
+    scene.narrator.say(
+        "This model is trained on only 2% of the training data. The gate should catch the drop \
+             in\naccuracy, explain it, and fail the run before anything is deployed.",
+    )?;
     let before = scene.deployment().await?.revisions.len();
     let run = scene.submit(&["model=starved"]).await?;
     let mut follower = RunFollower::new(&scene.client, &scene.narrator, &run);
@@ -146,25 +162,37 @@ pub(super) async fn worse(scene: &DemoContext<'_>) -> Result<StepSummary> {
         show_gate(scene, &follower, &mut gate).await?;
     }
     let gate = decided(gate)?;
-    ensure(follower.run().state == "failed", || format!("the run is {}", follower.run().state))?;
+    ensure(follower.run().state == "failed", || {
+        format!("the run's state is {}, expected failed", follower.run().state)
+    })?;
     ensure(gate.verdict == "fail" && gate.decision == "rejected", || {
-        format!("the verdict is {}, the decision {}", gate.verdict, gate.decision)
+        format!(
+            "the gate's verdict is {} and its decision is {}, expected fail and rejected",
+            gate.verdict, gate.decision
+        )
     })?;
     let (champion, serving) = (scene.champion().await?, scene.serving().await?);
     let after = scene.deployment().await?.revisions.len();
     ensure((champion, serving, after) == (2, 2, before), || {
-        format!("champion is version {champion}, version {serving} serves, {after} revisions")
+        format!(
+            "expected no change, but the champion is version {champion}, version {serving} is serving, and \
+             there are {after} revisions"
+        )
     })?;
     scene.narrator.event("ok", "digits@champion is still version 2, and nothing was deployed")?;
-    Ok(StepSummary { what: "a worse model", came: "rejected by the gate; nothing moved".into() })
+    Ok(StepSummary {
+        what: "worse model",
+        came: "rejected by the gate; nothing was deployed".into(),
+    })
 }
 
 /// Step 4: deploys a model that fails under live traffic and is rolled back.
 pub(super) async fn broken(scene: &DemoContext<'_>) -> Result<StepSummary> {
-    scene.narrator.heading("4 of 4  A model that is fine offline, and broken once it is live")?;
+    scene.narrator.heading("Step 4 of 4: Roll back a model that fails in production")?;
     scene.narrator.say(
-        "As good as the champion in the evaluation, but its server answers 500 to every fifth request.\n\
-         Only real traffic can tell. The gateway watches the first 20 % of it.",
+        "This model evaluates as well as the champion, so it passes the gate. But its server returns \
+         HTTP\n500 for every fifth request, which only live traffic can reveal. The gateway sends it 20% of \
+         the\ntraffic as a canary, watches the error rate, and should roll it back automatically.",
     )?;
     let run = scene.submit(&["model=svc", "fault=true"]).await?;
     let mut follower = RunFollower::new(&scene.client, &scene.narrator, &run);
@@ -172,13 +200,18 @@ pub(super) async fn broken(scene: &DemoContext<'_>) -> Result<StepSummary> {
     let mut traffic: Option<TrafficGenerator> = None;
     while follower.next().await?.is_some() {
         if traffic.is_none() && begun(&follower, "serve") {
-            scene.narrator.event("running", &format!("{RATE} requests a second from now on"))?;
+            scene.narrator.event(
+                "running",
+                &format!("sending {RATE} requests per second to the deployment"),
+            )?;
             traffic = Some(scene.asker.stream());
         }
         show_gate(scene, &follower, &mut gate).await?;
     }
     let gate = decided(gate)?;
-    ensure(gate.decision == "promoted", || format!("the gate said {}", gate.decision))?;
+    ensure(gate.decision == "promoted", || {
+        format!("the gate's decision is {}, expected promoted", gate.decision)
+    })?;
     let traffic = traffic.ok_or_else(|| failed_expectation("the model was not rolled out"))?;
     let revision = rolled_back(scene).await?;
     let before = traffic.now();
@@ -197,7 +230,7 @@ pub(super) async fn broken(scene: &DemoContext<'_>) -> Result<StepSummary> {
     scene.narrator.event(
         "ok",
         &format!(
-            "{affected} of {} requests met the fault, over {:.1} s; since the rollback, none",
+            "{affected} of {} requests failed in a {:.1} s window; none failed after the rollback",
             tally.sent,
             window.as_secs_f64()
         ),
@@ -209,11 +242,13 @@ pub(super) async fn broken(scene: &DemoContext<'_>) -> Result<StepSummary> {
     ensure(window <= ROLLBACK_MAX, || format!("the rollback took {:.1} s", window.as_secs_f64()))?;
     let (champion, serving) = (scene.champion().await?, scene.serving().await?);
     ensure((champion, serving) == (2, 2), || {
-        format!("champion is version {champion}, and version {serving} serves")
+        format!(
+            "the champion is version {champion} and version {serving} is serving; both should be 2"
+        )
     })?;
     Ok(StepSummary {
-        what: "a model that is broken live",
-        came: format!("rolled back by itself; {affected} of {} requests affected", tally.sent),
+        what: "model that fails in production",
+        came: format!("rolled back automatically; {affected} of {} requests failed", tally.sent),
     })
 }
 
@@ -231,7 +266,7 @@ async fn rolled_back(scene: &DemoContext<'_>) -> Result<v1::Revision> {
             }
             _ if Instant::now() >= give_up => {
                 return Err(failed_expectation(format!(
-                    "the broken revision is {state}, not rolled back"
+                    "the faulty revision's state is {state}, expected rolled_back"
                 )));
             }
             _ => tokio::time::sleep(Duration::from_millis(50)).await,
@@ -252,7 +287,7 @@ async fn show_gate(
 }
 
 fn decided(gate: Option<v1::GateView>) -> Result<v1::GateView> {
-    gate.ok_or_else(|| failed_expectation("the gate was not reached; the reasons stand above"))
+    gate.ok_or_else(|| failed_expectation("the run did not reach the gate; see the output above"))
 }
 
 fn begun(follower: &RunFollower, stage: &str) -> bool {
@@ -262,12 +297,14 @@ fn begun(follower: &RunFollower, stage: &str) -> bool {
 }
 
 fn succeeded(run: &v1::Run) -> Result<()> {
-    ensure(run.state == "succeeded", || format!("{} is {}: {}", run.name, run.state, run.reason))
+    ensure(run.state == "succeeded", || {
+        format!("{} finished in state {}: {}", run.name, run.state, run.reason)
+    })
 }
 
 fn unanswered(tally: &TrafficStats) -> String {
     format!(
-        "of {} requests, {} were answered, {} with an error, {} not or wrongly ({})",
+        "of {} requests, {} succeeded, {} returned an HTTP error, and {} got no response or a wrong one ({})",
         tally.sent, tally.answered, tally.errors, tally.lost, tally.note
     )
 }

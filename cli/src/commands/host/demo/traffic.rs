@@ -73,8 +73,7 @@ enum RequestOutcome {
 impl PredictionClient {
     pub(super) fn new(gateway: SocketAddr, deployment: &str, body: String) -> Result<Self> {
         let uri = format!("http://{gateway}/{deployment}/predict");
-        let uri =
-            uri.parse().context(CliErrorKind::Internal, || format!("`{uri}` is no address"))?;
+        let uri = uri.parse().context(CliErrorKind::Internal, || format!("invalid URL `{uri}`"))?;
         let client = Client::builder(TokioExecutor::new()).build_http();
         Ok(Self { client, uri, body: body.into() })
     }
@@ -88,10 +87,10 @@ impl PredictionClient {
         match self.outcome().await {
             RequestOutcome::Good(prediction) => Ok(prediction),
             RequestOutcome::Status(status) => {
-                Err(CliError::failed(format!("POST {} answered {status}", self.uri)))
+                Err(CliError::failed(format!("POST {} returned HTTP {status}", self.uri)))
             }
             RequestOutcome::Lost(why) => {
-                Err(CliError::failed(format!("POST {} was not answered: {why}", self.uri)))
+                Err(CliError::failed(format!("POST {} failed: {why}", self.uri)))
             }
         }
     }
@@ -110,11 +109,13 @@ impl PredictionClient {
             Ok::<_, String>((status, body))
         };
         match tokio::time::timeout(REQUEST_TIMEOUT, exchange).await {
-            Err(_) => RequestOutcome::Lost(format!("no answer in {} s", REQUEST_TIMEOUT.as_secs())),
+            Err(_) => {
+                RequestOutcome::Lost(format!("timed out after {} s", REQUEST_TIMEOUT.as_secs()))
+            }
             Ok(Err(why)) => RequestOutcome::Lost(why),
             Ok(Ok((status, body))) if status.is_success() => match serde_json::from_slice(&body) {
                 Ok(prediction) => RequestOutcome::Good(prediction),
-                Err(error) => RequestOutcome::Lost(format!("an answer that is none: {error}")),
+                Err(error) => RequestOutcome::Lost(format!("invalid response: {error}")),
             },
             Ok(Ok((status, _))) => RequestOutcome::Status(status.as_u16()),
         }
@@ -184,7 +185,8 @@ impl TrafficStats {
             }
             RequestOutcome::Good(prediction) => {
                 self.lost += 1;
-                self.note = format!("version {} read {:?}", prediction.version, prediction.digits);
+                self.note =
+                    format!("version {} predicted {:?}", prediction.version, prediction.digits);
             }
             RequestOutcome::Status(_) => {
                 self.errors += 1;

@@ -83,31 +83,36 @@ pub(crate) async fn wait_for_ready_nodes(
         if tokio::time::Instant::now() >= give_up {
             let seen: Vec<String> =
                 nodes.iter().map(|node| format!("{} is {}", node.name, node.liveness)).collect();
-            let seen = if seen.is_empty() { "none is there".to_owned() } else { seen.join(", ") };
-            return Err(CliError::failed(format!("not all of {wanted} agents are ready: {seen}"))
-                .help("their logs are in the folder `logs` of the cluster's directory"));
+            let seen = if seen.is_empty() { "none has joined".to_owned() } else { seen.join(", ") };
+            return Err(CliError::failed(format!(
+                "timed out waiting for {wanted} agents to become ready: {seen}"
+            ))
+            .help("their logs are under `logs` in the cluster's directory"));
         }
         tokio::time::sleep(std::time::Duration::from_millis(30)).await;
     }
 }
 
 fn lost(error: tokio::task::JoinError) -> CliError {
-    CliError::new(CliErrorKind::Internal, "a call of the cluster broke off").because(error)
+    CliError::new(CliErrorKind::Internal, "a dev cluster operation panicked or was cancelled")
+        .because(error)
 }
 
 /// Converts a supervisor error into a user-facing error with a hint.
 pub(crate) fn cluster_error(error: ClusterError) -> CliError {
     let (kind, help) = match &error {
-        ClusterError::Locked(_) => (CliErrorKind::Conflict, "two would start everything twice"),
+        ClusterError::Locked(_) => {
+            (CliErrorKind::Conflict, "only one cluster can use a directory at a time")
+        }
         ClusterError::Io { .. } => (
             CliErrorKind::Failed,
-            "the directory must be writable by this user; --dir names another",
+            "the directory must be writable by this user; use --dir to choose another",
         ),
         ClusterError::Ended { .. } | ClusterError::Slow { .. } => {
-            (CliErrorKind::Failed, "`runyard doctor` checks this host")
+            (CliErrorKind::Failed, "run `runyard doctor` to check this host")
         }
         ClusterError::Undying { .. } => {
-            (CliErrorKind::Failed, "it waits in the kernel, mostly for a disk")
+            (CliErrorKind::Failed, "the process is blocked in the kernel, usually on disk I/O")
         }
         ClusterError::Verb { .. } | ClusterError::Damaged { .. } => (CliErrorKind::Failed, ""),
     };

@@ -18,7 +18,7 @@ const OURS: &str = "# Written by `runyard dev`.";
 pub(super) async fn write(handle: &DevClusterHandle, env: &CommandContext) -> Result<()> {
     let credentials = handle.with(|cluster| cluster.layout().credentials()).await?;
     let folder = Path::new(".runyard");
-    let failed = || "cannot write `.runyard/config.toml`".to_owned();
+    let failed = || "failed to write `.runyard/config.toml`".to_owned();
     fs_err::create_dir_all(folder).context(CliErrorKind::Failed, failed)?;
     // Nothing under `.runyard` should be committed.
     let ignore = folder.join(".gitignore");
@@ -34,19 +34,20 @@ pub(super) async fn write(handle: &DevClusterHandle, env: &CommandContext) -> Re
     match fs_err::read_to_string(&config) {
         Ok(there) if !there.starts_with(OURS) => {
             env.printer.warn(
-                "`.runyard/config.toml` is yours and stays as it is; \
-                 use `--context dev` to talk to this cluster",
+                "`.runyard/config.toml` was not written by `runyard dev` and was left unchanged; use \
+                 `--context dev` to connect to this cluster",
             );
         }
         _ => fs_err::write(&config, format!("{OURS}\n{text}"))
             .context(CliErrorKind::Failed, failed)?,
     }
-    let name = Name::new("dev").context(CliErrorKind::Internal, || "the context's name".into())?;
+    let name =
+        Name::new("dev").context(CliErrorKind::Internal, || "invalid context name".into())?;
     let context =
         ContextStore::at(&env.paths.config).save(&name, &CredentialsFile::load(&credentials)?);
     if let Err(error) = context {
         // Not fatal: with a read-only home directory, the local config file still works.
-        env.printer.warn(&format!("warning: no context `dev` could be written: {error}"));
+        env.printer.warn(&format!("warning: failed to save context `dev`: {error}"));
     }
     Ok(())
 }

@@ -20,7 +20,7 @@ pub(crate) struct NodeView(pub(crate) v1::Node);
 fn checked(check: &v1::DeviceCheck, look: &RenderOptions) -> String {
     let ago = age(look.now_ms, check.at_ms);
     match (check.passed, check.copied_bytes_per_second) {
-        (Some(true), Some(copied)) => format!("{ago} ago, copies {}/s", bytes(copied)),
+        (Some(true), Some(copied)) => format!("{ago} ago, copy {}/s", bytes(copied)),
         _ => format!("{ago} ago: {}", check.found),
     }
 }
@@ -133,10 +133,10 @@ impl Printable for NodeView {
             ("liveness", format!("{} {}", glyph(&node.liveness), node.liveness)),
             ("eligibility", eligibility),
             (
-                "empty in",
+                "evicts in",
                 match node.empty_in_ms.filter(|_| node.eligibility != "drained") {
                     None => String::new(),
-                    Some(0) => "now: what is still there is asked to leave".to_owned(),
+                    Some(0) => "now: the remaining workers are being evicted".to_owned(),
                     Some(ms) => DurationMs(ms).to_string(),
                 },
             ),
@@ -171,18 +171,18 @@ impl Printable for NodeView {
                 "networks",
                 match node.networks.is_empty() {
                     true if node.behind_nat => {
-                        "that behind its NAT (`runyard agent --network NAME` names one that others share)"
+                        "only the one behind its NAT (declare a shared one with `runyard agent --network NAME`)"
                             .to_owned()
                     }
-                    true => "default (what nodes share that name none)".to_owned(),
+                    true => "default (shared by nodes that declare no network)".to_owned(),
                     false => node.networks.join(", "),
                 },
             ),
             (
-                "to others",
+                "bandwidth",
                 match node.link_bytes_per_second {
                     0 => String::new(),
-                    speed => format!("{}/s, at the last try", bytes(speed)),
+                    speed => format!("{}/s to other nodes, at the last probe", bytes(speed)),
                 },
             ),
             ("labels", node_label_strings(node).join(" ")),
@@ -204,8 +204,8 @@ impl Printable for NodeView {
         // Explain why a worker is still present: it cannot be killed, or a drain is waiting for it.
         let why = |key: &String| {
             let wedged = node.wedged.iter().find(|one| one.key == *key);
-            let wedged = wedged
-                .map(|one| format!("can't be ended since {}: {}", minute(one.since_ms), one.why));
+            let wedged =
+                wedged.map(|one| format!("unkillable since {}: {}", minute(one.since_ms), one.why));
             let awaited = || node.awaited.iter().find(|one| one.key == *key);
             wedged.or_else(|| awaited().map(|one| one.why.clone()))
         };
@@ -219,14 +219,14 @@ impl Printable for NodeView {
             let why = ill.or(Some(&device.warning).filter(|warning| !warning.is_empty()))?;
             Some(format!("GPU {}: {why}", device.index))
         });
-        let apart = node.apart.iter().map(|why| format!("no gang spans it: {why}"));
+        let apart = node.apart.iter().map(|why| format!("excluded from multi-node gangs: {why}"));
         let own = [&node.link_slow, &node.warning].into_iter().filter(|why| !why.is_empty());
         let wrong: Vec<String> = wrong.chain(apart).chain(own.cloned()).collect();
         let devices = self.table(look).render(look);
         let gap = if devices.is_empty() { "" } else { "\n" };
         Some(format!(
             "{head}{gap}{devices}{}{}{}",
-            list("what is wrong", &wrong),
+            list("problems", &wrong),
             list("workers", &workers),
             list("orphans (kept until you stop them)", &node.orphans)
         ))

@@ -47,7 +47,7 @@ impl RunView {
         }
         run.stages.retain(|stage| !stage.tasks.is_empty());
         match run.stages.is_empty() {
-            true => Err(CliError::not_found(format!("there is no `{}`", target.key()))
+            true => Err(CliError::not_found(format!("`{}` not found", target.key()))
                 .help(format!("`runyard describe {}` shows its stages", target.run))),
             false => Ok(Self { run, part: target.rest.clone() }),
         }
@@ -115,7 +115,8 @@ impl RunView {
             if let Some(task) = stage.tasks.iter().find(untold) {
                 let more = if told.is_empty() { "" } else { " more" };
                 out.push_str(&format!(
-                    "\n{}: {left}{more} tasks; `runyard describe {}` tells all of one, `runyard metrics {}` has their metrics\n",
+                    "\n{}: {left}{more} tasks; `runyard describe {}` shows one in detail, `runyard metrics \
+                     {}` shows their metrics\n",
                     plain(&stage.name),
                     plain(&task.key),
                     plain(&self.run.name)
@@ -220,7 +221,7 @@ fn attempt(attempt: &v1::Attempt, look: &RenderOptions) -> String {
 fn checkpoints(attempt: &v1::Attempt) -> String {
     let mut said = Vec::new();
     if let Some(from) = &attempt.from {
-        said.push(format!("went on from {} of {}", plain(&from.step), plain(&from.attempt)));
+        said.push(format!("resumed from {} of {}", plain(&from.step), plain(&from.attempt)));
     }
     match &attempt.saved {
         Some(saved) => {

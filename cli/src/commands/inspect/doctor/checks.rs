@@ -25,7 +25,7 @@ pub(super) async fn all(env: &CommandContext) -> Vec<HostCheck> {
     let connection = match env.connection() {
         Ok(connection) => connection,
         Err(error) => {
-            let remedy = "start one with `runyard dev`, or `runyard login HOST:PORT --pin SHA256`";
+            let remedy = "start a cluster with `runyard dev`, or log in with `runyard login HOST:PORT --pin SHA256`";
             checks.push(match error.kind {
                 CliErrorKind::Usage => HostCheck::warn("cluster", error.message(), remedy),
                 _ => HostCheck::fail(
@@ -45,12 +45,13 @@ pub(super) async fn all(env: &CommandContext) -> Vec<HostCheck> {
     let client = match Client::connect(&connection, &env.project).await {
         Ok(client) => client,
         Err(error) => {
-            let remedy = "is a coordinator running there? are the address and the firewall right?";
+            let remedy =
+                "check that a coordinator is running there, and check the address and firewall";
             checks.push(HostCheck::fail("connection", error.message(), remedy));
             return checks;
         }
     };
-    checks.push(HostCheck::ok("connection", format!("TLS, in {:.0?}", begun.elapsed())));
+    checks.push(HostCheck::ok("connection", format!("TLS, connected in {:.0?}", begun.elapsed())));
     coordinator(env, &client, &mut checks).await;
     checks
 }
@@ -78,18 +79,20 @@ async fn coordinator(env: &CommandContext, client: &Client, checks: &mut Vec<Hos
             checks.push(HostCheck::fail(
                 "coordinator",
                 error.message(),
-                "look at the coordinator's log",
+                "check the coordinator's log",
             ));
             return;
         }
     };
     let took = begun.elapsed();
     let now_ms = env.printer.look().now_ms;
-    checks.push(HostCheck::ok("token", format!("you are {}", status.principal)));
+    checks.push(HostCheck::ok("token", format!("authenticated as {}", status.principal)));
     let answer =
-        format!("{} for {}, answered in {took:.0?}", status.role, age(now_ms, status.started_ms));
+        format!("{} for {}, responded in {took:.0?}", status.role, age(now_ms, status.started_ms));
     checks.push(match took > SLOW {
-        true => HostCheck::warn("coordinator", answer, "the way there, or its disk, is slow"),
+        true => {
+            HostCheck::warn("coordinator", answer, "the network or the coordinator's disk is slow")
+        }
         false => HostCheck::ok("coordinator", answer),
     });
     checks.push(group(&status));
@@ -98,8 +101,8 @@ async fn coordinator(env: &CommandContext, client: &Client, checks: &mut Vec<Hos
         true => HostCheck::ok("version", here),
         false => HostCheck::warn(
             "version",
-            format!("this program is {here}, the coordinator {}", status.version),
-            "one version apart works; install the same for all",
+            format!("the client is {here}, the coordinator is {}", status.version),
+            "a skew of one version is supported; install the same version everywhere",
         ),
     });
     // Assume that the response took half of the round-trip time to arrive.
@@ -107,17 +110,17 @@ async fn coordinator(env: &CommandContext, client: &Client, checks: &mut Vec<Hos
     checks.push(match offset > CLOCK_MS_MAX {
         true => HostCheck::warn(
             "clock",
-            format!("{} off the coordinator's", duration(0, 1, offset + 1)),
-            "let NTP or chrony set both clocks",
+            format!("{} offset from the coordinator", duration(0, 1, offset + 1)),
+            "synchronize both clocks with NTP or chrony",
         ),
-        false => HostCheck::ok("clock", format!("{offset} ms off the coordinator's")),
+        false => HostCheck::ok("clock", format!("{offset} ms offset from the coordinator")),
     });
     checks.push(match status.disk.as_str() {
-        "" | "ok" => HostCheck::ok("log disk", "the coordinator's log has room"),
+        "" | "ok" => HostCheck::ok("log disk", "enough free space for the coordinator's log"),
         state => HostCheck::fail(
             "log disk",
-            format!("the coordinator's disk is at `{state}`: new work is refused"),
-            "make room in its data directory",
+            format!("the coordinator's disk state is `{state}`: new work is rejected"),
+            "free up disk space in its data directory",
         ),
     });
     match status.blobs_disk {
@@ -128,13 +131,13 @@ async fn coordinator(env: &CommandContext, client: &Client, checks: &mut Vec<Hos
         }
         Some(room) if room.state == "away" => checks.push(HostCheck::fail(
             "blobs disk",
-            "the coordinator can't reach its folder of blobs: code, logs and results wait",
-            "mount it there again; it goes on by itself",
+            "the coordinator cannot access its blob directory: code, logs and results are blocked",
+            "remount the directory; the coordinator resumes automatically",
         )),
         Some(room) => checks.push(HostCheck::fail(
             "blobs disk",
-            format!("{} free: new code and results wait", bytes(room.free_bytes)),
-            "make room there, or move the blobs to a larger disk: docs/guide/recover.md says how",
+            format!("{} free: new code and results are blocked", bytes(room.free_bytes)),
+            "free up disk space, or move the blobs to a larger disk; see docs/guide/recover.md",
         )),
     }
     checks.push(certificates(&status.ending, status.now_ms));
@@ -147,11 +150,11 @@ fn group(status: &v1::StatusResponse) -> HostCheck {
     let staying = status.peers.iter().filter(|peer| peer.role != "removed").count();
     match troubles(status).as_slice() {
         [] if staying < 2 => HostCheck::ok("group", "one coordinator"),
-        [] => HostCheck::ok("group", format!("{staying} coordinators, all heard")),
+        [] => HostCheck::ok("group", format!("{staying} coordinators, all reachable")),
         troubles => HostCheck::fail(
             "group",
             troubles.join("; "),
-            "`runyard cluster status` shows each coordinator; docs/guide/recover.md says what to do when some are lost",
+            "`runyard cluster status` shows each coordinator; see docs/guide/recover.md if any are lost",
         ),
     }
 }
@@ -160,7 +163,7 @@ fn group(status: &v1::StatusResponse) -> HostCheck {
 fn certificates(ending: &[v1::EndingCertificate], now_ms: u64) -> HostCheck {
     let remedies: Vec<&str> = ending.iter().map(|one| one.remedy.as_str()).collect();
     match ending {
-        [] => HostCheck::ok("certificates", "none ends soon"),
+        [] => HostCheck::ok("certificates", "none expires soon"),
         _ => HostCheck::warn(
             "certificates",
             ending.iter().map(|one| ends(one, now_ms)).collect::<Vec<_>>().join("; "),
@@ -173,19 +176,19 @@ fn certificates(ending: &[v1::EndingCertificate], now_ms: u64) -> HostCheck {
 fn backups(backups: &v1::BackupSchedule, now_ms: u64) -> HostCheck {
     let newest = match backups.saved_ms {
         0 => "none yet".to_owned(),
-        at => format!("the newest is {} old", age(now_ms, at)),
+        at => format!("the latest is {} old", age(now_ms, at)),
     };
     match (backups.trouble.as_str(), backups.every_ms) {
         ("", Some(_)) => HostCheck::ok("backups", newest),
         ("", None) => HostCheck::warn(
             "backups",
-            format!("none by schedule; {newest}"),
-            "`runyard backup schedule --every 6h`, unless something else saves the state",
+            format!("not scheduled; {newest}"),
+            "run `runyard backup schedule --every 6h`, unless you back up the state another way",
         ),
         (trouble, _) => HostCheck::warn(
             "backups",
             format!("{newest}; {trouble}"),
-            "`runyard backup ls` shows what there is",
+            "`runyard backup ls` lists the existing backups",
         ),
     }
 }
@@ -195,9 +198,7 @@ async fn nodes(client: &Client, checks: &mut Vec<HostCheck>) {
         Ok(answer) => answer.items,
         Err(error) => {
             let remedy = match error.kind {
-                CliErrorKind::Unreachable => {
-                    "`runyard cluster status` shows what the coordinators lack"
-                }
+                CliErrorKind::Unreachable => "check the coordinators with `runyard cluster status`",
                 _ => "`runyard whoami` shows your roles",
             };
             checks.push(HostCheck::warn("nodes", error.message(), remedy));
@@ -212,7 +213,7 @@ async fn nodes(client: &Client, checks: &mut Vec<HostCheck>) {
         .filter(|(_, device)| !matches!(device.health.as_str(), "" | "ok"))
         .map(|(node, device)| format!("{}/{} {}", node.name, device.index, device.health))
         .collect();
-    let remedy = "`runyard nodes get NAME` tells more";
+    let remedy = "run `runyard nodes get NAME` for details";
     checks.push(match (nodes.len(), away.len()) {
         (0, _) => HostCheck::warn(
             "nodes",
@@ -220,9 +221,11 @@ async fn nodes(client: &Client, checks: &mut Vec<HostCheck>) {
             "`runyard token create agent`, then `runyard agent --join …` on a host",
         ),
         (all, 0) => HostCheck::ok("nodes", format!("all {all} ready")),
-        (all, count) => {
-            HostCheck::warn("nodes", format!("{count} of {all} away: {}", away.join(", ")), remedy)
-        }
+        (all, count) => HostCheck::warn(
+            "nodes",
+            format!("{count} of {all} not ready: {}", away.join(", ")),
+            remedy,
+        ),
     });
     if !sick.is_empty() {
         checks.push(HostCheck::fail("devices", sick.join("; "), remedy));
@@ -232,7 +235,7 @@ async fn nodes(client: &Client, checks: &mut Vec<HostCheck>) {
 async fn git() -> HostCheck {
     match diagnostics::first_line("git", &["--version"]).await {
         Some(version) => HostCheck::ok("git", version),
-        None => HostCheck::warn("git", "not found", "runs will not know their commit; install git"),
+        None => HostCheck::warn("git", "not found", "install git so that runs record their commit"),
     }
 }
 

@@ -15,7 +15,7 @@ pub(super) async fn host(client: &Client, node: &v1::Node) -> Result<Vec<HostChe
         Err(error) if error.kind == CliErrorKind::Conflict => {
             let mut checks = vec![isolation(node)];
             checks.extend(devices(node));
-            let remedy = format!("`runyard doctor` on {} itself looks at it", node.name);
+            let remedy = format!("run `runyard doctor` on {} itself to check the host", node.name);
             checks.push(HostCheck::warn("host", error.message(), remedy));
             Ok(checks)
         }
@@ -31,15 +31,15 @@ pub(super) fn checks(node: &v1::Node, coordinator: &str, now_ms: u64) -> Vec<Hos
         same if same == coordinator => HostCheck::ok("version", same),
         other => HostCheck::warn(
             "version",
-            format!("its agent is {other}, the coordinator {coordinator}"),
-            "one version apart works; install the same for all",
+            format!("the agent is {other}, the coordinator is {coordinator}"),
+            "a skew of one version is supported; install the same version everywhere",
         ),
     });
     checks.push(match (node.orphans.len(), node.orphans.first()) {
-        (0, _) => HostCheck::ok("orphans", "every worker there is known"),
+        (0, _) => HostCheck::ok("orphans", "no orphaned workers"),
         (count, first) => HostCheck::warn(
             "orphans",
-            format!("{count} workers that nobody knows, as {}", first.cloned().unwrap_or_default()),
+            format!("{count} orphaned workers, e.g. {}", first.cloned().unwrap_or_default()),
             format!("`runyard nodes get {name}` lists them; `runyard nodes stop-orphan {name} WORKER` stops one"),
         ),
     });
@@ -47,15 +47,15 @@ pub(super) fn checks(node: &v1::Node, coordinator: &str, now_ms: u64) -> Vec<Hos
         false if node.behind_nat && node.networks.is_empty() => HostCheck::warn(
             "address",
             format!(
-                "{}, behind NAT: gangs span it only with others behind the same one",
+                "{}, behind NAT: it can form gangs only with nodes behind the same NAT",
                 node.address
             ),
-            "start its agent with --network NAME, the same for all that reach each other",
+            "start its agent with --network NAME, using the same name on all nodes that can reach each other",
         ),
         false => HostCheck::ok("address", node.address.clone()),
         true => HostCheck::warn(
             "address",
-            "it has told none, so no gang can span it",
+            "no address advertised, so it cannot join multi-node gangs",
             "start its agent with --advertise HOST",
         ),
     });
@@ -71,29 +71,31 @@ fn neighbours(node: &v1::Node) -> Option<HostCheck> {
     match (node.apart.first(), node.link_slow.as_str()) {
         (Some(why), _) => Some(HostCheck::warn(
             NAME,
-            format!("no gang spans it: {why}"),
-            "open the firewalls between them for any port, or start each agent with a --network that only those name who reach each other",
+            format!("excluded from multi-node gangs: {why}"),
+            "allow all ports between the nodes, or start each agent with a --network shared only by nodes \
+             that can reach each other",
         )),
         (None, "") => (speed > 0).then(|| HostCheck::ok(NAME, format!("{}/s", bytes(speed)))),
         (None, slow) => Some(HostCheck::warn(
             NAME,
             slow,
-            "look at cables, ports and switches: `ethtool` says what speed a port has agreed on",
+            "check cables, ports and switches; `ethtool` shows a port's negotiated speed",
         )),
     }
 }
 
 fn liveness(node: &v1::Node, now_ms: u64) -> HostCheck {
     let seen = match node.last_seen_ms {
-        0 => "never heard".to_owned(),
-        at => format!("heard {} ago", age(now_ms, at)),
+        0 => "never seen".to_owned(),
+        at => format!("last seen {} ago", age(now_ms, at)),
     };
     match node.liveness.as_str() {
         "ready" => HostCheck::ok("liveness", seen),
         state => HostCheck::fail(
             "liveness",
             format!("{state}, {seen}"),
-            "is its agent running? `systemctl status runyard-agent` there, and its way to the coordinators",
+            "check that its agent is running (`systemctl status runyard-agent` on the node) and can reach \
+             the coordinators",
         ),
     }
 }
@@ -104,8 +106,8 @@ fn eligibility(node: &v1::Node) -> HostCheck {
         "open" => HostCheck::ok("eligibility", "open"),
         state => HostCheck::warn(
             "eligibility",
-            format!("{state}{reason}: it takes no new work"),
-            format!("`runyard nodes uncordon {}` opens it", node.name),
+            format!("{state}{reason}: it accepts no new work"),
+            format!("run `runyard nodes uncordon {}` to resume scheduling", node.name),
         ),
     }
 }
@@ -114,7 +116,7 @@ fn isolation(node: &v1::Node) -> HostCheck {
     // The agent includes `WEAKER` in its report when its isolation guarantees are reduced.
     match (node.isolation.is_empty(), !node.isolation.contains("WEAKER")) {
         (true, _) => {
-            HostCheck::warn("isolation", "not told yet", "look again once the agent is ready")
+            HostCheck::warn("isolation", "not reported yet", "check again once the agent is ready")
         }
         (false, true) => HostCheck::ok("isolation", node.isolation.clone()),
         (false, false) => HostCheck::warn(
@@ -133,7 +135,7 @@ fn devices(node: &v1::Node) -> Vec<HostCheck> {
             checks.push(HostCheck::fail(
                 "device",
                 format!("{} {} ({}): {}", device.index, device.model, device.uuid, device.health),
-                "it is not offered until it is well; look at the driver's log on the host",
+                "the GPU gets no work until it is healthy; check the driver's log on the host",
             ));
         }
     }
@@ -141,10 +143,10 @@ fn devices(node: &v1::Node) -> Vec<HostCheck> {
         checks.push(match (node.devices.len(), simulated) {
             (0, _) => HostCheck::warn(
                 "devices",
-                "it offers no GPU",
-                "does `nvidia-smi -L` there list them? is libnvidia-ml in reach of the agent?",
+                "no GPUs reported",
+                "check that `nvidia-smi -L` lists them on the node, and that the agent can load libnvidia-ml",
             ),
-            (count, 0) => HostCheck::ok("devices", format!("{count} GPUs, all well")),
+            (count, 0) => HostCheck::ok("devices", format!("{count} GPUs, all healthy")),
             (count, simulated) => {
                 HostCheck::ok("devices", format!("{count} GPUs, {simulated} of them simulated"))
             }

@@ -69,9 +69,9 @@ impl FleetSnapshot {
         let ill = devices().filter(|device| is_ill(device)).count();
         let away = self.nodes.iter().filter(|node| node.liveness != "ready").count();
         let mut said = vec![count(self.nodes.len() as u64, "node")];
-        said.extend((away > 0).then(|| format!("{away} away")));
-        said.push(format!("{held} of {} GPUs held", devices().count()));
-        said.extend((ill > 0).then(|| format!("{ill} ill")));
+        said.extend((away > 0).then(|| format!("{away} not ready")));
+        said.push(format!("{held} of {} GPUs in use", devices().count()));
+        said.extend((ill > 0).then(|| format!("{ill} unhealthy")));
         said.push(count(self.runs.len() as u64, "run"));
         said.join(", ")
     }
@@ -88,8 +88,10 @@ impl FleetSnapshot {
             Column::wide_if("MEMORY", is_narrow),
             Column::wide_if("STATE", self.nodes.iter().all(is_fully_schedulable)),
         ]);
-        let mut table =
-            Table::new(columns, "No nodes yet; `runyard agent --join TOKEN@HOST:PORT` adds one.");
+        let mut table = Table::new(
+            columns,
+            "No nodes yet; add one with `runyard agent --join TOKEN@HOST:PORT`.",
+        );
         for node in &self.nodes {
             let rows = node.devices.chunks(across);
             let rows: Vec<&[v1::Device]> =
@@ -138,7 +140,7 @@ impl FleetSnapshot {
 
     fn working(&self, look: &RenderOptions) -> Table {
         let columns = [
-            Column::new("AT WORK"),
+            Column::new("RUNNING"),
             Column::new("WORKERS"),
             Column::new("GPUS"),
             Column::new("BUSY"),

@@ -24,7 +24,7 @@ impl Printable for LineageView {
 
     fn table(&self, look: &RenderOptions) -> Table {
         let columns = [Column::whole("WHEN"), Column::new("WHAT"), Column::new("ABOUT")];
-        let mut table = Table::new(columns, "Nothing is recorded about it.");
+        let mut table = Table::new(columns, "No recorded events.");
         for event in &self.0.events {
             table.row([
                 Cell::time(look, event.at_ms),
@@ -72,7 +72,7 @@ impl Printable for LineageView {
         }
         let checks = checks(&l.gate_json);
         if !checks.is_empty() {
-            out.push_str("\ngate figures\n");
+            out.push_str("\ngate checks\n");
             checks.lines().for_each(|line| out.push_str(&fitted(line, look.width)));
         }
         if !l.events.is_empty() {

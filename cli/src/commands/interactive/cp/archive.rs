@@ -20,7 +20,7 @@ pub(super) fn write(to: impl Write, from: &Path) -> Result<()> {
     };
     written
         .and_then(|()| archive.into_inner()?.flush())
-        .context(CliErrorKind::Failed, || format!("cannot send all of {}", from.display()))
+        .context(CliErrorKind::Failed, || format!("failed to send {}", from.display()))
 }
 
 /// An archive unpacked into a temporary directory next to its destination. The directory is removed
@@ -40,7 +40,7 @@ impl UnpackedArchive {
         let folder = beside
             .unwrap_or(Path::new("."))
             .join(format!(".runyard-cp-{}", ulid::Ulid::generate()));
-        let failed = || format!("cannot write to {}", folder.display());
+        let failed = || format!("failed to write to {}", folder.display());
         fs_err::create_dir(&folder).context(CliErrorKind::Failed, failed)?;
         let top = if name == "." { folder.clone() } else { folder.join(name) };
         let unpacked = Self { top, folder: folder.clone() };
@@ -51,7 +51,7 @@ impl UnpackedArchive {
             let kind = entry.header().entry_type();
             if !is_below(&path, name) {
                 return Err(CliError::failed(format!(
-                    "the worker sent {path:?}, which is not in what was asked for; nothing was copied"
+                    "the worker sent {path:?}, which is outside the requested path; nothing was copied"
                 )));
             }
             // Skip devices, FIFOs and other special files.
@@ -68,7 +68,7 @@ impl UnpackedArchive {
                 // `unpack_in` also refuses to write through a link that leads out of the directory.
                 entry
                     .unpack_in(&folder)
-                    .context(CliErrorKind::Failed, || format!("cannot copy {path:?}"))?;
+                    .context(CliErrorKind::Failed, || format!("failed to copy {path:?}"))?;
             }
         }
         Ok(unpacked)
@@ -82,7 +82,7 @@ impl UnpackedArchive {
     /// Moves the unpacked file or directory to `copy`.
     pub(super) fn place(self, copy: &Path) -> Result<()> {
         fs_err::rename(&self.top, copy)
-            .context(CliErrorKind::Failed, || "cannot keep what was copied".into())
+            .context(CliErrorKind::Failed, || "failed to move the copied files into place".into())
     }
 }
 

@@ -23,12 +23,12 @@ pub(super) fn missing(file: &PipelineFile, only: &[String], data: Severity) -> V
                 code: Code::MissingFile,
                 severity,
                 message: format!(
-                    "stage `{}` needs `{path}` {what}, which is not there",
+                    "stage `{}` needs `{path}` {what}, but it does not exist",
                     stage.name
                 ),
                 labels: file.files.get(path).cloned().into_iter().collect(),
                 help: Some(match folder.join(path).symlink_metadata() {
-                    Ok(_) => "it is a link that leads nowhere".into(),
+                    Ok(_) => "it is a broken symlink".into(),
                     Err(_) => "paths are relative to the pipeline file".into(),
                 }),
                 file: file.name(),
@@ -56,7 +56,7 @@ fn named(stage: &Stage, data: Severity) -> Vec<(&str, String, Severity)> {
     if let StageKind::Deploy(deploy) = &stage.kind
         && let Some(path) = &deploy.ready.warm_up
     {
-        named.push((path, "for its first requests".into(), Severity::Error));
+        named.push((path, "for its warm-up requests".into(), Severity::Error));
     }
     named
 }

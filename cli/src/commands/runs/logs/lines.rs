@@ -129,7 +129,7 @@ impl LogFormatter {
         if record.cut_bytes > 0 {
             self.end_mid_line(&mut out);
             self.end_line(&record.worker, &mut out);
-            let note = format!("… {} of the log were dropped here …\n", bytes(record.cut_bytes));
+            let note = format!("… {} of log output dropped here …\n", bytes(record.cut_bytes));
             self.write(&record.worker, note.as_bytes(), record.at_ms, true, &mut out);
         }
         self.take_lines(&record.worker, record.at_ms, &mut out);

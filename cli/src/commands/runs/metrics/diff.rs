@@ -40,8 +40,11 @@ pub(super) async fn run(args: &Args, client: &Client, env: &CommandContext) -> R
         b: key_b,
     };
     if diff.rows.is_empty() {
-        return Err(CliError::not_found(format!("{} and {} have no such metrics", diff.a, diff.b))
-            .help(format!("`runyard metrics {}` lists what it has", diff.a)));
+        return Err(CliError::not_found(format!(
+            "{} and {} have no matching metrics",
+            diff.a, diff.b
+        ))
+        .help(format!("`runyard metrics {}` lists the available metrics", diff.a)));
     }
     env.printer.show(&diff)?;
     Ok(ExitOutcome::OK)

@@ -29,7 +29,7 @@ pub(super) fn table(used: &[v1::DeviceUse]) -> Table {
         let slowed = one.slowed_ms.filter(|ms| *ms > 0);
         let time = match one.unread_ms {
             0 => DurationMs(one.time_ms).to_string(),
-            unread => format!("{}, {} unread", DurationMs(one.time_ms), DurationMs(unread)),
+            unread => format!("{}, {} missed", DurationMs(one.time_ms), DurationMs(unread)),
         };
         table.row([
             Cell::new(&one.worker),

@@ -37,7 +37,7 @@ pub(super) fn pipeline(source: &RunSourceArgs, folder: &Path) -> Result<String> 
     let mut outputs = serde_json::Map::new();
     for output in &source.outputs {
         let (name, path) = output.split_once('=').ok_or_else(|| {
-            CliError::usage(format!("--out {output} has no name")).help("write --out NAME=PATH")
+            CliError::usage(format!("--out {output} has no name")).help("use --out NAME=PATH")
         })?;
         outputs.insert(name.into(), json!({ "path": path }));
     }

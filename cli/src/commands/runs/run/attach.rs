@@ -46,8 +46,8 @@ pub(crate) async fn attached(
         _ = tokio::signal::ctrl_c() => Ok(AttachOutcome::Detached(ExitOutcome::of(CliErrorKind::Interrupted))),
         () = tokio::time::sleep(limit) => {
             let waited = humantime::format_duration(limit);
-            let error = CliError::new(CliErrorKind::Pending, format!("waited {waited} for {run}, in vain"));
-            Err(error.help(format!("it goes on; `runyard watch {run}` waits again")))
+            let error = CliError::new(CliErrorKind::Pending, format!("timed out after {waited} waiting for {run}"));
+            Err(error.help(format!("the run continues; use `runyard watch {run}` to keep waiting")))
         }
     };
     progress.clear();
@@ -96,7 +96,8 @@ async fn stay(
 /// Returns the message printed after detaching with Ctrl-C.
 fn detached(run: &str) -> String {
     format!(
-        "\ndetached: {run} goes on\n→ runyard logs {run}     to come back\n→ runyard cancel {run}   to stop it"
+        "\ndetached: {run} keeps running\n→ runyard logs {run}     to reattach\n→ runyard cancel {run}   to \
+         stop it"
     )
 }
 

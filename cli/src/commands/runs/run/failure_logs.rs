@@ -76,7 +76,7 @@ impl FailureLogTail {
     /// Formats the tail for a terminal: a heading followed by indented lines.
     pub(super) fn text(&self) -> String {
         let lines: String = self.text.lines().map(|line| format!("  {line}\n")).collect();
-        format!("\nthe end of {}'s log:\n{lines}", self.task)
+        format!("\nlast log lines of {}:\n{lines}", self.task)
     }
 
     /// Formats the tail as a fenced code block inside a list item. The fence is long enough that

@@ -46,9 +46,11 @@ pub(super) async fn check(
     let project = &client.project;
     let (new, has, most) = (bytes(new), bytes(has), bytes(most));
     Err(CliError::failed(format!(
-        "project {project} has {has} in the blob store, and its quota is {most}: there is no room for {new} of new code and inputs; nothing was sent"
+        "storage quota exceeded: project {project} uses {has} of its {most} in the blob store and needs \
+         {new} more for new code and inputs; nothing was uploaded"
     ))
     .help(format!(
-        "ask an admin for more: `runyard quota set {project} --stored SIZE`; `runyard plan` says what is large, and .runyardignore leaves files out of the code"
+        "ask an admin to raise the quota with `runyard quota set {project} --stored SIZE`, or find large \
+         uploads with `runyard plan` and exclude code files in .runyardignore"
     )))
 }

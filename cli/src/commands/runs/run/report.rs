@@ -94,7 +94,7 @@ impl RunReport {
                 out.push_str(&end.map(FailureLogTail::markdown).unwrap_or_default());
             }
         }
-        if out.is_empty() { out } else { format!("\n**What went wrong**\n{out}\n") }
+        if out.is_empty() { out } else { format!("\n**Failures**\n{out}\n") }
     }
 
     fn cost(&self) -> String {
@@ -103,7 +103,7 @@ impl RunReport {
         let price =
             format_money(&run.cost_micros).map(|price| format!("{price}, ")).unwrap_or_default();
         let mut out = format!(
-            "\n**Cost**: {price}{} of GPU time, {} of CPU time, {} by the clock.\n",
+            "\n**Cost**: {price}{} of GPU time, {} of CPU time, {} of wall-clock time.\n",
             duration(0, 1, run.device_ms + 1),
             duration(0, 1, run.cpu_ms + 1),
             duration(run.ended_ms, super::attach::began(run), run.ended_ms)

@@ -116,8 +116,9 @@ impl RunSourceArgs {
     }
 
     fn of_command(&self, env: &CommandContext) -> Result<PipelineFile> {
-        let folder = std::env::current_dir()
-            .map_err(|error| CliError::failed("the working directory is gone").because(error))?;
+        let folder = std::env::current_dir().map_err(|error| {
+            CliError::failed("failed to get the current directory").because(error)
+        })?;
         let text = adhoc::pipeline(self, &folder)?;
         pipeline_file::parse(env, PathBuf::from("(command)"), text, DiagnosticFormat::Human)
     }

@@ -32,7 +32,7 @@ pub(crate) async fn submission(
         request.files.insert(path, input.root);
     }
     progress.line(&format!(
-        "● {} of code ({}), {} sent",
+        "● {} of code ({}), {} uploaded",
         count(snapshot.files, "file"),
         bytes(snapshot.bytes),
         bytes(sent)
@@ -83,8 +83,8 @@ pub(crate) async fn planned(
         request.code_files.clear();
         let files = code.files.len();
         env.printer.warn(&format!(
-            "warning: the code has {files} files, too many to tell the coordinator: what the cache would \
-             restore cannot be foreseen (.runyardignore leaves files out)"
+            "warning: cannot predict cache hits: the code has {files} files, too many to list in one \
+             request (exclude files with .runyardignore)"
         ));
     }
     Ok((request, estimate))
@@ -172,7 +172,7 @@ pub(super) fn select(pipeline: &Pipeline, source: &RunSourceArgs) -> Result<Vec<
     }
     let stages = pipeline.select(&selection).map_err(|error| {
         let names: Vec<&str> = pipeline.stages.iter().map(|stage| stage.name.as_str()).collect();
-        CliError::usage(error.to_string()).help(format!("its stages are {}", names.join(", ")))
+        CliError::usage(error.to_string()).help(format!("available stages: {}", names.join(", ")))
     })?;
     Ok(stages.iter().map(ToString::to_string).collect())
 }

@@ -270,8 +270,8 @@ fn apart(
         let own = closed.iter().filter(|(way, _)| is_own(way));
         if let Some((way, found)) = own.min_by_key(|(way, _)| way.to != *node) {
             let why = match way.to == *node {
-                true => format!("{} can't reach it at {}: {}", way.from, way.address, found.why),
-                false => format!("it can't reach {} at {}: {}", way.to, way.address, found.why),
+                true => format!("{} cannot reach it at {}: {}", way.from, way.address, found.why),
+                false => format!("it cannot reach {} at {}: {}", way.to, way.address, found.why),
             };
             apart.entry(node.clone()).or_default().insert(network.to_owned(), why);
         }

@@ -132,7 +132,7 @@ async fn verify_digest_on_all_nodes(
         let nodes = candidates(ctx, &question.demand);
         if nodes.len() > NODES_MAX {
             let count = nodes.len();
-            return Err(format!("{count} nodes have disks of their own there, too many to ask"));
+            return Err(format!("it is on the local disks of {count} nodes, too many to query"));
         }
         if nodes.values().any(|link| *link == AgentAvailability::Earlier) {
             return Err(nobody(&nodes));
@@ -152,14 +152,12 @@ async fn verify_digest_on_all_nodes(
             continue;
         }
         let is = match question.subject {
-            FingerprintSubject::Mount { .. } => "it holds something else",
-            FingerprintSubject::Image(_) => "it is another one",
+            FingerprintSubject::Mount { .. } => "its contents differ",
+            FingerprintSubject::Image(_) => "the image differs",
         };
-        let mut why = format!("{is} on node {node} than on node {first}");
+        let mut why = format!("{is} between node {node} and node {first}");
         if matches!(question.subject, FingerprintSubject::Mount { content: false, .. }) {
-            why.push_str(
-                " (copies that differ by their times alone are equal with `digest: true`)",
-            );
+            why.push_str(" (with `digest: true`, copies that differ only in timestamps are equal)");
         }
         return Err(why);
     }
@@ -170,10 +168,10 @@ async fn verify_digest_on_all_nodes(
 fn nobody(nodes: &BTreeMap<NodeName, AgentAvailability>) -> String {
     let earlier = nodes.iter().find(|(_, link)| **link == AgentAvailability::Earlier);
     match earlier {
-        None => "no node that gives it and could run the stage takes work now".to_owned(),
-        Some((name, _)) => format!(
-            "the agent of node {name} is of an earlier version that can't look into it; upgrade it"
-        ),
+        None => "no node that provides it and could run the stage is accepting work".to_owned(),
+        Some((name, _)) => {
+            format!("the agent on node {name} is too old to inspect it; upgrade the agent")
+        }
     }
 }
 
@@ -217,7 +215,7 @@ async fn ask(
     node: &NodeName,
 ) -> Result<NodeFingerprint, LookupFailure> {
     let refusal = |why, passing| LookupFailure { why, passing };
-    let away = || refusal(format!("the agent of node {node} went away while it looked"), true);
+    let away = || refusal(format!("the agent on node {node} disconnected during the lookup"), true);
     let mut wanted = SurveyRequest::default();
     match subject {
         FingerprintSubject::Mount { project, path, content } => {
@@ -242,6 +240,6 @@ async fn ask(
             let digest = digest.map_err(|error| refusal(format!("on node {node}: {error}"), false));
             return digest.map(|digest| NodeFingerprint { digest, shared });
         }
-        tracing::debug!(%node, %subject, files, bytes, "the agent still looks");
+        tracing::debug!(%node, %subject, files, bytes, "input lookup still in progress");
     }
 }

@@ -30,8 +30,8 @@ pub(crate) async fn follow_agent_log(
             }
             None if !follow => {
                 return Err(Status::failed_precondition(format!(
-                    "the agent of node {node} is not connected, and only it has its log; \
-                     on that host `journalctl -u runyard-agent` shows it, or what it wrote to stderr"
+                    "cannot read the agent log: the agent on node {node} is not connected; on that host, \
+                     run `journalctl -u runyard-agent` or check the agent's stderr"
                 )));
             }
             None => {}

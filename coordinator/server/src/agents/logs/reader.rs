@@ -61,7 +61,7 @@ pub(crate) async fn follow(
         changes.mark_unchanged();
         let view = ctx.replicated.local_view();
         let Some((attempt, worker)) = view.state.worker(&plan.worker) else {
-            return Err(Status::not_found(format!("there is no worker {}", plan.worker)));
+            return Err(Status::not_found(format!("worker {} not found", plan.worker)));
         };
         let sealed = worker.log.clone();
         let (node, ended) = (worker.node.clone(), attempt.outcome.is_some());

@@ -69,8 +69,11 @@ async fn ask(
     request: AuditRequest,
 ) -> Result<AuditEntryStream, Status> {
     let call = async { Ok(links.client(peer)?.audit(request).await?.into_inner()) };
-    let silent =
-        |_| Status::deadline_exceeded(format!("it did not answer within {RESPONSE_TIMEOUT:?}"));
+    let silent = |_| {
+        Status::deadline_exceeded(format!(
+            "timed out after {RESPONSE_TIMEOUT:?} waiting for a response"
+        ))
+    };
     let entries = timeout(RESPONSE_TIMEOUT, call).await.map_err(silent).flatten()?;
     Ok(Box::pin(entries))
 }
@@ -92,14 +95,17 @@ async fn left(
         timeout(RESPONSE_TIMEOUT, tokio::task::spawn_blocking(move || looked.is_dir())).await;
     let entries = match is_there {
         Ok(Ok(true)) => of_folder(&copy, peer, request),
-        _ => Err(Status::not_found(format!("it has left none in {}", copy.display()))),
+        _ => {
+            Err(Status::not_found(format!("no copy of its audit log found in {}", copy.display())))
+        }
     };
     let end = |status| once(ready(Err(status)));
     match (entries, silent) {
         (Ok(entries), None) => Box::pin(ReceiverStream::new(entries)),
         (Ok(entries), Some(silent)) => {
             let told = format!(
-                "it does not answer, and what it has copied beside the blobs may lack the last ones: {}",
+                "it is not responding, and the copy in the shared blob directory may lack its latest \
+                 entries: {}",
                 silent.message()
             );
             Box::pin(ReceiverStream::new(entries).chain(end(Status::unavailable(told))))

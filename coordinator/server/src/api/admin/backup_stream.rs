@@ -32,7 +32,8 @@ impl io::Write for BackupStreamWriter {
             Ok(()) => Ok(bytes.len()),
             Err(SendTimeoutError::Closed(_)) => Err(io::ErrorKind::BrokenPipe.into()),
             Err(SendTimeoutError::Timeout(_)) => Err(io::Error::other(format!(
-                "nothing of the backup was taken for {} s; save it anew, to where it can be written",
+                "timed out after {} s waiting for the client to read the backup; save it again to a \
+                 writable destination",
                 IDLE_TIMEOUT.as_secs()
             ))),
         }
@@ -61,9 +62,9 @@ pub(crate) fn save(
     });
     drop(task::spawn("backup", async move {
         match written.await.unwrap_or_else(|lost| Err(io::Error::other(lost))) {
-            Ok(()) => tracing::info!(index, "a backup was taken"),
+            Ok(()) => tracing::info!(index, "backup completed"),
             Err(error) => {
-                tracing::warn!(index, %error, "a backup broke off");
+                tracing::warn!(index, %error, "backup failed");
                 // The client may have disconnected.
                 let _ = send.send(Err(Status::internal(error_chain(&error)))).await;
             }

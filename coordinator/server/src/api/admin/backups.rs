@@ -23,7 +23,7 @@ use crate::proposals::propose_idempotent;
 pub(super) fn schedule(state: &State) -> BackupSchedule {
     let entity::BackupSchedule { every, keep } = state.settings.backups;
     let entity::BackupStatus { made, trouble } = &state.backups;
-    let too_old = "it begins when `runyard cluster finalize` has ended the upgrade";
+    let too_old = "scheduled backups start once `runyard cluster finalize` completes the upgrade";
     BackupSchedule {
         every_ms: every.map(DurationMs::get),
         keep,
@@ -87,14 +87,14 @@ pub(crate) async fn save(
     let principal = authentication::user(&ctx.replicated, &request)?;
     let place = Arc::clone(permits).try_acquire_owned().map_err(|_| {
         Status::resource_exhausted(format!(
-            "{BACKUPS_MAX} backups are being taken here already; try again when one is done"
+            "{BACKUPS_MAX} backups are already in progress on this coordinator; try again when one finishes"
         ))
     })?;
     let view = ctx.replicated.linearizable_view().await.map_err(status)?;
     // Unless this is a stale read, this peer has caught up to the leader's read index.
     let is_old = request.metadata().contains_key(STALE.as_str());
     let age_ms = if is_old { ctx.replicated.age_ms() } else { 0 };
-    tracing::info!(principal = principal.name, index = view.index, "a backup begins");
+    tracing::info!(principal = principal.name, index = view.index, "backup started");
     let parts = backup_stream::save(ctx.clone(), view, age_ms, place);
     Ok(ReceiverStream::new(parts))
 }

@@ -118,14 +118,15 @@ impl CaRotation<'_> {
         };
         if now.last.is_some() {
             return Err(Status::failed_precondition(
-                "the authority before is not gone yet: `runyard cert rotate --authority --finish` first",
+                "the previous CA is still trusted; run `runyard cert rotate --authority --finish` first",
             ));
         }
         if let Some(next) = &now.next {
             return match given.is_none_or(|given| given.pin() == next.pin()) {
                 true => Ok(()),
                 false => Err(Status::failed_precondition(format!(
-                    "{} is to follow already: `runyard cert rotate --authority --finish` first",
+                    "a rotation to {} is already in progress; run `runyard cert rotate --authority \
+                     --finish` first",
                     next.name()
                 ))),
             };
@@ -144,7 +145,8 @@ impl CaRotation<'_> {
         // remains valid.
         if new.name() != now.shown.name() {
             return Err(Status::invalid_argument(format!(
-                "this is the key of the group's authority under another name, `{}` instead of `{}`: nobody would know it; take another key, or the same name",
+                "this certificate has the key of the cluster's CA but is named `{}` instead of `{}`, so it \
+                 would not be trusted; use a different key or the same name",
                 new.name(),
                 now.shown.name()
             )));
@@ -201,20 +203,21 @@ impl CaRotation<'_> {
             .into_iter()
             .filter_map(|one| match one.shown {
                 Ok(shown) if shown.authorities.iter().any(|known| known == new) => None,
-                Ok(_) => Some(format!("{} (it is behind)", one.id)),
+                Ok(_) => Some(format!("{} (lagging)", one.id)),
                 Err(trouble) => Some(format!("{} ({trouble})", one.id)),
             })
             .collect();
         if !coordinators.is_empty() {
             return Err(Status::failed_precondition(format!(
-                "these coordinators know only the authority before: {}; start them, or take them out with `runyard cluster replace` or `remove`",
+                "these coordinators trust only the previous CA: {}; start them, or remove them with \
+                 `runyard cluster replace` or `remove`",
                 listed(&coordinators)
             )));
         }
         let behind = |node: &entity::Node| match self.ctx.live.authorities(&node.name) {
             None => Some("not connected"),
-            Some(known) if known.is_empty() => Some("its agent has an older version: upgrade it"),
-            Some(known) if !known.iter().any(|known| known == new) => Some("about to renew"),
+            Some(known) if known.is_empty() => Some("its agent is too old: upgrade it"),
+            Some(known) if !known.iter().any(|known| known == new) => Some("renewal pending"),
             Some(_) => None,
         };
         let nodes = state.nodes.values();
@@ -224,7 +227,8 @@ impl CaRotation<'_> {
             return Ok(());
         }
         Err(Status::failed_precondition(format!(
-            "these nodes may know only the authority before: {}; wait for them (`runyard cert rotate NODE` asks one again), or leave them behind with --force: they would have to join anew",
+            "these nodes may trust only the previous CA: {}; wait for them (`runyard cert rotate NODE` \
+             retries one), or skip them with --force, after which they must rejoin",
             listed(&nodes)
         )))
     }
@@ -242,7 +246,8 @@ impl CaRotation<'_> {
             let Some(one) = all.iter().find(|one| !is_new(one)) else { return Ok(()) };
             if tokio::time::Instant::now() >= give_up {
                 return Err(Status::failed_precondition(format!(
-                    "coordinator {} does not show a certificate of the new authority yet, so the one before stays; say it again when `runyard cluster status` finds nothing wrong with it",
+                    "coordinator {} does not present a certificate from the new CA yet, so the previous CA \
+                     is still trusted; try again when `runyard cluster status` shows it as healthy",
                     one.id
                 )));
             }
@@ -283,7 +288,8 @@ pub(crate) async fn renew(
     let is_told = session.is_some_and(|session| session.send.try_send(Box::new(message)).is_ok());
     if !is_told {
         return Err(Status::failed_precondition(format!(
-            "node {name} is not connected, or too busy to listen; its agent renews its certificate by itself in time, also one that is over"
+            "node {name} is not connected or is too busy; its agent renews its certificate automatically \
+             when due, even if it has expired"
         )));
     }
     Ok(RotateCertificateResponse { until_ms })

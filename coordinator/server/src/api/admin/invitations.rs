@@ -92,7 +92,7 @@ pub(crate) async fn replace(
     let view = ctx.replicated.linearizable_view().await.map_err(status)?;
     let known = view.state.peers.get(&peer).ok_or_else(|| {
         Status::not_found(format!(
-            "there is no coordinator `{}`; `runyard cluster status` lists them",
+            "coordinator `{}` not found; list coordinators with `runyard cluster status`",
             request.id
         ))
     })?;
@@ -101,7 +101,7 @@ pub(crate) async fn replace(
     }
     if known.removed {
         return Err(Status::failed_precondition(format!(
-            "{} has left the group already; `runyard cluster add` lets another one in",
+            "{} has already left the cluster; add a new coordinator with `runyard cluster add`",
             request.id
         )));
     }
@@ -136,7 +136,9 @@ fn check_uses_shared_blob_dir(ctx: &ServerContext) -> Result<(), Status> {
     match ctx.links {
         Some(_) => Ok(()),
         None => Err(Status::failed_precondition(
-            "this coordinator is alone and has its blobs on its own disk; `runyard cluster move-blobs DIR` moves them, while it works, to a folder that all coordinators will share, as on NFS",
+            "this coordinator is standalone and stores its blobs on a local disk; `runyard cluster \
+             move-blobs DIR` moves them, while it keeps serving, to a directory that all coordinators will \
+             share, such as on NFS",
         )),
     }
 }

@@ -28,7 +28,7 @@ pub(crate) fn lineage(
     let project = names::project(&request.project)?;
     let name = names::model(&request.model)?;
     let model = state.model(&project, &name).ok_or_else(|| {
-        Status::not_found(format!("there is no model `{name}`; `runyard models ls` lists them"))
+        Status::not_found(format!("model `{name}` not found; list models with `runyard models ls`"))
     })?;
     let number = match request.selector.parse::<u64>() {
         Ok(number) => number,
@@ -190,7 +190,7 @@ fn data(task: &Task, input: &ResolvedInput) -> DataInput {
         ResolvedSource::Image(image) => image.digest(),
     };
     let source = match unsure {
-        true => format!("{} (perhaps changed, or other data on its node)", input.from),
+        true => format!("{} (may have changed, or differ on its node)", input.from),
         false => input.from.clone(),
     };
     DataInput {

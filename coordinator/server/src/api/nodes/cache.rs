@@ -21,7 +21,7 @@ pub(super) async fn ask(
 ) -> Result<NodeCacheResponse, Status> {
     let away = || {
         Status::failed_precondition(format!(
-            "the agent of node {node} is not connected, so nobody can look at its cache"
+            "cannot access the cache: the agent on node {node} is not connected"
         ))
     };
     let request = |ticket| to_agent::Message::Cache(CacheRequest { ticket, prune });
@@ -30,7 +30,8 @@ pub(super) async fn ask(
         Ok(Some(report)) if report.refused.is_empty() => Ok(report.found.unwrap_or_default()),
         Ok(Some(report)) => Err(Status::internal(format!("node {node}: {}", report.refused))),
         Ok(None) | Err(_) => Err(Status::failed_precondition(format!(
-            "the agent of node {node} did not say within {TIMEOUT:?} what it keeps; it may be older than this coordinator"
+            "timed out after {TIMEOUT:?} waiting for the cache report from node {node}; its agent may be \
+             older than this coordinator"
         ))),
     }
 }

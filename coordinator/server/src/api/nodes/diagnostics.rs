@@ -19,7 +19,7 @@ const TIMEOUT: Duration = Duration::from_secs(15);
 pub(super) async fn ask(ctx: &ServerContext, node: &NodeName) -> Result<Vec<HostCheck>, Status> {
     let away = || {
         Status::failed_precondition(format!(
-            "the agent of node {node} is not connected, so nobody can look at its host"
+            "cannot run host checks: the agent on node {node} is not connected"
         ))
     };
     let request = |ticket| to_agent::Message::Check(CheckRequest { ticket, way: None });
@@ -28,8 +28,8 @@ pub(super) async fn ask(ctx: &ServerContext, node: &NodeName) -> Result<Vec<Host
         Ok(Some(report)) => report,
         Ok(None) | Err(_) => {
             return Err(Status::failed_precondition(format!(
-                "the agent of node {node} did not say within {TIMEOUT:?} what it finds; \
-                 it may be older than this coordinator"
+                "timed out after {TIMEOUT:?} waiting for host checks from node {node}; its agent may be \
+                 older than this coordinator"
             )));
         }
     };
@@ -39,9 +39,9 @@ pub(super) async fn ask(ctx: &ServerContext, node: &NodeName) -> Result<Vec<Host
 }
 
 fn clock(theirs_ms: u64, ours_ms: u64) -> HostCheck {
-    let off = format!("{} ms off the coordinator's", theirs_ms.abs_diff(ours_ms));
+    let off = format!("{} ms offset from the coordinator", theirs_ms.abs_diff(ours_ms));
     match theirs_ms.abs_diff(ours_ms) > CLOCK_MS_MAX {
-        true => HostCheck::warn("clock", off, "let NTP or chrony set both clocks"),
+        true => HostCheck::warn("clock", off, "synchronize both clocks with NTP or chrony"),
         false => HostCheck::ok("clock", off),
     }
 }

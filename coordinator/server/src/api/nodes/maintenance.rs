@@ -32,7 +32,7 @@ pub(crate) async fn plan(
         ),
         _ => {
             return Err(Status::invalid_argument(
-                "name a node, or a label as KEY=VALUE for all that have it, and not both",
+                "specify either a node or a label as KEY=VALUE to select all matching nodes, but not both",
             ));
         }
     };
@@ -51,7 +51,8 @@ pub(crate) async fn plan(
     };
     let view = ctx.replicated.local_view();
     let planned = view.state.maintenance.get(&number);
-    let planned = planned.ok_or_else(|| Status::aborted("somebody has cancelled it already"))?;
+    let planned = planned
+        .ok_or_else(|| Status::aborted("the maintenance window has already been cancelled"))?;
     Ok(shown(&view.state, number, planned))
 }
 

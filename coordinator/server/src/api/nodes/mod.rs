@@ -29,7 +29,7 @@ pub(super) fn node_name(text: &str) -> Result<NodeName, Status> {
 }
 
 pub(super) fn node_not_found_error(name: &NodeName) -> Status {
-    Status::not_found(format!("there is no node `{name}`; `runyard nodes ls` lists them"))
+    Status::not_found(format!("node `{name}` not found; list nodes with `runyard nodes ls`"))
 }
 
 /// Returns a node as visible to a caller with `grants`. For projects that the caller may not read,
@@ -91,7 +91,7 @@ pub(super) async fn set_eligibility(
         "draining" => Eligibility::Draining,
         other => {
             return Err(Status::invalid_argument(format!(
-                "`{other}` is no eligibility; say open, cordoned or draining"
+                "unknown eligibility `{other}`; expected open, cordoned or draining"
             )));
         }
     };
@@ -173,7 +173,7 @@ pub(super) async fn stop_orphan(
         let listed = node.orphans.keys().find(|key| view::worker_name(key) == request.worker);
         let worker = listed.cloned().ok_or_else(|| {
             Status::not_found(format!(
-                "node `{name}` has no orphan `{}`; `runyard nodes get {name}` lists them",
+                "node `{name}` has no orphan `{}`; list its orphans with `runyard nodes get {name}`",
                 request.worker
             ))
         })?;

@@ -33,13 +33,13 @@ pub(crate) async fn begin(
 ) -> Result<NodesUpgrade, Status> {
     let version = request.version.trim();
     if version.is_empty() || version.len() > 100 {
-        return Err(Status::invalid_argument("name the version of the program in up to 100 bytes"));
+        return Err(Status::invalid_argument("the binary's version must be 1 to 100 bytes long"));
     }
     let settle = DurationMs(request.settle_ms.unwrap_or(SETTLE_MS));
     let within = DurationMs(request.within_ms.unwrap_or(DEFAULT_TIMEOUT_MS));
     if settle.max(within).0 > WAIT_MS_MAX || within.0 < 1_000 {
         return Err(Status::invalid_argument(
-            "a node can't be waited for over 7 days, and a program needs a second to start",
+            "the settle time and the timeout must be at most 7 days, and the timeout at least 1 second",
         ));
     }
     let programs = programs(ctx, request.programs.clone()).await?;
@@ -71,26 +71,27 @@ async fn programs(
     given: Vec<AgentProgram>,
 ) -> Result<BTreeMap<String, AgentBinary>, Status> {
     let store = ctx.store.clone();
-    let project = ProjectName::new(PROGRAMS_PROJECT).expect("the name is one");
+    let project = ProjectName::new(PROGRAMS_PROJECT).expect("the constant is a valid project name");
     let look = move || {
         let mut programs = BTreeMap::new();
         for AgentProgram { platform, root, bytes } in given {
             let is_name = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_');
             if platform.is_empty() || platform.len() > 63 || !platform.bytes().all(is_name) {
                 return Err(Status::invalid_argument(format!(
-                    "`{}` is no platform; say linux-x86_64 or linux-aarch64",
+                    "invalid platform `{}`; use linux-x86_64 or linux-aarch64",
                     platform.escape_default()
                 )));
             }
             let root = Digest::parse(&root).map_err(|e| Status::invalid_argument(e.to_string()))?;
             let tree = store.tree(&project, root).map_err(|error| {
                 Status::failed_precondition(format!(
-                    "the program for {platform} is not in the store: {error}; send it again"
+                    "the binary for {platform} is not in the store: {error}; upload it again"
                 ))
             })?;
             if tree.files.len() != 1 || !store.has_tree(&project, root).unwrap_or(false) {
                 return Err(Status::failed_precondition(format!(
-                    "the program for {platform} is not whole in the store, or not one file; send it again"
+                    "the binary for {platform} is incomplete in the store or is not a single file; upload \
+                     it again"
                 )));
             }
             programs.insert(platform, AgentBinary { root, bytes });
@@ -118,7 +119,7 @@ fn select(state: &State, request: &UpgradeNodesRequest) -> Result<Vec<NodeName>,
     let meant: Vec<NodeName> = meant.collect();
     match meant.is_empty() {
         true => Err(Status::failed_precondition(
-            "no node is meant by that; `runyard nodes ls -o wide` lists them with their labels",
+            "no nodes match; list nodes and their labels with `runyard nodes ls -o wide`",
         )),
         false => Ok(meant),
     }
@@ -135,7 +136,7 @@ pub(crate) async fn steer(
         "cancel" => UpgradeAction::Cancel,
         other => {
             return Err(Status::invalid_argument(format!(
-                "`{other}` can't be done with an upgrade; say pause, resume or cancel"
+                "unknown upgrade action `{other}`; expected pause, resume or cancel"
             )));
         }
     };
@@ -149,7 +150,9 @@ pub(crate) async fn get(ctx: &ServerContext) -> Result<NodesUpgrade, Status> {
     let view = ctx.replicated.linearizable_view().await.map_err(status)?;
     let state = &view.state;
     let upgrade = state.upgrade.as_deref().ok_or_else(|| {
-        Status::not_found("no upgrade of nodes was begun yet; `runyard nodes upgrade` begins one")
+        Status::not_found(
+            "no node upgrade has been started; start one with `runyard nodes upgrade`",
+        )
     })?;
     let version = |name| state.nodes.get(name).map(|node| node.version.clone());
     let items = upgrade.nodes.iter().map(|(name, node)| NodeUpgrade {

@@ -120,9 +120,9 @@ pub(crate) fn wedged(state: &State, key: &WorkerKey) -> Option<v1::WedgedWorker>
 pub(crate) fn in_words(wedged: &v1::WedgedWorker) -> String {
     let since = match wedged.since_ms {
         0 => String::new(),
-        at => format!(" since {}", minute(TimestampMs(at))),
+        at => format!(" (since {})", minute(TimestampMs(at))),
     };
-    format!("can't be ended{since}: {}", wedged.why)
+    format!("cannot be killed{since}: {}", wedged.why)
 }
 
 /// Describes a node's health. Pass `disk_owners` only for callers that may read all projects, and
@@ -130,8 +130,7 @@ pub(crate) fn in_words(wedged: &v1::WedgedWorker) -> String {
 pub(crate) fn health(node: &Node, disk_owners: &str, wedged: &[v1::WedgedWorker]) -> String {
     let sick = node.devices.iter().filter(|device| device.unhealthy.is_some()).count();
     let devices = (sick > 0).then(|| format!("{sick} of {} devices unhealthy", node.devices.len()));
-    let owners =
-        (!disk_owners.is_empty()).then(|| format!("most of its disk is taken: {disk_owners}"));
+    let owners = (!disk_owners.is_empty()).then(|| format!("largest disk usage: {disk_owners}"));
     let stuck = wedged.first().map(|first| {
         let others = match wedged.len() - 1 {
             0 => String::new(),
@@ -150,7 +149,7 @@ fn clock(ahead_ms: i64) -> Option<String> {
     (off_ms > CLOCK_MS_MAX).then(|| {
         let way = if ahead_ms > 0 { "ahead of" } else { "behind" };
         let off = DurationMs(off_ms);
-        format!("its clock is {off} {way} the coordinator's; let NTP or chrony set both")
+        format!("its clock is {off} {way} the coordinator's; synchronize both with NTP or chrony")
     })
 }
 

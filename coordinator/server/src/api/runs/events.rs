@@ -77,7 +77,8 @@ pub(super) async fn events(
         if next != (0, 0) && next <= floor {
             let (index, n) = floor;
             let text = format!(
-                "events up to {index}.{n} are no longer kept here; list again and go on from {}",
+                "events up to {index}.{n} are no longer retained on this coordinator; list again and resume \
+                 from {}",
                 index + 1
             );
             return drop(send.send(Err(Status::out_of_range(text))).await);

@@ -17,7 +17,8 @@ pub(crate) fn unheard(state: &State, timeouts: NodeTimeouts, task: &Task) -> Opt
     let attempt = AttemptKey { task: task.key.clone(), number: attempt.number };
     let (since, until) = replaceable_at(state, timeouts, node, &WorkerKey { attempt, rank: 0 })?;
     Some(format!(
-        "it is on {}, which is {} since {}; the stage is exclusive: it stops by itself within its lease of {lease}, and another attempt may begin at {} unless the node returns before",
+        "it is on {}, which has been {} since {}; the stage is exclusive, so it stops itself within its \
+         lease of {lease}, and a new attempt may start at {} unless the node returns first",
         node.name,
         node.liveness.as_str(),
         instant(TimestampMs(since)),
@@ -32,7 +33,8 @@ pub(crate) fn held_up(state: &State, task: &Task) -> Option<String> {
     let worker = attempt.workers.iter().find(|worker| worker.phase != WorkerPhase::Released)?;
     let why = worker.wedged.as_ref().map(|wedged| format!(": {wedged}")).unwrap_or_default();
     Some(format!(
-        "something of its attempt {} may live on {}{why}; the stage is exclusive, so another begins when that is gone, or when the node is lost and the lease of {lease} is over",
+        "processes of attempt {} may still be running on {}{why}; the stage is exclusive, so a new attempt \
+         starts when they have exited, or when the node is lost and the lease of {lease} has expired",
         attempt.number, worker.node
     ))
 }

@@ -29,9 +29,7 @@ pub(super) async fn page(
     let behind = match request.page_token.as_str() {
         "" => None,
         token => Some(order(token).ok_or_else(|| {
-            Status::invalid_argument(format!(
-                "`{token}` is no page of a list; begin the list again"
-            ))
+            Status::invalid_argument(format!("invalid page token `{token}`; restart the listing"))
         })?),
     };
     let limit = if request.limit == 0 { PAGE } else { (request.limit as usize).min(PAGE) };
@@ -45,7 +43,9 @@ pub(super) async fn page(
         let rows = tokio::task::spawn_blocking(move || model.archived_runs(&own, behind, count));
         let rows = rows.await.map_err(grpc_status::task_failed("list archived runs"))?;
         let rows = rows.map_err(|error| {
-            Status::unavailable(format!("archived runs are found by the read model: {error}"))
+            Status::unavailable(format!(
+                "failed to list archived runs from the read model: {error}"
+            ))
         })?;
         let shown = rows.iter().filter_map(|row| {
             let is_deleted = view.state.is_deleted(&project, &row.name.parse().ok()?);

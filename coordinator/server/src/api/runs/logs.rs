@@ -170,7 +170,7 @@ fn nodes(
     let target =
         names::target(state, project, &request.target).map_err(|error| match error.code() {
             Code::NotFound => Status::not_found(format!(
-                "there is no node or run `{}`; `runyard nodes ls` and `runyard ps -a` list them",
+                "node or run `{}` not found; list them with `runyard nodes ls` and `runyard ps -a`",
                 request.target
             )),
             _ => error,
@@ -185,7 +185,7 @@ fn nodes(
     }
     if nodes.is_empty() {
         return Err(Status::failed_precondition(format!(
-            "nothing of {} has been on a node yet; `runyard why {0}` tells what it waits for",
+            "{} has not been placed on a node yet; `runyard why {0}` shows what it is waiting for",
             request.target
         )));
     }

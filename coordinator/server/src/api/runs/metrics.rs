@@ -63,7 +63,8 @@ fn read(ctx: &ServerContext, request: &MetricsRequest) -> Result<MetricsResponse
         series.0.retain(|name, _| request.names.is_empty() || request.names.contains(name));
         if answer.series.len() + series.0.len() > SERIES_ANSWERED_MAX {
             return Err(Status::failed_precondition(format!(
-                "{} has over {SERIES_ANSWERED_MAX} series; ask for one of its tasks, or for some metrics by name",
+                "{} has more than {SERIES_ANSWERED_MAX} series; request one of its tasks, or select metrics \
+                 by name",
                 request.target
             )));
         }

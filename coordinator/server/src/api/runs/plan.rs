@@ -50,7 +50,7 @@ fn answer(ctx: &ServerContext, request: &SubmitRequest) -> Result<PlanResponse, 
                 ..Default::default()
             };
             if stage_spec::runs_on_coordinator(stage) {
-                planned.placement = "carried out by the coordinator".to_owned();
+                planned.placement = "runs on the coordinator".to_owned();
             }
             if let Some(stage) = foreseen.stages.get(&stage.name) {
                 planned.cached = stage.cached;
@@ -82,7 +82,7 @@ fn answer(ctx: &ServerContext, request: &SubmitRequest) -> Result<PlanResponse, 
                     let names: Vec<_> =
                         placement.workers.iter().map(|worker| worker.node.to_string()).collect();
                     planned.node = names.join(", ");
-                    planned.placement = format!("would go to {}", planned.node);
+                    planned.placement = format!("would run on {}", planned.node);
                 }
                 (None, waiting) => {
                     let reasons: Vec<String> = waiting
@@ -94,7 +94,7 @@ fn answer(ctx: &ServerContext, request: &SubmitRequest) -> Result<PlanResponse, 
                                 .collect()
                         })
                         .unwrap_or_default();
-                    planned.placement = format!("no node could take it: {}", reasons.join(", "));
+                    planned.placement = format!("no node can run it: {}", reasons.join(", "));
                 }
             }
             planned

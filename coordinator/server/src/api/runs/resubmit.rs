@@ -88,7 +88,7 @@ fn from(ctx: &ServerContext, run: &Run, stage: &StageName) -> Result<ValidatedSu
     if let Some(root) = run.code_root {
         let listed = content_key::listing(&ctx.store, &run.project, root);
         checked.code_files = listed.map_err(|error| {
-            Status::internal(format!("the code snapshot cannot be read: {error}"))
+            Status::internal(format!("failed to read the code snapshot: {error}"))
         })?;
     }
     match submit::missing(ctx, &checked, &SubmitRequest::default())? {

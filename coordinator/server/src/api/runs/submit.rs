@@ -54,7 +54,7 @@ pub(super) async fn submit(
     request: SubmitRequest,
 ) -> Result<SubmitResponse, Status> {
     let key = Uid::parse(&request.idempotency_key).ok_or_else(|| {
-        Status::invalid_argument("idempotency_key is not a ULID; give each submission a fresh one")
+        Status::invalid_argument("idempotency_key is not a ULID; use a new one for each submission")
     })?;
     let digest = Digest::of(&prost::Message::encode_to_vec(&request));
     let (git, no_cache, priority) =
@@ -184,7 +184,8 @@ pub(super) fn check(
                 && !files.contains_key(path.as_str())
             {
                 return Err(Status::invalid_argument(format!(
-                    "stage {}: input {name}: file:{path} was not uploaded; submit with `runyard run`, which does",
+                    "stage {}: input {name}: file:{path} was not uploaded; submit with `runyard run`, which \
+                     uploads it",
                     stage.name
                 )));
             }
@@ -212,7 +213,7 @@ pub(super) fn check(
     }
     let listed = match code_root.filter(|_| bytes == BlobRequirement::Stored) {
         Some(root) => content_key::listing(&ctx.store, &project, root).map_err(|error| {
-            Status::internal(format!("the code snapshot cannot be read: {error}"))
+            Status::internal(format!("failed to read the code snapshot: {error}"))
         })?,
         None => request.code_files.clone(),
     };
@@ -246,7 +247,7 @@ fn missing_container_support(cluster: &ClusterSnapshot, stage: &Stage) -> Option
     let lack = cluster.nodes.values().all(|node| !node.containers);
     lack.then(|| {
         format!(
-            "no node has podman or docker for its image {image}; `runyard doctor --node NAME` says why"
+            "no node has podman or docker to run image {image}; `runyard doctor --node NAME` shows why"
         )
     })
 }
@@ -270,7 +271,8 @@ pub(super) fn missing(
     let mut open = told.filter(|(_, told)| !told.cached);
     Ok(open.next().map(|(name, told)| {
         format!(
-            "the stages that were asked for take results of stage {name}, which are not in the cache ({}); begin with it: `--from {name}`",
+            "the selected stages need results of stage {name}, which are not cached ({}); start from that \
+             stage with `--from {name}`",
             told.reason
         )
     }))
@@ -282,7 +284,8 @@ fn check_priority(priority: i32) -> Result<(), Status> {
         return Ok(());
     }
     Err(Status::invalid_argument(format!(
-        "priority {priority} is out of bounds: `--priority` takes -{PRIORITY_MAX} to {PRIORITY_MAX}; a stage that must go before all others says `priority: high` in the pipeline file"
+        "priority {priority} is out of range: `--priority` accepts -{PRIORITY_MAX} to {PRIORITY_MAX}; to \
+         schedule a stage ahead of all others, set `priority: high` in the pipeline file"
     )))
 }
 
@@ -292,10 +295,10 @@ fn check_size(pipeline: &Pipeline, params: &BTreeMap<String, String>) -> Result<
     let params_bytes = encode(params).len();
     let sizes = pipeline.stages.iter().map(|stage| (stage, encode(stage).len()));
     let Some((largest, bytes)) = sizes.max_by_key(|(_, bytes)| *bytes) else { return Ok(()) };
-    let remedy = "put what is large into a file beside the code, and read it from there";
+    let remedy = "move large values to a file next to the code and read them from there";
     if params_bytes > SPEC_BYTES_MAX {
         return Err(Status::invalid_argument(format!(
-            "the parameters take {params_bytes} bytes, over the limit of {SPEC_BYTES_MAX}; {remedy}"
+            "the parameters total {params_bytes} bytes, over the limit of {SPEC_BYTES_MAX}; {remedy}"
         )));
     }
     if bytes > SPEC_BYTES_MAX {
@@ -308,14 +311,16 @@ fn check_size(pipeline: &Pipeline, params: &BTreeMap<String, String>) -> Result<
         ];
         let what = what.into_iter().max_by_key(|(_, bytes)| *bytes).map_or("", |(what, _)| what);
         return Err(Status::invalid_argument(format!(
-            "stage {}: it takes {bytes} bytes, most of them its {what}, over the limit of {SPEC_BYTES_MAX} that a worker can be told; {remedy}",
+            "stage {}: its specification is {bytes} bytes, mostly its {what}, over the per-worker limit of \
+             {SPEC_BYTES_MAX}; {remedy}",
             largest.name
         )));
     }
     let all = encode(pipeline).len() + params_bytes;
     if all > RUN_BYTES_MAX {
         return Err(Status::invalid_argument(format!(
-            "the pipeline takes {all} bytes, over the limit of {RUN_BYTES_MAX}; its largest stage is {} ({bytes}); {remedy}",
+            "the pipeline is {all} bytes, over the limit of {RUN_BYTES_MAX}; its largest stage is {} \
+             ({bytes} bytes); {remedy}",
             largest.name
         )));
     }
@@ -355,13 +360,16 @@ fn root(
     match ctx.store.has_tree(project, root) {
         Ok(true) => Ok(root),
         Ok(false) => Err(Status::failed_precondition(format!(
-            "{what} ({}) is not whole in the store; upload it again",
+            "{what} ({}) is incomplete in the store; upload it again",
             root.short()
         ))),
         Err(error) if error.is_transient() => {
-            tracing::error!(what, error = &error as &dyn std::error::Error, "cannot be looked up");
-            let text =
-                format!("{what} cannot be looked up now ({error}); submit again in a moment");
+            tracing::error!(
+                what,
+                error = &error as &dyn std::error::Error,
+                "blob store lookup failed"
+            );
+            let text = format!("failed to look up {what}: {error}; submit again in a moment");
             Err(Status::unavailable(text))
         }
         Err(error) => Err(Status::invalid_argument(format!("{what}: {error}"))),

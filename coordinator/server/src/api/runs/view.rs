@@ -71,7 +71,8 @@ fn task(state: &State, live: &LeaderSoftState, task: &Task) -> v1::Task {
         content_key: task.content_key.map(|key| key.to_string()).unwrap_or_default(),
         reason: match (state.replaceable.get(&task.key), last) {
             (Some(lost), _) => format!(
-                "{lost}; another attempt takes its place when there is room, unless the node returns before"
+                "{lost}; a new attempt will replace it when capacity is available, unless the node returns \
+                 first"
             ),
             (None, Some(attempt)) if attempt.is_behind() => behind(attempt),
             (None, _) => exclusive::unheard(state, live.timeouts(), task)
@@ -157,7 +158,7 @@ fn attempt(state: &State, live: &LeaderSoftState, task: &Task, attempt: &Attempt
         Some(Outcome::Succeeded) => ("succeeded", String::new()),
         Some(Outcome::Ended { cause: Cause::Failure, reason }) => ("failure", reason.clone()),
         Some(Outcome::Ended { cause: Cause::Error, reason }) if is_replaced(task, attempt) => {
-            ("error", format!("{reason}; another attempt took its place"))
+            ("error", format!("{reason}; replaced by a new attempt"))
         }
         Some(Outcome::Ended { cause: Cause::Error, reason }) => ("error", reason.clone()),
         Some(Outcome::Ended { cause: Cause::Cancelled, reason }) => ("cancelled", reason.clone()),

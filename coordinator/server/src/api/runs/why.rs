@@ -78,7 +78,7 @@ fn cluster_snapshot_with_holders(state: &State, grants: &Grants) -> ClusterSnaps
             Some(wedged) if name(worker) != ANOTHER_PROJECT => {
                 format!("{worker} {}", view::in_words(&wedged))
             }
-            _ => format!("a process of {} can't be ended", name(worker)),
+            _ => format!("a process of {} cannot be killed", name(worker)),
         });
         let held = node.workers.iter().filter_map(|worker| {
             let (task, attempt) = state.attempt(&worker.attempt)?;
@@ -147,7 +147,7 @@ impl OtherProjectTasks {
 fn queued(state: &State, grants: &Grants, task: &Task, answer: &mut WhyResponse) {
     let run = task.key.run().and_then(|run| state.run(&task.key.project, run));
     if let Some(Err(lacks)) = run.map(|run| check_owner_may_submit(state, run)) {
-        answer.sentence = format!("it waits, whatever room there is: {lacks}");
+        answer.sentence = format!("it is blocked regardless of capacity: {lacks}");
         return;
     }
     let cluster = cluster_snapshot_with_holders(state, grants);
@@ -156,11 +156,11 @@ fn queued(state: &State, grants: &Grants, task: &Task, answer: &mut WhyResponse)
     let Some(explanation) = explain(&cluster, &queue, &limits, &task.key) else {
         answer.sentence = if task.not_before > state.clock.elapsed {
             let wait = runyard_types::DurationMs(task.not_before.0 - state.clock.elapsed.0);
-            format!("it is tried again in {wait}: {}", task.reason)
+            format!("it will be retried in {wait}: {}", task.reason)
         } else if let Some(held_up) = exclusive::held_up(state, task) {
             held_up
         } else {
-            "its attempt before is not released yet, or its stage runs as many tasks as `max-parallel` allows".to_owned()
+            "its previous attempt has not been released yet, or its stage has reached `max-parallel`".to_owned()
         };
         return;
     };
@@ -185,7 +185,8 @@ fn queued(state: &State, grants: &Grants, task: &Task, answer: &mut WhyResponse)
         })
         .collect();
     answer.sentence = if answer.nodes_total == 0 {
-        "no node has joined yet; `runyard token create agent`, then `runyard agent --join TOKEN@HOST:PORT` on a host, adds one"
+        "no node has joined yet; to add one, run `runyard token create agent`, then `runyard agent --join \
+         TOKEN@HOST:PORT` on the host"
             .to_owned()
     } else if answer.reasons.is_empty() {
         "it is about to be placed".to_owned()
@@ -199,8 +200,8 @@ fn queued(state: &State, grants: &Grants, task: &Task, answer: &mut WhyResponse)
             })
             .collect();
         let none = match answer.nodes_total {
-            1 => "the only node can't take it now".to_owned(),
-            all => format!("none of the {all} nodes can take it now"),
+            1 => "the only node cannot run it now".to_owned(),
+            all => format!("none of the {all} nodes can run it now"),
         };
         format!("{none}. {}", reasons.join("; "))
     };
@@ -208,10 +209,8 @@ fn queued(state: &State, grants: &Grants, task: &Task, answer: &mut WhyResponse)
         state.rooms.get(&task.key).filter(|room| state.is_preemption_in_progress(room))
     {
         let nodes: Vec<&str> = room.nodes.iter().map(NodeName::as_str).collect();
-        answer.sentence = format!(
-            "room is made for it on {}: work of a lower class leaves there",
-            nodes.join(", ")
-        );
+        answer.sentence =
+            format!("lower-priority work is being preempted for it on {}", nodes.join(", "));
     }
 }
 
@@ -220,11 +219,14 @@ fn queued(state: &State, grants: &Grants, task: &Task, answer: &mut WhyResponse)
 fn of_quota(project: &ProjectName, reason: &Cause) -> Option<String> {
     match reason {
         Cause::Quota { wanted, held, most } => {
-            let others =
-                if wanted > most { "" } else { "it starts when others of its tasks end, or " };
+            let others = if wanted > most {
+                ""
+            } else {
+                "it will start when other tasks of the project finish, or "
+            };
             let to = held.saturating_add(*wanted);
             Some(format!(
-                "{reason}; {others}an admin gives it more: `runyard quota set {project} --gpus {to}`"
+                "{reason}; {others}an admin can raise the quota: `runyard quota set {project} --gpus {to}`"
             ))
         }
         Cause::QuotaKept { .. } => Some(reason.to_string()),
@@ -240,16 +242,16 @@ fn waiting(state: &State, task: &Task) -> String {
     let is_open = |need: &&StageName| run.stages.get(*need).is_some_and(|p| !p.is_final());
     let open: Vec<_> = stage.needs.iter().filter(is_open).map(ToString::to_string).collect();
     if !open.is_empty() {
-        return format!("it waits for {}", open.join(", "));
+        return format!("it is waiting for {}", open.join(", "));
     }
     let tag = stage.image.as_ref().filter(|image| image.digest().is_none());
     if let Some(image) = tag {
         let can_ask = |node: &Arc<Node>| node.accepts_new_work() && !node.containers.is_empty();
         return match state.nodes.values().any(can_ask) {
-            true => format!("an agent looks up which image {image} is now"),
+            true => format!("an agent is resolving image {image} to a digest"),
             false => format!(
-                "no node that takes work has podman or docker for its image {image}; `runyard doctor` on a node \
-                 says why it has none"
+                "no node that accepts work has podman or docker to run image {image}; `runyard doctor` on a \
+                 node shows why"
             ),
         };
     }
@@ -261,7 +263,7 @@ fn waiting(state: &State, task: &Task) -> String {
     match mounts.is_empty() || !stage.cache {
         true => resolved,
         false => format!(
-            "an agent looks whether {} holds what it held before: then it need not run again",
+            "an agent is checking whether {} has changed; if not, the task need not run again",
             mounts.join(", ")
         ),
     }

@@ -18,7 +18,7 @@ use crate::auth::authentication::Principal;
 use crate::auth::revocation::POLL_INTERVAL;
 use crate::context::ServerContext;
 
-const LEFT: &str = "the caller left";
+const LEFT: &str = "the client disconnected";
 
 /// A user's interactive session in a worker.
 #[derive(Debug)]
@@ -70,7 +70,7 @@ impl ExecSession {
             project: self.place.worker.attempt.task.project.to_string(),
             subject: self.target,
             result: "ok".to_owned(),
-            message: format!("{} was left after {lasted}: {how}", self.place.worker),
+            message: format!("session in {} ended after {lasted}: {how}", self.place.worker),
             request: ulid::Ulid::generate().to_string(),
             times: 1,
         }
@@ -126,8 +126,9 @@ async fn relay_worker_output(
             Ok(Some(message)) => message.output,
             Ok(None) | Err(_) => {
                 let WorkerLocation { worker, node } = place;
-                let why =
-                    format!("the agent of node {node}, by which {worker} was reached, was lost");
+                let why = format!(
+                    "lost the connection to {worker}: the agent on node {node} disconnected"
+                );
                 // The user may have disconnected too.
                 let _ = send.send(Err(Status::unavailable(why.clone()))).await;
                 return why;

@@ -53,7 +53,7 @@ pub(super) fn find(
         0 => {
             let of = rank.map_or_else(String::new, |rank| format!(" with rank {rank}"));
             Err(Status::failed_precondition(format!(
-                "nothing of {text}{of} runs now; `runyard describe {text}` shows how it stands"
+                "{text} has no running worker{of}; check its status with `runyard describe {text}`"
             )))
         }
         1 => Ok(running.pop()),
@@ -64,7 +64,7 @@ pub(super) fn find(
                 names.push("…".to_owned());
             }
             Err(Status::invalid_argument(format!(
-                "{all} workers of {text} run; name one of them (in a gang, `--rank` does): {}",
+                "{all} workers of {text} are running; specify one (use `--rank` for a gang): {}",
                 names.join(", ")
             )))
         }
@@ -94,8 +94,8 @@ pub(super) fn check(
             return status;
         }
         let whose = owner.map_or_else(
-            || "is served for all".to_owned(),
-            |owner| format!("is of a run of {owner}"),
+            || "is a deployment replica".to_owned(),
+            |owner| format!("belongs to a run owned by {owner}"),
         );
         Status::new(status.code(), format!("{} {whose}: {}", place.worker, status.message()))
     })

@@ -58,14 +58,14 @@ async fn purge_deleted_runs(
         Ok(Some(to)) => to,
         Ok(None) => return Ok(None),
         Err(error) => {
-            tracing::warn!(%project, %error, "deleted runs stay in the archive for now");
+            tracing::warn!(%project, %error, "failed to purge deleted runs from the archive; will retry");
             return Ok(Some(RETRY_INTERVAL));
         }
     };
     let command = RewriteArchive { project: project.clone(), from, to, deleted };
     match ctx.replicated.propose(Command::RewriteArchive(command)).await {
         Ok(_) => {
-            tracing::info!(%project, runs = deleted.runs, "deleted runs left the archive");
+            tracing::info!(%project, runs = deleted.runs, "deleted runs purged from the archive");
             Ok(None)
         }
         // The archive has grown in the meantime.

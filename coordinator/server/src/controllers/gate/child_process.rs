@@ -132,10 +132,10 @@ pub(super) async fn ask(program: &Path, job: Box<GateJob>) -> Result<GateJobResu
         .stderr(Stdio::piped())
         .kill_on_drop(true)
         .spawn()
-        .map_err(|error| format!("the gate's process could not be started: {error}"))?;
+        .map_err(|error| format!("failed to start the gate process: {error}"))?;
     let (stdin, stdout) = (child.stdin.take(), child.stdout.take());
     let (Some(mut stdin), Some(mut stdout)) = (stdin, stdout) else {
-        return Err("the gate's process has no pipes".to_owned());
+        return Err("the gate process has no stdin or stdout pipe".to_owned());
     };
     let input = encode(&job);
     // Free the rows now; the child may run for minutes.
@@ -152,16 +152,18 @@ pub(super) async fn ask(program: &Path, job: Box<GateJob>) -> Result<GateJobResu
     };
     let output = tokio::time::timeout(CHILD_TIMEOUT, talk)
         .await
-        .map_err(|_| format!("the gate's statistics took over {} s", CHILD_TIMEOUT.as_secs()))?
-        .map_err(|error| format!("the gate's process broke off: {error}"));
+        .map_err(|_| {
+            format!("timed out after {} s computing the gate's statistics", CHILD_TIMEOUT.as_secs())
+        })?
+        .map_err(|error| format!("failed to communicate with the gate process: {error}"));
     let ended = child
         .wait_with_output()
         .await
-        .map_err(|error| format!("the gate's process is lost: {error}"))?;
+        .map_err(|error| format!("failed to wait for the gate process: {error}"))?;
     let output = output?;
     if !ended.status.success() {
         let stderr = String::from_utf8_lossy(&ended.stderr);
-        return Err(format!("the gate's process ended with {}: {}", ended.status, stderr.trim()));
+        return Err(format!("the gate process exited with {}: {}", ended.status, stderr.trim()));
     }
     decode::<Result<GateJobResult, String>>("a gate's answer", &output)
         .map_err(|error| error.to_string())?

@@ -38,13 +38,13 @@ pub(super) fn resolve(
         return Ok(match before {
             Some(before) => (input(before, None), FingerprintStatus::Assumed(image.to_string())),
             None => {
-                let why = format!("which image `{image}` is now is looked up when it runs");
+                let why = format!("image `{image}` is resolved to a digest at run time");
                 (input(image.clone(), None), FingerprintStatus::Unknown(why))
             }
         });
     }
     let Parent::Stage { stage, .. } = &task.key.parent else {
-        return Err("only stages of runs name images".to_owned());
+        return Err("only stages of runs can specify an image".to_owned());
     };
     let stage = (run.project.clone(), run.name.clone(), stage.clone());
     let demand = || match image.registry() {
@@ -56,7 +56,7 @@ pub(super) fn resolve(
             Ok((input(image.at(found.digest), found.arch), FingerprintStatus::Known))
         }
         LookupStatus::Underway => Ok((input(image.clone(), None), FingerprintStatus::Underway)),
-        LookupStatus::Unknown(why) => Err(format!("the image {image} cannot be looked up: {why}")),
+        LookupStatus::Unknown(why) => Err(format!("failed to resolve image {image}: {why}")),
     }
 }
 

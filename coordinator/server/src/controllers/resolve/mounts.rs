@@ -104,7 +104,7 @@ fn surveyed(
     paths: &[String],
 ) -> Result<Digest, FingerprintStatus> {
     let Parent::Stage { run, stage } = &task.key.parent else {
-        return Err(FingerprintStatus::Unknown("only stages read mounts".to_owned()));
+        return Err(FingerprintStatus::Unknown("only stages can read mounts".to_owned()));
     };
     let stage = (task.key.project.clone(), run.clone(), stage.clone());
     // The task's inputs are not in the state yet, so pass the mounts explicitly.
@@ -113,7 +113,7 @@ fn surveyed(
         LookupStatus::Found(found) => Ok(found.digest),
         LookupStatus::Underway => Err(FingerprintStatus::Underway),
         LookupStatus::Unknown(why) => Err(FingerprintStatus::Unknown(format!(
-            "whether `{mount}` has changed is not known: {why}"
+            "cannot determine whether `{mount}` has changed: {why}"
         ))),
     }
 }
@@ -127,7 +127,7 @@ fn before(
     let unknown = |why: String| FingerprintStatus::Unknown(why);
     let before = latest.get(ctx, &task.key);
     let before = before.ok_or_else(|| unknown("it has not run before".to_owned()))?;
-    before.mounted(input).ok_or_else(|| {
-        unknown(format!("whether `{}` has changed is looked at when it runs", input.from))
-    })
+    before
+        .mounted(input)
+        .ok_or_else(|| unknown(format!("`{}` is checked for changes at run time", input.from)))
 }

@@ -62,7 +62,7 @@ impl CacheKeyHistory {
             self.known.into_iter().filter(|(_, (_, changed))| *changed)
         {
             if let Err(error) = ctx.store.ac_put(&project, &key, &pack(&kept)) {
-                tracing::debug!(%project, %error, "what tasks depend on could not be kept");
+                tracing::debug!(%project, %error, "failed to store cache key inputs");
             }
         }
     }
@@ -121,7 +121,7 @@ fn unpack(bytes: &[u8]) -> Option<StoredKeyInputs> {
         true => Cow::Owned(zstd::decode_all(bytes).ok()?),
         false => Cow::Borrowed(bytes),
     };
-    decode("the latest components", &plain).ok()
+    decode("the previous cache key inputs", &plain).ok()
 }
 
 /// Returns the task's store key, which is the same for every run of its pipeline, and its index

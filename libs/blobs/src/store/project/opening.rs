@@ -37,7 +37,7 @@ impl ProjectStore {
                 Ok(entries) => self.index_discovered_pack(*pack, &entries),
                 // The writer will deal with the corrupt pack.
                 Err(error) => {
-                    tracing::error!(path = %path.display(), %error, "a pack is damaged");
+                    tracing::error!(path = %path.display(), %error, "pack is corrupt");
                     let mut index = self.index.write().unwrap_or_else(PoisonError::into_inner);
                     index.add_damaged(*pack);
                 }
@@ -165,7 +165,7 @@ impl ProjectStore {
                 // Another writer may have replaced it with a good copy since. Leave it until it is
                 // uploaded again.
                 Err(error) if claim.is_shared() => {
-                    tracing::error!(path = %path.display(), %error, "a pack is damaged");
+                    tracing::error!(path = %path.display(), %error, "pack is corrupt");
                 }
                 Err(error) => set_aside(path, &error),
             }
@@ -215,11 +215,11 @@ impl ProjectStore {
             if damaged_bytes > 0 {
                 tracing::error!(
                     path = %shown, damaged_bytes, torn_bytes,
-                    "a journal is damaged: what was put there may be missing and must be published again; \
-                     all that could be read is kept, the file is set aside"
+                    "quarantining corrupt journal; readable data was recovered, but any lost data must be \
+                     published again"
                 );
             } else {
-                tracing::warn!(path = %shown, torn_bytes, "the end of a journal is torn; kept aside");
+                tracing::warn!(path = %shown, torn_bytes, "quarantining journal with a torn tail");
             }
             rename(path, &journal.aside)
         } else {
@@ -228,7 +228,7 @@ impl ProjectStore {
         match cleared {
             // Two coordinators may be taking over at the same time.
             Err(error) if is_gone(&error) => Ok(true),
-            cleared => cleared.map(|()| true).map_err(StoreError::io("clear away", path)),
+            cleared => cleared.map(|()| true).map_err(StoreError::io("clean up", path)),
         }
     }
 
@@ -296,8 +296,8 @@ fn classify_pack_error<T>(
 
 /// Quarantines a corrupt pack by renaming it, so that its chunks count as missing.
 fn set_aside(path: &Path, error: &PackError) {
-    tracing::error!(path = %path.display(), %error, "a pack is damaged; set aside");
+    tracing::error!(path = %path.display(), %error, "quarantining corrupt pack");
     if let Err(error) = rename(path, &path.with_extension("damaged")) {
-        tracing::error!(%error, "the damaged pack could not be set aside");
+        tracing::error!(%error, "failed to quarantine corrupt pack");
     }
 }

@@ -42,7 +42,7 @@ impl ProjectStore {
             }
             Err(error) => {
                 let path = self.path(home);
-                tracing::error!(chunk = %id, path = %path.display(), %error, "a chunk is damaged on disk");
+                tracing::error!(chunk = %id, path = %path.display(), %error, "chunk is corrupt on disk");
             }
         }
         // Search before updating the index: the chunk is not known to be lost while another pack is

@@ -93,7 +93,7 @@ impl ProjectWriter {
         if let Err(error) =
             sweep(&self.uploads, self.options.part_bytes_max, SystemTime::now(), busy)
         {
-            tracing::warn!(%error, "unfinished uploads could not be looked through");
+            tracing::warn!(%error, "failed to scan partial uploads");
         }
     }
 
@@ -194,7 +194,9 @@ impl ProjectStore {
         // The chunks are already durable, so the put succeeds even if packing fails.
         match self.close_journal(writer, &journal) {
             Ok(()) => {}
-            Err(error) => tracing::warn!(%error, "a full journal stays as it is"),
+            Err(error) => {
+                tracing::warn!(%error, "failed to convert full journal to packs; keeping it")
+            }
         }
         Ok(())
     }
@@ -214,7 +216,7 @@ impl ProjectStore {
     fn close_journal(&self, writer: &ProjectWriter, journal: &Journal) -> Result<(), StoreError> {
         let recovered = recover(&journal.path)?;
         if recovered.is_torn_or_corrupt() {
-            tracing::error!(path = %journal.path.display(), "a journal is damaged; it is kept as it is");
+            tracing::error!(path = %journal.path.display(), "journal is corrupt; leaving it in place");
             return Ok(());
         }
         self.write_packs(&writer.making, &recovered.chunks)?;
@@ -223,7 +225,8 @@ impl ProjectStore {
 
     /// Durably writes `chunks` as packs and indexes them.
     pub(super) fn write_packs(&self, making: &Path, chunks: &[Chunk]) -> Result<(), StoreError> {
-        let mut builder = PackBuilder::new().map_err(StoreError::io("pack into", &self.packs))?;
+        let mut builder =
+            PackBuilder::new().map_err(StoreError::io("build a pack in", &self.packs))?;
         let mut rest = chunks.iter().peekable();
         while rest.peek().is_some() {
             while let Some(chunk) = rest.peek() {

@@ -55,7 +55,7 @@ pub(crate) fn predict(
     let mut state = state.clone();
     let mut dry = DryRun { index };
     let key = Uid::parse(&ulid::Ulid::generate().to_string())
-        .ok_or_else(|| Status::internal("a fresh ULID was not understood"))?;
+        .ok_or_else(|| Status::internal("failed to parse a generated ULID"))?;
     let idempotency =
         IdempotencyKey { principal: "plan".to_owned(), key, request: Digest::of(b"plan") };
     let git = request.git.clone().unwrap_or_default();
@@ -68,7 +68,7 @@ pub(crate) fn predict(
             // The pipeline file is not at fault, so warn and continue the plan without cache
             // predictions.
             let status = refused(&refusal);
-            let warning = format!("it would be refused now: {}", status.message());
+            let warning = format!("the run would be rejected now: {}", status.message());
             return Ok(CachePrediction { warnings: vec![warning], ..CachePrediction::default() });
         }
     };
@@ -126,7 +126,7 @@ fn open(run: &Run, stage: &StageName) -> String {
         .collect();
     match needs.is_empty() {
         true => String::new(),
-        false => format!("depends on what {} will leave", needs.join(", ")),
+        false => format!("depends on the results of {}", needs.join(", ")),
     }
 }
 

@@ -23,7 +23,7 @@ pub(super) fn tell(
             return rollout(state, timeouts, grants, task, name, number, answer);
         }
         answer.sentence = match task.reason.as_str() {
-            "" => "the coordinator carries it out now".to_owned(),
+            "" => "it is running on the coordinator".to_owned(),
             reason => reason.to_owned(),
         };
         return;
@@ -43,14 +43,14 @@ pub(super) fn tell(
         answer.state = "unknown".to_owned();
         let others = match unheard.len() - 1 {
             0 => String::new(),
-            1 => "; so is 1 more of its nodes".to_owned(),
-            more => format!("; so are {more} more of its nodes"),
+            1 => "; 1 more of its nodes is not responding".to_owned(),
+            more => format!("; {more} more of its nodes are not responding"),
         };
         answer.sentence = format!("{first}{others}");
         if state.replaceable.contains_key(&task.key) && state.has_no_blocking_attempt(task) {
             let where_it_is = std::mem::take(&mut answer.sentence);
             queued(state, grants, task, answer);
-            answer.sentence = format!("{where_it_is}. For another attempt: {}", answer.sentence);
+            answer.sentence = format!("{where_it_is}. New attempt: {}", answer.sentence);
         }
         let missing = attempt.workers.iter().map(|worker| &worker.node).find(|node| {
             state.nodes.get(*node).is_some_and(|node| node.liveness != Liveness::Ready)
@@ -60,7 +60,7 @@ pub(super) fn tell(
     }
     answer.sentence = wedged(state, task, attempt).unwrap_or_else(|| heard(attempt));
     if let Some(why) = apart(state, task, attempt) {
-        answer.sentence += &format!("; its workers may wait for each other in vain, for {why}");
+        answer.sentence += &format!("; its workers may hang waiting for each other, because {why}");
     }
     answer.next = format!("runyard logs {}", task.key);
 }
@@ -90,10 +90,8 @@ fn rollout(
         TaskState::Queued => queued(state, grants, replica, answer),
         _ => tell(state, timeouts, grants, replica, answer),
     }
-    answer.sentence = format!(
-        "{name} revision {number} is {word}; of its replica {}: {}",
-        replica.key, answer.sentence
-    );
+    answer.sentence =
+        format!("{name} revision {number} is {word}; replica {}: {}", replica.key, answer.sentence);
 }
 
 /// Describes a worker on an unreachable node, and what will happen to it.
@@ -109,22 +107,26 @@ fn unheard(
     }
     let (since, until) = match node.liveness {
         Liveness::Ready => return None,
-        Liveness::Joined => return Some(format!("it is on {}, which was never heard", node.name)),
+        Liveness::Joined => {
+            return Some(format!("it is on {}, which has never connected", node.name));
+        }
         Liveness::Unreachable | Liveness::Lost => replaceable_at(state, timeouts, node, worker)?,
     };
     if state.replaceable.contains_key(&task.key) {
         let when = match state.has_no_blocking_attempt(task) {
-            true => "as soon as there is room",
+            true => "as soon as capacity is available",
             false => {
-                "as soon as there is room for the whole gang, the rest of which may run on until then"
+                "as soon as there is capacity for the whole gang, whose other workers may keep running \
+                 until then"
             }
         };
         let meanwhile = match state.lease_of(&task.key) {
-            Some(_) => "the stage is exclusive, and has stopped by itself",
-            None => "it may run on meanwhile, and is kept then",
+            Some(_) => "the stage is exclusive and has stopped itself",
+            None => "it may still be running, and is kept if the node returns",
         };
         return Some(format!(
-            "it is on {}, which is {} since {}; another attempt takes its place {when}, unless the node returns before ({meanwhile})",
+            "it is on {}, which has been {} since {}; a new attempt will replace it {when}, unless the node \
+             returns first ({meanwhile})",
             node.name,
             node.liveness.as_str(),
             instant(TimestampMs(since)),
@@ -144,11 +146,12 @@ fn unheard(
         Parent::Revision { .. } => true,
     };
     let (fate, later) = match again {
-        true => ("it will be placed again", ", or later when there is room,"),
-        false => ("it will end as an error (its stage allows no further attempt)", ""),
+        true => ("it will be rescheduled", ", or later when capacity is available,"),
+        false => ("it will end in an error (its stage allows no more attempts)", ""),
     };
     Some(format!(
-        "it is on {}, which is {} since {}; {fate} at {}{later} unless the node returns before (it may run on meanwhile, and is kept then)",
+        "it is on {}, which has been {} since {}; {fate} at {}{later} unless the node returns first (it may \
+         still be running, and is kept if the node returns)",
         node.name,
         node.liveness.as_str(),
         instant(TimestampMs(since)),
@@ -163,12 +166,12 @@ fn heard(attempt: &Attempt) -> String {
     }
     if attempt.is_behind() {
         return format!(
-            "it waits on {nodes} for the room of {}",
+            "it is waiting on {nodes} for the resources of {}",
             attempt.after.as_ref().map(ToString::to_string).unwrap_or_default()
         );
     }
     match attempt.started_at {
-        Some(at) => format!("it runs on {nodes} since {}", instant(at)),
+        Some(at) => format!("it has been running on {nodes} since {}", instant(at)),
         None if attempt.workers.iter().all(|worker| worker.phase == WorkerPhase::Placed) => {
             format!("its environment and inputs are being prepared on {nodes}")
         }
@@ -179,9 +182,9 @@ fn heard(attempt: &Attempt) -> String {
                 .filter(|worker| worker.phase == WorkerPhase::Placed)
                 .map(|worker| worker.node.to_string())
                 .collect();
-            format!("its gang waits until {} is prepared", late.join(", "))
+            format!("its gang is waiting for {} to finish preparing", late.join(", "))
         }
-        None => format!("it is being started on {nodes}"),
+        None => format!("it is starting on {nodes}"),
     }
 }
 
@@ -193,7 +196,7 @@ fn apart(state: &State, task: &Task, attempt: &Attempt) -> Option<String> {
     attempt.workers.iter().find_map(|worker| {
         let why =
             state.nodes.get(&worker.node)?.gang_unreachable_reason(task.network.as_deref())?;
-        Some(format!("{} is apart: {why}", worker.node))
+        Some(format!("{} has a connectivity problem: {why}", worker.node))
     })
 }
 

@@ -71,17 +71,17 @@ fn sentence(state: &State, task: &Task) -> String {
         TaskState::Cancelled => "it was cancelled",
         TaskState::Skipped => "it was skipped",
         TaskState::Failed => "it failed",
-        TaskState::Error => "it ended in an error that is not its own",
+        TaskState::Error => "it ended in an infrastructure error",
         _ if task.cached => "it was restored from the cache",
         _ => "it succeeded",
     };
     if let Some(gate) = &task.gate {
         let decision = match gate.decision {
-            GateDecision::Passed => "let the candidate pass",
+            GateDecision::Passed => "passed the candidate",
             GateDecision::Rejected => "rejected the candidate",
-            GateDecision::Waiting => "waits for an approver",
-            GateDecision::Approved => "let the candidate pass, for it was approved",
-            GateDecision::Refused => "was refused by an approver",
+            GateDecision::Waiting => "is waiting for approval",
+            GateDecision::Approved => "passed the candidate after approval",
+            GateDecision::Refused => "was rejected by an approver",
         };
         let reason =
             if gate.reason.is_empty() { String::new() } else { format!(" ({})", gate.reason) };
@@ -121,10 +121,10 @@ fn describe_last_attempt(task: &Task, attempt: &Attempt) -> String {
     let number = if count > 1 {
         format!("attempt {} of {count}", attempt.number)
     } else {
-        "its one attempt".to_owned()
+        "its only attempt".to_owned()
     };
     let exit = attempt.exit.as_ref().map(exit).unwrap_or_else(|| match attempt.started_at {
-        Some(_) => "no exit was reported".to_owned(),
+        Some(_) => "no exit status was reported".to_owned(),
         None => "it never started".to_owned(),
     });
     // Use the process's own times, because the start and end of a short attempt reach the
@@ -139,8 +139,8 @@ fn describe_last_attempt(task: &Task, attempt: &Attempt) -> String {
 
 fn exit(exit: &ExitReport) -> String {
     match (exit.oom, exit.code, exit.signal) {
-        (true, ..) => format!("killed for its memory, of which it had {}", exit.memory_peak),
-        (_, _, Some(signal)) => format!("ended by signal {signal}"),
+        (true, ..) => format!("killed: out of memory (peak {})", exit.memory_peak),
+        (_, _, Some(signal)) => format!("terminated by signal {signal}"),
         (_, Some(code), _) => format!("exit code {code}"),
         (false, None, None) => "no exit status".to_owned(),
     }
