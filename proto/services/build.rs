@@ -4,11 +4,12 @@ use std::path::PathBuf;
 
 use prost::Message as _;
 
-const FILES: [&str; 8] = [
+const FILES: [&str; 9] = [
     "runyard/v1/common.proto",
     "runyard/v1/runs.proto",
     "runyard/v1/fleet.proto",
     "runyard/v1/models.proto",
+    "runyard/v1/repositories.proto",
     "runyard/v1/blobs.proto",
     "runyard/v1/workers.proto",
     "runyard/agent/v1/agent.proto",

@@ -33,7 +33,7 @@ pub use model::{
     Idle, IfNone, Inconclusive, Input, Matrix, Missing, ModelAt, ModelRef, Notice, OnFail, Output,
     Param, ParamType, ParamValue, Pipeline, Priority, Promote, Protocol, Python, PythonSource,
     Ready, Results, Retry, RetryOn, SecretName, SecretNameError, Source, Stage, StageKind,
-    WhenIdle,
+    WhenIdle, Notify, NotifyFormat, NotifyOn, Concurrency, Forks, IfRunning, Missed, PullRequestTrigger, PushTrigger, Schedule, Start, Triggers,
 };
 pub use params::ParamError;
 pub use parse::{Parsed, missing_secrets, parse};

@@ -6,10 +6,12 @@ mod data;
 mod deploy;
 mod gate;
 mod idle;
+mod notify;
 mod param;
 mod pipeline;
 mod secret;
 mod stage;
+mod triggers;
 
 pub use checkpoint::{Checkpoint, Notice};
 pub use data::{Collect, Input, ModelAt, ModelRef, Output, Source};
@@ -23,3 +25,5 @@ pub use stage::{
     Args, ErrorRows, Matrix, Missing, Priority, Python, PythonSource, Results, Retry, RetryOn,
     Stage, StageKind,
 };
+pub use notify::{Notify, NotifyFormat, NotifyOn};
+pub use triggers::{Concurrency, Forks, IfRunning, Missed, PullRequestTrigger, PushTrigger, Schedule, Start, Triggers};

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use runyard_types::{Name, PipelineName};
 use serde::{Deserialize, Serialize};
 
-use crate::model::{Param, Stage};
+use crate::model::{Concurrency, Notify, Param, Stage, Triggers};
 
 /// A pipeline whose references, names and graph have been validated.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -17,6 +17,13 @@ pub struct Pipeline {
     pub params: BTreeMap<Name, Param>,
     /// The stages in topological order: each follows its dependencies, with ties in file order.
     pub stages: Vec<Stage>,
+    /// The events in a connected repository that start a run.
+    #[serde(default, skip_serializing_if = "Triggers::is_empty")]
+    pub triggers: Triggers,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub concurrency: Option<Concurrency>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub notify: Vec<Notify>,
 }
 
 impl Pipeline {

@@ -23,6 +23,8 @@ fn allowed() -> BTreeMap<&'static str, &'static [&'static str]> {
         ("runyard-tuning", &["runyard-types"]),
         ("runyard-consensus", &["runyard-planted"]),
         ("runyard-support", &["runyard-types"]),
+        ("runyard-git", &["runyard-transport"]),
+        ("runyard-forge", &[]),
         ("runyard-encryption", &["runyard-types", "runyard-state", "runyard-pipeline"]),
         (
             "runyard-replication",
@@ -112,6 +114,8 @@ fn allowed() -> BTreeMap<&'static str, &'static [&'static str]> {
                 "runyard-backup",
                 "runyard-history",
                 "runyard-leader",
+                "runyard-git",
+                "runyard-forge",
                 "runyard-state",
                 "runyard-scheduler",
                 "runyard-tuning",

@@ -1,0 +1,1 @@
+//! Reads remote repositories with the system's git.

@@ -1,0 +1,110 @@
+//! The `triggers:` and `concurrency:` blocks: what starts a run, and which runs may overlap.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+/// The events in a connected repository that start a run.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Triggers {
+    pub push: Option<PushTrigger>,
+    pub pull_request: Option<PullRequestTrigger>,
+    pub schedule: Vec<Schedule>,
+}
+
+impl Triggers {
+    /// Returns whether no event starts a run.
+    pub fn is_empty(&self) -> bool {
+        self.push.is_none() && self.pull_request.is_none() && self.schedule.is_empty()
+    }
+}
+
+/// Starts a run for the new head of a branch or tag.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PushTrigger {
+    /// Branch patterns. If `branches` and `tags` are both empty, every branch matches.
+    pub branches: Vec<String>,
+    pub tags: Vec<String>,
+    /// Path patterns, relative to the repository's root. Empty matches any change.
+    pub paths: Vec<String>,
+    pub params: BTreeMap<String, String>,
+}
+
+/// Starts a run for the new head of an open pull request.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PullRequestTrigger {
+    /// Patterns for the base branch. Empty matches any branch.
+    pub branches: Vec<String>,
+    /// Path patterns, relative to the repository's root. Empty matches any change.
+    pub paths: Vec<String>,
+    /// Whether drafts start runs.
+    pub drafts: bool,
+    pub forks: Forks,
+    pub start: Start,
+    pub params: BTreeMap<String, String>,
+}
+
+/// What happens to a pull request from a fork.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Forks {
+    Never,
+    /// Each commit waits for approval.
+    #[default]
+    Ask,
+    Allow,
+}
+
+/// What a pull request needs before its run starts.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Start {
+    #[default]
+    Always,
+    /// The pull request must have this label.
+    Label(String),
+    /// A user with write access must comment `/runyard run`.
+    Comment,
+}
+
+/// Starts a run for the head of the default branch at fixed times.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Schedule {
+    /// A cron expression with five fields.
+    pub cron: String,
+    /// The IANA name of the time zone in which `cron` is read.
+    pub tz: String,
+    pub missed: Missed,
+    pub params: BTreeMap<String, String>,
+}
+
+/// What happens to the firings of a schedule that were missed during an outage.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Missed {
+    /// One run makes up for all of them.
+    #[default]
+    Once,
+    Skip,
+}
+
+/// Keeps the runs of a group from overlapping.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Concurrency {
+    /// A template for the group's name. It may use `params`, `git` and `trigger`.
+    pub group: String,
+    pub if_running: IfRunning,
+}
+
+/// What happens to a new run whose concurrency group has an unfinished run.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum IfRunning {
+    /// The new run waits for the earlier ones.
+    #[default]
+    Queue,
+    /// The new run is not created.
+    Skip,
+    /// The earlier runs are cancelled.
+    Replace,
+}
