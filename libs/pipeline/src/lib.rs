@@ -8,6 +8,7 @@
 //! Invariant: nothing here uses a clock, the file system or a random source, and a malicious file
 //! costs bounded time and stack.
 
+mod changed_gates;
 mod check;
 mod codes;
 mod diagnostic;
@@ -17,7 +18,9 @@ mod matrix;
 mod model;
 mod params;
 mod parse;
+mod patterns;
 mod read;
+mod schedule;
 mod schema;
 mod select;
 mod yaml;
@@ -29,14 +32,16 @@ pub use env::{
 };
 pub use matrix::{MatrixError, Point, RUN_TASKS_MAX, STAGE_TASKS_MAX, expand_matrix};
 pub use model::{
-    Against, Args, Canary, Check, Checkpoint, Collect, Correction, Deploy, ErrorRows, Gate, Goal,
-    Idle, IfNone, Inconclusive, Input, Matrix, Missing, ModelAt, ModelRef, Notice, OnFail, Output,
-    Param, ParamType, ParamValue, Pipeline, Priority, Promote, Protocol, Python, PythonSource,
-    Ready, Results, Retry, RetryOn, SecretName, SecretNameError, Source, Stage, StageKind,
-    WhenIdle, Notify, NotifyFormat, NotifyOn, Concurrency, Forks, IfRunning, Missed, PullRequestTrigger, PushTrigger, Schedule, Start, Triggers,
+    Against, Args, Canary, Check, Checkpoint, Collect, Concurrency, Correction, Deploy, ErrorRows,
+    Forks, Gate, Goal, Idle, IfNone, IfRunning, Inconclusive, Input, Matrix, Missed, Missing,
+    ModelAt, ModelRef, Notice, Notify, NotifyFormat, NotifyOn, OnFail, Output, Param, ParamType,
+    ParamValue, Pipeline, Priority, Promote, Protocol, PullRequestTrigger, PushTrigger, Python,
+    PythonSource, Ready, Results, Retry, RetryOn, Schedule, SecretName, SecretNameError, Source,
+    Stage, StageKind, Start, Triggers, WhenIdle,
 };
 pub use params::ParamError;
 pub use parse::{Parsed, missing_secrets, parse};
+pub use patterns::{any_path_matches, check_pattern, matches_patterns, skips_ci};
 pub use read::METHODS;
 pub use schema::schema;
 pub use select::{SelectError, Selection};

@@ -15,6 +15,9 @@ use crate::read::{LinkKind, PipelineDraft, ReadContext, StageDraft, StageLink, S
 /// The fields of `git.` in expressions. All are empty outside a Git repository.
 pub(crate) const GIT_NAMES: &[&str] = &["author", "branch", "commit", "message", "tag"];
 
+/// The fields of `trigger.` in expressions.
+const TRIGGER_NAMES: &[&str] = &["base_branch", "kind", "pull_request"];
+
 pub(super) fn check(cx: &mut ReadContext<'_>, draft: &mut PipelineDraft) {
     let scope = ExprScope { params: &draft.params, names: &draft.param_names };
     for stage in &mut draft.stages {
@@ -40,7 +43,11 @@ impl ExprScope<'_> {
             Reference::Param(name) => {
                 self.params.get(name.as_str()).map_or(Type::Any, |(param, _)| param.kind.into())
             }
-            Reference::Git(_) | Reference::Matrix(_) | Reference::StageValue { .. } => Type::String,
+            Reference::Trigger(name) if name == "pull_request" => Type::Int,
+            Reference::Git(_)
+            | Reference::Trigger(_)
+            | Reference::Matrix(_)
+            | Reference::StageValue { .. } => Type::String,
             Reference::Metric { .. } => Type::Float,
         }
     }
@@ -145,25 +152,9 @@ fn known(
     place: Range<usize>,
 ) {
     match reference {
-        Reference::Param(name) => {
-            let names = || scope.names.iter().map(|(name, _)| name.as_str());
-            if !names().any(|known| known == name) {
-                let message = format!("unknown parameter `{}`", shown(name));
-                cx.error(Code::UnknownName, &place, message);
-                if !cx.suggest(name, names()) {
-                    cx.help("declare it under `params:`");
-                }
-            }
-        }
-        Reference::Git(name) => {
-            if !GIT_NAMES.contains(&name.as_str()) {
-                let message = format!("unknown field `git.{}`", shown(name));
-                cx.error(Code::UnknownName, &place, message);
-                if !cx.suggest(name, GIT_NAMES.iter().copied()) {
-                    cx.help(format!("available fields: {}", GIT_NAMES.join(", ")));
-                }
-            }
-        }
+        Reference::Param(name) => known_param(cx, scope, name, &place),
+        Reference::Git(name) => known_field(cx, "git", name, GIT_NAMES, &place),
+        Reference::Trigger(name) => known_field(cx, "trigger", name, TRIGGER_NAMES, &place),
         Reference::Matrix(axis) => {
             let axes = stage.stage.matrix.as_ref().map(|matrix| &matrix.axes);
             let names = || axes.into_iter().flat_map(|axes| axes.keys().map(Name::as_str));
@@ -181,6 +172,31 @@ fn known(
                 }
                 Err(error) => cx.error(Code::BadName, &place, error.to_string()),
             }
+        }
+    }
+}
+
+fn known_param(cx: &mut ReadContext<'_>, scope: &ExprScope<'_>, name: &str, place: &Range<usize>) {
+    let names = || scope.names.iter().map(|(name, _)| name.as_str());
+    if !names().any(|known| known == name) {
+        cx.error(Code::UnknownName, place, format!("unknown parameter `{}`", shown(name)));
+        if !cx.suggest(name, names()) {
+            cx.help("declare it under `params:`");
+        }
+    }
+}
+
+fn known_field(
+    cx: &mut ReadContext<'_>,
+    root: &str,
+    name: &str,
+    fields: &[&str],
+    place: &Range<usize>,
+) {
+    if !fields.contains(&name) {
+        cx.error(Code::UnknownName, place, format!("unknown field `{root}.{}`", shown(name)));
+        if !cx.suggest(name, fields.iter().copied()) {
+            cx.help(format!("available fields: {}", fields.join(", ")));
         }
     }
 }

@@ -13,6 +13,9 @@ pub enum Reference {
     Param(String),
     /// `git.NAME`; empty outside a Git repository.
     Git(String),
+    /// `trigger.kind` (`push`, `pull_request`, `schedule` or `manual`), `trigger.pull_request` (a
+    /// number; 0 if there is none) or `trigger.base_branch` (empty if there is none).
+    Trigger(String),
     /// `matrix.AXIS`
     Matrix(String),
     /// `stage.metrics["NAME"]`
@@ -26,6 +29,7 @@ impl fmt::Display for Reference {
         match self {
             Self::Param(name) => write!(f, "params.{name}"),
             Self::Git(name) => write!(f, "git.{name}"),
+            Self::Trigger(name) => write!(f, "trigger.{name}"),
             Self::Matrix(axis) => write!(f, "matrix.{axis}"),
             Self::Metric { stage, name } => write!(f, "{stage}.metrics[{name:?}]"),
             Self::StageValue { stage, key } => write!(f, "{stage}.values.{key}"),

@@ -252,25 +252,28 @@ impl Parser {
         self.ast.push(ExprNode::Call(function, arguments), start..end)
     }
 
-    /// Parses a reference: `params.x`, `git.x`, `matrix.x`, `stage.metrics["x"]`, `stage.values.x`
-    /// or `stages["s"].…`.
+    /// Parses a reference: `params.x`, `git.x`, `trigger.x`, `matrix.x`, `stage.metrics["x"]`,
+    /// `stage.values.x` or `stages["s"].…`.
     fn reference(&mut self, root: String, span: Range<usize>) -> Result<NodeId, ExprError> {
         let reference = match root.as_str() {
             "params" => Reference::Param(self.member("params.lr")?),
             "git" => Reference::Git(self.member("git.branch")?),
             "matrix" => Reference::Matrix(self.member("matrix.seed")?),
             _ => {
+                // A stage may be named `trigger`, so the field decides which one is meant.
+                let is_trigger = root == "trigger";
                 let stage = if root == "stages" { self.member("stages[\"train\"]")? } else { root };
                 let example = "train.metrics[\"acc\"]";
-                let kind = self.member(example)?;
+                let kind = self.member(if is_trigger { "trigger.kind" } else { example })?;
                 let kind_end = self.tokens[self.at - 1].1.end;
                 match kind.as_str() {
                     "metrics" => Reference::Metric { stage, name: self.member(example)? },
                     "values" => {
                         Reference::StageValue { stage, key: self.member("train.values.k")? }
                     }
+                    _ if is_trigger => Reference::Trigger(kind),
                     _ => {
-                        let roots = ["params", "git", "matrix", "stages"];
+                        let roots = ["params", "git", "trigger", "matrix", "stages"];
                         let message = match crate::diagnostic::nearest(&stage, roots) {
                             Some(root) if root != stage => {
                                 format!("unknown name `{stage}`; did you mean `{root}`?")

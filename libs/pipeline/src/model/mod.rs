@@ -18,6 +18,7 @@ pub use data::{Collect, Input, ModelAt, ModelRef, Output, Source};
 pub use deploy::{Canary, Deploy, Protocol, Ready};
 pub use gate::{Against, Check, Correction, Gate, Goal, IfNone, Inconclusive, OnFail, Promote};
 pub use idle::{Idle, WhenIdle};
+pub use notify::{Notify, NotifyFormat, NotifyOn};
 pub use param::{Param, ParamType, ParamValue};
 pub use pipeline::Pipeline;
 pub use secret::{SecretName, SecretNameError};
@@ -25,5 +26,7 @@ pub use stage::{
     Args, ErrorRows, Matrix, Missing, Priority, Python, PythonSource, Results, Retry, RetryOn,
     Stage, StageKind,
 };
-pub use notify::{Notify, NotifyFormat, NotifyOn};
-pub use triggers::{Concurrency, Forks, IfRunning, Missed, PullRequestTrigger, PushTrigger, Schedule, Start, Triggers};
+pub use triggers::{
+    Concurrency, Forks, IfRunning, Missed, PullRequestTrigger, PushTrigger, Schedule, Start,
+    Triggers,
+};

@@ -29,6 +29,8 @@ pub(crate) struct MapShape {
 pub(crate) struct ReadContext<'a> {
     pub(crate) source: SourceFile<'a>,
     diagnostics: Vec<Diagnostic>,
+    /// The index of the diagnostic that was reported last, or `None` if it was dropped.
+    latest: Option<usize>,
     /// The local files that the pipeline refers to, each with the location of its first mention.
     pub(crate) files: BTreeMap<String, Label>,
 }
@@ -68,7 +70,7 @@ impl<'n> MapFields<'n> {
 
 impl<'a> ReadContext<'a> {
     pub(crate) fn new(source: SourceFile<'a>) -> Self {
-        Self { source, diagnostics: Vec::new(), files: BTreeMap::new() }
+        Self { source, diagnostics: Vec::new(), latest: None, files: BTreeMap::new() }
     }
 
     /// Returns the collected diagnostics in file order, without duplicates.
@@ -101,26 +103,33 @@ impl<'a> ReadContext<'a> {
         let labels = vec![self.source.label(span.clone(), "")];
         let file = self.source.name.to_owned();
         let diagnostic = Diagnostic { code, severity, message, labels, help: None, file };
+        self.latest = None;
         if self.diagnostics.len() < DIAGNOSTICS_MAX {
+            self.latest = Some(self.diagnostics.len());
             self.diagnostics.push(diagnostic);
         } else if severity == Severity::Error
             && self.diagnostics.iter().all(|d| d.severity != Severity::Error)
         {
             // Replace a warning, so that reaching the limit never hides that the file has an error.
             self.diagnostics[0] = diagnostic;
+            self.latest = Some(0);
         }
+    }
+
+    fn latest(&mut self) -> Option<&mut Diagnostic> {
+        self.diagnostics.get_mut(self.latest?)
     }
 
     /// Sets the suggested fix of the last diagnostic.
     pub(crate) fn help(&mut self, help: impl Into<String>) {
-        if let Some(last) = self.diagnostics.last_mut() {
+        if let Some(last) = self.latest() {
             last.help = Some(help.into());
         }
     }
 
     /// Sets the text of the last diagnostic's primary label.
     pub(crate) fn note(&mut self, text: impl Into<String>) {
-        if let Some(label) = self.diagnostics.last_mut().and_then(|last| last.labels.first_mut()) {
+        if let Some(label) = self.latest().and_then(|last| last.labels.first_mut()) {
             label.text = text.into();
         }
     }
@@ -128,7 +137,7 @@ impl<'a> ReadContext<'a> {
     /// Adds a related location to the last diagnostic.
     pub(crate) fn also(&mut self, span: &Range<usize>, text: impl Into<String>) {
         let label = self.source.label(span.clone(), text);
-        if let Some(last) = self.diagnostics.last_mut() {
+        if let Some(last) = self.latest() {
             last.labels.push(label);
         }
     }

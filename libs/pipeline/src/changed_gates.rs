@@ -1,0 +1,59 @@
+//! Finds the gates that differ between two versions of a pipeline, so that a pull request cannot
+//! weaken the gate that judges it without anyone noticing.
+
+use std::collections::BTreeSet;
+
+use runyard_types::StageName;
+
+use crate::expr::{Expr, Reference};
+use crate::model::{Pipeline, Stage, StageKind};
+
+impl Pipeline {
+    /// Returns the gates that were added, removed or changed since `base`, sorted by name.
+    ///
+    /// A gate has also changed if the `if:` or `needs` of the gate or of a stage upstream differs,
+    /// or a parameter that such an `if:` reads, or the `results:` or `evaluates:` of its
+    /// evaluation.
+    pub fn changed_gates(&self, base: &Pipeline) -> Vec<StageName> {
+        // Stages are in topological order, so one pass carries a change downstream.
+        let mut rerouted = BTreeSet::new();
+        for stage in &self.stages {
+            if !self.starts_as_in(base, stage) || stage.needs.iter().any(|n| rerouted.contains(n)) {
+                rerouted.insert(&stage.name);
+            }
+        }
+        let gates: BTreeSet<&StageName> = (self.stages.iter().chain(&base.stages))
+            .filter(|stage| matches!(stage.kind, StageKind::Gate(_)))
+            .map(|stage| &stage.name)
+            .collect();
+        gates
+            .into_iter()
+            .filter(|gate| rerouted.contains(gate) || !self.judges_as_in(base, gate))
+            .cloned()
+            .collect()
+    }
+
+    /// Returns whether `stage` has the same dependencies and condition in `base`.
+    fn starts_as_in(&self, base: &Pipeline, stage: &Stage) -> bool {
+        let Some(old) = base.stage(stage.name.as_str()) else { return false };
+        let condition = stage.condition.as_deref().and_then(|text| Expr::parse(text).ok());
+        let same_params = condition.iter().flat_map(Expr::references).all(|(reference, _)| {
+            let Reference::Param(name) = reference else { return true };
+            let [new, old] = [self, base].map(|pipeline| pipeline.params.get(name.as_str()));
+            new.map(|param| &param.default) == old.map(|param| &param.default)
+        });
+        old.needs == stage.needs && old.condition == stage.condition && same_params
+    }
+
+    /// Returns whether the gate applies the same checks to the same results in `base`.
+    fn judges_as_in(&self, base: &Pipeline, gate: &StageName) -> bool {
+        let kinds = [self, base].map(|pipeline| pipeline.stage(gate.as_str()).map(|s| &s.kind));
+        let [Some(StageKind::Gate(new)), Some(StageKind::Gate(old))] = kinds else { return false };
+        let evaluations = [self, base].map(|pipeline| pipeline.stage(new.results.as_str()));
+        let [Some(ours), Some(theirs)] = evaluations else { return false };
+        new == old
+            && ours.results == theirs.results
+            && ours.evaluates == theirs.evaluates
+            && ours.evaluates.iter().all(|name| ours.inputs.get(name) == theirs.inputs.get(name))
+    }
+}
