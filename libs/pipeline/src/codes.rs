@@ -75,7 +75,10 @@ codes! {
         "A reference is `stage.output` (long form: `stage.outputs.NAME`), `file:PATH`, `mount:/PATH` or \
          `model://NAME@VERSION-or-ALIAS`. Elsewhere, models and aliases are written `NAME@ALIAS`.";
     BadGlob = "RY0115", "invalid glob pattern",
-        "`code` and `results` take glob patterns such as `src/**/*.py`, relative to the working directory.";
+        "`code` and `results` take glob patterns such as `src/**/*.py`, relative to the working directory.\n\n\
+         In a trigger's `branches`, `tags` and `paths`, `*` and `?` do not match `/`, but `**` does. A \
+         pattern that starts with `!` excludes what it matches, and the last matching pattern decides. \
+         These paths are relative to the repository's root. Quote a pattern that starts with `*` or `!`.";
     MissingFile = "RY0116", "file not found",
         "The pipeline refers to a file that does not exist: a requirements file, a file of warm-up \
          requests, or data for an input. The CLI checks for these files before anything runs. Paths are \
@@ -86,6 +89,17 @@ codes! {
          `NAME@sha256:DIGEST` for an immutable image. Names consist of lowercase letters and digits, \
          separated by single `.`, `_` or `-` characters. The default registry is Docker Hub and the default \
          tag is `latest`. Paths, archives and options are rejected.";
+    BadSchedule = "RY0118", "invalid schedule",
+        "`cron` has five fields: minute, hour, day of month, month and day of week. `\"0 3 * * MON-FRI\"` \
+         is 03:00 on weekdays. `\"@hourly\"`, `\"@daily\"`, `\"@weekly\"`, `\"@monthly\"` and `\"@yearly\"` \
+         are also accepted. If both day fields are restricted, a day that matches either one fires. `tz` \
+         is an IANA time zone such as `Europe/Berlin`; the default is `UTC`.\n\nAcross a daylight-saving \
+         change, a fixed time that is skipped fires at the end of the gap, and one that repeats fires \
+         once. An expression with `*` or a step in its minute or hour follows the clock.";
+    LiteralSecret = "RY0119", "secret value in the file",
+        "Anyone who knows a webhook's URL can post to it, so `url` and `signing-key` under `notify:` take \
+         the name of a secret. Store the value with `runyard secrets set SLACK_URL` and write `url: \
+         SLACK_URL`. If the value was already committed, replace the webhook or key.";
     UnknownStage = "RY0201", "unknown stage",
         "A `needs` entry or a reference names a stage that is not defined in the file.";
     Cycle = "RY0202", "dependency cycle",
@@ -122,6 +136,10 @@ codes! {
          its `lease` (default 5m, minimum 50s). The next attempt starts only after the whole lease has \
          expired, so `lost-after` does not apply. Set the lease longer than any expected network or \
          coordinator outage.";
+    NotifySecret = "RY0212", "stage uses a `notify` secret",
+        "The secrets named under `notify:` are used only by the coordinator. A stage cannot receive them, \
+         because its code could then forge notifications. They do not need to be listed under the \
+         top-level `secrets:`.";
     ExpressionSyntax = "RY0301", "invalid expression",
         "Expressions are a small subset of CEL, such as `params.lr < 0.1 && git.branch == \"main\"` or \
          `train.metrics[\"val/acc\"] >= 0.9`. They also support `size`, `startsWith`, `endsWith`, \
@@ -129,19 +147,26 @@ codes! {
     UnknownName = "RY0302", "unknown name in an expression",
         "Expressions can refer to `params.NAME`, `git.branch`, `git.tag`, `git.commit`, `git.message`, \
          `git.author`, `matrix.AXIS` (in `env`), `STAGE.metrics[\"NAME\"]` and `STAGE.values.KEY`. Use \
-         `stages[\"NAME\"]` for a stage with a `-` in its name.";
+         `stages[\"NAME\"]` for a stage with a `-` in its name.\n\n`trigger.kind` is `push`, `pull_request`, \
+         `schedule` or `manual`. For a pull request, `trigger.pull_request` is its number and \
+         `trigger.base_branch` its base; otherwise they are 0 and empty. `concurrency.group` can use only \
+         `params`, `git` and `trigger`.";
     ExpressionType = "RY0303", "type mismatch in an expression",
         "A value is a bool, int, float, string or list. There are no implicit conversions, except from int \
          to float when the two are mixed. `if:` requires a bool.";
     Interpolation = "RY0304", "`${{ }}` not allowed here",
-        "`${{ … }}` is substituted only in `env:` values, and the result is never expanded again. In `run:` \
-         it would allow shell injection; use `$RUNYARD_PARAM_NAME`, `$RUNYARD_INPUT_NAME` or a variable \
-         under `env:` instead.";
+        "`${{ … }}` is substituted only in `env:` values and `concurrency.group`, and the result is never \
+         expanded again. In `run:` it would allow shell injection; use `$RUNYARD_PARAM_NAME`, \
+         `$RUNYARD_INPUT_NAME` or a variable under `env:` instead.";
     ExpressionLimit = "RY0305", "expression too large",
         "An expression is limited to 4 KiB and 32 levels of nesting.";
     BadParameter = "RY0306", "invalid parameter declaration",
         "Declare a parameter as `name: default` or `name: { type, default, min, max, choices, help }`. The \
          type is `int`, `float`, `string` or `bool`. The default must satisfy the parameter's own limits.";
+    TriggerParameter = "RY0307", "invalid trigger parameter",
+        "A trigger's `params` set the parameters of its runs, as `runyard run -p` does. Each must be \
+         declared under the top-level `params:` and satisfy its type and limits. Every trigger must set \
+         the parameters that have no default.";
     UnusedParameter = "RY0501", "unused parameter",
         "No command, expression or `args:` in the file references the parameter. It is still part of the \
          cache key of every stage that could read `$RUNYARD_PARAM_NAME`, so changing it reruns those \
@@ -163,12 +188,13 @@ codes! {
     UnusedSecret = "RY0506", "unused secret",
         "A secret is declared at the top level, but no stage lists it under its own `secrets:`. A secret is \
          passed only to the stages that list it.";
-    TriggersNotBuilt = "RY0901", "`triggers` is not implemented yet",
-        "The syntax is valid, but this release does not support triggers. Remove the key and start runs \
-         with `runyard run`. The key is rejected rather than ignored.";
-    ConcurrencyNotBuilt = "RY0903", "`concurrency` is not implemented yet",
-        "The syntax is valid, but this release does not support `concurrency`: runs of a pipeline may \
-         overlap. The key is rejected rather than ignored.";
+    TriggersNotBuilt = "RY0901", "this trigger is not implemented yet",
+        "This release supports the `push`, `pull_request` and `schedule` triggers, but not `dataset` or \
+         `model`. Use a `schedule`, or start the run with `runyard run`. The key is rejected rather than \
+         ignored.";
+    ConcurrencyNotBuilt = "RY0903", "`concurrency` is not supported by an older release",
+        "This release supports `concurrency` and never reports this code. If you see it, upgrade the CLI \
+         or coordinator that reported it.";
     TuneNotBuilt = "RY0904", "`tune` is not implemented yet",
         "The syntax is valid, but this release does not support sweeps. Use a `matrix` to run a fixed grid. \
          The key is rejected rather than ignored.";

@@ -54,6 +54,11 @@ const LINE_SHOWN_MAX: usize = 100;
 const LINE_LEAD: usize = 20;
 
 impl Diagnostic {
+    /// Returns whether the source lines may be shown. They may not if they contain a secret.
+    pub fn shows_source(&self) -> bool {
+        self.code != Code::LiteralSecret
+    }
+
     /// Renders the diagnostic as plain text: its code and message, `file:line:column`, the source
     /// line with the span underlined, and the suggested fix. Control and bidirectional characters
     /// in the source are replaced.
@@ -75,7 +80,9 @@ impl Diagnostic {
                 label.line,
                 label.column
             );
-            render_line(&mut out, source, label, width);
+            if self.shows_source() {
+                render_line(&mut out, source, label, width);
+            }
         }
         if let Some(help) = &self.help {
             let _ = writeln!(out, "{:width$} = help: {}", "", visible(help));

@@ -47,8 +47,8 @@ pub fn parse(file_name: &str, source: &str) -> Result<Parsed, Vec<Diagnostic>> {
     }
 }
 
-/// Returns diagnostics for the secrets that an otherwise valid file declares but its project lacks.
-/// Only a coordinator knows which are `missing`.
+/// Returns diagnostics for the secrets that an otherwise valid file declares or uses in `notify:`
+/// but its project lacks. Only a coordinator knows which are `missing`.
 pub fn missing_secrets(
     file_name: &str,
     source: &str,
@@ -57,7 +57,9 @@ pub fn missing_secrets(
     let Ok(node) = yaml::read(source) else { return Vec::new() };
     let draft = read::root(&mut ReadContext::new(SourceFile::new(file_name, source)), &node);
     let mut cx = ReadContext::new(SourceFile::new(file_name, source));
-    for (name, place) in draft.secrets.iter().filter(|(name, _)| missing.contains(name)) {
+    let mut named = draft.notify_secrets;
+    named.extend(draft.secrets);
+    for (name, place) in named.iter().filter(|(name, _)| missing.contains(name)) {
         cx.error(Code::UnknownSecret, place, format!("the project has no secret `{name}`"));
         cx.help(format!("a project admin can set it with `runyard secrets set {name}`"));
     }

@@ -129,6 +129,12 @@ either! {
     enum ReadyOr { Path(String), Ready(Ready), }
     /// The outcomes to retry: `error`, `failure` or a list of them.
     enum RetryOnOr { One(RetryOn), Many(Vec<RetryOn>), }
+    /// One schedule or a list of up to 16.
+    enum Schedules { One(Schedule), Many(Vec<Schedule>), }
+    /// One webhook or a list of up to 16.
+    enum Webhooks { One(Notify), Many(Vec<Notify>), }
+    /// One event or a list of events.
+    enum Events { One(Event), Many(Vec<Event>), }
     /// A value, or a list of acceptable values.
     enum ScalarOrMany { One(Scalar), Many(Vec<Scalar>), }
     /// One or more combinations of axis values to exclude.
@@ -152,6 +158,12 @@ words! {
     enum Inconclusive { Block, Ask, Allow, }
     enum Strategy { Canary, }
     enum Protocol { Http, }
+    enum Forks { Never, Ask, Allow, }
+    enum Start { Always, Label, Comment, }
+    enum Missed { Once, Skip, }
+    enum IfRunning { Queue, Skip, Replace, }
+    enum NotifyFormat { Slack, Json, }
+    enum Event { RunFailed, GateWaiting, GateRejected, ModelPromoted, RolledBack, }
 }
 
 describe! {
@@ -161,6 +173,12 @@ describe! {
         version: Version,
         /// The pipeline's name. Runs are named NAME-1, NAME-2 and so on.
         name: NameText,
+        /// The events that start a run once the repository is connected with `runyard repos add`.
+        triggers: Option<Triggers>,
+        /// Keeps runs of the same group from overlapping.
+        concurrency: Option<Concurrency>,
+        /// Webhooks that report failed runs, gates, promotions and rollbacks.
+        notify: Option<Webhooks>,
         /// The pipeline's parameters, set with `runyard run -p NAME=VALUE`. Commands read them from
         /// `$RUNYARD_PARAM_NAME`.
         params: Option<BTreeMap<String, ParamOr>>,
@@ -172,6 +190,84 @@ describe! {
         /// The stages by name, in any order. Their dependencies determine the order in which they
         /// run.
         stages: BTreeMap<String, Stage>,
+    }
+    /// In `branches`, `tags` and `paths`, `*` and `?` do not match `/`, but `**` does. A pattern
+    /// that starts with `!` excludes what it matches, and the last matching pattern decides. Each
+    /// list can have up to 100 patterns.
+    struct Triggers {
+        /// Starts a run for the new head of a branch or tag. Leave it empty to match every branch.
+        push: Option<Push>,
+        /// Starts a run for the new head of an open pull request. Leave it empty for the defaults.
+        /// These settings are read from the base branch.
+        #[schemars(rename = "pull_request")]
+        pull_request: Option<PullRequest>,
+        /// Starts runs for the head of the default branch at fixed times.
+        schedule: Option<Schedules>,
+    }
+    struct Push {
+        /// Patterns for branch names, such as `main` or `release/*`. Default: every branch, or none
+        /// if `tags` is set.
+        branches: Option<OneOrMany>,
+        /// Patterns for tag names, such as `v*`. Default: no tags.
+        tags: Option<OneOrMany>,
+        /// Patterns for files, relative to the repository's root. A run starts only if a matching
+        /// file changed. Default: any change.
+        paths: Option<OneOrMany>,
+        /// Parameter values for these runs. Must include every parameter that has no default.
+        params: Option<BTreeMap<String, Scalar>>,
+    }
+    struct PullRequest {
+        /// Patterns for the base branch. Default: every branch.
+        branches: Option<OneOrMany>,
+        /// Patterns for files, relative to the repository's root. A run starts only if the pull
+        /// request changes a matching file. Default: any change.
+        paths: Option<OneOrMany>,
+        /// Whether draft pull requests start runs. Default: false.
+        drafts: Option<bool>,
+        /// Whether pull requests from forks start runs. With `ask`, each commit waits for approval.
+        /// A fork's run gets no secrets and no mounts. Default: `ask`.
+        forks: Option<Forks>,
+        /// When a run starts: `always`, once the pull request has the `label`, or after a `/runyard
+        /// run` comment by someone with write access. Default: `always`.
+        start: Option<Start>,
+        /// The label that `start: label` waits for. Default: `runyard`.
+        label: Option<String>,
+        /// Parameter values for these runs. Must include every parameter that has no default.
+        params: Option<BTreeMap<String, Scalar>>,
+    }
+    struct Schedule {
+        /// Five fields (minute, hour, day of month, month, day of week) such as `"0 3 * * *"`, or
+        /// `"@hourly"`, `"@daily"`, `"@weekly"`, `"@monthly"` or `"@yearly"`.
+        cron: String,
+        /// The IANA time zone of `cron`, such as `Europe/Berlin`. A fixed time that a
+        /// daylight-saving change skips fires at the end of the gap, and one that repeats fires
+        /// once. Default: `UTC`.
+        tz: Option<String>,
+        /// Whether firings that were missed during an outage start one run (`once`) or none
+        /// (`skip`). Default: `once`.
+        missed: Option<Missed>,
+        /// Parameter values for these runs. Must include every parameter that has no default.
+        params: Option<BTreeMap<String, Scalar>>,
+    }
+    struct Concurrency {
+        /// The group's name, such as `"train-${{ git.branch }}"`. Its expressions can use only
+        /// `params`, `git` and `trigger`.
+        group: String,
+        /// What a new run does if the group has an unfinished run: wait for it (`queue`), not start
+        /// (`skip`), or cancel it (`replace`). Default: `queue`.
+        if_running: Option<IfRunning>,
+    }
+    /// No stage can use the secrets named here. They do not need to be listed under `secrets`.
+    struct Notify {
+        /// The name of the secret that holds the webhook's URL, such as `SLACK_URL`.
+        url: String,
+        /// The request body: a Slack-compatible message (`slack`) or a signed event (`json`).
+        /// Default: `slack`.
+        format: Option<NotifyFormat>,
+        /// The name of the secret that holds the signing key. Required with `format: json`.
+        signing_key: Option<String>,
+        /// The events to send. Default: all.
+        events: Option<Events>,
     }
     struct Defaults {
         /// The resources of stages that do not set `resources`.

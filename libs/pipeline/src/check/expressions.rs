@@ -1,5 +1,5 @@
-//! Checks the syntax, names and types of `if:` conditions and `env` values. A reference to another
-//! stage adds a dependency on it.
+//! Checks the syntax, names and types of `if:` conditions, `env` values and the concurrency group.
+//! A reference to another stage adds a dependency on it.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -20,6 +20,9 @@ const TRIGGER_NAMES: &[&str] = &["base_branch", "kind", "pull_request"];
 
 pub(super) fn check(cx: &mut ReadContext<'_>, draft: &mut PipelineDraft) {
     let scope = ExprScope { params: &draft.params, names: &draft.param_names };
+    if let Some((concurrency, span)) = &draft.concurrency {
+        group(cx, &scope, &concurrency.group, span);
+    }
     for stage in &mut draft.stages {
         if let Some(text) = stage.stage.condition.clone() {
             let span = stage.spot(&StagePart::Condition);
@@ -114,6 +117,49 @@ fn variable(
         let place = cx.inner(span, text, &at);
         known(cx, scope, stage, reference, place);
     }
+    check_types(cx, scope, &template, text, span);
+}
+
+/// Checks the name of the concurrency group, which is rendered before any stage runs.
+fn group(cx: &mut ReadContext<'_>, scope: &ExprScope<'_>, text: &str, span: &Range<usize>) {
+    const AVAILABLE: &str = "the group is chosen when the run is submitted, so it can use only \
+                             `params.*`, `git.*` and `trigger.*`";
+    let template = match Template::parse(text) {
+        Ok(template) => template,
+        Err(error) => return report(cx, &error, text, span),
+    };
+    for (reference, at) in template.references() {
+        let place = cx.inner(span, text, &at);
+        match reference {
+            Reference::Param(name) => known_param(cx, scope, name, &place),
+            Reference::Git(name) => known_field(cx, "git", name, GIT_NAMES, &place),
+            Reference::Trigger(name) => known_field(cx, "trigger", name, TRIGGER_NAMES, &place),
+            Reference::Matrix(_) | Reference::Metric { .. } | Reference::StageValue { .. } => {
+                let name = shown(&reference.to_string());
+                cx.error(
+                    Code::UnknownName,
+                    &place,
+                    format!("`{name}` is not available in `group`"),
+                );
+                cx.help(AVAILABLE);
+            }
+        }
+    }
+    if template.expressions().any(|(expr, _)| expr.asks_status()) {
+        cx.error(Code::UnknownName, span, "status functions are not available in `group`");
+        cx.help(AVAILABLE);
+    }
+    check_types(cx, scope, &template, text, span);
+}
+
+/// Checks that each expression of a template has a value that can be inserted into a string.
+fn check_types(
+    cx: &mut ReadContext<'_>,
+    scope: &ExprScope<'_>,
+    template: &Template,
+    text: &str,
+    span: &Range<usize>,
+) {
     for (expr, at) in template.expressions() {
         match expr.infer(&|reference| scope.type_of(reference)) {
             Ok(Type::List) => {

@@ -31,13 +31,7 @@ pub(crate) fn check(cx: &mut ReadContext<'_>, mut draft: PipelineDraft) -> Optio
         draft.stages.into_iter().map(|draft| Some(graph::with_needs(draft))).collect();
     let stages = order.into_iter().filter_map(|index| stages[index].take()).collect();
     let params = draft.params.into_iter().map(|(name, (param, _))| (name, param)).collect();
-    Some(Pipeline {
-        version: 1,
-        name,
-        params,
-        stages,
-        triggers: Default::default(),
-        concurrency: None,
-        notify: Vec::new(),
-    })
+    let concurrency = draft.concurrency.map(|(concurrency, _)| concurrency);
+    let (triggers, notify) = (draft.triggers, draft.notify);
+    Some(Pipeline { version: 1, name, params, stages, triggers, concurrency, notify })
 }

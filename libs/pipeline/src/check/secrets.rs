@@ -1,5 +1,5 @@
-//! Checks that each secret a stage uses is declared at the top level and does not collide with one
-//! of the stage's variables.
+//! Checks that each secret a stage uses is declared at the top level, does not belong to `notify:`,
+//! and does not collide with one of the stage's variables.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,12 +12,17 @@ pub(super) fn check(cx: &mut ReadContext<'_>, draft: &PipelineDraft) {
     // Suggestions are matched in lower case.
     let known: BTreeMap<String, &SecretName> =
         draft.secrets.keys().map(|name| (name.as_str().to_lowercase(), name)).collect();
-    let mut given: BTreeSet<&SecretName> = BTreeSet::new();
+    let mut given: BTreeSet<&SecretName> = draft.notify_secrets.keys().collect();
     for stage in &draft.stages {
         for name in &stage.stage.secrets {
             given.insert(name);
             let place = stage.spot(&StagePart::Secret(name.clone()));
-            if !draft.secrets.contains_key(name) {
+            if let Some(webhook) = draft.notify_secrets.get(name) {
+                let message = format!("a stage cannot use `{name}`, because `notify` uses it");
+                cx.error(Code::NotifySecret, &place, message);
+                cx.also(webhook, "used here");
+                cx.help("remove it from the stage, or give the stage a secret of its own");
+            } else if !draft.secrets.contains_key(name) {
                 cx.error(Code::UnknownSecret, &place, format!("secret `{name}` is not declared"));
                 let near = nearest(name.as_str(), known.keys().map(String::as_str));
                 cx.help(match near.and_then(|near| known.get(near)) {

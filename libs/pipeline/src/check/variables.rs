@@ -34,6 +34,10 @@ fn unused(cx: &mut ReadContext<'_>, draft: &PipelineDraft) {
             used.extend(template.references().filter_map(|(reference, _)| parameter(reference)));
         }
     }
+    let group = draft.concurrency.as_ref().map(|(concurrency, _)| &concurrency.group);
+    if let Some(template) = group.and_then(|text| Template::parse(text).ok()) {
+        used.extend(template.references().filter_map(|(reference, _)| parameter(reference)));
+    }
     // Also count mentions without `$`, such as `os.environ["RUNYARD_PARAM_LR"]`.
     let read: BTreeSet<_> =
         stages().filter_map(Stage::command).flat_map(|run| mentions(run, false)).collect();

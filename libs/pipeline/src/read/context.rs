@@ -175,11 +175,33 @@ impl<'a> ReadContext<'a> {
             let message = format!("{} does not accept the key `{}`", shape.what, shown(key));
             self.error(Code::UnknownKey, &entry.key_span, message);
             self.note("unknown key");
-            if !self.suggest(key, shape.keys.iter().copied()) {
+            // Other CI systems list their events under `on`.
+            let events = shape.keys.iter().find(|known| matches!(**known, "triggers" | "events"));
+            if let Some(events) = events.filter(|_| key == "on") {
+                self.help(format!("use `{events}` instead of `on`"));
+            } else if !self.suggest(key, shape.keys.iter().copied()) {
                 self.help(format!("expected {}", list(shape.keys)));
             }
         }
         Some(MapFields { entries, span: &node.span, what: shape.what })
+    }
+
+    /// Like [`Self::fields`], but treats an empty value as a map without keys.
+    pub(crate) fn optional_fields<'n>(
+        &mut self,
+        node: &'n YamlNode,
+        shape: &MapShape,
+    ) -> Option<MapFields<'n>> {
+        let is_empty = match &node.value {
+            YamlValue::Null => true,
+            YamlValue::Text(text) => text.is_empty(),
+            YamlValue::List(items) => items.is_empty(),
+            YamlValue::Bool(_) | YamlValue::Number(_) | YamlValue::Map(_) => false,
+        };
+        if is_empty {
+            return Some(MapFields { entries: &[], span: &node.span, what: shape.what });
+        }
+        self.fields(node, shape)
     }
 
     /// Reports a valid key or value that this release does not implement.

@@ -5,10 +5,10 @@ use std::ops::Range;
 
 use runyard_types::{Name, PipelineName, StageName};
 
-use crate::model::{Param, SecretName, Stage};
+use crate::model::{Concurrency, Notify, Param, SecretName, Stage, Triggers};
 
 /// A parsed file whose references have not been resolved yet.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct PipelineDraft {
     pub(crate) name: Option<PipelineName>,
     pub(crate) params: BTreeMap<Name, (Param, Range<usize>)>,
@@ -18,6 +18,12 @@ pub(crate) struct PipelineDraft {
     pub(crate) secrets: BTreeMap<SecretName, Range<usize>>,
     /// The stages, in file order.
     pub(crate) stages: Vec<StageDraft>,
+    pub(crate) triggers: Triggers,
+    /// The `concurrency:` block, with the span of its `group`.
+    pub(crate) concurrency: Option<(Concurrency, Range<usize>)>,
+    pub(crate) notify: Vec<Notify>,
+    /// The secrets that `notify:` uses, each with the span of its first mention.
+    pub(crate) notify_secrets: BTreeMap<SecretName, Range<usize>>,
 }
 
 /// A parsed stage whose references have not been resolved yet.

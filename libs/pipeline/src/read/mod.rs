@@ -2,6 +2,7 @@
 //! reports problems and continues.
 
 mod checkpoint;
+mod concurrency;
 mod context;
 mod data;
 mod deploy;
@@ -11,7 +12,9 @@ mod gate;
 mod idle;
 mod image;
 mod matrix;
+mod notify;
 mod param;
+mod patterns;
 mod python;
 mod resources;
 mod results;
@@ -19,6 +22,7 @@ mod root;
 mod scalar;
 mod secrets;
 mod stage;
+mod triggers;
 
 pub(crate) use context::ReadContext;
 pub(crate) use draft::{LinkKind, PipelineDraft, StageDraft, StageLink, StagePart};
@@ -31,6 +35,12 @@ pub(crate) use scalar::parse_float;
 #[cfg(test)]
 pub(crate) const SHAPES: &[(&str, &context::MapShape)] = &[
     ("File", &root::ROOT),
+    ("Triggers", &triggers::TRIGGERS),
+    ("Push", &triggers::PUSH),
+    ("PullRequest", &triggers::PULL_REQUEST),
+    ("Schedule", &triggers::SCHEDULE),
+    ("Concurrency", &concurrency::CONCURRENCY),
+    ("Notify", &notify::NOTIFY),
     ("Defaults", &stage::DEFAULTS),
     ("Stage", &stage::STAGE),
     ("Param", &param::PARAM),

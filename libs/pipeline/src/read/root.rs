@@ -1,31 +1,33 @@
 //! Parses the top level of a pipeline file.
 
-use std::collections::BTreeMap;
-
 use runyard_types::{Name, PipelineName, StageName};
 
 use crate::codes::Code;
 use crate::diagnostic::shown;
 use crate::read::context::{MapShape, ReadContext};
 use crate::read::draft::PipelineDraft;
-use crate::read::{param, secrets, stage};
+use crate::read::{concurrency, notify, param, secrets, stage, triggers};
 use crate::yaml::{YamlNode, YamlValue};
 
 pub(crate) const ROOT: MapShape = MapShape {
     what: "the file",
-    keys: &["version", "name", "params", "secrets", "defaults", "stages"],
-    unbuilt: &[("triggers", Code::TriggersNotBuilt), ("concurrency", Code::ConcurrencyNotBuilt)],
+    keys: &[
+        "version",
+        "name",
+        "triggers",
+        "params",
+        "secrets",
+        "concurrency",
+        "notify",
+        "defaults",
+        "stages",
+    ],
+    unbuilt: &[],
 };
 
 /// Parses the whole YAML tree into a draft.
 pub(crate) fn root(cx: &mut ReadContext<'_>, node: &YamlNode) -> PipelineDraft {
-    let mut draft = PipelineDraft {
-        name: None,
-        params: BTreeMap::new(),
-        param_names: Vec::new(),
-        secrets: BTreeMap::new(),
-        stages: Vec::new(),
-    };
+    let mut draft = PipelineDraft::default();
     let Some(fields) = cx.fields(node, &ROOT) else { return draft };
     if let Some(node) = fields.require(cx, "version") {
         version(cx, node);
@@ -45,6 +47,15 @@ pub(crate) fn root(cx: &mut ReadContext<'_>, node: &YamlNode) -> PipelineDraft {
     }
     if let Some(node) = fields.get("secrets") {
         draft.secrets = secrets::secrets(cx, node);
+    }
+    if let Some(node) = fields.get("triggers") {
+        draft.triggers = triggers::triggers(cx, node, &draft);
+    }
+    if let Some(node) = fields.get("concurrency") {
+        draft.concurrency = concurrency::concurrency(cx, node);
+    }
+    if let Some(node) = fields.get("notify") {
+        notify::notify(cx, node, &mut draft);
     }
     let defaults = match fields.get("defaults") {
         Some(node) => stage::defaults(cx, node),

@@ -60,6 +60,29 @@ impl ReadContext<'_> {
         }
     }
 
+    /// Returns the items of a list of 1 to `max` items, treating any other value as a list of one.
+    pub(crate) fn one_or_many<'n>(
+        &mut self,
+        node: &'n YamlNode,
+        what: &str,
+        max: usize,
+    ) -> &'n [YamlNode] {
+        let items = match &node.value {
+            YamlValue::List(items) => items.as_slice(),
+            YamlValue::Null => &[],
+            _ => std::slice::from_ref(node),
+        };
+        if items.is_empty() {
+            self.error(Code::OutOfRange, &node.span, format!("{what} is empty"));
+            self.help("add an item, or remove the key");
+        } else if items.len() > max {
+            let message = format!("{what} has {} items; the limit is {max}", items.len());
+            self.error(Code::OutOfRange, &node.span, message);
+            return &[];
+        }
+        items
+    }
+
     /// Parses `true` or `false`.
     pub(crate) fn boolean(&mut self, node: &YamlNode, what: &str) -> Option<bool> {
         if let YamlValue::Bool(value) = node.value {

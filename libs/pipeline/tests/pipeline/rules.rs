@@ -371,16 +371,6 @@ fn secrets_are_declared_at_top_level_and_granted_per_stage() {
 }
 
 #[test]
-fn unimplemented_top_level_keys_are_rejected() {
-    for (key, code) in [("triggers", "RY0901"), ("concurrency", "RY0903")] {
-        let source = format!("{}{key}: {{}}\n", with_task(""));
-        assert_eq!(codes(&source), [code], "{key}");
-        let found = refused(&source);
-        assert_eq!(found[0].message, format!("`{key}` is not built yet"));
-    }
-}
-
-#[test]
 fn matrices_expand_by_sorted_axes() {
     let stage = task(
         "matrix: { axes: { suite: [clean, ood], seed: [0, 1] }, exclude: [{ suite: ood, seed: 0 }], fail-fast: true, max-parallel: 4 }",

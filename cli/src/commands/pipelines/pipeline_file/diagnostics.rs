@@ -62,6 +62,9 @@ const WIDTH_MIN: usize = 40;
 
 /// Renders a diagnostic with its source location underlined, `width` columns wide.
 fn human(name: &str, text: &str, diagnostic: &Diagnostic, color: bool, width: usize) -> String {
+    if !diagnostic.shows_source() {
+        return diagnostic.render(text);
+    }
     let spans: Vec<_> = diagnostic.labels.iter().map(|label| label.span.clone()).collect();
     let lines = diagnostic.labels.iter().map(|label| label.line + 1).max().unwrap_or(1);
     // Leave space for the gutter: the line number, a vertical rule and padding.

@@ -1,0 +1,221 @@
+//! Parses `triggers:`, the events in a connected repository that start a run.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use runyard_types::Name;
+
+use crate::codes::Code;
+use crate::diagnostic::shown;
+use crate::model::{Forks, Missed, PullRequestTrigger, PushTrigger, Schedule, Start, Triggers};
+use crate::params::{check_value, parse_value};
+use crate::read::context::{MapFields, MapShape, ReadContext};
+use crate::read::draft::PipelineDraft;
+use crate::read::patterns::patterns;
+use crate::schedule::{ever_fires, parse_cron, time_zone, time_zone_names};
+use crate::yaml::{MapEntry, YamlNode};
+
+pub(crate) const TRIGGERS: MapShape = MapShape {
+    what: "`triggers`",
+    keys: &["push", "pull_request", "schedule"],
+    unbuilt: &[("dataset", Code::TriggersNotBuilt), ("model", Code::TriggersNotBuilt)],
+};
+pub(crate) const PUSH: MapShape =
+    MapShape { what: "`push`", keys: &["branches", "tags", "paths", "params"], unbuilt: &[] };
+pub(crate) const PULL_REQUEST: MapShape = MapShape {
+    what: "`pull_request`",
+    keys: &["branches", "paths", "drafts", "forks", "start", "label", "params"],
+    unbuilt: &[],
+};
+pub(crate) const SCHEDULE: MapShape =
+    MapShape { what: "a schedule", keys: &["cron", "tz", "missed", "params"], unbuilt: &[] };
+
+const SCHEDULES_MAX: usize = 16;
+const LABEL_BYTES_MAX: usize = 255;
+const DEFAULT_LABEL: &str = "runyard";
+
+const FORKS: &[(&str, Forks)] =
+    &[("never", Forks::Never), ("ask", Forks::Ask), ("allow", Forks::Allow)];
+const MISSED: &[(&str, Missed)] = &[("once", Missed::Once), ("skip", Missed::Skip)];
+
+/// Parses `triggers:`. The parameters in `draft` must already be read.
+pub(super) fn triggers(
+    cx: &mut ReadContext<'_>,
+    node: &YamlNode,
+    draft: &PipelineDraft,
+) -> Triggers {
+    let Some(fields) = cx.fields(node, &TRIGGERS) else {
+        cx.help("for example, `triggers: { push: { branches: [main] }, pull_request: {} }`");
+        return Triggers::default();
+    };
+    let schedules = fields.get("schedule").map(|n| cx.one_or_many(n, "`schedule`", SCHEDULES_MAX));
+    Triggers {
+        schedule: schedules.into_iter().flatten().filter_map(|n| schedule(cx, n, draft)).collect(),
+        push: fields.entry("push").and_then(|entry| push(cx, entry, draft)),
+        pull_request: fields.entry("pull_request").and_then(|entry| pull_request(cx, entry, draft)),
+    }
+}
+
+fn push(cx: &mut ReadContext<'_>, entry: &MapEntry, draft: &PipelineDraft) -> Option<PushTrigger> {
+    let fields = cx.optional_fields(&entry.node, &PUSH)?;
+    Some(PushTrigger {
+        branches: patterns(cx, fields, "branches"),
+        tags: patterns(cx, fields, "tags"),
+        paths: patterns(cx, fields, "paths"),
+        params: params(cx, fields, &entry.key_span, draft),
+    })
+}
+
+fn pull_request(
+    cx: &mut ReadContext<'_>,
+    entry: &MapEntry,
+    draft: &PipelineDraft,
+) -> Option<PullRequestTrigger> {
+    let fields = cx.optional_fields(&entry.node, &PULL_REQUEST)?;
+    Some(PullRequestTrigger {
+        branches: patterns(cx, fields, "branches"),
+        paths: patterns(cx, fields, "paths"),
+        drafts: fields.get("drafts").and_then(|n| cx.boolean(n, "`drafts`")).unwrap_or_default(),
+        forks: fields.get("forks").and_then(|n| cx.choice(n, "`forks`", FORKS)).unwrap_or_default(),
+        start: start(cx, fields).unwrap_or_default(),
+        params: params(cx, fields, &entry.key_span, draft),
+    })
+}
+
+fn start(cx: &mut ReadContext<'_>, fields: MapFields<'_>) -> Option<Start> {
+    let by_label = Start::Label(DEFAULT_LABEL.to_owned());
+    let choices = [("always", &Start::Always), ("label", &by_label), ("comment", &Start::Comment)];
+    let start = match fields.get("start") {
+        Some(node) => cx.choice(node, "`start`", &choices)?,
+        None => &Start::Always,
+    };
+    let Some(entry) = fields.entry("label") else { return Some(start.clone()) };
+    if *start != by_label {
+        cx.error(Code::KeyOutOfPlace, &entry.key_span, "`label` requires `start: label`");
+        cx.help("add `start: label`, or remove `label`");
+        return None;
+    }
+    let label = cx.filled(&entry.node, "`label`")?;
+    if label.len() > LABEL_BYTES_MAX || label.contains(char::is_control) {
+        let message = format!("`label` must be one line of at most {LABEL_BYTES_MAX} bytes");
+        cx.error(Code::OutOfRange, &entry.node.span, message);
+        return None;
+    }
+    Some(Start::Label(label.to_owned()))
+}
+
+fn schedule(cx: &mut ReadContext<'_>, node: &YamlNode, draft: &PipelineDraft) -> Option<Schedule> {
+    let Some(fields) = cx.fields(node, &SCHEDULE) else {
+        cx.help("for example, `schedule: [{ cron: \"0 3 * * *\", tz: Europe/Berlin }]`");
+        return None;
+    };
+    let cron = fields.require(cx, "cron").and_then(|node| cron(cx, node));
+    let tz = fields.get("tz").map_or_else(|| Some("UTC".to_owned()), |node| zone(cx, node));
+    let missed = fields.get("missed").and_then(|node| cx.choice(node, "`missed`", MISSED));
+    let params = params(cx, fields, &node.span, draft);
+    Some(Schedule { cron: cron?, tz: tz?, missed: missed.unwrap_or_default(), params })
+}
+
+fn cron(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<String> {
+    let text = cx.filled(node, "`cron`")?.trim();
+    match parse_cron(text) {
+        Ok(cron) if ever_fires(&cron) => return Some(text.to_owned()),
+        Ok(_) => {
+            let message = format!("the cron expression `{}` never fires", shown(text));
+            cx.error(Code::BadSchedule, &node.span, message);
+            cx.help("check that the month has that day");
+        }
+        Err(reason) => {
+            let message = format!("invalid cron expression `{}`: {reason}", shown(text));
+            cx.error(Code::BadSchedule, &node.span, message);
+            cx.help(
+                "give the minute, hour, day of month, month and day of week; \"0 3 * * *\" is \
+                 03:00 every day",
+            );
+        }
+    }
+    None
+}
+
+fn zone(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<String> {
+    let text = cx.filled(node, "`tz`")?;
+    if time_zone(text).is_some() {
+        return Some(text.to_owned());
+    }
+    cx.error(Code::BadSchedule, &node.span, format!("unknown time zone `{}`", shown(text)));
+    // Suggest a name that differs by a typo, or that has the same city.
+    let lower = text.to_lowercase().replace(' ', "_");
+    let near = time_zone_names().into_iter().find(|name| {
+        let name = name.to_lowercase();
+        let is_long = (8..64).contains(&lower.len());
+        name.rsplit('/').next() == Some(&lower)
+            || (is_long && strsim::osa_distance(&name, &lower) <= 1)
+    });
+    cx.help(match near {
+        Some(name) => format!("did you mean `{name}`?"),
+        None => "use an IANA name, such as `Europe/Berlin`, `America/New_York` or `UTC`".to_owned(),
+    });
+    None
+}
+
+/// Parses a trigger's `params:` and checks them against the declarations. A missing required
+/// parameter is reported at `trigger`.
+fn params(
+    cx: &mut ReadContext<'_>,
+    fields: MapFields<'_>,
+    trigger: &Range<usize>,
+    draft: &PipelineDraft,
+) -> BTreeMap<String, String> {
+    let given = fields.get("params").map(|node| cx.named(node, "`params`", Name::new));
+    let given: BTreeMap<Name, &MapEntry> = given.into_iter().flatten().collect();
+    for (name, (param, declared)) in &draft.params {
+        if param.default.is_none() && !given.contains_key(name) {
+            let message = format!("the trigger does not set the required parameter `{name}`");
+            cx.error(Code::TriggerParameter, trigger, message);
+            cx.also(declared, "declared without a default");
+            cx.help(format!(
+                "add `params: {{ {name}: VALUE }}` to the trigger, or give the parameter a default"
+            ));
+        }
+    }
+    given
+        .iter()
+        .filter_map(|(name, entry)| Some((name.to_string(), param(cx, name, entry, draft)?)))
+        .collect()
+}
+
+fn param(
+    cx: &mut ReadContext<'_>,
+    name: &Name,
+    entry: &MapEntry,
+    draft: &PipelineDraft,
+) -> Option<String> {
+    let Some((param, _)) = draft.params.get(name) else {
+        let names = || draft.param_names.iter().map(|(name, _)| name.as_str());
+        // An invalid declaration has already been reported.
+        if !names().any(|known| known == name.as_str()) {
+            cx.error(
+                Code::TriggerParameter,
+                &entry.key_span,
+                format!("unknown parameter `{name}`"),
+            );
+            if !cx.suggest(name.as_str(), names()) {
+                cx.help("declare it under the top-level `params:`");
+            }
+        }
+        return None;
+    };
+    let text = cx.text(&entry.node, &format!("parameter `{name}`"))?;
+    if text.contains("${{") {
+        let message = "`${{ }}` is not substituted in a trigger's `params`";
+        cx.error(Code::Interpolation, &entry.node.span, message);
+        cx.help("use a literal value, or pass the expression to the stage under `env:`");
+        return None;
+    }
+    let value = parse_value(name, param.kind, text);
+    if let Err(error) = value.and_then(|value| check_value(name, param, &value)) {
+        cx.error(Code::TriggerParameter, &entry.node.span, error.to_string());
+        return None;
+    }
+    Some(text.to_owned())
+}

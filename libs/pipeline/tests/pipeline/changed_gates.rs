@@ -1,0 +1,48 @@
+//! Tests of which edits to a pipeline count as a change to a gate.
+
+use crate::common::accepted;
+
+const BASE: &str = "version: 1
+name: t
+params: { full: true, lr: 0.1 }
+stages:
+  other: { run: o, outputs: { model: m } }
+  train: { run: fit, if: params.full, outputs: { model: m } }
+  eval: { run: score, evaluates: { model: train.model }, results: rows.csv }
+  check: { gate: { results: eval, checks: { acc: { metric: correct, min: 0.9 } } } }
+";
+
+/// Returns the gates that change if `old` is replaced with `new`. The reverse edit must agree.
+fn changed(old: &str, new: &str) -> String {
+    assert!(BASE.contains(old), "{old}");
+    let (base, head) = (accepted(BASE).pipeline, accepted(&BASE.replace(old, new)).pipeline);
+    let gates = head.changed_gates(&base);
+    assert_eq!(gates, base.changed_gates(&head));
+    gates.iter().map(|gate| gate.as_str()).collect::<Vec<_>>().join(" ")
+}
+
+#[test]
+fn edits_to_what_a_gate_checks_or_whether_it_runs_change_it() {
+    for (old, new) in [
+        ("min: 0.9", "min: 0.5"),
+        ("  check:", "  # check:"),
+        ("{ gate:", "{ run: x } # gate:"),
+        ("{ gate:", "{ if: 'false', gate:"),
+        ("if: params.full", "if: 'false'"),
+        ("full: true", "full: false"),
+        ("run: fit", "run: fit, needs: other"),
+        ("rows.csv", "easy.csv"),
+        ("model: train.model }", "model: other.model }, needs: train"),
+    ] {
+        assert_eq!(changed(old, new), "check", "{new}");
+    }
+    assert_eq!(changed("  check:", "  renamed:"), "check renamed");
+}
+
+#[test]
+fn edits_to_training_or_unrelated_stages_change_no_gate() {
+    for (old, new) in [("fit", "fit2"), ("lr: 0.1", "lr: 0.2"), ("run: o,", "run: o, if: 'false',")]
+    {
+        assert_eq!(changed(old, new), "", "{new}");
+    }
+}

@@ -1,0 +1,70 @@
+//! Tests of the patterns that select branches, tags and paths.
+
+use runyard_pipeline::{
+    PullRequestTrigger, PushTrigger, any_path_matches, check_pattern, matches_patterns, skips_ci,
+};
+
+fn list(words: &str) -> Vec<String> {
+    words.split_whitespace().map(str::to_owned).collect()
+}
+
+#[test]
+fn star_stops_at_a_slash_and_the_last_match_wins() {
+    for (patterns, matching, others) in [
+        ("", "", "main"),
+        ("main", "main", "Main main2 a/main"),
+        ("*", "main", "a/b"),
+        ("*.py", "a.py", "src/a.py"),
+        ("**", "main a/b/c", ""),
+        ("release/*", "release/1", "release/1/fix release"),
+        ("src/**", "src/a src/a/b", "src2/a a/src/b"),
+        ("**/a.md", "a.md x/y/a.md", "xa.md"),
+        ("**.py", "a.py src/a.py src/x/y/a.py", "a.pyc"),
+        ("fix**", "fix fix-1 fix/1 fix-a/b/c", "a/fix"),
+        ("** !docs/** docs/api/**", "a docs/api/x", "docs/x"),
+        ("!a a", "a", ""),
+    ] {
+        for (names, expected) in [(matching, true), (others, false)] {
+            for name in list(names) {
+                assert_eq!(matches_patterns(&list(patterns), &name), expected, "{patterns} {name}");
+            }
+        }
+    }
+}
+
+#[test]
+fn push_matches_every_branch_unless_it_lists_branches_or_tags() {
+    let matched = |branches, tags| {
+        let push = PushTrigger { branches: list(branches), tags: list(tags), ..Default::default() };
+        ["refs/heads/main", "refs/heads/v1", "refs/tags/v1", "refs/pull/1/head"]
+            .map(|name| push.matches_ref(name))
+    };
+    assert_eq!(matched("", ""), [true, true, false, false]);
+    assert_eq!(matched("main", ""), [true, false, false, false]);
+    assert_eq!(matched("", "v*"), [false, false, true, false]);
+    assert_eq!(matched("main", "v*"), [true, false, true, false]);
+}
+
+#[test]
+fn empty_base_and_path_filters_accept_anything() {
+    assert!(PullRequestTrigger::default().matches_base("any"));
+    let pull = PullRequestTrigger { branches: list("main"), ..Default::default() };
+    assert!(pull.matches_base("main") && !pull.matches_base("dev"));
+    assert!(any_path_matches(&[], &[]));
+    assert!(any_path_matches(&list("** !*.md"), &list("a.md a.py")));
+    assert!(!any_path_matches(&list("** !*.md"), &list("a.md")));
+}
+
+#[test]
+fn invalid_patterns_are_refused_and_match_nothing() {
+    for pattern in ["", "!", "a[", "{a", "a\\", "a\nb", &"a".repeat(257)] {
+        assert!(check_pattern(pattern).is_err(), "{pattern:?}");
+        assert!(!matches_patterns(&[pattern.to_owned()], pattern));
+    }
+}
+
+#[test]
+fn skip_markers_are_found_in_any_case() {
+    assert!(["a [skip ci]", "a\n\n[CI Skip]", "[NO CI]"].into_iter().all(skips_ci));
+    assert!(!skips_ci("skip ci"));
+}
