@@ -68,3 +68,5 @@ pub fn generate(root: &Path, name: &str) -> GeneratedPipeline {
 
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod trigger_tests;

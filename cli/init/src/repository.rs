@@ -5,6 +5,7 @@ mod data;
 mod environment;
 mod files;
 mod find;
+mod git;
 mod invocations;
 mod launch;
 mod script;
@@ -50,7 +51,10 @@ pub(super) struct Repository {
     /// Partly tracked directories with too many data files to list as inputs, each with its file
     /// count.
     pub(super) scattered: Vec<(String, usize)>,
+    /// Data that the code snapshot contains but git does not track.
+    pub(super) untracked_data: Vec<String>,
     pub(super) in_git: bool,
+    pub(super) default_branch: Option<String>,
     /// Whether the repository has notebooks, which are not analysed.
     pub(super) notebooks: bool,
     files: RepositoryFiles,
@@ -61,19 +65,21 @@ pub(super) fn read(root: &Path) -> Repository {
     let files = RepositoryFiles::read(root);
     let environment = Environment::read(root, &files);
     let search = ScriptFinder::new(root, &files, &environment);
-    let ignored = data::ignored(root);
+    let ignored = git::ignored(root);
     let mut repository = Repository {
         prepare: search.find(ScriptPurpose::Prepare),
         train: search.find(ScriptPurpose::Train),
         eval: search.find(ScriptPurpose::Eval),
         serve: search.find(ScriptPurpose::Serve),
         in_git: ignored.is_some(),
+        default_branch: git::default_branch(root),
         notebooks: files.has_notebooks(),
         environment: environment.clone(),
         ..Repository::default()
     };
     repository.data = data::find(root, ignored.as_deref(), &files.links, &repository);
     repository.scattered = data::scattered(&mut repository.data);
+    repository.untracked_data = data::untracked(root, &git::untracked(root), &repository);
     repository.absent = data::absent(root, &repository);
     repository.files = files;
     repository

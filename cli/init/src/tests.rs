@@ -44,7 +44,7 @@ fn git_init(dir: &Path) {
             .status();
         status.is_ok_and(|status| status.success())
     };
-    assert!(quiet(&["init", "-q"]), "these tests need git");
+    assert!(quiet(&["init", "-q", "-b", "main"]), "these tests need git");
 }
 
 /// Generates the pipeline for `dir` and asserts that it parses without warnings.

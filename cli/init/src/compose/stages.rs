@@ -21,6 +21,8 @@ pub(super) struct PipelineComposer<'a> {
     name: &'a str,
     root: &'a Path,
     params: Vec<ScriptOption>,
+    /// The paths of the `file:` inputs.
+    uploads: BTreeSet<String>,
     text: String,
     notes: Vec<String>,
     /// The directory that training writes the model to, if known.
@@ -57,6 +59,7 @@ impl<'a> PipelineComposer<'a> {
             name,
             root,
             params,
+            uploads: BTreeSet::new(),
             text,
             notes,
             model,
@@ -68,6 +71,9 @@ impl<'a> PipelineComposer<'a> {
     }
     pub(super) fn params(&self) -> &[ScriptOption] {
         &self.params
+    }
+    pub(super) fn uploads(&self) -> &BTreeSet<String> {
+        &self.uploads
     }
     pub(super) fn text(&self) -> String {
         self.text.trim_start_matches('\n').to_owned()

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
 
 use super::config::MODEL_ENDINGS;
 use super::files::folder_of;
@@ -48,24 +47,14 @@ const FILES_MAX: usize = 16;
 /// Maximum number of entries examined when sizing a directory.
 const ENTRIES_MAX: usize = 200_000;
 
-/// Lists the paths that git ignores; directories end in `/`. Returns `None` outside a git
-/// repository.
-pub(super) fn ignored(root: &Path) -> Option<Vec<String>> {
-    let output = Command::new("git")
-        .arg("-C")
-        .arg(root)
-        .args(["-c", "core.fsmonitor=false"])
-        .args(["ls-files", "--others", "--ignored", "--exclude-standard", "--directory", "-z"])
-        .env("GIT_OPTIONAL_LOCKS", "0")
-        .stdin(Stdio::null())
-        .stderr(Stdio::null())
-        .output()
-        .ok()?;
-    let text = String::from_utf8_lossy(&output.stdout).into_owned();
-    output
-        .status
-        .success()
-        .then(|| text.split('\0').filter(|p| !p.is_empty()).map(str::to_owned).collect())
+/// Returns the `untracked` paths that are data and that a script refers to.
+pub(super) fn untracked(root: &Path, untracked: &[String], repository: &Repository) -> Vec<String> {
+    untracked
+        .iter()
+        .map(|path| path.trim_end_matches('/'))
+        .filter(|path| repository.scripts().any(|script| script.references_data_path(path)))
+        .filter_map(|path| Some(data(root, path.to_owned(), repository)?.path))
+        .collect()
 }
 
 /// Finds data among the ignored paths and the symlinks that the code snapshot skips. Outside git,

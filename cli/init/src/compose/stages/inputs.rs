@@ -207,6 +207,9 @@ impl PipelineComposer<'_> {
         let at = yaml::text(&data.path);
         let file = serde_json::Value::from(format!("file:{}", data.path));
         if data.bytes < MOUNT_BYTES {
+            if !self.commented {
+                self.uploads.insert(data.path.clone());
+            }
             let link =
                 data.link.as_ref().map(|link| format!(" via a symlink to {}", yaml::comment(link)));
             let link = link.unwrap_or_default();
