@@ -75,7 +75,7 @@ fn body_format(
 fn events(cx: &mut ReadContext<'_>, node: &YamlNode) -> BTreeSet<NotifyOn> {
     let choices = NotifyOn::ALL.map(|event| (event.as_str(), event));
     let items = cx.one_or_many(node, "`events`", EVENTS_MAX);
-    items.into_iter().filter_map(|item| cx.choice(item, "an event", &choices)).collect()
+    items.iter().filter_map(|item| cx.choice(item, "an event", &choices)).collect()
 }
 
 fn secret(
