@@ -299,6 +299,7 @@ fn crate_dependencies_follow_the_allowed_layering() {
         "runyard-bench",
         "runyard-linearizability",
         "runyard-soak",
+        "runyard-test-forge",
         "runyard-test-state",
         "runyard-testkit",
     ];

@@ -1,0 +1,206 @@
+//! Sends authenticated requests to one forge, and turns failed responses into errors.
+
+use http::{HeaderMap, HeaderValue, Method, StatusCode};
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use url::Url;
+
+use crate::error::ForgeError;
+use crate::model::ForgeKind;
+use crate::rate_limit::{TokenBudget, requested_wait};
+use crate::text::quote;
+use crate::transport::{self, HttpResponse, NETWORK_REMEDY};
+
+/// A renamed repository answers with one redirect.
+const REDIRECTS_MAX: usize = 3;
+
+pub(crate) const API_REMEDY: &str = "check the repository's URL, --forge and --api";
+
+pub(crate) struct ApiClient {
+    pub(crate) kind: ForgeKind,
+    base: Url,
+    token: Option<String>,
+    headers: HeaderMap,
+    budget: TokenBudget,
+}
+
+/// One API call. `operation` completes "failed to …", and `path` is relative to the API's URL.
+pub(crate) struct ApiRequest<'a> {
+    operation: &'a str,
+    method: Method,
+    path: &'a str,
+    body: Option<&'a Value>,
+    etag: Option<HeaderValue>,
+}
+
+impl<'a> ApiRequest<'a> {
+    pub(crate) fn new(operation: &'a str, method: Method, path: &'a str) -> Self {
+        Self { operation, method, path, body: None, etag: None }
+    }
+
+    pub(crate) fn json(self, body: &'a Value) -> Self {
+        Self { body: Some(body), ..self }
+    }
+
+    pub(crate) fn if_none_match(self, etag: Option<HeaderValue>) -> Self {
+        Self { etag, ..self }
+    }
+}
+
+impl ApiClient {
+    /// Creates a client. `credential` is `TOKEN` or `USER:TOKEN`; only git needs the user.
+    pub(crate) fn new(
+        kind: ForgeKind,
+        base: Url,
+        credential: Option<&str>,
+    ) -> Result<Self, ForgeError> {
+        let token = credential
+            .map(|text| text.split_once(':').map_or(text, |(_, token)| token).trim())
+            .filter(|token| !token.is_empty());
+        let mut headers = HeaderMap::new();
+        let accept = match kind {
+            ForgeKind::GitHub => "application/vnd.github+json",
+            ForgeKind::GitLab | ForgeKind::Gitea => "application/json",
+        };
+        headers.insert("accept", HeaderValue::from_static(accept));
+        if let Some(token) = token {
+            let scheme = if kind == ForgeKind::Gitea { "token" } else { "Bearer" };
+            let mut value = HeaderValue::try_from(format!("{scheme} {token}")).map_err(|_| {
+                let cause = "it contains a line break or another control character";
+                ForgeError::new(
+                    "use the credential",
+                    cause,
+                    "set the secret to TOKEN or USER:TOKEN",
+                )
+            })?;
+            value.set_sensitive(true);
+            headers.insert("authorization", value);
+        }
+        let budget = TokenBudget::new(&base, token);
+        Ok(Self { kind, base, token: token.map(str::to_owned), headers, budget })
+    }
+
+    pub(crate) async fn get<T: DeserializeOwned>(
+        &self,
+        operation: &str,
+        path: &str,
+    ) -> Result<T, ForgeError> {
+        self.parse(operation, &self.send(ApiRequest::new(operation, Method::GET, path)).await?)
+    }
+
+    /// Sends the request and returns its successful response, or the 304 for a matching ETag.
+    pub(crate) async fn send(&self, request: ApiRequest<'_>) -> Result<HttpResponse, ForgeError> {
+        let ApiRequest { operation, method, path, body, etag } = request;
+        let mut url = Url::parse(&format!("{}/{path}", self.base.as_str().trim_end_matches('/')))
+            .map_err(|error| ForgeError::new(operation, error.to_string(), API_REMEDY))?;
+        let mut headers = self.headers.clone();
+        headers.extend(etag.map(|etag| (http::header::IF_NONE_MATCH, etag)));
+        self.admit(operation, &method)?;
+        let mut redirects = 0;
+        loop {
+            let body = body.map(Value::to_string);
+            let response = transport::send(method.clone(), url.clone(), headers.clone(), body)
+                .await
+                .map_err(|cause| {
+                    let cause = format!("{}: {cause}", self.base.origin().ascii_serialization());
+                    ForgeError::new(operation, cause, NETWORK_REMEDY)
+                })?;
+            if response.status.is_success() || response.status == StatusCode::NOT_MODIFIED {
+                return Ok(response);
+            }
+            match redirect_target(&method, &url, &response) {
+                Some(target) if redirects < REDIRECTS_MAX => url = target,
+                _ => return Err(self.refusal(operation, &response)),
+            }
+            redirects += 1;
+        }
+    }
+
+    pub(crate) fn parse<T: DeserializeOwned>(
+        &self,
+        operation: &str,
+        response: &HttpResponse,
+    ) -> Result<T, ForgeError> {
+        serde_json::from_slice(&response.body).map_err(|error| {
+            let error = quote(&error.to_string(), self.token.as_deref());
+            let cause = format!("the response is not from {}'s API ({error})", self.kind);
+            ForgeError::new(operation, cause, API_REMEDY)
+        })
+    }
+
+    fn admit(&self, operation: &str, method: &Method) -> Result<(), ForgeError> {
+        let is_limited_write = self.kind == ForgeKind::GitHub && method != Method::GET;
+        self.budget.admit(is_limited_write).map_err(|wait| {
+            let seconds = wait.as_secs() + 1;
+            let cause = format!("{}'s rate limit allows no request for {seconds}s", self.kind);
+            ForgeError::rate_limited(operation, cause, wait)
+        })
+    }
+
+    fn refusal(&self, operation: &str, response: &HttpResponse) -> ForgeError {
+        let mut cause = format!("{} answered {}", self.kind, response.status);
+        let message = quote(&error_message(response), self.token.as_deref());
+        if !message.is_empty() {
+            cause = format!("{cause}: {message}");
+        }
+        if let Some(wait) = requested_wait(response) {
+            self.budget.pause(wait);
+            return ForgeError::rate_limited(operation, cause, wait);
+        }
+        let status = response.status.as_u16();
+        let (remedy, is_permanent) = match status {
+            300..=399 => ("set the repository's URL and --api to its current address", false),
+            401 | 403 | 404 if self.token.is_none() => {
+                ("check the repository's URL, and give it a token with --credential", false)
+            }
+            401 => ("the token is wrong or has expired; store a new one in its secret", false),
+            403 if message.contains("is locked") => ("unlock the conversation", true),
+            403 => (permission_remedy(self.kind), false),
+            // Forges also answer 404 for a repository that the token may not see.
+            404 => ("check the repository's URL and --api, and the token's access to it", false),
+            400 | 410 | 413 | 422 => ("correct the cause that the forge names", true),
+            500.. | 408 | 409 => ("wait for the forge to recover", false),
+            _ => (API_REMEDY, false),
+        };
+        ForgeError::new(operation, cause, remedy).with_status(status).permanent_if(is_permanent)
+    }
+}
+
+/// Returns the target of a redirect that keeps the method and the origin, and so the token safe.
+fn redirect_target(method: &Method, url: &Url, response: &HttpResponse) -> Option<Url> {
+    let keeps_method = match response.status.as_u16() {
+        301..=303 => method == Method::GET,
+        307 | 308 => true,
+        _ => false,
+    };
+    let target = url.join(response.header("location")?).ok()?;
+    (keeps_method && target.origin() == url.origin()).then_some(target)
+}
+
+/// Returns the explanation in a failed response. An HTML page has none worth quoting.
+fn error_message(response: &HttpResponse) -> String {
+    let Ok(json) = serde_json::from_slice::<Value>(&response.body) else {
+        let text = String::from_utf8_lossy(&response.body);
+        return if text.trim_start().starts_with('<') { String::new() } else { text.into_owned() };
+    };
+    let parts = ["message", "error", "error_description", "errors"].map(|key| match &json[key] {
+        Value::Null => None,
+        Value::String(text) => Some(text.clone()),
+        other => Some(other.to_string()),
+    });
+    parts.into_iter().flatten().collect::<Vec<_>>().join(": ")
+}
+
+fn permission_remedy(kind: ForgeKind) -> &'static str {
+    match kind {
+        ForgeKind::GitHub => "give the token write access to commit statuses and pull requests",
+        ForgeKind::GitLab => {
+            "give the token the api scope and the Developer role, or Maintainer for protected \
+             branches"
+        }
+        ForgeKind::Gitea => {
+            "give the token the scopes write:repository, write:issue and read:user, and its user \
+             write access"
+        }
+    }
+}

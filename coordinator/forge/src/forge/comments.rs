@@ -1,0 +1,111 @@
+//! Reads a pull request's comments, and keeps one comment of our own up to date.
+
+use http::Method;
+use serde_json::{Value, json};
+
+use super::Forge;
+use crate::api::ApiRequest;
+use crate::error::ForgeError;
+use crate::model::{Comment, ForgeKind};
+use crate::text;
+use crate::wire::{CommentJson, UserJson};
+
+impl Forge {
+    /// Returns the comments of a pull request, oldest first, without GitLab's system notes.
+    pub async fn comments(&self, number: u64) -> Result<Vec<Comment>, ForgeError> {
+        let operation = format!("list the comments of pull request {number}");
+        let mut path = self.comments_path(number);
+        if self.api.kind == ForgeKind::GitLab {
+            path.push_str("?order_by=created_at&sort=asc");
+        }
+        match self.pages.list::<CommentJson>(&self.api, &operation, &path).await {
+            Ok(all) => Ok(all.into_iter().filter_map(CommentJson::into_comment).collect()),
+            Err(error) if error.has_status(404) => {
+                // If the token can see the repository, the pull request was deleted.
+                let repository = self.api.get::<Value>(&operation, &self.repository).await;
+                Err(error.permanent_if(repository.is_ok()))
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Sets our user's comment that starts with `marker` to `marker`, a line break and `body`.
+    /// Creates the comment if there is none, and sends nothing if it is up to date.
+    ///
+    /// Every call reads the comments first. So a call can be repeated after any failure, even a
+    /// lost response, and a deleted comment is created again.
+    pub async fn upsert_comment(
+        &self,
+        number: u64,
+        marker: &str,
+        body: &str,
+    ) -> Result<(), ForgeError> {
+        let operation = format!("write the comment on pull request {number}");
+        let text = text::fit_comment(self.api.kind, marker, body);
+        let payload = json!({ "body": text });
+        self.identify_own_user().await?;
+        let mut comments = self.comments(number).await?;
+        comments.retain(|comment| comment.body.starts_with(marker));
+        let is_ours = |comment: &&Comment| self.own_user.get() == Some(&comment.author_id);
+
+        if !comments.iter().any(|comment| is_ours(&comment)) {
+            let path = self.comments_path(number);
+            let request = ApiRequest::new(&operation, Method::POST, &path).json(&payload);
+            let created: CommentJson =
+                self.api.parse(&operation, &self.api.send(request).await?)?;
+            let Some(created) = created.into_comment().filter(|one| one.author_id != 0) else {
+                return Ok(());
+            };
+            // An app learns its user only here, and may now recognize an earlier comment.
+            self.own_user.get_or_init(|| created.author_id);
+            comments.push(Comment { body: text.clone(), ..created });
+        }
+
+        let ours: Vec<_> = comments.iter().filter(is_ours).collect();
+        let Some((oldest, duplicates)) = ours.split_first() else { return Ok(()) };
+        if oldest.body.replace('\r', "").trim_end() != text {
+            let method =
+                if self.api.kind == ForgeKind::GitLab { Method::PUT } else { Method::PATCH };
+            let path = self.comment_path(number, oldest.id);
+            self.api.send(ApiRequest::new(&operation, method, &path).json(&payload)).await?;
+        }
+        for duplicate in duplicates {
+            let path = self.comment_path(number, duplicate.id);
+            self.api.send(ApiRequest::new(&operation, Method::DELETE, &path)).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the longest comment in characters, including the marker and its line break.
+    /// [`Self::upsert_comment`] cuts off the rest.
+    pub fn comment_chars_max(&self) -> usize {
+        text::comment_chars_max(self.api.kind)
+    }
+
+    /// Looks up the token's user. Tokens of GitHub Apps and Actions, and Gitea tokens without the
+    /// `read:user` scope, may not ask, so their user stays unknown until they create a comment.
+    async fn identify_own_user(&self) -> Result<(), ForgeError> {
+        if self.own_user.get().is_none() {
+            match self.api.get::<UserJson>("look up the token's user", "user").await {
+                Ok(user) if user.id() != 0 => _ = self.own_user.set(user.id()),
+                Err(error) if !error.has_status(403) => return Err(error),
+                Ok(_) | Err(_) => {}
+            }
+        }
+        Ok(())
+    }
+
+    fn comments_path(&self, number: u64) -> String {
+        match self.api.kind {
+            ForgeKind::GitLab => format!("{}/merge_requests/{number}/notes", self.repository),
+            _ => format!("{}/issues/{number}/comments", self.repository),
+        }
+    }
+
+    fn comment_path(&self, number: u64, id: u64) -> String {
+        match self.api.kind {
+            ForgeKind::GitLab => format!("{}/{id}", self.comments_path(number)),
+            _ => format!("{}/issues/comments/{id}", self.repository),
+        }
+    }
+}

@@ -1,0 +1,101 @@
+//! The client for one repository: its pull requests, and who may write to it.
+
+mod comments;
+mod statuses;
+
+use std::fmt;
+use std::sync::OnceLock;
+
+use serde_json::Value;
+
+use crate::api::ApiClient;
+use crate::error::ForgeError;
+use crate::location::{encode_segment, parse_api, repository_path};
+use crate::model::{Comment, ForgeKind, PullRequest};
+use crate::pages::PageReader;
+use crate::wire::{MergeRequestJson, PullRequestJson};
+
+/// GitLab's access level of the Developer role, the lowest that may push.
+const GITLAB_DEVELOPER: u64 = 30;
+
+/// The API client for one repository. Keep it between polls: it caches ETags and its own user.
+pub struct Forge {
+    api: ApiClient,
+    /// The repository's path below the API's URL.
+    repository: String,
+    pages: PageReader,
+    /// The ID of the token's user, once known.
+    own_user: OnceLock<u64>,
+}
+
+impl Forge {
+    /// Creates a client without sending a request. `token` is `TOKEN` or `USER:TOKEN`.
+    pub fn new(
+        kind: ForgeKind,
+        api: &str,
+        repository_url: &str,
+        token: Option<&str>,
+    ) -> Result<Self, ForgeError> {
+        let api = parse_api(api)?;
+        Ok(Self {
+            repository: repository_path(kind, &api, repository_url)?,
+            api: ApiClient::new(kind, api, token)?,
+            pages: PageReader::default(),
+            own_user: OnceLock::new(),
+        })
+    }
+
+    /// Returns every open pull request that has a head commit, by ascending number.
+    pub async fn open_pull_requests(&self) -> Result<Vec<PullRequest>, ForgeError> {
+        let (kind, operation) = (self.api.kind, "list the open pull requests");
+        // Oldest first, so that a new pull request changes only the last page.
+        let list = match kind {
+            ForgeKind::GitHub => "pulls?state=open&sort=created&direction=asc",
+            ForgeKind::GitLab => "merge_requests?state=opened&order_by=created_at&sort=asc",
+            ForgeKind::Gitea => "pulls?state=open&sort=oldest",
+        };
+        let path = format!("{}/{list}", self.repository);
+        Ok(if kind == ForgeKind::GitLab {
+            let all: Vec<MergeRequestJson> = self.pages.list(&self.api, operation, &path).await?;
+            all.into_iter().filter_map(MergeRequestJson::into_pull_request).collect()
+        } else {
+            let all: Vec<PullRequestJson> = self.pages.list(&self.api, operation, &path).await?;
+            all.into_iter().filter_map(|pull| pull.into_pull_request(kind)).collect()
+        })
+    }
+
+    /// Returns whether the comment's author may push to the repository now.
+    pub async fn author_can_write(&self, comment: &Comment) -> Result<bool, ForgeError> {
+        if comment.author_id == 0 {
+            return Ok(false);
+        }
+        let (kind, name) = (self.api.kind, encode_segment(&comment.author));
+        let path = if kind == ForgeKind::GitLab {
+            format!("{}/members/all/{}", self.repository, comment.author_id)
+        } else {
+            format!("{}/collaborators/{name}/permission", self.repository)
+        };
+        match self.api.get::<Value>(&format!("read the permissions of {name}"), &path).await {
+            Ok(member) if kind == ForgeKind::GitLab => Ok(member["state"] == "active"
+                && member["access_level"].as_u64() >= Some(GITLAB_DEVELOPER)),
+            // GitHub reports the maintain role as `write`, and triage as `read`.
+            Ok(user) => {
+                Ok(matches!(user["permission"].as_str(), Some("write" | "admin" | "owner")))
+            }
+            Err(error) if error.has_status(404) => Ok(false),
+            Err(error) if error.has_status(403) && kind == ForgeKind::Gitea => {
+                Err(error.with_remedy("make the token's user an administrator of the repository"))
+            }
+            Err(error) => Err(error),
+        }
+    }
+}
+
+impl fmt::Debug for Forge {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Forge")
+            .field("kind", &self.api.kind)
+            .field("repository", &self.repository)
+            .finish_non_exhaustive()
+    }
+}

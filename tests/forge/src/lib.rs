@@ -1,0 +1,19 @@
+//! Strict local mocks of GitHub and GitLab, and a webhook receiver.
+//!
+//! [`MockForge`] serves one private repository, by API and by git, and enforces the limits that the
+//! real forge documents. It shares no code with the clients that it tests. Every method blocks and
+//! panics on misuse. The servers listen on loopback, on threads of their own, until dropped.
+
+mod git;
+mod github;
+mod gitlab;
+mod mock;
+mod receiver;
+mod routing;
+mod server;
+mod state;
+
+pub use mock::MockForge;
+pub use receiver::WebhookReceiver;
+pub use server::RecordedRequest;
+pub use state::{MockComment, MockKind, MockPullRequest, MockStatus, TOKEN_USER};
