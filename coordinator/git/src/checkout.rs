@@ -1,0 +1,63 @@
+//! The temporary directory that holds a checkout.
+
+use std::fs::File;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use tempfile::TempDir;
+
+use crate::disk::{children, remove};
+
+/// The files of one commit. Dropping it deletes them, which blocks the thread.
+#[derive(Debug)]
+pub struct Checkout {
+    /// Holds the work tree and git's index files.
+    pub(crate) container: TempDir,
+    /// A lock on `container`, which tells it from the leftovers of a killed process.
+    _lock: File,
+    path: PathBuf,
+    pub(crate) lfs_pointers: Vec<PathBuf>,
+}
+
+impl Checkout {
+    /// Returns the root of the work tree. Its `.git` is an empty directory.
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Returns the LFS pointer files that a clone also leaves as they are, relative to the root.
+    /// They have no `filter=lfs` attribute, or `.lfsconfig` excludes them from fetching.
+    pub fn lfs_pointers(&self) -> &[PathBuf] {
+        &self.lfs_pointers
+    }
+
+    /// Creates an empty checkout in `parent`, and removes abandoned ones.
+    ///
+    /// A code snapshot applies the ignore files of all parent directories. A `.gitignore` that
+    /// re-includes everything hides those above it. The same trick for `.runyardignore` would
+    /// override the commit's own `.gitignore`, so the checkout is then made elsewhere.
+    pub(crate) fn create(parent: &Path) -> io::Result<Self> {
+        fs_err::create_dir_all(parent)?;
+        for path in children(parent) {
+            if File::open(&path).is_ok_and(|dir| dir.try_lock().is_ok()) {
+                remove(&path)?;
+            }
+        }
+        let is_clear =
+            |dir: &PathBuf| !dir.ancestors().any(|up| up.join(".runyardignore").exists());
+        let candidates = [parent.to_owned(), std::env::temp_dir()];
+        let mut candidates = candidates.iter().filter_map(|dir| dir.canonicalize().ok());
+        let parent = candidates.find(is_clear).ok_or_else(|| {
+            io::Error::other(format!("a .runyardignore above {parent:?} would apply to checkouts"))
+        })?;
+        let private = std::os::unix::fs::PermissionsExt::from_mode(0o700);
+        let container =
+            tempfile::Builder::new().prefix("runyard-").permissions(private).tempdir_in(parent)?;
+        let lock = File::open(container.path())?;
+        lock.lock()?;
+        fs_err::write(container.path().join(".gitignore"), "!*\n")?;
+        let path = container.path().join("tree");
+        fs_err::create_dir(&path)?;
+        Ok(Self { container, _lock: lock, path, lfs_pointers: Vec::new() })
+    }
+}

@@ -1,0 +1,115 @@
+//! Reads commits, differences and single files from a bare repository.
+
+use crate::error::{GitError, GitErrorKind};
+use crate::store::BareRepository;
+use crate::tree::{EntryKind, TreeEntry};
+
+/// A commit's metadata. Text that is not UTF-8 is converted lossily.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Commit {
+    pub id: String,
+    /// `Name <mail>`.
+    pub author: String,
+    pub subject: String,
+    /// The whole message, including the subject.
+    pub message: String,
+    /// The committer's time, in milliseconds since the Unix epoch.
+    pub time_ms: u64,
+}
+
+impl BareRepository {
+    pub(crate) async fn commit(&self, id: &str) -> Result<Option<Commit>, GitError> {
+        match self.log(&[id], id, 1).await {
+            // Git peels the ID of a tag object to a commit with another ID.
+            Ok(commits) => Ok(commits.into_iter().find(|commit| commit.id == id)),
+            Err(error) if error.kind == GitErrorKind::CommitAbsent => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Lists up to `max` commits of `range`, whose ends are `ids`.
+    pub(crate) async fn log(
+        &self,
+        ids: &[&str],
+        range: &str,
+        max: usize,
+    ) -> Result<Vec<Commit>, GitError> {
+        let command = self
+            .git(format!("read the commits {range}"))
+            .args(["log", "-z", "--no-mailmap", "--format=%H%x00%an <%ae>%x00%ct%x00%s%x00%B"])
+            .args([format!("--max-count={}", max.min(i32::MAX as usize))])
+            // Ordering walks the whole range, which for a single ID is its whole history.
+            .args((ids.len() > 1).then_some("--date-order"))
+            .args(["--end-of-options", range, "--"]);
+        let output = self.read(ids, command).await?;
+        let output = String::from_utf8_lossy(&output);
+        let fields: Vec<&str> = output.split('\0').collect();
+        let commits =
+            fields.as_chunks().0.iter().map(|&[id, author, time, subject, message]| Commit {
+                id: id.to_owned(),
+                author: author.to_owned(),
+                subject: subject.to_owned(),
+                message: message.trim_end().to_owned(),
+                time_ms: time.parse::<u64>().unwrap_or(0).saturating_mul(1000),
+            });
+        Ok(commits.collect())
+    }
+
+    pub(crate) async fn merge_base(&self, a: &str, b: &str) -> Result<Option<String>, GitError> {
+        let command = self.git(format!("find the merge base of {a} and {b}"));
+        match self.read(&[a, b], command.args(["merge-base", "--end-of-options", a, b])).await {
+            Ok(output) => Ok(Some(String::from_utf8_lossy(&output).trim().to_owned())),
+            Err(GitError { kind: GitErrorKind::NoResult | GitErrorKind::CommitAbsent, .. }) => {
+                Ok(None)
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    pub(crate) async fn changed_paths(
+        &self,
+        old: &str,
+        new: &str,
+    ) -> Result<Vec<String>, GitError> {
+        let command = self
+            .git(format!("compare {old} with {new}"))
+            .args(["diff-tree", "-r", "-z", "--name-only", "--no-renames"])
+            .args(["--ignore-submodules=none", "--end-of-options", old, new, "--"]);
+        let output = self.read(&[old, new], command).await?;
+        Ok(String::from_utf8_lossy(&output).split_terminator('\0').map(str::to_owned).collect())
+    }
+
+    pub(crate) async fn read_file(
+        &self,
+        commit: &str,
+        path: &str,
+        bytes_max: u64,
+    ) -> Result<Option<Vec<u8>>, GitError> {
+        let operation = format!("read {path:?} at commit {commit}");
+        let refuse = |kind, cause: &str| Err(GitError::new(kind, &operation, cause));
+        let parts: Vec<&str> = path.split('/').filter(|part| !matches!(*part, "" | ".")).collect();
+        if path.starts_with('/') || path.contains('\0') || parts.is_empty() || parts.contains(&"..")
+        {
+            return refuse(GitErrorKind::InvalidName, "the path is not inside the repository");
+        }
+        let list = ["ls-tree", "-l", "-z", "--end-of-options", commit, &parts.join("/")];
+        let output = self.read(&[commit], self.git(&operation).args(list)).await?;
+        let Some(entry) = output.strip_suffix(b"\0").and_then(TreeEntry::parse) else {
+            return Ok(None);
+        };
+        match entry.kind {
+            EntryKind::File if entry.bytes > bytes_max => {
+                let cause = format!("it has {} bytes, and the limit is {bytes_max}", entry.bytes);
+                refuse(GitErrorKind::TooLarge, &cause)
+            }
+            EntryKind::File => {
+                let command = self.git(&operation).args(["cat-file", "blob", &entry.id]);
+                self.read(&[commit], command.limit_stdout(bytes_max)).await.map(Some)
+            }
+            EntryKind::Symlink => refuse(GitErrorKind::Refused, "it is a symlink"),
+            EntryKind::Directory | EntryKind::Submodule => {
+                refuse(GitErrorKind::Refused, "it is a directory")
+            }
+        }
+    }
+}

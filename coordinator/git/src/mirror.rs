@@ -1,0 +1,195 @@
+//! The public operations on a repository: their validation, locking and timeouts.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::time::Duration;
+
+use crate::checkout::Checkout;
+use crate::disk::blocking;
+use crate::error::{GitError, GitErrorKind, within};
+use crate::fetch::{Fetcher, RemoteRefs, list_refs};
+use crate::history::Commit;
+use crate::names::{check_commit_ids, is_ref_name, mirror_ref};
+use crate::remote::{Connector, Remote};
+use crate::store::BareRepository;
+use crate::submodule::remove_unused_caches;
+use crate::work_tree::check_out;
+
+type DirLock = tokio::sync::Mutex<()>;
+
+/// Limits on the time and size of one operation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Limits {
+    /// For listing refs, and for each read of the mirror.
+    pub list_timeout: Duration,
+    /// For a fetch, and for a checkout with its submodules and LFS files.
+    pub fetch_timeout: Duration,
+    /// For what one fetch adds to the mirror, and for the files of one checkout.
+    pub bytes_max: u64,
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        Self {
+            list_timeout: Duration::from_secs(60),
+            fetch_timeout: Duration::from_secs(600),
+            bytes_max: 2 << 30,
+        }
+    }
+}
+
+/// A local cache of a remote repository. It may be deleted or damaged at any time: an operation
+/// then fails with an error that is not permanent, and the next [`fetch`](Self::fetch) restores it.
+///
+/// Operations on the same directory wait for each other. Dropping a future kills its git processes.
+#[derive(Clone, Debug)]
+pub struct Mirror {
+    repository: BareRepository,
+    known_hosts: PathBuf,
+    remote: Remote,
+    limits: Limits,
+    lock: Arc<DirLock>,
+}
+
+impl Mirror {
+    /// Describes a mirror in `dir`, which must hold nothing else. SSH host keys are recorded in
+    /// `known_hosts`, outside `dir`, on first contact. Neither path has to exist.
+    pub fn new(dir: PathBuf, known_hosts: PathBuf, remote: Remote, limits: Limits) -> Self {
+        let absolute = |path: PathBuf| std::path::absolute(&path).unwrap_or(path);
+        let (dir, known_hosts) = (absolute(dir), absolute(known_hosts));
+        Self {
+            lock: dir_lock(&dir),
+            repository: BareRepository { dir },
+            known_hosts,
+            remote,
+            limits,
+        }
+    }
+
+    /// Lists the server's branches and tags, without using the mirror.
+    pub async fn list_refs(&self) -> Result<RemoteRefs, GitError> {
+        let connector = self.connector()?;
+        let listing = list_refs(&connector, &["HEAD", "refs/heads/*", "refs/tags/*"]);
+        let mut listed =
+            within(self.limits.list_timeout, "list the refs", Box::pin(listing)).await?;
+        // The patterns also match at the end of a longer name.
+        listed
+            .refs
+            .retain(|name, _| name.starts_with("refs/heads/") || name.starts_with("refs/tags/"));
+        Ok(listed)
+    }
+
+    /// Fetches the full history of each `(ref, commit)` whose commit is absent. A commit may still
+    /// be absent afterwards if its ref has moved or been deleted.
+    ///
+    /// If some refs exceed the size limit, the error is permanent and the other refs are fetched.
+    pub async fn fetch(&self, wanted: &[(String, String)]) -> Result<(), GitError> {
+        for (name, commit) in wanted {
+            check_commit_ids(&[commit])?;
+            if !is_ref_name(name) {
+                let (operation, cause) = (format!("fetch {name:?}"), "it is not a valid ref name");
+                return Err(GitError::new(GitErrorKind::InvalidName, operation, cause));
+            }
+        }
+        let (connector, repository) = (&self.connector()?, &self.repository);
+        let Limits { fetch_timeout, bytes_max, .. } = self.limits;
+        let fetcher = Fetcher { connector, url: &connector.url, repository, bytes_max };
+        let _guard = self.lock.lock().await;
+        within(fetch_timeout, "fetch", Box::pin(fetcher.fetch_refs(wanted))).await?;
+        let collection = Box::pin(repository.collect_garbage());
+        if let Err(error) = within(fetch_timeout, "collect garbage", collection).await {
+            tracing::warn!(%error, "failed to collect garbage in git mirror");
+        }
+        Ok(())
+    }
+
+    /// Returns a commit, or `None` if `id` is absent or not a commit.
+    pub async fn commit(&self, id: &str) -> Result<Option<Commit>, GitError> {
+        self.read(&[id], self.repository.commit(id)).await
+    }
+
+    /// Returns up to `max` commits of `old..new`, newest first. Fails if either is absent.
+    pub async fn commits_between(
+        &self,
+        old: &str,
+        new: &str,
+        max: usize,
+    ) -> Result<Vec<Commit>, GitError> {
+        self.read(&[old, new], self.repository.log(&[old, new], &format!("{old}..{new}"), max))
+            .await
+    }
+
+    /// Returns the best common ancestor, or `None` if the commits are unrelated or one is absent.
+    pub async fn merge_base(&self, a: &str, b: &str) -> Result<Option<String>, GitError> {
+        self.read(&[a, b], self.repository.merge_base(a, b)).await
+    }
+
+    /// Returns the paths that differ, with both paths of a rename. Fails if a commit is absent.
+    pub async fn changed_paths(&self, old: &str, new: &str) -> Result<Vec<String>, GitError> {
+        self.read(&[old, new], self.repository.changed_paths(old, new)).await
+    }
+
+    /// Returns a file's content as committed, or `None` if the commit has no such path. A symlink,
+    /// a directory or a file over `bytes_max` is a permanent error.
+    pub async fn read_file(
+        &self,
+        commit: &str,
+        path: &str,
+        bytes_max: u64,
+    ) -> Result<Option<Vec<u8>>, GitError> {
+        self.read(&[commit], self.repository.read_file(commit, path, bytes_max)).await
+    }
+
+    /// Writes the files that `git clone --recurse-submodules` with LFS would give for `commit`.
+    ///
+    /// For a fork's commit, `trusted` is a fetched commit of the repository itself. Submodule URLs
+    /// and the LFS server must then be the same in both, at every depth.
+    pub async fn checkout(
+        &self,
+        commit: &str,
+        trusted: Option<&str>,
+    ) -> Result<Checkout, GitError> {
+        check_commit_ids(&[commit, trusted.unwrap_or(commit)])?;
+        let connector = self.connector()?;
+        let _guard = self.lock.lock().await;
+        let dir = self.repository.dir.clone();
+        blocking(move || remove_unused_caches(&dir)).await?;
+        let work = check_out(&connector, &self.repository, commit, trusted, self.limits.bytes_max);
+        within(self.limits.fetch_timeout, "check out the commit", Box::pin(work)).await
+    }
+
+    /// Lets garbage collection remove the commits that only the ref `name` reached.
+    pub async fn forget_ref(&self, name: &str) {
+        let command = self.repository.git("delete a ref");
+        let deletion = command.args(["update-ref", "-d", &mirror_ref(name)]).run();
+        if let Err(error) = self.read(&[], deletion).await {
+            tracing::debug!(%error, "failed to delete ref from git mirror");
+        }
+    }
+
+    fn connector(&self) -> Result<Connector, GitError> {
+        Connector::new(&self.remote, &self.known_hosts)
+    }
+
+    /// Validates `commits`, and only then starts `work`.
+    async fn read<T>(
+        &self,
+        commits: &[&str],
+        work: impl Future<Output = Result<T, GitError>>,
+    ) -> Result<T, GitError> {
+        check_commit_ids(commits)?;
+        let _guard = self.lock.lock().await;
+        within(self.limits.list_timeout, "read the repository", Box::pin(work)).await
+    }
+}
+
+/// Returns the lock that all mirrors of `dir` in this process share.
+fn dir_lock(dir: &Path) -> Arc<DirLock> {
+    static LOCKS: Mutex<BTreeMap<PathBuf, Weak<DirLock>>> = Mutex::new(BTreeMap::new());
+    let mut locks = LOCKS.lock().unwrap_or_else(PoisonError::into_inner);
+    locks.retain(|_, lock| lock.strong_count() > 0);
+    let lock = locks.get(dir).and_then(Weak::upgrade).unwrap_or_default();
+    locks.insert(dir.to_owned(), Arc::downgrade(&lock));
+    lock
+}

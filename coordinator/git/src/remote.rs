@@ -1,0 +1,229 @@
+//! A repository's address and credentials, and the rules for which server receives them.
+
+use std::fmt;
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD_NO_PAD;
+
+use crate::error::{GitError, GitErrorKind};
+use crate::process::GitCommand;
+use crate::url::{GitUrl, UrlKind};
+
+/// The user name for a bare token. GitHub documents it, and GitLab and Gitea accept any name.
+const TOKEN_USER: &str = "x-access-token";
+
+const SSH_COMMAND: &str = "ssh -F /dev/null -o BatchMode=yes -o IdentitiesOnly=yes \
+    -o IdentityAgent=none -o PreferredAuthentications=publickey -o StrictHostKeyChecking=accept-new \
+    -o GlobalKnownHostsFile=/dev/null -o ConnectTimeout=20 -o ServerAliveInterval=20 -o LogLevel=ERROR";
+
+/// A repository's URL and credentials.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Remote {
+    pub url: String,
+    /// `TOKEN` or `USER:TOKEN`. It is sent only to the scheme, host and port of `url`, or, if that
+    /// is an SSH URL, to https on the same host.
+    pub token: Option<String>,
+    /// A private key without a passphrase. It is offered only to the host of `url`.
+    pub ssh_key: Option<String>,
+}
+
+impl fmt::Debug for Remote {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // An invalid URL may hold a password.
+        let url = if GitUrl::parse(&self.url).is_ok() { &self.url } else { "(invalid)" };
+        f.debug_struct("Remote").field("url", &url).finish_non_exhaustive()
+    }
+}
+
+/// Prepares git commands to contact the repository, its submodules and its LFS servers.
+pub(crate) struct Connector {
+    /// The URL of the top-level repository.
+    pub(crate) url: GitUrl,
+    /// `USER:TOKEN`.
+    login: Option<String>,
+    ssh_key: Option<String>,
+    known_hosts: PathBuf,
+}
+
+impl Connector {
+    pub(crate) fn new(remote: &Remote, known_hosts: &Path) -> Result<Self, GitError> {
+        let token = remote.token.as_deref().map(str::trim).filter(|token| !token.is_empty());
+        let login = token.map(|token| {
+            if token.contains(':') { token.to_owned() } else { format!("{TOKEN_USER}:{token}") }
+        });
+        // OpenSSH rejects a key with carriage returns or without a final newline.
+        let ssh_key = remote.ssh_key.as_ref().map(|key| key.trim().replace('\r', "") + "\n");
+        let url = GitUrl::of_repository(&remote.url)?;
+        Ok(Self { url, login, ssh_key, known_hosts: known_hosts.to_owned() })
+    }
+
+    pub(crate) fn has_token_for(&self, url: &GitUrl) -> bool {
+        self.login.is_some() && url.kind == UrlKind::Http && self.is_own_server(url)
+    }
+
+    pub(crate) fn has_key_for(&self, url: &GitUrl) -> bool {
+        self.ssh_key.is_some() && url.kind == UrlKind::Ssh && self.is_own_server(url)
+    }
+
+    fn is_own_server(&self, url: &GitUrl) -> bool {
+        let own = &self.url;
+        url.host == own.host
+            && match (own.kind, url.kind) {
+                (UrlKind::Http, UrlKind::Http) | (UrlKind::Ssh, UrlKind::Ssh) => {
+                    (url.is_https(), url.port) == (own.is_https(), own.port)
+                }
+                (UrlKind::Ssh, UrlKind::Http) => url.is_https() && url.port == 443,
+                (UrlKind::Http, UrlKind::Ssh) => true,
+                (UrlKind::Local, _) | (_, UrlKind::Local) => false,
+            }
+    }
+
+    /// Replaces an SSH URL on the repository's host with its HTTP equivalent if there is no key.
+    pub(crate) fn reachable_url(&self, url: GitUrl) -> GitUrl {
+        let needs_key = url.kind == UrlKind::Ssh && self.ssh_key.is_none();
+        if needs_key && self.url.kind == UrlKind::Http && url.host == self.url.host {
+            return url.on_http_server(&self.url.prefix).unwrap_or(url);
+        }
+        url
+    }
+
+    /// Runs the command that `build` makes for a URL, against `url`.
+    ///
+    /// After a redirect git would send the token to the new host, so a command with the token
+    /// follows none. It is repeated with `.git` appended, which is where GitLab redirects to, and
+    /// then without the token.
+    pub(crate) async fn run(
+        &self,
+        url: &GitUrl,
+        build: impl Fn(&str) -> GitCommand,
+    ) -> Result<Vec<u8>, GitError> {
+        let command = |url: &GitUrl, scope| self.connect(build(&url.to_string()), url, scope);
+        let redirect = match command(url, Some(""))?.run().await {
+            Err(error) if error.kind == GitErrorKind::Redirect => error,
+            result => return result.map_err(|error| self.explain(url, error)),
+        };
+        for (url, scope) in [(&url.with_git_suffix(), Some("")), (url, None)] {
+            let is_refusal = |kind| {
+                use GitErrorKind::{Credential, NotFound, Redirect};
+                matches!(kind, Redirect | NotFound | Credential)
+            };
+            match command(url, scope)?.run().await {
+                Err(error) if is_refusal(error.kind) => {}
+                result => return result,
+            }
+        }
+        Err(redirect)
+    }
+
+    /// Changes the remedy of an authentication failure on a server that gets no credential.
+    pub(crate) fn explain(&self, url: &GitUrl, mut error: GitError) -> GitError {
+        if error.kind == GitErrorKind::Credential && !self.is_own_server(url) {
+            error.kind = GitErrorKind::OtherHostCredential;
+        }
+        error
+    }
+
+    /// Lets `command` contact `url`. If `url` is on the repository's server, requests for paths
+    /// under `token_scope` carry the token.
+    pub(crate) fn connect(
+        &self,
+        mut command: GitCommand,
+        url: &GitUrl,
+        token_scope: Option<&str>,
+    ) -> Result<GitCommand, GitError> {
+        command.secrets = Some(self.secrets());
+        let protocols = match url.kind {
+            UrlKind::Local => "file",
+            UrlKind::Ssh => "ssh",
+            UrlKind::Http if url.is_https() => "https",
+            UrlKind::Http => "http:https",
+        };
+        command = command.env("GIT_ALLOW_PROTOCOL", protocols);
+        if url.kind == UrlKind::Ssh {
+            return self.connect_ssh(command, url).map_err(GitError::disk);
+        }
+        if let (Some(login), Some(scope), true) =
+            (&self.login, token_scope, self.has_token_for(url))
+        {
+            let encoded = base64::engine::general_purpose::STANDARD.encode(login);
+            let key = format!("http.{}{scope}.extraHeader", url.prefix);
+            command = command
+                .config(&key, &format!("Authorization: Basic {encoded}"))
+                .config("http.followRedirects", "false");
+        }
+        Ok(command)
+    }
+
+    fn connect_ssh(&self, mut command: GitCommand, url: &GitUrl) -> std::io::Result<GitCommand> {
+        if let Some(dir) = self.known_hosts.parent() {
+            fs_err::create_dir_all(dir)?;
+        }
+        // Without either option, ssh would offer the keys of the coordinator's user.
+        let mut identity = "-o PubkeyAuthentication=no".to_owned();
+        if let Some(key) = self.ssh_key.as_ref().filter(|_| self.has_key_for(url)) {
+            // The file is created with mode 0600.
+            let mut file = tempfile::NamedTempFile::with_prefix("runyard-ssh-")?;
+            file.write_all(key.as_bytes())?;
+            identity = ssh_path_option("IdentityFile", file.path());
+            command.key_file = Some(file);
+        }
+        let known_hosts = ssh_path_option("UserKnownHostsFile", &self.known_hosts);
+        let ssh = format!("{SSH_COMMAND} {known_hosts} {identity}");
+        Ok(command.env("GIT_SSH_COMMAND", ssh).env("GIT_SSH_VARIANT", "ssh"))
+    }
+
+    /// Returns the forms in which a server may echo the token.
+    fn secrets(&self) -> Vec<String> {
+        let Some(login) = &self.login else { return Vec::new() };
+        let (user, password) = login.split_once(':').unwrap_or(("", login));
+        // GitHub also accepts the token as the user name.
+        let token = if matches!(password, "" | "x-oauth-basic") { user } else { password };
+        vec![STANDARD_NO_PAD.encode(login), STANDARD_NO_PAD.encode(token), token.to_owned()]
+    }
+}
+
+/// Formats an option whose value is a path, quoted for ssh and then for the shell.
+fn ssh_path_option(name: &str, path: &Path) -> String {
+    let path = path.to_string_lossy().replace('\\', r"\\").replace('"', "\\\"").replace('%', "%%");
+    format!("-o '{name}=\"{}\"'", path.replace('\'', r"'\''"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn connector(url: &str, ssh_key: Option<String>) -> Connector {
+        let remote = Remote { url: url.into(), token: Some("token".into()), ssh_key };
+        Connector::new(&remote, Path::new("known_hosts")).expect("is valid")
+    }
+
+    fn url(text: &str) -> GitUrl {
+        GitUrl::parse(text).expect("is valid")
+    }
+
+    #[test]
+    fn credentials_are_for_own_host_only() {
+        for own in ["https://h.invalid/a", "git@h.invalid:a"] {
+            let connector = connector(own, Some("key".into()));
+            assert!(connector.has_token_for(&url("https://H.invalid:443/b")));
+            for other in
+                ["http://h.invalid:443/a", "https://h.invalid:8/a", "https://h.invalid.x/a"]
+            {
+                assert!(!connector.has_token_for(&url(other)), "{other}");
+            }
+            assert!(connector.has_key_for(&url("ssh://git@h.invalid/b")));
+            assert!(!connector.has_key_for(&url("git@other.invalid:a")));
+        }
+    }
+
+    #[test]
+    fn ssh_url_on_own_host_uses_https_if_there_is_no_key() {
+        let connector = connector("https://h.invalid:3000/org/a.git", None);
+        let submodule = url("git@h.invalid:org/a.git").resolve("../b.git").expect("resolves");
+        assert_eq!(submodule.to_string(), "git@h.invalid:org/b.git");
+        assert_eq!(connector.reachable_url(submodule), url("https://h.invalid:3000/org/b.git"));
+        assert_eq!(connector.reachable_url(url("git@x.invalid:b")), url("git@x.invalid:b"));
+    }
+}
