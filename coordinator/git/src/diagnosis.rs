@@ -55,7 +55,7 @@ const REMOTE: &[Symptom] = &[
             "bad credentials",
         ],
     ),
-    (Kind::NotPushed, "the server does not have an object", &["] [404] ", "remote missing object"]),
+    (Kind::NotPushed, "the server does not have an object", &[" [404] ", "remote missing object"]),
     (
         Kind::NotFound,
         "the repository was not found",

@@ -1,0 +1,11 @@
+//! Tests against real git, git-lfs and sshd processes, with servers on loopback.
+
+mod checkout;
+mod credentials;
+mod fixture;
+mod history;
+mod http_server;
+mod lfs;
+mod limits;
+mod ssh;
+mod submodules;
