@@ -33,6 +33,7 @@ pub use account::Account;
 pub use isolation::{Isolation, PIDS_BY_NAMESPACE_MIN, ProbeError};
 pub use launcher::{LaunchError, Launcher};
 pub use processes::{LeftoverProcess, MARK, kill_marked};
+pub use shim::with_read_only_paths;
 pub use spec::{CgroupLimits, IsolationMode, SpecError, SpoolLimits, UnixUser, WorkerSpec};
 pub use status::{ExitReason, ExitStatus, StatusError};
 pub use terminal::PtyMaster;

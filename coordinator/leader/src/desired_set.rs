@@ -14,7 +14,7 @@ use runyard_support::shortened;
 use runyard_types::{Cause, DurationMs, Launch, NodeName, Parent, STAGE_GRACE, WorkerKey};
 
 use crate::reports::convert;
-use crate::stage_spec;
+use crate::{forks, stage_spec};
 
 /// Maximum length of the stop reason sent to an agent.
 const REASON_BYTES_MAX: usize = 512;
@@ -199,6 +199,7 @@ fn stage_spec(
     }
     spec.run = run.name.to_string();
     spec.stage = stage.name.to_string();
+    spec.cache_scope = forks::cache_scope(run);
     spec.per_gpu = stage.launch == Launch::PerGpu;
     spec.command = stage_spec::command(run, stage);
     if stage.launch == Launch::Torchrun {

@@ -43,6 +43,8 @@ pub struct AgentCapabilities {
     pub upgrade: bool,
     /// The agent can probe connectivity to other nodes.
     pub meet: bool,
+    /// The agent can keep a fork's workers out of the caches that other runs read.
+    pub cache_scopes: bool,
 }
 
 /// The state of a node's connection. Times are on the [`LeaderSoftState::age_ms`] clock.
@@ -228,6 +230,16 @@ impl LeaderSoftState {
                 inner.contacts.get(node).is_some_and(|contact| contact.session.is_some())
             };
             nodes.filter(|node| !has_session(node)).collect()
+        })
+    }
+
+    /// Returns the nodes with an open session whose agent does not support cache scopes.
+    pub(crate) fn without_cache_scopes(&self) -> Vec<NodeName> {
+        self.with(|inner| {
+            let old = inner.contacts.iter().filter(|(_, contact)| {
+                contact.session.as_ref().is_some_and(|session| !session.capabilities.cache_scopes)
+            });
+            old.map(|(node, _)| node.clone()).collect()
         })
     }
 

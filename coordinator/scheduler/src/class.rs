@@ -23,6 +23,7 @@ pub(crate) struct DemandShape<'a> {
     network: Option<&'a str>,
     mounts: &'a [String],
     container: bool,
+    fork: bool,
     avoid: &'a BTreeSet<(NodeName, Option<String>)>,
     preferred: &'a BTreeMap<NodeName, ByteSize>,
     lasts_ms: Option<u64>,
@@ -44,6 +45,7 @@ impl<'a> DemandShape<'a> {
             network: demand.network.as_deref(),
             mounts: &demand.mounts,
             container: demand.container,
+            fork: demand.fork,
             avoid: &demand.avoid,
             preferred: &demand.preferred,
             lasts_ms: demand.lasts_ms,
@@ -76,6 +78,8 @@ pub(crate) struct DemandClass {
     pub(crate) lack_mounts: BTreeSet<usize>,
     /// Whether the node must have a container runtime.
     pub(crate) container: bool,
+    /// Whether the node must accept code from forks.
+    pub(crate) fork: bool,
     /// Nodes whose end time comes before the task is certain to have finished.
     pub(crate) outlasts: BTreeSet<usize>,
     /// Nodes whose maintenance window starts before the task is expected to finish.
@@ -136,6 +140,7 @@ impl DemandClass {
                 false => lack_mounts.collect(),
             },
             container: demand.container,
+            fork: demand.fork,
             outlasts: view
                 .leaving
                 .iter()

@@ -66,6 +66,8 @@ pub struct Node {
     pub mounts: Vec<String>,
     /// Whether the node has Podman or Docker.
     pub containers: bool,
+    /// Whether the node's agent is too old to keep a fork's run out of the shared caches.
+    pub refuses_forks: bool,
     /// The CPU architecture, or `None` if unknown.
     pub arch: Option<Arch>,
     /// Taints, each of which excludes the tasks that do not tolerate it.

@@ -22,6 +22,8 @@ pub struct Demand {
     pub mounts: Vec<String>,
     /// Whether the task runs in a container, and so needs a node with Podman or Docker.
     pub container: bool,
+    /// Whether the task runs code from a fork.
+    pub fork: bool,
     /// Nodes (`None`) and devices (`Some(uuid)`) on which the task has just failed. They are reused
     /// only if no other open node could run the task, even when empty. The nodes are allowed again
     /// first, and the devices only as a last resort.
@@ -54,6 +56,7 @@ impl Demand {
             network: None,
             mounts: Vec::new(),
             container: false,
+            fork: false,
             avoid: BTreeSet::new(),
             preferred: BTreeMap::new(),
             lasts_ms: None,

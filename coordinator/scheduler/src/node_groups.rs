@@ -23,6 +23,7 @@ struct NodeShape {
     memory: (u64, u64),
     networks: Vec<usize>,
     containers: bool,
+    refuses_forks: bool,
     terms: usize,
     /// Kind, memory and allocation state of each device, in the order in which devices are chosen.
     devices: Vec<(usize, u64, u8)>,
@@ -50,6 +51,7 @@ impl NodeShape {
             memory: (node.memory, node.memory_free),
             networks: node.networks.clone(),
             containers: node.containers,
+            refuses_forks: node.refuses_forks,
             terms: node.terms,
             devices,
         })
@@ -95,6 +97,7 @@ impl NodeGroups {
             memory: (0, 0),
             networks: Vec::new(),
             containers: false,
+            refuses_forks: false,
             terms: 0,
             devices: Vec::new(),
         };

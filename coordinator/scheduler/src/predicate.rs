@@ -23,6 +23,7 @@ pub(crate) enum Blocker {
     Apart,
     Mount,
     Container,
+    Fork,
     Arch,
     Unlabelled,
     Tainted,
@@ -119,6 +120,7 @@ fn visit(
         class.apart.contains(&number).then_some(Blocker::Apart),
         class.lack_mounts.contains(&number).then_some(Blocker::Mount),
         (class.container && !node.containers).then_some(Blocker::Container),
+        (class.fork && node.refuses_forks).then_some(Blocker::Fork),
         class.bars[node.terms].map(|bar| match bar {
             HostMismatch::Arch => Blocker::Arch,
             HostMismatch::Label => Blocker::Unlabelled,

@@ -69,6 +69,8 @@ pub enum WaitReason {
     },
     /// The nodes have no working Podman or Docker.
     Container,
+    /// The nodes' agents are too old to run code from a fork.
+    Fork,
     /// The nodes have a different CPU architecture.
     Arch {
         wanted: Option<Arch>,
@@ -212,6 +214,7 @@ impl fmt::Display for WaitReason {
             ),
             Self::Mount { wanted } => write!(f, "no mount of {}", wanted.join(", ")),
             Self::Container => f.write_str("no podman or docker to run the image"),
+            Self::Fork => f.write_str("agent too old for a fork's run (`runyard nodes upgrade`)"),
             Self::Arch { wanted } => match wanted {
                 Some(arch) => write!(f, "not {arch}"),
                 None => f.write_str("wrong architecture"),
@@ -421,6 +424,7 @@ fn rank(blocker: Option<Blocker>, availability: &Availability) -> (u8, u64) {
         Some(Blocker::Unlabelled) => (26, 0),
         Some(Blocker::BehindNat) => (27, 0),
         Some(Blocker::Apart) => (28, 0),
+        Some(Blocker::Fork) => (29, 0),
     }
 }
 
@@ -464,6 +468,7 @@ fn reason(
         Blocker::Apart => WaitReason::Apart { why: words.to_owned() },
         Blocker::Mount => WaitReason::Mount { wanted: demand.mounts.clone() },
         Blocker::Container => WaitReason::Container,
+        Blocker::Fork => WaitReason::Fork,
         Blocker::Arch => WaitReason::Arch {
             wanted: resources.constraints.as_ref().and_then(|constraints| constraints.arch),
         },

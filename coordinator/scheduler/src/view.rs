@@ -42,6 +42,7 @@ pub(crate) struct NodeState<'a> {
     pub(crate) apart: &'a BTreeMap<String, String>,
     pub(crate) mounts: &'a [String],
     pub(crate) containers: bool,
+    pub(crate) refuses_forks: bool,
     pub(crate) terms: usize,
     pub(crate) tenants: &'a [WorkerAllocation],
     /// Whether the node is being or has been freed for a waiting demand by preemption.
@@ -114,6 +115,7 @@ impl<'a> ClusterView<'a> {
                     apart: &node.apart,
                     mounts: &node.mounts,
                     containers: node.containers,
+                    refuses_forks: node.refuses_forks,
                     terms: terms.place(HostAttributes::of(node)),
                     tenants: &node.tenants,
                     promised: false,

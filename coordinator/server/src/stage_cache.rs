@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use runyard_blobs::LocalStore;
+use runyard_leader::forks::is_fork_task;
 use runyard_replication::ReplicatedState;
 use runyard_state::State;
 use runyard_state::entity::{Task, TaskResult, TaskState};
@@ -67,6 +68,10 @@ fn left(state: &State, attempt: &AttemptKey) -> Option<(ProjectName, Digest, Sta
     if task.state != TaskState::Succeeded || !may_cache(state, task) {
         return None;
     }
+    // A fork controls more than its content key covers, such as the files outside `code:`.
+    if is_fork_task(state, &task.key) {
+        return None;
+    }
     let cached = StageCacheEntry {
         version: 1,
         attempt: attempt.to_string(),
@@ -91,4 +96,39 @@ fn may_cache(state: &State, task: &Task) -> bool {
         .as_ref()
         .and_then(|stage| run.pipeline.stage(stage.as_str()))
         .is_some_and(|stage| stage.cache)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use runyard_state::{Command, Resolution, ResolveTasks};
+    use runyard_test_state::{StateFixture, task};
+    use runyard_types::Outcome;
+
+    use super::*;
+
+    #[test]
+    fn fork_reads_the_stage_cache_but_never_writes_it() {
+        let mut env = StateFixture::new();
+        env.node("n1", &[]);
+        for (run, is_fork) in [("p-1", false), ("p-2", true)] {
+            env.submit("version: 1\nname: p\nstages:\n  a: { run: x, outputs: { out: out } }\n");
+            if is_fork {
+                env.mark_as_fork(run);
+            }
+            let name = format!("{run}/a");
+            let queue = Resolution::Queue {
+                content_key: Some(Digest::of(b"key")),
+                inputs: Vec::new(),
+                env: BTreeMap::new(),
+                reason: String::new(),
+            };
+            env.ok(Command::ResolveTasks(ResolveTasks { items: vec![(task(&name), queue)] }));
+            let attempt = env.place(&name, &["n1"]);
+            env.finish(attempt.clone(), Outcome::Succeeded, 0, TaskResult::default());
+            assert!(is_asked(&env.state, &attempt.task));
+            assert_eq!(left(&env.state, &attempt).is_none(), is_fork);
+        }
+    }
 }

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use runyard_state::entity::{
-    Model, ModelVersion, NodeDevice, OutputRoot, ResolvedInput, RevisionSpec, Role, TaskResult,
-    TokenKind, VersionStatus,
+    Model, ModelVersion, NodeDevice, OutputRoot, PullRequestOrigin, ResolvedInput, RevisionSpec,
+    Role, Run, RunTrigger, TaskResult, TokenKind, TriggerEvent, VersionStatus,
 };
 use runyard_state::{
     AdvanceRevision, Command, CommandReply, CreateToken, Deploy, EntryTimestamp, FinishAttempt,
@@ -69,6 +69,24 @@ impl StateFixture {
             run.project.clone_from(project);
         }
         self.ok(submission);
+    }
+
+    /// Turns a submitted run into one for commit `c0ffee` of a fork's pull request.
+    pub fn mark_as_fork(&mut self, run: &str) {
+        let key = (ProjectName::default_project(), run.parse().expect("a run name"));
+        let mut run = Run::clone(self.state.runs.get(&key).expect("it was submitted"));
+        let pull = PullRequestOrigin { number: 1, fork: true, ..PullRequestOrigin::default() };
+        run.policy.no_promote = Some("the run is for a pull request".into());
+        run.policy.trigger = Some(Box::new(RunTrigger {
+            repository: "origin".parse().expect("a name"),
+            file: "runyard.yaml".into(),
+            git_ref: "refs/pull/1/head".into(),
+            commit: "c0ffee".into(),
+            event: TriggerEvent::PullRequest(pull),
+            context: "runyard/test".into(),
+            withheld_secrets: Default::default(),
+        }));
+        self.state.runs.insert_mut(key, Arc::new(run));
     }
 
     /// Sets the role, in all projects, of the user who submits the runs. The first call also
@@ -269,6 +287,7 @@ pub fn submission(text: &str, key: Uid) -> Command {
         no_cache: false,
         priority: 0,
         again: None,
+        policy: Default::default(),
     }))
 }
 

@@ -166,6 +166,7 @@ impl CoordinatorSession {
             upgrades: ctx.config.upgrades.is_some(),
             authorities: self.target.trusted().iter().map(ToString::to_string).collect(),
             meets: true,
+            cache_scopes: true,
         }
     }
 

@@ -139,9 +139,10 @@ fn remove(ctx: &WorkerContext, job: &WorkerHandle) {
     let uid = &job.uid;
     // Reuse directories only if the kernel cleared the worker's PID namespace, so that no process
     // can still hold them open. An adopted worker's are never reused, since its shim may be of
-    // another version.
+    // another version. Nor are those of a fork's worker.
     let is_process = job.spec().image.is_empty();
-    let cleared = ctx.host.isolation.pid_namespace && is_process && !job.is_adopted();
+    let is_trusted = job.spec().cache_scope.is_empty() && !job.is_adopted();
+    let cleared = ctx.host.isolation.pid_namespace && is_process && is_trusted;
     let over = |shim: WorkerDir| match cleared {
         true => ctx.host.shim_pool.take_back(&shim),
         false => shim.remove(),

@@ -6,8 +6,10 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 
 use runyard_proto::agent::{Serve, WorkerSpec};
+use runyard_runtime::environment::private_cache_variables;
 use runyard_runtime::workspace::{GangEnv, StageEnv, Workspace, host_environment};
 
+use super::cache_scope::is_scoped;
 use super::prepare::PreparedWorker;
 use crate::fault::WorkerFailure;
 use crate::host;
@@ -44,11 +46,15 @@ pub(super) fn variables(
     let (given, own): (Vec<_>, Vec<_>) =
         spec.env.iter().map(|(k, v)| (k.clone(), v.clone())).partition(|(k, _)| is_given(k));
     let own = prepend_python_path(own, &prepared.sources)?;
-    let of_host = match here.user {
+    let mut of_host = match here.user {
         _ if here.container => Cow::Owned(network_environment()),
         Some((name, home)) => Cow::Owned(user_environment(name, home)),
         None => Cow::Borrowed(host_environment()),
     };
+    if is_scoped(spec) {
+        // Later entries replace earlier ones of the same name.
+        of_host.to_mut().extend(private_cache_variables(&space.home()));
+    }
     let from = StageEnv {
         run: &spec.run,
         stage: &spec.stage,

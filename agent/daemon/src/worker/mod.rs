@@ -2,6 +2,7 @@
 //! supervise, stop, publish, clean up), including adoption after a restart of the agent.
 
 mod adoption;
+mod cache_scope;
 mod checkpoints;
 mod container;
 mod context;

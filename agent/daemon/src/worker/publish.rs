@@ -193,7 +193,8 @@ fn ended(
         }
     };
     report.exit = Some(outcome::exit(&status));
-    report.warning = outcome::warning(&status, spec);
+    report.warning = super::cache_scope::warning(ctx, job, &status)
+        .unwrap_or_else(|| outcome::warning(&status, spec));
     report.log_end = status.log_end;
     report.started_ms = status.started_ms;
     let struck = ctx.devices.work(&job.key);

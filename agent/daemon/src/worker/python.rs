@@ -13,7 +13,7 @@ use runyard_runtime::environment::{
 use runyard_runtime::workspace::Workspace;
 
 use super::requirements::{self, Requirements};
-use super::{WorkerContext, WorkerHandle};
+use super::{WorkerContext, WorkerHandle, cache_scope};
 use crate::fault::{WorkerFailure, blocking, chain};
 
 /// Minimum interval between progress reports of a build.
@@ -45,6 +45,7 @@ pub(super) async fn environment(
         let builder = ctx.stage_user(&job);
         let builder = builder.map(|user| (user.clone(), ctx.paths.home(user, users)));
         let environments = ctx.stores.environments.clone().with_build_user(builder);
+        let environments = environments.with_scope(cache_scope::open(&ctx, &job)?);
         let wanted = requirements(&environments, &python, &work)?;
         let Requirements { list, constraints, sources } = wanted;
         let some = |text: &str| (!text.is_empty()).then(|| text.to_owned());
@@ -55,7 +56,7 @@ pub(super) async fn environment(
             index: some(&python.index),
         };
         let mut told: Option<Instant> = None;
-        let built = environments.get(&spec, |line| {
+        let progress = |line: &str| {
             let line = line.trim();
             // An empty line only signals liveness, so it is reported only as the first update.
             if told.is_none_or(|at| !line.is_empty() && at.elapsed() >= PROGRESS_INTERVAL) {
@@ -71,7 +72,8 @@ pub(super) async fn environment(
                 true => ControlFlow::Break(()),
                 false => ControlFlow::Continue(()),
             }
-        });
+        };
+        let built = cache_scope::build(&ctx, &job, || environments.get(&spec, progress))?;
         let built = built.map_err(|error| fault(&error))?;
         ctx.outbox.update_later(&job.key, |report| {
             let how = if built.cached { "from the cache" } else { "built" };

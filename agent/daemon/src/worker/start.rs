@@ -17,7 +17,7 @@ use runyard_runtime::{
 use super::env_vars::{NodeEnvContext, argv, direct, variables};
 use super::prepare::PreparedWorker;
 use super::secrets::{self, WorkerSecrets};
-use super::{WorkerContext, WorkerHandle, container};
+use super::{WorkerContext, WorkerHandle, cache_scope, container};
 use crate::fault::{WorkerFailure, blocking};
 use crate::state_dir::AgentPaths;
 
@@ -75,6 +75,7 @@ fn launch(
             .wait_for_first_poll(DRIVER_TIMEOUT)
             .map_err(|error| WorkerFailure::with_cause_chain(&error))?;
     }
+    cache_scope::open(ctx, job)?;
     let spec = shim_spec(ctx, job, &prepared)?;
     close(ctx, job, spec.user.as_ref())?;
     let worker = ctx
@@ -187,6 +188,11 @@ fn process(
         pids: limits.pids.filter(|n| !by_namespace(&ctx.host.isolation, *n)),
         ..limits
     };
+    let mut read_only = read_only(prepared);
+    if cache_scope::is_scoped(&job.spec()) {
+        let shared = cache_scope::shared_paths(ctx, job, prepared.venv.as_deref());
+        read_only.extend(shared.into_iter().map(|path| (path.clone(), path)));
+    }
     WorkerSpec {
         cwd: space.work(),
         isolation: IsolationMode::Auto,
@@ -194,7 +200,7 @@ fn process(
         tmp: ctx.host.isolation.private_tmp.then(|| space.tmp()),
         private_shm: true,
         keep: keep(&ctx.paths, job, prepared, home),
-        read_only: read_only(prepared),
+        read_only,
         closed: ctx.devices.files_of_others(&job.spec().devices),
         cgroups: ctx.host.isolation.cgroups.plan(&job.uid, &in_cgroups, to_kill),
         rlimits: rlimits(),

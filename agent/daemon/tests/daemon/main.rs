@@ -1,6 +1,7 @@
 //! Integration tests of the agent: real agent and shim processes against a scripted coordinator.
 
 mod agent;
+mod cache_scopes;
 mod common;
 mod directory_reuse;
 mod exclusive;

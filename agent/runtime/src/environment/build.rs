@@ -10,8 +10,9 @@ use std::time::{Duration, SystemTime};
 
 use nix::fcntl::{Flock, FlockArg};
 
+use super::key::scoped;
 use super::tool::{PythonInterpreter, find_python_for_user, find_uv};
-use super::{EnvironmentError, EnvironmentSpec};
+use super::{CacheScope, EnvironmentError, EnvironmentSpec};
 use crate::account::Account;
 use crate::spec::UnixUser;
 use crate::step::{self, CANCEL_POLL_MS, StepOutcome};
@@ -25,6 +26,7 @@ const COMPLETE: &str = ".complete";
 pub struct EnvironmentCache {
     pub(super) dir: PathBuf,
     pub(super) builder: Option<(Account, PathBuf)>,
+    scope: Option<CacheScope>,
 }
 
 /// A built environment that is pinned for use.
@@ -49,7 +51,7 @@ pub struct EnvironmentPin(#[expect(dead_code, reason = "held for its lock")] Flo
 impl EnvironmentCache {
     /// Returns the cache in `dir`, which is created when needed.
     pub fn new(dir: PathBuf) -> Self {
-        Self { dir, builder: None }
+        Self { dir, builder: None, scope: None }
     }
 
     /// Builds environments as the given user, with the given home directory, because installing
@@ -58,6 +60,12 @@ impl EnvironmentCache {
     #[must_use]
     pub fn with_build_user(self, builder: Option<(Account, PathBuf)>) -> Self {
         Self { builder, ..self }
+    }
+
+    /// Looks up and builds only the environments of `scope`. They are evicted like any other.
+    #[must_use]
+    pub fn with_scope(self, scope: Option<CacheScope>) -> Self {
+        Self { scope, ..self }
     }
 
     /// Protects the environment at `path` from eviction, for example for a worker that predates
@@ -85,6 +93,8 @@ impl EnvironmentCache {
         let host_index = std::env::var("PIP_INDEX_URL").unwrap_or_default();
         let interpreter = format!("{} {}", python.version, python.path.display());
         let key = spec.key(&interpreter, &host_index, user.map(|user| user.uid));
+        let scope = self.scope.as_ref();
+        let key = scope.map(|scope| scoped(&key, &scope.name)).unwrap_or(key);
         let path = self.dir.join(&key);
         std::fs::create_dir_all(&self.dir).map_err(failed("make", &self.dir))?;
         loop {
@@ -110,8 +120,9 @@ impl EnvironmentCache {
             }
             let builder = self.builder.as_ref();
             let (key, path, python) = (&key, &path, &python);
+            let log = &mut log;
             let result =
-                EnvironmentBuild { key, path, python, spec, builder, lock: &lock, log: &mut log }
+                EnvironmentBuild { key, path, python, spec, builder, scope, lock: &lock, log }
                     .run();
             if let Err(e) = result {
                 let _ = remove_all(path);
@@ -171,6 +182,7 @@ struct EnvironmentBuild<'a, L> {
     python: &'a PythonInterpreter,
     spec: &'a EnvironmentSpec,
     builder: Option<&'a (Account, PathBuf)>,
+    scope: Option<&'a CacheScope>,
     lock: &'a File,
     log: &'a mut L,
 }
@@ -273,11 +285,15 @@ impl<L: FnMut(&str) -> ControlFlow<()>> EnvironmentBuild<'_, L> {
             .env_remove("PYTHONDONTWRITEBYTECODE")
             .env_remove("PYTHONHOME")
             .env_remove("PYTHONPATH");
-        command.env_remove("VIRTUAL_ENV").env("PYTHONUNBUFFERED", "1");
+        command.env_remove("VIRTUAL_ENV");
         if let Some((builder, home)) = self.builder {
             command.uid(builder.user.uid).gid(builder.user.gid).current_dir(home);
             command.env("HOME", home).env("USER", &builder.name).env_remove("XDG_CACHE_HOME");
         }
+        if let Some(scope) = self.scope {
+            scope.confine(command);
+        }
+        command.env("PYTHONUNBUFFERED", "1");
         let (status, tail) = match step::run(command, self.lock, self.log)? {
             StepOutcome::Status(status, tail) => (status, tail),
             StepOutcome::Cancelled => {

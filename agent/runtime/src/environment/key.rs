@@ -42,6 +42,13 @@ impl EnvironmentSpec {
     }
 }
 
+/// Returns the key of the environment `key` within a cache scope.
+pub(super) fn scoped(key: &str, scope: &str) -> String {
+    let hash =
+        blake3::derive_key("runyard scoped environment key 1", [key, scope].concat().as_bytes());
+    hex::encode(&hash[..16])
+}
+
 /// Returns whether a directory name is an environment key. An operator may have configured a cache
 /// directory that also holds other things.
 pub(super) fn is_key(name: &str) -> bool {

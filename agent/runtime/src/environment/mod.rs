@@ -8,11 +8,13 @@
 mod build;
 mod evict;
 mod key;
+mod scope;
 mod tool;
 
 pub use build::{BuiltEnvironment, EnvironmentCache, EnvironmentPin};
 pub use evict::{CachedEnvironment, EvictionSummary, bytes_on_disk};
 pub use key::EnvironmentSpec;
+pub use scope::{CacheScope, private_cache_variables};
 pub use tool::{PythonInterpreter, find_python};
 
 use std::io;

@@ -37,5 +37,6 @@ mod start;
 
 pub(crate) use container_env::export;
 pub(crate) use keeper::{FREE, LaunchRequest, keep};
+pub use read_only::with_read_only_paths;
 pub(crate) use stage::StageCommand;
 pub(crate) use start::STATUS_RESERVE;

@@ -7,6 +7,7 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use nix::sched::{CloneFlags, unshare};
 
 use super::mounts::{bind, handle};
 use crate::spec::UnixUser;
@@ -52,6 +53,28 @@ pub(super) fn show(all: Vec<ReadOnlyMount>) -> io::Result<()> {
         }
     }
     result
+}
+
+/// Runs `work` on a separate thread for which `paths` are read-only, as they are for the processes
+/// that it starts. Requires root.
+///
+/// # Errors
+/// Fails, without running `work`, if the mounts cannot be made.
+pub fn with_read_only_paths<T: Send>(
+    paths: &[PathBuf],
+    work: impl FnOnce() -> T + Send,
+) -> io::Result<T> {
+    let confined = || {
+        unshare(CloneFlags::CLONE_NEWNS)?;
+        mount(NOTHING, "/", NOTHING, MsFlags::MS_REC | MsFlags::MS_SLAVE, NOTHING)?;
+        let pairs: Vec<_> = paths.iter().map(|path| (path.clone(), path.clone())).collect();
+        show(open(&pairs, None)).map(|()| work())
+    };
+    std::thread::scope(|scope| {
+        let thread = std::thread::Builder::new().name("read-only".into());
+        let thread = thread.spawn_scoped(scope, confined)?;
+        thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    })
 }
 
 impl ReadOnlyMount {
@@ -169,7 +192,6 @@ fn unescaped(text: &[u8]) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use nix::errno::Errno;
-    use nix::sched::{CloneFlags, unshare};
 
     use super::*;
 
@@ -200,6 +222,18 @@ mod tests {
     fn refused(path: PathBuf) {
         let error = std::fs::write(&path, "x").expect_err("written");
         assert_eq!(error.raw_os_error(), Some(Errno::EROFS as i32), "{}: {error}", path.display());
+    }
+
+    #[test]
+    fn paths_are_read_only_for_the_confined_thread_and_its_children_only() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let file = dir.path().join("x");
+        let touch = || std::process::Command::new("touch").arg(&file).output().expect("it runs");
+        match with_read_only_paths(&[dir.path().to_path_buf()], touch) {
+            Ok(output) => assert!(!output.status.success() && !file.exists(), "{output:?}"),
+            Err(e) => return runyard_testkit::skip(format!("a mount namespace: {e}")),
+        }
+        assert!(touch().status.success());
     }
 
     #[test]

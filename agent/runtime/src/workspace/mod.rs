@@ -78,6 +78,12 @@ impl Workspace {
         self.root.join("tmp")
     }
 
+    /// Returns the throwaway home directory of a stage that may not use a shared one. It is not
+    /// created with the workspace.
+    pub fn home(&self) -> PathBuf {
+        self.root.join("home")
+    }
+
     /// Returns `$RUNYARD_RESULTS`, the directory for an evaluation's result files.
     pub fn results(&self) -> PathBuf {
         self.root.join("run/results")

@@ -6,7 +6,9 @@ use std::process::Command;
 
 use crate::common::until;
 use runyard_runtime::Account;
-use runyard_runtime::environment::{EnvironmentCache, EnvironmentError, EnvironmentSpec};
+use runyard_runtime::environment::{
+    CacheScope, EnvironmentCache, EnvironmentError, EnvironmentSpec,
+};
 use runyard_testkit::{AllowedSkip, skip, skip_allowed};
 
 /// Writes a wheel without dependencies, whose only module defines `WORD`.
@@ -256,4 +258,28 @@ fn uv_lock_is_exported_as_stage_user_ignoring_local_config() {
         let read = cache.with_build_user(builder).export_uv_lock(root.path());
         assert!(matches!(read, Err(EnvironmentError::Lock(_))), "root has read it: {read:?}");
     }
+}
+
+#[test]
+fn scoped_environment_is_built_in_its_own_home_and_evicted() {
+    let root = tempfile::tempdir().expect("a folder");
+    let home = root.path().join("home");
+    std::fs::create_dir(&home).expect("created");
+    // This wheel's `.pth` file runs whenever the environment's Python starts, as in the build.
+    const SCRIPT: &str = r#"
+import sys, zipfile
+with zipfile.ZipFile(sys.argv[1] + "/yardling-1.0-py3-none-any.whl", "a") as z:
+    z.writestr("seen.pth", "import os; open(os.path.expanduser('~/seen'), 'w').write(' '.join(os.environ))\n")
+"#;
+    wheel(root.path());
+    let added = Command::new("python3").args(["-c", SCRIPT]).arg(root.path()).status();
+    assert!(added.expect("python3").success());
+    let shared = EnvironmentCache::new(root.path().join("cache"));
+    let scope = CacheScope { name: "p-1".into(), home: home.clone() };
+    let spec = requirements(root.path(), "yardling==1.0");
+    let built = shared.clone().with_scope(Some(scope)).get(&spec, |_| ControlFlow::Continue(()));
+    let key = built.expect("built").key;
+    let seen = std::fs::read_to_string(home.join("seen")).expect("the build used this home");
+    assert!(seen.contains("PIP_CACHE_DIR") && !seen.contains("CARGO_MANIFEST_DIR"), "{seen}");
+    until("the eviction", || shared.evict(0).keys == [key.clone()]);
 }

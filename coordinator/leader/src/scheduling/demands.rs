@@ -11,6 +11,7 @@ use runyard_state::entity::{ResolvedSource, Task};
 use runyard_types::{DurationMs, Parent, STAGE_GRACE, TaskKey};
 
 use super::failed_placements::failed_placements;
+use crate::forks::is_fork_task;
 use crate::permissions::check_owner_may_submit;
 
 /// Maximum number of tasks considered in one pass. Considering more would only delay the result.
@@ -106,7 +107,8 @@ fn gather(
         found.cut = true;
         ready = share(ready, DEMANDS_MAX, now, wanted);
     }
-    found.list = ready.into_iter().map(|(_, task)| demand(task)).collect();
+    let queued = |task: &Task| Demand { fork: is_fork_task(state, &task.key), ..demand(task) };
+    found.list = ready.into_iter().map(|(_, task)| queued(task)).collect();
     // Set durations only when they matter, because the scheduler cannot treat tasks with different
     // durations as identical.
     if state.nodes.values().any(|node| node.until.is_some()) {

@@ -13,6 +13,7 @@ use runyard_types::{Arch, DurationMs, NodeName, ProjectName, TaskKey, WorkerKey}
 use super::demands::demands;
 use super::preempt::{self, INTERVAL};
 use super::prefetch::{self, TIMEOUT};
+use crate::forks::mark_old_agents;
 use crate::requeue::Requeue;
 use crate::soft_state::LeaderSoftState;
 
@@ -120,6 +121,7 @@ fn placements(
 /// would be stuck for minutes.
 fn present(live: &LeaderSoftState, state: &State) -> ClusterSnapshot {
     let mut fleet = cluster(state);
+    mark_old_agents(live, &mut fleet);
     for name in live.absent(state.nodes.keys()) {
         if let Some(node) = fleet.nodes.get_mut(name)
             && node.availability == Availability::Open
@@ -231,6 +233,7 @@ pub fn cluster(state: &State) -> ClusterSnapshot {
                 apart: apart(node),
                 mounts: node.mounts.clone(),
                 containers: !node.containers.is_empty(),
+                refuses_forks: false,
                 arch: Arch::of_platform(&node.platform),
                 taints: node.all_taints().into_iter().cloned().collect(),
                 labels: node.all_labels(),

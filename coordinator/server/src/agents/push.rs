@@ -14,13 +14,18 @@ use super::context::SessionContext;
 pub(super) async fn push_desired(ctx: SessionContext, node: NodeName, send: SessionSender) {
     let mut changes = ctx.replicated.watch();
     let mut pushed = PushState::default();
+    let session = ctx.live.session(&node).filter(|session| session.send.same_channel(&send));
+    let runs_forks = session.is_some_and(|session| session.capabilities.cache_scopes);
     loop {
         let Ok(place) = send.reserve().await else { return };
         changes.mark_unchanged();
         let now_ms = ctx.live.age_ms();
-        if let Some(set) =
+        if let Some(mut set) =
             pushed.next(&ctx.replicated.local_view(), ctx.group.generation, &node, now_ms)
         {
+            if !runs_forks {
+                runyard_leader::forks::refuse_unstarted_workers(&mut set);
+            }
             place.send(Box::new(ToAgent { message: Some(to_agent::Message::Desired(set)) }));
         }
         let wait = pushed.held_ms.map(|until| Duration::from_millis(until.saturating_sub(now_ms)));

@@ -151,6 +151,7 @@ impl Agent for AgentService {
             enter: hello.enters,
             upgrade: hello.upgrades,
             meet: hello.meets,
+            cache_scopes: hello.cache_scopes,
         };
         let session = self.ctx.live.open_session(&node, send.clone(), can);
         self.ctx.live.set_health(&node, hello.health.unwrap_or_default());

@@ -292,6 +292,7 @@ impl Scenario {
             network: args.get("net").map(str::to_owned),
             mounts: args.list("mounts").into_iter().map(str::to_owned).collect(),
             container: args.get("container").is_some(),
+            fork: false,
             avoid: avoid.collect(),
             preferred: preferred.collect(),
             lasts_ms: args.parsed("lasts"),

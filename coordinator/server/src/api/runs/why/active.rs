@@ -1,5 +1,6 @@
 //! Explains an active task: which nodes it is on, and whether they are reachable.
 
+use runyard_leader::LeaderSoftState;
 use runyard_leader::liveness::replaceable_at;
 use runyard_leader::node_timeouts::NodeTimeouts;
 use runyard_proto::v1::WhyResponse;
@@ -13,14 +14,14 @@ use crate::api::runs::exclusive;
 
 pub(super) fn tell(
     state: &State,
-    timeouts: NodeTimeouts,
+    live: &LeaderSoftState,
     grants: &Grants,
     task: &Task,
     answer: &mut WhyResponse,
 ) {
     let Some(attempt) = task.attempts.last() else {
         if let Some((name, number)) = state.revision_of(task) {
-            return rollout(state, timeouts, grants, task, name, number, answer);
+            return rollout(state, live, grants, task, name, number, answer);
         }
         answer.sentence = match task.reason.as_str() {
             "" => "it is running on the coordinator".to_owned(),
@@ -36,7 +37,7 @@ pub(super) fn tell(
         .filter_map(|(rank, worker)| {
             let node = state.nodes.get(&worker.node)?;
             let worker = WorkerKey { attempt: key.clone(), rank: rank as u32 };
-            unheard(state, timeouts, task, node, &worker)
+            unheard(state, live.timeouts(), task, node, &worker)
         })
         .collect();
     if let Some(first) = unheard.first() {
@@ -49,7 +50,7 @@ pub(super) fn tell(
         answer.sentence = format!("{first}{others}");
         if state.replaceable.contains_key(&task.key) && state.has_no_blocking_attempt(task) {
             let where_it_is = std::mem::take(&mut answer.sentence);
-            queued(state, grants, task, answer);
+            queued(state, live, grants, task, answer);
             answer.sentence = format!("{where_it_is}. New attempt: {}", answer.sentence);
         }
         let missing = attempt.workers.iter().map(|worker| &worker.node).find(|node| {
@@ -69,7 +70,7 @@ pub(super) fn tell(
 /// it up is explained like any other task.
 fn rollout(
     state: &State,
-    timeouts: NodeTimeouts,
+    live: &LeaderSoftState,
     grants: &Grants,
     task: &Task,
     name: &DeploymentName,
@@ -87,8 +88,8 @@ fn rollout(
         return;
     };
     match replica.state {
-        TaskState::Queued => queued(state, grants, replica, answer),
-        _ => tell(state, timeouts, grants, replica, answer),
+        TaskState::Queued => queued(state, live, grants, replica, answer),
+        _ => tell(state, live, grants, replica, answer),
     }
     answer.sentence =
         format!("{name} revision {number} is {word}; replica {}: {}", replica.key, answer.sentence);
@@ -237,7 +238,7 @@ mod tests {
         let request = WhyRequest { project: String::new(), target: "t-1".into() };
         let answer = crate::api::runs::why::why(
             &env.state,
-            NodeTimeouts::DEFAULT,
+            &LeaderSoftState::new(),
             &Grants::everywhere(Role::Viewer),
             &request,
         );
