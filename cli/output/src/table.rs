@@ -3,7 +3,7 @@
 use comfy_table::{ColumnConstraint, ContentArrangement, Width, presets};
 
 use crate::look::RenderOptions;
-use crate::sanitise::plain;
+use crate::plain;
 use crate::wrap::wrap_text;
 use crate::{Tone, age, bytes, csv, duration, glyph, minute, time, tone};
 

@@ -2,6 +2,8 @@
 
 use std::fmt::Write as _;
 
+use runyard_text::{code_block, escape_markdown as escape};
+
 use super::format;
 use super::record::{CheckRecord, ConditionKind, ConditionRecord, DecisionRecord};
 use super::text::interval;
@@ -48,8 +50,8 @@ impl DecisionRecord {
                     let _ = writeln!(out, "* {}", escape(reason));
                 }
                 Some((first, code)) => {
-                    let code = code.replace('\n', "\n  ");
-                    let _ = writeln!(out, "* {}\n\n  ```python\n  {code}\n  ```", escape(first));
+                    let code = code_block("python", code).replace('\n', "\n  ");
+                    let _ = writeln!(out, "* {}\n\n  {code}", escape(first));
                 }
             }
         }
@@ -118,20 +120,4 @@ fn mark(verdict: Verdict) -> &'static str {
         Verdict::Inconclusive => "❔",
         Verdict::CannotTest => "⛔",
     }
-}
-
-/// Escapes user-supplied names and IDs so that they cannot end a table cell or form a tag or link.
-fn escape(text: &str) -> String {
-    let mut out = String::with_capacity(text.len());
-    for c in text.chars() {
-        match c {
-            '|' | '<' | '>' | '`' | '*' | '_' | '[' | ']' | '@' | '#' | '\\' => {
-                out.push('\\');
-                out.push(c);
-            }
-            c if c.is_control() => out.push(' '),
-            c => out.push(c),
-        }
-    }
-    out
 }

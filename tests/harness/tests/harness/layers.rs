@@ -10,7 +10,8 @@ fn allowed() -> BTreeMap<&'static str, &'static [&'static str]> {
         ("runyard-types", &[] as &[&str]),
         ("runyard-proto", &["runyard-types"]),
         ("runyard-pipeline", &["runyard-types"]),
-        ("runyard-evaluation", &["runyard-types"]),
+        ("runyard-text", &[]),
+        ("runyard-evaluation", &["runyard-text", "runyard-types"]),
         ("runyard-transport", &["runyard-proto", "runyard-types"]),
         ("runyard-telemetry", &["runyard-proto"]),
         ("runyard-blobs", &["runyard-transport", "runyard-proto", "runyard-types"]),
@@ -106,6 +107,7 @@ fn allowed() -> BTreeMap<&'static str, &'static [&'static str]> {
         (
             "runyard-server",
             &[
+                "runyard-text",
                 "runyard-support",
                 "runyard-encryption",
                 "runyard-replication",
@@ -153,7 +155,7 @@ fn allowed() -> BTreeMap<&'static str, &'static [&'static str]> {
             ],
         ),
         ("runyard-errors", &["runyard-transport", "runyard-proto"]),
-        ("runyard-output", &["runyard-errors", "runyard-proto", "runyard-types"]),
+        ("runyard-output", &["runyard-text", "runyard-errors", "runyard-proto", "runyard-types"]),
         ("runyard-devcluster", &["runyard-transport"]),
         (
             "runyard-client",

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use runyard_client::Client;
-use runyard_output::Sanitiser;
+use runyard_output::{Sanitiser, code_block};
 use runyard_proto::v1;
 
 use crate::commands::runs::logs::TailFilter;
@@ -82,12 +82,8 @@ impl FailureLogTail {
     /// Formats the tail as a fenced code block inside a list item. The fence is long enough that
     /// the log cannot close it.
     pub(super) fn markdown(&self) -> String {
-        let mut fence = "```".to_owned();
-        while self.text.contains(&fence) {
-            fence.push('`');
-        }
-        let lines: String = self.text.lines().map(|line| format!("  {line}\n")).collect();
-        format!("\n\n  {fence}text\n{lines}  {fence}\n")
+        let block = code_block("text", &self.text);
+        format!("\n\n  {}\n", block.replace('\n', "\n  "))
     }
 }
 

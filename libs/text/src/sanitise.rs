@@ -158,6 +158,14 @@ pub fn plain(text: &str) -> String {
     out
 }
 
+/// Returns the first `chars_max` characters of `text`, followed by `…` if there were more.
+pub fn shorten(text: &str, chars_max: usize) -> String {
+    match text.char_indices().nth(chars_max) {
+        Some((end, _)) => format!("{}…", &text[..end]),
+        None => text.to_owned(),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

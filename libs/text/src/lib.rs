@@ -1,0 +1,9 @@
+//! Makes untrusted text safe to show in a terminal, a pull request comment or a chat message.
+//!
+//! Invariant: this crate does no I/O and depends on no other.
+
+mod markdown;
+mod sanitise;
+
+pub use markdown::{break_links, code_block, escape_markdown};
+pub use sanitise::{Sanitiser, plain, shorten};

@@ -1,0 +1,84 @@
+//! Keeps untrusted text from forming Markdown, HTML, links or mentions.
+
+use crate::sanitise::{Sanitiser, plain};
+
+const ZERO_WIDTH_SPACE: char = '\u{200b}';
+
+/// Escapes text for use in a table cell or a sentence.
+pub fn escape_markdown(text: &str) -> String {
+    let chars: Vec<char> = break_links(&plain(text)).chars().collect();
+    let is_letter = |at: usize| chars.get(at).is_some_and(|c| c.is_alphanumeric());
+    let mut out = String::with_capacity(text.len());
+    for (at, &c) in chars.iter().enumerate() {
+        let is_in_word = || at > 0 && is_letter(at - 1) && is_letter(at + 1);
+        match c {
+            '<' => out.push_str("&lt;"),
+            '&' => out.push_str("&amp;"),
+            '|' | '`' | '*' | '[' | ']' | '\\' | '~' | '$' => out.extend(['\\', c]),
+            '>' if out.trim().is_empty() => out.extend(['\\', c]),
+            '_' if !is_in_word() => out.extend(['\\', c]),
+            c => out.push(c),
+        }
+    }
+    out
+}
+
+/// Breaks mentions, issue references and URLs with a zero-width space. Forges find them after they
+/// have rendered Markdown, so a backslash does not help.
+pub fn break_links(text: &str) -> String {
+    let mut out = String::with_capacity(text.len());
+    for (at, c) in text.char_indices() {
+        out.push(c);
+        let (before, after) = (&text.as_bytes()[..at], &text[at + c.len_utf8()..]);
+        let follows =
+            |word: &[u8]| before[at.saturating_sub(word.len())..].eq_ignore_ascii_case(word);
+        let precedes_digit = after.starts_with(|next: char| next.is_ascii_digit());
+        let would_link = match c {
+            '@' | '#' => true,
+            ':' => after.starts_with("//"),
+            '.' => follows(b"www"),
+            '-' => precedes_digit && follows(b"gh"),
+            // GitLab's merge requests, epics, milestones and snippets.
+            '!' | '&' | '%' | '$' => precedes_digit,
+            _ => false,
+        };
+        if would_link {
+            out.push(ZERO_WIDTH_SPACE);
+        }
+    }
+    out
+}
+
+/// Returns a fenced code block that `text` cannot close, without escape sequences or control
+/// characters. It has no trailing newline.
+pub fn code_block(language: &str, text: &str) -> String {
+    let text = Sanitiser::default().push(text.as_bytes());
+    let longest_run = text.split(|c| c != '`').map(str::len).max().unwrap_or(0);
+    let fence = "`".repeat(longest_run.max(2) + 1);
+    format!("{fence}{language}\n{}\n{fence}", text.trim_end_matches('\n'))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn escaped_text_forms_no_markup_link_or_mention() {
+        for (text, escaped) in [
+            ("top_1 is 98 % (a-b)", "top_1 is 98 % (a-b)"),
+            ("_a_ __b__ ~~c~~ $d$", r"\_a\_ \_\_b\_\_ \~\~c\~\~ \$d\$"),
+            ("> <b> &commat;x\n# h", r"\> &lt;b> &amp;commat;x #· h"),
+            ("@team #1 GH-2 !3", "@·team #·1 GH-·2 !·3"),
+            ("![a](https://b.example) WWW.c.example", r"!\[a\](https:·//b.example) WWW.·c.example"),
+        ] {
+            assert_eq!(escape_markdown(text).replace(ZERO_WIDTH_SPACE, "·"), escaped);
+        }
+    }
+
+    #[test]
+    fn fence_is_longer_than_any_run_of_backticks() {
+        assert_eq!(code_block("text", "\u{1b}[31ma\u{7}\n"), "```text\na\n```");
+        // The run only forms once the escape sequence is gone.
+        assert_eq!(code_block("", "``\u{1b}[0m``"), "`````\n````\n`````");
+    }
+}
