@@ -36,7 +36,7 @@ pub(super) fn check(ctx: &ServerContext, request: &LogsRequest) -> Result<(), St
 /// Sends the log records of all selected workers, one worker at a time in start order. With
 /// `together`, which means that the client can distinguish them, concurrent workers are
 /// interleaved.
-pub(super) async fn serve(
+pub(crate) async fn serve(
     ctx: ServerContext,
     request: LogsRequest,
     send: mpsc::Sender<Result<LogRecord, Status>>,

@@ -1,0 +1,230 @@
+//! Renders the pull request comment: warnings first, then one section per pipeline file.
+//!
+//! Run, stage and project names cannot contain Markdown. All other text goes through [`text`] or
+//! [`code_block`].
+
+use runyard_forge::StatusState;
+use runyard_state::entity::{CheckOutcome, RepositoryRef, RunState, TaskState};
+use runyard_text::{code_block, escape_markdown, shorten};
+
+use super::run_summary::{CheckReport, GateSummary, HoldReason, RunSummary, StageSummary};
+use super::status;
+
+/// Maximum length of a name or reason, in characters.
+const TEXT_CHARS_MAX: usize = 400;
+/// Maximum length of an invalid file's diagnostics, in characters.
+const DIAGNOSTICS_CHARS_MAX: usize = 6_000;
+/// Maximum number of names in a list.
+const NAMES_MAX: usize = 10;
+
+/// How much a section shows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Detail {
+    /// The state, and one line per gate and failure.
+    Verdict,
+    /// Also verdict tables and diagnostics.
+    Tables,
+    /// Also logs and the stage table.
+    Full,
+}
+
+/// Returns the first line of the repository's comments, by which they are found again.
+pub(super) fn marker((project, name): &RepositoryRef) -> String {
+    format!("<!-- runyard {project}/{name} -->")
+}
+
+/// Returns the comment's body. While it exceeds `chars_max`, the longest section loses detail.
+pub(super) fn render(reports: &[CheckReport], chars_max: usize) -> String {
+    if reports.is_empty() {
+        return "No pipeline runs for the current commit.".to_owned();
+    }
+    let warnings: Vec<String> = reports.iter().filter_map(gate_warning).collect();
+    let mut sections: Vec<_> = reports
+        .iter()
+        .map(|report| (report, Detail::Full, section(report, Detail::Full)))
+        .collect();
+    loop {
+        let parts = warnings.iter().chain(sections.iter().map(|(_, _, text)| text));
+        let body = disarm_commands(&parts.cloned().collect::<Vec<_>>().join("\n\n"));
+        let reducible = sections.iter_mut().filter(|(_, detail, _)| *detail > Detail::Verdict);
+        match reducible.max_by_key(|(_, _, text)| text.len()) {
+            Some((report, detail, text)) if body.chars().count() > chars_max => {
+                *detail = if *detail == Detail::Full { Detail::Tables } else { Detail::Verdict };
+                *text = section(report, *detail);
+            }
+            _ => return body,
+        }
+    }
+}
+
+/// Keeps a quoted line from being read as a command. The comment's author has write access, so a
+/// fork could otherwise approve itself through its log.
+fn disarm_commands(body: &str) -> String {
+    let disarm = |line: &str| {
+        let is_command = line.trim_start().to_ascii_lowercase().starts_with("/runyard");
+        if is_command { format!("\u{200b}{line}") } else { line.to_owned() }
+    };
+    body.lines().map(disarm).collect::<Vec<_>>().join("\n")
+}
+
+fn gate_warning(report: &CheckReport) -> Option<String> {
+    let run = report.run.as_ref().filter(|run| !run.changed_gates.is_empty())?;
+    let consequence = match report.gate_approver() {
+        Some(approver) => format!("The change was approved by {}.", text(approver)),
+        None => format!(
+            "The status cannot succeed until an operator has reviewed the change and run `{}`.",
+            run.approve_command()
+        ),
+    };
+    Some(format!(
+        "> ⚠️ **This pull request changes how it is judged**: {} in {}.\n> {consequence}",
+        list(&run.changed_gates),
+        text(&report.check.file)
+    ))
+}
+
+fn section(report: &CheckReport, detail: Detail) -> String {
+    let check = &report.check;
+    let mark = match status::render(report).state {
+        StatusState::Pending => "⏳",
+        StatusState::Success => "✅",
+        StatusState::Failure => "❌",
+        StatusState::Error => "⚠️",
+    };
+    let commit: String = check.commit.chars().take(12).collect();
+    let mut facts = vec![format!("commit {}", text(&commit)), text(&check.file)];
+    let (state, body) = match (&check.outcome, &report.run) {
+        (CheckOutcome::Skipped(reason), _) => ("skipped", no_run(reason, detail)),
+        (CheckOutcome::Waiting(reason), _) => ("waiting", no_run(reason, detail)),
+        (CheckOutcome::Failed(reason), _) => ("cannot run", no_run(reason, detail)),
+        (CheckOutcome::Run { run, .. }, None) => {
+            ("no result", vec![format!("Run {run} was deleted.")])
+        }
+        (CheckOutcome::Run { .. }, Some(run)) => {
+            facts.insert(0, format!("[{}]({})", run.name, run.link));
+            facts.extend(gpu_hours(run.device_ms));
+            (headline(report, run), run_paragraphs(run, &check.commit, detail))
+        }
+    };
+    let heading = format!("## {mark} {}: {state}", text(&check.context));
+    let shortened = (detail < Detail::Full).then(|| "Details are left out for length.".to_owned());
+    let paragraphs = [heading, facts.join(" · ")].into_iter().chain(body).chain(shortened);
+    paragraphs.collect::<Vec<_>>().join("\n\n")
+}
+
+/// Explains why no run started. A reason of several lines holds a file's diagnostics.
+fn no_run(reason: &str, detail: Detail) -> Vec<String> {
+    let reason = reason.trim_end();
+    if reason.contains('\n') && detail > Detail::Verdict {
+        return vec![code_block("text", &shorten(reason, DIAGNOSTICS_CHARS_MAX))];
+    }
+    vec![format!("Reason: {}", text(reason.lines().next().unwrap_or_default()))]
+}
+
+fn headline(report: &CheckReport, run: &RunSummary) -> &'static str {
+    let are_gates_unapproved = !run.changed_gates.is_empty() && report.gate_approver().is_none();
+    match run.state {
+        _ if run.hold == Some(HoldReason::Approval) => "waiting for approval",
+        _ if run.waiting_gate().is_some() => "inconclusive, waiting for an approver",
+        RunState::Succeeded if are_gates_unapproved => "succeeded, waiting for approval",
+        RunState::Failed if run.gates.iter().any(GateSummary::has_rejected) => "model rejected",
+        state => state.as_str(),
+    }
+}
+
+fn run_paragraphs(run: &RunSummary, commit: &str, detail: Detail) -> Vec<String> {
+    let mut paragraphs = Vec::new();
+    paragraphs.extend(run.hold.as_ref().map(|hold| match hold {
+        HoldReason::Approval => format!(
+            "This commit comes from a fork. To run it after a review, use `{}`, or comment \
+             `/runyard run {}` if you have write access.",
+            run.approve_command(),
+            text(commit)
+        ),
+        HoldReason::Behind(earlier) => format!("It starts after {earlier} has finished."),
+    }));
+    paragraphs.extend(run.cancelled.as_ref().map(|reason| format!("It was {}", text(reason))));
+    for gate in &run.gates {
+        let has_table = detail >= Detail::Tables && !gate.markdown.is_empty();
+        // The table has the verdict, but neither the gate's name nor an approver's decision.
+        if !has_table || run.gates.len() > 1 || gate.outcome.approver.is_some() {
+            paragraphs.push(format!("Stage {}", text(&status::describe_gate(gate))));
+        }
+        paragraphs.extend(has_table.then(|| gate.markdown.trim().to_owned()));
+    }
+    paragraphs.extend(run.waiting_gate().map(|gate| {
+        format!("An approver can accept the model with `{}`.", run.approve_gate_command(gate))
+    }));
+    for task in &run.failures {
+        paragraphs.push(format!("**{}** {}", text(&task.name), text(&task.ending())));
+        if detail == Detail::Full && !task.log.is_empty() {
+            paragraphs.push(code_block("text", &task.log));
+        }
+    }
+    // The comment is not edited as stages progress, so it lists them only once there is a result.
+    if run.state.is_final() || !run.gates.is_empty() {
+        paragraphs.extend((detail == Detail::Full).then(|| stage_table(&run.stages)));
+        paragraphs.extend(
+            run.skipped_releases
+                .as_ref()
+                .map(|(releases, reason)| format!("Skipped {}: {}", list(releases), text(reason))),
+        );
+    }
+    if !run.withheld_secrets.is_empty() {
+        paragraphs.push(format!("Secrets withheld from this run: {}", list(&run.withheld_secrets)));
+    }
+    paragraphs
+}
+
+fn stage_table(stages: &[StageSummary]) -> String {
+    let mut table = "| Stage | Result | From the cache |\n|---|---|---|".to_owned();
+    for StageSummary { name, progress, cached } in stages {
+        let total = progress.total();
+        let counts = [
+            (progress.failed, TaskState::Failed),
+            (progress.error, TaskState::Error),
+            (progress.succeeded, TaskState::Succeeded),
+            (progress.active, TaskState::Active),
+            (progress.waiting + progress.queued, TaskState::Waiting),
+            (progress.cancelled, TaskState::Cancelled),
+            (progress.skipped, TaskState::Skipped),
+        ];
+        let results = counts.iter().filter(|(count, _)| *count > 0).map(|(count, state)| {
+            if total == 1 {
+                state.as_str().to_owned()
+            } else {
+                format!("{count} {}", state.as_str())
+            }
+        });
+        let result = results.collect::<Vec<_>>().join(", ");
+        let cached = match (cached, total) {
+            (0, _) => "–".to_owned(),
+            (_, 1) => "yes".to_owned(),
+            _ => format!("{cached} of {total}"),
+        };
+        table.push_str(&format!("\n| {} | {result} | {cached} |", text(name.as_str())));
+    }
+    table
+}
+
+fn gpu_hours(device_ms: u64) -> Option<String> {
+    let hours = device_ms as f64 / 3_600_000.0;
+    match device_ms {
+        0 => None,
+        _ if hours < 0.01 => Some("under 0.01 GPU-hours".to_owned()),
+        _ => Some(format!("{hours:.2} GPU-hours")),
+    }
+}
+
+fn list(names: &[impl ToString]) -> String {
+    let shown: Vec<_> = names.iter().take(NAMES_MAX).map(|name| text(&name.to_string())).collect();
+    match names.len() - shown.len() {
+        0 => shown.join(", "),
+        more => format!("{} and {more} more", shown.join(", ")),
+    }
+}
+
+/// Returns users' text as one short line without Markdown, links or mentions.
+fn text(text: &str) -> String {
+    escape_markdown(&shorten(text, TEXT_CHARS_MAX))
+}

@@ -1,0 +1,212 @@
+//! The facts about a run that its commit status and its comment show.
+
+use runyard_pipeline::{Stage, StageKind};
+use runyard_state::State;
+use runyard_state::entity::{
+    CheckOutcome, CommitCheck, GateDecision, GateOutcome, Run, RunHold, RunState, StageProgress,
+    Task, TaskState,
+};
+use runyard_types::{ProjectName, RunName, StageName, TaskKey};
+
+/// Maximum number of failed tasks that are shown, each of a different stage.
+const FAILURES_MAX: usize = 3;
+
+/// A check and the run that it follows.
+#[derive(Debug, Clone)]
+pub(super) struct CheckReport {
+    pub(super) check: CommitCheck,
+    /// `None` if the check has no run, or if the run was deleted.
+    pub(super) run: Option<RunSummary>,
+}
+
+impl CheckReport {
+    /// Returns who approved the pull request's changes to its gates.
+    pub(super) fn gate_approver(&self) -> Option<&str> {
+        match &self.check.outcome {
+            CheckOutcome::Run { gate_approver, .. } => gate_approver.as_deref(),
+            CheckOutcome::Skipped(_) | CheckOutcome::Waiting(_) | CheckOutcome::Failed(_) => None,
+        }
+    }
+}
+
+/// A run at one moment. Its text is not escaped.
+#[derive(Debug, Clone)]
+pub(super) struct RunSummary {
+    pub(super) name: RunName,
+    pub(super) project: ProjectName,
+    pub(super) link: String,
+    pub(super) state: RunState,
+    pub(super) hold: Option<HoldReason>,
+    /// Who cancelled the run, and why.
+    pub(super) cancelled: Option<String>,
+    pub(super) changed_gates: Vec<StageName>,
+    pub(super) withheld_secrets: Vec<String>,
+    /// The promotions and deployments that the run may not make, and the reason.
+    pub(super) skipped_releases: Option<(Vec<String>, String)>,
+    /// The stages of the file, in its order.
+    pub(super) stages: Vec<StageSummary>,
+    /// The gates that have a verdict.
+    pub(super) gates: Vec<GateSummary>,
+    /// Failed tasks, other than gates that have a verdict.
+    pub(super) failures: Vec<FailedTask>,
+    pub(super) device_ms: u64,
+}
+
+/// Why a run has not started.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum HoldReason {
+    Approval,
+    Behind(RunName),
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct StageSummary {
+    pub(super) name: StageName,
+    pub(super) progress: StageProgress,
+    /// The number of tasks that were restored from the cache.
+    pub(super) cached: usize,
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct GateSummary {
+    pub(super) stage: StageName,
+    pub(super) task: TaskKey,
+    pub(super) outcome: GateOutcome,
+    /// The verdict table as escaped Markdown. Empty until `run_details` has read it.
+    pub(super) markdown: String,
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct FailedTask {
+    pub(super) key: TaskKey,
+    /// The stage's name, with the matrix label if there is one.
+    pub(super) name: String,
+    pub(super) state: TaskState,
+    pub(super) reason: String,
+    /// The rank of the worker whose log shows the cause. `None` if the task never had an attempt.
+    pub(super) rank: Option<u32>,
+    pub(super) is_log_complete: bool,
+    /// The last lines of that log. Empty until `run_details` has read them.
+    pub(super) log: String,
+}
+
+impl RunSummary {
+    pub(super) fn of(state: &State, run: &Run, link: String) -> Self {
+        let withheld = run.policy.trigger.iter().flat_map(|trigger| &trigger.withheld_secrets);
+        let releases: Vec<_> = run.pipeline.stages.iter().filter_map(describe_release).collect();
+        let no_promote = run.policy.no_promote.clone().filter(|_| !releases.is_empty());
+        let pull = run.policy.pull_request();
+        let mut summary = Self {
+            name: run.name.clone(),
+            project: run.project.clone(),
+            link,
+            state: run.state,
+            hold: state.hold_on(run).map(|hold| match hold {
+                RunHold::Approval => HoldReason::Approval,
+                RunHold::Behind { run, .. } => HoldReason::Behind(run.clone()),
+            }),
+            cancelled: run.cancelled.clone(),
+            changed_gates: pull.map(|pull| pull.changed_gates.clone()).unwrap_or_default(),
+            withheld_secrets: withheld.map(ToString::to_string).collect(),
+            skipped_releases: no_promote.map(|reason| (releases, reason)),
+            stages: Vec::new(),
+            gates: Vec::new(),
+            failures: Vec::new(),
+            device_ms: run.stages.values().map(|progress| progress.spent.device_ms).sum(),
+        };
+        for stage in &run.pipeline.stages {
+            summary.add_stage(state, run, &stage.name);
+        }
+        summary
+    }
+
+    /// Returns whether the run has finished, but the log of a failed task is still being uploaded.
+    pub(super) fn awaits_logs(&self) -> bool {
+        self.state.is_final() && self.failures.iter().any(|task| !task.is_log_complete)
+    }
+
+    /// Returns the command that approves a fork's commit, or the changes to the gates.
+    pub(super) fn approve_command(&self) -> String {
+        self.command(format!("approve {}", self.name))
+    }
+
+    /// Returns the command that approves an inconclusive gate.
+    pub(super) fn approve_gate_command(&self, gate: &GateSummary) -> String {
+        self.command(format!("gate approve {} --reason TEXT", gate.task))
+    }
+
+    /// Returns a gate that an approver can decide now.
+    pub(super) fn waiting_gate(&self) -> Option<&GateSummary> {
+        let mut gates = self.gates.iter().filter(|_| !self.state.is_final());
+        gates.find(|gate| gate.outcome.decision == GateDecision::Waiting)
+    }
+
+    /// Names the project unless it is the default, because run names repeat across projects.
+    fn command(&self, arguments: String) -> String {
+        if self.project == ProjectName::default_project() {
+            format!("runyard {arguments}")
+        } else {
+            format!("runyard {arguments} --project {}", self.project)
+        }
+    }
+
+    fn add_stage(&mut self, state: &State, run: &Run, name: &StageName) {
+        let Some(progress) = run.stages.get(name).cloned() else { return };
+        let tasks = || state.stage_tasks(&run.project, &run.name, name);
+        let cached = tasks().filter(|task| task.cached).count();
+        self.stages.push(StageSummary { name: name.clone(), progress, cached });
+        self.gates.extend(tasks().filter_map(|task| {
+            Some(GateSummary {
+                stage: name.clone(),
+                task: task.key.clone(),
+                outcome: task.gate.as_deref()?.clone(),
+                markdown: String::new(),
+            })
+        }));
+        let has_failed = |task: &Task| matches!(task.state, TaskState::Failed | TaskState::Error);
+        if self.failures.len() < FAILURES_MAX
+            && let Some(task) = tasks().find(|task| has_failed(task) && task.gate.is_none())
+        {
+            self.failures.push(FailedTask::of(name, task));
+        }
+    }
+}
+
+impl GateSummary {
+    pub(super) fn has_rejected(&self) -> bool {
+        matches!(self.outcome.decision, GateDecision::Rejected | GateDecision::Refused)
+    }
+}
+
+impl FailedTask {
+    fn of(stage: &StageName, task: &Task) -> Self {
+        let attempt = task.attempts.last();
+        let mut workers = attempt.into_iter().flat_map(|attempt| &attempt.workers);
+        Self {
+            key: task.key.clone(),
+            name: match task.label.as_str() {
+                "" => stage.to_string(),
+                label => format!("{stage} ({label})"),
+            },
+            state: task.state,
+            reason: task.reason.clone(),
+            rank: attempt.map(|attempt| attempt.decisive.unwrap_or(0)),
+            is_log_complete: workers.all(|worker| worker.log.complete),
+            log: String::new(),
+        }
+    }
+
+    /// Returns how the task ended, as the words that follow its name.
+    pub(super) fn ending(&self) -> String {
+        let verb = if self.state == TaskState::Failed { "failed" } else { "ended in an error" };
+        if self.reason.is_empty() { verb.to_owned() } else { format!("{verb}: {}", self.reason) }
+    }
+}
+
+fn describe_release(stage: &Stage) -> Option<String> {
+    if let StageKind::Gate(gate) = &stage.kind {
+        let promote = gate.promote.as_ref()?;
+        return Some(format!("promotion to {}@{}", promote.model, promote.alias));
+    }
+    matches!(stage.kind, StageKind::Deploy(_)).then(|| format!("deployment ({})", stage.name))
+}

@@ -1,0 +1,77 @@
+//! Maps a check to the commit status that the forge shows.
+
+use runyard_forge::{CommitStatus, StatusState};
+use runyard_state::entity::{CheckOutcome, GateDecision, RunState};
+use runyard_text::plain;
+
+use super::run_summary::{CheckReport, GateSummary, HoldReason, RunSummary};
+
+/// Returns the status of a check. Forges show its description as plain text.
+pub(super) fn render(report: &CheckReport) -> CommitStatus {
+    let first_line = |reason: &str| reason.lines().next().unwrap_or_default().to_owned();
+    let (state, description) = match (&report.check.outcome, &report.run) {
+        (CheckOutcome::Skipped(reason), _) => (StatusState::Success, first_line(reason)),
+        (CheckOutcome::Waiting(reason), _) => (StatusState::Pending, first_line(reason)),
+        (CheckOutcome::Failed(reason), _) => (StatusState::Failure, first_line(reason)),
+        (CheckOutcome::Run { run, .. }, None) => (StatusState::Error, format!("{run} was deleted")),
+        (CheckOutcome::Run { gate_approver, .. }, Some(run)) => {
+            of_run(run, gate_approver.is_some())
+        }
+    };
+    CommitStatus {
+        context: report.check.context.clone(),
+        state,
+        description: plain(&description),
+        link: report.run.as_ref().map(|run| run.link.clone()),
+    }
+}
+
+fn of_run(run: &RunSummary, are_gate_changes_approved: bool) -> (StatusState, String) {
+    let name = &run.name;
+    let failure = run.failures.first().map(|task| format!("{} {}", task.name, task.ending()));
+    match run.state {
+        RunState::Queued | RunState::Running => (StatusState::Pending, describe_unfinished(run)),
+        RunState::Succeeded if !run.changed_gates.is_empty() && !are_gate_changes_approved => {
+            let command = run.approve_command();
+            (StatusState::Pending, format!("succeeded with changed gates; waiting for `{command}`"))
+        }
+        RunState::Succeeded => (StatusState::Success, format!("{name} succeeded")),
+        RunState::Failed => {
+            let rejection = run.gates.iter().find(|gate| gate.has_rejected()).map(describe_gate);
+            (StatusState::Failure, rejection.or(failure).unwrap_or(format!("{name} failed")))
+        }
+        RunState::Error => {
+            (StatusState::Error, failure.unwrap_or(format!("{name} ended in an error")))
+        }
+        RunState::Cancelled => {
+            (StatusState::Error, run.cancelled.clone().unwrap_or(format!("{name} was cancelled")))
+        }
+    }
+}
+
+fn describe_unfinished(run: &RunSummary) -> String {
+    let name = &run.name;
+    match (&run.hold, run.waiting_gate()) {
+        (Some(HoldReason::Approval), _) => {
+            format!("a fork's commit needs approval: `{}`", run.approve_command())
+        }
+        (Some(HoldReason::Behind(earlier)), _) => format!("{name} is queued behind {earlier}"),
+        (None, Some(gate)) => {
+            format!("inconclusive; waiting for `{}`", run.approve_gate_command(gate))
+        }
+        (None, None) => format!("{name} is {}", run.state.as_str()),
+    }
+}
+
+/// Returns a gate's decision and its reason in one line.
+pub(super) fn describe_gate(gate: &GateSummary) -> String {
+    let (stage, outcome) = (&gate.stage, &gate.outcome);
+    let approver = outcome.approver.as_deref().unwrap_or("an approver");
+    match outcome.decision {
+        GateDecision::Passed => format!("{stage} passed: {}", outcome.summary),
+        GateDecision::Rejected => format!("{stage} rejected the model: {}", outcome.summary),
+        GateDecision::Waiting => format!("{stage} is inconclusive: {}", outcome.summary),
+        GateDecision::Approved => format!("{stage} was approved by {approver}: {}", outcome.reason),
+        GateDecision::Refused => format!("{stage} was refused by {approver}: {}", outcome.reason),
+    }
+}

@@ -1,0 +1,77 @@
+//! Builds the reports that the tests of statuses and comments render.
+
+use runyard_state::entity::{
+    CheckOutcome, CommitCheck, GateDecision, GateOutcome, GateVerdict, RunState, StageProgress,
+    TaskState,
+};
+use runyard_test_state::task;
+use runyard_types::{Digest, ProjectName, StageName};
+
+use super::run_summary::{CheckReport, FailedTask, GateSummary, RunSummary, StageSummary};
+
+pub(super) fn without_run(outcome: CheckOutcome) -> CheckReport {
+    let (file, context) = ("runyard.yaml".to_owned(), "runyard/digits".to_owned());
+    let check = CommitCheck { file, context, commit: "0123456789".repeat(4), outcome };
+    CheckReport { check, run: None }
+}
+
+pub(super) fn follows_run(gate_approver: Option<&str>) -> CheckOutcome {
+    let run = "digits-3".parse().expect("a run");
+    CheckOutcome::Run { run, gate_approver: gate_approver.map(str::to_owned) }
+}
+
+/// Returns the report of the run `digits-3` in `state`, after `change`.
+pub(super) fn with_run(state: RunState, change: impl FnOnce(&mut RunSummary)) -> CheckReport {
+    let mut run = RunSummary {
+        name: "digits-3".parse().expect("a run"),
+        project: ProjectName::default_project(),
+        link: "https://ci.example/#/runs/digits-3".to_owned(),
+        state,
+        hold: None,
+        cancelled: None,
+        changed_gates: Vec::new(),
+        withheld_secrets: Vec::new(),
+        skipped_releases: None,
+        stages: Vec::new(),
+        gates: Vec::new(),
+        failures: Vec::new(),
+        device_ms: 0,
+    };
+    change(&mut run);
+    CheckReport { run: Some(run), ..without_run(follows_run(None)) }
+}
+
+pub(super) fn name(stage: &str) -> StageName {
+    stage.parse().expect("a name")
+}
+
+pub(super) fn stage(stage: &str, succeeded: u32, failed: u32, cached: usize) -> StageSummary {
+    let progress = StageProgress { succeeded, failed, ..StageProgress::default() };
+    StageSummary { name: name(stage), progress, cached }
+}
+
+pub(super) fn gate(decision: GateDecision, markdown: &str) -> GateSummary {
+    let outcome = GateOutcome {
+        verdict: GateVerdict::Fail,
+        decision,
+        record: Digest::of(b"record"),
+        summary: "accuracy is 3 pt lower".to_owned(),
+        approver: None,
+        reason: String::new(),
+        champion: None,
+    };
+    let (stage, task) = (name("gate"), task("digits-3/gate"));
+    GateSummary { stage, task, outcome, markdown: markdown.to_owned() }
+}
+
+pub(super) fn failure(state: TaskState, reason: &str, log: &str) -> FailedTask {
+    FailedTask {
+        key: task("digits-3/train"),
+        name: "train".to_owned(),
+        state,
+        reason: reason.to_owned(),
+        rank: Some(0),
+        is_log_complete: true,
+        log: log.to_owned(),
+    }
+}
