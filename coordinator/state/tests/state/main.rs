@@ -7,6 +7,7 @@ mod archive;
 mod attempts;
 mod cancels;
 mod checkpoints;
+mod ci;
 mod clocks;
 mod common;
 mod deployments;
