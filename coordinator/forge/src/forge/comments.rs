@@ -1,7 +1,7 @@
 //! Reads a pull request's comments, and keeps one comment of our own up to date.
 
 use http::Method;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::Forge;
 use crate::api::ApiRequest;
@@ -20,12 +20,11 @@ impl Forge {
         }
         match self.pages.list::<CommentJson>(&self.api, &operation, &path).await {
             Ok(all) => Ok(all.into_iter().filter_map(CommentJson::into_comment).collect()),
-            Err(error) if error.has_status(404) => {
-                // If the token can see the repository, the pull request was deleted.
-                let repository = self.api.get::<Value>(&operation, &self.repository).await;
-                Err(error.permanent_if(repository.is_ok()))
+            Err(error) => {
+                let list =
+                    if self.api.kind == ForgeKind::GitLab { "merge_requests" } else { "pulls" };
+                Err(self.permanent_if_missing(error, &format!("{list}/{number}")).await)
             }
-            Err(error) => Err(error),
         }
     }
 

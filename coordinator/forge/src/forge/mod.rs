@@ -89,6 +89,25 @@ impl Forge {
             Err(error) => Err(error),
         }
     }
+
+    /// Marks `error` as permanent if the token can see the repository but `object`, a path below
+    /// it, does not exist. The error alone does not tell: a 404 can mean missing access, and Gitea
+    /// answers a bare 500 for a missing commit or pull request.
+    async fn permanent_if_missing(&self, error: ForgeError, object: &str) -> ForgeError {
+        let is_gitea_500 = self.api.kind == ForgeKind::Gitea && error.has_status(500);
+        if !error.has_status(404) && !is_gitea_500 {
+            return error;
+        }
+        let (operation, path) = ("check for a deletion", format!("{}/{object}", self.repository));
+        let found = self.api.get::<Value>(operation, &path).await;
+        if found.is_err_and(|error| error.has_status(404))
+            && self.api.get::<Value>(operation, &self.repository).await.is_ok()
+        {
+            let remedy = "none is needed if the commit or the pull request was deleted";
+            return error.permanent_if(true).with_remedy(remedy);
+        }
+        error
+    }
 }
 
 impl fmt::Debug for Forge {

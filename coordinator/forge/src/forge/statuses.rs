@@ -31,12 +31,15 @@ impl Forge {
             ForgeKind::GitLab => post.send_to_gitlab().await,
             ForgeKind::GitHub | ForgeKind::Gitea => post.send(&self.repository, None).await,
         };
-        result.map_err(|error| {
-            if is_missing_commit(&error) {
-                return error.permanent_if(true).with_remedy(MISSING_COMMIT_REMEDY);
+        match result {
+            Err(error) if is_missing_commit(&error) => {
+                Err(error.permanent_if(true).with_remedy(MISSING_COMMIT_REMEDY))
             }
-            error
-        })
+            Err(error) if kind == ForgeKind::Gitea => {
+                Err(self.permanent_if_missing(error, &format!("git/commits/{commit}")).await)
+            }
+            result => result,
+        }
     }
 }
 
@@ -104,9 +107,9 @@ fn payload(kind: ForgeKind, status: CommitStatus) -> Value {
     payload
 }
 
-/// Recognizes the messages of GitHub, GitLab and Gitea for a commit that the repository lacks.
+/// Recognizes the messages of GitHub and GitLab for a commit that the repository lacks.
 fn is_missing_commit(error: &ForgeError) -> bool {
-    ["No commit found", "Commit Not Found", "References for commit", "object does not exist"]
+    ["No commit found", "Commit Not Found", "References for commit"]
         .iter()
         .any(|message| error.mentions(message))
 }
