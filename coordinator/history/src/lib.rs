@@ -9,3 +9,4 @@ pub mod lookup;
 pub mod read_model;
 pub mod read_model_updater;
 pub mod run_summary;
+pub mod run_trigger;

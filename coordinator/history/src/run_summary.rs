@@ -9,9 +9,15 @@ use runyard_state::State;
 use runyard_state::entity::{Attempt, GateDecision, ResourceUsage, Run, Task, TaskState};
 use runyard_types::StageName;
 
+use crate::run_trigger::{trigger, waiting_for};
+
 /// Returns a run's summary for listings, without its tasks.
 pub fn run_summary(state: &State, run: &Run) -> v1::Run {
     let mut view = base(run);
+    view.waiting_for = waiting_for(state, run);
+    if view.reason.is_empty() && !view.waiting_for.is_empty() {
+        view.reason = format!("waiting for {}", view.waiting_for);
+    }
     if view.reason.is_empty() {
         view.reason = describe_idle_stages(state, run);
     }
@@ -85,6 +91,9 @@ pub fn base(run: &Run) -> v1::Run {
         code_root: run.code_root.map(|root| root.to_string()).unwrap_or_default(),
         reason: run.cancelled.clone().unwrap_or_else(|| failed(run)),
         again: run.again.as_ref().map(ToString::to_string).unwrap_or_default(),
+        trigger: trigger(run),
+        no_promote: run.policy.no_promote.clone().unwrap_or_default(),
+        waiting_for: String::new(),
     }
 }
 

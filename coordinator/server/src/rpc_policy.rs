@@ -246,6 +246,32 @@ pub(crate) const CALLS: &[RpcPolicy] = &[
         .exempt_from_memory_limit()
         .subject_field(2)
         .audited(),
+    // The service requires an admin of all projects for a local path, and adds the URL to the audit
+    // record once it is known to hold no credentials.
+    users("/runyard.v1.Repositories/AddRepository", Admin, RoleScope::Project)
+        .subject_field(2)
+        .audited(),
+    users("/runyard.v1.Repositories/UpdateRepository", Admin, RoleScope::Project)
+        .subject_field(2)
+        .audited(),
+    // Only the leader knows how the last polls went.
+    users("/runyard.v1.Repositories/ListRepositories", Viewer, RoleScope::Project),
+    users("/runyard.v1.Repositories/GetRepository", Viewer, RoleScope::Project),
+    users("/runyard.v1.Repositories/PollRepository", Submitter, RoleScope::Project)
+        .subject_field(2)
+        .audited(),
+    users("/runyard.v1.Repositories/PauseRepository", Operator, RoleScope::Project)
+        .exempt_from_memory_limit()
+        .subject_field(2)
+        .audited()
+        .audit_fields(&[AuditField::Either(3, "pause", "resume")]),
+    users("/runyard.v1.Repositories/RemoveRepository", Admin, RoleScope::Project)
+        .exempt_from_memory_limit()
+        .subject_field(2)
+        .audited(),
+    users("/runyard.v1.Repositories/ApproveRun", Operator, RoleScope::Project)
+        .subject_field(2)
+        .audited(),
     blobs("/runyard.v1.Blobs/FindMissing", Viewer),
     blobs("/runyard.v1.Blobs/ReadChunks", Viewer).stale_read().traffic(Download),
     blobs("/runyard.v1.Blobs/LocateChunks", Viewer).stale_read(),
@@ -437,6 +463,8 @@ pub(crate) const ROUTES: &[RpcPolicy] = &[
     RpcPolicy::new("/icon.svg", CallerKind::Everybody),
     RpcPolicy::new("/login", CallerKind::Everybody).audited(),
     RpcPolicy::new("/logout", CallerKind::Everybody),
+    // The handler verifies the webhook's signature.
+    RpcPolicy::new("/hooks/{project}/{repository}", CallerKind::Everybody),
     users("/metrics", Viewer, RoleScope::All).exempt_from_memory_limit(),
     RpcPolicy::new("/api/v1/status", ANY_USER),
     users("/api/v1/runs", Viewer, RoleScope::Project),

@@ -6,6 +6,7 @@ pub(crate) mod models;
 mod names;
 mod nodes;
 mod quotas;
+pub(crate) mod repositories;
 pub(crate) mod runs;
 mod secrets;
 mod users;

@@ -1,7 +1,7 @@
 //! The `Models` service: RPCs for models, gates and deployments.
 
 pub(super) mod lineage;
-mod view;
+pub(crate) mod view;
 
 use runyard_leader::promotion;
 use runyard_pipeline::StageKind;
@@ -126,7 +126,7 @@ impl Models for ModelsService {
         let ctx = self.ctx.with_archived(&request.project, &request.target).await?;
         let view = ctx.replicated.linearizable_view().await.map_err(status)?;
         let task = gate_task(&view.state, &request.project, &request.target)?;
-        Ok(Response::new(view::gate(&ctx, task)))
+        Ok(Response::new(view::gate(&ctx, &view.state, task)))
     }
 
     async fn decide_gate(
@@ -166,7 +166,7 @@ impl Models for ModelsService {
             .tasks
             .get(&key)
             .ok_or_else(|| Status::not_found("the gate no longer exists"))?;
-        Ok(Response::new(view::gate(&self.ctx, task)))
+        Ok(Response::new(view::gate(&self.ctx, &view.state, task)))
     }
 
     async fn list_deployments(

@@ -9,6 +9,7 @@ use runyard_proto::peer::group_server::GroupServer;
 use runyard_proto::v1::blobs_server::BlobsServer;
 use runyard_proto::v1::fleet_server::FleetServer;
 use runyard_proto::v1::models_server::ModelsServer;
+use runyard_proto::v1::repositories_server::RepositoriesServer;
 use runyard_proto::v1::runs_server::RunsServer;
 use runyard_proto::v1::workers_server::WorkersServer;
 use runyard_transport::flow_control;
@@ -19,6 +20,7 @@ use crate::agents::enrol::EnrolService;
 use crate::agents::service::AgentService;
 use crate::api::fleet::FleetService;
 use crate::api::models::ModelsService;
+use crate::api::repositories::RepositoriesService;
 use crate::api::runs::RunsService;
 use crate::api::workers::WorkersService;
 use crate::auth::{blob_access, middleware};
@@ -83,6 +85,10 @@ pub(crate) fn services(ctx: &ServerContext) -> tonic::service::Routes {
         )
         .add_service(
             ModelsServer::new(ModelsService::new(ctx.clone()))
+                .max_decoding_message_size(MESSAGE_BYTES_MAX),
+        )
+        .add_service(
+            RepositoriesServer::new(RepositoriesService::new(ctx.clone()))
                 .max_decoding_message_size(MESSAGE_BYTES_MAX),
         )
         .add_service(

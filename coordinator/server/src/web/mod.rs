@@ -1,5 +1,5 @@
-//! The HTTP endpoints that share the gRPC port: the status page, its JSON API, health probes and
-//! metrics.
+//! The HTTP endpoints that share the gRPC port: the status page, its JSON API, health probes,
+//! metrics and the forges' webhooks.
 //!
 //! Invariant: nothing here changes the state. The JSON API returns the gRPC responses, requested
 //! with the caller's own token.
@@ -8,6 +8,7 @@ mod api;
 mod events;
 mod guard;
 mod health;
+mod hooks;
 mod json;
 mod login;
 mod logs;
@@ -26,12 +27,13 @@ use crate::auth;
 use crate::context::ServerContext;
 use crate::metrics::METRICS;
 
-/// Maximum request body size in bytes. The only body is a token in JSON.
+/// Maximum request body size in bytes. Except for webhooks, which have their own limit, the only body
+/// is a token in JSON.
 const BODY_BYTES_MAX: usize = 4 << 10;
 
 /// Returns all non-gRPC routes. `rpc_policy` defines the role that each requires, and a route
 /// without a rule is denied.
-fn routes() -> [(&'static str, MethodRouter<ServerContext>); 21] {
+fn routes() -> [(&'static str, MethodRouter<ServerContext>); 22] {
     [
         ("/healthz", get(health::alive)),
         ("/readyz", get(health::ready)),
@@ -41,6 +43,7 @@ fn routes() -> [(&'static str, MethodRouter<ServerContext>); 21] {
         ("/icon.svg", get(page::icon)),
         ("/login", post(login::login)),
         ("/logout", post(login::logout)),
+        (hooks::PATH, hooks::route()),
         (METRICS, get(metrics::metrics)),
         ("/api/v1/status", get(api::status)),
         ("/api/v1/runs", get(api::runs)),
@@ -57,8 +60,9 @@ fn routes() -> [(&'static str, MethodRouter<ServerContext>); 21] {
     ]
 }
 
-/// The probe paths. They are exempt from the host check, because probes may use any address.
-const PROBES: [&str; 2] = ["/healthz", "/readyz"];
+/// The paths that are exempt from the host and origin checks. Probes and forges may use any address,
+/// and these paths ignore the login cookie.
+const UNGUARDED: [&str; 3] = ["/healthz", "/readyz", hooks::PATH];
 
 pub(crate) fn router(ctx: ServerContext) -> Router {
     build_filtered_router(ctx, |_| true)
@@ -74,7 +78,7 @@ fn build_filtered_router(ctx: ServerContext, is_wanted: impl Fn(&str) -> bool) -
     let (mut open, mut guarded) = (Router::new(), Router::new());
     for (path, handler) in routes().into_iter().filter(|(path, _)| is_wanted(path)) {
         let handler = auth::middleware::route(&ctx.auth_context(), path, handler);
-        if PROBES.contains(&path) {
+        if UNGUARDED.contains(&path) {
             open = open.route(path, handler);
         } else {
             guarded = guarded.route(path, handler);

@@ -1,6 +1,7 @@
 //! Converts runs, stages, tasks and attempts to response messages.
 
 use runyard_history::run_summary::{add_usage_and_cost, base, idle, stage_base};
+use runyard_history::run_trigger::waiting_for;
 use runyard_leader::reports::checkpoints;
 use runyard_leader::soft_state::LeaderSoftState;
 use runyard_proto::agent::{Phase, WorkerReport};
@@ -16,6 +17,10 @@ use super::exclusive;
 /// Returns a run with all of its details.
 pub(crate) fn run(state: &State, live: &LeaderSoftState, run: &Run) -> v1::Run {
     let mut view = base(run);
+    view.waiting_for = waiting_for(state, run);
+    if let Some(trigger) = &mut view.trigger {
+        trigger.awaits_gate_approval = state.awaits_gate_approval(run);
+    }
     let defined = run
         .pipeline
         .stages

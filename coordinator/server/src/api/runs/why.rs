@@ -7,7 +7,9 @@ mod ended;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use runyard_leader::node_timeouts::NodeTimeouts;
+use runyard_history::run_trigger::waiting_for;
+use runyard_leader::LeaderSoftState;
+use runyard_leader::forks::mark_old_agents;
 use runyard_leader::permissions::check_owner_may_submit;
 use runyard_leader::scheduling::demands::queue_including_task;
 use runyard_leader::scheduling::placement::{cluster, devices};
@@ -18,7 +20,7 @@ use runyard_scheduler::{
     explain,
 };
 use runyard_state::State;
-use runyard_state::entity::{Attempt, Grants, Node, Task, TaskState};
+use runyard_state::entity::{Attempt, Grants, Node, RunHold, Task, TaskState};
 use runyard_types::{AttemptKey, NodeName, ProjectName, StageName, WorkerKey};
 use tonic::Status;
 
@@ -30,7 +32,7 @@ use crate::api::nodes::view;
 /// resources are named only if the caller may read their project.
 pub(super) fn why(
     state: &State,
-    timeouts: NodeTimeouts,
+    live: &LeaderSoftState,
     grants: &Grants,
     request: &WhyRequest,
 ) -> Result<WhyResponse, Status> {
@@ -55,10 +57,21 @@ pub(super) fn why(
         }),
         ..Default::default()
     };
+    let run = task.key.run().and_then(|run| state.run(&project, run));
+    if let Some(run) = run.filter(|_| task.state == TaskState::Waiting)
+        && let Some(hold) = state.hold_on(run)
+    {
+        answer.sentence = format!("its run is waiting for {}", waiting_for(state, run));
+        answer.next = match hold {
+            RunHold::Approval => format!("runyard approve {}", run.name),
+            RunHold::Behind { run: earlier, .. } => format!("runyard why {earlier}"),
+        };
+        return Ok(answer);
+    }
     match task.state {
-        TaskState::Queued => queued(state, grants, task, &mut answer),
+        TaskState::Queued => queued(state, live, grants, task, &mut answer),
         TaskState::Waiting => answer.sentence = waiting(state, task),
-        TaskState::Active => active::tell(state, timeouts, grants, task, &mut answer),
+        TaskState::Active => active::tell(state, live, grants, task, &mut answer),
         _ => ended::tell(state, task, &mut answer),
     }
     Ok(answer)
@@ -144,13 +157,20 @@ impl OtherProjectTasks {
     }
 }
 
-fn queued(state: &State, grants: &Grants, task: &Task, answer: &mut WhyResponse) {
+fn queued(
+    state: &State,
+    live: &LeaderSoftState,
+    grants: &Grants,
+    task: &Task,
+    answer: &mut WhyResponse,
+) {
     let run = task.key.run().and_then(|run| state.run(&task.key.project, run));
     if let Some(Err(lacks)) = run.map(|run| check_owner_may_submit(state, run)) {
         answer.sentence = format!("it is blocked regardless of capacity: {lacks}");
         return;
     }
-    let cluster = cluster_snapshot_with_holders(state, grants);
+    let mut cluster = cluster_snapshot_with_holders(state, grants);
+    mark_old_agents(live, &mut cluster);
     let queue = queue_including_task(state, state.clock.elapsed, &task.key);
     let limits = PassOptions { now_ms: state.clock.wall.0, ..PassOptions::default() };
     let Some(explanation) = explain(&cluster, &queue, &limits, &task.key) else {
@@ -282,7 +302,7 @@ mod tests {
 
     fn ask(env: &StateFixture, target: &str) -> WhyResponse {
         let request = WhyRequest { project: String::new(), target: target.into() };
-        why(&env.state, NodeTimeouts::DEFAULT, &Grants::everywhere(Role::Viewer), &request)
+        why(&env.state, &LeaderSoftState::new(), &Grants::everywhere(Role::Viewer), &request)
             .expect("an answer")
     }
 

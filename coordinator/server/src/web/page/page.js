@@ -45,7 +45,7 @@ function place(...parts) {
 
 // ---- words
 
-const GOOD = ["succeeded", "serving", "ready", "ok", "pass", "promoted", "approved"];
+const GOOD = ["succeeded", "serving", "ready", "ok", "pass", "passed", "promoted", "approved"];
 const BAD = ["failed", "error", "lost", "rolled_back", "wedged", "rejected", "fail"];
 const BUSY = ["running", "starting", "preparing", "publishing", "canary", "warming", "placed"];
 const WARN = ["unknown", "unreachable", "draining", "drained", "cordoned", "inconclusive", "waiting_approval"];
@@ -124,8 +124,14 @@ class Refused extends Error {
   constructor(status, message) { super(message); this.status = status; }
 }
 
+// The page shows the project that its address names, as in `/?project=vision`, or else the default one.
+function inProject(path) {
+  const project = new URLSearchParams(location.search).get("project");
+  return project ? path + (path.includes("?") ? "&" : "?") + "project=" + encodeURIComponent(project) : path;
+}
+
 async function ask(path) {
-  const answer = await fetch(path, { headers: { accept: "application/json" }, cache: "no-store" });
+  const answer = await fetch(inProject(path), { headers: { accept: "application/json" }, cache: "no-store" });
   const body = await answer.json().catch(() => null);
   if (!answer.ok) throw new Refused(answer.status, body?.error?.message || "the coordinator returned HTTP " + answer.status);
   return body;
@@ -211,6 +217,19 @@ const views = {
   },
 };
 
+function triggerFacts({ name, trigger }) {
+  if (!trigger) return [];
+  const event = trigger.kind === "pull_request"
+    ? "pull request #" + trigger.pull_request + " into " + trigger.base_branch + (trigger.fork ? ", from a fork" : "")
+    : trigger.kind + " (" + trigger.ref + ")";
+  const pending = "; the status stays pending until an operator runs `runyard approve " + name + "`";
+  return [
+    ["Trigger", event], ["Repository", trigger.repository + ", " + trigger.file], ["Approved by", trigger.approver],
+    ["Changed gates", trigger.changed_gates.join(", ") + (trigger.awaits_gate_approval ? pending : "")],
+    ["Withheld secrets", trigger.withheld_secrets.join(", ")],
+  ];
+}
+
 async function runView(name) {
   const [run, events] = await Promise.all([
     ask("api/v1/runs/" + encodeURIComponent(name)),
@@ -239,7 +258,8 @@ async function runView(name) {
       ["Branch", run.git?.branch], ["Submitted", el("span", null, "by ", run.principal, ", ", ago(run.created_ms))],
       ["Duration", took(run)], ["GPU time", duration(run.device_ms)], ["CPU time", duration(run.cpu_ms)],
       ["Parameters", Object.entries(run.params).map(([key, value]) => key + "=" + value).join("  ")],
-      ["Reason", run.reason],
+      ["Reason", run.reason], ["Waiting for", run.waiting_for], ...triggerFacts(run),
+      ["Promotion", run.no_promote ? "skipped: " + run.no_promote : ""],
     ]),
     table(["Task", "State", "Node", "#Duration", "", ""], rows, "No tasks."),
     el("h2", null, "Events"), eventTable(events.items),
@@ -324,7 +344,7 @@ function showLog(target) {
   };
 
   const path = "api/v1/logs/" + target.split("/").map(encodeURIComponent).join("/") + "?follow=true&tail=" + LOG_LINES_MAX;
-  const source = new EventSource(path);
+  const source = new EventSource(inProject(path));
   openLog = source;
   source.addEventListener("open", () => { word.textContent = "following"; });
   source.addEventListener("record", (message) => take(JSON.parse(message.data)));
@@ -379,7 +399,7 @@ function refreshSoon() {
 
 function watch() {
   if (watching) watching.close();
-  watching = new EventSource("api/v1/events/stream");
+  watching = new EventSource(inProject("api/v1/events/stream"));
   watching.addEventListener("open", () => { live.classList.add("on"); live.textContent = "live"; });
   watching.addEventListener("event", refreshSoon);
   watching.addEventListener("failed", () => { watching.close(); setTimeout(() => { watch(); refreshSoon(); }, 2000); });

@@ -1,0 +1,48 @@
+//! Describes what started a run, and what the run waits for.
+
+use runyard_proto::v1;
+use runyard_state::State;
+use runyard_state::entity::{Approval, GroupName, Run, RunHold};
+
+/// Returns the event that started the run, or `None` for a run started by hand.
+pub(crate) fn trigger(run: &Run) -> Option<v1::Trigger> {
+    let trigger = run.policy.trigger.as_ref()?;
+    let pull = run.policy.pull_request().cloned().unwrap_or_default();
+    Some(v1::Trigger {
+        kind: trigger.event.kind().to_owned(),
+        repository: trigger.repository.to_string(),
+        file: trigger.file.clone(),
+        r#ref: trigger.git_ref.clone(),
+        pull_request: pull.number,
+        base_branch: pull.base,
+        fork: pull.fork,
+        awaits_approval: pull.approval == Approval::Pending && !run.state.is_final(),
+        approver: match pull.approval {
+            Approval::Given(user) => user,
+            Approval::NotNeeded | Approval::Pending => String::new(),
+        },
+        changed_gates: pull.changed_gates.iter().map(ToString::to_string).collect(),
+        awaits_gate_approval: false,
+        withheld_secrets: trigger.withheld_secrets.iter().map(ToString::to_string).collect(),
+    })
+}
+
+/// Returns what keeps the run from starting, as words that follow "waiting for". Empty if nothing
+/// does.
+pub fn waiting_for(state: &State, run: &Run) -> String {
+    match state.hold_on(run) {
+        None => String::new(),
+        Some(RunHold::Approval) => {
+            format!("an operator to approve the fork's commit with `runyard approve {}`", run.name)
+        }
+        Some(RunHold::Behind { group: GroupName::Custom(group), run }) => {
+            format!("{run}, an earlier run of concurrency group `{group}`")
+        }
+        Some(RunHold::Behind { group: GroupName::Release(_), run }) => {
+            format!("{run}, because releases run in commit order")
+        }
+        Some(RunHold::Behind { group: GroupName::PullRequest { number, .. }, run }) => {
+            format!("{run}, an earlier run of pull request #{number}")
+        }
+    }
+}

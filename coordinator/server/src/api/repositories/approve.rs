@@ -1,0 +1,100 @@
+//! The `ApproveRun` RPC: lets a fork's run start, or accepts a pull request's changes to its gates.
+//!
+//! One request gives one approval, so starting a fork's run never also accepts its gates.
+
+use runyard_proto::v1::{ApproveRunRequest, ApproveRunResponse};
+use runyard_state::entity::{CheckOutcome, GateDecision, Run, RunHold, TaskState};
+use runyard_state::{ApproveGateChanges, ApproveRun, Command, State};
+use tonic::Status;
+
+use crate::api::names;
+use crate::auth::authentication::Principal;
+use crate::context::ServerContext;
+use crate::grpc_status::status;
+use crate::proposals::{already_applied, propose_idempotent};
+
+pub(super) async fn approve(
+    ctx: &ServerContext,
+    principal: Principal,
+    request: ApproveRunRequest,
+) -> Result<ApproveRunResponse, Status> {
+    let project = names::project(&request.project)?;
+    let is_repeated = already_applied(&ctx.replicated, principal.key).await?;
+    let archived = ctx.with_archived(&request.project, &request.run).await?;
+    let view = archived.replicated.linearizable_view().await.map_err(status)?;
+    let state = &*view.state;
+    let run = names::run(state, &project, &request.run)?;
+    let Some((trigger, pull)) = run.policy.trigger.as_ref().zip(run.policy.pull_request()) else {
+        return Err(nothing_to_approve(state, run));
+    };
+    let awaits_gates = state.awaits_gate_approval(run);
+    let approves_run = match is_repeated {
+        true => gate_approver(state, run).is_none() && pull.fork,
+        false => state.hold_on(run) == Some(RunHold::Approval),
+    };
+    if !is_repeated {
+        let (name, user) = (run.name.clone(), principal.name);
+        let command = if approves_run {
+            Command::ApproveRun(ApproveRun { project, run: name, principal: user })
+        } else if awaits_gates {
+            Command::ApproveGateChanges(ApproveGateChanges {
+                repository: (project, trigger.repository.clone()),
+                pull_request: pull.number,
+                run: name,
+                principal: user,
+            })
+        } else {
+            return Err(nothing_to_approve(state, run));
+        };
+        propose_idempotent(&ctx.replicated, principal.key, command).await?;
+    }
+    let approved = if approves_run { "run" } else { "gates" };
+    principal.told.say(format!("approved {approved}, commit {}", trigger.commit));
+    let pending_gates = pull.changed_gates.iter().filter(|_| approves_run && awaits_gates);
+    Ok(ApproveRunResponse {
+        run: run.name.to_string(),
+        commit: trigger.commit.clone(),
+        approved: approved.to_owned(),
+        pending_gates: pending_gates.map(ToString::to_string).collect(),
+    })
+}
+
+/// Returns the operator who approved the gate changes of the run's commit.
+fn gate_approver<'a>(state: &'a State, run: &Run) -> Option<&'a str> {
+    match &state.current_check(run)?.outcome {
+        CheckOutcome::Run { gate_approver, .. } => gate_approver.as_deref(),
+        CheckOutcome::Skipped(_) | CheckOutcome::Waiting(_) | CheckOutcome::Failed(_) => None,
+    }
+}
+
+/// Explains why a run needs neither kind of approval.
+fn nothing_to_approve(state: &State, run: &Run) -> Status {
+    let name = &run.name;
+    let mut tasks =
+        run.stages.keys().flat_map(|stage| state.stage_tasks(&run.project, name, stage));
+    let waiting_gate = tasks.find(|task| {
+        task.state == TaskState::Active
+            && task.gate.as_ref().is_some_and(|gate| gate.decision == GateDecision::Waiting)
+    });
+    let why = match (waiting_gate, run.policy.pull_request(), gate_approver(state, run)) {
+        (Some(gate), ..) => format!(
+            "its gate is waiting for a decision on the model; use `runyard gate approve {} \
+             --reason TEXT`",
+            gate.key
+        ),
+        (None, None, _) => "it was not started by a pull request".to_owned(),
+        (None, Some(_), Some(user)) => format!("{user} has already approved its changed gates"),
+        (None, Some(pull), None) if state.current_check(run).is_none() => format!(
+            "it is not the current run of open pull request #{}; approve the run that the pull \
+             request's comment names",
+            pull.number
+        ),
+        (None, Some(_), None) if run.state.is_final() => {
+            "it has finished, and its pull request changes no gate".to_owned()
+        }
+        (None, Some(_), None) => {
+            "it is already allowed to start, and its pull request changes no gate".to_owned()
+        }
+    };
+    Status::failed_precondition(format!("run {name} has nothing to approve: {why}"))
+}

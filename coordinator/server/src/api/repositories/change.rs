@@ -1,0 +1,141 @@
+//! Adds and changes repositories. New settings are stored only after they have been used to read
+//! the repository.
+
+use std::time::Duration;
+
+use runyard_git::{UrlKind, check_url};
+use runyard_proto::v1::SetRepositoryRequest;
+use runyard_state::entity::{RepositoryRef, RepositorySettings, Role};
+use runyard_state::{ChangeRepository, Command, RepositoryChange, State};
+use tokio::time::timeout;
+use tonic::Status;
+
+use super::{find, parse_key, settings};
+use crate::auth::authentication::Principal;
+use crate::auth::authorization::{AuthzContext, AuthzScope};
+use crate::context::ServerContext;
+use crate::grpc_status::{refused, status};
+use crate::proposals::{already_applied, propose_idempotent};
+use crate::repositories::problem::Problem;
+
+/// How long the git server and the forge have to answer a probe. Less than
+/// [`RESPONSE_TIMEOUT`](super::RESPONSE_TIMEOUT).
+const PROBE_TIMEOUT: Duration = Duration::from_secs(14);
+
+pub(super) async fn add(
+    ctx: &ServerContext,
+    principal: Principal,
+    request: SetRepositoryRequest,
+) -> Result<RepositoryRef, Status> {
+    set(ctx, principal, request, true).await
+}
+
+pub(super) async fn update(
+    ctx: &ServerContext,
+    principal: Principal,
+    request: SetRepositoryRequest,
+) -> Result<RepositoryRef, Status> {
+    set(ctx, principal, request, false).await
+}
+
+pub(super) async fn propose(
+    ctx: &ServerContext,
+    principal: Principal,
+    key: &RepositoryRef,
+    change: RepositoryChange,
+) -> Result<(), Status> {
+    propose_idempotent(&ctx.replicated, principal.key, command(&principal, key, change)).await?;
+    Ok(())
+}
+
+fn command(principal: &Principal, key: &RepositoryRef, change: RepositoryChange) -> Command {
+    let (repository, principal) = (key.clone(), principal.name.clone());
+    Command::ChangeRepository(Box::new(ChangeRepository { repository, change, principal }))
+}
+
+async fn set(
+    ctx: &ServerContext,
+    principal: Principal,
+    request: SetRepositoryRequest,
+    is_new: bool,
+) -> Result<RepositoryRef, Status> {
+    let key = parse_key(&request.project, &request.name)?;
+    if already_applied(&ctx.replicated, principal.key).await? {
+        return Ok(key);
+    }
+    let view = ctx.replicated.linearizable_view().await.map_err(status)?;
+    let state = &*view.state;
+    let settings = settings::parse(request.settings.unwrap_or_default())?;
+    principal.told.say(format!("url {:?}", settings.url));
+    let change = match is_new {
+        true => RepositoryChange::Add(settings.clone()),
+        false => RepositoryChange::Update(settings.clone()),
+    };
+    state.admits(&command(&principal, &key, change.clone())).map_err(|error| refused(&error))?;
+    if is_new || find(state, &key)?.settings.url != settings.url {
+        authorize_url(state, &principal, &settings.url)?;
+    }
+    settings::check_secrets(state, &key, &settings)?;
+    probe(ctx, state, &key, &settings).await.map_err(|Problem { error, remedy }| {
+        let (verb, name) = (if is_new { "add" } else { "change" }, &key.1);
+        Status::failed_precondition(format!("cannot {verb} repository `{name}`: {error}; {remedy}"))
+    })?;
+    drop(view);
+    propose(ctx, principal, &key, change).await?;
+    Ok(key)
+}
+
+/// Checks that the caller may use `url`. A local path reads the coordinators' disks, which belong to
+/// no project.
+fn authorize_url(state: &State, principal: &Principal, url: &str) -> Result<(), Status> {
+    if matches!(check_url(url), Ok(UrlKind::Http | UrlKind::Ssh)) {
+        return Ok(());
+    }
+    let token = principal.token.clone();
+    let needed = AuthzContext { token, role: Some(Role::Admin), place: AuthzScope::All };
+    needed.permit(state).map_err(|refusal| {
+        let message = format!("cannot use a path on the coordinator: {}", refusal.message());
+        Status::new(refusal.code(), message)
+    })
+}
+
+/// Lists the repository's refs and open pull requests with `settings`.
+async fn probe(
+    ctx: &ServerContext,
+    state: &State,
+    key: &RepositoryRef,
+    settings: &RepositorySettings,
+) -> Result<(), Problem> {
+    let access = &ctx.repository_access;
+    if let (Some(name), Some(_)) = (&settings.credential, settings.forge)
+        && access.secret(state, &key.0, name)?.contains("PRIVATE KEY-----")
+    {
+        return Err(Problem::new(
+            format!("secret {name} is an SSH key, but the forge's API needs an access token"),
+            "give the key with `--ssh-key` and a token with `--credential`, or use `--forge none`",
+        ));
+    }
+    let (mirror, forge) =
+        (access.mirror(state, key, settings)?, access.forge(state, key, settings)?);
+    let timed_out = |server: &str| {
+        Problem::new(
+            format!("{server} did not answer within {}s", PROBE_TIMEOUT.as_secs()),
+            "check that the coordinators can reach it, and try again",
+        )
+    };
+    let refs = async {
+        timeout(PROBE_TIMEOUT, mirror.list_refs())
+            .await
+            .map_err(|_| timed_out("the git server"))??;
+        Ok::<_, Problem>(())
+    };
+    let pull_requests = async {
+        if let Some(forge) = &forge {
+            let listed = timeout(PROBE_TIMEOUT, forge.open_pull_requests()).await;
+            listed.map_err(|_| timed_out("the forge's API"))??;
+        }
+        Ok::<_, Problem>(())
+    };
+    let (refs, pull_requests) = tokio::join!(refs, pull_requests);
+    refs.and(pull_requests)
+}

@@ -1,0 +1,79 @@
+//! Converts repositories to response messages.
+
+use runyard_pipeline::SecretName;
+use runyard_proto::v1;
+use runyard_state::State;
+use runyard_state::entity::{ForgeKind, Repository, RepositorySettings};
+
+use crate::repositories::monitor::RepositoryStatus;
+
+/// Returns a repository for a list, without its decisions.
+pub(super) fn summary(
+    state: &State,
+    repository: &Repository,
+    status: RepositoryStatus,
+) -> v1::Repository {
+    let key = (repository.project.clone(), repository.name.clone());
+    let undelivered = state.ci.outbox.keys().filter(|item| item.repository() == Some(&key)).count();
+    let problems = status.problems.into_iter().chain(status.delivery_problem);
+    v1::Repository {
+        project: repository.project.to_string(),
+        name: repository.name.to_string(),
+        settings: Some(settings(&repository.settings)),
+        paused: repository.paused,
+        added_by: repository.added_by.clone(),
+        added_ms: repository.added_at.0,
+        default_branch: repository.default_branch.clone().unwrap_or_default(),
+        polled_ms: status.polled_ms,
+        polling: !repository.paused && (status.polled_ms == 0 || status.served < status.requested),
+        problems: problems
+            .map(|problem| v1::RepositoryProblem { error: problem.error, remedy: problem.remedy })
+            .collect(),
+        decisions: Vec::new(),
+        undelivered: undelivered as u32,
+        refs: repository.heads.size() as u32,
+        pull_requests: repository.pull_requests.size() as u32,
+    }
+}
+
+/// Returns a repository with its decisions, newest first.
+pub(super) fn details(
+    state: &State,
+    repository: &Repository,
+    status: RepositoryStatus,
+) -> v1::Repository {
+    let decisions = repository.decisions.iter().rev().map(|decision| v1::TriggerDecision {
+        at_ms: decision.at.0,
+        r#ref: decision.git_ref.clone(),
+        commit: decision.commit.clone(),
+        subject: decision.subject.clone(),
+        file: decision.file.clone(),
+        run: decision.run.as_ref().map(ToString::to_string).unwrap_or_default(),
+        reason: decision.reason.clone(),
+    });
+    v1::Repository { decisions: decisions.collect(), ..summary(state, repository, status) }
+}
+
+fn settings(settings: &RepositorySettings) -> v1::RepositorySettings {
+    let name =
+        |name: &Option<SecretName>| name.as_ref().map(ToString::to_string).unwrap_or_default();
+    let forge = match settings.forge {
+        Some(ForgeKind::GitHub) => "github",
+        Some(ForgeKind::GitLab) => "gitlab",
+        Some(ForgeKind::Gitea) => "gitea",
+        None => "none",
+    };
+    v1::RepositorySettings {
+        url: settings.url.clone(),
+        forge: forge.to_owned(),
+        api: settings.api.clone(),
+        credential: name(&settings.credential),
+        ssh_key: name(&settings.ssh_key),
+        webhook_secret: name(&settings.webhook_secret),
+        poll_ms: settings.poll.0,
+        files: settings.files.clone(),
+        release: settings.release.clone(),
+        branch_secrets: settings.branch_secrets.iter().map(ToString::to_string).collect(),
+        link: settings.link.clone(),
+    }
+}
