@@ -96,7 +96,7 @@ const ELSEWHERE: [(&[&str], &str); 9] = [
         &["upgrade", "update"],
         "`runyard nodes upgrade` upgrades agents; coordinators are upgraded one at a time",
     ),
-    (&["approve", "reject"], "use `runyard gate approve RUN` or `runyard gate reject RUN`"),
+    (&["reject"], "use `runyard gate reject RUN`"),
     (&["restore", "recover"], "use `runyard backup restore FILE` or `runyard cluster recover`"),
 ];
 

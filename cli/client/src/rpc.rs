@@ -116,6 +116,12 @@ impl Client {
             .max_decoding_message_size(RESPONSE_BYTES_MAX)
     }
 
+    /// Returns the service client for connected repositories and approvals of their runs.
+    pub fn repositories(&self) -> v1::repositories_client::RepositoriesClient<AuthChannel> {
+        v1::repositories_client::RepositoriesClient::new(self.authenticated_channel())
+            .max_decoding_message_size(RESPONSE_BYTES_MAX)
+    }
+
     /// Returns the service client for exec and port forwarding into running workers.
     pub fn workers(&self) -> v1::workers_client::WorkersClient<AuthChannel> {
         v1::workers_client::WorkersClient::new(self.authenticated_channel())

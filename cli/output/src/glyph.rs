@@ -40,8 +40,8 @@ impl Tone {
 /// Returns the tone for a state of any entity.
 pub fn tone(state: &str) -> Tone {
     match state {
-        "succeeded" | "ready" | "serving" | "ok" | "pass" | "promoted" | "approved" | "open"
-        | "sealed" | "served" | "leader" => Tone::Good,
+        "succeeded" | "ready" | "serving" | "ok" | "pass" | "passed" | "promoted" | "approved"
+        | "open" | "sealed" | "served" | "leader" => Tone::Good,
         "failed" | "failure" | "error" | "fail" | "lost" | "rejected" | "refused"
         | "rolled_back" | "cannot_test" | "wedged" | "revoked" | "full" => Tone::Bad,
         "running" | "starting" | "preparing" | "placed" | "canary" | "warming" | "sealing"

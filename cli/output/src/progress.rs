@@ -92,6 +92,7 @@ impl Progress {
             run: v1::Run::default(),
             drawn: Instant::now(),
             waits: None,
+            hold: String::new(),
         }
     }
 
@@ -137,6 +138,8 @@ pub struct StageProgressBars {
     drawn: Instant,
     /// The waiting stage and the reason it waits.
     waits: Option<(String, String)>,
+    /// What the whole run was last shown to be waiting for.
+    hold: String,
 }
 
 impl StageProgressBars {
@@ -175,6 +178,13 @@ impl StageProgressBars {
 
     /// Shows a run's current state.
     pub fn update(&mut self, run: &v1::Run) {
+        if self.hold != run.waiting_for {
+            self.hold.clone_from(&run.waiting_for);
+            if !self.hold.is_empty() {
+                let (name, hold) = (plain(&run.name), plain(&self.hold));
+                self.progress.line(&format!("{} {name} is waiting for {hold}", glyph("waiting")));
+            }
+        }
         match self.progress.choice {
             ProgressChoice::Tty => {
                 self.run = run.clone();

@@ -19,6 +19,13 @@ mod admin {
     pub(super) mod user;
 }
 
+mod ci {
+    //! Connected repositories, and approvals of the runs that they start.
+
+    pub(super) mod approve;
+    pub(super) mod repos;
+}
+
 mod host {
     //! Commands that run cluster processes on this host.
 
@@ -208,6 +215,16 @@ verbs! {
         Explain => pipelines::explain,
         /// Print the JSON Schema of runyard.yaml
         Schema => pipelines::schema,
+    }
+    "Start runs from git" {
+        /// Manage the repositories whose pushes and pull requests start runs
+        Repos => ci::repos,
+        /// Approve a fork's run, or a pull request's changes to its gates
+        ///
+        /// An approval applies to the run's commit only. A fork that also changes a gate needs two:
+        /// the first starts the run, and the second accepts the gates. To approve a model that is
+        /// waiting at a gate, use `runyard gate approve`.
+        Approve => ci::approve,
     }
     "Work inside a running stage" {
         /// Stream a stage's new output and exit with its status

@@ -255,6 +255,16 @@ fn each_command_prints_one_json_document_with_api_version() {
         // The value comes from stdin, which is empty here.
         ("secrets set", vec!["secrets", "set", "KEY"], 3),
         ("secrets rm", vec!["secrets", "rm", "KEY"], 5),
+        ("repos ls", vec!["repos", "ls"], 0),
+        ("repos add", vec!["repos", "add", "no-such-directory"], 3),
+        ("repos set", vec!["repos", "set", "none", "--poll", "1m"], 5),
+        ("repos get", vec!["repos", "get", "none"], 5),
+        ("repos poll", vec!["repos", "poll", "none"], 5),
+        ("repos pause", vec!["repos", "pause", "none"], 5),
+        ("repos resume", vec!["repos", "resume", "none"], 5),
+        ("repos rm", vec!["repos", "rm", "none"], 5),
+        // The run was not started by a pull request.
+        ("approve", vec!["approve", &run], 6),
         ("secrets rotate-key", vec!["secrets", "rotate-key"], 0),
         ("cluster finalize", vec!["cluster", "finalize"], 0),
         ("cluster remove", vec!["cluster", "remove", "ffff"], 5),

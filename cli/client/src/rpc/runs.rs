@@ -136,7 +136,7 @@ impl Client {
 /// Returns the exit code for a gate's decision and verdict. `cannot_test` counts as rejected.
 pub fn gate_exit(gate: &v1::GateView) -> ExitOutcome {
     match (gate.decision.as_str(), gate.verdict.as_str()) {
-        ("promoted" | "approved", _) | (_, "pass") => ExitOutcome::OK,
+        ("promoted" | "passed" | "approved", _) | (_, "pass") => ExitOutcome::OK,
         ("waiting", _) => ExitOutcome::of(CliErrorKind::Pending),
         ("refused", _) => ExitOutcome::of(CliErrorKind::GateRejected),
         (_, "inconclusive") => ExitOutcome::of(CliErrorKind::GateInconclusive),

@@ -3,10 +3,12 @@
 mod node;
 mod run_view;
 mod serving;
+mod trigger;
 
 pub(crate) use node::NodeView;
 pub(crate) use run_view::{RunView, commit};
 pub(crate) use serving::{DeploymentView, ModelView, describe_failed_rollout};
+pub(crate) use trigger::{short_ref, trigger_facts};
 
 use runyard_client::{Client, CommandContext};
 use runyard_errors::{CliError, CliErrorKind, ExitOutcome, Result};

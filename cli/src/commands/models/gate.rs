@@ -3,7 +3,7 @@
 use runyard_client::{Client, CommandContext, gate_exit};
 use runyard_errors::{CliError, ExitOutcome, Result};
 use runyard_output::{
-    Cell, Column, Printable, RenderOptions, Table, fitted, glyph, json_of, plain,
+    Cell, Column, Printable, RenderOptions, Table, escape_markdown, fitted, glyph, json_of, plain,
 };
 use runyard_proto::v1;
 use serde_json::Value;
@@ -92,6 +92,14 @@ async fn decide(
 #[derive(Debug)]
 pub(crate) struct GateOutput(pub(crate) v1::GateView);
 
+impl GateOutput {
+    /// Returns why a candidate that the gate has not turned down is not promoted.
+    fn skipped_promotion(&self) -> Option<&str> {
+        let is_candidate = matches!(self.0.decision.as_str(), "passed" | "approved" | "waiting");
+        Some(self.0.no_promote.as_str()).filter(|why| is_candidate && !why.is_empty())
+    }
+}
+
 impl Printable for GateOutput {
     fn json(&self) -> Result<Value> {
         json_of("GateView", &self.0)
@@ -138,6 +146,9 @@ impl Printable for GateOutput {
             out.push_str(&format!(" ({})", plain(&gate.reason)));
         }
         out = fitted(&out, look.width);
+        if let Some(why) = self.skipped_promotion().filter(|why| !gate.reason.contains(why)) {
+            out.push_str(&fitted(&format!("promotion skipped: {}", plain(why)), look.width));
+        }
         if !gate.text.is_empty() {
             out.push('\n');
             gate.text.lines().for_each(|line| out.push_str(&fitted(&plain(line), look.width)));
@@ -146,7 +157,10 @@ impl Printable for GateOutput {
     }
 
     fn markdown(&self, _look: &RenderOptions) -> Option<String> {
-        (!self.0.markdown.is_empty()).then(|| format!("{}\n", self.0.markdown.trim_end()))
+        let skipped = self.skipped_promotion().map(escape_markdown);
+        let skipped =
+            skipped.map(|why| format!("\nPromotion skipped: {why}\n")).unwrap_or_default();
+        (!self.0.markdown.is_empty()).then(|| format!("{}\n{skipped}", self.0.markdown.trim_end()))
     }
 }
 

@@ -37,7 +37,8 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             // Move the cursor to the top left and clear the screen.
             env.printer.data(b"\x1b[H\x1b[J")?;
         }
-        let waits = items.iter().find(|run| run.state == "queued").map(|run| run.name.clone());
+        let waits = |run: &&v1::Run| run.state == "queued" || !run.waiting_for.is_empty();
+        let waits = items.iter().find(waits).map(|run| run.name.clone());
         env.printer.show(&RunList { list: IndexedList { index, items }, all: args.all })?;
         if !args.watch {
             if let Some(run) = waits.filter(|_| !env.printer.is_machine_readable()) {

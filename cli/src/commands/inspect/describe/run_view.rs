@@ -9,7 +9,7 @@ use runyard_output::{
 use runyard_proto::v1;
 use serde_json::{Value, json};
 
-use super::{fields, git_line};
+use super::{fields, git_line, trigger_facts};
 
 /// Maximum number of tasks per stage that are shown in detail.
 const TOLD_MAX: usize = 8;
@@ -68,10 +68,13 @@ impl RunView {
         let energy = run.energy_joules.map(|joules| energy(joules as f64));
         let cost = [self.price(), spent(run.device_ms, "GPU"), energy, spent(run.cpu_ms, "CPU")];
         let cost: Vec<String> = cost.into_iter().flatten().collect();
-        fields(&[
+        let mut pairs = vec![
             ("run", run.name.clone()),
             ("state", format!("{} {}", glyph(&run.state), run.state)),
             ("reason", run.reason.clone()),
+        ];
+        pairs.extend(trigger_facts(run));
+        pairs.extend([
             ("created", time(run.created_ms)),
             ("took", duration(look.now_ms, run.started_ms, run.ended_ms)),
             ("by", run.principal.clone()),
@@ -80,7 +83,8 @@ impl RunView {
             ("params", params.join(" ")),
             ("cost", cost.join(", ")),
             ("uid", run.uid.clone()),
-        ])
+        ]);
+        fields(&pairs)
     }
 
     /// Formats the cost of the run's GPU time, in total and per stage. Returns `None` if no node

@@ -26,7 +26,7 @@ pub(super) async fn attach(
     logs: bool,
     limit: Option<Duration>,
 ) -> Result<AttachOutcome> {
-    attached(env, progress, run, limit, stay(client, env, progress, run, logs)).await
+    attached(env, progress, run, limit, Box::pin(stay(client, env, progress, run, logs))).await
 }
 
 /// Awaits `following`, Ctrl-C or the timeout `limit`, whichever comes first. None of them stops the

@@ -11,7 +11,7 @@ use runyard_proto::v1;
 use serde_json::{Value, json};
 
 use super::failure_logs::{self, FailureLogTail};
-use crate::commands::inspect::describe::{RunView, commit};
+use crate::commands::inspect::describe::{RunView, commit, trigger_facts};
 
 /// A finished run with its gate decisions and failure logs.
 pub(super) struct RunReport {
@@ -36,6 +36,13 @@ impl RunReport {
         }
         let ends = failure_logs::collect(client, &run).await;
         Ok(Self { run, gates, ends })
+    }
+
+    fn trigger(&self) -> String {
+        let facts = trigger_facts(&self.run).into_iter();
+        let lines: String =
+            facts.map(|(label, text)| format!("- **{label}**: {}\n", escape(&text))).collect();
+        if lines.is_empty() { lines } else { format!("\n{lines}") }
     }
 
     fn verdicts(&self) -> String {
@@ -192,10 +199,11 @@ impl Printable for RunReport {
             format!(": {}", escape(&run.reason))
         };
         Some(format!(
-            "## {} {} {}{reason}\n{}{}{}{}{}",
+            "## {} {} {}{reason}\n{}{}{}{}{}{}",
             glyph(&run.state),
             escape(&run.name),
             escape(&run.state),
+            self.trigger(),
             self.verdicts(),
             self.failures(),
             self.stages(look),

@@ -51,6 +51,9 @@ pub(crate) struct RunSourceArgs {
     /// Run every stage, ignoring cached results
     #[arg(long)]
     pub(super) no_cache: bool,
+    /// Let gates judge, but promote and deploy nothing; needs only the submitter role
+    #[arg(long)]
+    pub(super) no_promote: bool,
     /// Reject the run if it has a stage that no node in the cluster could run
     #[arg(long)]
     pub(super) strict: bool,

@@ -4,14 +4,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use prost_reflect::prost::Message as _;
-use runyard_client::{Client, CommandContext, new_key};
-use runyard_errors::{CliError, Result};
+use runyard_client::{Client, CommandContext, new_key, retry};
+use runyard_errors::{CliError, CliErrorKind, Result};
 use runyard_output::{Progress, bytes, count};
 use runyard_pipeline::{ParamError, Pipeline, Selection};
 use runyard_proto::{MESSAGE_BYTES_MAX, v1};
 
 use super::{RunSourceArgs, git, quota_check};
 use crate::commands::pipelines::pipeline_file::PipelineFile;
+
+/// The first state version in which every coordinator honours `no_promote`.
+const NO_PROMOTE_STATE_VERSION: u32 = 4;
 
 /// Uploads the code and inputs that the run needs, and returns the submit request.
 pub(crate) async fn submission(
@@ -99,6 +102,10 @@ async fn build_request_without_files(
 ) -> Result<(v1::SubmitRequest, BTreeSet<String>)> {
     let params = params(&file.pipeline, &source.params)?;
     let only_stages = select(&file.pipeline, source)?;
+    if source.no_promote {
+        let status = retry(|| async { client.fleet().status(v1::StatusRequest {}).await }).await?;
+        check_no_promote_supported(status.state_version)?;
+    }
     let folder = file.folder();
     let wanted = inputs(&file.pipeline, &with_cached_upstream_stages(&file.pipeline, &only_stages));
     let request = v1::SubmitRequest {
@@ -109,12 +116,26 @@ async fn build_request_without_files(
         params,
         git: Some(git::state(&folder).await),
         no_cache: source.no_cache,
+        no_promote: source.no_promote,
         strict: source.strict,
         only_stages,
         priority: source.priority,
         ..Default::default()
     };
     Ok((request, wanted))
+}
+
+/// Refuses `--no-promote` on an older cluster, whose coordinators would ignore it and promote.
+fn check_no_promote_supported(state_version: u32) -> Result<()> {
+    if state_version >= NO_PROMOTE_STATE_VERSION {
+        return Ok(());
+    }
+    let message = format!(
+        "--no-promote needs state version {NO_PROMOTE_STATE_VERSION}, and the cluster has \
+         {state_version}; nothing was submitted"
+    );
+    Err(CliError::new(CliErrorKind::Conflict, message)
+        .help("upgrade all coordinators, then run `runyard cluster finalize`"))
 }
 
 /// Returns the paths of the `file:` inputs as written in the pipeline, for the stages in `only`
@@ -185,6 +206,13 @@ mod tests {
         let text = "version: 1\nname: d\nparams:\n  lr: { type: float, default: 0.1, min: 0 }\nstages:\n  \
                     a: { run: \"echo $RUNYARD_PARAM_LR\" }\n  b: { run: \"true\", needs: a }\n";
         runyard_pipeline::parse("runyard.yaml", text).expect("parses").pipeline
+    }
+
+    #[test]
+    fn no_promote_is_refused_if_a_coordinator_could_ignore_it() {
+        let error = check_no_promote_supported(3).expect_err("release 0.1 would promote");
+        assert!(error.render().contains("cluster finalize"), "{}", error.render());
+        assert!(check_no_promote_supported(4).is_ok());
     }
 
     #[test]

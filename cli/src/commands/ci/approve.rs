@@ -1,0 +1,52 @@
+//! `runyard approve`: lets a fork's run start, or accepts a pull request's changes to its gates.
+
+use runyard_client::CommandContext;
+use runyard_errors::{CliError, ExitOutcome, Result};
+use runyard_output::{json_of, plain};
+use runyard_proto::v1;
+
+use crate::commands::stdin;
+
+/// Arguments of `runyard approve`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// Run of a pull request
+    #[arg(value_name = "RUN")]
+    run: String,
+}
+
+/// Runs `runyard approve`.
+pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
+    let client = env.client().await?;
+    let target = client.target(&stdin::name(&args.run)?).await?;
+    if !target.rest.is_empty() {
+        let (key, run) = (target.key(), &target.run);
+        return Err(CliError::usage(format!("`{key}` is only part of a run")).help(format!(
+            "use `runyard approve {run}` for a pull request's run, or `runyard gate approve {key} \
+             --reason TEXT` for a model that waits at a gate"
+        )));
+    }
+    let approved = client.write(|client| {
+        let mut repositories = client.repositories();
+        let request = v1::ApproveRunRequest { project: client.project, run: target.run.clone() };
+        async move { repositories.approve_run(request).await }
+    });
+    let approved = approved.await?;
+    env.printer.answer(&json_of("ApproveRunResponse", &approved)?)?;
+    let run = plain(&approved.run);
+    let commit = plain(&approved.commit.chars().take(8).collect::<String>());
+    if approved.approved == "gates" {
+        env.printer.note(&format!("approved the changed gates of {run} (commit {commit})"));
+        return Ok(ExitOutcome::OK);
+    }
+    env.printer.note(&format!("approved {run} to run commit {commit}"));
+    if !approved.pending_gates.is_empty() {
+        env.printer.note(&format!(
+            "the pull request also changes gates ({}); its status stays pending until you review \
+             them and repeat `runyard approve {run}`",
+            plain(&approved.pending_gates.join(", "))
+        ));
+    }
+    env.printer.next(&format!("runyard watch {run}"));
+    Ok(ExitOutcome::OK)
+}

@@ -1,0 +1,187 @@
+//! Prints repositories: their settings, last poll, problems and decisions.
+
+use runyard_errors::Result;
+use runyard_output::{
+    Cell, Column, Printable, RenderOptions, Table, age, count, fitted, json_of, plain, time,
+};
+use runyard_proto::v1;
+use runyard_types::DurationMs;
+use serde_json::Value;
+
+use crate::commands::inspect::describe::{fields, short_ref};
+use crate::commands::list::ListItem;
+
+/// Printable details of a repository.
+#[derive(Debug)]
+pub(super) struct RepositoryView<'a> {
+    pub(super) repository: &'a v1::Repository,
+    /// Maximum number of decisions in the table; 0 for all. JSON always has all.
+    pub(super) limit: usize,
+}
+
+/// Returns the URL to which the forge sends webhooks.
+pub(super) fn webhook_url(repository: &v1::Repository) -> String {
+    let link = repository.settings.as_ref().map(|settings| settings.link.as_str());
+    let base = link.filter(|link| !link.is_empty()).unwrap_or("https://COORDINATOR");
+    plain(&format!("{base}/hooks/{}/{}", repository.project, repository.name))
+}
+
+fn state(repository: &v1::Repository) -> &'static str {
+    if repository.paused {
+        "paused"
+    } else if !repository.problems.is_empty() {
+        "error"
+    } else if repository.polled_ms == 0 {
+        "waiting"
+    } else {
+        "ok"
+    }
+}
+
+impl RepositoryView<'_> {
+    fn decisions(&self) -> &[v1::TriggerDecision] {
+        let all = self.repository.decisions.as_slice();
+        all.get(..self.limit).filter(|shown| !shown.is_empty()).unwrap_or(all)
+    }
+
+    fn head(&self, look: &RenderOptions) -> String {
+        let repository = self.repository;
+        let settings = repository.settings.clone().unwrap_or_default();
+        let state = state(repository);
+        let forge = match settings.api.as_str() {
+            "" => "none (no pull requests or statuses; see --forge)".to_owned(),
+            api => format!("{} ({api})", settings.forge),
+        };
+        let release = match (settings.release.is_empty(), repository.default_branch.as_str()) {
+            (false, _) => settings.release.join(", "),
+            (true, "") => "the default branch".to_owned(),
+            (true, branch) => format!("{branch} (the default branch)"),
+        };
+        let webhook = match settings.webhook_secret.as_str() {
+            "" => "off".to_owned(),
+            secret => format!("{} (secret {secret})", webhook_url(repository)),
+        };
+        let last_poll = match repository.polled_ms {
+            0 => "none since the leader started".to_owned(),
+            at_ms => format!("{} ago", age(look.now_ms, at_ms)),
+        };
+        let refs = count(repository.refs.into(), "ref");
+        let pull_requests = count(repository.pull_requests.into(), "pull request");
+        let undelivered = match repository.undelivered {
+            0 => String::new(),
+            items => format!("{} to the forge", count(items.into(), "update")),
+        };
+        fields(&[
+            ("repository", repository.name.clone()),
+            ("state", format!("{} {state}", runyard_output::glyph(state))),
+            ("url", settings.url),
+            ("forge", forge),
+            ("credential", settings.credential),
+            ("ssh key", settings.ssh_key),
+            ("files", settings.files.join(", ")),
+            ("release", release),
+            ("branch secrets", settings.branch_secrets.join(", ")),
+            ("webhook", webhook),
+            ("link", settings.link),
+            ("added", format!("{} by {}", time(repository.added_ms), repository.added_by)),
+            ("poll", format!("every {}", DurationMs(settings.poll_ms))),
+            ("last poll", last_poll),
+            ("tracking", format!("{refs}, {pull_requests}")),
+            ("undelivered", undelivered),
+        ])
+    }
+}
+
+impl Printable for RepositoryView<'_> {
+    fn json(&self) -> Result<Value> {
+        json_of("Repository", self.repository)
+    }
+
+    fn names(&self) -> Vec<String> {
+        vec![self.repository.name.clone()]
+    }
+
+    fn table(&self, look: &RenderOptions) -> Table {
+        let has_one_file = self.repository.settings.as_ref().is_none_or(|s| s.files.len() < 2);
+        let columns = [
+            Column::new("AGE"),
+            Column::new("REF"),
+            Column::whole("COMMIT"),
+            Column::new("SUBJECT"),
+            Column::wide_if("FILE", has_one_file),
+            Column::whole("RUN"),
+            Column::new("REASON"),
+        ];
+        let mut table = Table::new(columns, "No commit has been handled yet.");
+        for decision in self.decisions() {
+            let commit: String = decision.commit.chars().take(8).collect();
+            table.row([
+                Cell::age(look, decision.at_ms),
+                Cell::new(short_ref(&decision.r#ref)),
+                Cell::with_raw(commit, plain(&decision.commit)),
+                Cell::new(&decision.subject),
+                Cell::new(&decision.file),
+                Cell::new(&decision.run),
+                Cell::new(&decision.reason).with_short_form(Cell::default()),
+            ]);
+        }
+        table
+    }
+
+    fn text(&self, look: &RenderOptions) -> Option<String> {
+        let mut out = self.head(look);
+        for problem in &self.repository.problems {
+            out.push('\n');
+            out.push_str(&fitted(&format!("✗ {}", plain(&problem.error)), look.width));
+            out.push_str(&fitted(&format!("  help: {}", plain(&problem.remedy)), look.width));
+        }
+        match self.table(look).render(look).as_str() {
+            "" => out.push_str("\nNo commit has been handled yet.\n"),
+            table => out.push_str(&format!("\n{table}")),
+        }
+        let hidden = self.repository.decisions.len() - self.decisions().len();
+        if hidden > 0 {
+            let name = plain(&self.repository.name);
+            out.push_str(&format!(
+                "… and {hidden} older; `runyard repos get {name} -n 0` shows all\n"
+            ));
+        }
+        Some(out)
+    }
+}
+
+impl ListItem for v1::Repository {
+    const MESSAGE: &'static str = "Repository";
+
+    fn name(&self) -> String {
+        self.name.clone()
+    }
+
+    fn table(items: &[Self], look: &RenderOptions) -> Table {
+        let columns = [
+            Column::whole("NAME"),
+            Column::whole("STATE"),
+            Column::new("FORGE"),
+            Column::new("POLLED"),
+            Column::new("URL"),
+            Column::wide_if("PROBLEM", items.iter().all(|item| item.problems.is_empty())),
+            Column::wide("UNDELIVERED"),
+        ];
+        let mut table =
+            Table::new(columns, "No repositories; connect one with `runyard repos add URL`.");
+        for repository in items {
+            let settings = repository.settings.clone().unwrap_or_default();
+            let problem = repository.problems.first().map_or("", |problem| problem.error.as_str());
+            table.row([
+                Cell::new(&repository.name),
+                Cell::state(state(repository)),
+                Cell::new(settings.forge),
+                Cell::age(look, repository.polled_ms),
+                Cell::new(settings.url),
+                Cell::new(problem).with_short_form(Cell::default()),
+                Cell::new(repository.undelivered),
+            ]);
+        }
+        table
+    }
+}

@@ -1,0 +1,116 @@
+//! Describes what started a run, and what the run may not do.
+
+use runyard_proto::v1;
+
+/// Returns a ref as people name it: `main`, `tag v1` or `#12`.
+pub(crate) fn short_ref(full: &str) -> String {
+    let pull =
+        full.strip_prefix("refs/pull/").or_else(|| full.strip_prefix("refs/merge-requests/"));
+    if let Some(number) = pull.and_then(|rest| rest.strip_suffix("/head")) {
+        return format!("#{number}");
+    }
+    match full.strip_prefix("refs/tags/") {
+        Some(tag) => format!("tag {tag}"),
+        None => full.strip_prefix("refs/heads/").unwrap_or(full).to_owned(),
+    }
+}
+
+/// Returns labelled facts about a run's trigger, hold and restrictions. The texts are not escaped.
+/// An ordinary run that was started by hand has none.
+pub(crate) fn trigger_facts(run: &v1::Run) -> Vec<(&'static str, String)> {
+    let mut facts = Vec::new();
+    if !run.waiting_for.is_empty() {
+        facts.push(("waiting for", run.waiting_for.clone()));
+    }
+    if let Some(trigger) = &run.trigger {
+        facts.push(("trigger", event(trigger)));
+        if !trigger.changed_gates.is_empty() {
+            let mut gates = trigger.changed_gates.join(", ");
+            if trigger.awaits_gate_approval {
+                gates.push_str(&format!(
+                    "; the status stays pending until an operator runs `runyard approve {}`",
+                    run.name
+                ));
+            }
+            facts.push(("changed gates", gates));
+        }
+        if !trigger.withheld_secrets.is_empty() {
+            let why = match trigger.fork {
+                true => "a fork's run gets no secrets",
+                false => "not listed with `--branch-secret` for the repository",
+            };
+            facts.push((
+                "withheld secrets",
+                format!("{} ({why})", trigger.withheld_secrets.join(", ")),
+            ));
+        }
+    }
+    let releases = |stage: &v1::Stage| matches!(stage.kind.as_str(), "gate" | "deploy");
+    if !run.no_promote.is_empty() && run.stages.iter().any(releases) {
+        facts.push(("promotion", format!("skipped: {}", run.no_promote)));
+    }
+    facts
+}
+
+fn event(trigger: &v1::Trigger) -> String {
+    let event = match trigger.kind.as_str() {
+        "pull_request" => {
+            let origin = match (trigger.fork, trigger.approver.as_str()) {
+                (false, _) => String::new(),
+                (true, "") => ", from a fork".to_owned(),
+                (true, approver) => format!(", from a fork, approved by {approver}"),
+            };
+            format!("pull request #{} into {}{origin}", trigger.pull_request, trigger.base_branch)
+        }
+        "push" => format!("push of {}", short_ref(&trigger.r#ref)),
+        kind => format!("{kind} on {}", short_ref(&trigger.r#ref)),
+    };
+    format!("{event} (repository {}, {})", trigger.repository, trigger.file)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn run_started_by_hand_has_no_trigger_facts() {
+        assert!(trigger_facts(&v1::Run::default()).is_empty());
+    }
+
+    #[test]
+    fn fork_run_shows_its_restrictions_and_the_next_command() {
+        let trigger = v1::Trigger {
+            kind: "pull_request".into(),
+            repository: "ml".into(),
+            file: "runyard.yaml".into(),
+            pull_request: 7,
+            base_branch: "main".into(),
+            fork: true,
+            changed_gates: vec!["gate".into()],
+            awaits_gate_approval: true,
+            withheld_secrets: vec!["HF_TOKEN".into()],
+            ..Default::default()
+        };
+        let run = v1::Run {
+            name: "churn-3".into(),
+            trigger: Some(trigger),
+            no_promote: "it is a pull request".into(),
+            stages: vec![v1::Stage { kind: "gate".into(), ..Default::default() }],
+            ..Default::default()
+        };
+        assert_eq!(
+            super::super::fields(&trigger_facts(&run)),
+            "trigger:          pull request #7 into main, from a fork (repository ml, runyard.yaml)\n\
+             changed gates:    gate; the status stays pending until an operator runs `runyard approve churn-3`\n\
+             withheld secrets: HF_TOKEN (a fork's run gets no secrets)\n\
+             promotion:        skipped: it is a pull request\n"
+        );
+    }
+
+    #[test]
+    fn refs_are_shortened_by_kind() {
+        let refs =
+            ["refs/heads/a/b", "refs/tags/v1", "refs/pull/7/head", "refs/merge-requests/8/head"];
+        assert_eq!(refs.map(short_ref), ["a/b", "tag v1", "#7", "#8"]);
+    }
+}
