@@ -6,6 +6,10 @@
 version: 1
 name: digits
 
+triggers:                         # these apply once `runyard repos add` has connected the repository
+  push: { branches: [main] }
+  pull_request: {}
+
 params:
   model:
     type: string

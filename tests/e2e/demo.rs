@@ -51,10 +51,36 @@ fn ports(said: &str) -> Vec<u16> {
 #[test]
 #[ignore = "long: installs Python packages and trains models"]
 fn demo_runs_to_completion_as_documented() {
+    // Any of these settings would make the demo's commits or pushes fail.
+    let user = folder("demo-user-");
+    let config = user.path().join("gitconfig");
+    let text = "[commit]\ngpgSign = true\n[gpg]\nprogram = false\n[protocol]\nallow = never\n";
+    std::fs::write(&config, text).expect("written");
+    let starts = [("$ git push origin main", 4), ("$ runyard repos add ", 1), ("$ runyard run", 0)];
+    run_to_completion(("GIT_CONFIG_GLOBAL", &config), &starts);
+}
+
+#[test]
+#[ignore = "long: installs Python packages and trains models"]
+fn demo_without_git_submits_its_runs() {
+    let programs = folder("demo-path-");
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let folders = std::env::split_paths(&path).filter_map(|dir| std::fs::read_dir(dir).ok());
+    for program in folders.flatten().flatten().filter(|one| one.file_name() != "git") {
+        // The first program of each name wins, as on the real `PATH`.
+        let _ =
+            std::os::unix::fs::symlink(program.path(), programs.path().join(program.file_name()));
+    }
+    let starts = [("git is not available", 1), ("$ runyard run", 4), ("$ git", 0)];
+    run_to_completion(("PATH", programs.path()), &starts);
+}
+
+/// Runs the whole demo with one more variable. `counts` says how often each text must be printed.
+fn run_to_completion((name, value): (&str, &Path), counts: &[(&str, usize)]) {
     let _host = exclusive_host();
     let dir = folder("demo-");
     let _sweep = ProcessSweeper::of(dir.path());
-    let output = demo(dir.path()).output().expect("the binary starts");
+    let output = demo(dir.path()).env(name, value).output().expect("the binary starts");
     let (said, errors) = (
         String::from_utf8_lossy(&output.stdout).into_owned(),
         String::from_utf8_lossy(&output.stderr).into_owned(),
@@ -67,6 +93,9 @@ fn demo_runs_to_completion_as_documented() {
         return skip(why);
     }
     assert!(output.status.success(), "{told}");
+    for (text, count) in counts {
+        assert_eq!(said.matches(text).count(), *count, "`{text}` in\n{told}");
+    }
     for part in [
         "kill -9",
         "lines of its log are there, in order",

@@ -6,6 +6,7 @@ mod crash;
 mod files;
 mod narrator;
 mod prerequisites;
+mod repository;
 mod run_follower;
 mod steps;
 mod traffic;
@@ -26,6 +27,7 @@ use super::dev::handle::{DevClusterHandle, cluster_error, wait_for_ready_nodes};
 use super::signals;
 use context::{DemoContext, MODEL};
 use narrator::Narrator;
+use repository::DemoRepository;
 use steps::StepSummary;
 use traffic::PredictionClient;
 
@@ -151,7 +153,12 @@ async fn story(
     narrator.say("This demo starts a temporary cluster on your machine and runs one pipeline four times, to \
          build\nand serve a classifier for handwritten digits. The processes, training, statistics and \
          HTTP\nrequests are real. Only the GPUs are simulated, and they are labelled as such.")?;
-    let file = files::write(dir).await?;
+    let file = files::write(dir)?;
+    let repository = DemoRepository::create(file.parent().unwrap_or(dir)).await;
+    narrator.say(match repository {
+        Some(_) => "Each run starts with a `git push` to a local repository.",
+        None => "git is not available, so each run starts with `runyard run` instead of a push.",
+    })?;
     handle.try_with(Cluster::start).await?;
     let client = handle.client(env).await?;
     let nodes = wait_for_ready_nodes(&client, AGENTS as usize, NODES_READY_TIMEOUT).await?;
@@ -173,6 +180,7 @@ async fn story(
         narrator: narrator.clone(),
         asker,
         file,
+        repository,
     };
     let seen = [
         Box::pin(steps::first(&scene)).await?,

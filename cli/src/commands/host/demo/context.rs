@@ -1,6 +1,7 @@
-//! Helpers shared by the demo's steps: submitting runs, querying results and checking expectations.
+//! Helpers shared by the demo's steps: starting runs, querying results and checking expectations.
 
 use std::path::PathBuf;
+use std::time::{Duration, Instant};
 
 use clap::Parser;
 use runyard_client::{Client, CommandContext, retry};
@@ -8,13 +9,19 @@ use runyard_errors::{CliError, CliErrorKind, ErrorContext as _, Result};
 use runyard_output::{Progress, plain};
 use runyard_proto::v1;
 
+use super::files::Change;
 use super::narrator::Narrator;
+use super::repository::DemoRepository;
 use super::traffic::{PredictionClient, TrafficStats};
 use crate::commands::host::dev::handle::DevClusterHandle;
 use crate::commands::runs::run::{RunSourceArgs, submission};
 
-/// The name of the example's model and deployment.
+/// The name of the example's model, deployment and repository.
 pub(super) const MODEL: &str = "digits";
+/// How long a pushed commit may take to start its run.
+const TRIGGER_TIMEOUT: Duration = Duration::from_secs(60);
+/// Delay before polling again for a pushed commit.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The state of a running demo.
 pub(super) struct DemoContext<'a> {
@@ -25,6 +32,8 @@ pub(super) struct DemoContext<'a> {
     pub(super) asker: PredictionClient,
     /// The example's pipeline file.
     pub(super) file: PathBuf,
+    /// `None` if git is not available.
+    pub(super) repository: Option<DemoRepository>,
 }
 
 /// The flags of `runyard run`, so that the demo submits through the same code path as users.
@@ -35,11 +44,78 @@ struct DemoSubmitArgs {
 }
 
 impl DemoContext<'_> {
-    /// Submits the example with these parameters and returns the run's name.
-    pub(super) async fn submit(&self, params: &[&str]) -> Result<String> {
+    /// Starts a run with `change` and returns its name. Pushes a commit if git is available.
+    pub(super) async fn start_run(&self, change: &Change) -> Result<String> {
+        let Some(repository) = &self.repository else { return self.submit(change).await };
+        let commit = repository.push(change, |line| self.narrator.event("running", line)).await?;
+        self.connect(repository).await?;
+        let run = self.triggered_run(&commit).await?;
+        self.narrator.event("ok", &format!("commit {commit:.7} started run {}", plain(&run)))?;
+        Ok(run)
+    }
+
+    /// Connects the repository to the cluster, unless it is connected already.
+    async fn connect(&self, repository: &DemoRepository) -> Result<()> {
+        let project = &self.client.project;
+        let connected = retry(|| {
+            let mut repositories = self.client.repositories();
+            let request = v1::ListRepositoriesRequest { project: project.clone() };
+            async move { repositories.list_repositories(request).await }
+        });
+        if connected.await?.items.iter().any(|one| one.name == MODEL) {
+            return Ok(());
+        }
+        let url = repository.origin.display().to_string();
+        self.narrator.event("running", &format!("$ runyard repos add {url} --forge none"))?;
+        let settings = v1::RepositorySettings { url, forge: "none".into(), ..Default::default() };
+        let added = retry(|| {
+            let mut repositories = self.client.repositories();
+            let request = v1::SetRepositoryRequest {
+                project: project.clone(),
+                name: MODEL.to_owned(),
+                settings: Some(settings.clone()),
+            };
+            async move { repositories.add_repository(request).await }
+        });
+        added.await.map(drop)
+    }
+
+    /// Asks for polls, as a forge's webhook would, until `commit` has started a run. Returns the
+    /// run's name.
+    async fn triggered_run(&self, commit: &str) -> Result<String> {
+        let give_up = Instant::now() + TRIGGER_TIMEOUT;
+        loop {
+            let polled = retry(|| {
+                let mut repositories = self.client.repositories();
+                let request = v1::RepositoryRequest {
+                    project: self.client.project.clone(),
+                    name: MODEL.to_owned(),
+                };
+                async move { repositories.poll_repository(request).await }
+            })
+            .await?;
+            let decision = polled.decisions.into_iter().find(|one| one.commit == commit);
+            let reason = match (decision, polled.problems.first()) {
+                (Some(decision), _) if !decision.run.is_empty() => return Ok(decision.run),
+                (Some(decision), _) => decision.reason,
+                (None, _) if Instant::now() < give_up => {
+                    tokio::time::sleep(POLL_INTERVAL).await;
+                    continue;
+                }
+                (None, Some(problem)) => format!("{}; {}", problem.error, problem.remedy),
+                (None, None) => "no poll has found it".to_owned(),
+            };
+            return Err(failed_expectation(format!("commit {commit:.7} started no run: {reason}")));
+        }
+    }
+
+    /// Submits the example with the change's parameters and returns the run's name.
+    async fn submit(&self, change: &Change) -> Result<String> {
+        let params = change.params.iter().map(|(name, value)| format!("{name}={value}"));
+        let params: Vec<String> = params.collect();
         let file = self.file.display().to_string();
         let mut flags = vec!["demo", "-f", &file];
-        flags.extend(params.iter().flat_map(|param| ["-p", param]));
+        flags.extend(params.iter().flat_map(|param| ["-p", param.as_str()]));
         let shown: String = flags[3..].iter().map(|flag| format!(" {flag}")).collect();
         self.narrator.event("running", &format!("$ runyard run{shown}"))?;
         let source = DemoSubmitArgs::try_parse_from(&flags)

@@ -1,12 +1,9 @@
 //! The example project, embedded in the binary so that the demo needs no source checkout.
 
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
 
 use runyard_errors::{CliError, CliErrorKind, ErrorContext as _, Result};
 use serde::Deserialize;
-
-use super::prerequisites::answers;
 
 macro_rules! example {
     ($($name:literal),* $(,)?) => {
@@ -44,9 +41,8 @@ pub(super) fn request() -> Result<String> {
     Ok(warm_up.body.to_string())
 }
 
-/// Writes the example to `dir/digits` and returns the path of its pipeline file. If git is
-/// installed, commits the files so that the lineage shows a commit.
-pub(super) async fn write(dir: &Path) -> Result<PathBuf> {
+/// Writes the example to `dir/digits` and returns the path of its pipeline file.
+pub(super) fn write(dir: &Path) -> Result<PathBuf> {
     let folder = dir.join("digits");
     fs_err::create_dir_all(&folder)
         .context(CliErrorKind::Failed, || "failed to create the example directory".into())?;
@@ -54,34 +50,29 @@ pub(super) async fn write(dir: &Path) -> Result<PathBuf> {
         fs_err::write(folder.join(name), text)
             .context(CliErrorKind::Failed, || "failed to write the example files".into())?;
     }
-    if answers("git", &["--version"]).await {
-        for step in [
-            &["init", "-q", "-b", "main"][..],
-            &["add", "."],
-            &["commit", "-q", "-m", "Add digits classifier"],
-        ] {
-            git(&folder, step).await;
-        }
-    }
     Ok(folder.join("runyard.yaml"))
 }
 
-/// Runs a git command. Failures are only logged, because the demo works without git.
-async fn git(folder: &Path, step: &[&str]) {
-    let mut command = tokio::process::Command::new("git");
-    // Ignore the user's git configuration, such as signing, hooks and templates.
-    command
-        .current_dir(folder)
-        .env("GIT_CONFIG_GLOBAL", "/dev/null")
-        .env("GIT_CONFIG_NOSYSTEM", "1")
-        .args(["-c", "user.name=Runyard demo", "-c", "user.email=demo@localhost"])
-        .args(step)
-        .stdin(Stdio::null())
-        .stdout(Stdio::null())
-        .stderr(Stdio::null());
-    if !command.status().await.is_ok_and(|status| status.success()) {
-        tracing::info!(?step, "git command failed");
-    }
+/// What one step of the demo changes in the example.
+#[derive(Debug)]
+pub(super) struct Change {
+    /// The commit's subject.
+    pub(super) subject: &'static str,
+    /// The new values of parameters, by name.
+    pub(super) params: &'static [(&'static str, &'static str)],
+}
+
+/// Returns the example's pipeline file `text` with a new default for `param`.
+pub(super) fn with_default(text: &str, param: &str, value: &str) -> Result<String> {
+    let edited = || {
+        let (before, rest) = text.split_once(&format!("\n  {param}:\n"))?;
+        let (between, rest) = rest.split_once("default: ")?;
+        let (_, after) = rest.split_once('\n')?;
+        Some(format!("{before}\n  {param}:\n{between}default: {value}\n{after}"))
+    };
+    edited().ok_or_else(|| {
+        CliError::new(CliErrorKind::Internal, format!("the example has no default for `{param}`"))
+    })
 }
 
 #[cfg(test)]

@@ -60,7 +60,7 @@ async fn python() -> Result<(), String> {
 }
 
 /// Returns whether `program` exists and exits successfully.
-pub(super) async fn answers(program: &str, args: &[&str]) -> bool {
+async fn answers(program: &str, args: &[&str]) -> bool {
     let mut command = tokio::process::Command::new(program);
     command.args(args).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
     command.status().await.is_ok_and(|status| status.success())

@@ -9,6 +9,7 @@ use runyard_proto::v1;
 
 use super::context::{DemoContext, ensure, failed_expectation};
 use super::crash;
+use super::files::Change;
 use super::run_follower::{FollowerEvent, RunFollower};
 use super::traffic::{RATE, TrafficGenerator, TrafficStats};
 
@@ -35,7 +36,7 @@ pub(super) async fn first(scene: &DemoContext<'_>) -> Result<StepSummary> {
          version\nthat is deployed. With no champion to compare against yet, the gate checks only that \
          accuracy\nis above 0.85, using the lower bound of the confidence interval.",
     )?;
-    let run = scene.submit(&[]).await?;
+    let run = scene.start_run(&Change { subject: "Add digits classifier", params: &[] }).await?;
     let mut follower = RunFollower::new(&scene.client, &scene.narrator, &run);
     let mut gate = None;
     while follower.next().await?.is_some() {
@@ -86,7 +87,8 @@ pub(super) async fn better(scene: &DemoContext<'_>) -> Result<StepSummary> {
          with the\nchampion on the same 899 examples, and the new model takes over under a load of {RATE} \
          requests/s."
     ))?;
-    let run = scene.submit(&["model=search"]).await?;
+    let change = Change { subject: "Search for a better model", params: &[("model", "search")] };
+    let run = scene.start_run(&change).await?;
     let mut follower = RunFollower::new(&scene.client, &scene.narrator, &run);
     let (mut crash, mut gate) = (None, None);
     let mut traffic: Option<TrafficGenerator> = None;
@@ -155,7 +157,8 @@ pub(super) async fn worse(scene: &DemoContext<'_>) -> Result<StepSummary> {
              in\naccuracy, explain it, and fail the run before anything is deployed.",
     )?;
     let before = scene.deployment().await?.revisions.len();
-    let run = scene.submit(&["model=starved"]).await?;
+    let change = Change { subject: "Train on less data", params: &[("model", "starved")] };
+    let run = scene.start_run(&change).await?;
     let mut follower = RunFollower::new(&scene.client, &scene.narrator, &run);
     let mut gate = None;
     while follower.next().await?.is_some() {
@@ -194,7 +197,9 @@ pub(super) async fn broken(scene: &DemoContext<'_>) -> Result<StepSummary> {
          HTTP\n500 for every fifth request, which only live traffic can reveal. The gateway sends it 20% of \
          the\ntraffic as a canary, watches the error rate, and should roll it back automatically.",
     )?;
-    let run = scene.submit(&["model=svc", "fault=true"]).await?;
+    let params = &[("model", "svc"), ("fault", "true")];
+    let run =
+        scene.start_run(&Change { subject: "Change the model and its server", params }).await?;
     let mut follower = RunFollower::new(&scene.client, &scene.narrator, &run);
     let mut gate = None;
     let mut traffic: Option<TrafficGenerator> = None;
