@@ -123,7 +123,10 @@ fn a41_no_flag_takes_a_token() {
             let name = argument.get_long().unwrap_or_default();
             let takes_file = name.ends_with("-file");
             assert!(!name.contains("token") || takes_file, "{} --{name}", command.get_name());
-            assert!(!name.contains("password") && !name.contains("secret"), "--{name}");
+            // These take the name of a stored secret, never its value.
+            let takes_name = matches!(name, "webhook-secret" | "branch-secret");
+            assert!(!name.contains("password"), "--{name}");
+            assert!(!name.contains("secret") || takes_name, "--{name}");
         }
         command.get_subcommands().for_each(check);
     }

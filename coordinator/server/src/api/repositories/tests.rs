@@ -94,8 +94,11 @@ async fn refused_add_explains_why_and_stores_nothing() {
     assert!(message.contains("runyard cluster finalize"), "{message}");
 
     let server = finalized_server().await;
-    let secret =
-        SetSecretRequest { name: "TOKEN".into(), value: "value".into(), ..Default::default() };
+    let secret = SetSecretRequest {
+        name: "TOKEN".into(),
+        value: "a long value".into(),
+        ..Default::default()
+    };
     FleetService::new(server.ctx.clone()).set_secret(server.request(secret)).await.expect("set");
     let with = |credential: &str, branch_secrets: &[&str]| RepositorySettings {
         credential: credential.into(),
