@@ -1,6 +1,7 @@
 //! Tests the demo, which checks itself and exits 0 only if every step ends as described.
 
 use std::net::TcpStream;
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -64,6 +65,15 @@ fn demo_runs_to_completion_as_documented() {
 #[ignore = "long: installs Python packages and trains models"]
 fn demo_without_git_submits_its_runs() {
     let programs = folder("demo-path-");
+    // An environment links to the path of its interpreter. That must not be in this directory,
+    // which a stage's private `/tmp` may hide.
+    let python = Command::new("python3").args(["-c", "import sys; print(sys.executable)"]).output();
+    let Ok(python) = python else { return skip("python3 is not installed") };
+    let python = String::from_utf8_lossy(&python.stdout);
+    let wrapper = programs.path().join("python3");
+    std::fs::write(&wrapper, format!("#!/bin/sh\nexec '{}' \"$@\"\n", python.trim()))
+        .expect("written");
+    std::fs::set_permissions(&wrapper, PermissionsExt::from_mode(0o755)).expect("made executable");
     let path = std::env::var_os("PATH").unwrap_or_default();
     let folders = std::env::split_paths(&path).filter_map(|dir| std::fs::read_dir(dir).ok());
     for program in folders.flatten().flatten().filter(|one| one.file_name() != "git") {
