@@ -3,10 +3,64 @@
 use std::collections::BTreeMap;
 
 use runyard_pipeline::expr::{Env, Reference, Status, Template, Value};
-use runyard_pipeline::{ParamType, Stage};
+use runyard_pipeline::{ParamType, Pipeline, Stage};
 use runyard_state::State;
-use runyard_state::entity::{Run, StageProgress, Task};
+use runyard_state::entity::{GitInfo, Run, RunPolicy, StageProgress, Task};
 use runyard_types::{Name, StageName};
+
+/// The names that have a value as soon as a run is submitted.
+#[derive(Debug)]
+pub(crate) struct RunEnv<'a> {
+    pub(crate) pipeline: &'a Pipeline,
+    pub(crate) params: &'a BTreeMap<String, String>,
+    pub(crate) git: &'a GitInfo,
+    pub(crate) policy: &'a RunPolicy,
+}
+
+impl RunEnv<'_> {
+    pub(crate) fn value(&self, reference: &Reference) -> Option<Value> {
+        match reference {
+            Reference::Param(name) => {
+                let text = self.params.get(name)?;
+                let kind = self.pipeline.params.get(&Name::new(name).ok()?)?.kind;
+                Some(match kind {
+                    ParamType::Bool => Value::Bool(text == "true"),
+                    ParamType::Int => Value::Int(text.parse().ok()?),
+                    ParamType::Float => Value::Float(text.parse().ok()?),
+                    ParamType::String => Value::String(text.clone()),
+                })
+            }
+            Reference::Git(name) => {
+                let git = self.git;
+                let text = match name.as_str() {
+                    "commit" => &git.commit,
+                    "branch" => &git.branch,
+                    "author" => &git.author,
+                    "message" | "subject" => &git.subject,
+                    "tag" => &git.tag,
+                    "remote" => &git.remote,
+                    "dirty" => return Some(Value::Bool(git.dirty)),
+                    _ => return None,
+                };
+                Some(Value::String(text.clone()))
+            }
+            Reference::Trigger(name) => {
+                let (trigger, pull) = (self.policy.trigger.as_ref(), self.policy.pull_request());
+                Some(match name.as_str() {
+                    "kind" => {
+                        Value::String(trigger.map_or("manual", |one| one.event.kind()).into())
+                    }
+                    "pull_request" => {
+                        Value::Int(pull.map_or(0, |pull| pull.number).try_into().ok()?)
+                    }
+                    "base_branch" => Value::String(pull.map_or("", |pull| &pull.base).into()),
+                    _ => return None,
+                })
+            }
+            Reference::Matrix(_) | Reference::Metric { .. } | Reference::StageValue { .. } => None,
+        }
+    }
+}
 
 /// The environment in which one task's expressions are evaluated.
 #[derive(Debug)]
@@ -39,29 +93,9 @@ impl TaskEnv<'_> {
 impl Env for TaskEnv<'_> {
     fn get(&self, reference: &Reference) -> Option<Value> {
         match reference {
-            Reference::Param(name) => {
-                let text = self.run.params.get(name)?;
-                let kind = self.run.pipeline.params.get(&Name::new(name).ok()?)?.kind;
-                Some(match kind {
-                    ParamType::Bool => Value::Bool(text == "true"),
-                    ParamType::Int => Value::Int(text.parse().ok()?),
-                    ParamType::Float => Value::Float(text.parse().ok()?),
-                    ParamType::String => Value::String(text.clone()),
-                })
-            }
-            Reference::Git(name) => {
-                let git = &self.run.git;
-                let text = match name.as_str() {
-                    "commit" => &git.commit,
-                    "branch" => &git.branch,
-                    "author" => &git.author,
-                    "message" | "subject" => &git.subject,
-                    "tag" => &git.tag,
-                    "remote" => &git.remote,
-                    "dirty" => return Some(Value::Bool(git.dirty)),
-                    _ => return None,
-                };
-                Some(Value::String(text.clone()))
+            Reference::Param(_) | Reference::Git(_) | Reference::Trigger(_) => {
+                let Run { pipeline, params, git, policy, .. } = self.run;
+                RunEnv { pipeline, params, git, policy }.value(reference)
             }
             Reference::Matrix(axis) => {
                 self.task.values_in.get(axis).map(|value| Value::String(value.into()))

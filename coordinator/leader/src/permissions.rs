@@ -8,6 +8,9 @@ use runyard_state::entity::{Role, Run};
 /// # Errors
 /// Returns a message that says what the owner lacks and how to proceed.
 pub fn check_owner_may_deploy(state: &State, run: &Run) -> Result<(), String> {
+    if let Some(reason) = &run.policy.no_promote {
+        return Err(format!("the run may not promote or deploy: {reason}"));
+    }
     check_owner_has_role(state, run, Role::Operator).map_err(|lacks| {
         format!("{lacks}; an operator can resume it with `runyard retry {}`", run.name)
     })
@@ -44,6 +47,16 @@ fn check_owner_has_role(state: &State, run: &Run, role: Role) -> Result<(), Stri
         return Ok(());
     }
     let (owner, project) = (run.owner(), &run.project);
+    // A triggered run acts for its repository until a user retries it.
+    if let Some(trigger) =
+        run.policy.trigger.as_ref().filter(|_| run.retried_by.is_none() && run.again.is_none())
+    {
+        let name = &trigger.repository;
+        if role > Role::Submitter && state.repository(project, name).is_none() {
+            return Err(format!("repository `{name}`, which started the run, has been removed"));
+        }
+        return Ok(());
+    }
     let user = state.users.get(owner);
     let lacks = match (user, user.and_then(|user| user.grants.role_in(Some(project)))) {
         (None, _) => "is no longer a user".to_owned(),

@@ -4,9 +4,10 @@ use runyard_pipeline::Gate;
 use runyard_state::entity::Run;
 use runyard_state::{Promotion, State};
 
-/// Returns the promotion to perform if `gate` passes, or `None` if the gate has no `promote`.
+/// Returns the promotion to perform if `gate` passes, or `None` if the gate has no `promote` or
+/// the run may not promote.
 pub fn promotion(state: &State, run: &Run, gate: &Gate) -> Result<Option<Promotion>, String> {
-    let Some(promote) = &gate.promote else { return Ok(None) };
+    let (Some(promote), None) = (&gate.promote, &run.policy.no_promote) else { return Ok(None) };
     let from = state
         .stage_tasks(&run.project, &run.name, &promote.stage)
         .next()

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use runyard_pipeline::expr::Expr;
-use runyard_pipeline::{ModelAt, ModelRef, Source, Stage};
+use runyard_pipeline::{ModelAt, ModelRef, Source, Stage, StageKind};
 use runyard_state::entity::{
     ModelVersion, ResolvedInput, ResolvedSource, Run, StageProgress, Task,
 };
@@ -43,6 +43,10 @@ pub fn task_readiness(
     if task.variant.is_none()
         && let Some(reason) = skipped(run, stage, &env)?
     {
+        return Ok(TaskReadiness::Is(Resolution::Skip { reason }));
+    }
+    if let (StageKind::Deploy(_), Some(reason)) = (&stage.kind, &run.policy.no_promote) {
+        let reason = format!("deployment skipped: {reason}");
         return Ok(TaskReadiness::Is(Resolution::Skip { reason }));
     }
     let inputs = inputs(state, run, stage, task)?;
@@ -135,6 +139,13 @@ fn inputs(
                     )
                 })?;
                 ResolvedSource::Tree(*root)
+            }
+            Source::Mount { .. } if run.policy.is_fork() => {
+                let reason = format!(
+                    "input `{name}` is a mount, and a fork's run gets no mounts; push the commit to a \
+                     branch of this repository to run it"
+                );
+                return Err((Cause::Failure, reason));
             }
             Source::Mount { path, digest } => {
                 ResolvedSource::Mount { path: path.clone(), digest: *digest, found: None }

@@ -1,7 +1,7 @@
 //! Decides which commands may use the WAL's disk reserve when the disk is full (F8). The reserve is
 //! for finishing work, not for starting it.
 
-use runyard_state::{Command, RevisionStep};
+use runyard_state::{Command, RepositoryChange, RevisionStep};
 
 /// Returns whether a command may use the WAL's reserve: it ends work, releases resources or records
 /// what happened.
@@ -39,12 +39,19 @@ pub(crate) fn may_use_wal_reserve(command: &Command) -> bool {
         | Command::RevokeToken(_)
         | Command::RemoveUser(_)
         | Command::RemoveSecret(_)
+        | Command::ClearOutbox(_)
         | Command::SteerUpgrade(_)
         | Command::StepUpgrade(_) => true,
         Command::SetUser(command) => command.disabled == Some(true),
         Command::AdvanceRevision(step) => step.to == RevisionStep::Retire,
+        Command::ChangeRepository(command) => {
+            matches!(command.change, RepositoryChange::Pause | RepositoryChange::Remove)
+        }
         Command::Once(once) => may_use_wal_reserve(&once.command),
         Command::SubmitRun(_)
+        | Command::RecordPoll(_)
+        | Command::ApproveRun(_)
+        | Command::ApproveGateChanges(_)
         | Command::RetryRun(_)
         | Command::ResolveTasks(_)
         | Command::AddReferenceTask(_)

@@ -1,6 +1,6 @@
 //! The full set of a coordinator's handles.
 //!
-//! Only `api`, `web` and `startup` use [`ServerContext`]. Every other part takes the handles it needs, or a small context of its own,
+//! Only `api`, `web`, `ci` and `startup` use [`ServerContext`]. Every other part takes the handles it needs, or a small context of its own,
 //! which the methods here derive.
 
 use std::sync::Arc;
@@ -31,6 +31,8 @@ use crate::cluster::context::ClusterContext;
 use crate::cluster::raft_transport::PeerTransport;
 use crate::controllers::context::ControllerContext;
 use crate::metrics::counters::EventCounters;
+use crate::repositories::access::RepositoryAccess;
+use crate::repositories::monitor::RepositoryMonitor;
 
 /// Handles to every part of the coordinator. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -66,6 +68,9 @@ pub(crate) struct ServerContext {
     pub(crate) counters: Arc<EventCounters>,
     /// The migration of blobs to a shared directory.
     pub(crate) blob_migration: Arc<BlobMigration>,
+    /// How the last poll and delivery of each repository went.
+    pub(crate) repositories: Arc<RepositoryMonitor>,
+    pub(crate) repository_access: Arc<RepositoryAccess>,
 }
 
 impl ServerContext {

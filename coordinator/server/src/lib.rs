@@ -8,10 +8,12 @@
 //! | Modules | Subject |
 //! |---|---|
 //! | `startup` | Starts and stops a coordinator, builds its context and its routes |
+//! | `ci` | Polls repositories, starts their runs, and delivers statuses and notifications |
 //! | `api`, `web` | The gRPC services for users; the status page and its JSON API |
 //! | `context` | The full set of handles, from which each part below gets its own subset |
 //! | `cluster`, `controllers` | Coordinators among themselves; the leader's control loops |
 //! | `agents` | Enrolment, sessions, reports and logs of agents |
+//! | `repositories` | Git and forge clients of connected repositories, and the outcome of their last polls |
 //! | `metrics`, `admission`, `audit`, `auth` | What every request passes through |
 //! | all others | Small helpers and tables |
 
@@ -21,6 +23,7 @@ mod api;
 mod audit;
 mod auth;
 mod build_info;
+mod ci;
 mod cluster;
 mod config;
 mod context;
@@ -29,6 +32,7 @@ mod grpc_status;
 mod http_error;
 mod metrics;
 mod proposals;
+mod repositories;
 mod rpc_policy;
 mod stage_cache;
 mod startup;

@@ -36,6 +36,7 @@ use crate::audit::AuditLog;
 use crate::auth::authorization::{AuthzContext, AuthzScope};
 use crate::cluster::blob_migration::BlobMigration;
 use crate::context::ServerContext;
+use crate::repositories::access::RepositoryAccess;
 use crate::web;
 
 /// The address that the test cluster advertises.
@@ -206,6 +207,23 @@ async fn coordinator_in(
         handle
     });
     let replicated = ReplicatedState::new(handle.await.expect("no panic"), published);
+    let group = Arc::new(ClusterIdentity {
+        authorities: ArcSwap::from_pointee(CaSet::alone(
+            Ca::create("test", SystemTime::now()).expect("a CA"),
+        )),
+        sealer: EncryptionKeyStore::new(
+            EncryptionKey::generate().expect("random bytes"),
+            dir.path().to_owned(),
+        ),
+        id: "test".to_owned(),
+        peer: 1,
+        generation: 1,
+        addresses: vec![HOST.to_owned()],
+        page: format!("https://{HOST}/"),
+        program: PathBuf::from("/bin/false"),
+        started_ms: 1,
+        certificates: Default::default(),
+    });
     let ctx = ServerContext {
         replicated,
         live: Arc::new(LeaderSoftState::new()),
@@ -217,23 +235,12 @@ async fn coordinator_in(
         surveys: Arc::default(),
         connectivity: Arc::default(),
         read_model: Arc::new(ReadModel::open(&dir.path().join("read-model"))),
-        group: Arc::new(ClusterIdentity {
-            authorities: ArcSwap::from_pointee(CaSet::alone(
-                Ca::create("test", SystemTime::now()).expect("a CA"),
-            )),
-            sealer: EncryptionKeyStore::new(
-                EncryptionKey::generate().expect("random bytes"),
-                dir.path().to_owned(),
-            ),
-            id: "test".to_owned(),
-            peer: 1,
-            generation: 1,
-            addresses: vec![HOST.to_owned()],
-            page: format!("https://{HOST}/"),
-            program: PathBuf::from("/bin/false"),
-            started_ms: 1,
-            certificates: Default::default(),
-        }),
+        repositories: Arc::default(),
+        repository_access: Arc::new(RepositoryAccess::new(
+            dir.path().join("repositories"),
+            Arc::clone(&group),
+        )),
+        group,
         audit: Arc::new(AuditLog::open(dir.path().join("audit")).expect("a thread")),
         admission: Arc::new(AdmissionControl::within(u64::MAX)),
         disks: Arc::default(),

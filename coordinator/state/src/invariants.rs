@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use runyard_types::{AttemptKey, NodeName, Parent, TaskKey, WorkerKey};
 
-use crate::apply::{check_task_count_invariant, check_users};
+use crate::apply::{check_groups, check_task_count_invariant, check_users};
 use crate::entity::{
     AllocatedResources, Deployment, Revision, RevisionState, StageProgress, TaskState,
     VersionStatus, WorkerPhase,
@@ -28,6 +28,7 @@ pub fn check_invariants(state: &State) -> Vec<StateViolation> {
     check_deployments(state, &mut found);
     check_aliases(state, &mut found);
     check_archives(state, &mut found);
+    check_groups(state, |what| found.push(StateViolation(what)));
     check_users(state, |what| found.push(StateViolation(what)));
     check_task_count_invariant(state, |what| found.push(StateViolation(what)));
     found

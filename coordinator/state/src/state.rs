@@ -14,9 +14,9 @@ use crate::clock::{EntryTimestamp, StateClock};
 use crate::command::Command;
 use crate::compact_serde::{self, is_default};
 use crate::entity::{
-    Archive, Attempt, BackupStatus, CaBundle, ClusterSettings, Deployment, EncryptionKeyChain,
-    Liveness, Maintenance, Model, Node, Peer, PreemptionReservation, Quota, Run, Secret, Task,
-    Token, Upgrade, User, Worker, WorkerPhase,
+    Archive, Attempt, BackupStatus, CaBundle, CiState, ClusterSettings, Deployment,
+    EncryptionKeyChain, Liveness, Maintenance, Model, Node, Peer, PreemptionReservation, Quota,
+    Run, Secret, Task, Token, Upgrade, User, Worker, WorkerPhase,
 };
 use crate::error::CommandError;
 use crate::event::{Event, EventKind, EventNumber};
@@ -134,6 +134,8 @@ pub struct State {
     /// The most recent agent upgrade.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub upgrade: Option<Arc<Upgrade>>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub ci: CiState,
     pub events: RedBlackTreeMapSync<EventNumber, Arc<Event>>,
     /// Events up to and including this number are no longer in the state.
     pub events_floor: EventNumber,
@@ -211,6 +213,7 @@ impl Default for State {
             maintenance: RedBlackTreeMapSync::new_sync(),
             maintenance_number: 0,
             upgrade: None,
+            ci: CiState::default(),
             events: RedBlackTreeMapSync::new_sync(),
             events_floor: (0, 0),
             events_lost: (0, 0),
@@ -288,6 +291,8 @@ impl State {
         );
         for event in &ctx.events {
             self.events.insert_mut(event.number, Arc::clone(event));
+            // Does nothing before version 4, which brings triggers and webhooks.
+            self.report_event(event);
         }
         while self.events.size() > self.limits.events as usize {
             let Some((first, event)) = self.events.first() else { break };

@@ -7,8 +7,7 @@
 //! **Versions 1 to 3 are frozen.** Release 0.1.0 has version 3, so what `apply` does under these
 //! versions never changes, not even to fix a bug. New behaviour of `apply` goes under version 4:
 //!
-//! 1. If `V4` does not exist yet, add `pub(crate) const V4: u32 = 4` below `V3` and set `NEWEST` to
-//!    it. List the change in its doc comment.
+//! 1. List the change in the doc comment of `V4`.
 //! 2. Give a new command `since V4` in the table in `command/mod.rs`. For a new field of an
 //!    existing command, add an arm to `Command::fields_version`. [`State::admits`] then rejects it
 //!    until `runyard cluster finalize` has raised the version.
@@ -23,6 +22,7 @@ use runyard_pipeline::StageKind;
 use runyard_types::{DurationMs, Launch};
 
 use crate::command::{Command, WorkerStep};
+use crate::entity::RunPolicy;
 use crate::error::CommandError;
 use crate::state::State;
 
@@ -55,8 +55,13 @@ pub(crate) const V2: u32 = 2;
 /// * A failed deploy stage reports which revision serves instead.
 /// * An alias retains only its last move.
 pub(crate) const V3: u32 = 3;
-/// The newest version. It stays [`V3`] until a change needs version 4.
-const NEWEST: u32 = V3;
+/// Not released yet. It adds:
+///
+/// * Repositories, whose pushes, pull requests and schedules start runs.
+/// * Runs that may not promote, concurrency groups, and the outbox of statuses, comments and
+///   notifications.
+pub(crate) const V4: u32 = 4;
+const NEWEST: u32 = V4;
 /// The newest state version that this binary supports. With the `next-version` feature, the binary
 /// claims to support one more.
 pub const STATE_VERSION: u32 = if cfg!(feature = "next-version") { NEWEST + 1 } else { NEWEST };
@@ -86,6 +91,14 @@ impl Command {
             Self::NodeHello(hello) if hello.until.is_some() || !hello.taints.is_empty() => V3,
             Self::NodeHello(hello) if !hello.reach.is_plain() => V3,
             Self::ArchiveRuns(part) if !part.replicas.is_empty() || part.behind.is_some() => V3,
+            Self::SubmitRun(run)
+                if run.policy != RunPolicy::default()
+                    || !run.pipeline.triggers.is_empty()
+                    || run.pipeline.concurrency.is_some()
+                    || !run.pipeline.notify.is_empty() =>
+            {
+                V4
+            }
             Self::SubmitRun(run) if run.again.is_some() => V3,
             Self::SubmitRun(run) => {
                 let needs = run.pipeline.stages.iter().map(|stage| {

@@ -184,5 +184,6 @@ pub(crate) fn submission_of(text: &str, principal: &str, now: u64, keys: u64) ->
         no_cache: false,
         priority: 0,
         again: None,
+        policy: Default::default(),
     }
 }

@@ -83,6 +83,7 @@ impl ReadModelFixture {
             no_cache: false,
             priority: 0,
             again: None,
+            policy: Default::default(),
         })));
         match reply {
             CommandReply::Run { name, .. } => name,

@@ -12,6 +12,7 @@ use runyard_types::{NodeName, Parent, WorkerKey};
 use tonic::Status;
 
 use crate::permissions::check_owner_may_submit;
+use crate::run_policy::{check_not_reserved, may_get_secret};
 
 /// Limit on the total size of one stage's secrets. The pipe that delivers them holds slightly more.
 const BYTES_MAX: usize = 1_000_000;
@@ -71,7 +72,19 @@ fn authorized_secret_names(
             revision.map(|revision| revision.spec.secrets.keys().cloned().collect())
         }
     };
-    Ok(names.unwrap_or_default())
+    let names = names.unwrap_or_default();
+    // Both were checked at submission, but an admin may have changed the repository since.
+    let run = key.attempt.task.run().and_then(|run| state.run(project, run));
+    for name in &names {
+        check_not_reserved(state, project, name).map_err(Status::failed_precondition)?;
+        if run.is_some_and(|run| !may_get_secret(state, project, &run.policy, name)) {
+            return Err(Status::failed_precondition(format!(
+                "the run's repository no longer lists secret {name} for runs outside its release \
+                 refs; an admin can list it with `runyard repos set NAME --branch-secret {name}`"
+            )));
+        }
+    }
+    Ok(names)
 }
 
 fn open(

@@ -1,5 +1,6 @@
 //! The RPCs that set, list and remove project secrets. No user-facing RPC returns a secret's value.
 
+use runyard_leader::run_policy::check_not_reserved;
 use runyard_leader::secrets::store::{name, set_secret};
 use runyard_pipeline::{Pipeline, SecretName, missing_secrets};
 use runyard_proto::v1::{
@@ -80,7 +81,8 @@ pub(super) async fn remove(
         .map(drop)
 }
 
-/// Checks that the project has every secret that the pipeline's stages use.
+/// Checks that the project has every secret that the pipeline uses, and that no stage names a
+/// reserved one.
 pub(super) fn check_known(
     state: &State,
     project: &ProjectName,
@@ -88,6 +90,10 @@ pub(super) fn check_known(
     (file, text): (&str, &str),
 ) -> Result<(), Status> {
     let given = pipeline.stages.iter().flat_map(|stage| &stage.secrets);
+    for secret in given.clone() {
+        check_not_reserved(state, project, secret).map_err(Status::invalid_argument)?;
+    }
+    let given = given.chain(pipeline.notify.iter().flat_map(|webhook| webhook.secrets()));
     let missing =
         given.filter(|name| !state.secrets.contains_key(&(project.clone(), (*name).clone())));
     let missing = missing.cloned().collect();

@@ -106,7 +106,7 @@ async fn advance(
             return Ok(Requeue::After(IDLE));
         }
     };
-    let promotes = gate.promote.is_some();
+    let promotes = gate.promote.is_some() && run.policy.no_promote.is_none();
     let may = if promotes { permissions::check_owner_may_deploy(&view.state, run) } else { Ok(()) };
     // Reading and decoding rows blocks, so keep it off the async runtime's threads.
     let prepared = if let Err(reason) = may {

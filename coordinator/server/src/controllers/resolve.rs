@@ -134,6 +134,9 @@ fn resolutions(
     let mut items = Vec::new();
     for (project, name, stage_name) in state.resolvable.iter() {
         let Some(run) = state.run(project, name) else { continue };
+        if state.hold_on(run).is_some() {
+            continue;
+        }
         let mut code = None;
         for task in state
             .stage_tasks(project, name, stage_name)
@@ -148,7 +151,10 @@ fn resolutions(
             let resolution = match decide(ctx, state, run, stage, task, known) {
                 Ok(ResolveDecision::Is(resolution)) => resolution,
                 Ok(ResolveDecision::Runs(resolution, components)) => {
-                    latest.set(ctx, &task.key, &components);
+                    // Other runs' cache misses and plans must not be compared with a fork's inputs.
+                    if !run.policy.is_fork() {
+                        latest.set(ctx, &task.key, &components);
+                    }
                     resolution
                 }
                 // All tasks of a stage share their mounts and image, so the rest must wait too.

@@ -60,6 +60,7 @@ use crate::config::ServerConfig;
 use crate::context::ServerContext;
 use crate::controllers;
 use crate::metrics::counters::{self, EventCounters};
+use crate::repositories::access::RepositoryAccess;
 
 /// Opens the audit log in the coordinator's directory.
 pub(crate) fn audit(dir: &Path) -> Result<AuditLog, InitError> {
@@ -175,6 +176,7 @@ pub(crate) struct BaseContext {
     auth_failures: Arc<AuthFailureLimiter>,
     counters: Arc<EventCounters>,
     blob_migration: Arc<BlobMigration>,
+    repository_access: Arc<RepositoryAccess>,
     node_timeouts: NodeTimeouts,
     links: Option<PeerTransport>,
     /// The address at which other peers reach this one; `None` for a standalone coordinator.
@@ -230,6 +232,8 @@ impl BaseContext {
             auth_failures: Arc::clone(&self.auth_failures),
             counters: Arc::clone(&self.counters),
             blob_migration: Arc::clone(&self.blob_migration),
+            repositories: Arc::default(),
+            repository_access: Arc::clone(&self.repository_access),
             links: self.links.clone(),
         }
     }
@@ -409,6 +413,10 @@ async fn try_start(
         blob_migration: Arc::new(
             BlobMigration::new(config.dir.clone(), config.peer_listen, stop.clone()).after(stayed),
         ),
+        repository_access: Arc::new(RepositoryAccess::new(
+            config.dir.join("repositories"),
+            Arc::clone(&group),
+        )),
         node_timeouts: config.node_timeouts,
         links: way.as_ref().map(|way| way.links.clone()),
         peer_address: way.as_ref().map(|way| way.links.own().address.clone()),
@@ -529,6 +537,7 @@ pub(crate) async fn begin(
         store_initial_admin_token(ctx, token).await;
     }
     controllers::start(&ctx.controller_context(), tracker, term);
+    crate::ci::start(ctx, tracker, term);
     routes(ctx, base)
 }
 

@@ -67,7 +67,8 @@ impl State {
                     let version = self.promote(ctx, &key, &promotion, record, None)?;
                     Some(already_champion_suffix(&promotion, version))
                 });
-                let told = format!("{summary}{}", same.unwrap_or_default());
+                let suffix = same.or_else(|| self.promotion_skipped_suffix(&key));
+                let told = format!("{summary}{}", suffix.unwrap_or_default());
                 self.transition_task(ctx, &key, TaskState::Succeeded, &told);
             }
             GateDecision::Rejected => self.transition_task(ctx, &key, TaskState::Failed, &summary),
@@ -131,7 +132,8 @@ impl State {
                 let version = self.promote(ctx, &key, &promotion, record, Some(principal))?;
                 Some(already_champion_suffix(&promotion, version))
             });
-            let told = format!("approved: {reason}{}", same.unwrap_or_default());
+            let suffix = same.or_else(|| self.promotion_skipped_suffix(&key));
+            let told = format!("approved: {reason}{}", suffix.unwrap_or_default());
             self.transition_task(ctx, &key, TaskState::Succeeded, &told);
         } else {
             self.transition_task(ctx, &key, TaskState::Failed, &format!("refused: {reason}"));
@@ -212,12 +214,29 @@ impl State {
         )))
     }
 
+    /// Returns why the gate's run may not promote, if so.
+    fn no_promote(&self, gate: &TaskKey) -> Option<&String> {
+        self.run(&gate.project, gate.run()?)?.policy.no_promote.as_ref()
+    }
+
+    /// Formats the suffix of a gate's summary for a promotion that its run may not make.
+    fn promotion_skipped_suffix(&self, gate: &TaskKey) -> Option<String> {
+        let Some(StageKind::Gate(definition)) = self.kind_of(gate) else { return None };
+        let (promote, reason) = (definition.promote.as_ref()?, self.no_promote(gate)?);
+        Some(format!("; promotion to {}@{} skipped: {reason}", promote.model, promote.alias))
+    }
+
     /// Checks that `promotion` matches the gate's definition, and that its digest is the source
     /// task's output and was evaluated.
     fn check_promotion(&self, gate: &TaskKey, promotion: &Promotion) -> Result<(), CommandError> {
         let Some(StageKind::Gate(definition)) = self.kind_of(gate) else {
             return Err(CommandError::precondition(format!("{gate} is not a gate")));
         };
+        if let Some(reason) = self.no_promote(gate) {
+            return Err(CommandError::precondition(format!(
+                "gate {gate} may not promote: {reason}"
+            )));
+        }
         let named = definition.promote.as_ref().filter(|promote| {
             promote.model == promotion.model
                 && promote.alias == promotion.alias

@@ -242,6 +242,7 @@ mod tests {
                 no_cache: false,
                 priority: 0,
                 again: None,
+                policy: Default::default(),
             })))?;
             let CommandReply::Run { name, .. } = answer else { panic!("{answer:?}") };
             Ok(name.to_string())

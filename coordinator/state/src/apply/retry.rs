@@ -56,7 +56,9 @@ impl State {
                 "run {name} has nothing to retry: all its tasks succeeded"
             )));
         }
+        self.check_not_superseded(project, name, &run.policy)?;
         self.check_room(project, keys.len() as u32)?;
+        self.join_groups(&run);
         self.update_unfinished_run_count(project, true);
         let retried_by = self.records_retrying_user().then(|| principal.clone());
         let entity = self.run_mut(project, name)?;

@@ -53,6 +53,7 @@ impl State {
         if !self.secrets.remove_mut(&key) {
             return Err(CommandError::not_found("secret", &key.1));
         }
+        self.ci.notify_secrets.remove_mut(&key);
         let name = key.1.to_string();
         self.emit(ctx, Some(&key.0), EventKind::SecretRemoved { name, principal });
         Ok(CommandReply::Done)

@@ -30,6 +30,15 @@ impl State {
             }
             return Ok(CommandReply::Run { name: known.run.clone(), uid: key.1, existed: true });
         }
+        if let Some(name) = self.already_triggered(&command)? {
+            return Ok(CommandReply::Run { name, uid: key.1, existed: true });
+        }
+        match &command.again {
+            Some(archived) => {
+                self.check_not_superseded(&command.project, archived, &command.policy)?;
+            }
+            None => self.check_not_skipped(&command.project, &command.policy)?,
+        }
         self.check_key_age(key.1)?;
         let (count, points) = expand(&command.pipeline, self.limits.open_tasks)?;
         self.check_room(&command.project, count)?;
@@ -87,7 +96,15 @@ impl State {
             retries: 0,
             retried_by: None,
             again: command.again,
+            policy: command.policy,
         };
+        // Like any retry, that of an archived run only queues.
+        if run.again.is_none() {
+            self.replace_runs(ctx, &run);
+        }
+        self.join_groups(&run);
+        self.record_triggered_run(&run);
+        self.reserve_notify_secrets(&run);
         let kind = EventKind::RunSubmitted { run: name.clone(), principal: run.principal.clone() };
         self.emit(ctx, Some(&command.project), kind);
         self.update_unfinished_run_count(&command.project, true);

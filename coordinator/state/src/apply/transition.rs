@@ -151,6 +151,7 @@ impl State {
         entity.state = state;
         entity.ended_at = Some(wall);
         self.update_unfinished_run_count(project, false);
+        self.leave_groups(project, run);
         let kind =
             EventKind::RunFinished { run: run.clone(), state: state.as_str().to_owned(), reason };
         self.emit(ctx, Some(project), kind);

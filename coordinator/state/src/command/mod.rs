@@ -7,6 +7,7 @@ mod cluster;
 mod idempotency;
 mod model;
 mod node;
+mod repository;
 mod run;
 mod upgrade;
 
@@ -15,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use crate::clock::EntryTimestamp;
 use crate::error::CommandError;
 use crate::state::{ApplyContext, CommandReply, State};
-use crate::version::{V1, V2, V3};
+use crate::version::{V1, V2, V3, V4};
 
 pub use access::*;
 pub use archive::*;
@@ -24,6 +25,7 @@ pub use cluster::*;
 pub use idempotency::*;
 pub use model::*;
 pub use node::*;
+pub use repository::*;
 pub use run::*;
 pub use upgrade::*;
 
@@ -145,4 +147,9 @@ commands! {
     NoteStored(RecordStorageUsage) since V3 => Ok(state.record_storage_usage(ctx, command));
     Once(Box<IdempotentCommand>) since V3 => state.once(ctx, *command);
     SetApart(SetUnreachableNodes) since V3 => state.set_unreachable_nodes(ctx, command);
+    ChangeRepository(Box<ChangeRepository>) since V4 => state.change_repository(ctx, *command);
+    RecordPoll(RecordPoll) since V4 => state.record_poll(command);
+    ApproveRun(ApproveRun) since V4 => state.approve_run(ctx, command);
+    ApproveGateChanges(ApproveGateChanges) since V4 => state.approve_gate_changes(ctx, command);
+    ClearOutbox(ClearOutbox) since V4 => Ok(state.clear_outbox(&command));
 }

@@ -6,7 +6,8 @@ use runyard_pipeline::Pipeline;
 use runyard_types::{Cause, Digest, Name, ProjectName, RunName, StageName, TaskKey, Uid};
 use serde::{Deserialize, Serialize};
 
-use crate::entity::{GitInfo, ResolvedInput, TaskResult};
+use crate::compact_serde::is_default;
+use crate::entity::{GitInfo, ResolvedInput, RunPolicy, TaskResult};
 
 /// Identifies a submission that may arrive more than once.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,6 +36,8 @@ pub struct SubmitRun {
     /// The archived run that this run resubmits, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub again: Option<RunName>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub policy: RunPolicy,
 }
 
 /// Cancels a run.

@@ -5,18 +5,22 @@ mod archive;
 mod binding;
 mod ca;
 mod checkpoint;
+mod ci;
 mod deployment;
 mod maintenance;
 mod model;
 mod node;
+mod outbox;
 mod peer;
 mod quota;
+mod repository;
 mod reservation;
 mod run;
 mod secret;
 mod settings;
 mod task;
 mod token;
+mod trigger;
 mod upgrade;
 mod user;
 
@@ -24,12 +28,18 @@ pub use archive::{Archive, DeletedRuns, PipelineArchive};
 pub use binding::JoinBinding;
 pub use ca::{CaBundle, StoredCa};
 pub use checkpoint::{Checkpoint, CheckpointPart, CheckpointProgress, CheckpointRef};
+pub use ci::{CiState, RunHold, SecretReservation};
 pub use deployment::{Deployment, PythonEnvironment, Revision, RevisionSpec, RevisionState};
 pub use maintenance::{Maintenance, NodeSelector};
 pub use model::{Alias, AliasMove, Model, ModelVersion, VersionStatus};
 pub use node::{AllocatedResources, Eligibility, Liveness, Node, NodeDevice, NodeReachability};
+pub use outbox::{OutboxItem, OutboxKey, OutboxMessage};
 pub use peer::{Peer, PendingReplacement};
 pub use quota::Quota;
+pub use repository::{
+    CheckOutcome, CommitCheck, ForgeKind, PullRequest, PullRequestSeen, Repository, RepositoryRef,
+    RepositorySettings, TriggerDecision,
+};
 pub use reservation::PreemptionReservation;
 pub use run::{GitInfo, ResourceUsage, Run, RunState, StageProgress};
 pub use secret::{Ciphertext, EncryptionKeyChain, Secret};
@@ -42,5 +52,9 @@ pub use task::{
     WorkerPhase,
 };
 pub use token::{JoinedMember, Token, TokenKind};
+pub use trigger::{
+    Approval, ConcurrencyGroup, GroupName, PullRequestOrigin, ReleaseLine, RunPolicy, RunTrigger,
+    TriggerEvent,
+};
 pub use upgrade::{AgentBinary, NodeUpgrade, NodeUpgradeOrder, Upgrade, UpgradeState};
 pub use user::{Grants, Role, User};

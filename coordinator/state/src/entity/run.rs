@@ -7,7 +7,8 @@ use runyard_pipeline::Pipeline;
 use runyard_types::{Digest, Name, ProjectName, RunName, StageName, TimestampMs, Uid};
 use serde::{Deserialize, Serialize};
 
-use super::TaskState;
+use super::{RunPolicy, TaskState};
+use crate::compact_serde::is_default;
 
 /// The Git provenance of a run's code.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,6 +60,8 @@ pub struct Run {
     /// The archived run that this run resubmits, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub again: Option<RunName>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub policy: RunPolicy,
 }
 
 impl Run {

@@ -617,4 +617,21 @@ event_kinds! {
             _ => format!("agent upgrade to version {version} failed{}", because(reason)),
         },
     }
+    RepositoryChanged { name: String, change: String, principal: String } => {
+        name: "repository.changed",
+        subject: name.clone(),
+        message: format!("{change} by {principal}"),
+    }
+    RunApproved { run: RunName, principal: String } => {
+        name: "run.approved",
+        subject: run.to_string(),
+        run: Some(run),
+        message: format!("approved by {principal}"),
+    }
+    GateChangesApproved { run: RunName, principal: String } => {
+        name: "run.gate_changes_approved",
+        subject: run.to_string(),
+        run: Some(run),
+        message: format!("changes to its gates approved by {principal}"),
+    }
 }

@@ -205,6 +205,7 @@ impl TestEnv {
             no_cache: false,
             priority: 0,
             again: None,
+            policy: Default::default(),
         }
     }
 

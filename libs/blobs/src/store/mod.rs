@@ -23,6 +23,7 @@ mod blocking;
 mod copy;
 mod durable;
 mod fence;
+mod import;
 mod index;
 mod journal;
 mod local;
@@ -35,6 +36,7 @@ mod upload;
 
 pub use copy::{CopyProgress, StoreCopyOptions};
 pub use fence::last_term;
+pub use import::ImportError;
 pub use local::{LocalStore, StoreOptions, StoreSource, store_exists};
 pub use locator::{ChunkLocator, LocatedChunk};
 pub use upload::{PackStatus, PackUpload};

@@ -5,12 +5,12 @@ pub(crate) mod event_view;
 mod events;
 mod exclusive;
 mod list;
-mod logs;
+pub(crate) mod logs;
 mod metrics;
 mod param_usage;
 mod plan;
 mod resubmit;
-mod submit;
+pub(crate) mod submit;
 mod view;
 mod why;
 
@@ -152,7 +152,14 @@ impl Runs for RunsService {
         let request = request.into_inner();
         let (project, view) = self.view_including_run(&request.project, &request.run).await?;
         let known = names::run(&view.state, &project, &request.run)?;
-        authorization::authorize_pipeline_run(&view.state, &principal, &project, &known.pipeline)?;
+        if known.policy.no_promote.is_none() {
+            authorization::authorize_pipeline_run(
+                &view.state,
+                &principal,
+                &project,
+                &known.pipeline,
+            )?;
+        }
         let run = known.name.clone();
         let stage = match request.stage.as_str() {
             "" => None,
@@ -205,8 +212,7 @@ impl Runs for RunsService {
         let request = request.into_inner();
         let ctx = self.ctx.with_archived(&request.project, &request.target).await?;
         let view = ctx.replicated.linearizable_view().await.map_err(status)?;
-        why::why(&view.state, self.ctx.live.timeouts(), &principal.grants, &request)
-            .map(Response::new)
+        why::why(&view.state, &self.ctx.live, &principal.grants, &request).map(Response::new)
     }
 
     async fn lineage(

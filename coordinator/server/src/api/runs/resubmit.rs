@@ -73,6 +73,7 @@ fn whole(run: &Run) -> ValidatedSubmission {
         cached_upstream: Default::default(),
         code_files: Vec::new(),
         warnings: Vec::new(),
+        policy: run.policy.clone(),
     }
 }
 

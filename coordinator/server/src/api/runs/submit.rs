@@ -4,12 +4,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use runyard_leader::deploy::capacity::rollout_capacity_warning;
+use runyard_leader::run_policy::concurrency_groups;
 use runyard_leader::scheduling::placement::cluster;
 use runyard_leader::{content_key, stage_spec};
 use runyard_pipeline::{Diagnostic, Parsed, Pipeline, Selection, Source, Stage, StageKind, parse};
 use runyard_proto::v1::{CodeFile, SubmitRequest, SubmitResponse};
 use runyard_scheduler::{ClusterSnapshot, check_ever_schedulable};
-use runyard_state::entity::GitInfo;
+use runyard_state::entity::{GitInfo, RunPolicy};
 use runyard_state::{Command, CommandReply, IdempotencyKey, SubmitRun};
 use runyard_types::{Digest, Name, ProjectName, StageName, Uid, encode};
 use tonic::Status;
@@ -46,6 +47,7 @@ pub(crate) struct ValidatedSubmission {
     /// The files of the code snapshot.
     pub(super) code_files: Vec<CodeFile>,
     pub(super) warnings: Vec<String>,
+    pub(super) policy: RunPolicy,
 }
 
 pub(super) async fn submit(
@@ -71,18 +73,21 @@ pub(super) async fn submit(
     let checked = tokio::task::spawn_blocking(look)
         .await
         .map_err(grpc_status::task_failed("validate the pipeline"))??;
-    authorization::authorize_pipeline_run(
-        &ctx.replicated.local_view().state,
-        &principal,
-        &checked.project,
-        &checked.pipeline,
-    )?;
+    if checked.policy.no_promote.is_none() {
+        authorization::authorize_pipeline_run(
+            &ctx.replicated.local_view().state,
+            &principal,
+            &checked.project,
+            &checked.pipeline,
+        )?;
+    }
     if !ctx.replicated.local_view().state.has_accepted(&principal.name, key) {
         storage_quota::check_stored(&ctx.replicated, &ctx.store, &checked.project)?;
     }
     let warnings = checked.warnings.clone();
     let idempotency = IdempotencyKey { principal: principal.name.clone(), key, request: digest };
-    let command = checked.into_command(idempotency, git, no_cache, priority);
+    let mut command = checked.into_command(idempotency, git, no_cache, priority);
+    command.policy.groups = concurrency_groups(&command).map_err(Status::invalid_argument)?;
     let command = Command::SubmitRun(Box::new(command));
     ctx.replicated.local_view().state.admits(&command).map_err(|refusal| refused(&refusal))?;
     match ctx.replicated.propose(command).await.map_err(status)? {
@@ -102,7 +107,7 @@ pub(super) async fn submit(
 
 /// Whether the blobs that a submission references must already be in the store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum BlobRequirement {
+pub(crate) enum BlobRequirement {
     Stored,
     /// For a plan: the digests are known, but the blobs would be uploaded later.
     Known,
@@ -110,7 +115,7 @@ pub(super) enum BlobRequirement {
 
 impl ValidatedSubmission {
     /// Converts the submission into the command that creates its run.
-    pub(super) fn into_command(
+    pub(crate) fn into_command(
         self,
         idempotency: IdempotencyKey,
         git: runyard_proto::v1::Git,
@@ -137,20 +142,38 @@ impl ValidatedSubmission {
             no_cache,
             priority,
             again: None,
+            policy: self.policy,
         }
     }
 }
 
-/// Validates a submission without changing anything.
+/// Validates a user's submission, including its secrets, without changing anything.
 pub(super) fn check(
     ctx: &ServerContext,
     request: &SubmitRequest,
     bytes: BlobRequirement,
 ) -> Result<ValidatedSubmission, Status> {
+    let valid = validate(ctx, request, bytes)?;
+    let (view, source) = (ctx.replicated.local_view(), (file_name(request), &*request.pipeline));
+    secrets::check_known(&view.state, &valid.project, &valid.pipeline, source)?;
+    Ok(valid)
+}
+
+fn file_name(request: &SubmitRequest) -> &str {
+    if request.file_name.is_empty() { "runyard.yaml" } else { &request.file_name }
+}
+
+/// Validates everything about a submission except its secrets, without changing anything.
+pub(crate) fn validate(
+    ctx: &ServerContext,
+    request: &SubmitRequest,
+    bytes: BlobRequirement,
+) -> Result<ValidatedSubmission, Status> {
     let project = names::project(&request.project)?;
-    let file = if request.file_name.is_empty() { "runyard.yaml" } else { &request.file_name };
-    let Parsed { pipeline, warnings, .. } = parse(file, &request.pipeline)
+    let Parsed { mut pipeline, warnings, .. } = parse(file_name(request), &request.pipeline)
         .map_err(|found| Status::invalid_argument(render(&found, &request.pipeline)))?;
+    // The run does not need them, and without them it also suits an older state version.
+    pipeline.triggers = Default::default();
     let mut warnings: Vec<String> =
         warnings.iter().map(|warning| warning.message.clone()).collect();
     let given = request.params.iter().map(|(name, value)| (name.as_str(), value.as_str()));
@@ -192,7 +215,6 @@ pub(super) fn check(
         }
     }
     let view = ctx.replicated.local_view();
-    secrets::check_known(&view.state, &project, &pipeline, (file, &request.pipeline))?;
     let cluster = cluster(&view.state);
     for stage in &pipeline.stages {
         if stage_spec::runs_on_coordinator(stage) && stage.command().is_none() {
@@ -228,6 +250,7 @@ pub(super) fn check(
             || pipeline.stages.iter().any(|stage| names(&stage) || reads(stage))
     });
     let code_files = listed;
+    let no_promote = request.no_promote.then(|| "the run has `--no-promote`".to_owned());
     Ok(ValidatedSubmission {
         project,
         pipeline,
@@ -238,6 +261,7 @@ pub(super) fn check(
         cached_upstream,
         code_files,
         warnings,
+        policy: RunPolicy { no_promote, ..RunPolicy::default() },
     })
 }
 

@@ -1,0 +1,108 @@
+//! Derives a new run's concurrency groups, and explains what its policy keeps it from doing.
+
+use std::collections::BTreeMap;
+
+use runyard_pipeline::expr::{Env, Reference, Status, Template, Value};
+use runyard_pipeline::{IfRunning, Pipeline, SecretName};
+use runyard_state::entity::{ConcurrencyGroup, GitInfo, GroupName, RunPolicy, SecretReservation};
+use runyard_state::{State, SubmitRun};
+use runyard_types::ProjectName;
+
+use crate::expressions::RunEnv;
+
+/// Maximum length of a concurrency group's name, in bytes.
+const GROUP_BYTES_MAX: usize = 1_000;
+
+/// Returns the concurrency groups of the run that `submit` creates.
+///
+/// A release run always queues in its release line, whatever the file says. A pull request's run
+/// replaces the older ones unless the file has `concurrency:`, which a fork's file cannot set.
+///
+/// # Errors
+/// Returns a message if the group's template has no value.
+pub fn concurrency_groups(submit: &SubmitRun) -> Result<Vec<ConcurrencyGroup>, String> {
+    let SubmitRun { pipeline, params, git, policy, .. } = submit;
+    let mut groups = Vec::new();
+    if let Some(trigger) = policy.release() {
+        let name = GroupName::Release(trigger.release_line());
+        groups.push(ConcurrencyGroup { name, if_running: IfRunning::Queue });
+    }
+    if let Some(concurrency) = pipeline.concurrency.as_ref().filter(|_| !policy.is_fork()) {
+        let name = group_name(&concurrency.group, pipeline, params, git, policy)?;
+        let name = GroupName::Custom(name);
+        groups.push(ConcurrencyGroup { name, if_running: concurrency.if_running });
+    } else if let Some((trigger, pull)) = policy.trigger.as_ref().zip(policy.pull_request()) {
+        let (repository, file) = (trigger.repository.clone(), trigger.file.clone());
+        let name = GroupName::PullRequest { repository, file, number: pull.number };
+        groups.push(ConcurrencyGroup { name, if_running: IfRunning::Replace });
+    }
+    Ok(groups)
+}
+
+fn group_name(
+    template: &str,
+    pipeline: &Pipeline,
+    params: &BTreeMap<String, String>,
+    git: &GitInfo,
+    policy: &RunPolicy,
+) -> Result<String, String> {
+    let env = RunEnv { pipeline, params, git, policy };
+    let name = Template::parse(template)
+        .and_then(|template| template.render(&env))
+        .map_err(|error| format!("failed to evaluate `concurrency.group`: {}", error.message))?;
+    if name.len() > GROUP_BYTES_MAX {
+        return Err(format!(
+            "`concurrency.group` is {} bytes long, over the limit of {GROUP_BYTES_MAX}",
+            name.len()
+        ));
+    }
+    Ok(name)
+}
+
+impl Env for RunEnv<'_> {
+    fn get(&self, reference: &Reference) -> Option<Value> {
+        self.value(reference)
+    }
+
+    fn status(&self, status: Status) -> bool {
+        status == Status::Success
+    }
+}
+
+/// Checks that a stage may get `secret`: it is neither a repository's credential nor part of a
+/// `notify:` webhook.
+///
+/// # Errors
+/// Returns a message with the reason and the remedy.
+pub fn check_not_reserved(
+    state: &State,
+    project: &ProjectName,
+    secret: &SecretName,
+) -> Result<(), String> {
+    let purpose = match state.secret_reservation(project, secret) {
+        None => return Ok(()),
+        Some(SecretReservation::Repository(name)) => format!("a credential of repository `{name}`"),
+        Some(SecretReservation::Notify) => "used by a `notify:` webhook".to_owned(),
+    };
+    Err(format!(
+        "secret {secret} is {purpose}, so no stage can get it; store what the stage needs under \
+         another name with `runyard secrets set NAME`"
+    ))
+}
+
+/// Returns whether the repository lets a run with this policy get `secret`.
+pub fn may_get_secret(
+    state: &State,
+    project: &ProjectName,
+    policy: &RunPolicy,
+    secret: &SecretName,
+) -> bool {
+    match &policy.trigger {
+        Some(trigger) if policy.release().is_none() => {
+            let repository = state.repository(project, &trigger.repository);
+            !policy.is_fork()
+                && repository.is_some_and(|one| one.settings.branch_secrets.contains(secret))
+        }
+        _ => true,
+    }
+}

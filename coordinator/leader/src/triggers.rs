@@ -1,0 +1,180 @@
+//! Decides whether a push or a pull request starts a run, and whether that run is a release.
+
+use runyard_pipeline::{
+    Forks, Missed, PullRequestTrigger, PushTrigger, Schedule, Start, any_path_matches,
+    check_pattern, matches_patterns, skips_ci,
+};
+use runyard_state::entity::{Approval, CheckOutcome};
+use runyard_types::{Digest, encode};
+
+/// The first line of a comment that starts or approves a run.
+const RUN_COMMAND: [&str; 2] = ["/runyard", "run"];
+/// Minimum length of an abbreviated commit ID in that comment. A fork's author could compute a
+/// commit that shares a shorter prefix with the reviewed one.
+const COMMIT_PREFIX_MIN: usize = 12;
+/// How late a firing may be handled before it counts as missed.
+const MISSED_AFTER_MS: u64 = 5 * 60_000;
+
+/// Checks a pattern for release refs. Without `refs/`, it names branches.
+///
+/// # Errors
+/// Refuses a wildcard such as `v*`, which is probably meant for tags but would turn any branch
+/// whose name starts with `v` into a release.
+pub fn check_release_pattern(pattern: &str) -> Result<(), String> {
+    check_pattern(pattern)?;
+    let first = pattern.split('/').next().unwrap_or_default();
+    if !pattern.starts_with('!') && first.contains(['*', '?', '[', '{']) {
+        return Err(format!(
+            "`{pattern}` could mean branches or tags; write `refs/heads/{pattern}` or \
+             `refs/tags/{pattern}`"
+        ));
+    }
+    Ok(())
+}
+
+/// Returns whether the runs of the full ref `git_ref` may promote and deploy.
+pub fn is_release_ref(patterns: &[String], default_branch: Option<&str>, git_ref: &str) -> bool {
+    if patterns.is_empty() {
+        return default_branch.is_some() && git_ref.strip_prefix("refs/heads/") == default_branch;
+    }
+    let qualify = |pattern: &String| {
+        let (not, name) = pattern.strip_prefix('!').map_or(("", &**pattern), |name| ("!", name));
+        if name.starts_with("refs/") { pattern.clone() } else { format!("{not}refs/heads/{name}") }
+    };
+    matches_patterns(&patterns.iter().map(qualify).collect::<Vec<_>>(), git_ref)
+}
+
+/// What a commit changes.
+#[derive(Debug, Clone, Copy)]
+pub struct Change<'a> {
+    pub message: &'a str,
+    /// The changed paths. `None` if there is nothing to compare with.
+    pub paths: Option<&'a [String]>,
+    /// The pipeline file. A change to it always counts, or `paths` would let a change to a gate
+    /// pass unseen.
+    pub file: &'a str,
+}
+
+impl Change<'_> {
+    fn matches(&self, patterns: &[String]) -> bool {
+        self.paths.is_none_or(|paths| {
+            paths.iter().any(|path| path == self.file) || any_path_matches(patterns, paths)
+        })
+    }
+}
+
+/// Why no run starts.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum NoRun {
+    /// The pipeline does not apply, so the forge gets no status.
+    Ignored(String),
+    /// The forge gets this outcome.
+    Reported(CheckOutcome),
+}
+
+fn no_matching_path() -> NoRun {
+    NoRun::Reported(CheckOutcome::Skipped("no changed file matches `paths`".to_owned()))
+}
+
+/// Decides whether a push to the full ref `git_ref` starts a run.
+pub fn decide_push(trigger: &PushTrigger, git_ref: &str, change: Change<'_>) -> Result<(), NoRun> {
+    if !trigger.matches_ref(git_ref) {
+        return Err(NoRun::Ignored("the ref does not match `triggers.push`".to_owned()));
+    }
+    if skips_ci(change.message) {
+        return Err(NoRun::Ignored("the commit message has [skip ci]".to_owned()));
+    }
+    if change.matches(&trigger.paths) { Ok(()) } else { Err(no_matching_path()) }
+}
+
+/// The state of a pull request.
+#[derive(Debug, Clone, Copy)]
+pub struct PullRequestFacts<'a> {
+    pub base: &'a str,
+    pub fork: bool,
+    pub draft: bool,
+    pub labels: &'a [String],
+    /// The user with write access who commented `/runyard run` for this commit.
+    pub requested_by: Option<&'a str>,
+}
+
+/// Decides whether a pull request's head starts a run, and whether that run needs approval.
+pub fn decide_pull_request(
+    trigger: &PullRequestTrigger,
+    pull: PullRequestFacts<'_>,
+    change: Change<'_>,
+) -> Result<Approval, NoRun> {
+    let wait = |reason: &str| Err(NoRun::Reported(CheckOutcome::Waiting(reason.to_owned())));
+    if !trigger.matches_base(pull.base) {
+        let reason = "the base branch does not match `triggers.pull_request.branches`";
+        return Err(NoRun::Ignored(reason.to_owned()));
+    }
+    if !change.matches(&trigger.paths) {
+        return Err(no_matching_path());
+    }
+    if pull.fork && trigger.forks == Forks::Never {
+        let reason = "pull requests from forks do not run (`forks: never`); a maintainer can push \
+                      the commit to a branch of this repository";
+        return Err(NoRun::Reported(CheckOutcome::Failed(reason.to_owned())));
+    }
+    // Not a success, or any author could pass a required check with a commit message.
+    if skips_ci(change.message) {
+        return wait("the commit message has [skip ci]; the next commit starts a run");
+    }
+    if pull.draft && !trigger.drafts {
+        return wait("the pull request is a draft; mark it as ready to start a run");
+    }
+    match &trigger.start {
+        Start::Label(label) if !pull.labels.contains(label) => {
+            return wait(&format!("waiting for the label `{label}`"));
+        }
+        Start::Comment if pull.requested_by.is_none() => {
+            return wait("waiting for a user with write access to comment `/runyard run`");
+        }
+        Start::Always | Start::Label(_) | Start::Comment => {}
+    }
+    Ok(match pull.requested_by {
+        _ if !pull.fork || trigger.forks == Forks::Allow => Approval::NotNeeded,
+        Some(user) => Approval::Given(user.to_owned()),
+        None => Approval::Pending,
+    })
+}
+
+/// Returns whether a comment asks for a run of `head`. `/runyard run COMMIT` does if it names that
+/// commit. A plain `/runyard run` does if the comment `is_newer` than the commit.
+pub fn requests_run(comment: &str, head: &str, is_newer: bool) -> bool {
+    let line = comment.trim_start().lines().next().unwrap_or_default();
+    let words: Vec<&str> = line.split_whitespace().take(4).collect();
+    match words.strip_prefix(&RUN_COMMAND) {
+        Some([]) => is_newer,
+        Some([commit]) => commit.len() >= COMMIT_PREFIX_MIN && head.starts_with(commit),
+        _ => false,
+    }
+}
+
+/// Returns the name of a schedule in the state. Changing its times or parameters makes it a new
+/// schedule, which does not catch up on the past.
+pub fn schedule_name(schedule: &Schedule) -> String {
+    let params = Digest::of(&encode(&schedule.params)).short();
+    format!("{} {} {params}", schedule.cron, schedule.tz)
+}
+
+/// What a schedule does now.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Firing {
+    /// Start one run for the firing at this time, in Unix milliseconds.
+    Due(u64),
+    /// The firing at this time was missed, and the schedule skips those.
+    Missed(u64),
+}
+
+/// Returns the newest firing after `handled_ms`, if one has come. Earlier ones never run.
+pub fn firing(schedule: &Schedule, handled_ms: u64, now_ms: u64) -> Option<Firing> {
+    let at = schedule.last_in(handled_ms, now_ms)?;
+    let is_missed = now_ms.saturating_sub(at) > MISSED_AFTER_MS && schedule.missed == Missed::Skip;
+    Some(if is_missed { Firing::Missed(at) } else { Firing::Due(at) })
+}
+
+#[cfg(test)]
+#[path = "triggers_tests.rs"]
+mod tests;

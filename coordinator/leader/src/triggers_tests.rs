@@ -1,0 +1,105 @@
+use super::*;
+
+const HEAD: &str = "0123456789abcdef0123456789abcdef01234567";
+const HOUR_MS: u64 = 3_600_000;
+const CHANGE: Change<'_> = Change { message: "tune", paths: None, file: "runyard.yaml" };
+const PULL: PullRequestFacts<'_> =
+    PullRequestFacts { base: "main", fork: false, draft: false, labels: &[], requested_by: None };
+
+fn strings(texts: &[&str]) -> Vec<String> {
+    texts.iter().map(ToString::to_string).collect()
+}
+
+fn is_waiting(decision: &Result<Approval, NoRun>) -> bool {
+    matches!(decision, Err(NoRun::Reported(CheckOutcome::Waiting(_))))
+}
+
+#[test]
+fn tag_named_like_a_release_branch_is_not_a_release() {
+    assert!(is_release_ref(&[], Some("main"), "refs/heads/main"));
+    assert!(!is_release_ref(&[], Some("main"), "refs/tags/main"));
+    assert!(!is_release_ref(&[], None, "refs/tags/main"));
+    let patterns = strings(&["release/*", "!release/old", "refs/tags/v*"]);
+    for (git_ref, expected) in [
+        ("refs/heads/release/1", true),
+        ("refs/tags/v1", true),
+        ("refs/heads/release/old", false),
+        ("refs/tags/release/1", false),
+        ("refs/heads/v1", false),
+        ("refs/heads/refs/tags/v1", false),
+        ("refs/heads/main", false),
+    ] {
+        assert_eq!(is_release_ref(&patterns, Some("main"), git_ref), expected, "{git_ref}");
+    }
+}
+
+#[test]
+fn release_wildcard_must_say_whether_it_means_branches_or_tags() {
+    assert!(check_release_pattern("v*").expect_err("ambiguous").contains("refs/tags/v*"));
+    for pattern in ["main", "release/*", "refs/tags/v*", "refs/heads/**"] {
+        assert_eq!(check_release_pattern(pattern), Ok(()), "{pattern}");
+    }
+}
+
+#[test]
+fn paths_skip_a_commit_unless_it_changes_the_pipeline_file() {
+    let trigger = PushTrigger { paths: strings(&["src/**"]), ..PushTrigger::default() };
+    let decide = |paths: &[&str]| {
+        decide_push(&trigger, "refs/heads/main", Change { paths: Some(&strings(paths)), ..CHANGE })
+    };
+    assert_eq!(decide(&["README.md"]), Err(no_matching_path()));
+    assert_eq!(decide(&["README.md", "src/a/b.py"]), Ok(()));
+    assert_eq!(decide(&["runyard.yaml"]), Ok(()));
+    assert_eq!(decide_push(&trigger, "refs/heads/main", CHANGE), Ok(()), "unknown changes run");
+}
+
+#[test]
+fn skip_ci_does_not_pass_a_pull_requests_check() {
+    let change = Change { message: "tune\n\n[skip ci]", ..CHANGE };
+    assert!(is_waiting(&decide_pull_request(&PullRequestTrigger::default(), PULL, change)));
+}
+
+#[test]
+fn pull_request_waits_until_ready_labelled_or_requested() {
+    let decide = |start: Start, pull| {
+        decide_pull_request(&PullRequestTrigger { start, ..Default::default() }, pull, CHANGE)
+    };
+    let (label, labels) = (|| Start::Label("gpu".into()), strings(&["gpu"]));
+    assert!(is_waiting(&decide(Start::Always, PullRequestFacts { draft: true, ..PULL })));
+    assert!(is_waiting(&decide(label(), PULL)));
+    assert!(is_waiting(&decide(Start::Comment, PULL)));
+    let labelled = PullRequestFacts { labels: &labels, ..PULL };
+    assert_eq!(decide(label(), labelled), Ok(Approval::NotNeeded));
+    let requested = PullRequestFacts { requested_by: Some("owner"), ..PULL };
+    assert_eq!(decide(Start::Comment, requested), Ok(Approval::NotNeeded));
+    let fork = PullRequestFacts { fork: true, ..labelled };
+    assert_eq!(decide(label(), fork), Ok(Approval::Pending), "a label approves no commit");
+}
+
+#[test]
+fn run_command_applies_only_to_the_commit_it_was_written_for() {
+    assert!(requests_run("/runyard run\r\nthanks", HEAD, true));
+    assert!(!requests_run("/runyard run", HEAD, false));
+    assert!(requests_run("/runyard run 0123456789ab", HEAD, false));
+    for other in
+        ["/runyard run 0123", "/runyard run ffffffffffff", "> /runyard run", "", "/runyard"]
+    {
+        assert!(!requests_run(other, HEAD, true), "{other}");
+    }
+}
+
+#[test]
+fn outage_leads_to_one_run_or_none() {
+    let hourly = |missed| Schedule {
+        cron: "0 * * * *".into(),
+        tz: "UTC".into(),
+        missed,
+        params: Default::default(),
+    };
+    let (handled, last) = (490_000 * HOUR_MS, 490_030 * HOUR_MS);
+    assert_eq!(firing(&hourly(Missed::Once), handled, handled + HOUR_MS - 1), None);
+    assert_eq!(firing(&hourly(Missed::Once), handled, last + HOUR_MS / 2), Some(Firing::Due(last)));
+    let skipping = hourly(Missed::Skip);
+    assert_eq!(firing(&skipping, handled, last + HOUR_MS / 2), Some(Firing::Missed(last)));
+    assert_eq!(firing(&skipping, handled, last + 20_000), Some(Firing::Due(last)));
+}

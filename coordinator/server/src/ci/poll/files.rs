@@ -1,0 +1,143 @@
+//! Reads and parses the pipeline files of a commit, and names their commit statuses.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use runyard_pipeline::{Parsed, Pipeline, Severity, parse};
+use runyard_support::shortened;
+
+use super::pass::Poll;
+use crate::repositories::problem::Problem;
+
+/// Size limit of a pipeline file, the same as the parser's.
+const FILE_BYTES_MAX: u64 = 1 << 20;
+/// Maximum size of the diagnostics that are kept for an invalid file.
+const DIAGNOSTICS_BYTES_MAX: usize = 8 << 10;
+
+/// A pipeline file at one commit.
+#[derive(Debug)]
+pub(super) enum PipelineFile {
+    Missing,
+    /// Holds the rendered diagnostics.
+    Invalid(String),
+    Valid(Arc<ValidFile>),
+}
+
+/// A pipeline file that parses.
+#[derive(Debug)]
+pub(super) struct ValidFile {
+    pub(super) text: String,
+    pub(super) parsed: Parsed,
+}
+
+/// The repository's pipeline files at one commit, by path.
+pub(super) type PipelineFiles = BTreeMap<String, PipelineFile>;
+
+impl PipelineFile {
+    pub(super) fn pipeline(&self) -> Option<&Pipeline> {
+        match self {
+            Self::Valid(file) => Some(&file.parsed.pipeline),
+            Self::Missing | Self::Invalid(_) => None,
+        }
+    }
+
+    /// Returns the file, or why it cannot run.
+    pub(super) fn valid(&self, path: &str) -> Result<&Arc<ValidFile>, String> {
+        match self {
+            Self::Valid(file) => Ok(file),
+            Self::Invalid(diagnostics) => Err(diagnostics.clone()),
+            Self::Missing => Err(format!(
+                "{path} does not exist in this commit; commit it, or name another file with \
+                 `runyard repos set NAME --file PATH`"
+            )),
+        }
+    }
+
+    fn parse(path: &str, bytes: Vec<u8>) -> Self {
+        let Ok(text) = String::from_utf8(bytes) else {
+            return Self::Invalid(format!("{path} is not UTF-8 text; save it as UTF-8"));
+        };
+        match parse(path, &text) {
+            Ok(parsed) => Self::Valid(Arc::new(ValidFile { text, parsed })),
+            Err(found) => {
+                let errors = found.iter().filter(|one| one.severity == Severity::Error);
+                let errors: Vec<String> = errors.take(10).map(|one| one.render(&text)).collect();
+                Self::Invalid(shortened(&errors.join("\n"), DIAGNOSTICS_BYTES_MAX))
+            }
+        }
+    }
+}
+
+/// Returns the name of each file's commit status: `runyard/NAME` and `suffix`. The name is that of
+/// the pipeline in the first of `sources` where the file is valid, or else the file's path.
+pub(super) fn status_contexts(
+    paths: &[String],
+    sources: &[&PipelineFiles],
+    suffix: &str,
+) -> BTreeMap<String, String> {
+    let mut contexts = BTreeMap::new();
+    for path in paths {
+        let pipeline = sources.iter().find_map(|files| files.get(path)?.pipeline());
+        let name = pipeline.map_or(path.as_str(), |pipeline| pipeline.name.as_str());
+        let mut context = format!("runyard/{name}{suffix}");
+        // Two pipelines of the same name must not overwrite each other's status.
+        if contexts.values().any(|taken| *taken == context) {
+            context = format!("runyard/{name} [{path}]{suffix}");
+        }
+        contexts.insert(path.clone(), context);
+    }
+    contexts
+}
+
+impl Poll<'_> {
+    /// Reads the pipeline files of a commit that is in the mirror.
+    pub(super) async fn files_at(&self, commit: &str) -> Result<Arc<PipelineFiles>, Problem> {
+        let paths = &self.repository.settings.files;
+        if let Some((head, files)) = &self.cache.default_files
+            && head == commit
+            && files.len() == paths.len()
+            && paths.iter().all(|path| files.contains_key(path))
+        {
+            return Ok(Arc::clone(files));
+        }
+        let mut files = PipelineFiles::new();
+        for path in paths {
+            let file = match self.mirror.read_file(commit, path, FILE_BYTES_MAX).await {
+                Ok(None) => PipelineFile::Missing,
+                Ok(Some(bytes)) => {
+                    let path = path.clone();
+                    // A hostile file takes a bounded but significant time.
+                    let parsed =
+                        tokio::task::spawn_blocking(move || PipelineFile::parse(&path, bytes));
+                    parsed.await.map_err(Problem::transient)?
+                }
+                Err(error) if error.is_permanent() => {
+                    PipelineFile::Invalid(format!("{error}; {}", error.remedy()))
+                }
+                Err(error) => return Err(error.into()),
+            };
+            files.insert(path.clone(), file);
+        }
+        Ok(Arc::new(files))
+    }
+
+    /// Returns the pipeline files at the recorded head of the default branch, or none if there is
+    /// no such head or a force push has removed it from the server.
+    pub(super) async fn default_files(&mut self) -> Result<Arc<PipelineFiles>, Problem> {
+        let Some((git_ref, head)) = self.recorded_default_head() else { return Ok(Arc::default()) };
+        let is_cached = self.cache.default_files.as_ref().is_some_and(|(known, _)| *known == head);
+        if !is_cached && self.commit(&git_ref, &head).await?.is_none() {
+            return Ok(Arc::default());
+        }
+        let files = self.files_at(&head).await?;
+        self.cache.default_files = Some((head, Arc::clone(&files)));
+        Ok(files)
+    }
+
+    /// Returns the full name of the default branch, and its last handled commit.
+    pub(super) fn recorded_default_head(&self) -> Option<(String, String)> {
+        let git_ref = format!("refs/heads/{}", self.repository.default_branch.as_ref()?);
+        let head = self.repository.heads.get(&git_ref)?.clone();
+        Some((git_ref, head))
+    }
+}

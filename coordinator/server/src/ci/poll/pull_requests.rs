@@ -1,0 +1,252 @@
+//! Handles the pull requests that were opened, changed or closed since the last poll.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use runyard_forge::{Forge, PullRequest};
+use runyard_git::{Commit, RemoteRefs};
+use runyard_leader::triggers::{Change, NoRun, PullRequestFacts, decide_pull_request};
+use runyard_pipeline::{Forks, Pipeline, PullRequestTrigger, StageKind, Start};
+use runyard_state::PollUpdate;
+use runyard_state::entity::{
+    CheckOutcome, CommitCheck, GroupName, PullRequestOrigin, PullRequestSeen, Run, RunTrigger,
+    TriggerEvent,
+};
+use runyard_types::{Digest, StageName, encode};
+
+use super::files::{PipelineFile, status_contexts};
+use super::pass::{CommitName, Failure, Poll, reason_of, short};
+use super::run_requests::RunComments;
+use super::submit::RunRequest;
+use crate::repositories::problem::Problem;
+
+/// A pull request whose commits are in the mirror.
+struct FetchedPull<'a> {
+    pull: &'a PullRequest,
+    head: &'a Commit,
+    base_commit: &'a str,
+    requested_by: Option<&'a str>,
+}
+
+fn seen_as(pull: &PullRequest, last_comment: u64) -> PullRequestSeen {
+    let labels: BTreeSet<&String> = pull.labels.iter().collect();
+    PullRequestSeen {
+        head: pull.head.clone(),
+        base: pull.base.clone(),
+        draft: pull.draft,
+        labels: (!labels.is_empty()).then(|| Digest::of(&encode(&labels))),
+        last_comment,
+    }
+}
+
+impl Poll<'_> {
+    pub(super) async fn handle_pull_requests(
+        &mut self,
+        remote: &RemoteRefs,
+    ) -> Result<(), Problem> {
+        let (access, settings) = (&self.ctx.repository_access, &self.repository.settings);
+        let forge = access.forge(&self.ctx.replicated.local_view().state, &self.key, settings)?;
+        let Some(forge) = forge else { return Ok(()) };
+        let open = forge.open_pull_requests().await?;
+        if !self.repository.knows_pull_requests {
+            for pull in &open {
+                let reason = "the pull request is older than the connection to Runyard; its next \
+                              commit starts a run";
+                self.explain(&pull.head_ref, CommitName::unfetched(&pull.head), "", reason).await?;
+                let (number, seen) = (pull.number, seen_as(pull, u64::MAX));
+                self.record(PollUpdate::PullRequest { number, seen, checks: Vec::new() }).await?;
+            }
+            return self.record(PollUpdate::KnowsPullRequests).await;
+        }
+        self.handle_closed(&open).await?;
+        for pull in &open {
+            let result = self.handle_open(&forge, remote, pull).await;
+            self.note(result);
+        }
+        Ok(())
+    }
+
+    fn unfinished_runs_of(&self, number: u64) -> Vec<Arc<Run>> {
+        self.unfinished_runs(|run, _| run.policy.pull_request().is_some_and(|p| p.number == number))
+    }
+
+    /// Cancels the runs of closed pull requests. Each is forgotten only when they have ended, so
+    /// that its comment is brought up to date.
+    async fn handle_closed(&mut self, open: &[PullRequest]) -> Result<(), Problem> {
+        let open: BTreeSet<u64> = open.iter().map(|pull| pull.number).collect();
+        let known = self.repository.pull_requests.clone();
+        for &number in known.keys().filter(|number| !open.contains(number)) {
+            let runs = self.unfinished_runs_of(number);
+            self.cancel(&runs, "its pull request was closed").await?;
+            if runs.is_empty() {
+                self.record(PollUpdate::PullRequestGone(number)).await?;
+                self.mirror.forget_ref(&format!("refs/pull/{number}/head")).await;
+                self.mirror.forget_ref(&format!("refs/merge-requests/{number}/head")).await;
+            }
+        }
+        Ok(())
+    }
+
+    async fn handle_open(
+        &mut self,
+        forge: &Forge,
+        remote: &RemoteRefs,
+        pull: &PullRequest,
+    ) -> Result<(), Problem> {
+        let known = self.repository.pull_requests.get(&pull.number).cloned().unwrap_or_default();
+        let mut comments = RunComments::new(forge, pull, &known.seen);
+        if seen_as(pull, known.seen.last_comment) == known.seen {
+            self.approve_by_comment(&mut comments, &known).await?;
+            let mut outcomes = known.checks.values().map(|check| &check.outcome);
+            if !outcomes.any(|outcome| matches!(outcome, CheckOutcome::Waiting(_)))
+                || comments.requested_by(self.cache).await?.is_none()
+            {
+                return Ok(());
+            }
+        }
+        let base_ref = format!("refs/heads/{}", pull.base);
+        // The forge may be ahead of the refs that were listed. The next poll catches up.
+        let Some(base_commit) = remote.refs.get(&base_ref) else { return Ok(()) };
+        let (Some(_), Some(head)) = (
+            self.commit(&base_ref, base_commit).await?,
+            self.commit(&pull.head_ref, &pull.head).await?,
+        ) else {
+            let (commit, number) = (short(&pull.head), pull.number);
+            let error = format!("commit {commit} of pull request #{number} is not available yet");
+            return Err(Problem::transient(error));
+        };
+        let (base_files, files) =
+            (self.files_at(base_commit).await?, self.files_at(&head.id).await?);
+        let mut triggers =
+            base_files.values().filter_map(|file| file.pipeline()?.triggers.pull_request.as_ref());
+        let requested_by = if pull.fork.is_some() || triggers.any(|one| one.start == Start::Comment)
+        {
+            comments.requested_by(self.cache).await?
+        } else {
+            None
+        };
+        let requested_by = requested_by.as_deref();
+        let fetched = FetchedPull { pull, head: &head, base_commit, requested_by };
+
+        // Anyone who can push can create a base branch with a weaker gate, so a pull request into
+        // it must not set the status that protected branches require.
+        let is_protected =
+            self.is_release(&base_ref) || remote.default_branch.as_ref() == Some(&pull.base);
+        let suffix = if is_protected { String::new() } else { format!(" (into {})", pull.base) };
+        let paths = self.repository.settings.files.clone();
+        let mut checks = Vec::new();
+        for (path, context) in status_contexts(&paths, &[&base_files, &files], &suffix) {
+            let [base, file] = [&base_files, &files]
+                .map(|files| files.get(&path).unwrap_or(&PipelineFile::Missing));
+            let no_run =
+                match self.start_pull_request(&fetched, (&path, &context), base, file).await {
+                    Ok(()) => {
+                        comments.mark_used();
+                        continue;
+                    }
+                    Err(Failure::Retry(problem)) => return Err(problem),
+                    Err(Failure::NoRun(no_run)) => no_run,
+                };
+            let before = known.checks.get(&path).filter(|check| check.commit == head.id);
+            let is_known = |outcome: &CheckOutcome| match (outcome, before) {
+                // Keep the approval of its gates.
+                (CheckOutcome::Run { run, .. }, Some(before)) => before.run() == Some(run),
+                (_, before) => before.is_some_and(|before| before.outcome == *outcome),
+            };
+            if matches!(&no_run, NoRun::Reported(outcome) if is_known(outcome)) {
+                continue;
+            }
+            self.explain(&pull.head_ref, (&head).into(), &path, reason_of(&no_run)).await?;
+            if let NoRun::Reported(outcome) = no_run {
+                checks.push(CommitCheck { file: path, context, commit: head.id.clone(), outcome });
+            }
+        }
+        self.cancel_outdated_runs(pull).await?;
+        let seen = seen_as(pull, comments.cursor());
+        if seen != known.seen || !checks.is_empty() {
+            self.record(PollUpdate::PullRequest { number: pull.number, seen, checks }).await?;
+        }
+        Ok(())
+    }
+
+    /// Cancels the runs of earlier heads, also if the new head starts none. A file with its own
+    /// `concurrency:` keeps them.
+    async fn cancel_outdated_runs(&self, pull: &PullRequest) -> Result<(), Problem> {
+        let mut runs = self.unfinished_runs_of(pull.number);
+        runs.retain(|run| {
+            let mut groups = run.policy.groups.iter();
+            run.git.commit != pull.head
+                && groups.any(|group| matches!(group.name, GroupName::PullRequest { .. }))
+        });
+        self.cancel(&runs, &format!("replaced by commit {}", short(&pull.head))).await
+    }
+
+    /// Starts the run of one file, or returns why there is none. The triggers are those of `base`.
+    async fn start_pull_request(
+        &mut self,
+        fetched: &FetchedPull<'_>,
+        (path, context): (&str, &str),
+        base: &PipelineFile,
+        file: &PipelineFile,
+    ) -> Result<(), Failure> {
+        let FetchedPull { pull, head, base_commit, requested_by } = *fetched;
+        let fork = pull.fork.is_some();
+        let mut origin = PullRequestOrigin {
+            number: pull.number,
+            base: pull.base.clone(),
+            fork,
+            ..Default::default()
+        };
+        let key = TriggerEvent::PullRequest(origin.clone()).key(path, &pull.head_ref, &head.id);
+        if let Some(run) = self.repository.started.get(&key).cloned() {
+            return Err(NoRun::Reported(CheckOutcome::Run { run, gate_approver: None }).into());
+        }
+        // A pull request that repairs an invalid file must be able to pass its required check.
+        let repair = PullRequestTrigger { forks: Forks::Never, ..PullRequestTrigger::default() };
+        let on_pull = match base {
+            PipelineFile::Invalid(_) => Some(&repair),
+            _ => base.pipeline().and_then(|pipeline| pipeline.triggers.pull_request.as_ref()),
+        };
+        let on_pull = on_pull.ok_or_else(|| {
+            Failure::ignored("the base branch has no `triggers.pull_request` in this file")
+        })?;
+        let paths = match on_pull.paths.is_empty() {
+            true => None,
+            false => self.paths_since(base_commit, &head.id).await?,
+        };
+        let (draft, labels) = (pull.draft, pull.labels.as_slice());
+        let facts = PullRequestFacts { base: &pull.base, fork, draft, labels, requested_by };
+        let change = Change { message: &head.message, paths: paths.as_deref(), file: path };
+        origin.approval = decide_pull_request(on_pull, facts, change)?;
+        let file = file.valid(path).map_err(Failure::invalid)?;
+        origin.changed_gates = changed_gates(&file.parsed.pipeline, base.pipeline());
+        let trigger = RunTrigger {
+            repository: self.key.1.clone(),
+            file: path.to_owned(),
+            git_ref: pull.head_ref.clone(),
+            commit: head.id.clone(),
+            event: TriggerEvent::PullRequest(origin),
+            context: context.to_owned(),
+            withheld_secrets: BTreeSet::new(),
+        };
+        // No branch of the repository can have a colon in its name.
+        let branch = match &pull.fork {
+            Some(owner) => format!("{owner}:{}", pull.branch),
+            None => pull.branch.clone(),
+        };
+        let (params, trusted) = (&on_pull.params, fork.then_some(base_commit));
+        self.submit(RunRequest { trigger, commit: head, branch, file, params, trusted }).await
+    }
+}
+
+/// Returns the stages whose change an operator must approve. If the base branch's file is invalid,
+/// its gates are unknown, so a pipeline without gates needs approval too.
+fn changed_gates(head: &Pipeline, base: Option<&Pipeline>) -> Vec<StageName> {
+    if let Some(base) = base {
+        return head.changed_gates(base);
+    }
+    let is_gate = |kind: &StageKind| matches!(kind, StageKind::Gate(_));
+    let has_gates = head.stages.iter().any(|stage| is_gate(&stage.kind));
+    let stages = head.stages.iter().filter(|stage| !has_gates || is_gate(&stage.kind));
+    stages.map(|stage| stage.name.clone()).collect()
+}

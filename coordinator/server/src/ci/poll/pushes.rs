@@ -1,0 +1,230 @@
+//! Handles the branches and tags that were created, moved or deleted since the last poll.
+
+use std::collections::BTreeSet;
+
+use runyard_git::{Commit, RemoteRefs};
+use runyard_leader::triggers::{Change, NoRun, decide_push};
+use runyard_state::PollUpdate;
+use runyard_state::entity::{CommitCheck, RunTrigger, TriggerEvent};
+
+use super::files::{PipelineFile, status_contexts};
+use super::pass::{CommitName, Failure, Poll, reason_of, short};
+use super::submit::RunRequest;
+use crate::repositories::problem::Problem;
+
+/// How many commits of a push, apart from its head, get a decision.
+const EARLIER_COMMITS_MAX: usize = 10;
+/// Number of refs that may fail to fetch before the rest is left to the next poll.
+const FETCH_FAILURES_MAX: usize = 5;
+
+/// The new head of a branch or tag.
+struct Push<'a> {
+    git_ref: &'a str,
+    commit: &'a Commit,
+    /// The commit against which `paths` is checked, if any.
+    baseline: Option<Baseline<'a>>,
+}
+
+#[derive(Clone, Copy)]
+enum Baseline<'a> {
+    /// The branch's previous head.
+    Previous(&'a str),
+    /// The head of the default branch, for a new branch.
+    DefaultBranch(&'a str),
+}
+
+impl Poll<'_> {
+    pub(super) async fn handle_pushes(&mut self, remote: &RemoteRefs) -> Result<(), Problem> {
+        let default_ref = Self::default_head(remote).map(|(git_ref, _)| git_ref);
+        if remote.default_branch != self.repository.default_branch {
+            self.record(PollUpdate::DefaultBranch(remote.default_branch.clone())).await?;
+        }
+        if !self.repository.knows_refs {
+            for (git_ref, commit) in &remote.refs {
+                if Some(git_ref) != default_ref.as_ref() {
+                    self.record_head(git_ref, Some(commit)).await?;
+                }
+            }
+            self.record(PollUpdate::KnowsRefs).await?;
+        }
+        self.flush().await?;
+        self.handle_deleted_refs(remote).await?;
+
+        let mut moved = self.fetch_moved_refs(remote).await?;
+        // The default branch comes first, because the others take `notify:` from it. Tags follow in
+        // commit order.
+        moved.sort_by_key(|(git_ref, commit)| {
+            (Some(git_ref) != default_ref.as_ref(), commit.time_ms, git_ref.len(), git_ref.clone())
+        });
+        for (git_ref, commit) in &moved {
+            let previous = self.repository.heads.get(git_ref).cloned();
+            let default = self.recorded_default_head().map(|(_, head)| head);
+            let baseline = match (&previous, &default) {
+                _ if git_ref.starts_with("refs/tags/") => None,
+                (Some(previous), _) => Some(Baseline::Previous(previous)),
+                (None, Some(default)) => Some(Baseline::DefaultBranch(default)),
+                (None, None) => None,
+            };
+            let result = self.handle_push(&Push { git_ref, commit, baseline }).await;
+            self.note(result);
+            if Some(git_ref) == default_ref.as_ref() {
+                self.flush().await?;
+            }
+        }
+        self.flush().await
+    }
+
+    async fn record_head(&mut self, git_ref: &str, commit: Option<&String>) -> Result<(), Problem> {
+        self.record(PollUpdate::Head { git_ref: git_ref.to_owned(), commit: commit.cloned() }).await
+    }
+
+    /// Forgets deleted refs and cancels their runs. A release run finishes, because stopping it
+    /// could interrupt a rollout.
+    async fn handle_deleted_refs(&mut self, remote: &RemoteRefs) -> Result<(), Problem> {
+        let heads = self.repository.heads.clone();
+        let deleted: BTreeSet<&String> =
+            heads.keys().filter(|git_ref| !remote.refs.contains_key(*git_ref)).collect();
+        if deleted.is_empty() {
+            return Ok(());
+        }
+        let runs = self.unfinished_runs(|run, trigger| {
+            deleted.contains(&trigger.git_ref) && run.policy.release().is_none()
+        });
+        self.cancel(&runs, "its branch or tag was deleted").await?;
+        for git_ref in deleted {
+            let commit = CommitName::unfetched(&heads[git_ref]);
+            self.explain(git_ref, commit, "", "the ref was deleted").await?;
+            self.record_head(git_ref, None).await?;
+            self.mirror.forget_ref(git_ref).await;
+        }
+        Ok(())
+    }
+
+    /// Fetches the refs whose heads have changed, and returns them with their commits.
+    async fn fetch_moved_refs(
+        &mut self,
+        remote: &RemoteRefs,
+    ) -> Result<Vec<(String, Commit)>, Problem> {
+        let heads = self.repository.heads.clone();
+        let moved = remote.refs.iter().filter(|(git_ref, id)| heads.get(*git_ref) != Some(id));
+        let mut wanted: Vec<(String, String)> =
+            moved.map(|(git_ref, id)| (git_ref.clone(), id.clone())).collect();
+        wanted.sort_by_key(|(git_ref, _)| !self.is_release(git_ref));
+        if wanted.len() > 1 {
+            // On failure each ref is fetched on its own, so that one cannot block the others.
+            let _ = self.fetch(&wanted).await;
+        }
+        let (mut commits, mut failures) = (Vec::new(), 0);
+        for (git_ref, id) in wanted {
+            let reason = match self.commit(&git_ref, &id).await.map_err(Failure::from) {
+                Ok(Some(commit)) => {
+                    commits.push((git_ref, commit));
+                    continue;
+                }
+                Ok(None) if git_ref.starts_with("refs/tags/") => {
+                    "the tag does not point to a commit".to_owned()
+                }
+                // The branch has moved again. The next poll sees its new head.
+                Ok(None) => continue,
+                Err(Failure::NoRun(no_run)) => reason_of(&no_run).to_owned(),
+                Err(Failure::Retry(problem)) => {
+                    self.note(Err(problem));
+                    failures += 1;
+                    if failures == FETCH_FAILURES_MAX {
+                        break;
+                    }
+                    continue;
+                }
+            };
+            self.explain(&git_ref, CommitName::unfetched(&id), "", &reason).await?;
+            self.record_head(&git_ref, Some(&id)).await?;
+        }
+        Ok(commits)
+    }
+
+    /// Handles every pipeline file for a new head, then records the head.
+    async fn handle_push(&mut self, push: &Push<'_>) -> Result<(), Problem> {
+        let Push { git_ref, commit, .. } = *push;
+        self.explain_earlier_commits(push).await?;
+        let (files, defaults) = (self.files_at(&commit.id).await?, self.default_files().await?);
+        let paths = self.repository.settings.files.clone();
+        let contexts = status_contexts(&paths, &[&files, &defaults], " (push)");
+        for (path, context) in contexts {
+            let trigger = RunTrigger {
+                repository: self.key.1.clone(),
+                file: path.clone(),
+                git_ref: git_ref.to_owned(),
+                commit: commit.id.clone(),
+                event: TriggerEvent::Push,
+                context: context.clone(),
+                withheld_secrets: BTreeSet::new(),
+            };
+            let file = files.get(&path).unwrap_or(&PipelineFile::Missing);
+            let no_run = match self.start_push(push, trigger, file, defaults.get(&path)).await {
+                Ok(()) => continue,
+                Err(Failure::Retry(problem)) => return Err(problem),
+                Err(Failure::NoRun(no_run)) => no_run,
+            };
+            self.explain(git_ref, commit.into(), &path, reason_of(&no_run)).await?;
+            if let NoRun::Reported(outcome) = no_run {
+                let check = CommitCheck { file: path, context, commit: commit.id.clone(), outcome };
+                self.record(PollUpdate::Status(check)).await?;
+            }
+        }
+        self.record_head(git_ref, Some(&commit.id)).await
+    }
+
+    async fn explain_earlier_commits(&mut self, push: &Push<'_>) -> Result<(), Problem> {
+        let Some(Baseline::Previous(previous)) = push.baseline else { return Ok(()) };
+        let head = &push.commit.id;
+        // After a force push and a failover, the previous head may be gone.
+        let pushed = self.mirror.commits_between(previous, head, EARLIER_COMMITS_MAX + 1).await;
+        let reason = format!("only the newest commit starts a run: {}", short(head));
+        for commit in pushed.unwrap_or_default().iter().rev().filter(|commit| commit.id != *head) {
+            self.explain(push.git_ref, commit.into(), "", &reason).await?;
+        }
+        Ok(())
+    }
+
+    /// Starts the run of one file, or returns why there is none. `default` is the same file on the
+    /// default branch.
+    async fn start_push(
+        &mut self,
+        push: &Push<'_>,
+        trigger: RunTrigger,
+        file: &PipelineFile,
+        default: Option<&PipelineFile>,
+    ) -> Result<(), Failure> {
+        if let Some(run) = self.repository.started.get(&trigger.key()) {
+            return Err(Failure::ignored(format!("the commit has already started {run}")));
+        }
+        let file = file.valid(&trigger.file).map_err(|reason| {
+            // The file cannot say whether it applies to this ref, so the default branch does.
+            let on_push = default.and_then(|file| file.pipeline()?.triggers.push.as_ref());
+            let applies = on_push.is_some_and(|on_push| on_push.matches_ref(push.git_ref));
+            if applies || self.is_release(push.git_ref) {
+                Failure::invalid(reason)
+            } else {
+                Failure::ignored(reason)
+            }
+        })?;
+        let on_push = file.parsed.pipeline.triggers.push.as_ref();
+        let on_push = on_push.ok_or_else(|| Failure::ignored("the file has no `triggers.push`"))?;
+        let head = &push.commit.id;
+        let paths = match push.baseline.filter(|_| !on_push.paths.is_empty()) {
+            Some(Baseline::Previous(previous)) if self.mirror.commit(previous).await?.is_some() => {
+                Some(self.mirror.changed_paths(previous, head).await?)
+            }
+            Some(Baseline::DefaultBranch(default)) => self.paths_since(default, head).await?,
+            Some(Baseline::Previous(_)) | None => None,
+        };
+        let change =
+            Change { message: &push.commit.message, paths: paths.as_deref(), file: &trigger.file };
+        decide_push(on_push, push.git_ref, change)?;
+        let branch = push.git_ref.strip_prefix("refs/heads/").unwrap_or_default().to_owned();
+        let params = &on_push.params;
+        let request =
+            RunRequest { trigger, commit: push.commit, branch, file, params, trusted: None };
+        self.submit(request).await
+    }
+}

@@ -1,0 +1,108 @@
+//! Finds the `/runyard run` comments that start or approve the run of a pull request's head.
+
+use runyard_forge::{Comment, Forge, PullRequest};
+use runyard_leader::triggers::requests_run;
+use runyard_replication::ProposalError;
+use runyard_state::entity::{self, PullRequestSeen, RunHold};
+use runyard_state::{ApproveRun, Command};
+
+use super::pass::{Poll, PollCache};
+use crate::repositories::problem::Problem;
+
+/// Maximum number of authors whose access is looked up per pull request and poll. Anyone can
+/// comment, and each lookup counts against the forge's rate limit.
+const LOOKUPS_MAX: usize = 10;
+/// Number of refused comments above which the cache is emptied.
+const REFUSED_MAX: usize = 10_000;
+
+/// The comments of one pull request, read at most once per poll.
+pub(super) struct RunComments<'a> {
+    forge: &'a Forge,
+    pull: &'a PullRequest,
+    /// Whether this poll is the first to see the head.
+    is_new_head: bool,
+    /// The ID of the newest comment that cannot be meant for the head.
+    cursor: u64,
+    /// The newest valid request, once the comments have been read.
+    found: Option<Option<Comment>>,
+}
+
+impl<'a> RunComments<'a> {
+    pub(super) fn new(forge: &'a Forge, pull: &'a PullRequest, seen: &PullRequestSeen) -> Self {
+        let is_new_head = seen.head != pull.head;
+        Self { forge, pull, is_new_head, cursor: seen.last_comment, found: None }
+    }
+
+    /// Returns the value for [`PullRequestSeen::last_comment`].
+    pub(super) fn cursor(&self) -> u64 {
+        self.cursor
+    }
+
+    /// Keeps the request from also starting the run of a later commit.
+    pub(super) fn mark_used(&mut self) {
+        if let Some(Some(comment)) = &self.found {
+            self.cursor = self.cursor.max(comment.id);
+        }
+    }
+
+    /// Returns the user with write access who asked for a run of the head, if any.
+    pub(super) async fn requested_by(
+        &mut self,
+        cache: &mut PollCache,
+    ) -> Result<Option<String>, Problem> {
+        if self.found.is_none() {
+            self.found = Some(self.find(cache).await?);
+        }
+        Ok(self.found.iter().flatten().map(|comment| comment.author.clone()).next())
+    }
+
+    async fn find(&mut self, cache: &mut PollCache) -> Result<Option<Comment>, Problem> {
+        let comments = self.forge.comments(self.pull.number).await?;
+        // A fork may have pushed just after a reviewer commented on its previous commit. The cursor
+        // is at its maximum while no comments have been read since the repository was added.
+        if self.is_new_head && self.pull.fork.is_some() || self.cursor == u64::MAX {
+            self.cursor = comments.iter().map(|comment| comment.id).max().unwrap_or(0);
+        }
+        if cache.refused_comments.len() > REFUSED_MAX {
+            cache.refused_comments.clear();
+        }
+        let requests = comments.into_iter().rev().filter(|comment| {
+            !cache.refused_comments.contains(&comment.id)
+                && requests_run(&comment.body, &self.pull.head, comment.id > self.cursor)
+        });
+        for comment in requests.take(LOOKUPS_MAX).collect::<Vec<_>>() {
+            if self.forge.author_can_write(&comment).await? {
+                return Ok(Some(comment));
+            }
+            cache.refused_comments.insert(comment.id);
+        }
+        Ok(None)
+    }
+}
+
+impl Poll<'_> {
+    /// Approves the runs of a fork's head if a comment asks for them.
+    pub(super) async fn approve_by_comment(
+        &mut self,
+        comments: &mut RunComments<'_>,
+        known: &entity::PullRequest,
+    ) -> Result<(), Problem> {
+        let project = self.key.0.clone();
+        for run in known.checks.values().filter_map(|check| check.run()) {
+            let view = self.ctx.replicated.local_view();
+            let hold = view.state.run(&project, run).and_then(|run| view.state.hold_on(run));
+            if hold != Some(RunHold::Approval) {
+                continue;
+            }
+            let Some(user) = comments.requested_by(self.cache).await? else { return Ok(()) };
+            let principal = format!("{user} (by comment)");
+            let command = ApproveRun { project: project.clone(), run: run.clone(), principal };
+            match self.ctx.replicated.propose(Command::ApproveRun(command)).await {
+                // A refusal means that the run has just been approved or cancelled.
+                Ok(_) | Err(ProposalError::Refused(_)) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,109 @@
+//! Stores the code and the `file:` inputs of a checkout, as `runyard run` would upload them.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use runyard_blobs::LocalStore;
+use runyard_blobs::files::{FileError, FileListing, ScanLimits, scan_code, scan_user_path};
+use runyard_blobs::store::ImportError;
+use runyard_pipeline::{Code, Diagnostic, Severity, Source};
+use runyard_support::error_chain;
+use runyard_types::{Digest, ProjectName};
+
+use super::files::ValidFile;
+use super::pass::Failure;
+use crate::repositories::problem::Problem;
+
+/// The stored trees of a commit.
+#[derive(Debug)]
+pub(super) struct Snapshot {
+    pub(super) code_root: Digest,
+    /// The trees of the `file:` inputs, by path.
+    pub(super) files: BTreeMap<String, Digest>,
+}
+
+/// Stores what the pipeline file at `path` in `checkout` needs. Blocks.
+pub(super) fn store(
+    store: &LocalStore,
+    project: &ProjectName,
+    checkout: &Path,
+    (path, file): (&str, &ValidFile),
+) -> Result<Snapshot, Failure> {
+    let root = fs_err::canonicalize(checkout).map_err(Problem::transient)?;
+    let folder = root.join(Path::new(path).parent().unwrap_or(Path::new("")));
+    check_ignore_files(&root)?;
+    let import = |listing: Result<FileListing, FileError>| {
+        let stored = listing.map_err(ImportError::from).and_then(|one| store.import(project, &one));
+        stored.map_err(|error| {
+            let text = error_chain(&error).replace(&*root.to_string_lossy(), ".");
+            let text = format!("failed to store the commit's files: {text}");
+            match error {
+                ImportError::Store(_) | ImportError::File(FileError::Io { .. }) => {
+                    Problem::transient(text).into()
+                }
+                ImportError::File(_) | ImportError::Tree(_) => Failure::invalid(text),
+            }
+        })
+    };
+    let inputs = file.parsed.pipeline.stages.iter().flat_map(|stage| stage.inputs.values());
+    let mut files = BTreeMap::new();
+    for input in inputs {
+        let Source::File(name) = &input.source else { continue };
+        if files.contains_key(name) {
+            continue;
+        }
+        let place = folder.join(name);
+        if resolve_inside(&root, &place).is_none() {
+            return Err(Failure::invalid(missing_input(path, file, name)));
+        }
+        files.insert(name.clone(), import(scan_user_path(&place, ScanLimits::default()))?);
+    }
+    Ok(Snapshot { code_root: import(scan_code(&folder, ScanLimits::default()))?, files })
+}
+
+/// Follows symlinks, and returns the result if it is one of the commit's files or directories.
+fn resolve_inside(root: &Path, path: &Path) -> Option<PathBuf> {
+    let real = fs_err::canonicalize(path).ok()?;
+    let mut names = real.strip_prefix(root).ok()?.components();
+    names.all(|name| name.as_os_str() != ".git").then(|| real.clone())
+}
+
+/// Refuses ignore files that link out of the checkout, because the scan would read their targets
+/// on the coordinator's disk.
+fn check_ignore_files(root: &Path) -> Result<(), Failure> {
+    let mut dirs = vec![root.to_owned()];
+    while let Some(dir) = dirs.pop() {
+        for entry in fs_err::read_dir(dir).map_err(Problem::transient)? {
+            let entry = entry.map_err(Problem::transient)?;
+            let (kind, name) = (entry.file_type().map_err(Problem::transient)?, entry.file_name());
+            let path = entry.path();
+            if kind.is_dir() && name != ".git" {
+                dirs.push(path);
+            } else if kind.is_symlink()
+                && (name == ".gitignore" || name == ".runyardignore")
+                && resolve_inside(root, &path).is_none()
+            {
+                return Err(Failure::invalid(format!(
+                    "{} is a symlink to something outside the repository; commit it as a file",
+                    path.strip_prefix(root).unwrap_or(&path).display()
+                )));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Renders the error for a `file:` input that the commit lacks, with its line.
+fn missing_input(path: &str, file: &ValidFile, name: &str) -> String {
+    let help = "a triggered run has only the files in git; commit the input, with Git LFS if it is \
+                large, or read it from shared storage with `mount:`";
+    let diagnostic = Diagnostic {
+        code: Code::MissingFile,
+        severity: Severity::Error,
+        message: format!("the input `file:{name}` is not in the repository"),
+        labels: file.parsed.files.get(name).cloned().into_iter().collect(),
+        help: Some(help.to_owned()),
+        file: path.to_owned(),
+    };
+    diagnostic.render(&file.text)
+}

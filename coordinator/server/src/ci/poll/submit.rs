@@ -1,0 +1,171 @@
+//! Turns a commit into a run: checks it out, stores it, limits what the run may do, and submits it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use runyard_git::Commit;
+use runyard_leader::run_policy::{check_not_reserved, concurrency_groups, may_get_secret};
+use runyard_leader::triggers::NoRun;
+use runyard_proto::v1;
+use runyard_replication::ProposalError;
+use runyard_state::entity::{CheckOutcome, RunPolicy, RunTrigger, TriggerEvent};
+use runyard_state::{Command, CommandError, IdempotencyKey, State, SubmitRun};
+use runyard_support::shortened;
+use runyard_types::Uid;
+use tonic::Code;
+
+use super::files::ValidFile;
+use super::pass::{Failure, Poll, TEXT_BYTES_MAX, short};
+use super::snapshot;
+use crate::admission::storage_quota;
+use crate::api::runs::submit::{BlobRequirement, validate};
+use crate::repositories::problem::Problem;
+
+/// A run that a trigger has decided to start.
+pub(super) struct RunRequest<'a> {
+    pub(super) trigger: RunTrigger,
+    pub(super) commit: &'a Commit,
+    /// The value of `git.branch`.
+    pub(super) branch: String,
+    pub(super) file: &'a Arc<ValidFile>,
+    pub(super) params: &'a BTreeMap<String, String>,
+    /// For a fork, the commit whose submodule and LFS servers may be contacted.
+    pub(super) trusted: Option<&'a str>,
+}
+
+impl Poll<'_> {
+    /// Submits the run. The state refuses a second one for the same trigger.
+    pub(super) async fn submit(&mut self, request: RunRequest<'_>) -> Result<(), Failure> {
+        // Keeps the decisions in order.
+        self.flush().await?;
+        let trigger = &request.trigger;
+        let no_promote = match trigger.event {
+            TriggerEvent::PullRequest(_) => Some("the run is for a pull request".to_owned()),
+            _ if self.is_release(&trigger.git_ref) => None,
+            _ => Some(format!("{} is not a release ref", trigger.git_ref)),
+        };
+        // A branch must not choose which secrets are sent requests.
+        let notify = match no_promote {
+            None => request.file.parsed.pipeline.notify.clone(),
+            Some(_) => {
+                let files = self.default_files().await?;
+                let pipeline = files.get(&trigger.file).and_then(|file| file.pipeline());
+                pipeline.map(|pipeline| pipeline.notify.clone()).unwrap_or_default()
+            }
+        };
+        if no_promote.is_none() {
+            self.check_not_older(trigger).await?;
+        }
+        let mut command = self.build(&request).await?;
+        command.pipeline.notify = notify;
+        let trigger = Some(Box::new(request.trigger));
+        command.policy = RunPolicy { trigger, no_promote, groups: Vec::new() };
+        limit_secrets(&self.ctx.replicated.local_view().state, &mut command)?;
+        command.policy.groups = concurrency_groups(&command).map_err(Failure::invalid)?;
+        let is_pull_request = command.policy.pull_request().is_some();
+        match self.ctx.replicated.propose(Command::SubmitRun(Box::new(command))).await {
+            Ok(_) => Ok(self.flush().await?),
+            // `if-running: skip`. It must not pass a pull request's required check.
+            Err(ProposalError::Refused(CommandError::Conflict { what })) => match is_pull_request {
+                true => Err(NoRun::Reported(CheckOutcome::Waiting(what)).into()),
+                false => Err(Failure::ignored(what)),
+            },
+            Err(
+                error @ (ProposalError::Refused(CommandError::Invalid { .. })
+                | ProposalError::TooLarge { .. }),
+            ) => Err(Failure::invalid(error.to_string())),
+            Err(error) => Err(Failure::Retry(error.into())),
+        }
+    }
+
+    /// Refuses to release an ancestor of the newest released commit, as after a force push that
+    /// rewinds a branch.
+    async fn check_not_older(&self, trigger: &RunTrigger) -> Result<(), Failure> {
+        let newest = self.repository.releases.get(&trigger.release_line());
+        let Some((run, newer)) = newest.filter(|(_, commit)| *commit != trigger.commit) else {
+            return Ok(());
+        };
+        // A new leader's mirror may lack it, and the server may no longer have it.
+        let _ = self.commit(&trigger.git_ref, newer).await;
+        if self.mirror.merge_base(newer, &trigger.commit).await?.as_ref() != Some(&trigger.commit) {
+            return Ok(());
+        }
+        Err(Failure::ignored(format!(
+            "{run} has run the newer commit {}, and an older commit is never released after a newer \
+             one; push a revert, or use `runyard rollback`",
+            short(newer)
+        )))
+    }
+
+    /// Stores the commit's files and validates the submission.
+    async fn build(&self, request: &RunRequest<'_>) -> Result<SubmitRun, Failure> {
+        let RunRequest { trigger, commit, .. } = request;
+        let project = self.key.0.clone();
+        storage_quota::check_stored(&self.ctx.replicated, &self.ctx.store, &project)
+            .map_err(|status| Problem::transient(status.message()))?;
+        let _permit = self.transfers.acquire().await;
+        let checkout = self.mirror.checkout(&commit.id, request.trusted).await?;
+        let git = v1::Git {
+            commit: commit.id.clone(),
+            branch: request.branch.clone(),
+            author: shortened(&commit.author, TEXT_BYTES_MAX),
+            subject: shortened(&commit.subject, TEXT_BYTES_MAX),
+            dirty: false,
+            remote: self.repository.settings.url.clone(),
+            tag: trigger.git_ref.strip_prefix("refs/tags/").unwrap_or_default().to_owned(),
+        };
+        let (key, digest) = (Uid(ulid::Ulid::generate()), trigger.key());
+        let idempotency = IdempotencyKey { principal: self.principal(), key, request: digest };
+        let (ctx, path, file) = (self.ctx.clone(), trigger.file.clone(), Arc::clone(request.file));
+        let params = request.params.clone();
+        let build = move || {
+            let stored = snapshot::store(&ctx.store, &project, checkout.path(), (&path, &file))?;
+            let submission = v1::SubmitRequest {
+                project: project.to_string(),
+                pipeline: file.text.clone(),
+                file_name: path,
+                params,
+                code_root: stored.code_root.to_string(),
+                files: stored
+                    .files
+                    .into_iter()
+                    .map(|(name, root)| (name, root.to_string()))
+                    .collect(),
+                ..Default::default()
+            };
+            match validate(&ctx, &submission, BlobRequirement::Stored) {
+                Ok(valid) => Ok(valid.into_command(idempotency, git, false, 0)),
+                Err(status) if status.code() == Code::InvalidArgument => {
+                    Err(Failure::invalid(shortened(status.message(), 8 << 10)))
+                }
+                Err(status) => Err(Problem::transient(status.message()).into()),
+            }
+        };
+        tokio::task::spawn_blocking(build).await.map_err(Problem::transient)?
+    }
+}
+
+/// Removes the secrets that the run may not get from its stages. Their names are part of the cache
+/// key, so a result that was made without them is never restored for a release.
+///
+/// A secret that is not set fails its stage instead of the submission, so that `runyard retry` can
+/// resume the run once it is.
+fn limit_secrets(state: &State, command: &mut SubmitRun) -> Result<(), Failure> {
+    let SubmitRun { project, pipeline, policy, .. } = command;
+    let mut withheld = Vec::new();
+    for stage in &mut pipeline.stages {
+        for secret in std::mem::take(&mut stage.secrets) {
+            check_not_reserved(state, project, &secret)
+                .map_err(|reason| Failure::invalid(format!("stage {}: {reason}", stage.name)))?;
+            if may_get_secret(state, project, policy, &secret) {
+                stage.secrets.insert(secret);
+            } else {
+                withheld.push(secret);
+            }
+        }
+    }
+    if let Some(trigger) = &mut policy.trigger {
+        trigger.withheld_secrets.extend(withheld);
+    }
+    Ok(())
+}

@@ -1,0 +1,173 @@
+//! Fills the outbox from the events of each command, and removes what was delivered.
+
+use std::sync::Arc;
+
+use runyard_pipeline::{Notify, NotifyOn};
+use runyard_types::{DeploymentName, ProjectName};
+
+use crate::command::ClearOutbox;
+use crate::entity::{
+    CommitCheck, GateDecision, OutboxItem, OutboxKey, OutboxMessage, RepositoryRef, Role, Run,
+    RunState,
+};
+use crate::event::{Event, EventKind};
+use crate::state::{CommandReply, State};
+
+/// Maximum number of items in the outbox. Beyond it the oldest is dropped.
+const ITEMS_MAX: usize = 20_000;
+
+impl State {
+    /// Queues the statuses, comments and notifications that `event` causes.
+    pub(crate) fn report_event(&mut self, event: &Event) {
+        let Some(project) = &event.project else { return };
+        let on = match &event.kind {
+            EventKind::RunSubmitted { .. }
+            | EventKind::RunStarted { .. }
+            | EventKind::RunRetried { .. }
+            | EventKind::RunApproved { .. }
+            | EventKind::GateApproved { .. } => None,
+            EventKind::RunFinished { run, .. } => {
+                let state = self.run(project, run).map(|run| run.state);
+                matches!(state, Some(RunState::Failed | RunState::Error))
+                    .then_some(NotifyOn::RunFailed)
+            }
+            EventKind::GateDecided { task, .. } => {
+                match self.tasks.get(task).and_then(|task| Some(task.gate.as_ref()?.decision)) {
+                    Some(GateDecision::Waiting) => Some(NotifyOn::GateWaiting),
+                    Some(GateDecision::Rejected) => Some(NotifyOn::GateRejected),
+                    _ => None,
+                }
+            }
+            EventKind::VersionRegistered { .. } => Some(NotifyOn::ModelPromoted),
+            EventKind::RevisionCreated { deployment, revision, .. } => {
+                return self.remember_rollback_webhooks(project, deployment, *revision);
+            }
+            EventKind::RolledBack { deployment, .. } => {
+                let key = (project.clone(), deployment.clone());
+                let webhooks = self.ci.rollback_webhooks.get(&key).cloned().unwrap_or_default();
+                return self.queue_notifications(&webhooks, NotifyOn::RolledBack, event);
+            }
+            _ => return,
+        };
+        let Some(run) = event.kind.run().and_then(|run| self.run(project, run)).cloned() else {
+            return;
+        };
+        self.report_run(&run);
+        if let Some(on) = on {
+            self.queue_notifications(&run.pipeline.notify, on, event);
+        }
+    }
+
+    /// Queues the commit status of a triggered run and, if it is for the head of a pull request,
+    /// the comment.
+    fn report_run(&mut self, run: &Run) {
+        let Some(trigger) = &run.policy.trigger else { return };
+        let key = (run.project.clone(), trigger.repository.clone());
+        let current = self.current_check(run).cloned();
+        if let Some(pull) = run.policy.pull_request().filter(|_| current.is_some()) {
+            self.queue_comment(&key, pull.number);
+        }
+        let own = || CommitCheck::of(run).filter(|check| !self.is_status_taken(&key, run, check));
+        if let Some(check) = current.or_else(own) {
+            self.queue_status(&key, check);
+        }
+    }
+
+    /// Returns whether a newer check of the run's pull request has the commit and context of
+    /// `check`, as after a change of the base branch. The run must not overwrite its status.
+    fn is_status_taken(&self, key: &RepositoryRef, run: &Run, check: &CommitCheck) -> bool {
+        let newer = run.policy.pull_request().and_then(|pull| {
+            self.ci.repositories.get(key)?.pull_requests.get(&pull.number)?.checks.get(&check.file)
+        });
+        newer.is_some_and(|newer| newer.commit == check.commit && newer.context == check.context)
+    }
+
+    /// Reserves the secrets of a run's webhooks, so that no stage can read them. A submitter's
+    /// own run reserves nothing, or it could take any secret away from the project's stages.
+    pub(super) fn reserve_notify_secrets(&mut self, run: &Run) {
+        let user = self.users.get(&run.principal);
+        let role = user.and_then(|user| user.grants.role_in(Some(&run.project)));
+        if run.policy.trigger.is_none() && role < Some(Role::Operator) {
+            return;
+        }
+        for secret in run.pipeline.notify.iter().flat_map(Notify::secrets) {
+            self.ci.notify_secrets.insert_mut((run.project.clone(), secret.clone()));
+        }
+    }
+
+    fn remember_rollback_webhooks(
+        &mut self,
+        project: &ProjectName,
+        deployment: &DeploymentName,
+        revision: u32,
+    ) {
+        let revision = self.deployment(project, deployment).and_then(|one| one.revision(revision));
+        let run = revision.and_then(|revision| self.run(project, revision.task.as_ref()?.run()?));
+        // A revision that follows a moved alias has no run, and keeps the webhooks.
+        let Some(webhooks) = run.map(|run| run.pipeline.notify.clone()) else { return };
+        let key = (project.clone(), deployment.clone());
+        if webhooks.is_empty() {
+            self.ci.rollback_webhooks.remove_mut(&key);
+        } else {
+            self.ci.rollback_webhooks.insert_mut(key, webhooks);
+        }
+    }
+
+    fn queue_notifications(&mut self, webhooks: &[Notify], on: NotifyOn, event: &Event) {
+        for (index, target) in (0..).zip(webhooks).filter(|(_, target)| target.on.contains(&on)) {
+            let key = OutboxKey::Notification {
+                project: event.home(),
+                event: event.number,
+                target: index,
+            };
+            let message = OutboxMessage::Notification {
+                target: target.clone(),
+                on,
+                event: Box::new(event.clone()),
+                run: event.kind.run().cloned(),
+            };
+            self.queue(key, message);
+        }
+    }
+
+    pub(super) fn has_forge(&self, key: &RepositoryRef) -> bool {
+        self.ci.repositories.get(key).is_some_and(|repository| repository.settings.forge.is_some())
+    }
+
+    pub(super) fn queue_status(&mut self, repository: &RepositoryRef, check: CommitCheck) {
+        if self.has_forge(repository) {
+            let (commit, context) = (check.commit.clone(), check.context.clone());
+            let key = OutboxKey::Status { repository: repository.clone(), commit, context };
+            self.queue(key, OutboxMessage::Status(check));
+        }
+    }
+
+    pub(super) fn queue_comment(&mut self, repository: &RepositoryRef, pull_request: u64) {
+        let known = self.ci.repositories.get(repository).filter(|_| self.has_forge(repository));
+        let Some(pull) = known.and_then(|known| known.pull_requests.get(&pull_request)) else {
+            return;
+        };
+        let message = OutboxMessage::Comment(pull.checks.values().cloned().collect());
+        self.queue(OutboxKey::Comment { repository: repository.clone(), pull_request }, message);
+    }
+
+    fn queue(&mut self, key: OutboxKey, message: OutboxMessage) {
+        self.ci.outbox_revision += 1;
+        let item = OutboxItem { revision: self.ci.outbox_revision, at: self.clock.wall, message };
+        self.ci.outbox.insert_mut(key, Arc::new(item));
+        if self.ci.outbox.size() > ITEMS_MAX
+            && let Some((oldest, _)) = self.ci.outbox.iter().min_by_key(|(_, item)| item.revision)
+        {
+            self.ci.outbox.remove_mut(&oldest.clone());
+        }
+    }
+
+    pub(crate) fn clear_outbox(&mut self, command: &ClearOutbox) -> CommandReply {
+        for (key, revision) in &command.items {
+            if self.ci.outbox.get(key).is_some_and(|item| item.revision == *revision) {
+                self.ci.outbox.remove_mut(key);
+            }
+        }
+        CommandReply::Done
+    }
+}

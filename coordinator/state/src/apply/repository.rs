@@ -1,0 +1,185 @@
+//! Adds, changes and removes repositories, and records what their polls found.
+
+use std::sync::Arc;
+
+use runyard_types::TimestampMs;
+
+use crate::command::{ChangeRepository, PollUpdate, RecordPoll, RepositoryChange};
+use crate::entity::{
+    CommitCheck, OutboxKey, PullRequestSeen, Repository, RepositoryRef, RepositorySettings,
+    TriggerDecision,
+};
+use crate::error::CommandError;
+use crate::event::EventKind;
+use crate::state::{ApplyContext, CommandReply, State};
+
+/// Maximum number of repositories per project.
+const REPOSITORIES_MAX: usize = 500;
+/// Number of decisions that a repository keeps.
+const DECISIONS_MAX: usize = 200;
+
+impl State {
+    pub(crate) fn change_repository(
+        &mut self,
+        ctx: &mut ApplyContext,
+        command: ChangeRepository,
+    ) -> Result<CommandReply, CommandError> {
+        let ChangeRepository { repository: key, change, principal } = command;
+        let change = match change {
+            RepositoryChange::Add(settings) => {
+                self.add_repository(&key, settings, &principal)?;
+                "added"
+            }
+            RepositoryChange::Update(settings) => {
+                let repository = self.repository_mut(&key)?;
+                if repository.settings.forge != settings.forge {
+                    repository.pull_requests = Default::default();
+                    repository.knows_pull_requests = false;
+                }
+                repository.settings = settings;
+                "changed"
+            }
+            RepositoryChange::Pause => {
+                self.repository_mut(&key)?.paused = true;
+                "paused"
+            }
+            RepositoryChange::Resume => {
+                self.repository_mut(&key)?.paused = false;
+                "resumed"
+            }
+            RepositoryChange::Remove => {
+                self.repository_mut(&key)?;
+                self.ci.repositories.remove_mut(&key);
+                "removed"
+            }
+        };
+        if !self.has_forge(&key) {
+            let own = self.ci.outbox.keys().filter(|item| item.repository() == Some(&key));
+            for item in own.cloned().collect::<Vec<OutboxKey>>() {
+                self.ci.outbox.remove_mut(&item);
+            }
+        }
+        let (name, change) = (key.1.to_string(), change.to_owned());
+        self.emit(ctx, Some(&key.0), EventKind::RepositoryChanged { name, change, principal });
+        Ok(CommandReply::Done)
+    }
+
+    fn add_repository(
+        &mut self,
+        key: &RepositoryRef,
+        settings: RepositorySettings,
+        principal: &str,
+    ) -> Result<(), CommandError> {
+        let (project, name) = key.clone();
+        if self.ci.repositories.contains_key(key) {
+            return Err(CommandError::conflict(format!(
+                "repository `{name}` already exists; change it with `runyard repos set {name}`, or \
+                 choose another name with `--name`"
+            )));
+        }
+        let count = self.ci.repositories.keys().filter(|(other, _)| *other == project).count();
+        if count >= REPOSITORIES_MAX {
+            return Err(CommandError::Exhausted {
+                what: format!(
+                    "project {project} has reached its limit of {REPOSITORIES_MAX} repositories; \
+                     remove one with `runyard repos rm NAME`"
+                ),
+            });
+        }
+        let repository = Repository {
+            project,
+            name,
+            settings,
+            paused: false,
+            added_by: principal.to_owned(),
+            added_at: self.clock.wall,
+            knows_refs: false,
+            knows_pull_requests: false,
+            default_branch: None,
+            heads: Default::default(),
+            pull_requests: Default::default(),
+            schedules: Default::default(),
+            releases: Default::default(),
+            decisions: Default::default(),
+            started: Default::default(),
+            started_order: Default::default(),
+        };
+        self.ci.repositories.insert_mut(key.clone(), Arc::new(repository));
+        Ok(())
+    }
+
+    pub(crate) fn record_poll(
+        &mut self,
+        command: RecordPoll,
+    ) -> Result<CommandReply, CommandError> {
+        let RecordPoll { repository: key, updates } = command;
+        let now = self.clock.wall;
+        for update in updates {
+            // Only the first iteration can fail, so a refusal changes nothing.
+            let repository = self.repository_mut(&key)?;
+            match update {
+                PollUpdate::DefaultBranch(branch) => repository.default_branch = branch,
+                PollUpdate::Head { git_ref, commit: Some(commit) } => {
+                    repository.heads.insert_mut(git_ref, commit);
+                }
+                PollUpdate::Head { git_ref, commit: None } => {
+                    repository.heads.remove_mut(&git_ref);
+                }
+                PollUpdate::PullRequest { number, seen, checks } => {
+                    self.record_pull_request(&key, number, seen, checks);
+                }
+                PollUpdate::PullRequestGone(number) => {
+                    repository.pull_requests.remove_mut(&number);
+                }
+                PollUpdate::Status(check) => self.queue_status(&key, check),
+                PollUpdate::Schedules(schedules) => repository.schedules = schedules,
+                PollUpdate::Decision(decision) => repository.record_decision(now, decision),
+                PollUpdate::KnowsRefs => repository.knows_refs = true,
+                PollUpdate::KnowsPullRequests => repository.knows_pull_requests = true,
+            }
+        }
+        Ok(CommandReply::Done)
+    }
+
+    fn record_pull_request(
+        &mut self,
+        key: &RepositoryRef,
+        number: u64,
+        seen: PullRequestSeen,
+        checks: Vec<CommitCheck>,
+    ) {
+        let Ok(repository) = self.repository_mut(key) else { return };
+        let mut pull = repository.pull_requests.get(&number).cloned().unwrap_or_default();
+        let before = pull.checks.clone();
+        pull.checks.retain(|_, check| check.commit == seen.head);
+        pull.checks.extend(checks.iter().map(|check| (check.file.clone(), check.clone())));
+        pull.seen = seen;
+        let has_changed = pull.checks != before;
+        repository.pull_requests.insert_mut(number, pull);
+        for check in checks.into_iter().filter(|check| before.get(&check.file) != Some(check)) {
+            self.queue_status(key, check);
+        }
+        if has_changed {
+            self.queue_comment(key, number);
+        }
+    }
+
+    pub(super) fn repository_mut(
+        &mut self,
+        key: &RepositoryRef,
+    ) -> Result<&mut Repository, CommandError> {
+        let repository = self.ci.repositories.get_mut(key).map(Arc::make_mut);
+        repository.ok_or_else(|| CommandError::not_found("repository", &key.1))
+    }
+}
+
+impl Repository {
+    pub(super) fn record_decision(&mut self, at: TimestampMs, decision: TriggerDecision) {
+        // A poll that fails halfway is repeated.
+        self.decisions.retain(|old| *old != TriggerDecision { at: old.at, ..decision.clone() });
+        self.decisions.push_back(TriggerDecision { at, ..decision });
+        if self.decisions.len() > DECISIONS_MAX {
+            self.decisions.pop_front();
+        }
+    }
+}

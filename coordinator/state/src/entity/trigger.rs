@@ -1,0 +1,153 @@
+//! What started a run, and what follows from that: whether it may promote, and which runs it waits
+//! for.
+
+use std::collections::BTreeSet;
+
+use runyard_pipeline::{IfRunning, SecretName};
+use runyard_types::{Digest, Name, StageName, TimestampMs, encode};
+use serde::{Deserialize, Serialize};
+
+/// The rules for a run that do not come from its stages. The default is a run started by hand.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RunPolicy {
+    pub trigger: Option<Box<RunTrigger>>,
+    /// Why the run may not promote or deploy. `None` if it may.
+    pub no_promote: Option<String>,
+    /// The run starts when it is the oldest unfinished run of each of these groups.
+    pub groups: Vec<ConcurrencyGroup>,
+}
+
+impl RunPolicy {
+    /// Returns whether the run executes code from a fork.
+    pub fn is_fork(&self) -> bool {
+        self.pull_request().is_some_and(|pull| pull.fork)
+    }
+
+    /// Returns the pull request that started the run, if one did.
+    pub fn pull_request(&self) -> Option<&PullRequestOrigin> {
+        match &self.trigger.as_ref()?.event {
+            TriggerEvent::PullRequest(pull) => Some(pull),
+            TriggerEvent::Push | TriggerEvent::Schedule { .. } => None,
+        }
+    }
+
+    /// Returns the trigger if the run is for a release ref.
+    pub fn release(&self) -> Option<&RunTrigger> {
+        self.trigger.as_deref().filter(|_| self.no_promote.is_none())
+    }
+}
+
+/// A run's membership of a concurrency group.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ConcurrencyGroup {
+    pub name: GroupName,
+    pub if_running: IfRunning,
+}
+
+/// Identifies a concurrency group within a project. A file cannot name a built-in group.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum GroupName {
+    /// The group that `concurrency:` names.
+    Custom(String),
+    /// The runs of one file for one release branch, or for all release tags.
+    Release(ReleaseLine),
+    /// The runs of one file for one pull request.
+    PullRequest { repository: Name, file: String, number: u64 },
+}
+
+/// A sequence of release runs, which promote and deploy in commit order.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct ReleaseLine {
+    pub repository: Name,
+    pub file: String,
+    /// The full name of the branch. `None` for tags, which form one line.
+    pub branch: Option<String>,
+}
+
+/// The event in a connected repository that started a run.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RunTrigger {
+    pub repository: Name,
+    /// The pipeline file, relative to the repository's root.
+    pub file: String,
+    /// The full name of the ref, such as `refs/heads/main`.
+    pub git_ref: String,
+    pub commit: String,
+    pub event: TriggerEvent,
+    /// The name under which the forge shows the run's commit status.
+    pub context: String,
+    /// Secrets that the file's stages name but that this run does not get.
+    pub withheld_secrets: BTreeSet<SecretName>,
+}
+
+impl RunTrigger {
+    /// Returns the key under which at most one run starts.
+    pub fn key(&self) -> Digest {
+        self.event.key(&self.file, &self.git_ref, &self.commit)
+    }
+
+    /// Returns the release line that the run would belong to.
+    pub fn release_line(&self) -> ReleaseLine {
+        let is_branch = self.git_ref.starts_with("refs/heads/");
+        ReleaseLine {
+            repository: self.repository.clone(),
+            file: self.file.clone(),
+            branch: is_branch.then(|| self.git_ref.clone()),
+        }
+    }
+}
+
+/// The kind of event that started a run, with its details.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum TriggerEvent {
+    Push,
+    PullRequest(PullRequestOrigin),
+    Schedule {
+        /// Identifies the schedule within its file.
+        schedule: String,
+        firing: TimestampMs,
+    },
+}
+
+impl TriggerEvent {
+    /// Returns the value of `trigger.kind`.
+    pub fn kind(&self) -> &'static str {
+        match self {
+            Self::Push => "push",
+            Self::PullRequest(_) => "pull_request",
+            Self::Schedule { .. } => "schedule",
+        }
+    }
+
+    /// Returns the key under which at most one run starts. A pull request that is moved to another
+    /// base branch gets a new key, because its triggers and gates are compared with that branch.
+    pub fn key(&self, file: &str, git_ref: &str, commit: &str) -> Digest {
+        Digest::of(&match self {
+            Self::Push => encode(&("push", file, git_ref, commit)),
+            Self::PullRequest(pull) => encode(&("pull", file, git_ref, commit, &pull.base)),
+            Self::Schedule { schedule, firing } => encode(&("schedule", file, schedule, firing)),
+        })
+    }
+}
+
+/// The pull request that started a run.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PullRequestOrigin {
+    pub number: u64,
+    /// The branch that it would be merged into.
+    pub base: String,
+    pub fork: bool,
+    pub approval: Approval,
+    /// The gate stages that differ from the base branch.
+    pub changed_gates: Vec<StageName>,
+}
+
+/// Whether a run may start.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Approval {
+    #[default]
+    NotNeeded,
+    Pending,
+    /// Approved by this user of Runyard or of the forge.
+    Given(String),
+}

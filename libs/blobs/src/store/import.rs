@@ -1,0 +1,92 @@
+//! Stores local files as a tree, in the process that owns the store. The tree has the same digest
+//! as an upload of the same files.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use runyard_types::{Digest, ProjectName};
+
+use super::{LocalStore, StoreError};
+use crate::chunk::{Chunk, Chunker};
+use crate::files::{FileError, FileListing};
+use crate::tree::{TreeBuilder, TreeError};
+
+/// How many bytes of chunks are written together.
+const BATCH_BYTES: usize = 3 << 20;
+
+/// Why files could not be stored.
+#[derive(Debug, thiserror::Error)]
+pub enum ImportError {
+    #[error(transparent)]
+    File(#[from] FileError),
+    #[error(transparent)]
+    Tree(#[from] TreeError),
+    #[error(transparent)]
+    Store(#[from] Arc<StoreError>),
+}
+
+impl LocalStore {
+    /// Stores the files of `listing` and returns the root of their tree, which is durable on
+    /// return. Blocks.
+    pub fn import(
+        &self,
+        project: &ProjectName,
+        listing: &FileListing,
+    ) -> Result<Digest, ImportError> {
+        let mut batch = ChunkBatch { store: self, project, chunks: Vec::new(), bytes: 0 };
+        let mut builder = TreeBuilder::new();
+        let mut read = HashMap::new();
+        for dir in &listing.dirs {
+            builder.dir(&listing.in_tree(dir)?)?;
+        }
+        for found in &listing.files {
+            let path = || listing.root.path().join(found.path.as_str());
+            let failed = |source| FileError::Io { what: "read", path: path(), source };
+            let file = listing.root.read(&found.path)?;
+            let mut chunker = Chunker::new(&file, found.stat.size).map_err(failed)?;
+            let mut chunks = Vec::new();
+            while let Some(chunk) = chunker.next_chunk().map_err(failed)? {
+                chunks.push(chunk.reference());
+                batch.push(chunk)?;
+            }
+            builder.file(&listing.in_tree(&found.path)?, found.executable, &chunks)?;
+            read.insert(&found.path, (found.executable, chunks));
+        }
+        for copy in &listing.copies {
+            if let Some((executable, chunks)) = read.get(&copy.of) {
+                builder.file(&listing.in_tree(&copy.at)?, *executable, chunks)?;
+            }
+        }
+        let tree = builder.finish()?;
+        tree.chunks.into_iter().try_for_each(|chunk| batch.push(chunk))?;
+        batch.flush()?;
+        Ok(tree.root)
+    }
+}
+
+/// Collects the chunks that the store lacks.
+struct ChunkBatch<'a> {
+    store: &'a LocalStore,
+    project: &'a ProjectName,
+    chunks: Vec<Chunk>,
+    bytes: usize,
+}
+
+impl ChunkBatch<'_> {
+    fn push(&mut self, chunk: Chunk) -> Result<(), Arc<StoreError>> {
+        if self.store.find_missing(self.project, &[chunk.id]).is_empty() {
+            return Ok(());
+        }
+        self.bytes += chunk.data.len();
+        self.chunks.push(chunk);
+        if self.bytes >= BATCH_BYTES { self.flush() } else { Ok(()) }
+    }
+
+    fn flush(&mut self) -> Result<(), Arc<StoreError>> {
+        self.bytes = 0;
+        if self.chunks.is_empty() {
+            return Ok(());
+        }
+        self.store.put_chunks(self.project, std::mem::take(&mut self.chunks))
+    }
+}
