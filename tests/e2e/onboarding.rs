@@ -172,7 +172,7 @@ fn user_repository_is_onboarded_then_gated_retried_and_cancelled() {
 
     // An identical run uploads nothing and executes nothing, since the mount is unchanged.
     let said = home.cli(&["run", "--wait", "-o", "json"]).exits(0);
-    assert!(said.stderr.contains(" 0 B sent"), "{said}");
+    assert!(said.stderr.contains(" 0 B uploaded"), "{said}");
     let again = said.json();
     for stage in ["train", "eval", "sites"] {
         assert_eq!(task(&again, stage)["cached"], true, "{stage}: {again}");

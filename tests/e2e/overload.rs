@@ -263,7 +263,10 @@ fn f45_coordinator_rejects_new_work_until_memory_pressure_ends() {
         }
     });
     sent_away(&refused);
-    assert!(refused.message().contains("MiB of memory in use"), "{refused:?}");
+    assert!(
+        refused.message().contains("MiB of memory and is temporarily rejecting"),
+        "{refused:?}"
+    );
     // Status requests and requests that free resources are still served.
     runtime.block_on(fleet.status(StatusRequest {})).expect("it says how it is");
     held.iter().for_each(tokio::task::JoinHandle::abort);

@@ -86,7 +86,7 @@ fn stage_is_placed_by_node_labels_from_agent_flags_or_cli() {
     let label = |text: &str| cluster.cli(cluster.root(), &["nodes", "label", "node-2", text]);
     label("disk-").exits(0);
     let own = label("disk-");
-    assert!(own.code != Some(0) && own.stderr.contains("comes from its agent"), "{own}");
+    assert!(own.code != Some(0) && own.stderr.contains("is set by its agent"), "{own}");
     let waits = submit(&cluster, &folder);
     wait_why(&cluster, &waits, "2 nodes: no label disk=nvme or ssd");
     cluster.stop();
@@ -102,7 +102,7 @@ fn node_is_empty_during_maintenance_and_accepts_only_work_that_ends_before() {
     let weekly = ["--every", "7d", "--reason", "new fan"];
     maintain(&[&["node-1", "--at", "1h", "--for", "1h"], &weekly[..]].concat());
     let long = submit(&cluster, &pipeline(&cluster, "long", "    timeout: 2h\n"));
-    wait_why(&cluster, &long, "closed for maintenance in less than");
+    wait_why(&cluster, &long, "maintenance starts before the task's expected");
     let short = submit(&cluster, &pipeline(&cluster, "short", "    timeout: 10m\n"));
     assert_eq!(cluster.wait_over(&short, OVER)["state"], "succeeded");
     let listed = maintain(&["ls"]).stdout;

@@ -72,7 +72,7 @@ fn rollouts_with_capacity_for_one_revision_replace_roll_back_and_retry() {
     shop.serves(1);
 
     // The next rollout warns that it stops the current revision, and its server fails to start.
-    let told = "there is no room for two revisions of shop: revision 1 is stopped";
+    let told = "not enough capacity for two revisions of shop: revision 1 will be stopped";
     let plan = shop.says(&["plan", "-p", "kind=two"]).exits(0);
     assert!(format!("{}{}", plan.stdout, plan.stderr).contains(told), "{plan}");
     let failed = shop.says(&["run", "--wait", "-p", "kind=two", "-o", "markdown"]);
@@ -111,7 +111,7 @@ fn rollouts_with_capacity_for_one_revision_replace_roll_back_and_retry() {
 
     // No revision is warm, so the first version is restarted.
     let told = shop.says(&["rollback", "shop", "--reason", "it is dull"]).exits(0);
-    assert!(told.stderr.contains("so it is started anew as revision"), "{told}");
+    assert!(told.stderr.contains("so it restarts as revision"), "{told}");
     shop.serves(1);
     let why = shop.says(&["why", "shop@champion"]).exits(0);
     assert!(why.stdout.contains("it is dull"), "{why}");

@@ -85,7 +85,7 @@ fn set_at_a_terminal(cluster: &Cluster, name: &str, value: &str) -> String {
         && read > 0
     {
         shown.extend_from_slice(&buffer[..read]);
-        if !is_typed && String::from_utf8_lossy(&shown).contains("then Enter:") {
+        if !is_typed && String::from_utf8_lossy(&shown).contains("then press Enter:") {
             writeln!(terminal, "{value}").expect("it is typed");
             is_typed = true;
         }
@@ -183,7 +183,7 @@ fn a26_a27_secret_reaches_only_the_stage_that_requests_it() {
         assert!(refused.stderr.contains(part), "`{part}` is missing in {refused}");
     }
     let (code, said) = set(&cluster, "HF_TOKEN", "1234567\n");
-    assert!(code == Some(3) && said.contains("can't be masked"), "{code:?} {said}");
+    assert!(code == Some(3) && said.contains("cannot be masked"), "{code:?} {said}");
     for (name, value) in [("HF_TOKEN", format!("{token}\n")), ("PEM", pem.clone())] {
         let (code, said) = set(&cluster, name, &value);
         assert_eq!(code, Some(0), "{said}");
@@ -276,7 +276,7 @@ fn a24_run_of_disabled_user_waits_until_user_is_enabled_and_explains_why() {
     worker(&cluster, run, "a", "succeeded");
     let why = wait_for("the next stage to say why it waits", OVER, || {
         let said = cli(&["why", run, "-o", "json"]).stdout;
-        if said.contains("bob, for whom the run acts, is disabled") { Ok(said) } else { Err(said) }
+        if said.contains("run owner bob is disabled") { Ok(said) } else { Err(said) }
     });
     assert!(why.contains("runyard user set bob --enable"), "{why}");
     cli(&["user", "set", "bob", "--enable"]);
@@ -366,7 +366,7 @@ fn a39_work_over_gpu_quota_is_queued_instead_of_rejected() {
     worker(&cluster, &first, "a", "running");
     wait_for("the second to say why it waits", OVER, || {
         let said = cli(&["why", &second, "-o", "json"]).stdout;
-        if said.contains("the project has its 1 GPU;") { Ok(()) } else { Err(said) }
+        if said.contains("project quota of 1 GPU reached;") { Ok(()) } else { Err(said) }
     });
     let listed = cli(&["quota", "ls", "-o", "json"]).json();
     let quota = &listed["items"][0];
@@ -402,9 +402,9 @@ fn a39_a_submission_beyond_the_quota_is_refused_before_anything_is_sent() {
     noise(150 << 20);
     let refused = cli(&["run", "-d"]).exits(1);
     for part in [
-        "no room for 157.4 MB",
-        "its quota is 100 MB",
-        "nothing was sent",
+        "needs 157.4 MB more",
+        "of its 100 MB",
+        "nothing was uploaded",
         "runyard quota set default",
     ] {
         assert!(refused.stderr.contains(part), "`{part}` is missing in {refused}");

@@ -45,7 +45,7 @@ fn server_startup_error_names_the_port_in_use() {
     let taken = TcpListener::bind("127.0.0.1:0").expect("a port");
     let address = taken.local_addr().expect("has one").to_string();
     let output = runyard(&["server", "--dir", &path, "--listen", &address]);
-    refused(&output, 6, &[&address, "taken by another process", "--listen"]);
+    refused(&output, 6, &[&address, "in use by another process", "--listen"]);
 }
 
 #[test]
@@ -70,7 +70,7 @@ fn a_second_server_on_a_directory_is_refused() {
     let output = runyard(&["server", "--dir", &dir, "--listen", "127.0.0.1:0"]);
     refused(&output, 6, &[&dir, "in use by process", &pid]);
     let output = runyard(&["server", "init", "--dir", &dir]);
-    refused(&output, 6, &[&dir, "has a group already"]);
+    refused(&output, 6, &[&dir, "already contains a cluster"]);
 }
 
 #[test]
@@ -80,7 +80,7 @@ fn a_second_agent_on_a_directory_is_refused() {
     refused(
         &runyard(&["agent", "--dir", &dir, "--node", "node-1"]),
         6,
-        &["another agent uses", &dir],
+        &["another agent is using", &dir],
     );
 }
 
@@ -167,7 +167,7 @@ fn a18_join_token_is_single_use() {
     nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGTERM).expect("it lives");
     let ended = first.wait().expect("it ends");
     assert!(ended.success(), "an orderly end is a success: {ended}");
-    refused(&second, 4, &["did not let this agent in"]);
+    refused(&second, 4, &["failed to join the cluster"]);
     assert!(!outcome.contains(&token), "the token is shown: {outcome}");
 }
 

@@ -135,8 +135,9 @@ fn f20_cluster_upgrades_rolls_back_and_finalizes_while_running_work() {
     let start = [&["server", "--dir", &dir, "--blobs", &blobs], listen.as_slice()].concat();
     group.switch_to(&now);
     let refused = group.cli(group.root(), &start).exits(1);
-    let (needed, known) = (format!("state version {new}"), format!("knows up to {old}"));
-    for part in [&needed, &known, "runyard backup restore", "Nothing is lost"] {
+    let (needed, known) =
+        (format!("state version {new}"), format!("supports only state versions up to {old}"));
+    for part in [&needed, &known, "runyard backup restore", "No data was lost"] {
         assert!(refused.stderr.contains(part), "`{part}` is missing in {refused}");
     }
     // The backup taken before the next version's first start is usable by the old version.

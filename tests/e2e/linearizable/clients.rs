@@ -383,7 +383,7 @@ fn understood(call: &Call, status: &Status) -> Told {
     }
     // This describes the contacted coordinator, and says nothing about what the leader did with the
     // call.
-    if status.message().contains("removed from its group") {
+    if status.message().contains("removed from the cluster") {
         return Told::Unknown(status.to_string());
     }
     match (call, status.code()) {

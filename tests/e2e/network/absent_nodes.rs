@@ -127,7 +127,7 @@ fn pause_one_agent_and_cut_off_two(pause: Duration) {
             assert_eq!((&task["state"], attempts.len()), (&"succeeded".into(), 2), "{over}");
             assert_eq!(attempts[0]["outcome"], "error", "whatever it came to: {over}");
             let why = attempts[0]["reason"].as_str().unwrap_or_default();
-            assert!(why.contains("another attempt took its place"), "{over}");
+            assert!(why.contains("replaced by a new attempt"), "{over}");
             assert_eq!(task["outputs"][0]["bytes"], 2, "the second attempt's: {over}");
             assert_eq!(task["metrics"]["attempt"].as_f64(), Some(2.0), "{over}");
             // The first attempt keeps its own log, which shows how far it got.

@@ -59,7 +59,10 @@ fn submit_during(group: &HaCluster, folder: &Path, happens: impl FnOnce()) -> (V
 fn cuts_told(group: &HaCluster, names: &[String]) -> Vec<String> {
     let log = |name: &String| fs_err::read_to_string(group.home(name).with_extension("log"));
     let logs: String = names.iter().map(|name| log(name).expect("its log")).collect();
-    logs.lines().filter(|line| line.contains("a peer is cut")).map(str::to_owned).collect()
+    logs.lines()
+        .filter(|line| line.contains("connection to peer failed"))
+        .map(str::to_owned)
+        .collect()
 }
 
 /// Silently disconnects a follower. Its connections must still close, and each coordinator that
@@ -83,7 +86,7 @@ fn a_follower_vanishes(group: &HaCluster) {
     assert!(cuts_told(group, &group.names()).len() > told_before, "nobody says so");
     // The follower has two connections to each peer, and has redialed many times.
     let mut vain = cuts_told(group, &[gone]);
-    vain.retain(|line| line.contains("did not answer"));
+    vain.retain(|line| line.contains("timed out after"));
     assert!(vain.len() <= 2 * rest.len(), "{vain:#?}");
 }
 

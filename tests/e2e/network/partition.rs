@@ -39,13 +39,13 @@ fn f13_minority_partition_serves_only_stale_reads_while_work_runs_on_both_sides(
                 scope.spawn(move || {
                     let said = ask(call);
                     assert_ne!(said.code, Some(0), "{said}");
-                    let whys = ["no coordinator leads", "no majority"];
+                    let whys = ["the cluster has no leader", "no quorum", "waiting for a majority"];
                     assert!(whys.iter().any(|why| said.stderr.contains(why)), "{said}");
                 });
             }
         });
         let old = group.cli_at(&alone, &["ps", "--all", "--stale"]).exits(0);
-        assert!(old.stderr.contains("what follows may be up to"), "{old}");
+        assert!(old.stderr.contains("this output may be up to"), "{old}");
         assert!(works.iter().all(|run| old.stdout.contains(run)), "{old}");
         assert!(!old.stdout.contains(&submitted), "{old}");
 

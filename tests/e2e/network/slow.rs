@@ -98,7 +98,7 @@ fn f16_replication_over_slow_link_loses_neither_leader_nor_node() {
         // The run's 1 MB output takes nine seconds to upload, and pings must get through in the
         // meantime.
         let said = fs_err::read_to_string(group.root().join("home/node-1.log")).expect("its log");
-        assert!(!said.contains("not stored yet"), "the upload was cut off: {said}");
+        assert!(!said.contains("upload failed; retrying"), "the upload was cut off: {said}");
     });
 }
 

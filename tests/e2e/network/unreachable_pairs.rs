@@ -22,11 +22,11 @@ fn gang_waits_and_reports_why_while_firewall_separates_its_hosts() {
                 if said.stdout.contains(what) { Ok(()) } else { Err(said.to_string()) }
             });
         };
-        let why = format!("node-1 can't reach it at {}: no answer", hosts[1]);
-        says(&["events", "node-2"], &format!("is in no gang: {why}"));
-        says(&["nodes", "get", "node-2"], &format!("no gang spans it: {why}"));
+        let why = format!("node-1 cannot reach it at {}: timed out after", hosts[1]);
+        says(&["events", "node-2"], &format!("is excluded from gangs: {why}"));
+        says(&["nodes", "get", "node-2"], &format!("excluded from multi-node gangs: {why}"));
         let run = group.submit(&repository(&group, "pair", PAIR));
-        says(&["why", &run, "-o", "json"], &format!("in no gang, as {why}"));
+        says(&["why", &run, "-o", "json"], &format!("excluded from gangs because {why}"));
 
         // Connectivity is probed again automatically.
         group.network().heal();

@@ -89,7 +89,7 @@ fn f45_cluster_keeps_serving_when_leader_runs_out_of_descriptors_or_threads() {
 
     wait_for("all to be heard", OVER, || {
         let said = group.cli(group.root(), &["cluster", "status"]);
-        let is_well = said.code == Some(0) && !said.stderr.contains("has not been heard");
+        let is_well = said.code == Some(0) && !said.stderr.contains("unreachable for");
         if is_well { Ok(()) } else { Err(said.to_string()) }
     });
     group.hold().release();

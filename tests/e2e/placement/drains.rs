@@ -34,12 +34,15 @@ fn work_remaining_at_drain_deadline_is_rescheduled_elsewhere() {
     let drain = ["nodes", "drain", &node, "--deadline", "6s", "--wait"];
     let said = cluster.cli(cluster.root(), &drain).exits(0).stderr;
     assert!(asked.elapsed() >= Duration::from_secs(6), "it had no time: {said}");
-    assert!(said.contains(&format!("waits for {run}/a.1")) && said.contains("is empty"), "{said}");
+    assert!(
+        said.contains(&format!("waiting for {run}/a.1")) && said.contains("is drained"),
+        "{said}"
+    );
     cluster.hold().release();
     let over = cluster.wait_over(&run, OVER);
     let attempts = &over["stages"][0]["tasks"][0]["attempts"];
     assert_eq!((&over["state"], attempts.as_array().map(Vec::len)), (&"succeeded".into(), Some(2)));
-    assert_eq!(attempts[0]["reason"], format!("node {node} is drained"), "{over}");
+    assert_eq!(attempts[0]["reason"], format!("node {node} is being drained"), "{over}");
     assert_ne!(attempts[1]["workers"][0]["node"], node.as_str(), "{over}");
 }
 
@@ -61,7 +64,7 @@ fn interrupting_drain_wait_does_not_cancel_the_drain() {
     let said = waits.wait_with_output();
     let told = String::from_utf8_lossy(&said.stderr);
     assert_eq!(said.status.code(), Some(130), "{told}");
-    assert!(told.contains(&format!("{node} goes on draining")), "{told}");
+    assert!(told.contains(&format!("{node} is still draining")), "{told}");
     let shown = cluster.cli(cluster.root(), &["nodes", "get", &node, "-o", "json"]).exits(0).json();
     assert_eq!(shown["eligibility"], "draining", "{shown}");
     assert_eq!(cluster.run(&run).expect("a run")["state"], "running");

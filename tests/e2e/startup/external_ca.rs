@@ -143,13 +143,13 @@ fn external_cas_of_supported_key_types_work_and_unsuitable_ones_are_rejected() {
     }
     let dir = office.at("server");
     refused(&init(&dir, "p521.pem", "p521.key"), 3, &["p521.pem", "P-256 or P-384", "Ed25519"]);
-    refused(&init(&dir, "rsa.pem", "p384.key"), 3, &["that of none of the certificates"]);
+    refused(&init(&dir, "rsa.pem", "p384.key"), 3, &["does not match any of the certificates"]);
     office.openssl("x509 -in rsa.pem -signkey rsa.key -days 60 -out soon.pem");
-    refused(&init(&dir, "soon.pem", "rsa.key"), 3, &["CN=rsa", "90 days"]);
+    refused(&init(&dir, "soon.pem", "rsa.key"), 3, &["CN=rsa", "90 more days"]);
     office.openssl(
         "req -x509 -config conf -extensions root -newkey ed25519 -nodes -keyout dc.key -out dc.pem -days 900 -subj /DC=org/DC=example/CN=gpus",
     );
-    refused(&init(&dir, "dc.pem", "dc.key"), 3, &["DC=example", "cannot be written again"]);
+    refused(&init(&dir, "dc.pem", "dc.key"), 3, &["DC=example", "cannot be re-encoded"]);
     let open = std::os::unix::fs::PermissionsExt::from_mode(0o644);
     std::fs::set_permissions(office.at("rsa.key"), open).expect("set");
     let said = init(&dir, "rsa.pem", "rsa.key");

@@ -114,7 +114,7 @@ fn f24_rolling_agent_upgrade_keeps_workers_and_halts_at_first_failure() {
     let upgrade = ["nodes", "upgrade", "--max-unavailable", "1", "--settle", "1s", "--to"];
     let said = group.cli(group.root(), &[&upgrade[..], &[&bad, "--within", "5s"]].concat());
     assert_eq!(said.code, Some(1), "{said}");
-    for part in ["halted", "gpu-1", "the new version was not kept"] {
+    for part in ["halted", "gpu-1", "failed to upgrade the agent"] {
         assert!(said.stderr.contains(part), "`{part}` is missing in {said}");
     }
     let (state, step) = steps(&group);

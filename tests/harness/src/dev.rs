@@ -11,7 +11,7 @@ use nix::unistd::Pid;
 use crate::CliOutput;
 
 /// The last message that `dev` prints when it is ready.
-const READY: &str = "Ctrl-C stops it all";
+const READY: &str = "Press Ctrl-C to stop the cluster";
 
 /// A `runyard dev` process that is ready. It is stopped gracefully on drop.
 #[derive(Debug)]

@@ -336,7 +336,7 @@ impl SimAgent {
     fn spawn(&mut self, key: WorkerKey, now: u64, random: &mut SimRng, wishes: &mut AgentOutput) {
         let until = self.memory.as_ref().and_then(|memory| memory.until.get(&key)).copied();
         if until.is_some_and(|at| at <= self.clock.ticks(now)) {
-            let outcome = failure(Cause::Error, "its lease was over before it began");
+            let outcome = failure(Cause::Error, "the lease expired before the stage started");
             return self.input(CoreInput::NotStarted { key, outcome }, random, wishes);
         }
         if let Some(at) = until {
@@ -448,7 +448,7 @@ impl SimAgent {
                     Some(ProcessExit::Success) => Outcome::Succeeded,
                     Some(ProcessExit::Failure) => failure(Cause::Failure, "exit status 1"),
                     Some(ProcessExit::Stopped) => failure(Cause::Failure, "signal 15"),
-                    Some(ProcessExit::Lease) => failure(Cause::Error, "its lease ran out"),
+                    Some(ProcessExit::Lease) => failure(Cause::Error, "lease expired"),
                     Some(ProcessExit::PowerCut) | None => {
                         failure(Cause::Error, "the host went down")
                     }

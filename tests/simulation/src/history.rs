@@ -150,7 +150,7 @@ impl AppliedHistory {
         summary: &mut SimSummary,
     ) -> Result<(), String> {
         if let Err(CommandError::Precondition { what }) = &one.outcome {
-            summary.never_served += u64::from(what.contains("has not served"));
+            summary.never_served += u64::from(what.contains("it never served"));
         }
         for event in &one.events {
             match &event.kind {
@@ -179,7 +179,7 @@ impl AppliedHistory {
                 EventKind::AliasMoved { .. } => summary.moved_back += 1,
                 EventKind::RolledBack { by, .. } if by.contains("gateway") => summary.latched += 1,
                 EventKind::TaskFinished { reason, .. }
-                    if reason.contains("this needs operator") =>
+                    if reason.contains("the operator role is required") =>
                 {
                     summary.not_deployed += 1;
                 }
@@ -190,7 +190,7 @@ impl AppliedHistory {
                 EventKind::MaintenancePlanned { .. } => summary.maintained += 1,
                 EventKind::AttemptPlaced { from, .. } if !from.is_empty() => summary.resumed += 1,
                 EventKind::AttemptFinished { attempt, task, reason, .. } => {
-                    summary.lost += u64::from(reason.contains(" was lost: not heard"));
+                    summary.lost += u64::from(reason.contains(" was lost: no heartbeat"));
                     self.ended.note(state, task, attempt);
                 }
                 EventKind::AttemptStopping { reason, .. } if reason.starts_with("given back") => {
