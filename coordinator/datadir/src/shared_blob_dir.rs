@@ -304,7 +304,7 @@ mod tests {
         hosts.settle("shared", true, false).expect("the first peer makes it the group's");
         hosts.settle("shared", false, true).expect("another peer sees the same");
         let refused = hosts.settle("local", false, true).expect_err("nobody shares it");
-        assert!(refused.to_string().contains("can't use local disks"), "{refused}");
+        assert!(refused.to_string().contains("cannot use local disks"), "{refused}");
         fs_err::write(hosts.at("shared/group"), "G2\n").expect("written");
         let refused = hosts.settle("shared", true, false).expect_err("another group's");
         assert!(matches!(refused, SharedBlobDirError::OtherGroup { .. }), "{refused}");
@@ -378,14 +378,14 @@ mod tests {
         hosts.settle("larger", true, true).expect("all is there");
         hosts.write("larger", 4);
         let refused = hosts.settle("shared", true, true).expect_err("it is older");
-        assert!(refused.to_string().contains("start it without --blobs"), "{refused}");
+        assert!(refused.to_string().contains("start without --blobs"), "{refused}");
 
         // Nothing is mounted.
         fs_err::rename(hosts.at("larger"), hosts.at("away")).expect("renamed");
         for name in ["larger", "elsewhere"] {
             fs_err::create_dir(hosts.at(name)).expect("made");
             let refused = hosts.settle(name, true, true).expect_err("nothing is there");
-            assert!(refused.to_string().contains("which lay in"), "{refused}");
+            assert!(refused.to_string().contains("last stored in"), "{refused}");
             assert_eq!(fs_err::read_dir(hosts.at(name)).expect("read").count(), 0);
         }
         // The operator declares the blobs lost.

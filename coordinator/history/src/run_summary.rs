@@ -236,6 +236,6 @@ mod tests {
         }));
         env.state.tasks.insert_mut(key, Arc::new(gate));
         let run = env.state.runs.values().next().expect("a run");
-        assert_eq!(run_summary(&env.state, run).reason, "g: waits for an approver");
+        assert_eq!(run_summary(&env.state, run).reason, "g: waiting for approval");
     }
 }

@@ -327,7 +327,7 @@ mod tests {
         for now in [mount(false, Some("y")), mount(true, Some("x")), mount(false, None)] {
             assert_eq!(now.describe_changes_since(&before), ["input data"]);
         }
-        let unknown = "input data (what it held was not known)";
+        let unknown = "input data (previous contents unknown)";
         assert_eq!(before.describe_changes_since(&mount(false, None)), [unknown]);
 
         let input = |digest| ResolvedInput {

@@ -430,7 +430,11 @@ mod tests {
         let late: Vec<_> = stop_timed_out_gangs(&env.state, env.state.clock.elapsed).collect();
         let [Command::StopAttempt(stop)] = late.as_slice() else { panic!("{late:?}") };
         assert_eq!((&stop.attempt, stop.cause), (&gang, Cause::Error));
-        assert!(stop.reason.contains("not prepared within 30 min"), "{}", stop.reason);
+        assert!(
+            stop.reason.contains("after 30 min waiting for the gang to be prepared"),
+            "{}",
+            stop.reason
+        );
         for (rank, node) in [(0, "n1"), (1, "n2")] {
             let key = WorkerKey { attempt: gang.clone(), rank };
             let node = node.parse().expect("a name");

@@ -58,8 +58,8 @@ pub(crate) fn command(run: &Run, stage: &Stage) -> String {
 /// addresses in brackets.
 const TORCHRUN: &str = r#"
 command -v torchrun > /dev/null || {
-  echo '`launch: torchrun` takes torchrun from the environment of the stage, and it is not there:' >&2
-  echo 'name torch in what `python:` reads, or an `image:` that has it. `launch: per-gpu` needs none' >&2
+  echo '`launch: torchrun` requires torchrun, but it was not found in the stage environment:' >&2
+  echo 'add torch to the `python:` dependencies, use an `image:` that includes it, or use `launch: per-gpu`' >&2
   exit 127
 }
 case $MASTER_ADDR in *:*) at="[$MASTER_ADDR]" ;; *) at=$MASTER_ADDR ;; esac
@@ -128,7 +128,7 @@ mod tests {
         let said = said.expect("a shell");
         let text = String::from_utf8_lossy(&said.stderr);
         assert_eq!(said.status.code(), Some(127), "{text}");
-        assert!(text.contains("name torch in what `python:` reads"), "{text}");
+        assert!(text.contains("add torch to the `python:` dependencies"), "{text}");
     }
 
     #[test]

@@ -179,7 +179,7 @@ mod tests {
         assert!(matches!(denied, ProposalError::NoRoom { reserve: true, .. }), "{denied:?}");
         let status = super::status(denied);
         assert_eq!(status.code(), tonic::Code::ResourceExhausted);
-        for part in ["/data/raft", "only what ends work", "free some there"] {
+        for part in ["/data/raft", "only changes that end work", "free some disk space"] {
             assert!(status.message().contains(part), "`{part}` is missing in {}", status.message());
         }
         // Commands that end or remove something are accepted until the reserve is used up.
@@ -196,7 +196,7 @@ mod tests {
         assert!(matches!(denied, ProposalError::NoRoom { reserve: false, .. }), "{denied:?}");
         let status = super::status(denied);
         assert_eq!(status.code(), tonic::Code::ResourceExhausted);
-        assert!(status.message().contains("only read"), "{}", status.message());
+        assert!(status.message().contains("the state is read-only"), "{}", status.message());
         // Reads still work, and writes resume once there is space.
         replicated.linearizable_view().await.expect("a read");
         disk.set_capacity(None);

@@ -223,7 +223,7 @@ pub(crate) const CALLS: &[RpcPolicy] = &[
     users("/runyard.v1.Models/SetAlias", Operator, RoleScope::Project)
         .subject_field(2)
         .audited()
-        .with(6, "past its gate (`override_reason`)", Admin, RoleScope::Project)
+        .with(6, "overriding its gate (`override_reason`)", Admin, RoleScope::Project)
         .audit_fields(&[
             AuditField::Text(3, "alias"),
             AuditField::Number(4, "version"),

@@ -140,7 +140,7 @@ pub(crate) mod tests {
         let float = |min, max, scale| Dimension::Float { min, max, scale };
         assert_eq!(space(&[]), Err(SearchSpaceError::Empty));
         for (dimension, part) in [
-            (Dimension::Choice(vec![]), "no value"),
+            (Dimension::Choice(vec![]), "no values"),
             (Dimension::Choice(vec![HyperparamValue::Float(f64::NAN)]), "not finite"),
             (Dimension::Int { min: 2, max: 1 }, "from 2 to 1"),
             (float(1.0, 1.0, Scale::Linear), "from 1 to 1"),

@@ -100,7 +100,7 @@ mod tests {
         assert!("gpu-hour=2.50EUR".parse::<Label>().is_ok());
         let refused = "gpu-hour=cheap".parse::<Label>().expect_err("it is no price").to_string();
         assert!(
-            refused.contains("`cheap` is no price") && refused.contains("2.50EUR"),
+            refused.contains("`cheap` is not a valid price") && refused.contains("2.50EUR"),
             "{refused}"
         );
     }

@@ -146,7 +146,7 @@ fn a_panic_while_a_segment_is_made_stops_the_peer() {
     let answers: Vec<_> = (1..200).map(|number| propose(&handle, entry(number))).collect();
     assert_eq!(answers.last(), Some(&Err(ProposeError::Stopped)), "nobody waits for ever");
     let why = heard.recv_timeout(PATIENCE).expect("the hook is called");
-    assert!(why.contains("making a segment"), "{why}");
+    assert!(why.contains("creating a segment"), "{why}");
     handle.shutdown();
 }
 

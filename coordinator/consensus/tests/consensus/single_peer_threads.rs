@@ -450,8 +450,8 @@ fn older_binary_stops_before_unknown_entry() {
     let handle = start(config, Arc::new(disk.clone()), older).expect("started");
     assert!(!handle.wait_ready(PATIENCE), "it never has all of the log");
     let why = heard.recv_timeout(PATIENCE).expect("the hook is called");
-    assert!(why.contains("stopped before entry"), "{why}");
-    assert!(why.contains("it needs version 2. Nothing is lost"), "{why}");
+    assert!(why.contains("cannot apply entry"), "{why}");
+    assert!(why.contains("it needs version 2. No data was lost"), "{why}");
     assert_eq!(*published.lock().expect("no panic"), entries[..2], "all before it is applied");
     assert_eq!(propose(&handle, entry(9)), Err(ProposeError::Stopped));
     handle.shutdown();

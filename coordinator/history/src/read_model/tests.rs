@@ -307,7 +307,7 @@ fn f10_lost_read_model_rows_are_detected_and_corrupt_copies_are_bounded() {
         // Once space is available again, queries must no longer report a full disk.
         model.handle_catch_up_error(&ReadModelError::Full);
         let found = world.catch_up(&model).expect_err("a row is missing");
-        assert!(found.to_string().contains("pages of events where"), "{found}");
+        assert!(found.to_string().contains("event pages, expected"), "{found}");
         assert!(
             matches!(model.events(&world.project, "", (0, 0), 1), Err(ReadModelError::NotReady)),
             "no wrong answer"

@@ -291,7 +291,7 @@ mod tests {
         let (revision, step, reason) = made(&env).expect("it gives way");
         assert_eq!((revision, step), (1, RevisionStep::Retire));
         assert!(
-            reason.starts_with("gave its room to t-1/a; `runyard rollback digits`"),
+            reason.starts_with("evicted to free capacity for t-1/a; `runyard rollback digits`"),
             "{reason}"
         );
         // The retiring revision's capacity already counts as free, so nothing else is evicted.
@@ -311,7 +311,10 @@ mod tests {
         env.queue_task(TaskKey::parse(&other, "t-1/a").expect("a task"), Vec::new());
         env.pass(PROTECTED.0);
         let (_, _, reason) = made(&env).expect("it gives way");
-        assert!(reason.starts_with("gave its room to work of another project;"), "{reason}");
+        assert!(
+            reason.starts_with("evicted to free capacity for a task in another project;"),
+            "{reason}"
+        );
     }
 
     #[test]
@@ -424,7 +427,9 @@ mod tests {
         };
         let warning = told(&serving(1)).expect("a warning");
         assert!(
-            warning.contains("no room for two revisions of digits: revision 1 is stopped"),
+            warning.contains(
+                "not enough capacity for two revisions of digits: revision 1 will be stopped"
+            ),
             "{warning}"
         );
         assert!(warning.contains("the last start took "), "{warning}");

@@ -392,7 +392,7 @@ mod tests {
         assert!(end.result.outputs.is_empty());
         match end.outcome {
             Outcome::Ended { cause: Cause::Failure, reason } => {
-                assert!(reason.contains("workers 0 and 1 both left `rows`"), "{reason}");
+                assert!(reason.contains("workers 0 and 1 both wrote `rows`"), "{reason}");
             }
             other => panic!("{other:?}"),
         }

@@ -101,7 +101,7 @@ mod tests {
         let (cause, reason) = ended(&outcome);
         assert_eq!(cause, Cause::Error);
         assert!(
-            reason.len() < 2 * REASON_BYTES_MAX && reason.contains("Also left out"),
+            reason.len() < 2 * REASON_BYTES_MAX && reason.contains("The result was also dropped"),
             "{reason}"
         );
     }

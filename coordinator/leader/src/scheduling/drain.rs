@@ -205,14 +205,14 @@ mod tests {
         let first = asked(&live, &env);
         let named: Vec<_> = first.iter().map(|evict| evict.attempt.to_string()).collect();
         assert_eq!(named, ["w-1/late.1", "w-1/saves.1"], "what has not begun loses nothing");
-        assert_eq!(first[0].reason, "node n1 is drained (new fan)");
+        assert_eq!(first[0].reason, "node n1 is being drained (new fan)");
         for evict in first {
             env.ok(Command::EvictAttempt(evict));
         }
         assert_eq!(asked(&live, &env), []);
         let waits: Vec<_> = awaited(&live, &env.state, &env.state.nodes[&n1()]).collect();
         assert_eq!(waits.len(), 3, "{waits:?}");
-        assert!(waits[1].1.contains("may end by itself"), "{waits:?}");
+        assert!(waits[1].1.contains("may run to completion"), "{waits:?}");
         env.pass(60_000);
         let last = asked(&live, &env);
         assert_eq!(last.len(), 1);

@@ -176,7 +176,7 @@ mod tests {
         assert_eq!(ask(false).expect("he may").len(), 1);
         let refused = ask(true).expect_err("he is gone");
         assert_eq!(refused.code(), Code::FailedPrecondition);
-        assert!(refused.message().contains("ann, for whom the run acts, is disabled"), "{refused}");
+        assert!(refused.message().contains("run owner ann is disabled"), "{refused}");
         assert_eq!(ask(false).expect("he is back").len(), 1);
     }
 }

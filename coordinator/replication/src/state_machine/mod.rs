@@ -354,7 +354,7 @@ mod tests {
         let before = machine.state.clone();
 
         let newer = machine.admit(2, &encode(&entry(STATE_VERSION + 1))).expect_err("too new");
-        assert!(newer.to_string().starts_with("it needs state version"), "{newer}");
+        assert!(newer.to_string().starts_with("it requires state version"), "{newer}");
         #[derive(Serialize)]
         struct FutureEntry {
             min_version: u32,
@@ -363,7 +363,7 @@ mod tests {
         // An entry that is both too new and undecodable must be reported as too new.
         let form = FutureEntry { min_version: STATE_VERSION + 1, commands: "none" };
         let newer = machine.admit(2, &encode(&form)).expect_err("too new");
-        assert!(newer.to_string().starts_with("it needs state version"), "{newer}");
+        assert!(newer.to_string().starts_with("it requires state version"), "{newer}");
         let odd = FutureEntry { min_version: STATE_VERSION, commands: "none" };
         for bytes in [encode(&odd), b"garbled".to_vec(), Vec::new()] {
             let garbled = machine.admit(2, &bytes).expect_err("garbled");

@@ -62,10 +62,10 @@ mod tests {
         let ready = |disks: &DiskMonitor| readiness(&ctx.replicated.status(), disks, &ctx.group);
         assert_eq!(ready(&DiskMonitor::default()).as_deref(), Ok("ok\n"));
         let told = ready(&DiskMonitor::with_full_blob_disk()).expect("it is ready");
-        assert!(told.starts_with("ok\n") && told.contains("disk of the blobs is full"), "{told}");
+        assert!(told.starts_with("ok\n") && told.contains("blob disk is full"), "{told}");
         let told = ready(&DiskMonitor::with_blob_dir_unresponsive_for(Duration::from_secs(60)));
         let told = told.expect("it is ready");
-        assert!(told.contains("folder of the blobs is out of reach"), "{told}");
+        assert!(told.contains("blob directory is unreachable"), "{told}");
     }
 
     #[tokio::test]
@@ -75,7 +75,7 @@ mod tests {
         let (_, end) = group.authorities().shown.earliest_chain_expiry().expect("it has one");
         assert_eq!(endings(group, wall_ms()), "");
         let told = endings(group, end - 86_400_000);
-        assert_eq!(told, "the certificate of the group's authority ends in 24 hours\n");
+        assert_eq!(told, "the cluster's CA certificate expires in 24 hours\n");
         let trouble = Some("no random bytes".to_owned());
         ctx.group.certificates.note(
             "users",

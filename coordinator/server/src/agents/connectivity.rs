@@ -165,8 +165,8 @@ mod tests {
         let of = |last, best| NodeBandwidth { last, best }.complaint().unwrap_or_default();
         assert_eq!(of(0, 0), "");
         assert_eq!(of(118_000_000, 119_000_000), "");
-        assert_eq!(of(11_000_000, 11_900_000), "its way to other nodes takes only 11 MB/s");
-        let fell = "its way to other nodes takes only 118 MB/s, and was 2.9 GB/s before";
+        assert_eq!(of(11_000_000, 11_900_000), "bandwidth to other nodes is only 11 MB/s");
+        let fell = "bandwidth to other nodes is only 118 MB/s, down from 2.9 GB/s";
         assert_eq!(of(118_000_000, 2_900_000_000), fell);
         assert_eq!(of(900_000_000, 6_000_000_000), "", "two agents on one busy machine");
     }

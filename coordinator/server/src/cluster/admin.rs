@@ -431,7 +431,7 @@ mod tests {
         });
         let trouble = trouble.await;
         assert!(
-            trouble.contains("compare its clock") && !trouble.contains("start it"),
+            trouble.contains("compare its clock") && !trouble.contains("restart it"),
             "{trouble}"
         );
     }

@@ -289,7 +289,7 @@ mod tests {
 
         let to = shared.display().to_string();
         let told = ask(&ctx.cluster_context(), &to).await.expect_err("they are not there");
-        let parts = ["the blobs stay where they are", &to];
+        let parts = ["failed to move the blobs", "they remain in place", &to];
         assert!(parts.iter().all(|part| told.message().contains(part)), "{told}");
         // Nothing is copied either if the local disk has no space to record the new directory.
         let own = home.join("blobs.tmp");

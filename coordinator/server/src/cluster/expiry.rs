@@ -108,8 +108,8 @@ mod tests {
         );
         assert_eq!(soon.len(), 1, "{soon:?}");
         assert!(soon[0].kind == "authority" && soon[0].name.contains("test"), "{soon:?}");
-        assert!(describe(&soon[0], soon[0].until_ms - 12 * DAY_MS).ends_with("ends in 12 days"));
-        assert!(describe(&soon[0], end + DAY_MS).ends_with("has ended"));
+        assert!(describe(&soon[0], soon[0].until_ms - 12 * DAY_MS).ends_with("expires in 12 days"));
+        assert!(describe(&soon[0], end + DAY_MS).ends_with("has expired"));
 
         note(now + 100 * DAY_MS, Some("no random bytes"));
         let failed = ending(&ctx.replicated, &ctx.live, &ctx.group, &Grants::default(), now);

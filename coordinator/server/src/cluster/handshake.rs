@@ -167,7 +167,7 @@ mod tests {
         );
         for (start, term, durable) in [(2, 9, 500), (4, 8, 500), (4, 9, 499)] {
             let refused = judge(start, term, durable).expect_err("it is behind");
-            assert!(refused.to_string().contains("put back to an older state"), "{refused}");
+            assert!(refused.to_string().contains("rolled back to an older state"), "{refused}");
         }
     }
 

@@ -150,7 +150,7 @@ mod tests {
         save(&ctx.controller_context(), due).await.expect_err("there is no folder");
         let trouble =
             ctx.replicated.local_view().state.backups.trouble.clone().expect("it is told");
-        assert!(trouble.starts_with("cannot write to the backups in "), "{trouble}");
+        assert!(trouble.starts_with("failed to write a backup in "), "{trouble}");
         fs_err::remove_file(&folder).expect("removed");
 
         save(&ctx.controller_context(), due).await.expect("saved");
@@ -193,7 +193,7 @@ mod tests {
         save(&ctx.controller_context(), hour(1)).await.expect_err("nobody would find it there");
         let told = ctx.replicated.local_view().state.backups.clone();
         let trouble = told.trouble.expect("it is told");
-        assert!(trouble.contains("is its folder mounted?"), "{trouble}");
+        assert!(trouble.contains("check that its directory is mounted"), "{trouble}");
         assert_eq!(told.made.map(|made| made.due), Some(hour(0)), "it is still to be made");
         assert_eq!(fs_err::read_dir(dir).expect("a folder").count(), 0);
         fs_err::remove_dir(dir).expect("removed");

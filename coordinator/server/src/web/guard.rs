@@ -158,7 +158,7 @@ mod tests {
             "x@gpu.example",
         ] {
             let refused = ask("GET", "/", &[("host", host)]).expect_err(host);
-            assert!(refused.contains("host") || refused.contains("not known as"), "{refused}");
+            assert!(refused.contains("host") || refused.contains("unknown host"), "{refused}");
         }
         assert!(ask("GET", "/", &[]).is_err(), "no host at all");
         assert!(

@@ -405,7 +405,7 @@ async fn failure_skips_dependent_stages_and_why_explains_it() {
             .expect("why")
             .into_inner()
             .sentence
-            .contains("no node has joined yet; `runyard token create agent`")
+            .contains("no node has joined yet; to add one, run `runyard token create agent`")
         {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
@@ -518,6 +518,6 @@ async fn a_second_server_on_the_directory_and_a_taken_port_are_refused() {
     let chain = format!("{error}: {}", std::error::Error::source(&error).expect("a cause"));
     assert!(chain.contains(&coordinator.address), "{chain}");
     let error = init(&dir.path().join("two")).expect_err("a group is there");
-    assert!(error.to_string().contains("has a group already"), "{error}");
+    assert!(error.to_string().contains("already contains a cluster"), "{error}");
     coordinator.stop().await;
 }

@@ -50,7 +50,7 @@ async fn f34_a_node_whose_disk_is_full_takes_no_new_work_until_there_is_room() {
     let mut session = Session::open(group.agent(&identity), greeting).await.expect("open");
     submit(&group).await;
     wait_for("the reason in words", async || match why(&group).await {
-        told if told.contains(&format!("no new work ({FULL})")) => Ok(()),
+        told if told.contains(&format!("not accepting work ({FULL})")) => Ok(()),
         told => Err(told),
     })
     .await;
@@ -106,7 +106,7 @@ async fn worker_on_terminating_node_is_evicted_and_retried_elsewhere() {
     session.report(left).await;
     session.desired(|set| set.workers.is_empty()).await;
     wait_for("the reason in words", async || match why(&group).await {
-        told if told.contains("no new work (its pod was told to end)") => Ok(()),
+        told if told.contains("not accepting work (its pod was told to end)") => Ok(()),
         told => Err(told),
     })
     .await;
@@ -136,7 +136,9 @@ async fn a40_outdated_agent_finishes_running_work_but_gets_no_new_work() {
         let request = FinalizeRequest { oldest_agent: Some(oldest.into()) };
         group.fleet(&group.admin).finalize(request).await
     };
-    for (wrong, why) in [("new", "no version"), ("99.0.0", "can't have to be")] {
+    for (wrong, why) in
+        [("new", "invalid runyard version"), ("99.0.0", "cannot require agent version")]
+    {
         let refused = require(wrong).await.expect_err("refused");
         assert!(refused.message().contains(why), "{refused}");
     }

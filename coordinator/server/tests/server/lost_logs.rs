@@ -132,7 +132,7 @@ async fn f34_lost_log_of_unknown_length_ends_with_loss_notice() {
     let rest = text.strip_prefix("the first line\n").expect("what was sealed stays");
     assert_eq!(
         rest,
-        "runyard: what this worker wrote from byte 15 on is lost; node node-1 no longer has it\n"
+        "runyard: this worker's output from byte 15 onward is lost; node node-1 no longer has it\n"
     );
     assert!(records.last().is_some_and(|one| one.end), "{records:?}");
     group.stop().await;
@@ -150,7 +150,7 @@ async fn f34_log_of_worker_on_removed_node_ends_with_loss_notice() {
     let text = String::from_utf8(text).expect("text");
     assert_eq!(
         text,
-        "the first line\nrunyard: what this worker wrote from byte 15 on is lost; node node-1 was removed\n"
+        "the first line\nrunyard: this worker's output from byte 15 onward is lost; node node-1 was removed\n"
     );
     assert!(records.last().is_some_and(|one| one.end), "{records:?}");
     group.stop().await;

@@ -57,7 +57,7 @@ async fn f20_coordinator_stops_at_unreadable_log_entry_without_data_loss() {
     let at = EntryTimestamp::default();
     let newer = encode(&Entry { min_version: 1_000, at, commands: vec![Command::Place(vec![])] });
     for (entry, word) in
-        [(newer, "it needs state version 1000"), (b"garbled".to_vec(), "cannot decode")]
+        [(newer, "it requires state version 1000"), (b"garbled".to_vec(), "cannot decode")]
     {
         let dir = dir.path().join(word.split_once(' ').expect("words").0);
         init(&dir).expect("init");
@@ -85,9 +85,9 @@ async fn f20_coordinator_stops_at_unreadable_log_entry_without_data_loss() {
         for _ in 0..2 {
             let error = start(config(), CancellationToken::new()).await.expect_err("too old");
             let text = error.to_string();
-            assert!(text.contains("stopped before entry") && text.contains(word), "{text}");
+            assert!(text.contains("cannot apply entry") && text.contains(word), "{text}");
             assert!(text.contains("start the version that wrote it"), "{text}");
-            assert!(text.contains("Nothing is lost"), "{text}");
+            assert!(text.contains("No data was lost"), "{text}");
         }
         let place = dir.clone();
         let after = tokio::task::spawn_blocking(move || append(&place, &[])).await.expect("ran");

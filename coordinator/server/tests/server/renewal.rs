@@ -21,7 +21,10 @@ async fn f42_expired_agent_certificate_permits_only_renewal() {
     let mut agent = group.agent(&over);
     let beat = agent.heartbeat(HeartbeatRequest::default()).await.expect_err("over");
     assert_eq!(beat.code(), Code::Unauthenticated, "{beat:?}");
-    assert!(beat.message().contains("node-1") && beat.message().contains("renewed"), "{beat:?}");
+    assert!(
+        beat.message().contains("node-1") && beat.message().contains("only be used for renewal"),
+        "{beat:?}"
+    );
     let session = Session::open(agent.clone(), hello("node-1", 1, 1)).await.err().expect("over");
     assert_eq!(session.code(), Code::Unauthenticated, "{session:?}");
 
@@ -43,7 +46,7 @@ async fn f42_certificate_renewal_requires_the_key_used_to_join() {
     let other = AgentKey::generate().expect("a key").signing_request().expect("a request");
     let refused = group.agent(&joined).renew(renewal(other)).await.expect_err("another key");
     assert_eq!(refused.code(), Code::PermissionDenied, "{refused:?}");
-    assert!(refused.message().contains("another key"), "{refused:?}");
+    assert!(refused.message().contains("a different key"), "{refused:?}");
     // A node with a valid certificate that the cluster does not know, as after a restore from an
     // older backup.
     let stranger = AgentKey::generate().expect("a key");
@@ -55,7 +58,7 @@ async fn f42_certificate_renewal_requires_the_key_used_to_join() {
         .expect("it fits");
     let refused = group.agent(&stranger).renew(renewal(request)).await.expect_err("unknown");
     assert_eq!(refused.code(), Code::PermissionDenied, "{refused:?}");
-    assert!(refused.message().contains("not part of this group"), "{refused:?}");
+    assert!(refused.message().contains("not a member of this cluster"), "{refused:?}");
     let junk = group.agent(&joined).renew(renewal(vec![1, 2, 3])).await.expect_err("junk");
     assert_eq!(junk.code(), Code::InvalidArgument, "{junk:?}");
     // No certificate at all.
@@ -87,7 +90,7 @@ async fn f42_agent_session_ends_when_its_certificate_expires() {
     let (short, mut agent, mut session) = open.expect("let in");
     let status = session.ended().await.expect("it says why");
     assert_eq!(status.code(), Code::Unauthenticated, "{status:?}");
-    assert!(status.message().contains("certificate ended"), "{status:?}");
+    assert!(status.message().contains("certificate expired"), "{status:?}");
     // Reuse the connection, which has outlived its certificate.
     let beat = agent.heartbeat(HeartbeatRequest::default()).await.expect_err("over");
     assert_eq!(beat.code(), Code::Unauthenticated, "{beat:?}");

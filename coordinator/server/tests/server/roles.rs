@@ -58,9 +58,9 @@ async fn a24_submitter_cannot_deploy_by_submitting_or_retrying() {
     let refused = submit(&group, &bob, "vision", DEPLOYS).await.expect_err("refused");
     for part in [
         "stage serve deploys digits",
-        "operator in project vision",
-        "bob has the role submitter",
-        "admin can give it",
+        "operator role in project vision",
+        "bob has the submitter role",
+        "admin can grant it",
         "runyard user set bob --role operator --project vision",
     ] {
         assert!(refused.message().contains(part), "`{part}` is missing in {}", refused.message());
@@ -78,7 +78,7 @@ async fn a24_submitter_cannot_deploy_by_submitting_or_retrying() {
     // A token created with a lower role keeps that limit, and the error says so.
     let narrow = token(&group, "bob", "viewer", "vision").await;
     let refused = submit(&group, &narrow, "vision", PLAIN).await.expect_err("refused");
-    assert!(refused.message().contains("this token was made for less"), "{refused:?}");
+    assert!(refused.message().contains("this token has a narrower scope"), "{refused:?}");
     group.stop().await;
 }
 
@@ -109,12 +109,12 @@ async fn a24_deploy_permission_is_rechecked_when_stage_starts() {
         })
         .await;
     };
-    why("bob, for whom the run acts, has only the role submitter in project default by now").await;
+    why("run owner bob now has only the submitter role in project default").await;
     // Retried by an admin, the stage passes the role check and fails only because the model is
     // missing.
     let retry = RetryRequest { run: run.clone(), ..RetryRequest::default() };
     group.runs(&group.admin).retry(retry).await.expect("begun again");
-    why("there is no model `digits`").await;
+    why("model `digits` not found").await;
     group.stop().await;
 }
 
@@ -259,7 +259,7 @@ async fn changes_and_denials_are_audited_with_user_address_and_subject() {
         ("vision", "digits\r\n\u{1b}[2J")
     );
     assert_eq!(refused.token, bob.id.as_str());
-    assert!(refused.message.contains("needs the role operator"), "{refused:?}");
+    assert!(refused.message.contains("requires the operator role"), "{refused:?}");
     assert_eq!(group.noted(of("bob", "")).await.len(), 1, "the others are counted");
     let changes = wait_for("the changes", async || match group.noted(of("admin", "user")).await {
         found if found.len() == 1 => Ok(found),

@@ -58,7 +58,7 @@ async fn oversized_result_fails_attempt_with_explanation() {
     session.report(leaving(key, 2 << 20)).await;
     wait_state(&group, &name, "failed").await;
     let task = run(&group, &name).await.stages[0].tasks[0].clone();
-    assert!(task.reason.contains("its values ($RUNYARD_OUTPUT): 20971"), "{}", task.reason);
+    assert!(task.reason.contains("the task's values ($RUNYARD_OUTPUT): 20971"), "{}", task.reason);
     // The worker's resources are released.
     wait_for("the release", async || match group.node("node-1").await.workers {
         workers if workers.is_empty() => Ok(()),

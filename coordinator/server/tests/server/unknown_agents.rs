@@ -66,7 +66,7 @@ async fn f6_session_is_rejected_if_agent_is_ahead_of_raft_log() {
         format!("entry {}", set.index + 1_000),
         format!("generation {}", set.generation),
         "node node-1".to_owned(),
-        "What runs on the node runs on".to_owned(),
+        "The node's workers keep running".to_owned(),
     ] {
         assert!(refused.message().contains(&part), "{}", refused.message());
     }

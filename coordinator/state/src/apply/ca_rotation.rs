@@ -66,7 +66,7 @@ mod tests {
         let said = set(&mut state, 1, Some("new")).expect("set").expect("an event");
         assert!(said.contains("both are trusted, by ada"), "{said}");
         let late = set(&mut state, 1, Some("other")).expect_err("another was first");
-        assert!(late.contains("somebody else"), "{late}");
+        assert!(late.contains("changed concurrently"), "{late}");
         assert_eq!(decode::<State>("a state", &encode(&state)).expect("it can be read"), state);
         let said = set(&mut state, 2, None).expect("set").expect("an event");
         assert!(said.contains("the only one"), "{said}");

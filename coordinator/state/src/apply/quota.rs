@@ -283,7 +283,7 @@ mod tests {
         // Existing work is unaffected when the quota is lowered below it, and may always finish.
         env.set(None, Some(7)).expect("set");
         let full = env.submit("vision").expect_err("full");
-        assert!(full.contains("8 open tasks, and with 4 more"), "{full}");
+        assert!(full.contains("8 open tasks, and 4 more"), "{full}");
         env.cancel("vision", &first);
         assert_eq!(env.state.held_by(&project("vision")), (1, 4));
         assert!(env.submit("vision").is_err(), "it would have eight");

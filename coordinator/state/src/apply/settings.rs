@@ -143,7 +143,7 @@ mod tests {
         assert_eq!((default.every, default.keep), (Some(DurationMs(21_600_000)), 28));
         for (every, keep) in [(Some(999), 1), (Some(0), 1), (Some(u64::MAX), 1), (None, 0)] {
             let refused = env.set(every, keep, 0).expect_err("out of bounds");
-            assert!(refused.contains("say 1"), "{refused}");
+            assert!(refused.contains("must be between 1"), "{refused}");
         }
         env.set(Some(60_000), 3, 0).expect("set");
         assert!(env.set(None, 3, 0).expect_err("another was first").contains("revision 1, not 0"));

@@ -59,9 +59,9 @@ fn unprotected_alias_can_be_created_moved_and_deleted() {
     env.ok(set("latest", Some(1), None));
     env.ok(set("latest", Some(2), None));
     env.ok(set("latest", None, None));
-    assert_eq!(env.refused(set("latest", None, None)), "there is no alias `digits@latest`");
-    assert_eq!(env.refused(set("latest", Some(3), None)), "there is no model version `digits@3`");
-    assert_eq!(env.refused(set("latest", Some(0), None)), "there is no model version `digits@0`");
+    assert_eq!(env.refused(set("latest", None, None)), "alias `digits@latest` not found");
+    assert_eq!(env.refused(set("latest", Some(3), None)), "model version `digits@3` not found");
+    assert_eq!(env.refused(set("latest", Some(0), None)), "model version `digits@0` not found");
 }
 
 #[test]
@@ -78,7 +78,7 @@ fn alias_move_checks_expected_revision() {
     env.ok(expecting(Some(1), 0));
     let first = revision(&env);
     let refused = env.refused(expecting(Some(2), 0));
-    assert!(refused.contains("moved meanwhile"), "{refused}");
+    assert!(refused.contains("changed concurrently"), "{refused}");
     env.ok(expecting(Some(2), first));
     env.refused(expecting(Some(1), first));
     env.ok(expecting(None, revision(&env)));

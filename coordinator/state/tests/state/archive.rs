@@ -64,7 +64,7 @@ fn only_settled_run_is_archived_and_its_key_and_number_stay_reserved() {
     let submit = || Command::SubmitRun(Box::new(first.clone()));
     env.ok(submit());
     let refused = env.refused(Command::ArchiveRuns(archive(&env, &["two-1"])));
-    assert!(refused.contains("something left to do"), "{refused}");
+    assert!(refused.contains("still has pending work"), "{refused}");
     env.resolve();
     env.work("two-1/train", &["n1"], Outcome::Succeeded);
     env.resolve();
@@ -73,7 +73,7 @@ fn only_settled_run_is_archived_and_its_key_and_number_stay_reserved() {
     env.finish("two-1/report.1", Outcome::Succeeded);
     assert_eq!(env.run_state("two-1"), "succeeded");
     let refused = env.refused(Command::ArchiveRuns(archive(&env, &["two-1"])));
-    assert!(refused.contains("something left to do"), "its worker is still there: {refused}");
+    assert!(refused.contains("still has pending work"), "its worker is still there: {refused}");
     env.release("two-1/report.1");
     // Either all runs in the command are archived or none.
     env.submit(TWO);
@@ -85,7 +85,7 @@ fn only_settled_run_is_archived_and_its_key_and_number_stay_reserved() {
     assert!(env.state.run(&project(), &run).is_none() && env.state.is_archived(&project(), &run));
     assert_eq!(env.state.tasks.size(), 2, "those of the other run");
     // Another leader may propose the same part again, or an older one.
-    assert!(env.refused(Command::ArchiveRuns(command)).contains("does not follow"));
+    assert!(env.refused(Command::ArchiveRuns(command)).contains("cannot append range"));
 
     match env.ok(submit()) {
         CommandReply::Run { name, existed: true, .. } => assert_eq!(name, run),
@@ -95,7 +95,7 @@ fn only_settled_run_is_archived_and_its_key_and_number_stay_reserved() {
     for command in [Command::CancelRun(cancel("two-1")), Command::RetryRun(retry("two-1", None))] {
         let refused = env.refused(command);
         assert!(
-            refused.contains("in the archive") && refused.contains("runyard retry two-1"),
+            refused.contains("is archived") && refused.contains("runyard retry two-1"),
             "{refused}"
         );
     }
@@ -186,7 +186,7 @@ fn replicas_are_archived_with_their_revision_and_old_attempts_earlier() {
         Command::ArchiveRuns(ArchiveRuns { replicas, ..archive(env, &[]) })
     };
     let refused = env.refused(part(&env, 1));
-    assert!(refused.contains("something left to do"), "it serves: {refused}");
+    assert!(refused.contains("still has pending work"), "it serves: {refused}");
     for number in 1..=3 {
         let attempt = format!("{name}.{number}");
         env.finish(&attempt, Outcome::Succeeded);
@@ -260,8 +260,11 @@ fn deleted_run_is_fully_removed_and_its_number_is_not_reused() {
     let rewritten = RewriteArchive { project: project(), from, to, deleted };
     let late = ArchiveRuns { behind: Some(from), ..archive(&env, &["two-4"]) };
     env.ok(Command::RewriteArchive(rewritten.clone()));
-    assert!(env.refused(Command::RewriteArchive(rewritten)).contains("has grown"));
-    assert!(env.refused(Command::ArchiveRuns(late)).contains("written anew meanwhile"));
+    assert!(
+        env.refused(Command::RewriteArchive(rewritten))
+            .contains("grew while it was being rewritten")
+    );
+    assert!(env.refused(Command::ArchiveRuns(late)).contains("rewritten concurrently"));
     let known = env.state.archives.get(&project()).expect("an archive");
     assert_eq!((known.manifest, known.deleted), (Some(to), None));
     assert_eq!(env.submit(TWO).number, 6);

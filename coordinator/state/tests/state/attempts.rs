@@ -47,14 +47,14 @@ fn a16_nonexistent_attempt_cannot_change_state() {
     for key in ["two-1/train.2", "two-1/train.4294967295", "two-1/report.1", "two-2/train.1"] {
         let forged = env.finishing(key, Outcome::Succeeded, leaving("x"));
         let refused = env.refused(forged);
-        assert_eq!(refused, format!("there is no attempt `{key}`"));
+        assert_eq!(refused, format!("attempt `{key}` not found"));
         for step in [WorkerStep::Running { port: 1 }, WorkerStep::Released] {
             let refused = env.step_from("n1", &format!("{key}:0"), step).unwrap_err().to_string();
-            assert_eq!(refused, format!("there is no worker `{key}:0`"));
+            assert_eq!(refused, format!("worker `{key}:0` not found"));
         }
     }
     let refused = env.step_from("n1", "two-1/train.1:1", WorkerStep::Finished).unwrap_err();
-    assert_eq!(refused.to_string(), "there is no worker `two-1/train.1:1`");
+    assert_eq!(refused.to_string(), "worker `two-1/train.1:1` not found");
 }
 
 #[test]
@@ -73,7 +73,7 @@ fn a16_result_with_more_logs_than_workers_is_rejected() {
     if let Command::FinishAttempt(finish) = &mut finish {
         finish.log_ends = vec![0, 0];
     }
-    assert_eq!(env.refused(finish), "attempt two-1/train.1 has 1 workers");
+    assert_eq!(env.refused(finish), "attempt two-1/train.1 has only 1 workers");
 }
 
 #[test]
@@ -150,7 +150,7 @@ fn f27_new_attempt_waits_for_release_of_older_attempt_on_recovered_node() {
     env.pass(10_000);
     // The last attempt is released, but the previous one is not and its node is reachable again.
     let refused = env.try_place("stubborn-1/train", &["n3"]).unwrap_err().to_string();
-    assert_eq!(refused, "attempt stubborn-1/train.1 is not released");
+    assert_eq!(refused, "attempt stubborn-1/train.1 has not been released");
     env.step("stubborn-1/train.1:0", WorkerStep::Released).expect("stopped");
     env.place("stubborn-1/train", &["n3"]);
 }

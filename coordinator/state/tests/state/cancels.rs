@@ -28,7 +28,7 @@ fn cancel_ends_pending_tasks_and_asks_running_ones_to_stop() {
     let refused = env.refused(Command::CancelRun(cancel("two-1")));
     assert_eq!(refused, "run two-1 is cancelled already");
     let refused = env.refused(Command::CancelRun(cancel("two-2")));
-    assert_eq!(refused, "there is no run `two-2`");
+    assert_eq!(refused, "run `two-2` not found");
 }
 
 #[test]

@@ -110,7 +110,7 @@ fn a16_only_the_current_attempt_adds_a_checkpoint_and_none_twice() {
     saves(&mut env, "long-1/train.1:0", "a");
     let once = save(&env, "long-1/train.1:0", "b");
     env.ok(once.clone());
-    assert!(env.refused(once).contains("is known"));
+    assert!(env.refused(once).contains("is already recorded"));
     // New content under the same name is a separate checkpoint.
     saves(&mut env, "long-1/train.1:0", "b");
     assert_eq!(kept(&env, "long-1/train.1"), ["b", "b"]);
@@ -143,7 +143,10 @@ fn lost_checkpoint_falls_back_to_previous_without_using_a_retry() {
         assert_eq!(begins(&env, &key).as_deref(), from);
         let lose = LoseCheckpoint { attempt: attempt(&key), reason: "it is rotten".into() };
         if from.is_none() {
-            assert!(env.refused(Command::LoseCheckpoint(lose)).contains("from no checkpoint"));
+            assert!(
+                env.refused(Command::LoseCheckpoint(lose))
+                    .contains("does not resume from a checkpoint")
+            );
             return;
         }
         env.ok(Command::LoseCheckpoint(lose));
@@ -185,7 +188,7 @@ fn f43_gang_resumes_from_checkpoint_saved_by_all_workers() {
     // In a gang, a name identifies one step. A second part from the same worker would belong to a
     // different point in training.
     let again = save(&env, "gang-1/train.1:0", "b");
-    assert!(env.refused(again).contains("is known"));
+    assert!(env.refused(again).contains("is already recorded"));
     assert_eq!(progress(&env, "gang-1/train.1").last.expect("one is whole").step, "a");
     env.finish("gang-1/train.1", error());
     env.release("gang-1/train.1");

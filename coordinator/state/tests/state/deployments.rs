@@ -192,13 +192,16 @@ fn out_of_order_revision_steps_are_rejected() {
     for step in [RevisionStep::Canary, RevisionStep::Serving, RevisionStep::Retire] {
         assert_eq!(env.refused(advance(1, step)), "digits revision 1 is serving");
     }
-    assert_eq!(env.refused(advance(2, RevisionStep::Canary)), "there is no revision `2 of digits`");
+    assert_eq!(env.refused(advance(2, RevisionStep::Canary)), "revision `2 of digits` not found");
     let refused = env.refused(report(1, RevisionOutcome::Failed { reason: "late".into() }));
     assert_eq!(refused, "digits revision 1 is serving");
     rollout(&mut env);
     assert_eq!(env.refused(report(2, bad())), "digits revision 2 is starting");
     let refused = env.refused(deploy(2, None));
-    assert_eq!(refused, "digits is rolling out revision 2; one at a time");
+    assert_eq!(
+        refused,
+        "digits is already rolling out revision 2; only one rollout can run at a time"
+    );
 }
 
 #[test]
@@ -206,10 +209,10 @@ fn only_a_registered_version_is_deployed_and_only_by_its_stage() {
     let mut env = cluster();
     let run = promoted(&mut env);
     let refused = env.refused(deploy(2, None));
-    assert!(refused.starts_with("digits@2 is not "), "{refused}");
+    assert!(refused.starts_with("digits@2 does not have digest "), "{refused}");
     for other in ["gate", "train"] {
         let refused = env.refused(deploy(1, Some(&format!("{run}/{other}"))));
-        assert!(refused.contains("is no deploy stage that waits for its revision"), "{refused}");
+        assert!(refused.contains("is not a deploy stage waiting for a revision"), "{refused}");
     }
 }
 
@@ -240,7 +243,10 @@ fn automatic_canary_rollback_also_reverts_alias() {
     assert_eq!(env.deployment().revision(2).expect("it").requests, 100);
     for step in [RevisionStep::Canary, RevisionStep::Serving] {
         let refused = env.refused(advance(2, step));
-        assert!(refused.contains("was rolled back; revisions up to 2 are refused"), "{refused}");
+        assert!(
+            refused.contains("was rolled back; revisions up to 2 cannot be advanced"),
+            "{refused}"
+        );
     }
     assert_eq!(env.refused(report(2, bad())), "digits revision 2 is rolled_back");
     // The next candidate is compared with version 1 and may serve.
@@ -329,14 +335,17 @@ fn manual_rollback_restores_warm_revision() {
     let mut env = cluster();
     serve(&mut env);
     let refused = env.refused(back(None));
-    assert!(refused.contains("no earlier revision of digits has served"), "{refused}");
+    assert!(
+        refused.contains("cannot roll back digits: every earlier revision never served"),
+        "{refused}"
+    );
     serve(&mut env);
     serve(&mut env);
     assert_eq!(states(&env), ["warm", "warm", "serving"]);
     for to in [3, 4, 0] {
         let refused = env.refused(back(Some(to)));
         assert!(
-            refused.contains("has not served, or was rolled back; revision 2 can be"),
+            refused.contains("never served, or was rolled back; available target: revision 2"),
             "{refused}"
         );
     }
@@ -357,7 +366,7 @@ fn manual_rollback_to_older_revision_rolls_back_canary_and_serving() {
     assert_eq!((env.deployment().serving, env.champion()), (Some(1), Some(1)));
     assert_eq!(env.deployment().latch, 3);
     let refused = env.refused(back(None));
-    assert!(refused.contains("no earlier revision"), "{refused}");
+    assert!(refused.contains("every earlier revision never served"), "{refused}");
 }
 
 #[test]
@@ -580,7 +589,7 @@ fn removed_deployment_retains_only_its_revision_numbering() {
     serve(&mut env);
     env.ok(remove());
     assert!(env.deployment().is_removed());
-    assert_eq!(env.refused(remove()), "there is no deployment `digits`");
+    assert_eq!(env.refused(remove()), "deployment `digits` not found");
     env.ok(deploy(1, None));
     let numbers: Vec<u32> = env.deployment().current().iter().map(|r| r.number).collect();
     assert_eq!(numbers, [2], "gateways may have the first in their latches");

@@ -46,7 +46,10 @@ fn f22_exclusive_stage_is_retried_only_after_lease_expires() {
     let mut env = running();
     env.lose_node("n1");
     let refused = env.refused(lose());
-    assert!(refused.contains("a lease of 5m") && refused.contains("not heard for 2m"), "{refused}");
+    assert!(
+        refused.contains("a lease of 5m") && refused.contains("silent for only 2m"),
+        "{refused}"
+    );
     assert!(env.try_place("db-1/migrate", &["n2"]).is_err(), "it may live");
     env.pass(180_000);
     env.ok(lose());
@@ -65,7 +68,7 @@ fn f22_returning_node_keeps_exclusive_attempt_and_resets_lease() {
     env.hello("n1", 2, 1);
     assert!(env.try_place("db-1/migrate", &["n2"]).is_err(), "it was kept");
     env.lose_node("n1");
-    assert!(env.refused(lose()).contains("not heard for 2m"));
+    assert!(env.refused(lose()).contains("silent for only 2m"));
     assert!(env.try_place("db-1/migrate", &["n2"]).is_err(), "it may live");
 }
 
@@ -77,7 +80,7 @@ fn f22_unkillable_exclusive_worker_blocks_next_attempt() {
     let wedged = WorkerStep::Wedged { reason: "in the kernel".into() };
     env.step("db-1/migrate.1:0", wedged).expect("said");
     let refused = env.try_place("db-1/migrate", &["n2"]).unwrap_err().to_string();
-    assert_eq!(refused, "attempt db-1/migrate.1 is not released");
+    assert_eq!(refused, "attempt db-1/migrate.1 has not been released");
     env.lose_node("n1");
     assert!(env.try_place("db-1/migrate", &["n2"]).is_err(), "lost is not dead");
     env.refused(lose());
@@ -89,9 +92,9 @@ fn f22_unkillable_exclusive_worker_blocks_next_attempt() {
 #[test]
 fn f22_force_removal_is_rejected_while_node_may_run_exclusive_stage() {
     let mut env = running();
-    assert!(env.refused(remove("n1")).contains("may live on node n1"));
+    assert!(env.refused(remove("n1")).contains("may still be running on node n1"));
     env.lose_node("n1");
-    assert!(env.refused(remove("n1")).contains("its lease of 5m"));
+    assert!(env.refused(remove("n1")).contains("the lease of 5m"));
     env.pass(180_000);
     env.ok(lose());
     env.ok(remove("n1"));

@@ -28,7 +28,7 @@ fn f43_gang_starts_only_after_all_workers_are_prepared() {
     env.step("gang-1/train.1:0", PREPARED).expect("a step");
     assert!(!go(&env));
     let refused = env.step("gang-1/train.1:0", RUNNING).unwrap_err().to_string();
-    assert_eq!(refused, "worker gang-1/train.1:0 may not run: its gang is not prepared");
+    assert_eq!(refused, "worker gang-1/train.1:0 cannot run yet: its gang is not prepared");
     env.step("gang-1/train.1:1", PREPARED).expect("a step");
     assert!(go(&env));
     env.step("gang-1/train.1:1", RUNNING).expect("a step");
@@ -72,8 +72,8 @@ fn f43_a_gang_is_placed_whole_or_not_at_all() {
     env.resolve();
     for (nodes, expected) in [
         (&["n1"][..], "task gang-1/train needs 2 workers"),
-        (&["n1", "n1"], "two workers of gang-1/train on node n1"),
-        (&["n1", "n9"], "there is no node `n9`"),
+        (&["n1", "n1"], "cannot place two workers of gang-1/train on node n1"),
+        (&["n1", "n9"], "node `n9` not found"),
     ] {
         let known = nodes.iter().all(|name| *name != "n9");
         let refused = if known {
@@ -126,7 +126,7 @@ fn f43_gang_retry_waits_for_release_of_all_workers_on_reachable_nodes() {
     assert!(env.task("gang-1/train").attempts[0].stop.is_some(), "the rest is asked to end");
     env.pass(10_000);
     let refused = env.try_place("gang-1/train", &["n3", "n4"]).unwrap_err().to_string();
-    assert_eq!(refused, "attempt gang-1/train.1 is not released");
+    assert_eq!(refused, "attempt gang-1/train.1 has not been released");
     env.step("gang-1/train.1:1", WorkerStep::Released).expect("stopped");
     env.place("gang-1/train", &["n3", "n4"]);
     env.step("gang-1/train.1:0", RUNNING).expect_err("its attempt has ended");

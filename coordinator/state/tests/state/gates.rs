@@ -96,13 +96,13 @@ fn a_gate_is_decided_once() {
     let mut env = decided(GateVerdict::Inconclusive, Inconclusive::Ask);
     let again = decide(&env, "digits-1", GateVerdict::Pass);
     let again = env.refused(Command::DecideGate(Box::new(again)));
-    assert_eq!(again, "digits-1/gate is no gate that waits for its verdict");
+    assert_eq!(again, "digits-1/gate is not a gate waiting for a verdict");
     env.ok(approve("digits-1", true, "looked at the errors"));
     assert_eq!((env.state_of("digits-1/gate"), env.champion()), ("succeeded", Some(1)));
     let version = env.state.models.first().expect("a model").1.version(1).expect("one").clone();
     assert_eq!(version.approver.as_deref(), Some("eve"));
     let again = env.refused(approve("digits-1", false, "on second thoughts"));
-    assert_eq!(again, "gate digits-1/gate does not wait for an approver");
+    assert_eq!(again, "gate digits-1/gate is not waiting for approval");
 }
 
 #[test]
@@ -120,7 +120,7 @@ fn a_cancelled_gate_can_no_longer_be_approved() {
     env.cancel("digits-1");
     assert_eq!(env.run_state("digits-1"), "cancelled");
     let refused = env.refused(approve("digits-1", true, "too late"));
-    assert_eq!(refused, "gate digits-1/gate is cancelled already");
+    assert_eq!(refused, "gate digits-1/gate is no longer active (cancelled)");
     assert_eq!(env.champion(), None);
 }
 
@@ -136,7 +136,7 @@ fn a16_model_that_was_not_an_evaluation_input_is_not_promoted() {
     env.resolve();
     let decision = decide(&env, "digits-1", GateVerdict::Pass);
     let refused = env.refused(Command::DecideGate(Box::new(decision)));
-    assert!(refused.starts_with("eval did not judge"), "{refused}");
+    assert!(refused.starts_with("eval did not evaluate"), "{refused}");
     assert!(env.state.models.is_empty());
 }
 
@@ -166,7 +166,7 @@ fn a16_promotion_must_match_what_the_gate_evaluated() {
     for other in ["digits-1/train", "digits-2/train", "digits-2/gate", "digits-1/serve"] {
         let decision = DecideGate { task: task(other), ..decide(&env, &run, GateVerdict::Pass) };
         let refused = env.refused(Command::DecideGate(Box::new(decision)));
-        assert_eq!(refused, format!("{other} is no gate that waits for its verdict"));
+        assert_eq!(refused, format!("{other} is not a gate waiting for a verdict"));
     }
     assert!(env.state.models.is_empty());
     let decision = decide(&env, &run, GateVerdict::Pass);
@@ -185,7 +185,7 @@ fn gate_that_cannot_be_evaluated_ends_in_error() {
         })
     };
     let refused = env.refused(fail(&format!("{run}/train")));
-    assert!(refused.contains("is not carried out by the leader now"), "{refused}");
+    assert!(refused.contains("is not currently being executed by the leader"), "{refused}");
     env.ok(fail(&format!("{run}/gate")));
     assert_eq!(env.state_of("digits-1/gate"), "error");
 }
@@ -208,7 +208,7 @@ fn a16_of_two_candidates_judged_against_one_champion_only_the_first_replaces_it(
     env.ok(one);
     assert_eq!(env.champion(), Some(1));
     let refused = env.refused(other);
-    assert!(refused.contains("judged against the champion none"), "{refused}");
+    assert!(refused.contains("evaluated against champion none"), "{refused}");
     assert_eq!((env.state_of("digits-2/gate"), env.champion()), ("running", Some(1)));
     // The second candidate is evaluated again, against the new champion.
     let again = decide(&env, &second, GateVerdict::Pass);
@@ -226,7 +226,7 @@ fn a16_verdict_awaiting_approval_is_invalidated_when_champion_changes() {
     assert_eq!(env.champion(), Some(1), "that of digits-2");
     assert!(env.state.is_undecided(env.task("digits-1/gate")), "its verdict is due again");
     let refused = env.refused(approve("digits-1", true, "looked at the errors"));
-    assert!(refused.contains("it is judged again"), "{refused}");
+    assert!(refused.contains("the gate will be re-evaluated"), "{refused}");
     assert_eq!(env.champion(), Some(1));
     // Refusing needs no champion check. A re-evaluation takes effect according to its new verdict.
     let mut refusing = env;

@@ -40,7 +40,7 @@ fn same_idempotency_key_with_different_request_conflicts() {
     submit(&mut env, &submission);
     submission.idempotency.request = Digest::of(b"another");
     let refused = env.refused(Command::SubmitRun(Box::new(submission)));
-    assert!(refused.contains("which became two-1; use a new key"), "{refused}");
+    assert!(refused.contains("which created two-1; use a new key"), "{refused}");
 }
 
 #[test]
@@ -66,7 +66,7 @@ fn idempotency_key_dated_far_in_future_is_rejected() {
     let mut submission = env.submission(TWO);
     submission.idempotency.key = Uid(ulid(START_MS + 30 * DAY_MS, 1));
     let refused = env.refused(Command::SubmitRun(Box::new(submission)));
-    assert!(refused.contains("set this machine's clock"), "{refused}");
+    assert!(refused.contains("correct this machine's or the coordinator's clock"), "{refused}");
 }
 
 #[test]
@@ -138,7 +138,7 @@ fn f21_backward_clock_jump_does_not_make_purged_key_reusable() {
     env.submit(TWO);
     env.wall -= 8 * DAY_MS;
     let refused = env.refused(Command::SubmitRun(Box::new(submission)));
-    assert!(refused.contains("as old as keys that are forgotten already"), "{refused}");
+    assert!(refused.contains("as old as keys that have expired"), "{refused}");
     assert_eq!(env.state.runs.size(), 2);
 }
 

@@ -33,9 +33,9 @@ fn f27_an_attempt_may_be_replaced_only_when_its_node_is_lost() {
             reason: "early".into(),
         })
     };
-    assert_eq!(env.refused(lose()), "no node of attempt two-1/train.1 is lost");
+    assert_eq!(env.refused(lose()), "attempt two-1/train.1 is not on a lost node");
     env.liveness("n1", Liveness::Unreachable);
-    assert_eq!(env.refused(lose()), "no node of attempt two-1/train.1 is lost");
+    assert_eq!(env.refused(lose()), "attempt two-1/train.1 is not on a lost node");
     // The node returns in time, so the same attempt continues.
     env.hello("n1", 2, 1);
     assert_eq!(env.state_of("two-1/train"), "running");
@@ -161,7 +161,7 @@ fn f27_a_gang_is_kept_when_all_its_nodes_are_back() {
     assert_eq!(events(&env, "attempt.kept"), 0, "the other is still away");
     // Every worker on a reachable node must be released before the next attempt starts.
     let refused = env.try_place("gang-1/train", &["n3", "n4"]).unwrap_err().to_string();
-    assert_eq!(refused, "attempt gang-1/train.1 is not released");
+    assert_eq!(refused, "attempt gang-1/train.1 has not been released");
     env.hello("n2", 2, 2);
     assert_eq!(events(&env, "attempt.kept"), 1);
     env.finish("gang-1/train.1", Outcome::Succeeded);
@@ -183,7 +183,7 @@ fn f27_lost_gang_survivors_are_released_before_next_attempt() {
     assert_eq!((env.state_of("gang-1/train"), env.task("gang-1/train").errors), ("queued", 1));
     env.pass(10_000);
     let refused = env.try_place("gang-1/train", &["n3", "n4"]).unwrap_err().to_string();
-    assert_eq!(refused, "attempt gang-1/train.1 is not released");
+    assert_eq!(refused, "attempt gang-1/train.1 has not been released");
     env.step("gang-1/train.1:1", WorkerStep::Released).expect("stopped");
     env.place("gang-1/train", &["n3", "n4"]);
     env.step("gang-1/train.1:0", WorkerStep::Running { port: 0 }).expect_err("it has ended");

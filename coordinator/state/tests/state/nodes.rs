@@ -44,9 +44,9 @@ fn join_token_is_single_use() {
     assert!(matches!(env.refusal(join("n2", "t1", "t1")), CommandError::Denied { .. }));
     env.ok(token("t2", TokenKind::AgentJoin));
     let taken = env.refused(join("n1", "t2", "t2"));
-    assert!(taken.contains("there is a node `n1` already"), "{taken}");
+    assert!(taken.contains("node `n1` already exists"), "{taken}");
     env.ok(join("n2", "t2", "t2"));
-    assert_eq!(env.refused(token("t2", TokenKind::User)), "there is a token `t2` already");
+    assert_eq!(env.refused(token("t2", TokenKind::User)), "token `t2` already exists");
 }
 
 #[test]
@@ -61,7 +61,7 @@ fn expired_and_revoked_join_tokens_are_rejected() {
     env.ok(revoke("gone"));
     env.ok(revoke("gone"));
     assert!(matches!(env.refusal(join("n1", "gone", "gone")), CommandError::Denied { .. }));
-    assert_eq!(env.refused(revoke("none")), "there is no token `none`");
+    assert_eq!(env.refused(revoke("none")), "token `none` not found");
 }
 
 #[test]
@@ -80,14 +80,14 @@ fn a18_token_alarm_requires_correct_secret_of_no_longer_valid_token() {
         env.ok(token(id, TokenKind::AgentJoin));
     }
     env.ok(token("user", TokenKind::User));
-    assert_eq!(env.refused(alarm("used", "used", Some("n2"))), "the join token `used` is good");
+    assert_eq!(env.refused(alarm("used", "used", Some("n2"))), "join token `used` is still valid");
     env.ok(join("n1", "used", "used"));
     env.ok(Command::RevokeToken(RevokeToken { id: "gone".into(), principal: "ops".into() }));
     env.pass(60_000);
     for (id, secret) in [("used", "guess"), ("none", "none"), ("user", "user")] {
         assert_eq!(
             env.refused(alarm(id, secret, Some("n2"))),
-            format!("there is no join token `{id}`")
+            format!("join token `{id}` not found")
         );
     }
     let before = env.state.events.size();
@@ -104,9 +104,9 @@ fn a18_token_alarm_requires_correct_secret_of_no_longer_valid_token() {
     assert_eq!(
         told,
         [
-            "used: used, and shown by 10.0.0.7 (3 times) to join as node n2; it had let in node n1",
-            "gone: revoked, and shown by 10.0.0.7 (3 times) to join as a coordinator",
-            "late: expired, and shown by 10.0.0.7 (3 times) to join as a coordinator",
+            "used: used token presented by 10.0.0.7 (3 times) to join as node n2; it was first used by node n1",
+            "gone: revoked token presented by 10.0.0.7 (3 times) to join as a coordinator",
+            "late: expired token presented by 10.0.0.7 (3 times) to join as a coordinator",
         ]
     );
 }
@@ -118,7 +118,7 @@ fn an_older_session_is_refused() {
     let refused = env.refused(Command::NodeHello(Box::new(hello("n1", 6, 1))));
     assert_eq!(refused, "session 6 of node n1 is older than 7");
     let refused = env.refused(Command::NodeHello(Box::new(hello("n9", 1, 1))));
-    assert_eq!(refused, "there is no node `n9`");
+    assert_eq!(refused, "node `n9` not found");
 }
 
 #[test]
@@ -154,7 +154,7 @@ fn unready_or_ineligible_node_rejects_placement() {
     env.ok(set(Eligibility::Open));
     env.place("two-1/train", &["n1"]);
     let unknown = SetLiveness { node: node("n9"), liveness: Liveness::Lost };
-    assert_eq!(env.refused(Command::SetLiveness(unknown)), "there is no node `n9`");
+    assert_eq!(env.refused(Command::SetLiveness(unknown)), "node `n9` not found");
 }
 
 /// The agent reports health, which changes independently of the eligibility that an operator sets.
@@ -169,7 +169,7 @@ fn f34_unhealthy_node_rejects_placement_until_it_recovers() {
     };
     env.ok(say(Some("its disk is full")));
     let refused = env.try_place("two-1/train", &["n1"]).unwrap_err().to_string();
-    assert_eq!(refused, "node n1 takes no new work: its disk is full");
+    assert_eq!(refused, "node n1 is not accepting new work: its disk is full");
     let told = env.state.events.size();
     env.ok(say(Some("its disk is full: less yet")));
     assert_eq!(env.state.events.size(), told, "said once");
@@ -204,7 +204,7 @@ fn node_unreachability_is_tracked_per_network_and_emits_one_event() {
     env.ok(say(&[("", "n3 can't reach it")]));
     assert_eq!(env.state.events.size(), told + 1, "said once");
     let message = |env: &TestEnv| env.state.events.last().expect("an event").1.kind.message();
-    assert_eq!(message(&env), "is in no gang: n2 can't reach it");
+    assert_eq!(message(&env), "is excluded from gangs: n2 can't reach it");
 
     let networks = [("ib0".to_owned(), "10.0.0.1".to_owned())].into();
     let reach = NodeReachability { networks, behind: None };
@@ -215,7 +215,7 @@ fn node_unreachability_is_tracked_per_network_and_emits_one_event() {
     assert_eq!(of(&env, Some("lab")), of(&env, None), "it is used by the node's address");
     assert!(of(&env, None).is_some() && of(&env, Some("ib0")).is_none(), "ib0 has its own");
     env.ok(say(&[]));
-    assert_eq!(message(&env), "reaches its neighbours, and gangs may span it again");
+    assert_eq!(message(&env), "can reach other nodes and join gangs again");
 }
 
 #[test]
@@ -234,7 +234,7 @@ fn f37_unhealthy_device_is_not_allocated_until_it_recovers() {
     env.finalize();
     env.ok(say(Some("XID 79"), None));
     let message = |env: &TestEnv| env.state.events.last().expect("an event").1.kind.message();
-    assert_eq!(message(&env), "its device GPU-n1-0 is not offered: XID 79");
+    assert_eq!(message(&env), "device GPU-n1-0 is unavailable: XID 79");
     let refused = env.try_place("two-1/train", &["n1"]).unwrap_err().to_string();
     assert_eq!(refused, "device n1/GPU-n1-0 is unhealthy: XID 79");
     let told = env.state.events.size();
@@ -242,7 +242,7 @@ fn f37_unhealthy_device_is_not_allocated_until_it_recovers() {
     assert_eq!(env.state.events.size(), told, "said once");
 
     env.ok(say(None, Some("pid 7, ann")));
-    assert_eq!(message(&env), "its device GPU-n1-0 is well, and is offered again");
+    assert_eq!(message(&env), "device GPU-n1-0 is healthy and available again");
     let refused = env.try_place("two-1/train", &["n1"]).unwrap_err().to_string();
     assert_eq!(refused, "device n1/GPU-n1-0 is busy (pid 7, ann)");
     env.ok(say(None, None));
@@ -264,15 +264,15 @@ fn f37_warning_on_schedulable_device_emits_event_when_it_changes() {
         env.ok(say(ill, sign));
         let new = env.state.events.size() - before;
         let last = env.state.events.last().expect("an event").1.kind.message();
-        (new, last.strip_prefix("its device GPU-n1-0 ").expect("of the device").to_owned())
+        (new, last.strip_prefix("device GPU-n1-0 ").expect("of the device").to_owned())
     };
-    assert_eq!(told(None, Some("XID 63")), (1, "shows a sign: XID 63".into()));
+    assert_eq!(told(None, Some("XID 63")), (1, "has a warning: XID 63".into()));
     assert_eq!(told(None, Some("XID 63")).0, 0, "said once");
-    assert_eq!(told(None, Some("XID 94")), (1, "shows a sign: XID 94".into()));
-    assert_eq!(told(Some("XID 79"), None), (1, "is not offered: XID 79".into()));
-    assert_eq!(told(None, None), (1, "is well, and is offered again".into()));
+    assert_eq!(told(None, Some("XID 94")), (1, "has a warning: XID 94".into()));
+    assert_eq!(told(Some("XID 79"), None), (1, "is unavailable: XID 79".into()));
+    assert_eq!(told(None, None), (1, "is healthy and available again".into()));
     assert_eq!(told(None, Some("XID 94")).0, 1);
-    assert_eq!(told(None, None), (1, "shows no sign any more".into()));
+    assert_eq!(told(None, None), (1, "no longer has a warning".into()));
 }
 
 #[test]
@@ -288,7 +288,7 @@ fn capacity_is_never_exceeded() {
     env.ok(Command::NodeHello(Box::new(small)));
     env.release("two-1/train.1");
     let refused = env.try_place("two-2/train", &["n1"]).unwrap_err().to_string();
-    assert_eq!(refused, "node n1 has too little CPU left");
+    assert_eq!(refused, "node n1 has insufficient free CPU");
     let mut sick = NodeHello { memory: ByteSize(1), ..hello("n1", 3, 1) };
     sick.devices[0].unhealthy = Some("Xid 79".into());
     env.ok(Command::NodeHello(Box::new(sick)));
@@ -320,13 +320,13 @@ fn f28_orphaned_workers_remain_until_operator_stops_them() {
     };
     let (name, message) = messages(&env);
     assert_eq!(name, "node.orphans");
-    assert!(message.starts_with("has 2 worker(s) that nobody knows"), "{message}");
+    assert!(message.starts_with("has 2 orphaned worker(s)"), "{message}");
     let count = env.state.events.size();
     orphans(&mut env, &["old-4/train.1:0", "old-3/train.1:0"]);
     assert_eq!(env.state.events.size(), count, "said once");
 
     let refused = env.refused(stop_orphan("old-5/train.1:0"));
-    assert_eq!(refused, "there is no orphan `old-5/train.1:0 of node n1`");
+    assert_eq!(refused, "orphan `old-5/train.1:0 of node n1` not found");
     env.ok(stop_orphan("old-3/train.1:0"));
     env.ok(stop_orphan("old-3/train.1:0"));
     // Later orphan lists preserve the stop request until the worker is gone.
@@ -335,7 +335,7 @@ fn f28_orphaned_workers_remain_until_operator_stops_them() {
     assert_eq!(stop.expect("asked to stop").reason, "stopped by ops: of the old group");
     orphans(&mut env, &[]);
     assert!(env.state.nodes[&node("n1")].orphans.is_empty());
-    assert_eq!(messages(&env).1, "has no unknown worker any more");
+    assert_eq!(messages(&env).1, "no longer has orphaned workers");
 }
 
 #[test]
@@ -370,9 +370,9 @@ fn a_node_is_removed_when_it_is_lost_and_empty() {
     env.lose_node("n2");
     env.ok(remove("n2", false));
     assert!(!env.state.nodes.contains_key(&node("n2")));
-    assert_eq!(env.refused(remove("n2", true)), "there is no node `n2`");
+    assert_eq!(env.refused(remove("n2", true)), "node `n2` not found");
     let refused = env.refused(Command::NodeHello(Box::new(hello("n2", 9, 1))));
-    assert_eq!(refused, "there is no node `n2`");
+    assert_eq!(refused, "node `n2` not found");
     // The node's name can be reused.
     env.ok(token("again", TokenKind::AgentJoin));
     env.ok(join("n2", "again", "again"));
@@ -413,5 +413,5 @@ fn node_removal_stops_gang_but_surviving_workers_keep_their_devices() {
     assert_eq!(env.state.nodes[&node("n1")].used.devices.len(), 2);
     env.pass(60_000);
     let refused = env.try_place("gang-1/train", &["n1", "n3"]).unwrap_err().to_string();
-    assert_eq!(refused, "attempt gang-1/train.1 is not released");
+    assert_eq!(refused, "attempt gang-1/train.1 has not been released");
 }

@@ -59,7 +59,7 @@ fn f18_peer_joins_once_with_peer_token_and_cannot_rejoin_after_removal() {
 
     env.ok(remove(2));
     env.ok(remove(2));
-    assert!(env.refused(set(2)).contains("removed for ever"));
+    assert!(env.refused(set(2)).contains("permanently removed"));
     env.ok(token("more", TokenKind::PeerJoin));
     assert!(env.refused(enter(2, "more")).contains("already"));
     assert!(env.refused(remove(1)).contains("the last peer"));
@@ -92,7 +92,7 @@ fn f20_state_version_rises_only_when_all_peers_support_it_and_never_falls() {
     env.ok(raise(2));
     env.ok(raise(2));
     assert_eq!(env.state.version, 2);
-    assert!(env.refused(raise(1)).contains("never goes back"));
+    assert!(env.refused(raise(1)).contains("cannot be downgraded"));
     assert!(env.refused(raise(3)).contains("0000000000000001"));
 }
 

@@ -57,7 +57,7 @@ fn a17_taints_from_join_token_cannot_be_removed() {
     };
     env.join_bound("n1", binding);
     assert_eq!(taints(&env), ["team=vision"]);
-    assert!(env.refused(taint(&[], &["team"])).contains("the token that it joined with"));
+    assert!(env.refused(taint(&[], &["team"])).contains("is fixed by its join token"));
 }
 
 fn label(add: &[(&str, &str)], remove: &[&str]) -> Command {
@@ -105,7 +105,7 @@ fn a17_labels_from_join_token_cannot_be_changed() {
     env.join_bound("n1", bound);
     env.hello("n1", 1, 0);
     for command in [label(&[("site", "hq")], &[]), label(&[], &["site"])] {
-        assert!(env.refused(command).contains("the token that it joined with"));
+        assert!(env.refused(command).contains("is fixed by its join token"));
     }
     assert_eq!(labels(&env), ["site=lab"]);
 }
@@ -187,7 +187,7 @@ fn nodes_are_drained_before_their_maintenance_and_opened_after_it() {
     let left = closed.empty_by.expect("all leave at its beginning").0 - env.state.clock.elapsed.0;
     assert!((19_000..=20_000).contains(&left), "{left}");
     assert_eq!(of(&env, "n2").eligibility, Eligibility::Open);
-    assert!(env.refused(Command::EndMaintenance(1)).contains("not over yet"));
+    assert!(env.refused(Command::EndMaintenance(1)).contains("has not ended yet"));
     env.pass(50_000);
     env.ok(Command::EndMaintenance(1));
     assert_eq!(of(&env, "n1").eligibility, Eligibility::Open);
@@ -222,7 +222,7 @@ fn manual_eligibility_change_overrides_maintenance() {
     env.ok(cancel(1));
     env.ok(cancel(2));
     assert_eq!(of(&env, "n2").eligibility, Eligibility::Cordoned);
-    assert!(env.refused(cancel(2)).contains("no planned maintenance `2`"));
+    assert!(env.refused(cancel(2)).contains("maintenance window `2` not found"));
 }
 
 /// Schedules a maintenance window for `n1` with the reason `words`.
@@ -332,7 +332,7 @@ fn recurring_maintenance_is_rescheduled_when_it_ends() {
     };
     for every in [0, 7_260_000, 400 * 86_400_000] {
         let command = weekly(&env, env.wall, every);
-        assert!(env.refused(command).contains("can't be"), "{every}");
+        assert!(env.refused(command).contains("cannot repeat maintenance"), "{every}");
     }
     // The first occurrence began two weeks and an hour ago, so one is in progress now.
     let from = env.wall - 3_600_000;
@@ -361,9 +361,11 @@ fn maintenance_without_matching_nodes_or_in_the_past_is_rejected() {
     env.finalize();
     let label = NodeSelector::Label("rack".into(), "7".into());
     let command = plan(label, 1_000, 1_000, 0, &env);
-    assert!(env.refused(command).contains("no node with the label `rack=7`"));
+    assert!(env.refused(command).contains("node with label `rack=7` not found"));
     let n1 = || NodeSelector::Node(node("n1"));
-    for (lasts, part) in [(0, "lasts up to"), (u64::MAX, "lasts up to")] {
+    for (lasts, part) in
+        [(0, "duration must be above zero"), (u64::MAX, "duration must be above zero")]
+    {
         let command = plan(n1(), 1_000, lasts, 0, &env);
         assert!(env.refused(command).contains(part));
     }
@@ -371,7 +373,7 @@ fn maintenance_without_matching_nodes_or_in_the_past_is_rejected() {
     if let Command::PlanMaintenance(plan) = &mut past {
         plan.from = TimestampMs(1);
     }
-    assert!(env.refused(past).contains("over already"));
+    assert!(env.refused(past).contains("is in the past"));
 }
 
 /// Creates a training attempt running on `n1` and a queued high-priority run.
@@ -408,7 +410,9 @@ fn preemption_is_not_a_failure_and_reserves_node_for_preemptor() {
     assert_eq!(stop.reason, "gives its place to two-1/train, which goes first");
     let room = env.state.rooms.get(&by).cloned().expect("it is made");
     assert!(room.nodes.contains(&node("n1")) && env.state.is_preemption_in_progress(&room));
-    assert!(env.refused(preempt("two-1/train", &["long-1/train.1"])).contains("leaves already"));
+    assert!(
+        env.refused(preempt("two-1/train", &["long-1/train.1"])).contains("is already stopping")
+    );
     env.finish("long-1/train.1", super::common::error());
     assert_eq!(env.state_of("long-1/train"), "queued");
     assert_eq!(env.task("long-1/train").errors, 0, "that was no try");
@@ -423,7 +427,10 @@ fn preemption_requires_queued_task_of_higher_priority() {
     let mut env = contended();
     env.submit(TWO);
     env.resolve();
-    assert!(env.refused(preempt("two-2/train", &["long-1/train.1"])).contains("class is as high"));
+    assert!(
+        env.refused(preempt("two-2/train", &["long-1/train.1"]))
+            .contains("priority class is not lower")
+    );
     assert!(env.refused(preempt("two-1/report", &["long-1/train.1"])).contains("no queued task"));
     env.place("two-1/train", &["n2"]);
     assert!(env.refused(preempt("two-1/train", &["long-1/train.1"])).contains("no queued task"));

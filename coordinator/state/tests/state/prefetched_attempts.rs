@@ -52,9 +52,9 @@ fn prefetched_attempt_uses_no_capacity_until_it_inherits_predecessors() {
     assert!(!env.state.attempt(&second).expect("placed").1.go);
 
     let early = env.step("many-1/short[1].1:0", WorkerStep::Running { port: 0 });
-    assert!(early.is_err_and(|refusal| refusal.to_string().contains("is not released")));
+    assert!(early.is_err_and(|refusal| refusal.to_string().contains("has not been released")));
     let early = env.finishing("many-1/short[1].1", Outcome::Succeeded, Default::default());
-    assert!(env.refused(early).contains("is not released"));
+    assert!(env.refused(early).contains("has not been released"));
 
     env.run_worker("many-1/short[0].1:0");
     env.restart();
@@ -186,7 +186,10 @@ fn only_prefetched_attempts_can_be_requeued_and_use_no_retry() {
             give_back: true,
         })
     };
-    assert!(env.refused(give_back("many-1/short[0].1")).contains("waits for nobody's room"));
+    assert!(
+        env.refused(give_back("many-1/short[0].1"))
+            .contains("is not waiting for another attempt's allocation")
+    );
     env.ok(give_back("many-1/short[1].1"));
     // The agent had already started the attempt when the stop request arrived, and stops it.
     env.work_goes_on_from("many-1/short[0].1");
@@ -226,9 +229,12 @@ fn invalid_prefetch_placements_are_rejected() {
     for number in 1..=CHAIN_MAX {
         env.place_behind(&short(number), &format!("many-1/short[{}].1", number - 1));
     }
-    assert!(refused(&mut env, &short(CHAIN_MAX + 1), first).contains("does so already"));
+    assert!(refused(&mut env, &short(CHAIN_MAX + 1), first).contains("is already waiting for it"));
     let last = format!("many-1/short[{CHAIN_MAX}].1");
-    assert!(refused(&mut env, &short(CHAIN_MAX + 1), &last).contains("wait for that room already"));
+    assert!(
+        refused(&mut env, &short(CHAIN_MAX + 1), &last)
+            .contains("attempts are already waiting for it")
+    );
     env.work_goes_on_from(first);
     assert!(refused(&mut env, &short(CHAIN_MAX + 1), first).contains("has ended"));
 }
@@ -242,7 +248,7 @@ fn f27_lost_attempt_is_not_replaced_by_prefetched_attempt() {
     env.lose_node("n2");
     env.lose("many-1/short[1].1");
     let refused = env.try_place_behind(&short(1), "many-1/short[0].1").expect_err("refused");
-    assert!(refused.to_string().contains("by one with a room"), "{refused}");
+    assert!(refused.to_string().contains("needs its own allocation"), "{refused}");
     assert!(env.task(&short(1)).attempts[0].outcome.is_none(), "it may run on");
     env.place(&short(1), &["n1"]);
 }
@@ -254,5 +260,5 @@ fn prefetch_is_rejected_for_older_agent() {
     env.ok(Command::NodeHello(Box::new(old)));
     env.place(&short(0), &["n1"]);
     let refused = env.try_place_behind(&short(1), "many-1/short[0].1").expect_err("refused");
-    assert!(refused.to_string().contains("does not know how"), "{refused}");
+    assert!(refused.to_string().contains("does not support prefetching"), "{refused}");
 }

@@ -50,7 +50,7 @@ fn a44_peers_tokens_and_runs_from_before_restore_are_not_confused_with_new_ones(
     assert_eq!(check_invariants(&env.state), []);
     let removed = |peer| env.state.peers.get(&peer).expect("it is remembered").removed;
     assert!(removed(1) && !removed(2));
-    assert!(env.refused(set(1)).contains("removed for ever"));
+    assert!(env.refused(set(1)).contains("permanently removed"));
     env.ok(set(2));
     assert!(env.state.tokens.get("open").expect("it is there").revoked);
     // Running work continues. New runs get numbers that cannot have been assigned after this state

@@ -49,10 +49,10 @@ fn retry_of_active_run_or_unknown_stage_is_rejected() {
     let mut env = TestEnv::new();
     env.submit(TWO);
     let refused = env.refused(Command::RetryRun(retry("two-1", None)));
-    assert_eq!(refused, "run two-1 is queued; cancel it first, or wait for its end");
+    assert_eq!(refused, "run two-1 is queued; cancel it first, or wait for it to finish");
     env.cancel("two-1");
     let refused = env.refused(Command::RetryRun(retry("two-1", Some("deploy"))));
-    assert_eq!(refused, "there is no stage `two-1/deploy`");
+    assert_eq!(refused, "stage `two-1/deploy` not found");
 }
 
 #[test]
@@ -66,7 +66,7 @@ fn the_next_attempt_waits_until_the_one_before_is_released() {
     env.retry("two-1", None);
     env.resolve();
     let refused = env.try_place("two-1/train", &["n2"]).unwrap_err().to_string();
-    assert_eq!(refused, "attempt two-1/train.1 is not released");
+    assert_eq!(refused, "attempt two-1/train.1 has not been released");
     env.release("two-1/train.1");
     env.place("two-1/train", &["n2"]);
 }

@@ -109,7 +109,10 @@ fn rollback_that_freed_capacity_never_returns_to_bad_revision() {
     assert_eq!(states(&env), ["retired", "rolled_back", "serving"]);
     assert_eq!(env.deployment().latch, 2);
     let refused = env.refused(back(None));
-    assert!(refused.contains("no earlier revision of digits has served"), "{refused}");
+    assert!(
+        refused.contains("cannot roll back digits: every earlier revision never served"),
+        "{refused}"
+    );
 }
 
 #[test]
@@ -132,7 +135,7 @@ fn undone_rollback_recreates_revision_it_stopped_for_capacity() {
     env.ok(advance(3, RevisionStep::MakeRoom));
     stop_replicas(&mut env);
     let refused = env.refused(back(Some(1)));
-    assert!(refused.contains("revision 2 can be rolled back to"), "{refused}");
+    assert!(refused.contains("available target: revision 2"), "{refused}");
     env.ok(back(None));
     assert_eq!(states(&env), ["retired", "retired", "failed", "serving"]);
     assert_eq!((env.deployment().leaving, env.champion()), (None, Some(2)));

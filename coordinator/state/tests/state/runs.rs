@@ -54,12 +54,12 @@ fn a_task_is_resolved_once_and_not_before_its_needs_have_ended() {
     let mut env = TestEnv::with_nodes(1, 1);
     env.submit(TWO);
     let early = env.try_resolve(&task("two-1/report"), queue()).unwrap_err().to_string();
-    assert_eq!(early, "task two-1/report still waits for train");
+    assert_eq!(early, "task two-1/report is still waiting for train");
     env.resolve();
     let twice = env.try_resolve(&task("two-1/train"), queue()).unwrap_err().to_string();
     assert_eq!(twice, "task two-1/train is queued, not waiting");
     let unknown = env.try_resolve(&task("two-9/train"), queue()).unwrap_err().to_string();
-    assert_eq!(unknown, "there is no task `two-9/train`");
+    assert_eq!(unknown, "task `two-9/train` not found");
 }
 
 #[test]
@@ -71,7 +71,7 @@ fn gates_resolve_only_to_leader_and_run_stages_only_to_workers() {
     env.resolve_one(&task("digits-1/train"), Resolution::Skip { reason: String::new() });
     env.resolve_one(&task("digits-1/eval"), Resolution::Skip { reason: String::new() });
     let refused = env.try_resolve(&task("digits-1/gate"), queue()).unwrap_err().to_string();
-    assert!(refused.contains("carried out by the leader"), "{refused}");
+    assert!(refused.contains("is executed by the leader"), "{refused}");
 }
 
 #[test]
@@ -141,7 +141,7 @@ fn retries_use_exponential_backoff_until_retry_limit() {
         assert_eq!(env.state_of("stubborn-1/train"), state);
         if wait > 0 {
             let refused = env.try_place("stubborn-1/train", &["n1"]).unwrap_err().to_string();
-            assert!(refused.contains("waits before it is tried again"), "{refused}");
+            assert!(refused.contains("is in retry backoff"), "{refused}");
             env.pass(wait - 100);
             env.try_place("stubborn-1/train", &["n1"]).expect_err("still too early");
             env.pass(100);
@@ -182,14 +182,14 @@ fn pipeline_that_can_never_finish_is_rejected() {
     let mut submission = env.submission(TWO);
     submission.pipeline.stages.clear();
     let refused = env.refused(Command::SubmitRun(Box::new(submission)));
-    assert_eq!(refused, "pipeline two has no stage");
+    assert_eq!(refused, "pipeline two has no stages");
     let mut submission = env.submission(GRID);
     if let Some(matrix) = &mut submission.pipeline.stages[0].matrix {
         matrix.axes.clear();
     }
     submission.pipeline.stages[1].needs = vec![super::common::stage("nowhere")];
     let refused = env.refused(Command::SubmitRun(Box::new(submission)));
-    assert_eq!(refused, "stage pick needs nowhere, which is no stage");
+    assert_eq!(refused, "stage pick needs unknown stage nowhere");
 }
 
 #[test]
@@ -201,12 +201,12 @@ fn submission_is_rejected_at_run_and_task_limits_until_work_finishes() {
     env.submit(TWO);
     let submission = env.submission(TWO);
     let refused = env.refused(Command::SubmitRun(Box::new(submission)));
-    assert!(refused.contains("project default has 2 live runs, its limit is 2"), "{refused}");
+    assert!(refused.contains("project default has 2 live runs, and its limit is 2"), "{refused}");
     env.cancel("two-1");
     let submission = env.submission(GRID.replace("3]", "3, 4]").as_str());
     let refused = env.refused(Command::SubmitRun(Box::new(submission)));
     assert!(
-        refused.contains("holds 2 open tasks and 6 more would pass its limit of 7"),
+        refused.contains("has 2 open tasks, and 6 more would exceed its limit of 7"),
         "{refused}"
     );
     env.submit(GRID);

@@ -35,7 +35,7 @@ fn sealed_segments_must_be_contiguous() {
     assert_eq!(env.ok(Command::Seal(seal(0, 10, false))), CommandReply::Sealed(10));
     for (from, to) in [(0, 10), (9, 20), (11, 20), (10, 9), (u64::MAX, 0)] {
         let refused = env.refused(Command::Seal(seal(from, to, false)));
-        assert!(refused.contains("is sealed to 10"), "{refused}");
+        assert!(refused.contains("is sealed up to offset 10"), "{refused}");
     }
     let metrics = SealSegment { channel: SealChannel::Metrics, ..seal(0, 5, false) };
     assert_eq!(env.ok(Command::Seal(metrics)), CommandReply::Sealed(5), "each channel by itself");
@@ -47,7 +47,7 @@ fn sealed_segments_must_be_contiguous() {
     }
     env.ok(finish);
     let refused = env.refused(Command::Seal(seal(20, 30, false)));
-    assert!(refused.contains("ended its bytes at 20"), "{refused}");
+    assert!(refused.contains("ended at offset 20"), "{refused}");
     let log = &env.task("two-1/train").attempts[0].workers[0].log;
     assert_eq!(log.manifest, Some(Digest::of(&20_u64.to_le_bytes())));
 }
@@ -121,7 +121,7 @@ fn prematurely_completed_log_reopens_until_worker_is_released() {
     env.work("two-1/train", &["n2"], error());
     env.hello("n1", 2, 1);
     let refused = env.refused(Command::Seal(seal(0, 2_000, true)));
-    assert!(refused.contains("ended its bytes at 0"), "{refused}");
+    assert!(refused.contains("ended at offset 0"), "{refused}");
     // The leader reopens the log in the entry that releases the worker.
     env.ok(Command::Seal(seal(0, 0, false)));
     env.release("two-1/train.1");

@@ -104,7 +104,7 @@ fn node_failure_halts_upgrade_and_resume_retries_that_node() {
     env.ok(steer(UpgradeAction::Cancel));
     assert!(matches!(upgrade(&env).nodes[&node("n2")], NodeUpgrade::Left { .. }));
     let moving = env.refused(begin(&["n1"], 1, "newer"));
-    assert!(moving.contains("n1 is on its way"), "{moving}");
+    assert!(moving.contains("n1 is still upgrading"), "{moving}");
     // A node that has already started upgrading continues.
     let order = order(&env, "n1");
     env.ok(step("n1", UpgradeStep::Settle { order }));

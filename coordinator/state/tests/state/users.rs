@@ -143,8 +143,8 @@ fn last_admin_cannot_be_removed_disabled_or_demoted() {
     // A new user with Ada's name does not inherit her tokens.
     env.ok(set("bob", "ada", "", Some(Role::Admin)));
     assert_eq!(opens(&env, "one", ""), None);
-    assert!(env.refused(set("bob", "nobody", "", None)).contains("there is no user `nobody`"));
-    assert!(env.refused(issue("bob", "nobody", "x", None, "")).contains("there is no user"));
+    assert!(env.refused(set("bob", "nobody", "", None)).contains("user `nobody` not found"));
+    assert!(env.refused(issue("bob", "nobody", "x", None, "")).contains("user `nobody` not found"));
     env.check_replay();
 }
 

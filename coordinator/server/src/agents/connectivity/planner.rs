@@ -374,7 +374,7 @@ mod tests {
 
         let known = tried(&all, |_, to| to == "n2");
         let told = news(&env.state, &all, &known, can);
-        let why = "n1 can't reach it at 127.0.0.1: no answer within 3 s".to_owned();
+        let why = "n1 cannot reach it at 127.0.0.1: no answer within 3 s".to_owned();
         let apart = BTreeMap::from([(String::new(), why)]);
         assert_eq!(told, [SetUnreachableNodes { node: "n2".parse().expect("a name"), apart }]);
         told.into_iter().for_each(|set| drop(env.ok(Command::SetApart(set))));
@@ -382,7 +382,7 @@ mod tests {
 
         let half = news(&env.state, &all, &tried(&all, |from, to| (from, to) == ("n2", "n1")), can);
         let words = half.iter().map(|set| (set.node.as_str(), set.apart[""].as_str()));
-        let still = "it can't reach n1 at 127.0.0.1: no answer within 3 s";
+        let still = "it cannot reach n1 at 127.0.0.1: no answer within 3 s";
         assert_eq!(words.collect::<Vec<_>>(), [("n2", still)], "it stays the one");
 
         // A new leader has no probe results yet.

@@ -204,12 +204,12 @@ async fn stage_with_mount_input_is_cached_while_mount_is_unchanged() {
     let question = WhyRequest { project: String::new(), target: first.clone() };
     let why = service.why(scene.stage.request(question)).await.expect("an answer").into_inner();
     assert_eq!(why.state, "waiting");
-    assert!(why.sentence.contains("whether mount:/data/rows holds what it held"), "{why:?}");
+    assert!(why.sentence.contains("whether mount:/data/rows has changed"), "{why:?}");
     scene.answer(request, "rows").await;
     assert_eq!(scene.resolved(&first).await.cache_reason, "it has not run before");
     scene.work(&first, true).await;
     let plan = scene.plan(READS).await;
-    let reason = "restored if mount:/data/rows still holds what it held for read-1/a.1, else run";
+    let reason = "restored if mount:/data/rows is unchanged since read-1/a.1, otherwise run";
     assert_eq!((plan.stages[0].cached, plan.stages[0].reason.as_str()), (false, reason));
 
     // Each run triggers a new lookup.
@@ -239,16 +239,17 @@ async fn stage_with_mount_input_is_cached_while_mount_is_unchanged() {
 async fn failed_mount_lookup_queues_task_uncached_with_reason() {
     let mut scene = LookupFixture::new().await;
     let alone = scene.submit(READS).await;
-    let unknown = |why: &str| format!("whether `mount:/data/rows` has changed is not known: {why}");
+    let unknown =
+        |why: &str| format!("cannot determine whether `mount:/data/rows` has changed: {why}");
     let task = scene.resolved(&alone).await;
-    let nobody = "no node that gives it and could run the stage takes work now";
+    let nobody = "no node that provides it and could run the stage is accepting work";
     assert_eq!(task.cache_reason, unknown(nobody));
     assert_eq!((task.state, task.content_key), (TaskState::Queued, None));
 
     let _old = scene.node("n1", false).await;
     let task = scene.submit(READS).await;
     let reason = scene.resolved(&task).await.cache_reason.clone();
-    assert!(reason.starts_with(&unknown("the agent of node n1 is of an earlier")), "{reason}");
+    assert!(reason.starts_with(&unknown("the agent on node n1 is too old")), "{reason}");
 
     // If one node fails the lookup, another is asked.
     let mut second = scene.node("n2", true).await;
@@ -267,7 +268,7 @@ async fn failed_mount_lookup_queues_task_uncached_with_reason() {
     scene.tell(refuse(asked(&mut second).await, "No such file")).await;
     scene.answer(asked(&mut third).await, "rows").await;
     let task = scene.resolved(&task).await;
-    assert_eq!(task.cache_reason, "changed: input data (what it held was not known)");
+    assert_eq!(task.cache_reason, "changed: input data (previous contents unknown)");
     assert!(task.content_key.is_some());
 }
 
@@ -344,7 +345,7 @@ async fn node_local_mount_is_cacheable_only_if_identical_on_all_nodes() {
     let mut scene = LookupFixture::new().await;
     let mut first = scene.node("n1", true).await;
     let mut second = scene.node("n2", true).await;
-    let differs = "whether `mount:/data/rows` has changed is not known: it holds something else on node n2 than on node n1";
+    let differs = "cannot determine whether `mount:/data/rows` has changed: its contents differ between node n2 and node n1";
     for (other, reason) in [("rows", "it has not run before"), ("new rows", differs)] {
         let task = scene.submit(READS).await;
         scene.tell(found(asked(&mut first).await, "rows")).await;
@@ -409,6 +410,6 @@ async fn locally_built_image_must_be_identical_on_all_nodes() {
     scene.tell(found(asked(&mut first).await, "a build")).await;
     scene.tell(found(asked(&mut second).await, "another build")).await;
     let task = scene.resolved(&task).await;
-    let why = "it is another one on node n2 than on node n1";
+    let why = "the image differs between node n2 and node n1";
     assert!(task.reason.contains(why), "{task:?}");
 }

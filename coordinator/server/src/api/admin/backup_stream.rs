@@ -100,6 +100,7 @@ mod tests {
             last = Some(part);
         }
         let told = last.expect("parts").expect_err("it is not whole");
-        assert!(told.message().starts_with("nothing of the backup was taken for "), "{told}");
+        assert!(told.message().starts_with("timed out after "), "{told}");
+        assert!(told.message().contains("waiting for the client to read the backup"), "{told}");
     }
 }

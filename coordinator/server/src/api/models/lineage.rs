@@ -243,7 +243,7 @@ mod tests {
         assert_eq!(
             told.collect::<Vec<_>>(),
             [
-                ("mount:/data/rows (perhaps changed, or other data on its node)", String::new()),
+                ("mount:/data/rows (may have changed, or differ on its node)", String::new()),
                 ("mount:/data/words", Digest::of(b"words").to_string()),
             ]
         );

@@ -305,7 +305,7 @@ mod tests {
         let lose = LoseAttempt { attempt: lost.clone(), reason: "n1 was lost".into() };
         env.ok(Command::LoseAttempt(lose));
         let next = env.place("t-1/a", &["n2"]);
-        assert_eq!(reason(&env, &lost), "n1 was lost; another attempt took its place");
+        assert_eq!(reason(&env, &lost), "n1 was lost; replaced by a new attempt");
 
         let broken = Outcome::Ended { cause: Cause::Error, reason: "it broke".into() };
         env.finish(next.clone(), broken, 0, Default::default());

@@ -126,9 +126,14 @@ impl OtherProjectTasks {
     }
 
     fn reason(&self, reason: &Cause) -> String {
+        // Both messages put the name after the word "task".
+        let name = |task: &str| match self.name(task) {
+            name if name == ANOTHER_PROJECT => format!("in {name}"),
+            name => name,
+        };
         match reason {
-            Cause::Reserved { task } => Cause::Reserved { task: self.name(task) }.to_string(),
-            Cause::Emptied { task } => Cause::Emptied { task: self.name(task) }.to_string(),
+            Cause::Reserved { task } => Cause::Reserved { task: name(task) }.to_string(),
+            Cause::Emptied { task } => Cause::Emptied { task: name(task) }.to_string(),
             other => other.to_string(),
         }
     }
@@ -310,10 +315,7 @@ mod tests {
             assert_eq!(answer.reasons[0].reason, "at most 1 GPU, 9 wanted");
         }
         let sentence = ask(&env, "big-1").sentence;
-        assert!(
-            sentence.starts_with("digits revision 1 is starting; of its replica"),
-            "{sentence}"
-        );
+        assert!(sentence.starts_with("digits revision 1 is starting; replica"), "{sentence}");
     }
 
     #[test]
@@ -377,13 +379,13 @@ mod tests {
         env.queue("t-1/b", Vec::new());
         for target in ["t-1/a", "t-1/b"] {
             let said = ask(&env, target).sentence;
-            let parts = ["can't be ended since ", "Z: python (pid 7, D) outlived SIGKILL"];
+            let parts = ["cannot be killed since ", "Z: python (pid 7, D) outlived SIGKILL"];
             assert!(parts.iter().all(|part| said.contains(part)), "{target}: {said}");
         }
         let stranger = cluster_snapshot_with_holders(&env.state, &Grants::default());
         let withheld =
             stranger.nodes.values().next().and_then(|n| n.devices[0].withheld.as_deref());
-        assert_eq!(withheld, Some("a process of another project can't be ended"));
+        assert_eq!(withheld, Some("a process of another project cannot be killed"));
     }
 
     #[test]
@@ -392,7 +394,7 @@ mod tests {
         let reserved = Cause::Reserved { task: "secret-1/train[0]".into() };
         assert_eq!(
             strangers.reason(&reserved),
-            "kept free for another project, which has waited long"
+            "reserved for long-waiting task in another project"
         );
         let holders = vec!["own-1/a".to_owned(), "secret-1/train[0]".to_owned()];
         assert_eq!(strangers.names(&holders), ["own-1/a", ANOTHER_PROJECT]);
@@ -418,7 +420,10 @@ mod tests {
             victims: [victim].into(),
         }));
         let waits = ask(&env, "t-1/b").sentence;
-        assert!(waits.starts_with("room is made for it on n1"), "{waits}");
+        assert!(
+            waits.starts_with("lower-priority work is being preempted for it on n1"),
+            "{waits}"
+        );
         let leaves = ask(&env, "t-1/a").sentence;
         assert!(leaves.contains("gives its place to t-1/b, which goes first"), "{leaves}");
     }
@@ -451,7 +456,7 @@ mod tests {
         let (project, principal) = (ProjectName::default_project(), "ada".to_owned());
         env.ok(Command::SetQuota(SetQuota { project, quota, principal }));
         let answer = ask(&env, "t-1/b");
-        let parts = ["the project has its 1 GPU;", "`runyard quota set default --gpus 2`"];
+        let parts = ["project quota of 1 GPU reached;", "`runyard quota set default --gpus 2`"];
         assert!(parts.iter().all(|part| answer.sentence.contains(part)), "{answer:?}");
         assert!(answer.reasons.is_empty(), "no node is in the way: {answer:?}");
     }
@@ -464,8 +469,8 @@ mod tests {
         env.submit("version: 1\nname: t\nstages: { a: { run: x } }\n");
         env.queue("t-1/a", Vec::new());
         for (role, disabled, parts) in [
-            (Role::Submitter, true, ["ann, for whom the run acts, is disabled", "ann --enable"]),
-            (Role::Viewer, false, ["has only the role viewer", "set ann --role submitter"]),
+            (Role::Submitter, true, ["run owner ann is disabled", "ann --enable"]),
+            (Role::Viewer, false, ["has only the viewer role", "set ann --role submitter"]),
         ] {
             env.submitter(role, disabled);
             let said = ask(&env, "t-1").sentence;

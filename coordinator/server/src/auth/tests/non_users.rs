@@ -148,7 +148,7 @@ async fn a21_peer_rpcs_are_rejected_on_the_client_port() {
         let answer = world.send(rule.call, &empty(rule, ""), None, None).await;
         let status = Status::from_header_map(answer.headers()).expect("it is refused");
         assert_eq!(status.code(), Code::PermissionDenied, "{}", rule.call);
-        assert!(status.message().contains("a port of their own"), "{status:?}");
+        assert!(status.message().contains("on the peer port"), "{status:?}");
         asked += 1;
     }
     assert!(asked >= 4, "{asked}");

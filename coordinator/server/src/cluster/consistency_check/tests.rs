@@ -111,8 +111,7 @@ async fn check_one_peer_diverging(is_leader: bool) {
     write(&peers, "one", TokenKind::AgentJoin, Digest::of(b"one")).await;
     let ended = timeout(DEADLINE, started.wait()).await.expect("it stops");
     let why = ended.expect_err("not in order").to_string();
-    for part in ["at entry ", "was not that of the others", &format!("cluster replace {odd:016x}")]
-    {
+    for part in ["at entry ", "diverged from the other", &format!("cluster replace {odd:016x}")] {
         assert!(why.contains(part), "`{part}` is missing in {why}");
     }
 

@@ -242,6 +242,11 @@ mod tests {
             &request,
         );
         let said = answer.expect("an answer").sentence;
-        assert!(said.ends_with("in vain, for n2 is apart: n1 can't reach it"), "{said}");
+        assert!(
+            said.ends_with(
+                "for each other, because n2 has a connectivity problem: n1 can't reach it"
+            ),
+            "{said}"
+        );
     }
 }
