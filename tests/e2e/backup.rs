@@ -77,7 +77,7 @@ fn a44_running_work_survives_coordinator_loss_and_finishes_after_restore() {
     let (dir, key) = (shown(&home(&group, "c1")), shown(&root.join("kept.key")));
     let refused =
         cli(&group, &["backup", "restore", "copy", "--dir", &dir, "--key", &key]).exits(6);
-    assert!(refused.stderr.contains("has a group already"), "{refused}");
+    assert!(refused.stderr.contains("already contains a cluster"), "{refused}");
     fs_err::copy(home(&group, "c1").join("sealing.key"), &key).expect("copied");
     group.kill("c1");
     fs_err::remove_dir_all(&dir).expect("removed");
@@ -91,7 +91,7 @@ fn a44_running_work_survives_coordinator_loss_and_finishes_after_restore() {
         vec!["backup", "restore", "damaged", "--dir", &dir, "--key", &key],
     ] {
         let refused = cli(&group, &verb).exits(1);
-        assert!(refused.stderr.contains("damaged is damaged at byte"), "{refused}");
+        assert!(refused.stderr.contains("damaged is corrupt at byte"), "{refused}");
     }
     assert!(!Path::new(&dir).exists(), "nothing is half done");
     let blobs = shown(&root.join("blobs"));
@@ -101,7 +101,7 @@ fn a44_running_work_survives_coordinator_loss_and_finishes_after_restore() {
     assert!(verified["opened"] == true && verified["blobs"]["missing"] == 0, "{verified}");
     let restored =
         cli(&group, &["backup", "restore", "copy", "--dir", &dir, "--key", &key]).exits(0);
-    for part in ["secrets that were replaced have their old values", "runyard user set"] {
+    for part in ["replaced secrets have their old values", "runyard user set"] {
         assert!(restored.stderr.contains(part), "`{part}` is missing in {restored}");
     }
     group.begin("c1");
@@ -149,12 +149,12 @@ fn last_of_three_coordinators_recovers_alone_after_quorum_loss() {
         if said.code == Some(0) { Ok(said) } else { Err(said.to_string()) }
     });
     assert!(old.json()["age_ms"].as_u64() > Some(0), "{old}");
-    assert!(old.stderr.contains("what it holds may be"), "{old}");
+    assert!(old.stderr.contains("its contents may be"), "{old}");
 
     group.signal(last, Signal::SIGTERM);
     group.wait_end(last, OVER);
     let refused = group.cli(group.root(), &["cluster", "recover", "--dir", &dir]).exits(3);
-    for part in ["has all entries up to", "acknowledged after that is lost", "--yes"] {
+    for part in ["has log entries up to", "acknowledged after that will be lost", "--yes"] {
         assert!(refused.stderr.contains(part), "`{part}` is missing in {refused}");
     }
     let recovered = group.cli(group.root(), &recover).exits(0).json();
@@ -167,10 +167,10 @@ fn last_of_three_coordinators_recovers_alone_after_quorum_loss() {
     group.begin(lost[0]);
     let said = wait_for("the other to be refused", OVER, || {
         let text = fs_err::read_to_string(&log).map_err(|error| error.to_string())?;
-        let line = text.lines().find(|line| line.contains("a peer is refused"));
+        let line = text.lines().find(|line| line.contains("peer rejected"));
         line.map(str::to_owned).ok_or_else(|| "it was not".to_owned())
     });
-    assert!(said.contains("for ever") || said.contains("generation"), "{said}");
+    assert!(said.contains("permanently removed") || said.contains("generation"), "{said}");
     group.kill(lost[0]);
 
     hold.release();

@@ -112,7 +112,7 @@ fn training_resumes_elsewhere_from_last_checkpoint_after_host_death() {
     assert!(first["lost_ms"].is_u64(), "{over}");
     let said = cluster.cli(cluster.root(), &["describe", &run]).exits(0).stdout;
     for part in
-        ["last checkpoint step-5", "of work lost", &format!("went on from step-5 of {run}/train.1")]
+        ["last checkpoint step-5", "of work lost", &format!("resumed from step-5 of {run}/train.1")]
     {
         assert!(said.contains(part), "`{part}` is missing in {said}");
     }
@@ -125,11 +125,11 @@ fn drain_lets_training_checkpoint_and_resume_elsewhere() {
     let node = wait_saved(&cluster, &run, 1, "step-5");
     let drain = ["nodes", "drain", &node, "--wait", "--reason", "new fan"];
     let said = cluster.cli(cluster.root(), &drain).exits(0).stderr;
-    assert!(said.contains("is empty"), "{said}");
+    assert!(said.contains("is drained"), "{said}");
     let over = cluster.wait_over(&run, OVER);
     assert_eq!(over["state"], "succeeded", "it is no retry: {over}");
     let [first, second] = attempts(&over) else { panic!("{over}") };
-    assert_eq!(first["reason"], format!("node {node} is drained (new fan)"), "{over}");
+    assert_eq!(first["reason"], format!("node {node} is being drained (new fan)"), "{over}");
     assert_eq!(first["saved"]["step"], "step-7", "the one that it was asked for: {over}");
     assert_eq!(second["from"]["step"], "step-7", "{over}");
     assert_ne!(second["workers"][0]["node"], node.as_str(), "{over}");
@@ -159,7 +159,7 @@ fn preempted_training_resumes_from_its_checkpoint() {
     assert_eq!(first["saved"]["step"], "step-7", "the one that it was asked for: {over}");
     assert_eq!(second["from"]["step"], "step-7", "{over}");
     let events = cluster.cli(cluster.root(), &["events", &run]).exits(0).stdout;
-    assert!(events.contains(&format!("gives its place to {urgent}/now")), "{events}");
+    assert!(events.contains(&format!("preempted by {urgent}/now")), "{events}");
 }
 
 #[test]
@@ -172,10 +172,7 @@ fn training_checkpoints_before_timeout_and_resumes_on_retry() {
     let (first, second) = (&attempts(&over)[0], &attempts(&over)[1]);
     assert_eq!(first["outcome"], "failure", "{over}");
     let why = first["reason"].as_str().unwrap_or_default();
-    assert!(
-        why.contains("its time limit of 20s was near") && why.contains("exit status 9"),
-        "{why}"
-    );
+    assert!(why.contains("before the timeout of 20s") && why.contains("exit status 9"), "{why}");
     assert_eq!(second["from"]["step"], "step-7", "{over}");
 }
 
@@ -191,7 +188,7 @@ fn f41_corrupt_checkpoint_falls_back_to_the_previous_one() {
     assert_eq!(over["state"], "succeeded", "{over}");
     let [_, second, third] = attempts(&over) else { panic!("{over}") };
     let why = second["reason"].as_str().unwrap_or_default();
-    assert!(why.contains("cannot fetch checkpoint step-6"), "{over}");
+    assert!(why.contains("failed to fetch checkpoint step-6"), "{over}");
     assert_eq!(third["from"]["step"], "step-3", "{over}");
     assert_eq!(log(&cluster, &run), "from 3 with 1 parts\n");
 }

@@ -100,7 +100,7 @@ fn f12_f17_run_log_and_submissions_survive_leader_death() {
     assert_eq!(attempts, Some(1), "nothing was started again: {described}");
 
     // `cluster status` names the lost coordinator and the remedy.
-    let lost = format!("{}: it has not been heard for", group.id(&killed));
+    let lost = format!("{}: unreachable for", group.id(&killed));
     wait_for("the lost coordinator to be named", OVER, || {
         let said = group.cli(group.root(), &["cluster", "status"]);
         if said.stderr.contains(&lost) { Ok(()) } else { Err(said.to_string()) }
@@ -124,7 +124,7 @@ fn f12_f17_run_log_and_submissions_survive_leader_death() {
     let ended = group.wait_end(&leader, OVER);
     assert!(ended.contains("exit status: 0"), "{ended}");
     let said = fs_err::read_to_string(&log).expect("its log").split_off(said_before);
-    assert!(said.contains("another coordinator leads now"), "before it ended: {said}");
+    assert!(said.contains("leadership transferred"), "before it ended: {said}");
     let next = group.leader();
     assert_ne!(next, leader);
     group.submit(&short);
@@ -135,13 +135,13 @@ fn f12_f17_run_log_and_submissions_survive_leader_death() {
     let last = last.expect("one of three is left");
     wait_for("an old answer", OVER, || {
         let said = group.cli_at(last, &["ps", "--all", "--stale"]);
-        let is_old = said.stderr.contains("what follows may be up to");
+        let is_old = said.stderr.contains("this output may be up to");
         let all = acknowledged.iter().all(|run| said.stdout.contains(run.as_str()));
         if said.code == Some(0) && is_old && all { Ok(()) } else { Err(said.to_string()) }
     });
     // Reads fall back to stale data without `--stale`. Scripts opt out with `--stale=never`.
     let said = group.cli_at(last, &["ps", "--all", "-o", "json"]).exits(0);
-    assert!(said.stderr.contains("no coordinator leads now: what follows may be up to"), "{said}");
+    assert!(said.stderr.contains("the cluster has no leader: this output may be up to"), "{said}");
     assert!(said.json()["age_ms"].as_u64().is_some_and(|ms| ms > 0), "{said}");
     let said = group.cli_at(last, &["ps", "--all", "--stale=never"]);
     assert!(said.code != Some(0) && said.stdout.is_empty(), "{said}");
@@ -276,7 +276,7 @@ fn f18_coordinator_removed_while_paused_reports_its_own_removal() {
     let said = group.cli_at(removed, &["ps"]);
     for said in [&old, &said] {
         assert_ne!(said.code, Some(0), "{said}");
-        assert!(said.stderr.contains("removed from its group for ever"), "{said}");
+        assert!(said.stderr.contains("permanently removed from the cluster"), "{said}");
     }
     let others = ["c1", "c2", "c3"].into_iter().filter(|name| *name != removed);
     let others: Vec<&str> = others.map(|name| group.address(name)).collect();

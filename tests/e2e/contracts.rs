@@ -40,7 +40,7 @@ fn stage_too_large_for_any_node_warns_and_is_rejected_with_strict() {
     let taken = cluster.cli(&folder, &["run", "-d"]).exits(0);
     assert!(taken.stderr.contains("warning: stage a: no node has 3"), "{taken}");
     // A warning that the coordinator also finds in the file is printed once, with its location.
-    let idle = "no stage is given the secret `IDLE`";
+    let idle = "secret `IDLE` is not used by any stage";
     for said in [&taken, &cluster.cli(&folder, &["plan"]).exits(0)] {
         assert_eq!(said.stderr.matches(idle).count(), 1, "{said}");
     }
@@ -54,7 +54,7 @@ fn escaping_or_duplicate_outputs_are_rejected_at_submit() {
     let cluster = Cluster::builder(BINARY).agents(0).start();
     let head = "version: 1\nname: bad\nstages:\n  a:\n    run: \"true\"\n    outputs:\n";
     for (name, outputs, line, part) in [
-        ("twice", "      x: one\n      x: two\n", "7", "again here"),
+        ("twice", "      x: one\n      x: two\n", "7", "redefined here"),
         ("climbs", "      x: ../../etc\n", "7", "../../etc"),
         ("absolute", "      x: /etc\n", "7", "/etc"),
     ] {
@@ -179,8 +179,8 @@ fn a7_untestable_model_is_never_promoted_and_gate_explains_why() {
     );
     cluster.cli(&folder, &["run", "--wait"]).exits(0);
     for (rows, parts) in [
-        ("other", &["do not join", "200"][..]),
-        ("one", &["an evaluation set of one example"]),
+        ("other", &["do not match", "200"][..]),
+        ("one", &["cannot estimate variance from a single example"]),
         ("nan", &["NaN"]),
         ("infinite", &["inf"]),
     ] {
@@ -224,7 +224,7 @@ fn gate_uses_and_reports_stored_champion_results_when_allowed() {
     assert_eq!(stages, ["train", "eval", "gate"], "the champion was not judged again");
     let shown = cluster.cli(&folder, &["gate", "show", run["name"].as_str().expect("a name")]);
     let shown = shown.exits(0);
-    let told = "compared with stored results of an older test of judged@1";
+    let told = "compared with stored results from an earlier evaluation of judged@1";
     assert!(shown.stdout.contains(told), "{shown}");
     // The two result sets must still join completely.
     let said = cluster.cli(&folder, &["run", "--wait", "-o", "json", "-p", "rows=other"]).exits(7);

@@ -61,7 +61,7 @@ fn demo_runs_to_completion_as_documented() {
     );
     let told = format!("{said}\n{errors}");
     if told.contains("cannot build the Python environment")
-        || told.contains("the demo cannot start")
+        || told.contains("cannot start the demo")
     {
         let why = told.lines().rfind(|line| line.contains("cannot")).unwrap_or_default();
         return skip(why);
@@ -69,11 +69,11 @@ fn demo_runs_to_completion_as_documented() {
     assert!(output.status.success(), "{told}");
     for part in [
         "kill -9",
-        "lines of its log are there, in order",
-        "version 2 replaced version 1",
-        "smallest difference these examples could have shown",
-        "rejected by the gate; nothing moved",
-        "rolled back by itself",
+        "log lines arrived in order",
+        "version 2 rolled out",
+        "smallest detectable difference",
+        "rejected by the gate; nothing was deployed",
+        "rolled back automatically",
         "moved from version 3 to 2 by rollback",
         "restored from the cache",
         "(simulated)",
@@ -131,7 +131,8 @@ fn demo_reports_missing_prerequisites_before_starting_anything() {
     let output = demo(dir.path()).env("PATH", dir.path()).output().expect("the binary starts");
     let errors = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(1), "{errors}");
-    for part in ["the demo cannot start", "no `python3` and no `uv`", "install Python 3.9 or newer"]
+    for part in
+        ["cannot start the demo", "neither `python3` nor `uv`", "install Python 3.9 or newer"]
     {
         assert!(errors.contains(part), "`{part}` is missing in {errors}");
     }

@@ -42,7 +42,7 @@ fn dev(folder: &Path) -> Dev {
         .expect("the binary starts");
     let mut lines = BufReader::new(child.stderr.take().expect("piped"));
     let mut said = String::new();
-    while !said.contains("Ctrl-C stops it all") {
+    while !said.contains("Press Ctrl-C to stop the cluster") {
         let read = lines.read_line(&mut said).expect("text");
         assert!(read > 0, "dev ended: {said}");
     }
@@ -100,7 +100,9 @@ fn dev_adopts_and_restarts_processes_and_cleans_up_on_exit() {
     first.child.wait().expect("it ends");
     let mut second = dev(&folder);
     assert!(
-        second.said.contains("adopted what was left running: coordinator, node-1, node-2"),
+        second
+            .said
+            .contains("adopted processes that were still running: coordinator, node-1, node-2"),
         "{}",
         second.said
     );

@@ -124,7 +124,7 @@ fn exec_command_ends_with_its_stage_or_its_client() {
     assert!(said.contains("the stage has ended"), "{said}");
     assert_eq!(cluster.wait_over(&run, OVER)["state"], "succeeded");
     let late: CliOutput = cluster.cli(cluster.root(), &["exec", &run, "true"]).exits(6);
-    assert!(late.stderr.contains("nothing of long-1 runs now"), "{late}");
+    assert!(late.stderr.contains("long-1 has no running worker"), "{late}");
 }
 
 #[test]

@@ -65,7 +65,7 @@ fn gang_outputs_are_merged_and_conflicting_file_is_reported() {
     let task = &over["stages"][0]["tasks"][0];
     let reason = task["reason"].as_str().unwrap_or_default();
     assert_eq!((&over["state"], &task["outputs"]), (&"failed".into(), &Value::Array(vec![])));
-    assert!(reason.contains("output shards: workers 0 and 1 both left `same`"), "{over}");
+    assert!(reason.contains("output shards: workers 0 and 1 both wrote `same`"), "{over}");
 }
 
 /// A fake `check_torchrun_stage` that implements these flags and rejects all others.

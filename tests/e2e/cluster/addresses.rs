@@ -35,7 +35,7 @@ fn f12_client_tries_next_dns_address_when_first_host_is_unresponsive() {
         carry(other, group.address("c1").to_owned());
         let named = format!("runyard.test:{port}");
         let said = group.caller().at(&named).cli(group.root(), &["nodes", "ls"]).exits(0);
-        assert!(!said.stderr.contains("trying again"), "at once: {said}");
+        assert!(!said.stderr.contains("retrying"), "at once: {said}");
         // An agent can also join by host name.
         group.begin_agent_by("node-1", &named);
         group.wait_nodes(1);

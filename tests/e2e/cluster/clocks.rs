@@ -102,7 +102,7 @@ fn f21_clock_ahead_at_startup_causes_no_lasting_lockout() {
     group.set_clock("c1", "+3d");
     group.begin("c1");
     let told = group.cli(group.root(), &["nodes", "ls"]).exits(4);
-    for part in ["that is good from 2", "the clock here says 2", "compare `date -u`"] {
+    for part in ["that is valid from 2", "the local time is 2", "compare `date -u`"] {
         assert!(told.stderr.contains(part), "`{part}` is missing in {told}");
     }
     group.set_clock("c1", "+0");

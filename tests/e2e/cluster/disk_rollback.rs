@@ -33,7 +33,7 @@ fn wait_put_back(group: &mut HaCluster, name: &str, remedy: &str) {
     let ended = group.wait_end(name, OVER);
     let said = fs_err::read_to_string(&log).expect("its log").split_off(said_before);
     assert!(!ended.contains("exit status: 0"), "{ended}: {said}");
-    assert!(said.contains("put back to an older state") && said.contains(remedy), "{said}");
+    assert!(said.contains("rolled back to an older state") && said.contains(remedy), "{said}");
 }
 
 #[test]
@@ -82,7 +82,7 @@ fn f6_coordinator_with_rolled_back_disk_never_votes_and_nothing_is_lost() {
 
     // Replace the rolled-back coordinator.
     let status = group.cli(group.root(), &["cluster", "status"]).exits(0);
-    assert!(status.stderr.contains(&format!("{id}: its disk was put back")), "{status}");
+    assert!(status.stderr.contains(&format!("{id}: its disk was rolled back")), "{status}");
     let made = group.cli(group.root(), &["cluster", "replace", &id, "-o", "json"]).exits(0);
     group.add_by("c4", &made.json());
     wait_for("c3 to be out", OVER, || match group.roles()?.get("c3") {

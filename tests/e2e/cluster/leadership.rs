@@ -24,7 +24,7 @@ fn transfer_leader_moves_leadership_to_the_named_coordinator() {
         let said = group.cli(group.root(), &["cluster", "transfer-leader", &id]);
         if said.code == Some(6) { Ok(said) } else { Err(said.to_string()) }
     });
-    assert!(refused.stderr.contains("has not been heard for"), "{refused}");
+    assert!(refused.stderr.contains("unreachable for"), "{refused}");
     assert_eq!(group.leader(), leader, "nobody else took over");
 }
 
@@ -44,7 +44,7 @@ fn f18_coordinator_removal_that_would_lose_quorum_is_rejected() {
         if listed.code == Some(6) { Ok(leave(&well, &["--two"])) } else { Err(listed.to_string()) }
     });
     assert_eq!(refused.code, Some(6), "{refused}");
-    assert!(refused.stderr.contains(&format!("start {away} first")), "{refused}");
+    assert!(refused.stderr.contains(&format!("start or remove {away} first")), "{refused}");
     // Without `--two`, the leader becomes the only voter and needs neither of the others.
     leave(&well, &[]).exits(0);
     leave(&away, &[]).exits(0);

@@ -74,7 +74,7 @@ fn f12_client_given_one_address_fails_over_when_that_coordinator_is_killed() {
 
     wait_for("the lost coordinator to be found by who looks", OVER, || {
         let said = group.cli(&root, &["doctor"]);
-        let is_found = said.stdout.contains(&format!("{id}: it has not been heard for"));
+        let is_found = said.stdout.contains(&format!("{id}: unreachable for"));
         if is_found && said.code == Some(1) { Ok(()) } else { Err(said.to_string()) }
     });
 }
@@ -108,18 +108,19 @@ fn f13_f18_audit_log_survives_member_removal_and_minority_serves_stale_reads() {
     let ask = |call: &[&str]| group.cli_at(&left, call);
     wait_for("the one that is left to say what is wrong", OVER, || {
         let said = ask(&["cluster", "status"]);
-        let parts = ["no majority: this coordinator hears 1 of the 2", "`runyard cluster recover`"];
-        let lost = format!("{id}: it has not been heard for");
+        let parts =
+            ["no quorum: this coordinator can reach 1 of 2 voters", "`runyard cluster recover`"];
+        let lost = format!("{id}: unreachable for");
         let is_told = parts.iter().all(|part| said.stderr.contains(part));
         let is_told = is_told && said.stderr.contains(&lost) && said.stdout.contains("HEARD");
         if said.code == Some(0) && is_told { Ok(()) } else { Err(said.to_string()) }
     });
     let found = ask(&["doctor"]).exits(1);
-    assert!(found.stdout.contains("no majority"), "{found}");
+    assert!(found.stdout.contains("no quorum"), "{found}");
 
     // The survivor either serves a stale read or refuses. It never announces output that it cannot
     // deliver.
-    let promise = "what follows may be up to";
+    let promise = "this output may be up to";
     wait_for("the log of a run that is over", OVER, || {
         let said = ask(&["logs", &run, "--stale"]);
         let is_whole = said.stdout.contains("hello") && said.stderr.contains(promise);

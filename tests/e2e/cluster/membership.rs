@@ -141,7 +141,7 @@ fn change(group: &mut HaCluster, client: &Client) {
     assert_eq!(made(group, &["replace", &id])["peer"], successor.as_str(), "it is done");
     wait_for("the old one to say so itself", OVER, || {
         let said = group.cli_at(&old, &["ps"]);
-        let is_told = said.stderr.contains("removed from its group for ever");
+        let is_told = said.stderr.contains("permanently removed from the cluster");
         if is_told { Ok(()) } else { Err(said.to_string()) }
     });
     group.forget(&old);

@@ -128,7 +128,7 @@ fn stage_runs_under_docker_and_reports_out_of_memory() {
     assert_eq!(works["state"], "succeeded", "{run}");
     wait_said(&cluster, &format!("{name}/works"), "up");
     let reason = eats["attempts"][0]["reason"].as_str().expect("a reason");
-    assert!(reason.starts_with("out of memory: it used all the 61.0 MiB"), "{reason}");
+    assert!(reason.starts_with("out of memory: used all the 61.0 MiB"), "{reason}");
     // The Docker client's memory use is not reported as the stage's.
     assert_eq!(eats["attempts"][0]["workers"][0]["memory_peak_bytes"], 0, "{eats}");
     assert_eq!(docker.containers(), "", "they are removed");

@@ -22,7 +22,7 @@ fn f31_container_out_of_memory_is_reported_with_peak_usage() {
     );
     let run = cluster.wait_over(&name, OVER);
     let reason = task(&run, "eat")["attempts"][0]["reason"].as_str().expect("a reason").to_owned();
-    assert!(reason.starts_with("out of memory: it used 6"), "{reason}");
+    assert!(reason.starts_with("out of memory: used 6"), "{reason}");
     assert_eq!(task(&run, "eat")["attempts"].as_array().map(Vec::len), Some(1), "its own failure");
     wait_none(&podman);
 }

@@ -125,8 +125,8 @@ fn stages_share_one_image_pull_that_reports_progress() {
         });
         told.sort_unstable();
         let [gets, waits] = told;
-        let gets = gets.strip_prefix(&format!("getting the image {}/busy", registry.address));
-        let gets = gets.filter(|_| waits.ends_with("which another stage gets"));
+        let gets = gets.strip_prefix(&format!("pulling image {}/busy", registry.address));
+        let gets = gets.filter(|_| waits.starts_with("waiting for another stage to pull image"));
         gets.map(str::to_owned).ok_or_else(|| run.to_string())
     };
     wait_for("one to get the image for both", OVER, one_gets_and_one_waits);
@@ -159,6 +159,6 @@ fn missing_image_error_names_image_and_registry() {
         let task = task(&run, "one");
         let said = task.to_string();
         assert!(run["state"] != "succeeded" && said.contains(&image), "{run}");
-        assert!(said.contains(&format!("{} has no image", registry.address)), "{said}");
+        assert!(said.contains(&format!("not found in {}", registry.address)), "{said}");
     }
 }

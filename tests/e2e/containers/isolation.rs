@@ -119,7 +119,7 @@ fn a_container_gets_the_gpus_of_its_stage_by_cdi() {
         wait_for("the doctor's word on CDI", OVER, || {
             let said = cluster.cli(cluster.root(), &["doctor", "--node", "gpu", "-o", "json"]);
             let has = |words: &str| said.stdout.contains(words);
-            let is_so = has("cgroups by") && has("nvidia-ctk cdi generate") == wanted;
+            let is_so = has("cgroup manager") && has("nvidia-ctk cdi generate") == wanted;
             if is_so { Ok(()) } else { Err(said.to_string()) }
         });
     };

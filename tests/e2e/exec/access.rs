@@ -40,9 +40,9 @@ fn a21_exec_into_other_users_workers_needs_operator_role_and_is_audited() {
         (output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned())
     };
     let (code, said) = enter(&viewer, &run);
-    assert!(code == Some(4) && said.contains("needs the role submitter"), "{said}");
+    assert!(code == Some(4) && said.contains("requires the submitter role"), "{said}");
     let (code, said) = enter(&submitter, &run);
-    assert!(code == Some(4) && said.contains("is of a run of admin"), "{said}");
+    assert!(code == Some(4) && said.contains("belongs to a run owned by admin"), "{said}");
     assert_eq!(enter(&operator, &run).0, Some(0));
     let own = cli_as(&cluster, &submitter, &["run", "--wait-for", "running"]);
     let own = String::from_utf8_lossy(&own.stdout).trim().to_owned();
@@ -60,7 +60,7 @@ fn a21_exec_into_other_users_workers_needs_operator_role_and_is_audited() {
     let begun =
         of("olga").iter().any(|line| line.contains("long-1/wait.1:0 on node node-1: echo in"));
     let ended =
-        of("olga").iter().any(|line| line.contains("left after") && line.ends_with("exit code 0"));
+        of("olga").iter().any(|line| line.contains("ended after") && line.ends_with("exit code 0"));
     assert!(begun && ended, "{noted:#?}");
 }
 
@@ -107,7 +107,10 @@ fn f12_exec_works_via_any_coordinator_and_reports_leader_loss() {
     let ended = stays.wait_with_output();
     let said = String::from_utf8_lossy(&ended.stderr).into_owned();
     assert_eq!(ended.status.code(), Some(69), "{said}");
-    assert!(said.contains("the way into long-1/wait.1:0 was lost"), "{said}");
+    assert!(
+        said.contains("lost the connection to long-1/wait.1:0, which ended your session"),
+        "{said}"
+    );
     wait_for(
         "the command's end",
         OVER,

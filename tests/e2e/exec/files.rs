@@ -43,10 +43,10 @@ fn cp_copies_a_directory_to_and_from_a_worker() {
     let taken = cp(&there("sent"), "back/").exits(0);
     assert!(desk.join("back/sent/tool").exists(), "{taken}");
     let taken = cp(&there("sent"), "back").exits(6);
-    assert!(taken.stderr.contains("there is a folder back/sent already"), "{taken}");
+    assert!(taken.stderr.contains("directory back/sent already exists"), "{taken}");
     let taken = cp("data", &there(".")).exits(0);
     let again = cp("data", &there(".")).exits(1);
-    assert!(again.stderr.contains("there is a folder ./data already"), "{taken}{again}");
+    assert!(again.stderr.contains("directory ./data already exists"), "{taken}{again}");
     let missing = cp(&there("nothing"), "x").exits(1);
     assert!(missing.stderr.contains("nothing"), "{missing}");
     assert!(!desk.join("x").exists());

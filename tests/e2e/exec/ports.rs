@@ -92,5 +92,5 @@ fn echo_through_forwarded_port(length: usize) {
     let ended = forward.wait_with_output();
     let said = String::from_utf8_lossy(&ended.stderr);
     assert_eq!(ended.status.code(), Some(1), "{said}");
-    assert!(said.contains("echo-1/serve.1:0 has ended"), "{said}");
+    assert!(said.contains("echo-1/serve.1:0 has exited"), "{said}");
 }

@@ -122,7 +122,7 @@ fn shell_stage_does_not_idle_out_while_a_session_is_open() {
     assert_eq!(person.ends(), Some(0));
     assert_eq!(cluster.wait_over("shell-1", OVER)["state"], "succeeded");
     let log = cluster.cli(cluster.root(), &["logs", "shell-1"]).exits(0);
-    assert!(log.stdout.contains("nobody has been here for 6 s"), "{log}");
+    assert!(log.stdout.contains("no shell connected for 6 s"), "{log}");
 
     // Without `--keep`, the stage ends with the shell.
     let mut person = Person::calls(&cluster, &["shell", "--cpus", "0.5"]);

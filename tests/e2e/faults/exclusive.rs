@@ -84,7 +84,7 @@ fn f22_an_exclusive_stage_stops_by_itself_before_its_successor_starts() {
         let said = cluster.cli(&folder, &["why", &format!("{run}/publish[0]")]);
         if said.stdout.contains("unreachable") { Ok(said.stdout) } else { Err(said.to_string()) }
     });
-    assert!(said.contains("the stage is exclusive: it stops by itself"), "{said}");
+    assert!(said.contains("the stage is exclusive, so it stops itself"), "{said}");
 
     let over = wait_for("other attempts to end", OVER, || {
         listen(&outside, &mut heard);

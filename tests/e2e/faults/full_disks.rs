@@ -42,10 +42,10 @@ fn f8_coordinator_with_full_disk_rejects_writes_serves_reads_and_cancels_and_hea
         disk.fill();
         // Requests that need disk space are refused with the location and the remedy.
         let refused = cluster.cli(&short, &["run", "-d"]).exits(1);
-        assert!(refused.stderr.contains("blob store is full; make room there"), "{refused}");
+        assert!(refused.stderr.contains("blob store is full; free disk space"), "{refused}");
         wait_for("the doctor to find it", OVER, || {
             let said = cluster.cli(&short, &["doctor"]);
-            let is_found = said.stdout.contains("free: new code and results wait");
+            let is_found = said.stdout.contains("free: new code and results are blocked");
             if is_found { Ok(()) } else { Err(said.to_string()) }
         });
         // Everything else continues: reads, heartbeats, the live log and ending a run.
@@ -85,7 +85,7 @@ fn f8_coordinator_with_full_disk_rejects_writes_serves_reads_and_cancels_and_hea
             assert_eq!(line, format!("line {}", at + 1), "no gap");
         }
         let status = cluster.cli(&long, &["cluster", "status"]).exits(0);
-        assert!(!status.stderr.contains("were broken"), "nothing was but full: {status}");
+        assert!(!status.stderr.contains("were found corrupt"), "nothing was but full: {status}");
         assert_eq!(cluster.pid(COORDINATOR), pid, "it was never restarted");
         cluster.stop();
     });
@@ -122,7 +122,7 @@ fn f8_leader_with_full_log_disk_transfers_leadership() {
             write_files(&folder, &[("runyard.yaml", &large)]);
             let said = group.cli(&folder, &["run", "-d"]);
             let is_told = fs_err::read_to_string(&log)
-                .is_ok_and(|log| log.contains("its own disk is full, and another one can lead"));
+                .is_ok_and(|log| log.contains("the WAL disk is full; transferring leadership"));
             match group.leader() {
                 leader if is_told && leader != "c1" => Ok(()),
                 leader => Err(format!("{leader} leads; {said}")),
@@ -186,14 +186,14 @@ fn f34_an_agents_full_disk_stops_no_stage_and_heals() {
             let node = node.json();
             let health = node["health"].as_str().unwrap_or_default();
             // The message says what uses the space; here it is not Runyard.
-            let told = health.starts_with("its disk is full") && health.contains("not Runyard's");
+            let told = health.starts_with("disk full") && health.contains("non-Runyard files");
             if told { Ok(()) } else { Err(node.to_string()) }
         });
         write_numbers(&short);
         let next = submit(&cluster, &short);
         wait_for("the next run to wait for the disk", OVER, || {
             let why = cluster.cli(&short, &["why", &next]);
-            let told = why.stdout.contains("no new work (its disk is full");
+            let told = why.stdout.contains("not accepting work (disk full");
             if told { Ok(()) } else { Err(why.to_string()) }
         });
 
@@ -214,7 +214,7 @@ fn f34_an_agents_full_disk_stops_no_stage_and_heals() {
         assert!(text.starts_with("the first line\n"), "{}", &text[..text.len().min(200)]);
         let whole = text.len() > 6_000_000;
         let end = &text[text.len().saturating_sub(300)..];
-        assert!(whole || text.contains(" of the log were dropped here"), "unsaid: {end}");
+        assert!(whole || text.contains(" of log output dropped here"), "unsaid: {end}");
         cluster.stop();
     });
 }

@@ -72,7 +72,7 @@ fn f30_attempts_running_before_a_reboot_are_reported_lost() {
     let first = &task["attempts"][0];
     assert_eq!(first["outcome"], "error", "nobody knows how it ended: {over}");
     let why = first["reason"].as_str().unwrap_or_default();
-    assert!(why.contains("the machine went down while it ran"), "{over}");
+    assert!(why.contains("the host went down while the worker was running"), "{over}");
     assert_eq!(over["state"], "succeeded", "what is not the stage's fault is tried again: {over}");
     assert_eq!(task["attempts"].as_array().map_or(0, Vec::len), 2, "{over}");
     assert_eq!(log(&cluster, &format!("{run}/work")), "begun\ndone\n", "the second attempt's");

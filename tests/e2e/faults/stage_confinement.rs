@@ -69,7 +69,7 @@ fn a28_stage_is_isolated_from_its_agent_other_stages_and_other_users() {
     let node = cluster.cli(cluster.root(), &["nodes", "ls", "-o", "json"]).exits(0).json();
     let name = node["items"][0]["name"].as_str().expect("a node").to_owned();
     let isolation = node["items"][0]["isolation"].as_str().expect("told").to_owned();
-    assert_eq!(isolation.contains("they run as root"), nix::unistd::geteuid().is_root());
+    assert_eq!(isolation.contains("stages run as root"), nix::unistd::geteuid().is_root());
     assert!(isolation.contains("can read"), "what else his user may is told: {isolation}");
     if isolation.contains("WEAKER") {
         return runyard_harness::skip(isolation);

@@ -189,7 +189,7 @@ fn a28_per_project_stage_users_cannot_read_each_others_data() {
     assert!(!variables.iter().any(|path| finds(&spy, path)), "{variables:?}");
 
     let told = cli(&["nodes", "get", "own"]).exits(0).stdout;
-    assert!(told.contains("stages run as nobody, those of vision as daemon"), "{told}");
+    assert!(told.contains("stages run as nobody, in project vision as daemon"), "{told}");
     let checked = cli(&["doctor", "--node", "own"]).stdout;
     assert!(checked.contains("daemon, nobody"), "{checked}");
     hold.release();

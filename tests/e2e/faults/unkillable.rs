@@ -60,7 +60,7 @@ fn f33_unkillable_process_keeps_its_gpu_and_is_reported_with_identity_and_time()
     ] {
         wait_for(&format!("{whom} to be told"), OVER, || {
             let said = cluster.cli(cluster.root(), args);
-            let parts = ["can't be ended since 20", "sleep (pid "];
+            let parts = ["cannot be killed (since 20", "sleep (pid "];
             let is_told = parts.iter().all(|part| said.stdout.contains(part));
             if is_told { Ok(()) } else { Err(said.to_string()) }
         });

@@ -43,7 +43,7 @@ fn f32_node_without_namespaces_or_cgroups_reports_it_and_still_cleans_up() {
     let mut agent = weak(&[&[BINARY][..], &words].concat()).spawn().expect("unshare starts");
     cluster.wait_nodes("ready", 1);
     let node = cluster.cli(cluster.root(), &["nodes", "get", "weak"]).exits(0).stdout;
-    assert!(node.contains("WEAKER: no PID namespace and no cgroup here"), "{node}");
+    assert!(node.contains("WEAKER: no PID namespace and no cgroup"), "{node}");
 
     let folder = repository(&cluster, "leaves", PIPELINE);
     let run = submit(&cluster, &folder);

@@ -20,7 +20,7 @@ fn idle_check_finds_miscomputing_gpu_and_reports_it_to_its_last_user() {
         (passed(0), passed(1)) == (Some(true), Some(false))
     };
     let node = host.until(&cluster, "both to be checked", is_checked);
-    assert!(health(&node, 1).starts_with("it gives wrong results: "), "{node}");
+    assert!(health(&node, 1).starts_with("the device returns wrong results: "), "{node}");
     assert_eq!(health(&node, 0), "ok");
 
     // The other GPU fails while in use: the run that used it is warned, and it is no longer
@@ -35,12 +35,12 @@ fn idle_check_finds_miscomputing_gpu_and_reports_it_to_its_last_user() {
     let task = &over["stages"][0]["tasks"][0];
     let warning = task["warning"].as_str().expect("a warning");
     assert_eq!(over["state"], "succeeded", "{over}");
-    assert!(warning.contains("look at what it made: GPU 0"), "{over}");
-    assert!(warning.contains("it gives wrong results"), "{warning}");
+    assert!(warning.contains("verify this stage's results: GPU 0"), "{over}");
+    assert!(warning.contains("the device returns wrong results"), "{warning}");
     host.until(&cluster, "no GPU to be offered", |node| health(node, 0) != "ok");
 
     let doctor = cluster.cli(cluster.root(), &["doctor", "--node", &host.name]).stdout;
-    for words in ["it gives wrong results", "disk speed", "the coordinator answers in"] {
+    for words in ["the device returns wrong results", "disk speed", "coordinator latency"] {
         assert!(doctor.contains(words), "{words}:\n{doctor}");
     }
 }

@@ -47,7 +47,9 @@ fn local_doctor_reports_gpus_withheld_by_agent_without_releasing_them() {
     });
     let (code, found) = doctor(&cluster, host);
     assert_eq!(code, Some(1), "{found}");
-    for words in ["XID 119: its own processor", "to check it met an error", "disk speed"] {
+    for words in
+        ["XID 119: the GPU system processor", "the self-test failed with an error", "disk speed"]
+    {
         assert!(found.contains(words), "{words}: {found}");
     }
     assert_eq!(fs_err::read_to_string(&file).expect("it is there"), noted, "it only looks");
@@ -57,7 +59,7 @@ fn local_doctor_reports_gpus_withheld_by_agent_without_releasing_them() {
     host.play(|scene| scene.gpus.iter_mut().for_each(|gpu| gpu.millijoules = Some(1)));
     host.until(&cluster, "all to be well", |node| ill(node) == 0);
     let (_, found) = doctor(&cluster, host);
-    assert!(found.contains("3, all well"), "{found}");
+    assert!(found.contains("3, all healthy"), "{found}");
     cluster.hold().release();
     assert_eq!(cluster.wait_over(&run, OVER)["state"], "succeeded");
 }

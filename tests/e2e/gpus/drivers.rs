@@ -16,7 +16,7 @@ fn unsupported_cuda_version_is_reported_at_submit_with_node_and_remedy() {
     let (cluster, mut hosts) = cluster(1, 1);
     // The fake driver supports CUDA 12.4, and the device is an H100.
     let new = write(&cluster, "new", "{ cuda: 12.6 }");
-    let why = "stage train: no node can run it: gpu-1 has CUDA 12.4 (wanted: 12.6 or newer); update the GPU driver there";
+    let why = "stage train: no node can run it: gpu-1 has CUDA 12.4 (wanted: 12.6 or newer); update the node's GPU driver";
     let refused = cluster.cli(&new, &["run", "-d", "--strict"]);
     assert!(refused.code != Some(0) && refused.stderr.contains(why), "{refused}");
     let planned = cluster.cli(&new, &["plan"]).exits(0);
@@ -27,7 +27,7 @@ fn unsupported_cuda_version_is_reported_at_submit_with_node_and_remedy() {
     let run = warned.stdout.trim();
     wait_for("the reason", OVER, || {
         let said = cluster.cli(cluster.root(), &["why", run]);
-        match said.stdout.contains("update the GPU driver of gpu-1") {
+        match said.stdout.contains("update the GPU driver on gpu-1") {
             true => Ok(()),
             false => Err(said.to_string()),
         }

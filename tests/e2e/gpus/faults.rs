@@ -18,10 +18,10 @@ fn f37_gpu_falling_off_the_bus_moves_work_and_stops_placement_on_its_node() {
     let ended = &attempts(&now)[0];
     let reason = ended["reason"].as_str().expect("a reason");
     assert_eq!(ended["outcome"], "error", "{ended}");
-    assert!(reason.contains("XID 79: it has fallen off the bus"), "{reason}");
+    assert!(reason.contains("XID 79: the GPU has fallen off the bus"), "{reason}");
 
     // The fault appears in every command that an operator would check.
-    let words = "XID 79: it has fallen off the bus; start the host anew";
+    let words = "XID 79: the GPU has fallen off the bus; reboot the host";
     let node = hosts[ill].until(&cluster, "its health", |node| node["health"] != "ok");
     assert!(node["health"].as_str().expect("text").contains(words), "{node}");
     assert!(node["devices"][0]["health"].as_str().expect("text").starts_with(words), "{node}");
@@ -29,7 +29,7 @@ fn f37_gpu_falling_off_the_bus_moves_work_and_stops_placement_on_its_node() {
     assert!(listed.contains("XID 79"), "{listed}");
     let events = cluster.cli(cluster.root(), &["events"]).exits(0).stdout;
     let device = hosts[ill].scene.gpus[0].uuid.clone();
-    assert!(events.contains(&format!("its device {device} is not offered: {words}")), "{events}");
+    assert!(events.contains(&format!("device {device} is unavailable: {words}")), "{events}");
     let doctor = cluster.cli(cluster.root(), &["doctor", "--node", &hosts[ill].name]).stdout;
     assert!(doctor.contains("XID 79"), "{doctor}");
 
@@ -41,13 +41,13 @@ fn f37_gpu_falling_off_the_bus_moves_work_and_stops_placement_on_its_node() {
 
     // A GPU that is still offered can also need an operator's attention.
     hosts[ill].xid(0, 63);
-    let sign = "XID 63: a bad row of its memory will be replaced";
+    let sign = "XID 63: a faulty memory row will be remapped";
     let node = hosts[ill].until(&cluster, "a sign", |node| node["devices"][0]["sign"] == sign);
     assert_eq!(node["health"], "ok");
     let listed = cluster.cli(cluster.root(), &["nodes", "ls"]).exits(0).stdout;
     assert!(listed.contains("! see GPU 0"), "{listed}");
     let events = cluster.cli(cluster.root(), &["events"]).exits(0).stdout;
-    assert!(events.contains(&format!("its device {device} shows a sign: {sign}")), "{events}");
+    assert!(events.contains(&format!("device {device} has a warning: {sign}")), "{events}");
 }
 
 #[test]
@@ -94,7 +94,7 @@ fn f37_gang_retries_elsewhere_after_gpu_fault_even_if_another_worker_exits_first
     let [ended, again] = attempts(&over) else { panic!("{over}") };
     let reason = ended["reason"].as_str().expect("a reason");
     assert_eq!(ended["outcome"], "error", "{ended}");
-    assert!(reason.contains("XID 79: it has fallen off the bus"), "{reason}");
+    assert!(reason.contains("XID 79: the GPU has fallen off the bus"), "{reason}");
     let workers = again["workers"].as_array().expect("workers");
     assert!(workers.iter().all(|worker| worker["node"] != first.as_str()), "{again}");
 }
@@ -144,7 +144,10 @@ fn f38_hung_gpu_driver_blocks_neither_agent_nor_worker_and_helper_dies_with_agen
     host.play(|scene| scene.trouble = Some(DriverFault::Hangs));
     let is_ill = |node: &Value| node["devices"][0]["health"] != "ok";
     let node = host.until(&cluster, "no answer", is_ill);
-    assert!(node["devices"][0]["health"].as_str().expect("text").contains("it hangs"), "{node}");
+    assert!(
+        node["devices"][0]["health"].as_str().expect("text").contains("the request timed out"),
+        "{node}"
+    );
     assert_eq!(node["liveness"], "ready");
     assert_eq!(attempts(&cluster.run(&run).expect("described"))[0]["state"], "running");
 

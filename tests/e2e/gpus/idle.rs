@@ -28,9 +28,9 @@ fn stage_with_idle_gpu_is_warned_or_stopped_per_its_policy() {
     let only = attempts(&run);
     assert_eq!((only.len(), &only[0]["outcome"]), (1, &Value::from("failure")), "{run}");
     let reason = only[0]["reason"].as_str().expect("a reason");
-    assert!(reason.contains("worked for less than 5% of 30s"), "{reason}");
+    assert!(reason.contains("was busy for less than 5% of 30s"), "{reason}");
 
-    let words = "leaves devices idle";
+    let words = "idle devices";
     let told = |arguments: &[&str]| {
         let said = wait_for(&format!("{arguments:?}"), OVER, || {
             let said = cluster.cli(cluster.root(), arguments).exits(0).stdout;

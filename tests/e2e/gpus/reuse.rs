@@ -21,7 +21,7 @@ fn gpu_with_leftover_memory_is_not_given_to_the_next_task() {
         if why.contains(&worker) { Ok(why) } else { Err(why) }
     });
     assert!(!why.is_empty());
-    let is_told = |text: &str| text.contains("is not empty") && text.contains("12");
+    let is_told = |text: &str| text.contains("is still in use") && text.contains("12");
     wait_for("the event", OVER, || {
         let events = cluster.cli(cluster.root(), &["events"]).exits(0).stdout;
         if is_told(&events) { Ok(()) } else { Err(events) }

@@ -210,7 +210,10 @@ fn slurm_allocation_joins_as_node_and_requeues_its_work_when_it_ends() {
     let ended = slurm.says("scontrol", &["show", "job", &job]).expect("it is known");
     assert!(ended.contains("JobState=COMPLETED"), "{ended}\n{}", slurm.log("job"));
     let left = wait_attempt(&cluster, &run, "short", (1, "finished"));
-    assert!(left["reason"].as_str().is_some_and(|why| why.contains("told to end")), "{left}");
+    assert!(
+        left["reason"].as_str().is_some_and(|why| why.contains("pod or job is terminating")),
+        "{left}"
+    );
     wait_none_left(&cluster.folder("slurm"));
 
     // An unlimited allocation takes both stages and needs no token. Cancelling it leaves nothing
@@ -222,6 +225,9 @@ fn slurm_allocation_joins_as_node_and_requeues_its_work_when_it_ends() {
     slurm.wait_idle();
     wait_none_left(&cluster.folder("slurm"));
     let left = wait_attempt(&cluster, &run, "endless", (1, "finished"));
-    assert!(left["reason"].as_str().is_some_and(|why| why.contains("told to end")), "{left}");
+    assert!(
+        left["reason"].as_str().is_some_and(|why| why.contains("pod or job is terminating")),
+        "{left}"
+    );
     cluster.cli(cluster.root(), &["cancel", &run]).exits(0);
 }

@@ -76,7 +76,7 @@ fn f24_supervisor_restarts_agent_and_requeues_its_work_on_shutdown() {
     assert!(first.wait().expect("it ends").success());
     // A host shutdown is not a failure of the work, which waits for another host.
     let said = group.cli(group.root(), &["describe", &run]).exits(0).stdout;
-    assert!(said.contains("its pod or job was told to end"), "{said}");
+    assert!(said.contains("the node's pod or job is terminating"), "{said}");
     let mut first = group.begin_host("pod", &program, &dir);
     agent(&dir, begun);
     group.hold().release();

@@ -36,7 +36,7 @@ pub(crate) struct Args {
 /// to the path `$1`. If `$1` is a directory, it is placed inside under the name `$2`.
 const TAKE: &str = r#"set -e
 if [ -d "$1" ]; then folder=$1 name=$2; else folder=$(dirname -- "$1") name=$(basename -- "$1"); fi
-if [ -d "$folder/$name" ]; then echo "there is a folder $folder/$name already" >&2; exit 1; fi
+if [ -d "$folder/$name" ]; then echo "directory $folder/$name already exists" >&2; exit 1; fi
 new=$(mktemp -d "$folder/.runyard-cp.XXXXXX")
 trap 'rm -rf -- "$new"' EXIT
 tar -C "$new" -xof -

@@ -33,7 +33,7 @@ while [ "$left" -gt 0 ]; do
   sleep STEP
   if somebody; then left=IDLE; else left=$((left - STEP)); fi
 done
-echo 'nobody has been here for IDLE s'"#;
+echo 'no shell connected for IDLE s'"#;
 
 /// Arguments of `runyard shell`.
 #[derive(Debug, clap::Args)]
