@@ -73,7 +73,7 @@ mod tests {
     fn projects_map_to_own_stage_user_or_shared_default() {
         let (stage, alice) = (account("runyard-stage", 996), account("alice", 1_000));
         let mut users = StageUsers { others: Some(stage.clone()), ..StageUsers::default() };
-        assert_eq!(users.to_string(), "stages run as runyard-stage, whatever their project");
+        assert_eq!(users.to_string(), "stages run as runyard-stage in all projects");
         let own = [("audio", Some(&alice)), ("ops", None), ("vision", Some(&alice))];
         users.projects = own
             .map(|(project, user)| (ProjectName::new(project).expect("a name"), user.cloned()))
@@ -83,8 +83,8 @@ mod tests {
         assert_eq!(users.accounts().collect::<Vec<_>>(), [&alice, &stage]);
         assert_eq!(
             users.to_string(),
-            "stages run as runyard-stage, those of audio as alice, those of ops as the agent's own \
-             user, those of vision as alice"
+            "stages run as runyard-stage, in project audio as alice, in project ops as the agent's \
+             user, in project vision as alice"
         );
     }
 
@@ -92,6 +92,6 @@ mod tests {
     fn stages_run_as_agent_user_by_default() {
         let users = StageUsers::default();
         assert_eq!((users.of("default"), users.accounts().count()), (None, 0));
-        assert!(users.to_string().starts_with("stages run as the agent's own user"), "{users}");
+        assert!(users.to_string().starts_with("stages run as the agent's user"), "{users}");
     }
 }

@@ -321,7 +321,7 @@ mod tests {
         }
         record.note(Symptom::Slowed, TimestampMs(1), "hardware: too hot");
         record.note(Symptom::Xid(31), TimestampMs(2), "");
-        let words = "its hardware holds its clocks down";
+        let words = "clocks throttled by hardware";
         assert_eq!(sign(&record).as_deref(), Some(words), "without what changes");
         assert!(record.verdict().expect("a sign").reason.contains("too hot"));
         record.note(Symptom::Xid(79), TimestampMs(2), "");

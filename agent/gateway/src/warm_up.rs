@@ -101,7 +101,7 @@ mod tests {
             ("{\"path\":\"/\"}\n{", "line 2"),
             ("{\"path\":\"x\"}", "begin with `/`"),
             ("{\"path\":\"/\",\"method\":\"a b\"}", "not an HTTP method"),
-            ("{\"path\":\"/\",\"headers\":{\"a b\":\"c\"}}", "not a header"),
+            ("{\"path\":\"/\",\"headers\":{\"a b\":\"c\"}}", "not a valid header"),
             ("{\"path\":\"/\",\"bdy\":1}", "unknown field"),
         ] {
             let error = parse(text.as_bytes()).expect_err("bad").to_string();

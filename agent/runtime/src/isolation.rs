@@ -117,7 +117,11 @@ impl Isolation {
         let status = run(launcher, scratch, &spec)?;
         let is_well = status.reason == ExitReason::Exit && status.code == Some(0);
         Ok((!is_well).then(|| {
-            status.error.unwrap_or_else(|| format!("`true` exited with status {:?}", status.code))
+            status.error.unwrap_or_else(|| match (status.code, status.signal) {
+                (Some(code), _) => format!("`true` exited with status {code}"),
+                (None, Some(signal)) => format!("`true` was killed by signal {signal}"),
+                (None, None) => "`true` ended without an exit status".to_owned(),
+            })
         }))
     }
 

@@ -218,14 +218,14 @@ mod tests {
         let refused: Vec<(u64, &str)> =
             found.iter().filter_map(|line| Some((line.number, line.refused.as_deref()?))).collect();
         assert_eq!(refused.iter().map(|one| one.0).collect::<Vec<_>>(), [2, 3, 4]);
-        assert!(refused[0].1.starts_with("it is not JSON"), "{refused:?}");
+        assert!(refused[0].1.starts_with("invalid JSON"), "{refused:?}");
         let key = "k".repeat(10 << 20);
         let found = lines(&format!("{{\"{key}\": 1}}\n{{\"a\": 1}}\n"));
-        assert!(found[0].refused.as_ref().expect("said").starts_with("it is longer"));
+        assert!(found[0].refused.as_ref().expect("said").starts_with("longer than"));
         assert_eq!((found.len(), found[1].number, found[1].values.len()), (2, 2, 1));
         let key = "k".repeat(300);
         let mixed = line(&format!("{{\"{key}\": 1, \"a\": 1}}"));
-        assert!(mixed.refused.expect("said").contains("no name"));
+        assert!(mixed.refused.expect("said").contains("invalid metric name"));
         assert_eq!(mixed.values, [("a".to_owned(), 1.0)]);
     }
 

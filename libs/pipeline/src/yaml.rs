@@ -435,7 +435,7 @@ mod tests {
     #[test]
     fn unquoted_colon_in_command_error_suggests_quoting() {
         let error = read("run: echo \"loss: 1\"; true\n").unwrap_err();
-        assert!(error.message.contains("quote it whole"), "{}", error.message);
+        assert!(error.message.contains("quote the whole value"), "{}", error.message);
     }
 
     #[test]

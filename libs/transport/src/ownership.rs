@@ -47,12 +47,12 @@ mod tests {
         let denied = io::Error::from(ErrorKind::PermissionDenied);
         let text = explain_denied(&path, denied).to_string();
         let shown = folder.path().display().to_string();
-        assert!(text.contains(&format!("`{shown}` belongs to uid")), "{text}");
+        assert!(text.contains(&format!("`{shown}` is owned by uid")), "{text}");
         assert!(text.contains("chmod -R u+rwX"), "it is our own: {text}");
         let foreign = explain_denied(Path::new("/proc/1/x"), ErrorKind::PermissionDenied.into());
         assert!(foreign.to_string().contains("uid 0"), "{foreign}");
         let frozen = explain_denied(&path, ErrorKind::ReadOnlyFilesystem.into()).to_string();
-        assert!(frozen.contains("mounted read-only"), "{frozen}");
+        assert!(frozen.contains("read-only file system"), "{frozen}");
         let other = explain_denied(&path, io::Error::new(ErrorKind::StorageFull, "no room"));
         assert_eq!(other.to_string(), "no room");
     }

@@ -135,7 +135,7 @@ mod tests {
     #[test]
     fn pem_without_required_section_error_names_the_section() {
         let error = certificate_from_pem("hello").expect_err("no section");
-        assert_eq!(error.to_string(), "the PEM text has no section `CERTIFICATE`");
+        assert_eq!(error.to_string(), "the PEM data has no `CERTIFICATE` section");
         assert!(private_key("").expect_err("no section").to_string().contains("PRIVATE KEY"));
     }
 }

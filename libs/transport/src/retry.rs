@@ -351,7 +351,7 @@ mod tests {
         );
         let status = cut.await.expect_err("cut");
         assert_eq!(status.code(), Code::DeadlineExceeded);
-        assert_eq!(status.message(), "listing runs took longer than 0.05 s");
+        assert_eq!(status.message(), "listing runs timed out after 0.05 s");
         assert!(deadline("x", Duration::from_secs(1), async { Ok(()) }).await.is_ok());
     }
 }

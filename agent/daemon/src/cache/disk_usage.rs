@@ -55,7 +55,8 @@ mod tests {
         let all = [("a", 1), ("b", 7), ("c", 0), ("d", 2), ("e", 3), ("g", 4)];
         let all = all.map(|(name, size)| (name.to_owned(), gib(size))).to_vec();
         let named = in_words(all, gib(30));
-        let order = ["not Runyard's", "by b", "by g", "by e", "by d"].map(|name| named.find(name));
+        let order =
+            ["non-Runyard files", "by b", "by g", "by e", "by d"].map(|name| named.find(name));
         assert!(order.iter().all(Option::is_some) && order.is_sorted(), "{named}");
         assert!(!named.contains("by a") && !named.contains("by c"), "{named}");
         // Files written during the scan can make the sum exceed the measured usage.

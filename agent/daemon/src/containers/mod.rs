@@ -227,7 +227,7 @@ mod tests {
     #[test]
     fn container_stage_waits_only_for_first_engine_probe() {
         let (tell, found) = mpsc::channel();
-        let why = "it has not answered yet".to_owned();
+        let why = "no response yet".to_owned();
         let unseen = EngineUnavailable::Broken { program: "podman".to_owned(), why };
         let containers = ContainerManager::of(Err(unseen), Some(found));
         let engine =

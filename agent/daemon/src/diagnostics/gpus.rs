@@ -198,7 +198,7 @@ mod tests {
             sign: Symptom::Xid(xid),
             times,
         };
-        assert_eq!(told(&[]).found, "none since the host was started");
+        assert_eq!(told(&[]).found, "none since boot");
         let programs = told(&[past(31, 4)]);
         assert_eq!(programs.state, "ok");
         assert!(
@@ -206,10 +206,7 @@ mod tests {
         );
         let ill = told(&[past(31, 1), past(79, 1)]);
         assert_eq!(ill.state, "warn");
-        assert!(
-            ill.found.contains("XID 79") && ill.remedy.contains("start the host anew"),
-            "{ill:?}"
-        );
+        assert!(ill.found.contains("XID 79") && ill.remedy.contains("reboot the host"), "{ill:?}");
     }
 
     #[test]

@@ -202,14 +202,14 @@ mod tests {
         assert!(said.contains(command), "{said}");
         for (root, pid_namespace, missing, words) in [
             (true, false, "", "--privileged"),
-            (true, true, "cgroup memory: EACCES", "control group"),
-            (false, true, "cgroup memory: EACCES", "control group"),
+            (true, true, "cgroup memory: EACCES", "delegate a cgroup"),
+            (false, true, "cgroup memory: EACCES", "delegate a cgroup"),
             (true, true, "device limits: EPERM", "--privileged"),
             (false, true, "device limits: EPERM", "as root"),
         ] {
             let said = isolation_advice(&found(root, pid_namespace, missing), ubuntu);
             assert!(said.contains(words) && !said.contains("sysctl"), "{said}");
-            assert_eq!(said.contains("control group"), missing.starts_with("cgroup"), "{said}");
+            assert_eq!(said.contains("delegate a cgroup"), missing.starts_with("cgroup"), "{said}");
         }
         assert!(setting("kernel.pid_max").is_some_and(|value| value.parse::<u32>().is_ok()));
     }

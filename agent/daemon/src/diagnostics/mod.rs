@@ -241,7 +241,7 @@ mod tests {
         };
         assert_eq!(found(&[]).await, None);
         assert_eq!(found(&["root"]).await, Some(("ok".into(), "root".into())));
-        let lost = "this host has no user no-such-user".to_owned();
+        let lost = "no such user on this host: no-such-user".to_owned();
         assert_eq!(found(&["no-such-user", "root"]).await, Some(("fail".into(), lost)));
     }
 }

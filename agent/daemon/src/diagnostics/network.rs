@@ -103,7 +103,7 @@ mod tests {
             |ms, there, back| LinkMeasurement { answer: Duration::from_millis(ms), there, back };
         let usual = judge(&way(20, 12 << 20, 90 << 20));
         assert_eq!(usual.state, "ok");
-        assert!(usual.found.contains("answers in 20.0 ms"), "{}", usual.found);
+        assert!(usual.found.contains("latency 20.0 ms"), "{}", usual.found);
         assert_eq!(judge(&way(400, 12 << 20, 90 << 20)).state, "warn");
         assert_eq!(judge(&way(20, 12 << 20, 1 << 20)).state, "warn");
     }

@@ -134,7 +134,10 @@ mod tests {
         let comes = WayCheck { port: port.into(), ..waits.clone() };
         let come = async {
             let stranger = WayCheck { token: "guess".into(), ..comes.clone() };
-            assert_eq!(probe(&stranger).await, failed("somebody else answers there".into()));
+            assert_eq!(
+                probe(&stranger).await,
+                failed("a different service responded at that address".into())
+            );
             let found = probe(&comes).await;
             assert!(found.failed.is_empty() && found.bytes_per_second > 0, "{found:?}");
         };

@@ -115,7 +115,7 @@ mod tests {
     fn idle_devices_are_named() {
         let rule = IdleRule { after_ms: 1_800_000, below_permille: 50 };
         assert_eq!(words(&[], &rule), "");
-        assert_eq!(words(&[3], &rule), "GPU 3 worked for less than 5% of 30m");
-        assert_eq!(words(&[0, 1], &rule), "GPUs 0, 1 worked for less than 5% of 30m");
+        assert_eq!(words(&[3], &rule), "GPU 3 was busy for less than 5% of 30m");
+        assert_eq!(words(&[0, 1], &rule), "GPUs 0, 1 were busy for less than 5% of 30m");
     }
 }

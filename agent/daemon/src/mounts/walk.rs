@@ -455,7 +455,8 @@ mod tests {
         });
         let refused = looked.join().expect("no panic").expect_err("it is closed");
         mode(&dir.path().join("deep"), 0o755);
-        assert!(refused.to_string().contains("deep` cannot be read"), "{refused}");
+        let message = refused.to_string();
+        assert!(message.starts_with("failed to read `") && message.contains("deep`"), "{message}");
         let unwanted = find(dir.path(), false, &WalkProgress::default(), &|| false);
         assert!(matches!(unwanted, Err(WalkError::Unwanted)), "{unwanted:?}");
     }

@@ -300,7 +300,7 @@ mod tests {
         let folder = tempfile::tempdir().expect("a folder");
         let first = StateDir::open(&folder.path().join("a")).expect("free");
         let second = StateDir::open(&folder.path().join("a")).expect_err("taken").to_string();
-        assert!(second.contains("another agent uses") && second.contains("/a"), "{second}");
+        assert!(second.contains("another agent is using") && second.contains("/a"), "{second}");
         drop(first);
         StateDir::open(&folder.path().join("a")).expect("free again");
     }
@@ -314,7 +314,9 @@ mod tests {
         fs::create_dir(&copy).expect("made");
         fs::copy(first.join("place"), copy.join("place")).expect("copied");
         let refused = StateDir::open(&copy).expect_err("a copy").to_string();
-        for part in ["/b` is a copy of", "/a`", "join token of its own", "/b/place`"] {
+        for part in
+            ["/b` is a copy of", "/a`", "its own state directory and join token", "/b/place`"]
+        {
             assert!(refused.contains(part), "`{part}` is missing in {refused}");
         }
         // Apply the remedy from the error message.

@@ -63,7 +63,11 @@ fn remove_stray_shim_dirs(paths: &AgentPaths) -> std::io::Result<()> {
         match worker.state() {
             Ok(WorkerDirState::Prepared | WorkerDirState::Released) => {
                 if let Err(error) = worker.remove() {
-                    tracing::warn!(uid = worker.uid(), error = chain(&error), "stays");
+                    tracing::warn!(
+                        uid = worker.uid(),
+                        error = chain(&error),
+                        "failed to remove worker directory"
+                    );
                 }
             }
             state => tracing::warn!(uid = worker.uid(), ?state, "found orphaned shim"),
@@ -99,26 +103,27 @@ fn step(
     wanted: wire::DesiredWorker,
 ) -> Option<RecoveredStep> {
     let shim = open_shim_dir(&ctx.paths.workers().join(uid(&ctx.registry.agent_id, key)));
-    let (worker, state) =
-        match shim.and_then(|shim| shim.map(|one| Ok((one.state()?, one))).transpose()) {
-            Ok(None) => return None,
-            Ok(Some((WorkerDirState::Prepared, worker))) => match worker.remove() {
-                // A launch in progress finds the directory gone and starts nothing.
-                Ok(()) => return None,
-                Err(WorkerError::Alive { .. }) => (Some(worker), WorkerDirState::Running),
-                Err(error) => {
-                    tracing::warn!(%key, error = chain(&error), "stays");
-                    return None;
-                }
-            },
-            Ok(Some((state, worker))) => (Some(worker), state),
-            // The shim may be alive. The supervising task checks again.
+    let (worker, state) = match shim
+        .and_then(|shim| shim.map(|one| Ok((one.state()?, one))).transpose())
+    {
+        Ok(None) => return None,
+        Ok(Some((WorkerDirState::Prepared, worker))) => match worker.remove() {
+            // A launch in progress finds the directory gone and starts nothing.
+            Ok(()) => return None,
+            Err(WorkerError::Alive { .. }) => (Some(worker), WorkerDirState::Running),
             Err(error) => {
-                let error = chain(&error);
-                tracing::warn!(%key, error, "failed to read worker state; assuming it is running");
-                (None, WorkerDirState::Running)
+                tracing::warn!(%key, error = chain(&error), "failed to remove worker directory");
+                return None;
             }
-        };
+        },
+        Ok(Some((state, worker))) => (Some(worker), state),
+        // The shim may be alive. The supervising task checks again.
+        Err(error) => {
+            let error = chain(&error);
+            tracing::warn!(%key, error, "failed to read worker state; assuming it is running");
+            (None, WorkerDirState::Running)
+        }
+    };
     let port = wanted.master_port;
     let job = ctx.registry.upsert_worker(key, Arc::new(wanted));
     let runs = matches!(state, WorkerDirState::Running);

@@ -234,9 +234,9 @@ mod tests {
         assert_eq!(given, root.join("data/set"));
         for (bad, allowed, word) in [
             (root.join("secret"), &allowed[..], "--mount"),
-            (link, &allowed[..], "not below"),
-            (root.join("data/../secret"), &allowed[..], "not below"),
-            (root.join("data/set"), &[][..], "allows no mounts"),
+            (link, &allowed[..], "not under an allowed directory"),
+            (root.join("data/../secret"), &allowed[..], "not under an allowed directory"),
+            (root.join("data/set"), &[][..], "no mounts are allowed"),
             (root.join("data/gone"), &allowed[..], "No such file"),
             ("data".into(), &allowed[..], "not absolute"),
         ] {
@@ -261,7 +261,7 @@ mod tests {
         for bad in ["plain/data", "plain/data/sub", "plain/data/new"] {
             let fault = check(bad).expect_err(bad);
             assert!(fault.reason.contains("input `x`"), "{}", fault.reason);
-            assert!(fault.reason.contains("`plain/data` is a link"), "{}", fault.reason);
+            assert!(fault.reason.contains("`plain/data`, which is a symlink"), "{}", fault.reason);
         }
     }
 

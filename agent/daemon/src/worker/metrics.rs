@@ -90,8 +90,11 @@ mod tests {
     fn a7_skipped_metric_lines_are_counted_and_first_is_reported() {
         let complaint = |text: &str| read(text).complaint().expect("said");
         let text = complaint("{\"a\": 1}\nnot json\n[1]\n{\"b\": \"x\"}\n");
-        assert!(text.starts_with("3 lines") && text.contains("line 2: it is not JSON"), "{text}");
-        assert!(complaint("[1]").starts_with("one line"));
+        assert!(
+            text.starts_with("skipped 3 lines") && text.contains("line 2: invalid JSON"),
+            "{text}"
+        );
+        assert!(complaint("[1]").starts_with("skipped 1 line"));
         let many: String = (0..1_500).map(|n| format!("{{\"m{n}\": {n}}}\n")).collect();
         assert_eq!(read(&many).last().len(), NAMES_MAX);
         assert!(complaint(&many).contains("more than 1000"));

@@ -261,10 +261,10 @@ mod tests {
             (
                 ExitStatus { peak_memory_bytes: 0, ..oom },
                 Cause::Failure,
-                "used all the 2.0 GiB it asked for",
+                "used all the 2.0 GiB requested",
             ),
-            (because(ExitReason::Timeout), Cause::Failure, "time limit of 90m"),
-            (because(ExitReason::Stopped), Cause::Cancelled, "asked to stop"),
+            (because(ExitReason::Timeout), Cause::Failure, "timed out after 90m"),
+            (because(ExitReason::Stopped), Cause::Cancelled, "stopped on request"),
             (because(ExitReason::Deadline), Cause::Error, "lease"),
             (absent, Cause::Error, "no such file"),
             (ExitStatus::default(), Cause::Error, "neither"),
@@ -294,7 +294,7 @@ mod tests {
         let (cause, reason) = said(failed(), WorkloadImpact::Excused);
         assert_eq!(
             (cause, reason.as_str()),
-            (Cause::Error, "GPU 0: XID (it ended by exit status 1)")
+            (Cause::Error, "GPU 0: XID (the stage ended with: exit status 1)")
         );
         assert_eq!(said(failed(), WorkloadImpact::Stopped).0, Cause::Error);
         let (cause, reason) = said(failed(), WorkloadImpact::Own);

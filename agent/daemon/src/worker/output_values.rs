@@ -91,9 +91,9 @@ mod tests {
     fn malformed_output_values_are_rejected_with_line_number() {
         for (text, words) in [
             (&b"a=1\nrubbish\n"[..], "line 2"),
-            (b"a b=1\n", "`a b` is not a key"),
-            (b"x<<END\nno end", "`END` is missing"),
-            (b"x<<\n", "no end mark"),
+            (b"a b=1\n", "invalid key `a b`"),
+            (b"x<<END\nno end", "missing closing delimiter `END`"),
+            (b"x<<\n", "missing delimiter after `<<`"),
             (b"ok=1\n\xff=2\n", "line 2 of $RUNYARD_OUTPUT is not UTF-8"),
         ] {
             let said = read(text).expect_err(words);

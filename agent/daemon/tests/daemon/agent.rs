@@ -120,12 +120,12 @@ async fn failed_workers_report_the_reason() {
     spec(&mut mount).inputs =
         vec![Input { name: "nas".into(), mount: "/etc/ssl".into(), ..Input::default() }];
     let cases = [
-        (missing, "failure", "output `model` is missing: the stage left nothing at `out`"),
+        (missing, "failure", "output `model` is missing: `out` does not exist"),
         (link, "failure", "out/x"),
         (pipe, "failure", "out/f"),
         (outside, "failure", "output `model`: `path`"),
         (rows, "failure", "`rows-*.csv`"),
-        (slow, "failure", "time limit of 300ms"),
+        (slow, "failure", "timed out after 300ms"),
         (command, "failure", "/no/such/program"),
         (values, "failure", "line 1 of $RUNYARD_OUTPUT"),
         (mount, "error", "--mount /etc"),

@@ -50,7 +50,7 @@ async fn f22_exclusive_stage_runs_only_while_heartbeats_are_acked() {
     let done = group.released(&worker.key).await;
     let result = done.result.expect("a result");
     assert_eq!(result.cause, "error", "{result:?}");
-    assert!(result.reason.contains("its lease ran out"), "{result:?}");
+    assert!(result.reason.contains("lease expired"), "{result:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -80,5 +80,5 @@ async fn f22_exclusive_stage_survives_agent_restart_but_stops_without_agent() {
     println!("it stopped {:?} after its agent; {:?} are allowed", killed.elapsed(), holds());
     let _agent = group.agent("a");
     let done = group.released(&worker.key).await;
-    assert!(done.result.expect("a result").reason.contains("its lease ran out"));
+    assert!(done.result.expect("a result").reason.contains("lease expired"));
 }

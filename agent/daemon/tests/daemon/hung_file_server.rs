@@ -34,7 +34,7 @@ async fn f33_worker_on_hung_file_server_is_stopped_and_agent_reports_how() {
         (result.cause.as_str(), result.reason.as_str()),
         ("cancelled", "cancelled by alice")
     );
-    for part in ["did not answer for", "was killed", "file system"] {
+    for part in ["not responding to a stop request for", "killed after", "file system"] {
         assert!(done.warning.contains(part), "`{part}` is missing in {done:?}");
     }
 }

@@ -23,7 +23,7 @@ async fn agent_fingerprints_mount_and_reports_whether_stage_read_that_content() 
     assert_eq!((listed.digest.len(), read.digest.len()), (64, 64));
     assert_ne!(listed.digest, read.digest);
     let refused = group.heard.survey(request("3", "/etc".as_ref(), false)).await;
-    assert!(refused.refused.contains("does not give `mount:/etc`"), "{refused:?}");
+    assert!(refused.refused.contains("cannot use `mount:/etc`"), "{refused:?}");
     let gone = group.heard.survey(request("4", &data.join("gone"), false)).await;
     assert!(gone.refused.contains("No such file"), "{gone:?}");
 
@@ -71,7 +71,7 @@ async fn agent_fingerprints_mount_and_reports_whether_stage_read_that_content() 
     let report = group.released(&worker.key).await;
     assert!(report.result.as_ref().expect("a result").succeeded, "{report:?}");
     assert_eq!(held(&report), (false, true), "{report:?}");
-    assert!(report.warning.contains("the input `data`"), "{}", report.warning);
+    assert!(report.warning.contains("input `data`"), "{}", report.warning);
     assert_eq!(report.mounts_unsure, ["data"]);
 }
 
@@ -104,5 +104,5 @@ async fn stage_cancelled_after_exit_is_released_without_rescanning_mount() {
     let report = group.released(&worker.key).await;
     assert!(report.result.as_ref().expect("a result").succeeded, "{report:?}");
     assert!(!report.mounts_held && report.mounts_unsure == ["data"], "{report:?}");
-    assert!(report.warning.contains("it was asked to stop"), "{}", report.warning);
+    assert!(report.warning.contains("cancelled by a stop request"), "{}", report.warning);
 }

@@ -19,7 +19,7 @@ fn now_ms() -> u64 {
 }
 
 /// A substring of the log line about a rejected renewal.
-const SAID: &str = "refuses to renew";
+const SAID: &str = "refused to renew";
 
 /// Returns the milliseconds until the saved certificate expires, or 0 if it has expired.
 fn kept_ms(state_dir: &Path) -> u64 {

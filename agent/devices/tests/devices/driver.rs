@@ -177,7 +177,7 @@ fn supported_driver_metrics_are_read_and_unsupported_ones_are_absent() {
     assert_eq!((sample.pcie_sent, sample.ecc_uncorrected, sample.remap_failed), (None, None, None));
     assert_eq!(sample.fault, None, "that is no fault");
     assert!(
-        matches!(&info.health, HealthStatus::Warned(why) if why.contains("how much memory")),
+        matches!(&info.health, HealthStatus::Warned(why) if why.contains("the memory size")),
         "{info:?}"
     );
 }
@@ -205,7 +205,7 @@ fn f38_hung_crashed_or_unloaded_driver_withholds_devices_until_recovery() {
     let devices = host.open();
     assert_eq!(devices.inventory()[0].health, HealthStatus::Ok);
     for (scene, words) in [
-        (DriverScenario { trouble: Some(DriverFault::Hangs), ..well.clone() }, "it hangs"),
+        (DriverScenario { trouble: Some(DriverFault::Hangs), ..well.clone() }, "timed out"),
         (DriverScenario { trouble: Some(DriverFault::Crashes), ..well.clone() }, "died"),
         (DriverScenario { unloaded: true, ..well.clone() }, "not loaded"),
     ] {
@@ -229,7 +229,7 @@ fn new_devices_are_offered_and_lost_devices_are_marked_faulty() {
     until(&devices, "a driver that is loaded later", |all| all.len() == 2);
     let lost = FakeGpu { lost: true, ..FakeGpu::new(0) };
     host.play(&DriverScenario::of([lost, FakeGpu::new(1)]));
-    let is_lost = |why: &str| why.starts_with("the driver has lost it; ");
+    let is_lost = |why: &str| why.starts_with("the driver has lost the device; ");
     let all = until(&devices, "a loss", |all| faulty(&all[0]).is_some_and(is_lost));
     assert_eq!(all[1].health, HealthStatus::Ok);
     host.play(&DriverScenario::of([FakeGpu::new(0), FakeGpu::new(1)]));
@@ -248,13 +248,13 @@ fn f37_xid_is_reported_immediately_survives_restart_and_clears_on_reset() {
     host.play(&scene);
     let all = until(&devices, "XID 79", |all| faulty(&all[0]).is_some());
     let why = faulty(&all[0]).expect("faulty").to_owned();
-    assert!(why.starts_with("XID 79: it has fallen off the bus; start the host anew"), "{why}");
+    assert!(why.starts_with("XID 79: the GPU has fallen off the bus; reboot the host"), "{why}");
     assert_eq!(all[1].health, HealthStatus::Ok);
     assert_eq!(devices.drains(), Some(format!("GPU 0: {why}")));
     assert_eq!(devices.samples()[0].xids.get(&79), Some(&1));
     let (work, words) = devices.work(&worker()).expect("it is hit");
     assert_eq!(work, WorkloadImpact::Stopped);
-    assert_eq!(words, format!("GPU 0 ({uuid}): XID 79: it has fallen off the bus"));
+    assert_eq!(words, format!("GPU 0 ({uuid}): XID 79: the GPU has fallen off the bus"));
 
     drop(devices);
     let devices = host.open();
@@ -466,7 +466,7 @@ fn device_used_by_foreign_process_is_busy_not_faulty() {
     let all = devices.inventory();
     let me = nix::unistd::User::from_uid(nix::unistd::getuid()).expect("users").expect("me").name;
     assert_eq!(busy(&all[0]), format!("pid {}, {me}", std::process::id()));
-    assert!(busy(&all[1]).contains("by nobody whom the driver names"), "{all:?}");
+    assert!(busy(&all[1]).contains("in use, but the driver lists no process"), "{all:?}");
     let (left, _) = devices.left_on(&used.uuid).expect("somebody is on it");
     assert_eq!(left[0].memory_used, Some(ByteSize(9 << 30)));
     // A device held by one of our workers is not reported as busy.
@@ -554,9 +554,13 @@ fn gpu_failing_self_test_is_withheld_until_passing_check_or_reset() {
         HealthStatus::Warned(why) => format!("warned: {why}"),
         other => panic!("{other:?}"),
     };
-    assert!(said(1).starts_with("withheld: it gives wrong results: 1 of 4096 sums"), "{}", said(1));
-    assert!(said(2).starts_with("withheld: a program that was to check it met an error"));
-    assert!(said(3).starts_with("warned: it copies from the host's memory"), "{}", said(3));
+    assert!(
+        said(1).starts_with("withheld: the device returns wrong results: 1 of 4096 sums"),
+        "{}",
+        said(1)
+    );
+    assert!(said(2).starts_with("withheld: the self-test failed with an error"));
+    assert!(said(3).starts_with("warned: host-to-device copies are slower"), "{}", said(3));
     assert!(said(4).contains("CUDA_ERROR_SYSTEM_NOT_READY"), "{}", said(4));
     let awaits: Vec<_> = uuids.iter().map(|uuid| devices.awaits_check(uuid)).collect();
     assert_eq!(awaits, [false, false, true, false, false, false]);
@@ -597,6 +601,6 @@ fn gpu_self_test_is_preempted_by_worker_and_hang_is_a_symptom() {
     // Run the test while the worker holds the device, as happens when a worker finishes.
     devices.check(&uuid);
     let all = devices.inventory();
-    assert!(faulty(&all[0]).is_some_and(|why| why.contains("did not end")), "{all:?}");
+    assert!(faulty(&all[0]).is_some_and(|why| why.contains("self-test timed out")), "{all:?}");
     assert_eq!(devices.work(&worker()).expect("it is hit").0, WorkloadImpact::Excused);
 }

@@ -37,7 +37,7 @@ async fn a_revision_that_never_gets_ready_gets_no_request_and_is_reported_failed
     let problem =
         report.detail.strip_prefix("not ready within 400ms: digits@2/replica[0]: GET /health");
     // On a busy machine the deadline may expire during the last probe.
-    let is_told = |text: &str| text == " answered 503" || text.starts_with(": no answer in ");
+    let is_told = |text: &str| text == " returned 503" || text.starts_with(": timed out after ");
     assert!(problem.is_some_and(is_told), "{}", report.detail);
     // The revision stays failed, whatever it responds later.
     assert_eq!(env.get("/digits/").await.body, "old");
@@ -110,7 +110,8 @@ async fn warm_up_requests_come_first_and_must_be_answered_as_expected() {
     new.ready.warm_up =
         b"{\"path\":\"/predict\",\"body\":{\"x\":[1]}}\n{\"path\":\"/odd\",\"expect_status\":404}\n".to_vec();
     env.gateway.set_routes(vec![route(1, vec![new])]);
-    env.until(1, "refused once", |r| r.ready || r.detail.contains("answered 500, not 2xx")).await;
+    env.until(1, "refused once", |r| r.ready || r.detail.contains("returned 500, expected 2xx"))
+        .await;
     env.until_ready(1).await;
     assert_eq!(backend.count(), 3);
     assert_eq!(env.get("/digits/user").await.body, "after the warm-up");

@@ -68,7 +68,7 @@ async fn unserved_deployment_error_does_not_leak_other_names() {
     assert!(!answer.body.contains("digits"), "a stranger learns no names: {}", answer.body);
     let answer = env.get("/digits/x").await;
     assert_eq!((answer.status, &answer.headers["retry-after"]), (503, &"1".parse().expect("1")));
-    assert!(answer.body.contains("revision 1: no replica is placed yet"), "{}", answer.body);
+    assert!(answer.body.contains("revision 1: no replica is scheduled yet"), "{}", answer.body);
 }
 
 #[tokio::test]
@@ -448,7 +448,7 @@ async fn stalled_request_body_is_a_client_error() {
     let mut answer = String::new();
     stream.read_to_string(&mut answer).await.expect("an answer");
     assert!(answer.starts_with("HTTP/1.1 408"), "{answer}");
-    assert!(answer.contains("nothing came of the request's body"), "{answer}");
+    assert!(answer.contains("waiting for the request body"), "{answer}");
     let report = env.until(1, "at rest", |report| report.in_flight == 0).await;
     assert_eq!(report.errors, 0, "{report:?}");
 }

@@ -188,9 +188,9 @@ mod tests {
         let leak = leak(toolkit, &says("1.17.7")).expect("it has some");
         assert_eq!(
             leak.to_string(),
-            "nvidia-ctk 1.17.7 may let an image out (CVE-2026-24260, CVE-2025-23266)"
+            "nvidia-ctk 1.17.7 may allow a container escape (CVE-2026-24260, CVE-2025-23266)"
         );
         let remedy = leak.remedy();
-        assert!(remedy.contains("upgrade nvidia-container-toolkit` for 1.19.1"), "{remedy}");
+        assert!(remedy.contains("upgrade nvidia-container-toolkit` to get 1.19.1"), "{remedy}");
     }
 }

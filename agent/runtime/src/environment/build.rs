@@ -86,7 +86,7 @@ impl EnvironmentCache {
         let interpreter = format!("{} {}", python.version, python.path.display());
         let key = spec.key(&interpreter, &host_index, user.map(|user| user.uid));
         let path = self.dir.join(&key);
-        std::fs::create_dir_all(&self.dir).map_err(failed("make", &self.dir))?;
+        std::fs::create_dir_all(&self.dir).map_err(failed("create", &self.dir))?;
         loop {
             let built = |pin, cached| BuiltEnvironment {
                 key: key.clone(),
@@ -178,7 +178,7 @@ struct EnvironmentBuild<'a, L> {
 impl<L: FnMut(&str) -> ControlFlow<()>> EnvironmentBuild<'_, L> {
     fn run(&mut self) -> Result<(), EnvironmentError> {
         if let Some((builder, _)) = self.builder {
-            std::fs::create_dir(self.path).map_err(failed("make", self.path))?;
+            std::fs::create_dir(self.path).map_err(failed("create", self.path))?;
             self.give_to(&builder.user)?;
         }
         let uv = find_uv(self.builder.map(|(builder, _)| builder));

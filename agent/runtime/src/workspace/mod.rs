@@ -52,10 +52,10 @@ impl Workspace {
             this.results(),
             this.checkpoint(),
         ] {
-            std::fs::create_dir(&dir).map_err(failed("make", &dir))?;
+            std::fs::create_dir(&dir).map_err(failed("create", &dir))?;
         }
         for file in [this.metrics(), this.output(), this.summary()] {
-            std::fs::File::create_new(&file).map_err(failed("make", &file))?;
+            std::fs::File::create_new(&file).map_err(failed("create", &file))?;
         }
         let open = std::fs::Permissions::from_mode(0o1777);
         std::fs::set_permissions(this.tmp(), open)

@@ -148,7 +148,7 @@ fn f24_worker_directory_stays_readable_by_older_agent() {
     until("its socket", || worker.path().join("sock").exists());
     let say = |line: &str| said_by(worker.path(), line);
     assert_eq!(say("ping\n"), format!("ok {pid} 6 running\n"));
-    assert_eq!(say("signal 0\n"), "error signal: 0 is no signal\n");
+    assert_eq!(say("signal 0\n"), "error signal: 0 is not a valid signal\n");
     gate.open();
     ended(&worker);
     let segment =

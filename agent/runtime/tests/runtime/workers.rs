@@ -94,7 +94,7 @@ fn worker_directory_cannot_be_launched_twice() {
     let (worker, _) = yard.run(&yard.script("echo x"));
     let error = yard.launcher.launch(worker.path(), &[]).expect_err("started twice");
     assert!(
-        matches!(&error, LaunchError::Refused { why, .. } if why.contains("before")),
+        matches!(&error, LaunchError::Refused { why, .. } if why.contains("already started")),
         "{error}"
     );
     assert_eq!(text(&worker), "x\n");
@@ -199,7 +199,7 @@ fn f22_deadline_expired_while_shim_was_paused_cannot_be_extended() {
     };
     let (worker, status) = yard.run(&until(now() - 1));
     assert_eq!((status.reason, text(&worker).as_str()), (ExitReason::NotStarted, ""), "{status:?}");
-    assert!(status.error.expect("why").contains("lease was over"));
+    assert!(status.error.expect("why").contains("lease expired"));
 
     // The deadline in the spec must work by itself, because the agent may not survive to send one.
     let deadline = now() + 3_000;

@@ -171,10 +171,10 @@ mod tests {
         assert_eq!(
             skipped(&listing),
             [
-                ("env", "a link to what is left out itself"),
-                ("etc", "a link to a place outside"),
-                ("gone", "a link that leads nowhere"),
-                ("lib/self", "a link to a folder that it lies in"),
+                ("env", "a symlink to an excluded path"),
+                ("etc", "a symlink that points outside the directory"),
+                ("gone", "a broken symlink"),
+                ("lib/self", "a symlink to one of its parent directories"),
             ]
         );
     }

@@ -348,7 +348,7 @@ mod tests {
         assert!(is_tree_complete(&memory, root, BOUNDLESS, |_| true).expect("it is whole"));
         assert_eq!(memory.reads.get(), 61);
         let found = is_tree_complete(&memory, root, TreeLimits::default(), |_| true);
-        assert_eq!(too_large(found), "bytes of paths");
+        assert_eq!(too_large(found), "bytes of total path length");
     }
 
     #[test]
@@ -369,7 +369,7 @@ mod tests {
             } else {
                 assert_eq!(
                     (too_large(walked), too_large(whole)),
-                    ("bytes of paths", "bytes of paths")
+                    ("bytes of total path length", "bytes of total path length")
                 );
             }
         }
@@ -380,9 +380,9 @@ mod tests {
             root,
             TreeLimits { entries: u64::MAX, path_bytes: 1 << 20, ..BOUNDLESS },
         );
-        assert_eq!(too_large(walked), "bytes of paths");
+        assert_eq!(too_large(walked), "bytes of total path length");
         let whole = is_tree_complete(&memory, root, TreeLimits::default(), |_| true);
-        assert_eq!(too_large(whole), "bytes of paths");
+        assert_eq!(too_large(whole), "bytes of total path length");
     }
 
     #[test]
@@ -396,7 +396,7 @@ mod tests {
         let whole =
             |memory: &CountingSource, root| is_tree_complete(memory, root, BOUNDLESS, |_| true);
         assert!(whole(&memory, roots[127]).expect("128 are allowed"));
-        assert_eq!(too_large(whole(&memory, roots[128])), "directories within each other");
+        assert_eq!(too_large(whole(&memory, roots[128])), "nested directories");
         // The last entry is read first, at a shallow depth. The first entry reaches the same node
         // again, beyond the depth limit.
         let mut long = roots[100];
@@ -405,11 +405,8 @@ mod tests {
         }
         let root =
             memory.dir(&[("a", DirEntryKind::Dir(long)), ("b", DirEntryKind::Dir(roots[100]))]);
-        assert_eq!(too_large(whole(&memory, root)), "directories within each other");
-        assert_eq!(
-            too_large(Tree::walk(&memory, root, BOUNDLESS)),
-            "directories within each other"
-        );
+        assert_eq!(too_large(whole(&memory, root)), "nested directories");
+        assert_eq!(too_large(Tree::walk(&memory, root, BOUNDLESS)), "nested directories");
     }
 
     #[test]

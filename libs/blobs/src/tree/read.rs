@@ -203,7 +203,7 @@ mod tests {
         memory.add(chunks);
         let limits = TreeLimits { entries: 10_000, ..TreeLimits::default() };
         let error = Tree::walk(&memory, node, limits).expect_err("it has 2^60 directories");
-        assert!(error.to_string().contains("more than 10000"), "{error}");
+        assert!(error.to_string().contains("exceeds the limit of 10000"), "{error}");
     }
 
     #[test]

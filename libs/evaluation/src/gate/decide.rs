@@ -71,8 +71,9 @@ pub enum RecomputeError {
 }
 
 impl DecisionRecord {
-    /// Recomputes the decision from the record's spec and seed and the original results. A record
-    /// that has not been tampered with is reproduced byte for byte.
+    /// Recomputes the decision from the record's spec and seed and the original results. For a
+    /// record that has not been tampered with, the figures and verdicts are identical. The wording
+    /// of the reasons may differ between releases.
     ///
     /// # Errors
     /// Fails if the results do not match the record, or if the record has another format version or

@@ -6,11 +6,13 @@ use super::spec::{GateSpec, Goal, OnFail};
 use super::verdict::Verdict;
 
 /// The version of the record format and of the statistical methods behind it. Increment it for any
-/// change that alters a record's bytes for the same inputs.
+/// change that alters a record's structure, figures or verdicts for the same inputs. Within one
+/// format, figures and verdicts are identical, but the wording of the reasons may differ between
+/// releases.
 pub const RECORD_FORMAT: u32 = 2;
 
-/// A gate's decision and all its supporting evidence. The same inputs always serialize to the same
-/// bytes.
+/// A gate's decision and all its supporting evidence. Within one release, the same inputs always
+/// serialize to the same bytes.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct DecisionRecord {
     /// The value of [`RECORD_FORMAT`] when the record was created.

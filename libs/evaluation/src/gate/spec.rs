@@ -350,14 +350,14 @@ mod tests {
         let message = |spec: GateSpec| spec.validate().expect_err("refused").to_string();
         assert_eq!(
             message(gate(CheckSpec { margin: Some(-0.1), ..check() })),
-            "check `accuracy`: margin is -0.1, which is not 0 or more"
+            "check `accuracy`: margin is -0.1, but must be 0 or more"
         );
-        assert!(message(gate(CheckSpec { min: None, ..check() })).contains("demands nothing"));
+        assert!(message(gate(CheckSpec { min: None, ..check() })).contains("has no condition"));
         assert!(message(gate(CheckSpec { max: Some(0.5), ..check() })).contains("at least min"));
         assert!(message(gate(CheckSpec { min: Some(f64::NAN), ..check() })).contains("finite"));
         assert!(message(GateSpec { alpha: 0.7, ..gate(check()) }).contains("alpha"));
         let twice = GateSpec { checks: vec![check(), check()], ..GateSpec::default() };
-        assert!(message(twice).contains("two checks"));
+        assert!(message(twice).contains("is duplicated"));
         assert!(message(GateSpec::default()).contains("no checks"));
     }
 

@@ -71,11 +71,11 @@ mod tests {
         let message = |bytes: &[u8]| read("r.csv", bytes).expect_err("refused").to_string();
         assert_eq!(
             message(b"id,x\na,1\nb\n"),
-            "r.csv, line 3: 1 cells where the header names 2 columns"
+            "r.csv, line 3: the row has 1 cells, but the header has 2 columns"
         );
-        assert!(message(b"id,x\na,\xff\n").contains("line 2: not UTF-8"));
-        assert!(message(b"id;x\na;1\n").contains("separate columns by commas"));
-        assert!(message(b"id,x,x\na,1,2\n").contains("`x` stands twice"));
+        assert!(message(b"id,x\na,\xff\n").contains("line 2: invalid UTF-8"));
+        assert!(message(b"id;x\na;1\n").contains("separate columns with commas"));
+        assert!(message(b"id,x,x\na,1,2\n").contains("duplicate column `x`"));
         assert_eq!(message(b"id,x\n"), "r.csv: no rows");
         assert_eq!(message(b""), "r.csv: no rows");
     }

@@ -62,7 +62,9 @@ fn read(name: &str, bytes: &[u8]) -> Result<ParsedFile, ResultsError> {
         "csv" => csv::read(name, bytes).map(ParsedFile::Rows),
         "jsonl" | "ndjson" => json::read_lines(name, bytes).map(ParsedFile::Rows),
         "json" => read_json(name, bytes),
-        "parquet" => Err(kind("; parquet is not supported yet: use to_csv or to_json(lines=True)")),
+        "parquet" => {
+            Err(kind("; parquet is not implemented yet: use to_csv or to_json(lines=True)"))
+        }
         "tsv" => Err(kind("; separate columns with commas")),
         _ => Err(kind("")),
     }

@@ -144,10 +144,10 @@ mod tests {
     fn refusals_name_the_line() {
         let message =
             |text: &str| read_lines("r.jsonl", text.as_bytes()).expect_err("refused").to_string();
-        assert!(message("{\"id\":1}\n{\"id\":").starts_with("r.jsonl, line 2: not JSON"));
-        assert!(message("[1]").contains("line 1: not an object"));
+        assert!(message("{\"id\":1}\n{\"id\":").starts_with("r.jsonl, line 2: invalid JSON"));
+        assert!(message("[1]").contains("line 1: expected a JSON object"));
         let deep = "[".repeat(100_000);
-        assert!(message(&deep).contains("not JSON"));
+        assert!(message(&deep).contains("invalid JSON"));
         let name = format!("{{\"{}\":1}}", "k".repeat(10_000_000));
         assert!(message(&name).contains("a column name of 10000000 bytes"));
     }

@@ -113,7 +113,7 @@ mod tests {
             .find_map(|row| table.push_row([(format!("k{row}"), Cell::null())]).err())
             .expect("it is refused")
             .to_string();
-        assert!(refused.starts_with("rows.jsonl, row 4096: 4096 columns"), "{refused}");
+        assert!(refused.starts_with("rows.jsonl, row 4096: too many columns (4096)"), "{refused}");
         assert!(table.columns.len() <= COLUMNS_MAX);
     }
 }

@@ -112,13 +112,13 @@ fn better_model_passes_gate_and_worse_model_fails_with_explanation() {
         "899 examples",
         "newcombe-10/1",
         "mcnemar-mid-p/1 p < 0.0001",
-        "smallest difference these examples could have shown",
+        "smallest detectable difference",
     ] {
         assert!(text.contains(part), "no `{part}` in\n{text}");
     }
     let markdown = record.render_markdown();
     assert!(markdown.contains("| accuracy | 98.33 % | 85.65 % | -12.68 pt |"), "{markdown}");
-    assert!(markdown.contains("899 examples could have shown a difference of"), "{markdown}");
+    assert!(markdown.contains("899 examples can detect a difference of"), "{markdown}");
 }
 
 #[test]
@@ -129,7 +129,7 @@ fn champion_passes_against_itself_with_few_examples() {
         let spec = gate([CheckSpec { min: Some(0.50), margin: Some(margin), ..accuracy() }]);
         let record = judge(&spec, &same, &Against::Model(champion.clone()));
         assert_eq!(record.verdict, Verdict::Pass, "{:?}", record.reasons);
-        assert!(record.checks[0].conditions[1].reason.contains("the champion itself"));
+        assert!(record.checks[0].conditions[1].reason.contains("byte-identical to the champion"));
         // Absolute bounds still apply, because they may have been raised since the champion was
         // promoted.
         let raised = gate([CheckSpec { min: Some(0.99), margin: Some(margin), ..accuracy() }]);
@@ -150,7 +150,7 @@ fn gate_is_inconclusive_when_neither_worse_nor_provably_within_margin() {
     let condition = &record.checks[0].conditions[0];
     assert!(condition.test.as_ref().expect("a test").p > 0.05);
     assert!(condition.examples_needed.expect("an advice") > 50);
-    assert!(reason(&record).contains("more examples would tell"), "{}", reason(&record));
+    assert!(reason(&record).contains("more examples are needed"), "{}", reason(&record));
 }
 
 #[test]
@@ -174,7 +174,7 @@ fn mismatched_example_ids_give_cannot_test_verdict() {
     assert_eq!(record.verdict, Verdict::CannotTest);
     assert_eq!(
         reason(&record),
-        "accuracy: the examples do not join: 7 only in m: e0000, e0001, e0002, e0003, e0004, …; \
+        "accuracy: the examples do not match: 7 only in m: e0000, e0001, e0002, e0003, e0004, …; \
          7 only in old: e0093, e0094, e0095, e0096, e0097, …"
     );
 }
@@ -190,11 +190,11 @@ fn different_targets_or_evaluation_key_give_cannot_test_verdict() {
 
     let stale = Side { evaluation_key: "older".into(), ..first() };
     let record = judge(&spec, &better(), &Against::Model(stale.clone()));
-    assert!(reason(&record).contains("not judged by the same evaluation"), "{}", reason(&record));
+    assert!(reason(&record).contains("scored by different evaluations"), "{}", reason(&record));
     let stored = GateSpec { stored: true, ..spec };
     let record = judge(&stored, &better(), &Against::Model(stale));
     assert_eq!(record.verdict, Verdict::Pass);
-    let told = "compared with stored results of an older test";
+    let told = "compared with stored results from an earlier evaluation";
     assert!(record.reasons.iter().any(|reason| reason.starts_with(told)), "{:?}", record.reasons);
     assert!(record.render_text().contains(told) && record.render_markdown().contains(told));
     // Results of the same evaluation need no note. Different targets make it a different
@@ -217,7 +217,7 @@ fn single_example_gives_cannot_test_verdict() {
     let record =
         judge(&gate([CheckSpec { min: Some(0.5), ..accuracy() }]), &one, &Against::Nothing);
     assert_eq!(record.verdict, Verdict::CannotTest);
-    assert!(reason(&record).contains("an evaluation set of one example"));
+    assert!(reason(&record).contains("cannot estimate variance from a single example"));
     let spec = gate([CheckSpec { margin: Some(0.1), ..accuracy() }]);
     let record = judge(&spec, &one, &Against::Model(twin(&one)));
     assert_eq!(record.verdict, Verdict::CannotTest);
@@ -365,7 +365,7 @@ fn clustered_examples_widen_the_interval() {
     assert!(width > 0.3, "20 clusters, not 400 examples: {width}");
     let named = CheckSpec { method: Some(MethodName::Wilson), min: Some(0.5), ..accuracy() };
     let record = judge(&gate([named]), &candidate, &Against::Nothing);
-    assert!(reason(&record).contains("some belong together"), "{}", reason(&record));
+    assert!(reason(&record).contains("cluster_id groups some of them"), "{}", reason(&record));
 }
 
 #[test]
@@ -399,7 +399,7 @@ fn slices_are_tested_separately_with_multiple_testing_correction() {
     );
     let unknown = CheckSpec { by: Some("city".into()), margin: Some(0.02), ..accuracy() };
     let record = judge(&gate([unknown]), &candidate, &champion);
-    assert!(reason(&record).contains("there are country"), "{}", reason(&record));
+    assert!(reason(&record).contains("available: country"), "{}", reason(&record));
 }
 
 #[test]
@@ -419,7 +419,7 @@ fn a_missing_or_broken_champion_is_never_a_pass() {
     let spec = gate([CheckSpec { margin: Some(0.02), ..accuracy() }]);
     let record = judge(&spec, &first(), &Against::Nothing);
     assert_eq!(record.verdict, Verdict::CannotTest);
-    assert!(reason(&record).contains("no check has a bound of its own"));
+    assert!(reason(&record).contains("no check has an absolute bound"));
     let strict = GateSpec { if_none: IfNone::CannotTest, ..demo() };
     assert_eq!(judge(&strict, &first(), &Against::Nothing).verdict, Verdict::CannotTest);
     let broken = Against::Broken("KeyError: 'coef'".into());
@@ -447,7 +447,7 @@ fn anchor_margin_limits_cumulative_regression() {
     let record = judge(Against::Model(side("digits@0", &rows(899, |_| false))));
     assert_eq!(record.verdict, Verdict::Fail);
     assert!(reason(&record).contains("than the anchor by more than"), "{}", reason(&record));
-    assert!(record.render_text().contains("has judged 3 times before"));
+    assert!(record.render_text().contains("has been used 3 times before"));
 }
 
 #[test]
@@ -456,7 +456,7 @@ fn error_rows_are_not_scored_as_zero_latency() {
     let spec = gate([CheckSpec { max: Some(30.0), ..latency() }]);
     let record = judge(&spec, &side("m", text), &Against::Nothing);
     assert_eq!(record.verdict, Verdict::CannotTest);
-    assert!(reason(&record).contains("0 would be their best value"), "{}", reason(&record));
+    assert!(reason(&record).contains("would score 0, the best value"), "{}", reason(&record));
     let drop = ResultsOptions { error_rows: ErrorRows::Drop, ..ResultsOptions::default() };
     let record = judge(&spec, &side_with("m", text, &drop), &Against::Nothing);
     assert_eq!(record.checks[0].conditions[0].n, 2);
@@ -525,10 +525,10 @@ fn invalid_gate_specs_and_inapplicable_methods_are_reported() {
     assert_eq!(input(&gate([])), Err(SpecError::NoChecks));
     let misfit = CheckSpec { method: Some(MethodName::Newcombe), min: Some(0.5), ..accuracy() };
     let record = judge(&gate([misfit]), &first(), &Against::Nothing);
-    assert!(reason(&record).contains("the method newcombe needs pairs of 0/1 values"));
+    assert!(reason(&record).contains("method newcombe requires pairs of 0/1 values"));
     let unknown = CheckSpec { metric: "f1".into(), min: Some(0.5), ..accuracy() };
     let record = judge(&gate([unknown]), &first(), &Against::Nothing);
-    assert!(reason(&record).contains("no metric `f1`; they have"), "{}", reason(&record));
+    assert!(reason(&record).contains("no metric `f1`; available:"), "{}", reason(&record));
 }
 
 #[test]

@@ -54,23 +54,24 @@ fn id_column_is_found_by_alias_or_explicit_option() {
     assert_eq!(table.ids(), ["x", "y"]);
     let wrong = ResultsOptions { id: Some("nope".to_owned()), ..ResultsOptions::default() };
     let message = parse(&[("r.csv", bytes)], &wrong).expect_err("refused").to_string();
-    assert_eq!(message, "r.csv: the id column `nope` is not there. Columns: correct, id, key");
+    assert_eq!(message, "r.csv: id column `nope` not found. Columns: correct, id, key");
 }
 
 #[test]
 fn results_errors_name_location_and_remedy() {
     let message = refusal("r.csv", "correct,x\n1,2\n");
-    assert!(message.contains("no column names the example") && message.contains("correct, x"));
+    assert!(message.contains("no id column found") && message.contains("correct, x"));
     assert!(message.contains("id: COLUMN"));
     assert_eq!(
         refusal("r.csv", "id,correct\na,1\n,0\n"),
-        "r.csv, row 2: `id` is empty; every row needs the id of its example"
+        "r.csv, row 2: `id` is empty; every row needs an example id"
     );
     let message = refusal("r.csv", "id,correct\na,1\na,0\nb,1\nb,1\nc,1\n");
     assert!(message.starts_with("2 examples have more than one row (a, b)."), "{message}");
-    assert!(refusal("r.parquet", "PAR1").contains("parquet is not built yet"));
+    assert!(refusal("r.parquet", "PAR1").contains("parquet is not implemented yet"));
     assert!(
-        refusal("r.csv", "id,y_true,sample\na,1,1\na,2,2\n").contains("two values of `y_true`")
+        refusal("r.csv", "id,y_true,sample\na,1,1\na,2,2\n")
+            .contains("conflicting values for `y_true`")
     );
     assert!(
         refusal("r.csv", "id,x,weight\na,1,1\nb,1,-2\n").contains("weight -2 is not a positive")
@@ -115,7 +116,7 @@ fn error_rows_are_zero_dropped_or_refused() {
     assert_eq!(dropped.ids(), ["a", "b", "c"], "the join stays total");
     assert!(values(&dropped, "correct")[1].is_nan());
     let message = with(ErrorRows::Fail).expect_err("refused").to_string();
-    assert_eq!(message, "1 rows have no answer (b), and `error-rows: fail` refuses them");
+    assert_eq!(message, "1 rows have no answer (b), and `error-rows: fail` is set");
     // An error row counts as a wrong answer, but must never be scored as zero loss.
     let numbers = table("r.csv", "id,y_true,y_pred,error\na,1.5,1,\nb,2.5,,timeout\n");
     assert!(values(&numbers, "mae")[1].is_nan());
@@ -172,7 +173,7 @@ fn lm_evaluation_harness_samples_work_unmodified() {
         ("samples_t_2024-05-02T12-00-00.1.jsonl", arc.as_bytes()),
     ];
     let message = parse(&twice, &options).expect_err("refused").to_string();
-    assert!(message.contains("two results of task t"), "{message}");
+    assert!(message.contains("both contain results for task t"), "{message}");
 }
 
 #[test]
@@ -213,7 +214,7 @@ fn results_description_reports_example_count_and_detectable_effect() {
     let mde = description.metrics["correct"].detectable.expect("for 0/1 values");
     assert!((mde - 0.069).abs() < 0.0005, "{mde}");
     let text = description.render_text();
-    assert!(text.contains("164 examples cannot show a drop under 6.9 points"), "{text}");
+    assert!(text.contains("164 examples cannot detect a drop below 6.9 points"), "{text}");
     assert!(text.contains("a margin of 1 point needs about 7847"), "{text}");
     let pair = table.describe(Some(&table)).pair.expect("a pair");
     assert!(pair.same_set && pair.discordance["correct"] == 0.0);

@@ -1,5 +1,5 @@
-//! Warns about unused parameters, variables that will not be set, and `check_torchrun_stage` in commands. These
-//! are only warnings, because a script can read its environment in ways that are not visible here.
+//! Warns about unused parameters, variables that will not be set, and `torchrun` in commands. These are
+//! only warnings, because a script can read its environment in ways that are not visible here.
 
 use std::collections::BTreeSet;
 

@@ -232,7 +232,7 @@ impl<'a> ReadContext<'a> {
             YamlValue::Null => "empty",
             YamlValue::Bool(_) => "a bool",
             YamlValue::Number(_) => "a number",
-            YamlValue::Text(_) => "a text",
+            YamlValue::Text(_) => "a string",
             YamlValue::List(_) => "a list",
             YamlValue::Map(_) => "a map",
         };

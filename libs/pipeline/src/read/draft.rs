@@ -74,7 +74,7 @@ impl LinkKind {
         match self {
             Self::Needs => "needs",
             Self::Input => "uses an output of",
-            Self::Results => "judges",
+            Self::Results => "checks the results of",
             Self::Promote => "promotes an output of",
             Self::Expression => "has an expression that refers to",
         }

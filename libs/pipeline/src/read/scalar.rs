@@ -27,7 +27,7 @@ impl ReadContext<'_> {
     pub(crate) fn text<'n>(&mut self, node: &'n YamlNode, what: &str) -> Option<&'n str> {
         let text = scalar(node);
         match text {
-            None => self.report_wrong_type(node, what, "a text"),
+            None => self.report_wrong_type(node, what, "a string"),
             Some(text) if text.contains('\0') => {
                 let message = format!("{what} contains a NUL character");
                 self.error(Code::OutOfRange, &node.span, message);

@@ -9,7 +9,7 @@ fn shown(source: &str) -> String {
 #[test]
 fn an_unknown_key_is_underlined_with_a_suggestion() {
     insta::assert_snapshot!(shown(&with_task("resources: { gpus: 4 }")), @r#"
-    error[RY0105]: `resources` has no key `gpus`
+    error[RY0105]: `resources` does not accept the key `gpus`
       --> runyard.yaml:6:18
       |
     6 |     resources: { gpus: 4 }
@@ -23,7 +23,7 @@ fn cycle_diagnostic_shows_every_edge() {
     insta::assert_snapshot!(shown(&with_stages(
         "  prepare:\n    run: x\n    needs: train\n    outputs: { data: d }\n  train:\n    run: x\n    inputs: { data: prepare.data }\n"
     )), @r#"
-    error[RY0202]: stages need each other: prepare -> train -> prepare
+    error[RY0202]: dependency cycle: prepare -> train -> prepare
        --> runyard.yaml:6:12
        |
      6 |     needs: train
@@ -31,15 +31,15 @@ fn cycle_diagnostic_shows_every_edge() {
        ::: runyard.yaml:10:21
        |
     10 |     inputs: { data: prepare.data }
-       |                     ^^^^^^^^^^^^ `train` takes an output of `prepare`
-       = help: remove one of these needs
+       |                     ^^^^^^^^^^^^ `train` uses an output of `prepare`
+       = help: remove one of these dependencies
     "#);
 }
 
 #[test]
 fn expression_error_underlines_the_offending_part() {
     insta::assert_snapshot!(shown(&with_task("if: git.branch == \"main\" && git.tga != ''")), @r#"
-    error[RY0302]: there is no `git.tga`
+    error[RY0302]: unknown field `git.tga`
       --> runyard.yaml:6:33
       |
     6 |     if: git.branch == "main" && git.tga != ''
@@ -51,34 +51,34 @@ fn expression_error_underlines_the_offending_part() {
 #[test]
 fn unimplemented_features_get_a_not_built_diagnostic() {
     insta::assert_snapshot!(shown(&with_task("tune: {}\nresources: { gpu: 0.5 }")), @r#"
-    error[RY0904]: `tune` is not built yet
+    error[RY0904]: `tune` is not implemented yet
       --> runyard.yaml:6:5
       |
     6 |     tune: {}
       |     ^^^^
-      = help: `runyard explain RY0904` says what works in its place
+      = help: see `runyard explain RY0904` for alternatives
 
-    error[RY0909]: a share (`0.5`) is not built yet
+    error[RY0909]: a share (`0.5`) is not implemented yet
       --> runyard.yaml:7:23
       |
     7 |     resources: { gpu: 0.5 }
       |                       ^^^
-      = help: `runyard explain RY0909` says what works in its place
+      = help: see `runyard explain RY0909` for alternatives
     "#);
 }
 
 #[test]
 fn duplicate_key_diagnostic_shows_both_locations() {
     insta::assert_snapshot!(shown(&with_task("outputs:\n  model: out\n  model: out2")), @r#"
-    error[RY0104]: `model` stands twice in `outputs`
+    error[RY0104]: duplicate key `model` in `outputs`
       --> runyard.yaml:8:7
       |
     8 |       model: out2
-      |       ^^^^^ again here
+      |       ^^^^^ redefined here
       ::: runyard.yaml:7:7
       |
     7 |       model: out
-      |       ^^^^^ first here
+      |       ^^^^^ first defined here
       = help: remove or rename one of them
     "#);
 }
@@ -86,14 +86,14 @@ fn duplicate_key_diagnostic_shows_both_locations() {
 #[test]
 fn yaml_syntax_error_has_a_location() {
     insta::assert_snapshot!(shown("version: 1\nstages:\n  a: [1, 2\n  b: }\n"), @r#"
-    error[RY0101]: this is not YAML: illegal placement of ':' indicator
+    error[RY0101]: invalid YAML: illegal placement of ':' indicator
       --> runyard.yaml:4:4
       |
     4 |   b: }
       |    ^
     "#);
     insta::assert_snapshot!(shown("version: 1\n\tname: t\n"), @r#"
-    error[RY0101]: this is not YAML: while scanning a plain scalar, found a tab
+    error[RY0101]: invalid YAML: while scanning a plain scalar, found a tab
       --> runyard.yaml:1:10
       |
     1 | version: 1
@@ -105,11 +105,11 @@ fn yaml_syntax_error_has_a_location() {
 fn pipeline_error_on_long_line_is_truncated_around_its_span() {
     let source = with_task(&format!("env: {{ A: \"{}\", b-c: 1 }}", "x".repeat(400)));
     insta::assert_snapshot!(shown(&source), @r#"
-    error[RY0109]: `b-c` is no name of a variable
+    error[RY0109]: invalid environment variable name `b-c`
       --> runyard.yaml:6:419
       |
     6 | …xxxxxxxxxxxxxxxxx", b-c: 1 }
       |                      ^^^
-      = help: letters, digits and `_`, no digit first
+      = help: use letters, digits and `_`, and do not start with a digit
     "#);
 }

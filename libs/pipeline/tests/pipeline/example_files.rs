@@ -107,12 +107,12 @@ fn parameters_are_typed_checked_and_named_in_errors() {
         found.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n")
     };
     insta::assert_snapshot!(errors(&[("modle", "x"), ("fraction", "much"), ("model", "tree")]), @r#"
-    there is no parameter `modle`; did you mean `model`?
-    parameter `fraction`: `much` is no float (a finite number such as 0.1 or 1e-5)
-    parameter `model`: `tree` is none of `logistic`, `forest`
+    unknown parameter `modle`; did you mean `model`?
+    parameter `fraction`: `much` is not a valid float (a finite number such as 0.1 or 1e-5)
+    parameter `model`: `tree` is not one of `logistic`, `forest`
     "#);
     insta::assert_snapshot!(errors(&[("fraction", "2"), ("fraction", "0")]), @r#"
-    parameter `fraction` is given twice
+    parameter `fraction` is set more than once
     parameter `fraction`: 0.0 is below the minimum 0.01
     "#);
     insta::assert_snapshot!(errors(&[("fraction", "0.001")]), @r#"parameter `fraction`: 0.001 is below the minimum 0.01"#);
@@ -134,10 +134,7 @@ fn stages_are_selected_with_their_needs_or_dependants_or_alone() {
     assert_eq!(select(&[], &["eval"], &[]), "eval gate serve");
     assert_eq!(select(&["gate"], &["eval"], &[]), "eval gate");
     assert_eq!(select(&[], &[], &["eval", "serve"]), "eval serve");
-    assert_eq!(
-        select(&["evla"], &[], &[]),
-        "error: there is no stage `evla`; did you mean `eval`?"
-    );
+    assert_eq!(select(&["evla"], &[], &[]), "error: unknown stage `evla`; did you mean `eval`?");
     assert!(select(&["eval"], &[], &["gate"]).starts_with("error: `--only`"));
     let between = pipeline.stages_between("train", "gate").expect("connected");
     assert_eq!(between.iter().map(|n| n.as_str()).collect::<Vec<_>>(), ["eval", "gate", "train"]);

@@ -64,7 +64,7 @@ fn gate_stage_parses_checks_and_promotes_the_evaluated_model() {
         let many = gate(&block)
             .replace("train: { run: x", "train: { matrix: { axes: { s: [1, 2] } }, run: x");
         assert!(
-            only(&many).contains("RY0208 `train` has a matrix, and so leaves many models"),
+            only(&many).contains("RY0208 `train` has a matrix, so it produces multiple models"),
             "{}",
             only(&many)
         );
@@ -72,7 +72,7 @@ fn gate_stage_parses_checks_and_promotes_the_evaluated_model() {
     // An auxiliary input is not the evaluated model, so it cannot be promoted.
     let helps = gate(&format!("results: eval, {ok}, promote: {{ model: train.other, to: m@c }}"))
         .replace("results: r.csv", "inputs: { words: train.other }, results: r.csv");
-    assert!(only(&helps).contains("does not judge it"), "{}", only(&helps));
+    assert!(only(&helps).contains("does not evaluate it"), "{}", only(&helps));
     let many = gate(&format!("results: eval, against: m@c, {ok}"))
         .replace("results: r.csv", "results: r.csv, matrix: { axes: { suite: [clean, ood] } }");
     assert!(only(&many).contains("RY0208 `eval` has a matrix"), "{}", only(&many));

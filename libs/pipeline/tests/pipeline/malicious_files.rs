@@ -66,7 +66,7 @@ fn a1_nesting_of_any_style_is_refused() {
 #[test]
 fn a1_oversized_pipeline_file_is_rejected() {
     refused_unexpanded(&" ".repeat((1 << 20) + 1), "RY0102");
-    assert!(refused("a: 1\n---\nb: 1\n")[0].message.contains("second document"));
+    assert!(refused("a: 1\n---\nb: 1\n")[0].message.contains("second YAML document"));
     let many = format!("x-a: [{}]", "1,".repeat(500_000));
     refused_unexpanded(&many, "RY0103");
 }
@@ -77,7 +77,7 @@ fn a1_all_duplicate_keys_are_reported_at_every_level() {
         "version: 1\nversion: 1\nname: t\nstages:\n  a: { run: x, run: y }\n  a: { run: z }\n";
     assert_eq!(codes(source), ["RY0104", "RY0104", "RY0104"]);
     let outputs = with_task("outputs:\n  model: out\n  model: out2");
-    assert_eq!(only(&outputs), "8:7 RY0104 `model` stands twice in `outputs`");
+    assert_eq!(only(&outputs), "8:7 RY0104 duplicate key `model` in `outputs`");
 }
 
 #[test]
@@ -85,13 +85,13 @@ fn a2_cycles_self_dependencies_and_unknown_stages_are_reported() {
     let circle = with_stages(
         "  a: { run: x, needs: c }\n  b: { run: x, needs: a, outputs: { o: o } }\n  c: { run: x, inputs: { i: b.o } }\n",
     );
-    assert_eq!(only(&circle), "4:23 RY0202 stages need each other: a -> c -> b -> a");
+    assert_eq!(only(&circle), "4:23 RY0202 dependency cycle: a -> c -> b -> a");
     let found = refused(&circle);
     assert_eq!(found[0].labels.len(), 3, "each edge has its place");
     let own = with_stages("  a: { run: x, needs: [a] }\n");
-    assert_eq!(only(&own), "4:24 RY0202 the stage `a` needs itself");
+    assert_eq!(only(&own), "4:24 RY0202 stage `a` depends on itself");
     let stranger = with_stages("  train: { run: x }\n  b: { run: x, needs: trian }\n");
-    assert_eq!(only(&stranger), "5:23 RY0201 there is no stage `trian`");
+    assert_eq!(only(&stranger), "5:23 RY0201 unknown stage `trian`");
     assert_eq!(refused(&stranger)[0].help.as_deref(), Some("did you mean `train`?"));
 }
 
@@ -111,14 +111,15 @@ fn a3_matrices_are_counted_before_they_are_expanded() {
     let values = |n: u32| (0..n).map(|i| i.to_string()).collect::<Vec<_>>().join(",");
     let big = with_task(&format!("matrix: {{ axes: {{ a: [{0}], b: [{0}] }} }}", values(100)));
     assert!(
-        only(&big).contains("RY0206 the matrix of `a` has 10000 tasks; a stage has at most 4096")
+        only(&big)
+            .contains("RY0206 the matrix of `a` has 10000 tasks; the limit per stage is 4096")
     );
     let axes: Vec<_> = (0..12).map(|i| format!("a{i}: [{}]", values(100))).collect();
     let huge = with_task(&format!("matrix: {{ axes: {{ {} }} }}", axes.join(", ")));
     assert!(only(&huge).contains("more than 2^64 tasks"));
     let four = format!("{{ run: x, matrix: {{ axes: {{ a: [{}] }} }} }}", values(4_000));
     let run = with_stages(&format!("  a: {four}\n  b: {four}\n  c: {four}\n"));
-    assert!(only(&run).contains("RY0207 the run has 12000 tasks; at most 10000"));
+    assert!(only(&run).contains("RY0207 the run has 12000 tasks; the limit is 10000"));
 }
 
 #[test]
@@ -128,8 +129,12 @@ fn a4_expressions_are_bounded_and_never_reach_a_shell() {
     let long = format!("if: \"{}true\"", "true && ".repeat(600));
     assert!(only(&with_task(&long)).contains("RY0305"));
     let run = with_stages("  a:\n    run: echo ${{ params.x }} done\n");
-    assert_eq!(only(&run), "5:15 RY0304 `${{ params.x }}` in a command would become shell code");
-    assert_eq!(refused(&run)[0].help.as_deref(), Some("write `\"$RUNYARD_PARAM_X\"`"));
+    assert_eq!(
+        only(&run),
+        "5:15 RY0304 `${{ params.x }}` is not allowed in a command, because its value would run as \
+         shell code"
+    );
+    assert_eq!(refused(&run)[0].help.as_deref(), Some("use `\"$RUNYARD_PARAM_X\"`"));
     let deploy =
         with_stages("  a: { deploy: { name: d, model: d@c, run: 'x ${{ git.branch }}' } }\n");
     assert!(only(&deploy).contains("RY0304"));
@@ -181,7 +186,7 @@ fn a8_names_that_look_alike_are_refused_and_shown_escaped() {
 fn a9_env_value_with_nul_is_rejected_with_location() {
     let found = only(&with_task("env: { A: \"x\\0y\" }"));
     assert!(
-        found.starts_with("6:") && found.ends_with("RY0113 `A` holds a NUL character"),
+        found.starts_with("6:") && found.ends_with("RY0113 `A` contains a NUL character"),
         "{found}"
     );
 }

@@ -14,14 +14,14 @@ fn the_top_level_needs_version_name_and_stages() {
     assert_eq!(codes("[1]"), ["RY0106"]);
     assert_eq!(
         only("version: 2\nname: t\nstages: { a: { run: x } }\n"),
-        "1:10 RY0108 `version: 2` is not known"
+        "1:10 RY0108 unsupported `version: 2`"
     );
     assert_eq!(only("version: 1\nname: t\nstages: {}\n"), "3:1 RY0209 the pipeline has no stages");
     assert_eq!(
         only("version: 1\nname: T\nstages: { a: { run: x } }\n").split(' ').next(),
         Some("2:7")
     );
-    assert!(only("a: [1\nb: 2\n").contains("RY0101 this is not YAML"));
+    assert!(only("a: [1\nb: 2\n").contains("RY0101 invalid YAML"));
 }
 
 #[test]
@@ -32,8 +32,8 @@ fn unknown_keys_are_errors_with_suggestion_unless_x_prefixed() {
     assert_eq!(
         told,
         [
-            ("a stage has no key `ouputs`", Some("did you mean `outputs`?")),
-            ("the file has no key `stage`", Some("did you mean `stages`?")),
+            ("a stage does not accept the key `ouputs`", Some("did you mean `outputs`?")),
+            ("the file does not accept the key `stage`", Some("did you mean `stages`?")),
         ]
     );
 }
@@ -276,7 +276,7 @@ fn retry_timeout_and_other_task_options_are_parsed() {
         assert_eq!(codes(&with_task(lines)), [code], "{lines}");
     }
     let mpi = refused(&with_task("launch: mpi")).remove(0);
-    assert!(mpi.help.is_some_and(|help| help.contains("call `mpirun` itself")), "what works");
+    assert!(mpi.help.is_some_and(|help| help.contains("call `mpirun` directly")), "what works");
     assert_eq!(codes(&with_stages("  a: { needs: [] }\n")), ["RY0107"]);
     assert_eq!(codes(&with_stages("  a: { run: [x, y] }\n")), ["RY0106"]);
 }
@@ -376,7 +376,7 @@ fn unimplemented_top_level_keys_are_rejected() {
         let source = format!("{}{key}: {{}}\n", with_task(""));
         assert_eq!(codes(&source), [code], "{key}");
         let found = refused(&source);
-        assert_eq!(found[0].message, format!("`{key}` is not built yet"));
+        assert_eq!(found[0].message, format!("`{key}` is not implemented yet"));
     }
 }
 

@@ -301,13 +301,16 @@ mod tests {
         let soon = |params: &mut CertificateParams| {
             params.not_after = params.not_before + Duration::from_secs(80 * 86_400);
         };
-        assert!(refused(root(soon)).contains("90 days"));
+        assert!(refused(root(soon)).contains("90 more days"));
         let other = KeyPair::generate().expect("a key").serialize_pem();
-        assert!(refused((certificate.clone(), other)).contains("that of none"));
+        assert!(
+            refused((certificate.clone(), other))
+                .contains("does not match any of the certificates")
+        );
         let locked = key.replace("PRIVATE KEY", "ENCRYPTED PRIVATE KEY");
         assert!(refused((certificate.clone(), locked)).contains("openssl pkcs8"));
         assert!(refused((certificate, String::new())).contains("PEM"));
-        assert!(refused((String::new(), key)).contains("certificates cannot be read"));
+        assert!(refused((String::new(), key)).contains("cannot parse the certificates"));
     }
 
     #[test]
@@ -360,7 +363,7 @@ mod tests {
         assert!(short.contains("CN=middle") && short.contains("allows 0"), "{short}");
         // The root allows one intermediate CA, but there are two.
         let short = given(&chain(1, &[0, 1, 2])).expect_err("too short").to_string();
-        assert!(short.contains("CN=top") && short.contains("there are 2"), "{short}");
+        assert!(short.contains("CN=top") && short.contains("the chain has 2"), "{short}");
         let gap = given(&chain(1, &[0, 2])).expect_err("one is missing").to_string();
         assert!(gap.contains("CN=middle") && gap.contains("CN=own"), "{gap}");
     }

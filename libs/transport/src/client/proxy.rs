@@ -123,7 +123,7 @@ mod tests {
                 Err(error) => {
                     let error = error.to_string();
                     assert!(
-                        answer.contains("403") && error.contains("the proxy http://127"),
+                        answer.contains("403") && error.contains("through proxy http://127"),
                         "{error}"
                     );
                     assert!(!error.contains("secret"), "{error}");

@@ -85,10 +85,13 @@ async fn f21_not_yet_valid_certificate_error_shows_validity_and_current_time() {
     group.reloader.replace(&ahead).expect("replaced");
     let refused = connect_user(&group.addresses(), TrustAnchor::Pin(group.ca.pin())).await;
     let said = refused.expect_err("it is not good yet").to_string();
-    let times: Vec<&str> = said.split([' ', ';']).filter(|word| word.ends_with('Z')).collect();
+    let times: Vec<&str> = said.split([' ', ',', ';']).filter(|word| word.ends_with('Z')).collect();
     let [from, now] = times[..] else { panic!("{said}") };
     // RFC 3339 timestamps sort chronologically.
-    assert!(from > now && said.contains(" on, and the clock here says "), "{said}");
+    assert!(
+        from > now && said.contains(&format!("valid from {from}, but the local time is ")),
+        "{said}"
+    );
 }
 
 #[tokio::test]

@@ -253,5 +253,5 @@ async fn lazy_channel_reports_connect_error_on_first_request() {
         ClusterTarget::user(&group.addresses(), TrustAnchor::Pin(other.ca.pin())).expect("usable");
     let status = who(target.lazy()).await.expect_err("another group's");
     assert_eq!(status.code(), tonic::Code::Unavailable);
-    assert!(status.message().contains("another group"), "{status:?}");
+    assert!(status.message().contains("different cluster"), "{status:?}");
 }

@@ -420,7 +420,7 @@ mod tests {
         place.write("step-1/state", "1");
         assert_eq!(take(&mut shelf), [""; 0]);
         let said = shelf.complaint().expect("nothing was saved");
-        assert!(said.contains("`step-1` was neither renamed"), "{said}");
+        assert!(said.contains("`step-1` was not renamed"), "{said}");
         place.rename(".tmp", "step-2");
         assert_eq!(take(&mut shelf), ["step-2"]);
         assert_eq!(take(&mut shelf), [""; 0], "once");

@@ -63,7 +63,8 @@ async fn mount_is_read_in_place_and_cannot_be_modified() {
     let refused = group.released(&inside.key).await;
     let (cause, text) = reason(&refused);
     assert_eq!(cause, "failure", "{text}");
-    assert!(text.contains("input `two`: `at: data/two`: `data` is a link"), "{text}");
+    let expected = "input `two`: `at: data/two`: cannot place files in `data`, which is a symlink";
+    assert!(text.contains(expected), "{text}");
     group.heard.want(|set| set.workers.clear()).await;
     let left = || folders(&group.state_dir("a").join("spaces"));
     group.wait("the folders to go", |_| (left() == 0).then_some(())).await;
