@@ -172,7 +172,11 @@ fn missing_connection_settings_are_reported_with_remedy() {
     let s = setup();
     let none = s.resolve(GlobalArgs::default(), CliConfig::default(), &[]).expect_err("no cluster");
     assert!(none.render().contains("runyard login"), "{}", none.render());
-    assert!(none.render().contains("you know lab, prod: `--context lab`"), "{}", none.render());
+    assert!(
+        none.render().contains("saved contexts: lab, prod; use `--context lab`"),
+        "{}",
+        none.render()
+    );
     let error = s.resolve(GlobalArgs::default(), context("nope"), &[]).expect_err("no context");
     assert_eq!(error.kind, CliErrorKind::NotFound);
     let error =

@@ -108,7 +108,7 @@ fn init_handles_scripts_without_options_outside_git() {
 fn a_repository_without_scripts_gets_a_stage_to_edit() {
     let dir = repository_with(&[("README.md", "hello")]);
     let text = written(dir.path()).text;
-    assert!(text.contains("hello:") && text.contains("neither a train.py"), "{text}");
+    assert!(text.contains("hello:") && text.contains("there is no train.py"), "{text}");
 }
 
 /// Generates the pipeline for a repository with these files. Returns it parsed and as text.
@@ -344,7 +344,11 @@ fn regression_model_is_gated_on_absolute_error() {
     let eval =
         "m = joblib.load('out/model.joblib')\njson.dump(scores, open('metrics.json', 'w'))\n";
     let (parsed, text) = pipeline(&[("train.py", SAVE), ("eval.py", eval)]);
-    assert!(parsed.stage("gate").is_none() && text.contains("name a metric"), "{text}");
+    assert!(
+        parsed.stage("gate").is_none()
+            && text.contains("set it to check one of the evaluation's metrics"),
+        "{text}"
+    );
 }
 
 #[test]
@@ -366,7 +370,7 @@ fn model_path_is_found_in_config_file() {
     // Without the config file, the path that the evaluation reads is used.
     let (found, text) = commands(&[files[0], files[1], files[3]], &["train", "eval"]);
     assert_eq!(found, expected, "{text}");
-    assert!(text.contains("eval.py reads: `outputs/run/net.pt`"), "{text}");
+    assert!(text.contains("writes to `outputs/run/net.pt`, which eval.py reads"), "{text}");
 }
 
 #[test]
@@ -377,7 +381,7 @@ fn eval_stage_without_model_path_is_commented_out_and_restorable() {
     let files = [("train.py", train), ("eval.py", eval), ("config.yaml", "lr: 1\n")];
     let (parsed, text) = pipeline(&files);
     assert!(parsed.stage("eval").is_none() && parsed.stage("train").is_some(), "{text}");
-    assert!(text.contains("eval.py needs the model. Name its place"), "{text}");
+    assert!(text.contains("eval.py needs the model. Declare its path"), "{text}");
     // Uncomment the stages as the user would.
     let file = text.split("\n--- notes").next().unwrap_or_default();
     let finished: String = file
@@ -407,8 +411,8 @@ fn symlinked_data_is_found_and_missing_data_is_reported() {
     git_init(dir.path());
     std::os::unix::fs::symlink(elsewhere.path(), dir.path().join("data")).expect("links");
     let text = written(dir.path()).text;
-    assert!(text.contains("from: \"file:data\", at: data }   # 4 B behind a link to /"), "{text}");
-    assert!(text.contains("`extra/more.csv`, which train.py reads, is not here"), "{text}");
+    assert!(text.contains("from: \"file:data\", at: data }   # 4 B via a symlink to /"), "{text}");
+    assert!(text.contains("`extra/more.csv` does not exist, but train.py reads it"), "{text}");
 }
 
 #[test]
@@ -420,7 +424,7 @@ fn script_that_generates_missing_data_becomes_a_stage() {
     assert_eq!(commands, ["mkdir -p data && python3 make_data.py"], "{text}");
     let input = "wine: { from: prepare.wine, at: data/wine.csv }";
     assert_eq!(text.matches(input).count(), 2, "for the training and the evaluation:\n{text}");
-    assert!(!text.contains("reads, is not here"), "{text}");
+    assert!(!text.contains("does not exist, but"), "{text}");
 }
 
 #[test]
@@ -450,7 +454,7 @@ fn partly_tracked_data_directory_yields_per_file_inputs() {
         .iter()
         .for_each(|(name, text)| fs_err::write(dir.path().join(name), text).expect("write"));
     let text = written(dir.path()).text;
-    assert!(text.contains("21 files in data/raw are no inputs"), "{text}");
+    assert!(text.contains("21 files in data/raw are not used as inputs"), "{text}");
 }
 
 #[test]

@@ -35,15 +35,20 @@ pub(crate) fn name(given: &str) -> Result<String> {
     }
 }
 
-/// Reads stdin as text. Input beyond `BYTES_MAX` is ignored.
+/// Reads stdin as text. Fails if it is longer than `BYTES_MAX`.
 pub(crate) fn text() -> Result<String> {
-    let mut text = String::new();
-    std::io::stdin()
-        .lock()
-        .take(BYTES_MAX)
-        .read_to_string(&mut text)
-        .context(CliErrorKind::Failed, || "failed to read stdin".into())?;
-    Ok(text)
+    read_text(std::io::stdin().lock())
+}
+
+fn read_text(input: impl Read) -> Result<String> {
+    let failed = || "failed to read stdin".to_owned();
+    // Check the length before decoding, because the limit may fall inside a character.
+    let mut bytes = Vec::new();
+    input.take(BYTES_MAX + 1).read_to_end(&mut bytes).context(CliErrorKind::Failed, failed)?;
+    if bytes.len() as u64 > BYTES_MAX {
+        return Err(CliError::usage(format!("stdin exceeds the limit of {} MiB", BYTES_MAX >> 20)));
+    }
+    String::from_utf8(bytes).context(CliErrorKind::Failed, failed)
 }
 
 /// The byte that Ctrl-C sends.
@@ -79,4 +84,22 @@ pub(crate) fn hidden(env: &CommandContext, what: &str) -> Result<String> {
             .help("save it to a file and pass it with `< FILE`"));
     }
     String::from_utf8(line).map_err(|_| CliError::usage(format!("{what} is not valid UTF-8")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn input_over_the_limit_is_rejected_not_truncated() {
+        let full = "a".repeat(1 << 20);
+        assert_eq!(read_text(full.as_bytes()).expect("is within the limit").len(), full.len());
+        // With `é`, reading stops in the middle of a character.
+        for extra in ["a", "é"] {
+            let input = format!("{full}{extra}");
+            let error = read_text(input.as_bytes()).map(drop).expect_err("is too long");
+            assert_eq!(error.kind, CliErrorKind::Usage);
+            assert_eq!(error.message(), "stdin exceeds the limit of 1 MiB");
+        }
+    }
 }

@@ -82,9 +82,9 @@ fn f29_cloned_agent_is_detected_and_original_worker_keeps_running() {
         if node["eligibility"] == "cordoned" { Ok(node) } else { Err(node.to_string()) }
     });
     let text = node.to_string();
-    assert!(text.contains("two agents answer as this node"), "{text}");
+    assert!(text.contains("two agents claim to be this node"), "{text}");
     let events = cluster.cli(cluster.root(), &["events", "node-1"]).exits(0).stdout;
-    let named = events.lines().find(|line| line.contains("two agents answer")).expect("an event");
+    let named = events.lines().find(|line| line.contains("two agents claim")).expect("an event");
     assert_eq!(named.matches("process ").count(), 2, "both are named: {named}");
     let now = cluster.run(&run).expect("it is known");
     assert_eq!(now["state"], "running", "nothing was stopped: {now}");

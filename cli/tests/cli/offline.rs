@@ -116,7 +116,7 @@ fn below_a_repositorys_root_its_pipeline_is_used() {
     fs_err::remove_dir(home.path().join(".git")).expect("removes");
     let named = below("src");
     assert!(
-        code(&named) == 5 && err(&named).contains("`../runyard.yaml` lies above"),
+        code(&named) == 5 && err(&named).contains("`../runyard.yaml` exists in a parent directory"),
         "{}",
         err(&named)
     );
@@ -238,7 +238,7 @@ fn unreachable_cluster_exits_69_and_doctor_reports_it() {
         assert_eq!(code(&ps), 69, "{said}");
         let parts = ["127.0.0.1:1", from, "`runyard dev`"];
         assert!(parts.iter().all(|part| said.contains(part)), "{said}");
-        assert!(!said.contains("trying again"), "{said}");
+        assert!(!said.contains("retrying"), "{said}");
     };
     check(&["ps"], "dev/credentials.toml");
     check(&["ps", "--context", "dev"], "context `dev`");

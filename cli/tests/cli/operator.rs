@@ -70,7 +70,7 @@ fn agent_log_and_host_state_are_available_remotely() {
     let gone = cli(&["logs", "--system", "node-2"]).exits(6);
     assert!(gone.stderr.contains("node-2 is not connected"), "{gone}");
     let gone = cli(&["doctor", "--node", "node-2"]).exits(1);
-    assert!(gone.stdout.contains("nobody can look at its host"), "{gone}");
+    assert!(gone.stdout.contains("cannot run host checks"), "{gone}");
 }
 
 #[test]
@@ -92,7 +92,10 @@ fn run_wait_for_returns_on_state_or_timeout() {
     cluster.cli(&folder, &watched).exits(8);
     let never = cluster.cli(&folder, &["run", "-f", "fails.yaml", "--wait-for", "succeeded"]);
     let never = never.exits(1);
-    assert!(never.stderr.contains("is failed; it never was succeeded"), "{never}");
+    assert!(
+        never.stderr.contains("finished in state failed without reaching succeeded"),
+        "{never}"
+    );
     let told = cluster.cli(&folder, &["run", "--wait-for", "running", "-o", "json"]).exits(0);
     assert_eq!(told.json()["name"], "two-4", "{told}");
 }
@@ -112,7 +115,7 @@ fn irreversible_commands_prompt_only_on_a_terminal() {
     for call in [&revoke[..], &remove[..]] {
         let declined = cluster.cli_typed(&root, call, "\n").exits(2);
         let named = declined.stderr.contains(call[2]) && declined.stderr.contains("[y/N]");
-        assert!(named && declined.stderr.contains("nothing was done"), "{declined}");
+        assert!(named && declined.stderr.contains("nothing was changed"), "{declined}");
         let silent: Vec<&str> = call.iter().chain(&["--no-input"]).copied().collect();
         cluster.cli_typed(&root, &silent, "").exits(3);
     }

@@ -107,7 +107,7 @@ fn a41_uncreatable_directory_error_names_owner() {
     std::fs::create_dir(&shut).expect("made");
     set_mode(&shut, 0o555);
     let below = shut.join("new").display().to_string();
-    let owner = format!("`{}` belongs to uid", shut.display());
+    let owner = format!("`{}` is owned by uid", shut.display());
     for arguments in
         [&["server", "init", "--dir", &below][..], &["agent", "--dir", &below, "--node", "n"]]
     {
@@ -122,7 +122,7 @@ fn a41_cluster_directory_of_another_user_is_not_treated_as_missing() {
     let dir = place.group();
     let path = Path::new(&dir);
     take(path);
-    let owner = format!("`{dir}` belongs to uid");
+    let owner = format!("`{dir}` is owned by uid");
     place.refused(&["server", "--dir", &dir, "--listen", "127.0.0.1:0"], &[&owner]);
     give_back(path, 0o700);
 }
@@ -134,7 +134,7 @@ fn a41_inaccessible_cluster_keys_and_directories_are_named() {
     for (name, mode) in [("ca.key", 0o600), ("group.json", 0o600), ("raft", 0o700)] {
         let path = Path::new(&dir).join(name);
         take(&path);
-        let owner = format!("`{}` belongs to uid", path.display());
+        let owner = format!("`{}` is owned by uid", path.display());
         place.refused(&["server", "--dir", &dir, "--listen", "127.0.0.1:0"], &[&owner]);
         give_back(&path, mode);
     }
@@ -158,7 +158,7 @@ fn a41_an_agents_identity_that_cannot_be_read_is_named() {
     let identity = dir.join("identity.pem");
     std::fs::write(&identity, "not looked at").expect("written");
     take(&identity);
-    let owner = format!("`{}` belongs to uid", identity.display());
+    let owner = format!("`{}` is owned by uid", identity.display());
     let text = dir.display().to_string();
     place.refused(&["agent", "--dir", &text, "--node", "n"], &[&owner]);
 }

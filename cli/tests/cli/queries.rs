@@ -63,10 +63,10 @@ fn plan_predicts_cache_hits_and_uploads_nothing() {
     let first = plan();
     assert!(sent(&first) > rows.len() as u64, "code and data are to be sent: {first}");
     assert_eq!(stage(&first, "make")["reason"], "it has not run before");
-    assert_eq!(stage(&first, "use")["reason"], "depends on what make will leave");
+    assert_eq!(stage(&first, "use")["reason"], "depends on the results of make");
     assert_eq!(sent(&plan()), sent(&first), "a plan sends nothing");
     let said = cluster.cli(&folder, &["plan", "-f", "chain.yaml"]).exits(0);
-    assert!(said.stdout.contains("to send: ") && said.stdout.contains("file:data"), "{said}");
+    assert!(said.stdout.contains("to upload: ") && said.stdout.contains("file:data"), "{said}");
 
     let run = submit(&cluster, &folder, "chain.yaml");
     assert_eq!(cluster.wait_over(&run, PATIENCE)["state"], "succeeded");
@@ -140,14 +140,17 @@ fn why_explains_failed_task_and_task_on_unreachable_node() {
     let slow = submit(&cluster, &folder, "slow.yaml");
     wait_task(&cluster, &slow, "running");
     let answer = why(&cluster, &folder, &slow);
-    assert!(text(&answer, "sentence").starts_with("it runs on node-1 since "), "{answer}");
+    assert!(
+        text(&answer, "sentence").starts_with("it has been running on node-1 since "),
+        "{answer}"
+    );
     cluster.kill("node-1");
     cluster.wait_nodes("unreachable", 1);
     let answer = why(&cluster, &folder, &slow);
     let sentence = text(&answer, "sentence");
     assert_eq!(text(&answer, "state"), "unknown");
-    assert!(sentence.contains("node-1, which is unreachable since 20"), "{sentence}");
-    assert!(sentence.contains("it will be placed again at 20"), "{sentence}");
+    assert!(sentence.contains("node-1, which has been unreachable since 20"), "{sentence}");
+    assert!(sentence.contains("it will be rescheduled at 20"), "{sentence}");
     assert_eq!(text(&answer, "next"), "runyard nodes get node-1");
     // The stage is rescheduled ten minutes after its node became unreachable.
     let instants: Vec<&str> =

@@ -19,7 +19,7 @@ fn a21_any_coordinator_names_missing_role_and_audits_the_denial() {
     assert!(nowhere.stderr.contains("--all-projects"), "{nowhere}");
     cli(&["user", "set", "bob", "--role", "submitter", "--project", "vision"]).exits(0);
     let unknown = cli(&["token", "create", "--user", "eve"]).exits(5);
-    assert!(unknown.stderr.contains("there is no user `eve`"), "{unknown}");
+    assert!(unknown.stderr.contains("user `eve` not found"), "{unknown}");
     let made = cli(&["token", "create", "--user", "bob", "--expires", "1h", "-o", "json"]).exits(0);
     let (made, file) = (made.json(), group.root().join("bob.token"));
     std::fs::write(&file, made["token"].as_str().expect("a token")).expect("written");
@@ -40,7 +40,8 @@ fn a21_any_coordinator_names_missing_role_and_audits_the_denial() {
     // Check one request that only the leader serves, and one that every coordinator serves.
     for name in ["c1", "c2", "c3"] {
         let refused = group.cli_at(name, &["nodes", "cordon", "x", "--token-file", &file]).exits(4);
-        for part in ["operator in all projects", "admin can give it", "runyard user set bob"] {
+        for part in ["operator role in all projects", "admin can grant it", "runyard user set bob"]
+        {
             assert!(refused.stderr.contains(part), "`{part}` is missing in {refused}");
         }
         group.cli_at(name, &["ps", "--token-file", &file]).exits(4);
@@ -71,6 +72,7 @@ fn a21_any_coordinator_names_missing_role_and_audits_the_denial() {
     group.kill("c3");
     let left = group.cli_at("c1", &["audit", "--call", "user"]).exits(0);
     // The records that the stopped coordinator had already copied are still listed.
-    let missing = format!("notes of coordinator {gone} are missing: it does not answer");
+    let missing =
+        format!("audit log entries from coordinator {gone} are missing: it is not responding");
     assert!(left.stderr.contains(&missing) && left.stdout.contains("SetUser"), "{left}");
 }

@@ -45,7 +45,7 @@ impl Client {
         progress: &Progress,
     ) -> Result<UploadedTree> {
         let folder = whole(folder)?;
-        let uploader = self.uploader("sending", "code", &folder, "code", paths, progress)?;
+        let uploader = self.uploader("uploading", "code", &folder, "code", paths, progress)?;
         let sent = uploader.1.snapshot_code(&folder).await;
         uploader.0.finish();
         let published = sent.map_err(|error| {
@@ -76,7 +76,7 @@ impl Client {
         {
             progress.line(&format!("● file:{path} is a symlink to {}", real.display()));
         }
-        let uploader = self.uploader("sending", "input", &folder, path, paths, progress)?;
+        let uploader = self.uploader("uploading", "input", &folder, path, paths, progress)?;
         let sent = uploader.1.publish_user_path(&named).await;
         uploader.0.finish();
         let published =
@@ -94,7 +94,7 @@ impl Client {
         let client = Self { project: PROGRAMS_PROJECT.to_owned(), ..self.clone() };
         let file = fs_err::canonicalize(file)
             .context(CliErrorKind::NotFound, || format!("file `{}` not found", file.display()))?;
-        let uploader = client.uploader("sending", "program", &file, "", paths, progress)?;
+        let uploader = client.uploader("uploading", "program", &file, "", paths, progress)?;
         let sent = uploader.1.publish_user_path(&file).await;
         uploader.0.finish();
         let published = sent
@@ -115,7 +115,7 @@ impl Client {
         })?;
         let name = place.file_name().unwrap_or_default().to_string_lossy();
         let part = place.with_file_name(format!(".{name}.{}.part", std::process::id()));
-        let bar = progress.bytes("fetching");
+        let bar = progress.bytes("downloading");
         let told = bar.clone();
         let downloader = Downloader::new(self.remote()?)
             .with_progress(Arc::new(move |now| told.set(now.bytes, now.bytes_total)));
@@ -275,11 +275,11 @@ mod tests {
         assert!(git(&folder, &["--literal-pathspecs", "add", "data", ":x"]));
         for path in ["data", "data/sub", ":x", "vendor/lib/data"] {
             let error = named(&folder, path).expect_err("refused").to_string();
-            assert!(error.contains("was committed so"), "{error}");
+            assert!(error.contains(", and the symlink is tracked by git"), "{error}");
         }
         let newer = "[core]\nrepositoryformatversion = 99\n";
         fs_err::write(within.join(".git/config"), newer).expect("written");
         let error = named(&folder, "vendor/lib/data").expect_err("refused").to_string();
-        assert!(error.contains("can't tell"), "{error}");
+        assert!(error.contains("could not determine"), "{error}");
     }
 }

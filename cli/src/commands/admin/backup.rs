@@ -232,7 +232,7 @@ fn text(summary: &BackupSummary) -> String {
     let BackupSummary { store, .. } = summary;
     let place = if store.shared { "shared by the cluster" } else { "local to the coordinator" };
     let lines = [
-        ("group", format!("{}, generation {}", summary.group, summary.generation)),
+        ("cluster", format!("{}, generation {}", summary.group, summary.generation)),
         ("saved", format!("{} by coordinator {}", time(summary.saved_ms), summary.peer)),
         ("up to", format!("entry {}", summary.index)),
         (
@@ -272,7 +272,9 @@ fn verdict(verified: &VerifiedBackup, env: &CommandContext) -> Result<ExitOutcom
             bytes(verified.state_bytes)
         ));
         if let Some(blobs) = &verified.blobs {
-            env.printer.note(&format!("{missing} of {} blobs are missing", blobs.needed));
+            let verb = if missing == 1 { "is" } else { "are" };
+            env.printer
+                .note(&format!("{missing} of {} {verb} missing", count(blobs.needed, "blob")));
             blobs.examples.iter().for_each(|one| env.printer.note(&format!("  {one}")));
         }
     }

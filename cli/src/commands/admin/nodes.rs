@@ -403,6 +403,7 @@ impl Printable for NodeList {
         for node in &self.0.items {
             let orphans = match node.orphans.len() {
                 0 => String::new(),
+                1 => " (+1 orphan)".to_owned(),
                 count => format!(" (+{count} orphans)"),
             };
             table.row([

@@ -100,7 +100,7 @@ fn a_node_whose_clock_is_wrong_is_warned_of_and_not_ill() {
     let listed =
         NodeList(IndexedList { index: 3, items: vec![node] }).table(&look()).render(&look());
     assert!(listed.contains("! its clock is 12s behind"), "{listed}");
-    assert!(shown.contains("what is wrong\n  its clock is 12s behind"), "{shown}");
+    assert!(shown.contains("problems\n  its clock is 12s behind"), "{shown}");
 }
 
 #[test]

@@ -180,7 +180,7 @@ mod tests {
             slip(&v1::Quota { name: "visoin".into(), runs, is_new, ..Default::default() })
         };
         let told = quota(Some(3), true).expect("it may be a slip");
-        assert!(told.contains("project visoin has never had a run"), "{told}");
+        assert!(told.contains("project visoin has never had any runs"), "{told}");
         assert_eq!((quota(Some(3), false), quota(None, true)), (None, None), "it was taken back");
     }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use runyard_client::{Client, CommandContext};
 use runyard_errors::{CliError, ExitOutcome, Result};
-use runyard_output::{Cell, Column, Printable, RenderOptions, Table, json_of, plain, time};
+use runyard_output::{Cell, Column, Printable, RenderOptions, Table, count, json_of, plain, time};
 use runyard_proto::v1;
 use runyard_transport::token::{JoinToken, UserToken};
 use runyard_types::{Price, Taint};
@@ -327,7 +327,7 @@ fn opens(token: &v1::TokenInfo) -> String {
     if let Some(v1::NodeBinding { labels, networks, devices, taints }) = &token.binding {
         let labels = labels.iter().map(|(key, value)| format!("{key}={value}"));
         let networks = networks.iter().map(|name| format!("in {name}"));
-        let devices = devices.map(|most| format!("at most {most} GPUs"));
+        let devices = devices.map(|most| format!("at most {}", count(most.into(), "GPU")));
         let taints = taints.iter().map(|taint| format!("tainted {taint}"));
         let all: Vec<String> = labels.chain(networks).chain(devices).chain(taints).collect();
         return format!("one-time join: {}", all.join(", "));

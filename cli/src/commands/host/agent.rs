@@ -481,10 +481,10 @@ mod tests {
         let both = read("vision=OWN OWN").expect("reads");
         assert!(both.others.is_none() && both.projects.contains_key("vision"), "{both:?}");
         for (bad, word) in [
-            ("vision=OWN", "all other projects"),
-            ("OWN OWN", "have a user already"),
-            ("OWN vision=OWN vision=OWN", "have a user already"),
-            ("OWN Vision=OWN", "not a project name"),
+            ("vision=OWN", "no default user for other projects"),
+            ("OWN OWN", "a user is already set"),
+            ("OWN vision=OWN vision=OWN", "a user is already set"),
+            ("OWN Vision=OWN", "not a valid project name"),
             ("OWN vision=no-such-user", "no such user"),
         ] {
             let refused = read(bad).expect_err(word);

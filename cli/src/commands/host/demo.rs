@@ -17,7 +17,7 @@ use std::time::Duration;
 use runyard_client::{CommandContext, retry};
 use runyard_devcluster::{COORDINATOR, Cluster, ClusterOptions};
 use runyard_errors::{CliError, CliErrorKind, ErrorContext as _, ExitOutcome, Result};
-use runyard_output::{Cell, Column, Table, number, plain};
+use runyard_output::{Cell, Column, Table, count, number, plain};
 use runyard_proto::v1;
 use tokio_util::sync::CancellationToken;
 
@@ -213,10 +213,12 @@ async fn introduce(
         narrator.event(
             "ready",
             &format!(
-                "agent {} (pid {}): {} CPUs, {simulated} simulated GPUs",
+                "agent {} (pid {}): {} CPU{}, {}",
                 plain(&node.name),
                 pid.unwrap_or_default(),
-                number(node.cpu_milli as f64 / 1_000.0)
+                number(node.cpu_milli as f64 / 1_000.0),
+                if node.cpu_milli == 1_000 { "" } else { "s" },
+                count(simulated as u64, "simulated GPU")
             ),
         )?;
     }

@@ -167,9 +167,10 @@ async fn tell(
     }
     for node in nodes {
         text.push_str(&format!(
-            "node         {}: {} CPUs, {}, {}\n",
+            "node         {}: {} CPU{}, {}, {}\n",
             plain(&node.name),
             runyard_output::number(node.cpu_milli as f64 / 1_000.0),
+            if node.cpu_milli == 1_000 { "" } else { "s" },
             runyard_output::bytes(node.memory_bytes),
             runyard_output::count(node.devices.len() as u64, "simulated GPU")
         ));

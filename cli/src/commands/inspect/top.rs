@@ -34,7 +34,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         let (columns, rows) = screen.size();
         let look = RenderOptions { width: Some(columns), ..printer.look() };
         let note = match &trouble {
-            None => "q leaves".to_owned(),
+            None => "q to quit".to_owned(),
             // After a failed refresh, keep showing the last snapshot.
             Some(why) => format!("as of {} ago: {why}", age(look.now_ms, fleet.read_ms)),
         };

@@ -36,10 +36,10 @@ pub(crate) struct Args {
 /// on to the session. It fails with an explanation if `sshd` is missing, or if root is the only
 /// user in the stage's user namespace.
 const SERVE: &str = r#"if [ "$(id -u)" = 0 ] && [ "$(grep -scv ' 1$' /proc/self/uid_map)" = 0 ]; then
-  echo 'sshd needs users beside root, and there are none where this stage runs: in a rootless container, ranges for the user of the agent in /etc/subuid and /etc/subgid of its host help (then `podman system migrate`); `runyard shell` needs none' >&2; exit 127
+  echo 'sshd needs users other than root, but this stage has none: for a rootless container, add ID ranges for the agent user to /etc/subuid and /etc/subgid on the host and run `podman system migrate`, or use `runyard shell` instead' >&2; exit 127
 fi
 sshd=$(PATH=$PATH:/usr/sbin:/usr/local/sbin command -v sshd) ||
-  { echo 'there is no sshd where this stage runs: install openssh-server on its host, or in its image; it need not run' >&2; exit 127; }
+  { echo 'sshd not found in this stage: install openssh-server on the host or in the image; it does not have to be running' >&2; exit 127; }
 set -e
 umask 077
 here=$(mktemp -d)
@@ -232,7 +232,7 @@ mod tests {
         let root = "         0       1000          1\\n";
         assert!(told(root).contains("/etc/subuid"), "{}", told(root));
         let more = format!("{root}         1     100000      65536\\n");
-        assert!(told(&more).contains("there is no sshd"), "{}", told(&more));
+        assert!(told(&more).contains("sshd not found"), "{}", told(&more));
     }
 
     #[test]

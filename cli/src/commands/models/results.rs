@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use runyard_client::CommandContext;
 use runyard_errors::{CliError, CliErrorKind, ErrorContext as _, ExitOutcome, Result};
 use runyard_evaluation::results::{self, Description, Results, ResultsOptions, Table as Rows};
-use runyard_output::{Cell, Column, Printable, RenderOptions, Table, number, plain};
+use runyard_output::{Cell, Column, Printable, RenderOptions, Table, count, number, plain};
 use serde_json::{Value, json};
 
 use crate::commands::inspect::describe::fields;
@@ -163,8 +163,11 @@ impl Printable for ResultsCheckView {
 
     fn text(&self, look: &RenderOptions) -> Option<String> {
         let d = &self.0;
-        let slices: Vec<String> =
-            d.slices.iter().map(|(name, count)| format!("{name} ({count} values)")).collect();
+        let slices: Vec<String> = d
+            .slices
+            .iter()
+            .map(|(name, values)| format!("{name} ({})", count(*values as u64, "value")))
+            .collect();
         let ignored: Vec<String> =
             d.ignored.iter().map(|(name, why)| format!("{name} ({why})")).collect();
         let pair = d.pair.as_ref().map(|pair| match pair.same_set {
@@ -176,7 +179,15 @@ impl Printable for ResultsCheckView {
             ),
         });
         let head = fields(&[
-            ("examples", format!("{} ({} rows, {} error rows)", d.examples, d.rows, d.error_rows)),
+            (
+                "examples",
+                format!(
+                    "{} ({}, {})",
+                    d.examples,
+                    count(d.rows as u64, "row"),
+                    count(d.error_rows as u64, "error row")
+                ),
+            ),
             ("id", d.id_column.clone()),
             ("slices", slices.join(", ")),
             ("ignored", ignored.join(", ")),

@@ -95,7 +95,7 @@ mod tests {
         let before = deployment(2, &[(1, "warm"), (2, "serving")]);
         for over in ["rolled_back", "failed"] {
             let after = deployment(2, &[(1, "warm"), (2, "serving"), (3, over)]);
-            assert_eq!(told(&before, &after), "shop goes back to revision 2", "{over}");
+            assert_eq!(told(&before, &after), "rolling shop back to revision 2", "{over}");
         }
     }
 
@@ -103,20 +103,20 @@ mod tests {
     fn rollback_message_reports_restart_of_retired_revision() {
         let before = deployment(2, &[(1, "warm"), (2, "serving")]);
         let warm = deployment(1, &[(1, "serving"), (2, "rolled_back")]);
-        assert_eq!(told(&before, &warm), "shop goes back to revision 1");
+        assert_eq!(told(&before, &warm), "rolling shop back to revision 1");
 
         let before = deployment(2, &[(1, "retired"), (2, "serving")]);
         let beside = deployment(2, &[(1, "retired"), (2, "serving"), (3, "starting")]);
         assert_eq!(
             told(&before, &beside),
-            "shop goes back to shop@1: its replicas were gone, so it is started anew as revision 3; revision 2 serves until that is ready"
+            "rolling shop back to shop@1: its replicas are no longer running, so it restarts as revision 3; revision 2 keeps serving until it is ready"
         );
         // Revision 1 was stopped to free capacity for revision 2.
         let before = deployment(0, &[(1, "retired"), (2, "starting")]);
         let alone = deployment(3, &[(1, "retired"), (2, "failed"), (3, "serving")]);
         assert_eq!(
             told(&before, &alone),
-            "shop goes back to shop@1: its replicas were gone, so it is started anew as revision 3; nothing answers until that is ready"
+            "rolling shop back to shop@1: its replicas are no longer running, so it restarts as revision 3; no requests are served until it is ready"
         );
     }
 }

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use runyard_client::CommandContext;
 use runyard_errors::{CliError, ExitOutcome, Result};
-use runyard_output::OutputFormat;
+use runyard_output::{OutputFormat, count};
 use runyard_pipeline::Severity;
 
 use super::pipeline_file::{self, DiagnosticFormat};
@@ -33,7 +33,8 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     let file = pipeline_file::load(env, args.file.as_deref(), format)?;
     let warnings = file.report(env, format, &[], Severity::Warning)?;
     if args.strict && warnings > 0 {
-        return Err(CliError::usage(format!("`{}` has {warnings} warnings", file.name()))
+        let warnings = count(warnings as u64, "warning");
+        return Err(CliError::usage(format!("`{}` has {warnings}", file.name()))
             .help("--strict treats warnings as errors"));
     }
     let stages = file.pipeline.stages.len();

@@ -84,7 +84,10 @@ mod tests {
                 r"runyard server --dir /var/lib/runyard --host c --blobs '/mnt/team'\''s blobs'",
             ]
         );
-        assert!(advice(&made).contains("give both another --dir"), "on the host of the others");
+        assert!(
+            advice(&made).contains("give both commands a different --dir"),
+            "on the host of the others"
+        );
         assert!(commands(&v1::AddPeerResponse::default()).is_empty());
     }
 }

@@ -96,12 +96,12 @@ pub(crate) fn troubles(status: &v1::StatusResponse) -> Vec<String> {
 pub(crate) fn ends(ending: &v1::EndingCertificate, now_ms: u64) -> String {
     let v1::EndingCertificate { kind, name, until_ms, .. } = ending;
     let what = match kind.as_str() {
-        "authority" => format!("the validity of CA certificate {name}"),
-        "node" => format!("the validity of node {name}'s certificate"),
-        kind => format!("the validity of the coordinator's certificate for {kind}"),
+        "authority" => format!("CA certificate {name}"),
+        "node" => format!("the certificate of node {name}"),
+        kind => format!("the coordinator's certificate for {kind}"),
     };
-    let ends = if *until_ms < now_ms { "ended" } else { "ends" };
-    format!("{what} {ends} at {}", time(*until_ms))
+    let verb = if *until_ms < now_ms { "expired" } else { "expires" };
+    format!("{what} {verb} at {}", time(*until_ms))
 }
 
 /// Returns the value of `of` if it is equal for all coordinators that have not been removed.
@@ -298,7 +298,7 @@ mod tests {
         status.now_ms = 7_200_000;
         let troubles = told(&status).troubles;
         assert!(troubles.len() == 1 && troubles[0].starts_with(&id), "{troubles:?}");
-        assert!(troubles[0].contains("broken at 1970-01-01T01:00"), "{troubles:?}");
+        assert!(troubles[0].contains("corrupt at 1970-01-01T01:00"), "{troubles:?}");
         status.now_ms += TOLD_MS;
         assert_eq!(told(&status).troubles, Vec::<String>::new());
     }
@@ -346,11 +346,12 @@ mod tests {
             until_ms: 86_400_000,
             remedy: "have it renewed".into(),
         }];
-        let expected = "the certificate of the authority CN=Lab CA ends at 1970-01-02T00:00:00.000Z: have it renewed";
+        let expected =
+            "CA certificate CN=Lab CA expires at 1970-01-02T00:00:00.000Z: have it renewed";
         assert_eq!(told(&status).troubles, [expected]);
         status.now_ms = 2 * 86_400_000;
         let ended = told(&status).troubles;
-        assert!(ended[0].contains("Lab CA ended at 1970-01-02"), "{ended:?}");
+        assert!(ended[0].contains("Lab CA expired at 1970-01-02"), "{ended:?}");
         assert_eq!(PeerList(status).json().expect("JSON")["ending"][0]["kind"], "authority");
     }
 }

@@ -282,7 +282,8 @@ async fn follow(
     env.printer.show(&UpgradeView(upgrade))?;
     if let Some(reason) = halted {
         env.printer.warn(&format!("upgrade halted; no more nodes will be upgraded: {reason}"));
-        env.printer.next("runyard nodes upgrade resume, or cancel");
+        env.printer.next("runyard nodes upgrade resume");
+        env.printer.next("runyard nodes upgrade cancel");
     }
     Ok(exit)
 }

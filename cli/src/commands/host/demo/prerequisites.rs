@@ -18,7 +18,7 @@ pub(super) async fn check(dir: &Path, cache: &Path) -> Result<()> {
     {
         missing.push(problem);
     }
-    for (what, folder) in [("demo's folder", dir), ("cache folder", cache)] {
+    for (what, folder) in [("demo directory", dir), ("cache directory", cache)] {
         if let Err(problem) = room(folder) {
             missing.push(format!("the {what} `{}` {problem}", folder.display()));
         }

@@ -148,7 +148,7 @@ impl Printable for NodeView {
                 format!("{} of {} in use", bytes(node.memory_bytes_used), bytes(node.memory_bytes)),
             ),
             (
-                "leaves",
+                "shutdown",
                 match node.until_ms.saturating_sub(look.now_ms) {
                     _ if node.until_ms == 0 => String::new(),
                     left => format!("in {} min", left / 60_000),

@@ -114,8 +114,9 @@ impl RunView {
             let untold = |task: &&v1::Task| !told.iter().any(|one| one.key == task.key);
             if let Some(task) = stage.tasks.iter().find(untold) {
                 let more = if told.is_empty() { "" } else { " more" };
+                let tasks = if left == 1 { "task" } else { "tasks" };
                 out.push_str(&format!(
-                    "\n{}: {left}{more} tasks; `runyard describe {}` shows one in detail, `runyard metrics \
+                    "\n{}: {left}{more} {tasks}; `runyard describe {}` shows one in detail, `runyard metrics \
                      {}` shows their metrics\n",
                     plain(&stage.name),
                     plain(&task.key),

@@ -253,9 +253,12 @@ mod tests {
         };
         let group = |peers| group(&v1::StatusResponse { peers, ..Default::default() });
         let well = group(vec![peer("leader", ""), peer("voter", ""), peer("removed", "")]);
-        assert_eq!((well.state.as_str(), well.found.as_str()), ("ok", "2 coordinators, all heard"));
-        let ill = group(vec![peer("leader", ""), peer("voter", "it has not been heard for 9 s")]);
+        assert_eq!(
+            (well.state.as_str(), well.found.as_str()),
+            ("ok", "2 coordinators, all reachable")
+        );
+        let ill = group(vec![peer("leader", ""), peer("voter", "unreachable for 9 s")]);
         assert_eq!((ill.state.as_str(), ill.remedy.is_empty()), ("fail", false));
-        assert!(ill.found.contains("voter: it has not been heard"), "{}", ill.found);
+        assert!(ill.found.contains("voter: unreachable"), "{}", ill.found);
     }
 }

@@ -3,7 +3,7 @@
 
 use runyard_client::{Client, once};
 use runyard_errors::{CliErrorKind, Result};
-use runyard_output::{age, bytes};
+use runyard_output::{age, bytes, count};
 use runyard_proto::v1::{self, HostCheck};
 
 /// Asks the node's agent to run its host checks. If the agent is unavailable, falls back to its
@@ -37,9 +37,13 @@ pub(super) fn checks(node: &v1::Node, coordinator: &str, now_ms: u64) -> Vec<Hos
     });
     checks.push(match (node.orphans.len(), node.orphans.first()) {
         (0, _) => HostCheck::ok("orphans", "no orphaned workers"),
-        (count, first) => HostCheck::warn(
+        (orphans, first) => HostCheck::warn(
             "orphans",
-            format!("{count} orphaned workers, e.g. {}", first.cloned().unwrap_or_default()),
+            format!(
+                "{}, e.g. {}",
+                count(orphans as u64, "orphaned worker"),
+                first.cloned().unwrap_or_default()
+            ),
             format!("`runyard nodes get {name}` lists them; `runyard nodes stop-orphan {name} WORKER` stops one"),
         ),
     });
@@ -146,6 +150,8 @@ fn devices(node: &v1::Node) -> Vec<HostCheck> {
                 "no GPUs reported",
                 "check that `nvidia-smi -L` lists them on the node, and that the agent can load libnvidia-ml",
             ),
+            (1, 0) => HostCheck::ok("devices", "1 GPU, healthy"),
+            (1, _) => HostCheck::ok("devices", "1 GPU, simulated"),
             (count, 0) => HostCheck::ok("devices", format!("{count} GPUs, all healthy")),
             (count, simulated) => {
                 HostCheck::ok("devices", format!("{count} GPUs, {simulated} of them simulated"))
@@ -189,8 +195,8 @@ mod tests {
         assert_eq!(found(&node), None, "nobody has tried");
         node.link_bytes_per_second = 118_000_000;
         assert_eq!(found(&node).expect("tried").0, "ok");
-        node.apart = vec!["gpu-02 can't reach it".into()];
-        let told = ("warn".into(), "no gang spans it: gpu-02 can't reach it".into());
+        node.apart = vec!["gpu-02 cannot reach it".into()];
+        let told = ("warn".into(), "excluded from multi-node gangs: gpu-02 cannot reach it".into());
         assert_eq!(found(&node), Some(told));
     }
 }

@@ -70,7 +70,7 @@ impl FleetSnapshot {
         let away = self.nodes.iter().filter(|node| node.liveness != "ready").count();
         let mut said = vec![count(self.nodes.len() as u64, "node")];
         said.extend((away > 0).then(|| format!("{away} not ready")));
-        said.push(format!("{held} of {} GPUs in use", devices().count()));
+        said.push(format!("{held} of {} in use", count(devices().count() as u64, "GPU")));
         said.extend((ill > 0).then(|| format!("{ill} unhealthy")));
         said.push(count(self.runs.len() as u64, "run"));
         said.join(", ")

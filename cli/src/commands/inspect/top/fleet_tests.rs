@@ -72,7 +72,7 @@ fn fleet() -> FleetSnapshot {
 #[test]
 fn the_screen_at_80_and_140_columns() {
     for (width, rows) in [(80, 24), (140, 40)] {
-        let text = fleet().screen(&look(Some(width)), rows, "q leaves");
+        let text = fleet().screen(&look(Some(width)), rows, "q to quit");
         let lines: Vec<&str> = text.lines().collect();
         assert!(lines.len() <= rows, "{text}");
         assert!(lines.iter().all(|line| line.chars().count() <= width.into()), "{text}");
@@ -131,10 +131,10 @@ fn top_separates_same_named_runs_of_different_projects() {
 fn a_large_cluster_fits_a_small_terminal_and_says_what_is_left_out() {
     let mut large = fleet();
     large.nodes.extend((4..500).map(|number| node(&format!("gpu-{number:03}"), &[None; 16])));
-    let text = large.screen(&look(Some(80)), 24, "q leaves");
+    let text = large.screen(&look(Some(80)), 24, "q to quit");
     assert!(text.lines().count() <= 24, "{text}");
     assert!(
-        text.contains(" more\n") && text.contains("AT WORK") && text.contains("WAITS"),
+        text.contains(" more\n") && text.contains("RUNNING") && text.contains("WAITS"),
         "{text}"
     );
     // Nodes that need attention stay visible.
@@ -148,7 +148,7 @@ fn a_large_cluster_fits_a_small_terminal_and_says_what_is_left_out() {
 #[test]
 fn an_empty_cluster_has_a_screen_and_a_document() {
     let empty = FleetSnapshot::new(1, 1, Vec::new(), Vec::new());
-    assert_eq!(empty.text(&look(None)).expect("a text"), "0 nodes, 0 of 0 GPUs held, 0 runs\n");
+    assert_eq!(empty.text(&look(None)).expect("a text"), "0 nodes, 0 of 0 GPUs in use, 0 runs\n");
     let document = fleet().json().expect("a document");
     assert_eq!(
         (&document["index"], document["nodes"].as_array().expect("nodes").len()),

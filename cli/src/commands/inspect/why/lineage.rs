@@ -3,7 +3,7 @@
 use runyard_errors::Result;
 use runyard_evaluation::gate::DecisionRecord;
 use runyard_output::{
-    Cell, Column, Printable, RenderOptions, Table, fitted, json_of, number, plain,
+    Cell, Column, Printable, RenderOptions, Table, count, fitted, json_of, number, plain,
 };
 use runyard_proto::v1;
 use serde_json::Value;
@@ -42,7 +42,7 @@ impl Printable for LineageView {
         params.sort();
         let rows = match l.evaluation_rows {
             0 => String::new(),
-            rows => format!("{rows} rows ({})", short(&l.evaluation_root)),
+            rows => format!("{} ({})", count(rows, "row"), short(&l.evaluation_root)),
         };
         let mut out = fields(&[
             ("model", format!("{} version {}", l.model, l.version)),

@@ -140,7 +140,7 @@ fn log_lines_support_timestamps_and_text_filter() {
 fn dropped_log_bytes_are_marked_in_place() {
     let cut = v1::LogRecord { cut_bytes: 5_000_000, ..record("d-1/a.1:0", b"") };
     let records = [record("d-1/a.1:0", b"head\n"), cut, record("d-1/a.1:0", b"tail\n")];
-    assert_eq!(all(lines(), &records), "head\n… 5 MB of the log were dropped here …\ntail\n");
+    assert_eq!(all(lines(), &records), "head\n… 5 MB of log output dropped here …\ntail\n");
 }
 
 #[test]
