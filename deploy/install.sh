@@ -1,28 +1,28 @@
 #!/bin/sh
-# Installs Runyard on this host: the command line, an agent, or a coordinator.
-# `sh install.sh --help` says how. All that it does lies in functions: a copy that was cut short does nothing.
+# Installs Runyard on this host: the CLI, an agent, or a coordinator.
+# See `sh install.sh --help`. All code is in functions, so a truncated download does nothing.
 set -eu
 
-# Where releases lie, as https://HOST/PATH; `deploy/release.sh` writes it here. The one place that names a host.
+# Base URL of the releases (https://HOST/PATH), filled in by `deploy/release.sh`. No other line names a host.
 RELEASES=${RUNYARD_RELEASES:-}
 
 usage() {
   cat <<'TEXT'
 Installs Runyard on this host.
 
-  install.sh [cli]                              the command `runyard`: for you, or as root for all
-  install.sh agent --join TOKEN@HOST:7443       this host's GPUs, offered to a group (`runyard token create agent`)
-  install.sh server [--host NAME]               a coordinator, and a new group if there is none
-  install.sh uninstall [--purge]                takes it off; --purge: with its data
+  install.sh [cli]                              install the `runyard` command for you, or for all users if run as root
+  install.sh agent --join TOKEN@HOST:7443       add this host's GPUs to a cluster (token: `runyard token create agent`)
+  install.sh server [--host NAME]               install a coordinator, and create a cluster if there is none
+  install.sh uninstall [--purge]                remove Runyard; --purge also deletes its data
 
-  --from WHERE       a release: its archive, or the folder or https address that it lies in
-  --version VERSION  another than the newest
-  --sha256 HEX       what the archive has to be, if no SHA256SUMS lies beside it
-  --prefix DIR       where bin/runyard goes [default: ~/.local, or /usr/local as root]
-  --dry-run          only says what it would do
-  -- FLAG...         more flags for `runyard agent` or `runyard server`, kept for each start
+  --from SOURCE      release archive, or the directory or https URL that contains it
+  --version VERSION  version to install [default: the latest]
+  --sha256 HEX       expected checksum of the archive, if there is no SHA256SUMS next to it
+  --prefix DIR       install to DIR/bin/runyard [default: ~/.local, or /usr/local as root]
+  --dry-run          print the steps without running them
+  -- FLAG...         extra flags for `runyard agent` or `runyard server`, saved for every start
 
-RUNYARD_JOIN in the environment serves as --join, and is not seen in the list of processes.
+Set RUNYARD_JOIN instead of --join to keep the token out of the process list.
 TEXT
 }
 
@@ -33,7 +33,7 @@ main() {
   if [ "$is_root" = yes ]; then
     prefix=${prefix:-/usr/local} config=/etc data=/var/lib units=/etc/systemd/system
   else
-    [ -n "${HOME:-}" ] || fail "HOME is not set" "name a folder with --prefix DIR, and set HOME"
+    [ -n "${HOME:-}" ] || fail "HOME is not set" "set HOME, and choose a directory with --prefix DIR"
     prefix=${prefix:-$HOME/.local} config=${XDG_CONFIG_HOME:-$HOME/.config} units=$config/systemd/user
     data=${XDG_STATE_HOME:-$HOME/.local/state}
   fi
@@ -51,11 +51,11 @@ parse() {
   while [ $# -gt 0 ]; do
     case $1 in
       cli | agent | server | uninstall)
-        [ -z "$verb" ] || fail "both \`$verb\` and \`$1\` are asked for" "call it once for each"
+        [ -z "$verb" ] || fail "cannot combine \`$verb\` and \`$1\`" "run the script once for each"
         verb=$1
         ;;
       --from | --version | --sha256 | --prefix | --join | --host)
-        [ -n "${2:-}" ] || fail "$1 has no value" "see install.sh --help"
+        [ -n "${2:-}" ] || fail "$1 requires a value" "see install.sh --help"
         case $1 in
           --from) from=$2 ;;
           --version) version=${2#v} ;;
@@ -74,42 +74,42 @@ parse() {
         keep_flags "$@"
         break
         ;;
-      *) fail "\`$1\` is no word that this script knows" "see install.sh --help" ;;
+      *) fail "unknown argument \`$1\`" "see install.sh --help" ;;
     esac
     shift
   done
   verb=${verb:-cli}
   case $prefix in '' | /*) ;; *) prefix=$(pwd)/$prefix ;; esac
   [ "$verb" = agent ] || [ -z "$join" ] || [ "$join" = "${RUNYARD_JOIN:-}" ] ||
-    fail "--join is for agents" "write: install.sh agent --join TOKEN@HOST:7443"
+    fail "--join applies only to agents" "run: install.sh agent --join TOKEN@HOST:7443"
 }
 
-# Units split them at blanks, and know no quotes there.
+# The systemd units split these flags at whitespace and do not support quoting.
 keep_flags() {
   for flag in "$@"; do
     case $flag in
-      *[!a-zA-Z0-9_.,:=/@%+-]* | '') fail "the flag \`$flag\` has a blank or a sign that units do not carry" \
-        "leave it out here" ;;
+      *[!a-zA-Z0-9_.,:=/@%+-]* | '') fail "the flag \`$flag\` is empty, or contains whitespace or a character that the systemd unit cannot pass on" \
+        "omit it, or use only letters, digits and _.,:=/@%+-" ;;
     esac
     flags="$flags${flags:+ }$flag"
   done
 }
 
-# --- saying ----------------------------------------------------------------------------------------------------------
+# --- output ----------------------------------------------------------------------------------------------------------
 
 fail() {
   printf 'install.sh: %s\n  help: %s\n' "$1" "$2" >&2
   exit 1
 }
 
-# `step TEXT COMMAND...`: does it and says so, or says that it would.
+# `step TEXT COMMAND...`: runs the command and prints TEXT. In a dry run, only prints it.
 step() {
   text=$1
   shift
   if [ "$dry" = yes ]; then
     printf 'would: %s\n' "$text"
   else
-    "$@" || fail "this did not work: $text" "see above; what was done before stays, and calling this again goes on"
+    "$@" || fail "failed to $text" "see the error above; completed steps are kept, so run the script again to continue"
     printf 'did: %s\n' "$text"
   fi
 }
@@ -117,38 +117,38 @@ step() {
 # --- the release -----------------------------------------------------------------------------------------------------
 
 archive_name() {
-  [ "$(uname -s)" = Linux ] || fail "this is $(uname -s)" "Runyard runs on Linux; \`runyard\` talks to it from there"
+  [ "$(uname -s)" = Linux ] || fail "unsupported operating system: $(uname -s)" "Runyard, including its CLI, requires Linux"
   case $(uname -m) in
     x86_64 | amd64) echo runyard-x86_64-linux.tar.gz ;;
     aarch64 | arm64) echo runyard-aarch64-linux.tar.gz ;;
-    *) fail "there is no release for $(uname -m)" "build it: cargo build --release" ;;
+    *) fail "there is no release for $(uname -m)" "build from source: cargo build --release" ;;
   esac
 }
 
-# Sets `folder` (a path or an address) and `archive` (a name in it).
+# Sets `folder` (a path or URL) and `archive` (a file name in it).
 find_release() {
   archive=$(archive_name) || exit 1
   case $from in
     '')
-      [ -n "$RELEASES" ] || fail "this copy of install.sh does not know where releases lie" \
-        "name one with --from FILE, DIR or https://..., or set RUNYARD_RELEASES"
+      [ -n "$RELEASES" ] || fail "this copy of install.sh has no release URL" \
+        "pass --from FILE, DIR or https://..., or set RUNYARD_RELEASES"
       folder=$RELEASES/latest/download
       [ -z "$version" ] || folder=$RELEASES/download/v$version
       ;;
     *.tar.gz)
       folder=$(dirname "$from") archive=$(basename "$from")
-      # `dirname` takes one slash of two.
+      # `dirname` can drop one of the two slashes in a URL.
       case $from in *://*) folder=${from%/*} ;; esac
       ;;
     *) folder=${from%/} ;;
   esac
   case $folder in
-    http://*) [ -n "$sum" ] || fail "what comes from $folder may be changed on its way, and its checksum with it" \
-      "use https, or say with --sha256 what it has to be" ;;
+    http://*) [ -n "$sum" ] || fail "$folder uses plain HTTP, so the archive and its checksum could be modified in transit" \
+      "use https, or pass the expected checksum with --sha256" ;;
   esac
 }
 
-# `fetch NAME`: from `folder` into `aside`.
+# `fetch NAME`: downloads or copies NAME from `folder` to `aside`.
 fetch() {
   case $folder in
     *://*)
@@ -157,7 +157,7 @@ fetch() {
       elif command -v wget >/dev/null; then
         wget -q -T 20 -O "$aside/$1" "$folder/$1"
       else
-        fail "neither curl nor wget is here" "install one, or bring the release and name it with --from FILE"
+        fail "neither curl nor wget is installed" "install one, or download the release yourself and pass --from FILE"
       fi
       ;;
     *) [ -f "$folder/$1" ] && cp "$folder/$1" "$aside/$1" ;;
@@ -169,42 +169,43 @@ sha256() {
   for tool in 'sha256sum' 'shasum -a 256' 'openssl dgst -sha256 -r' ''; do
     command -v "${tool%% *}" >/dev/null && break
   done
-  [ -n "$tool" ] || fail "no sha256sum, shasum or openssl is here" "install one: what is not checked is not installed"
-  # In words: a tool and its flags.
+  [ -n "$tool" ] || fail "cannot find sha256sum, shasum or openssl" "install one; it is needed to verify the release"
+  # Word splitting is intended: `tool` is a command with flags.
   # shellcheck disable=SC2086
   got=$($tool "$1")
   got=${got%% *}
 }
 
-# Leaves the release, checked and unpacked, in `aside`.
+# Fetches, verifies and unpacks the release into `aside`.
 bring_release() {
   find_release
   if [ "$dry" = yes ]; then
-    printf 'would: take %s/%s and check its SHA-256\n' "$folder" "$archive"
+    printf 'would: fetch %s/%s and verify its SHA-256\n' "$folder" "$archive"
     return
   fi
-  aside=$(mktemp -d) || fail "no temporary folder can be made" "set TMPDIR to one that has room"
+  aside=$(mktemp -d) || fail "cannot create a temporary directory" "set TMPDIR to a directory with free space"
   trap 'rm -rf "$aside"' EXIT
   trap 'exit 1' HUP INT TERM
-  fetch "$archive" || fail "there is no $folder/$archive" "is the version right, and the address? --from names another"
+  fetch "$archive" || fail "cannot fetch $folder/$archive" "check the version and the location, or pass another with --from"
   if [ -z "$sum" ]; then
-    fetch SHA256SUMS || fail "there is no $folder/SHA256SUMS to check $archive by" "say with --sha256 what it has to be"
+    fetch SHA256SUMS || fail "cannot fetch $folder/SHA256SUMS to verify $archive" "pass the expected checksum with --sha256"
     sum=$(sed -n "s/^\([0-9a-f]\{64\}\) [ *]$archive\$/\1/p" "$aside/SHA256SUMS")
-    [ -n "$sum" ] || fail "$folder/SHA256SUMS does not name $archive" "say with --sha256 what it has to be"
+    [ -n "$sum" ] || fail "$folder/SHA256SUMS does not list $archive" "pass the expected checksum with --sha256"
   fi
   sha256 "$aside/$archive"
-  [ "$got" = "$sum" ] || fail "$archive is not what it has to be: its SHA-256 is $got, not $sum" \
-    "nothing was installed; bring it again, and if it stays so, tell whoever gave it to you"
-  tar -xzf "$aside/$archive" -C "$aside" || fail "$archive can't be unpacked" "is there room in ${TMPDIR:-/tmp}?"
+  [ "$got" = "$sum" ] || fail "checksum mismatch for $archive: its SHA-256 is $got, expected $sum" \
+    "nothing was installed; download it again, and if the mismatch persists, report it to the release's publisher"
+  tar -xzf "$aside/$archive" -C "$aside" || fail "cannot unpack $archive" "check the free space in ${TMPDIR:-/tmp}"
   new=$("$aside/runyard/bin/runyard" version --client -q) ||
-    fail "this release does not run here, see above" "it was built for another or a newer system; build it on this one: cargo build --release"
+    fail "this release does not run on this host; see the error above" \
+      "it was built for a different or newer system; build from source: cargo build --release"
   [ -z "$version" ] || [ "$version" = "$new" ] || fail "$folder/$archive is version $new, not $version" \
-    "leave out --version, or name another release with --from"
+    "omit --version, or choose another release with --from"
 }
 
 # --- installing ------------------------------------------------------------------------------------------------------
 
-# `put FILE MODE TARGET`: whole or not at all, also while the old one runs.
+# `put FILE MODE TARGET`: replaces TARGET atomically, even while the old binary is running.
 put() {
   mkdir -p "$(dirname "$3")" && cp "$1" "$3.new" && chmod "$2" "$3.new" && mv -f "$3.new" "$3"
 }
@@ -215,12 +216,12 @@ install_program() {
   link_for_sudo
 }
 
-# sudo has a path of its own. On Red Hat and its kin /usr/local/bin is not in it.
+# sudo uses its own PATH, which lacks /usr/local/bin on Red Hat and its derivatives.
 link_for_sudo() {
   [ "$is_root$prefix" = yes/usr/local ] && searched=$(sudo -n printenv PATH 2>/dev/null) || return 0
   case :$searched: in *":$prefix/bin:"*) return 0 ;; esac
-  # What is there already is the package's, or this link.
-  [ -e "$link" ] || step "link $link to $program, for sudo looks there" ln -sf "$program" "$link"
+  # An existing file is either the package's binary or this link.
+  [ -e "$link" ] || step "link $link to $program, so that sudo finds it" ln -sf "$program" "$link"
 }
 
 hint_path() {
@@ -231,42 +232,43 @@ hint_path() {
   printf 'next: runyard login HOST:7443 --pin PIN\n'
 }
 
-# `ctl WORD...`: systemctl for whom this is.
+# `ctl ARG...`: runs systemctl on the system manager as root, otherwise on the user's manager.
 ctl() {
   if [ "$is_root" = yes ]; then systemctl "$@"; else systemctl --user "$@"; fi
 }
 
 need_systemd() {
-  ctl show-environment >/dev/null 2>&1 || fail "no systemd answers here, which would look after the $verb" \
-    "install the program alone (install.sh cli) and have \`runyard $verb\` started by what starts services here"
+  ctl show-environment >/dev/null 2>&1 || fail "cannot reach systemd, which is needed to run the $verb as a service" \
+    "install only the binary (install.sh cli), and start \`runyard $verb\` with this host's service manager"
 }
 
-# `put_unit NAME`: with the paths of this installation.
+# `put_unit NAME`: installs a systemd unit with the paths of this installation.
 put_unit() {
   target=multi-user.target
-  # A user's manager has none of that name.
+  # A user manager has no multi-user.target.
   [ "$is_root" = yes ] || target=default.target
-  # Before systemd 254 a user's %S was the folder of configurations. The agent makes its own, where this script looks for it.
-  # He has no other user for his stages.
+  # Before systemd 254, a user's %S was the configuration directory, so the agent creates its state directory itself,
+  # where this script expects it.
+  # A non-root agent cannot run stages as another user.
   [ "$is_root" = yes ] || own='/^StateDirectory/d; /^Environment=RUNYARD_STAGE_USER/d'
   sed "s|/usr/bin/runyard|$program|; s|multi-user.target|$target|; s|%S/|$data/|g; s|%E/|$config/|g; ${own:-}" \
     "$aside/runyard/systemd/$1" >"$aside/$1" &&
     put "$aside/$1" 644 "$units/$1"
 }
 
-# `keep_env FILE NAME VALUE`: a variable for a unit, in a file that only its owner reads. What else somebody has written there stays.
+# `keep_env FILE NAME VALUE`: sets a variable in a unit's environment file (mode 600), and keeps the other lines.
 keep_env() {
   mkdir -p "$(dirname "$1")" &&
     (umask 077 && printf '%s="%s"\n' "$2" "$3" >"$1.new" && { [ ! -f "$1" ] || sed "/^$2=/d" "$1" >>"$1.new"; }) &&
     mv -f "$1.new" "$1"
 }
 
-# Whether an agent works here as the program that this script puts in place.
+# Succeeds if an agent is running from the binary that this script installs.
 runs_as_agent() {
   ctl is-active -q runyard-agent && grep -q "^ExecStart=$program " "$units/runyard-agent.service" 2>/dev/null
 }
 
-# The user that stages of root's agents run as. GPUs of some makers are for these groups alone.
+# Creates the user that a root agent runs stages as. Some vendors' GPUs are accessible only to these groups.
 make_stage_user() {
   useradd --system --home-dir "$data/runyard/agent/home" --shell /usr/sbin/nologin runyard-stage || return
   for group in video render; do
@@ -274,8 +276,8 @@ make_stage_user() {
   done
 }
 
-# ssh into a stage begins with its user's shell. The account is over all the same: whatever keys a stage leaves in its home, nobody
-# gets on the host with them.
+# ssh into a stage starts the stage user's shell. The account is marked as expired, so keys that a stage leaves in its
+# home directory cannot be used to log in to the host.
 open_stages_to_ssh() {
   shell=/bin/bash
   [ -x "$shell" ] || shell=/bin/sh
@@ -286,48 +288,48 @@ install_agent() {
   need_systemd
   identity=$data/runyard/agent/identity.pem
   if [ -z "$join" ] && [ ! -f "$identity" ]; then
-    fail "this host belongs to no group yet" \
-      "an admin makes a token with \`runyard token create agent\`; write: install.sh agent --join TOKEN@HOST:7443"
+    fail "this host has not joined a cluster yet" \
+      "ask an admin for a token (\`runyard token create agent\`), then run: install.sh agent --join TOKEN@HOST:7443"
   fi
   case $join in
     '' | ry1.*@*) ;;
-    *) fail "what stands after --join is no TOKEN@HOST:7443" "copy it whole from \`runyard token create agent\`" ;;
+    *) fail "invalid --join value: expected TOKEN@HOST:7443" "copy the whole value from \`runyard token create agent\`" ;;
   esac
   if runs_as_agent; then
     bring_release
-    # The old program returns if the new one does not come up.
-    step "upgrade the agent that runs here${new:+ to $new}" \
+    # The old binary is restored if the new one fails to start.
+    step "upgrade the running agent${new:+ to $new}" \
       "${aside:-}/runyard/bin/runyard" agent upgrade --dir "$data/runyard/agent"
     link_for_sudo
   else
     install_program
   fi
   [ "$is_root" = no ] || id runyard-stage >/dev/null 2>&1 ||
-    step "make the user runyard-stage, as whom stages run" make_stage_user
-  # One that a directory service has is not this host's to change.
+    step "create the user runyard-stage, which runs stages" make_stage_user
+  # Change only a local account, not one from a directory service.
   [ "$is_root" = no ] || ! grep -q '^runyard-stage:.*/nologin$' /etc/passwd ||
-    step "let ssh lead into stages, and nobody log in as runyard-stage" open_stages_to_ssh
+    step "allow ssh into stages, and block host logins as runyard-stage" open_stages_to_ssh
   for unit in runyard-workers.service runyard-agent.service; do
     step "install $units/$unit" put_unit "$unit"
   done
-  # It leaves the managers of ordinary users alone.
-  [ "$is_root" = no ] || step "keep needrestart from ending stages, by $needrestart" \
+  # needrestart does not restart the units of user managers.
+  [ "$is_root" = no ] || step "install $needrestart, so that needrestart does not stop stages" \
     put "${aside:-}/runyard/systemd/needrestart.conf" 644 "$needrestart"
-  [ -z "$flags" ] || step "keep the flags in $config/runyard/agent.env" \
+  [ -z "$flags" ] || step "save the flags in $config/runyard/agent.env" \
     keep_env "$config/runyard/agent.env" RUNYARD_AGENT_OPTIONS "$flags"
   if [ -n "$join" ]; then
-    step "keep the token in $config/runyard/join.env until it is used" \
+    step "save the token in $config/runyard/join.env until it is used" \
       keep_env "$config/runyard/join.env" RUNYARD_JOIN "$join"
   fi
-  start runyard-agent "start the agent; stages that run here go on"
-  [ "$is_root" = yes ] || printf 'next: loginctl enable-linger, so that it runs while you are not logged in\n'
+  start runyard-agent "start the agent; running stages are not interrupted"
+  [ "$is_root" = yes ] || printf 'next: loginctl enable-linger, so that the agent keeps running after you log out\n'
   printf 'next: runyard nodes ls, on your machine\n'
 }
 
-# `start UNIT TEXT`: ready, or why not.
+# `start UNIT TEXT`: enables and restarts the unit, and fails with its last log lines if it does not become ready.
 start() {
-  step "tell systemd" ctl daemon-reload
-  step "enable $1 for each start of this host" ctl enable -q "$1"
+  step "reload systemd" ctl daemon-reload
+  step "enable $1 at boot" ctl enable -q "$1"
   if [ "$dry" = yes ]; then
     printf 'would: %s\n' "$2"
   elif ctl restart "$1"; then
@@ -336,12 +338,12 @@ start() {
     reason=$(last_words "$1")
     ctl stop "$1" || true
     rm -f "$config/runyard/join.env"
-    fail "$1 does not start:
-$reason" "mend that, with a new token if it was refused, and call this again"
+    fail "$1 failed to start:
+$reason" "fix the error and run the script again; if the token was rejected, use a new one"
   fi
 }
 
-# What the program itself said, not what systemd says of it.
+# Prints the service's last log lines, without systemd's own messages.
 last_words() {
   field=_SYSTEMD_UNIT
   [ "$is_root" = yes ] || field=_SYSTEMD_USER_UNIT
@@ -349,25 +351,25 @@ last_words() {
 }
 
 install_server() {
-  [ "$is_root" = yes ] || fail "a coordinator has a user of its own, which only root can make" \
-    "call this as root, or run \`runyard server\` yourself"
+  [ "$is_root" = yes ] || fail "installing a coordinator requires root, to create its system user" \
+    "run the script as root, or run \`runyard server\` yourself"
   need_systemd
   install_program
   step "install $units/runyard-server.service" put_unit runyard-server.service
   id runyard >/dev/null 2>&1 ||
-    step "make the user runyard" useradd --system --home-dir "$data/runyard" --shell /usr/sbin/nologin runyard
+    step "create the user runyard" useradd --system --home-dir "$data/runyard" --shell /usr/sbin/nologin runyard
   flags="${host:+--host $host}${flags:+${host:+ }$flags}"
-  [ -z "$flags" ] || step "keep the flags in $config/runyard/server.env" \
+  [ -z "$flags" ] || step "save the flags in $config/runyard/server.env" \
     keep_env "$config/runyard/server.env" RUNYARD_SERVER_OPTIONS "$flags"
-  # Its files become the user's when systemd starts it.
+  # systemd changes the owner of these files to the runyard user when it starts the service.
   dir=$data/runyard/server
-  [ -f "$dir/group.json" ] || step "make a new group in $dir" "$program" server init --dir "$dir"
+  [ -f "$dir/group.json" ] || step "create a new cluster in $dir" "$program" server init --dir "$dir"
   start runyard-server "start the coordinator"
 }
 
-# --- taking it off ---------------------------------------------------------------------------------------------------
+# --- uninstalling ----------------------------------------------------------------------------------------------------
 
-# A shim's number stands in the lock of its worker, after which comes the boot in which it had that.
+# Prints the number of running stages. Each worker's lock file holds the shim's PID and the boot ID.
 running_stages() {
   count=0
   this_boot=$(cat /proc/sys/kernel/random/boot_id)
@@ -383,8 +385,8 @@ uninstall() {
   found=no
   stages=$(running_stages)
   if [ "$stages" != 0 ] && [ "$purge" = no ]; then
-    fail "$stages stages run on this host and would be stopped" \
-      "\`runyard nodes cordon NODE\` keeps new ones away until these are done; --purge stops them and removes all data"
+    fail "uninstalling would stop the stages running on this host ($stages)" \
+      "run \`runyard nodes cordon NODE\` and wait for them to finish, or pass --purge to stop them and delete all data"
   fi
   for unit in runyard-agent runyard-workers runyard-server; do
     [ -f "$units/$unit.service" ] || continue
@@ -393,7 +395,7 @@ uninstall() {
     step "remove $units/$unit.service" rm -f "$units/$unit.service"
   done
   if [ "$found" = yes ]; then
-    step "tell systemd" ctl daemon-reload
+    step "reload systemd" ctl daemon-reload
     [ "$is_root" = no ] || [ ! -f "$needrestart" ] || step "remove $needrestart" rm -f "$needrestart"
   fi
   if [ -f "$program" ]; then
@@ -407,10 +409,10 @@ uninstall() {
       found=yes
       step "remove $folder" rm -rf "$folder"
     else
-      printf 'left %s; --purge removes it\n' "$folder"
+      printf 'kept %s; --purge removes it\n' "$folder"
     fi
   done
-  [ "$found" = yes ] || printf 'nothing of Runyard is installed in %s\n' "$prefix"
+  [ "$found" = yes ] || printf 'Runyard is not installed in %s\n' "$prefix"
 }
 
 main "$@"

@@ -28,10 +28,10 @@ if [ "${WHEEL:-1}" != 0 ]; then
   fi
 fi
 
-# The archive. One release makes the same bytes again.
+# Build the archive. It is reproducible: the same binary gives the same bytes.
 tree=$aside/runyard
 install -D -m 755 "$program" "$tree/bin/runyard"
-# Backtraces keep their names. Lines would be most of what everybody has to fetch.
+# Keep symbol names for backtraces. Line tables would make up most of the download.
 strip --strip-debug "$tree/bin/runyard"
 install -d "$tree/systemd"
 install -m 644 "$here"/systemd/*.service "$here/systemd/needrestart.conf" "$tree/systemd"

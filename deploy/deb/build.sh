@@ -1,5 +1,5 @@
 #!/bin/sh
-# Makes a Debian package of a built program:  deploy/deb/build.sh PROGRAM VERSION FOLDER
+# Builds a Debian package from a compiled binary:  deploy/deb/build.sh PROGRAM VERSION FOLDER
 set -eu
 program=$1 version=$2 out=$3
 here=$(cd "$(dirname "$0")" && pwd)

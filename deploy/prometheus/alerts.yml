@@ -1,5 +1,5 @@
-# What somebody has to look at. Only the leader tells of the cluster; runs, attempts and rollbacks (`_total`) all coordinators
-# count, and each the same, hence `max`. Calls and bytes each counts by itself.
+# Alerting rules for Runyard. Only the leader exports cluster-wide metrics. Every coordinator exports the same counts of runs,
+# attempts and rollbacks (`_total`), so the rules use `max`. Request and byte counters are per coordinator.
 groups:
   - name: runyard-group
     rules:
@@ -8,62 +8,62 @@ groups:
         for: 2m
         labels: { severity: warning }
         annotations:
-          summary: "Coordinator {{ $labels.instance }} does not answer."
-          remedy: "`runyard cluster status` says whether the others go on; docs/guide/recover.md has what to do."
+          summary: "Coordinator {{ $labels.instance }} is not responding."
+          remedy: "Check the other coordinators with `runyard cluster status`, and see docs/guide/recover.md."
       - alert: RunyardNoLeader
         expr: max(runyard_raft_leader) == 0 or absent(runyard_raft_leader)
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "No coordinator leads: what runs goes on, nothing new is taken."
-          remedy: "Bring back most of the coordinators, or see docs/guide/recover.md for a lost majority."
+          summary: "The cluster has no leader. Running work continues, but no new work is accepted."
+          remedy: "Bring a majority of the coordinators back online. If the majority is lost for good, see docs/guide/recover.md."
       - alert: RunyardCoordinatorHalted
         expr: max(runyard_peers_halted) > 0
         labels: { severity: critical }
         annotations:
-          summary: "A coordinator has stopped because its state was not that of the others."
-          remedy: "Replace it: docs/guide/recover.md."
+          summary: "A coordinator has halted because its state diverged from the other coordinators."
+          remedy: "Replace the coordinator; see docs/guide/recover.md."
       - alert: RunyardClockWrong
         expr: max by (peer) (abs(runyard_clock_offset_seconds)) > 5
         for: 2m
         labels: { severity: warning }
         annotations:
-          summary: "The clock of coordinator {{ $labels.peer }} is {{ $value }} s off; it does not lead."
-          remedy: "Set it right, by NTP for instance."
+          summary: "The clock of coordinator {{ $labels.peer }} is {{ $value }} s off, so it cannot be the leader."
+          remedy: "Synchronize the clock, for example with NTP."
       - alert: RunyardDiskNearlyFull
         expr: runyard_disk_free_bytes < 2e9
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "The disk of {{ $labels.instance }} for {{ $labels.disk }} has {{ $value | humanize1024 }}B left."
-          remedy: "Free some there; when it is full, new work is refused until there is room."
+          summary: "The {{ $labels.disk }} disk of {{ $labels.instance }} has {{ $value | humanize1024 }}B free."
+          remedy: "Free up disk space. New work is rejected while the disk is full."
       - alert: RunyardListsWereBroken
         expr: time() - runyard_read_model_rebuilt_timestamp_seconds < 86400
         labels: { severity: warning }
         annotations:
-          summary: "Coordinator {{ $labels.instance }} found the files of its lists broken, and built them anew."
-          remedy: "Nothing is lost. Look at its disk if that comes again."
+          summary: "Coordinator {{ $labels.instance }} found its read model corrupt and rebuilt it."
+          remedy: "No data was lost. Check the coordinator's disk if this recurs."
       - alert: RunyardLogSlow
         expr: histogram_quantile(0.99, sum by (le, instance) (rate(runyard_raft_fsync_seconds_bucket[5m]))) > 0.25
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "The disk of {{ $labels.instance }} takes {{ $value | humanizeDuration }} for a write to its log: all changes wait."
-          remedy: "See what else writes there, or give the coordinator's directory a disk of its own."
+          summary: "Raft log writes on {{ $labels.instance }} take {{ $value | humanizeDuration }} (p99), which delays all changes."
+          remedy: "Check what else writes to the disk, or move the coordinator's directory to a dedicated disk."
       - alert: RunyardCertificateEnds
         expr: min by (kind, name) (runyard_certificate_expiry_timestamp_seconds) - time() < 7 * 86400
         for: 1h
         labels: { severity: warning }
         annotations:
-          summary: "The certificate of {{ $labels.kind }} {{ $labels.name }} ends in {{ $value | humanizeDuration }}."
-          remedy: "`runyard cert ls` lists all; docs/guide/recover.md has what to do about the authority's."
+          summary: "The certificate of {{ $labels.kind }} {{ $labels.name }} expires in {{ $value | humanizeDuration }}."
+          remedy: "List the certificates with `runyard cert ls`. For the CA certificate, see docs/guide/recover.md."
       - alert: RunyardBackupFailing
         expr: max(max_over_time(runyard_backup_failing[2m])) > 0
         for: 1h
         labels: { severity: warning }
         annotations:
-          summary: "The group's state is not backed up as scheduled."
-          remedy: "`runyard cluster status` says why."
+          summary: "Scheduled backups of the cluster state are failing."
+          remedy: "Run `runyard cluster status` to see the error."
 
   - name: runyard-nodes
     rules:
@@ -73,14 +73,14 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $value }} nodes are lost."
-          remedy: "`runyard nodes ls` names them."
+          remedy: "Run `runyard nodes ls` to see which nodes."
       - alert: RunyardGpuUnhealthy
         expr: max by (model) (runyard_gpus{state="unhealthy"}) > 0
         labels: { severity: warning }
         annotations:
           summary: "{{ $value }} GPUs ({{ $labels.model }}) are not offered because of a fault."
-          remedy: "`runyard nodes ls` says which, why, and what mends it."
-      # Counted anew with each start of an agent: what is more than it was ten minutes ago is new.
+          remedy: "Run `runyard nodes ls` to see the GPUs, their faults and the remedies."
+      # The counter resets when an agent restarts. A value above that of ten minutes ago means a new error.
       - alert: RunyardGpuError
         expr: >-
           max by (node, gpu, xid) (runyard_gpu_xid_errors_total)
@@ -88,8 +88,8 @@ groups:
           or max by (node, gpu, xid) (runyard_gpu_xid_errors_total) * 0)
         labels: { severity: info }
         annotations:
-          summary: "GPU {{ $labels.gpu }} of {{ $labels.node }} has met an error: XID {{ $labels.xid }}."
-          remedy: "docs/reference/health.md has what it means. A GPU that can't be worked with is withheld, and has an alert of its own."
+          summary: "GPU {{ $labels.gpu }} of {{ $labels.node }} reported XID {{ $labels.xid }}."
+          remedy: "Look up the XID in docs/reference/health.md. An unusable GPU is withheld and raises a separate alert."
       - alert: RunyardGpuIdleThoughHeld
         expr: >-
           max by (uuid, node, gpu) (runyard_gpu_utilization_ratio) < 0.05
@@ -97,8 +97,8 @@ groups:
         for: 1h
         labels: { severity: info }
         annotations:
-          summary: "GPU {{ $labels.gpu }} of {{ $labels.node }} is held and has done nothing for an hour."
-          remedy: "`runyard nodes get {{ $labels.node }}` says by whom."
+          summary: "GPU {{ $labels.gpu }} of {{ $labels.node }} is allocated but has been idle for an hour."
+          remedy: "Run `runyard nodes get {{ $labels.node }}` to see which task holds it."
 
   - name: runyard-work
     rules:
@@ -106,24 +106,24 @@ groups:
         expr: max(increase(runyard_attempts_finished_total{outcome="error"}[30m])) > 10
         labels: { severity: warning }
         annotations:
-          summary: "{{ $value | humanize }} attempts ended in half an hour by no fault of their stage."
-          remedy: "`runyard events` has the reasons."
+          summary: "{{ $value | humanize }} attempts ended with infrastructure errors in the last 30 minutes."
+          remedy: "Run `runyard events` to see the reasons."
       - alert: RunyardWaitsThoughGpusAreFree
         expr: max(runyard_queue_depth{reason="place"}) > 0 and on () max(sum by (instance) (runyard_gpus{state="free"})) > 0
         for: 1h
         labels: { severity: info }
         annotations:
-          summary: "Tasks have waited for an hour though GPUs are free."
-          remedy: "`runyard why RUN` says what keeps them from these."
+          summary: "Tasks have waited for an hour although GPUs are free."
+          remedy: "Run `runyard why RUN` to see why they cannot use the free GPUs."
       - alert: RunyardWaitsForADay
         expr: time() - min by (queue) (runyard_queue_oldest_timestamp_seconds) > 86400
         labels: { severity: info }
         annotations:
           summary: "A task of project {{ $labels.queue }} has waited for {{ $value | humanizeDuration }}."
-          remedy: "`runyard why RUN` says for what."
+          remedy: "Run `runyard why RUN` to see what it is waiting for."
       - alert: RunyardRolledBack
         expr: max(increase(runyard_rollbacks_total[10m])) > 0
         labels: { severity: warning }
         annotations:
-          summary: "A deployed model misbehaved and was taken back."
-          remedy: "`runyard deploy ls` and `runyard events` say which, and why."
+          summary: "A deployed model was rolled back."
+          remedy: "Run `runyard deploy ls` and `runyard events` to see which model, and why."

@@ -1,5 +1,5 @@
-# Prometheus for a group of coordinators and its nodes. Beside this file it needs the group's authority and a token that
-# may read:
+# Prometheus configuration for a Runyard cluster. It needs the cluster's CA certificate and a viewer token in the same
+# directory:
 #
 #     runyard cert ca > runyard-ca.pem
 #     runyard user set prometheus --role viewer --all-projects
@@ -10,12 +10,12 @@ global:
 rule_files: [alerts.yml]
 
 scrape_configs:
-  # Name all coordinators: each tells of itself, and the one that leads of the whole cluster: nodes, work, GPUs and who has them.
+  # List all coordinators. Each exports its own metrics, and the leader adds the cluster's: nodes, work, GPUs and allocations.
   - job_name: runyard
     scheme: https
     tls_config: { ca_file: runyard-ca.pem }
     authorization: { credentials_file: runyard-token }
-    # For dashboards that go by the names of dcgm-exporter:
+    # For dashboards that use dcgm-exporter's metric names:
     # params: { names: [dcgm] }
     static_configs:
       - targets:
@@ -23,7 +23,7 @@ scrape_configs:
           # - "coordinator-2:7443"
           # - "coordinator-3:7443"
 
-  # Nodes whose agent has `--metrics IP:PORT`: they answer when no coordinator does.
+  # Agents started with `--metrics IP:PORT`. They can be scraped even when all coordinators are down.
   - job_name: runyard-agents
     static_configs:
       - targets: ["gpu-01:9633"]

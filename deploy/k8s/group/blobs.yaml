@@ -1,4 +1,4 @@
-# The folder that all coordinators share, as on NFS. User 997 has to be able to write there.
+# The blob directory shared by all coordinators, for example on NFS. It must be writable by UID 997.
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:

@@ -1,4 +1,4 @@
-# Nodes are drained one coordinator at a time: two of three have to be there.
+# Evict one coordinator at a time, because a quorum needs two of the three.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

@@ -2,7 +2,7 @@
 #
 #   kubectl apply -k deploy/k8s/group
 #
-# The first makes the group. The others wait for a token each, which you get from it:
+# The first coordinator creates the cluster. Each of the others waits for a join token, which you create like this:
 #
 #   for pod in runyard-server-1 runyard-server-2; do
 #     runyard cluster add $pod.runyard-peers.runyard.svc | sed -n 's/^RUNYARD_JOIN=\([^ ]*\) .*/\1/p' > $pod

@@ -1,4 +1,4 @@
-# What several coordinators have beyond a single one.
+# Patch that turns the single coordinator into three.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -24,11 +24,11 @@ spec:
                 export RUNYARD_JOIN="$(cat "/join/$POD")"
                 exec runyard server join
               fi
-              # Where there are blobs there is a group: one that lost its volume is to come back to that, not to make another.
+              # If blobs exist, so does a cluster. A pod that lost its volume must rejoin it instead of creating another.
               case $POD in
                 *-0) [ -e /shared/blobs ] || exec runyard server init ;;
               esac
-              echo "$POD needs a token to join the group: runyard cluster add $POD.runyard-peers.runyard.svc" >&2
+              echo "$POD needs a token to join the cluster: runyard cluster add $POD.runyard-peers.runyard.svc" >&2
               exit 1
           env: &pod
             - name: POD

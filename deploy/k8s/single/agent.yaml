@@ -1,7 +1,7 @@
-# An agent on each node with GPUs. Each joins with a token of its own, by its node's name:
+# An agent on each node with GPUs. Each joins with its own token, stored under the node's name:
 #   kubectl -n runyard create secret generic runyard-join --from-literal=NODE="$(runyard token create agent -q)@runyard.runyard.svc:7443"
-# A new image changes nothing by itself (OnDelete): with a pod go the stages that run in it. `runyard nodes drain NODE --wait`, then
-# delete the pod.
+# A new image is not rolled out automatically (OnDelete), because deleting a pod stops its stages. To update a node, run
+# `runyard nodes drain NODE --wait`, then delete the pod.
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
@@ -18,20 +18,20 @@ spec:
       nodeSelector: { nvidia.com/gpu.present: "true" }
       tolerations:
         - { key: nvidia.com/gpu, operator: Exists }
-      # Its stages are not evicted for a full disk, and not the first to go when memory runs out.
+      # Protects stages from eviction under disk pressure, and from being killed first when memory runs out.
       priorityClassName: system-node-critical
-      # Where NVIDIA's runtime is not what containerd uses for all pods:
+      # Uncomment if NVIDIA's runtime is not containerd's default:
       # runtimeClassName: nvidia
-      # Stages have no business with the cluster's API.
+      # Stages must not have access to the Kubernetes API.
       automountServiceAccountToken: false
-      # Else the services would set variables that begin with RUNYARD_.
+      # Service links would set environment variables that start with RUNYARD_.
       enableServiceLinks: false
-      # What stages have to end in order, and some time for the agent to say how they did.
+      # The stages' grace period, plus time for the agent to report their results.
       terminationGracePeriodSeconds: 330
       containers:
         - name: agent
           image: runyard:0.2.0
-          # The first process stays when the agent ends, and starts it again under its workers.
+          # PID 1 is a supervisor: if the agent exits, it is restarted while its workers keep running.
           command:
             - sh
             - -c
@@ -41,11 +41,11 @@ spec:
           env:
             - name: NODE
               valueFrom: { fieldRef: { fieldPath: spec.nodeName } }
-            # All GPUs of the host, past the device plugin: Runyard gives them out itself.
+            # Expose all of the host's GPUs, bypassing the device plugin. Runyard allocates them itself.
             - { name: NVIDIA_VISIBLE_DEVICES, value: all }
             - { name: NVIDIA_DRIVER_CAPABILITIES, value: "compute,utility" }
           securityContext:
-            # Stages get namespaces, mounts and control groups of their own.
+            # Needed to give stages their own namespaces, mounts and cgroups.
             privileged: true
           volumeMounts:
             - { name: data, mountPath: /var/lib/runyard }
@@ -59,7 +59,7 @@ spec:
         - name: shm
           emptyDir: { medium: Memory }
 ---
-# Some clusters, as Google's, have pods of that priority only in namespaces that allow them.
+# Some clusters, such as GKE, admit pods of this priority class only in namespaces with a quota for it.
 apiVersion: v1
 kind: ResourceQuota
 metadata:

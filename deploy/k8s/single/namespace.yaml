@@ -3,5 +3,5 @@ kind: Namespace
 metadata:
   name: runyard
   labels:
-    # For the agents. The coordinators would do with `restricted`.
+    # Required by the agents. `restricted` is enough for the coordinators.
     pod-security.kubernetes.io/enforce: privileged

@@ -1,4 +1,4 @@
-# One coordinator. Its group is made at the first start, which tells the pin; the first token lies in its volume:
+# One coordinator. Its first start creates the cluster, logs the pin, and writes the admin token to its volume:
 #   kubectl -n runyard logs runyard-server-0 -c group
 #   kubectl -n runyard port-forward service/runyard 7443 &
 #   kubectl -n runyard exec runyard-server-0 -c server -- cat /var/lib/runyard/server/admin.token | runyard login localhost:7443 --pin PIN
@@ -12,7 +12,7 @@ spec:
   ports:
     - { name: users-and-agents, port: 7443 }
 ---
-# A name for each coordinator, also while it is not ready: several need each other for that.
+# Gives each coordinator a DNS name even before it is ready, because coordinators must reach each other to become ready.
 apiVersion: v1
 kind: Service
 metadata:
@@ -34,7 +34,7 @@ metadata:
 spec:
   serviceName: runyard-peers
   replicas: 1
-  # Of several, none is ready before most are there.
+  # No coordinator becomes ready until a majority is running.
   podManagementPolicy: Parallel
   selector:
     matchLabels: { app: runyard-server }
@@ -43,15 +43,15 @@ spec:
       labels: { app: runyard-server }
     spec:
       automountServiceAccountToken: false
-      # Else the services above would set variables that begin with RUNYARD_.
+      # Service links would set environment variables that start with RUNYARD_.
       enableServiceLinks: false
       securityContext:
         runAsUser: 997
         runAsGroup: 997
         runAsNonRoot: true
         seccompProfile: { type: RuntimeDefault }
-        # The volume's folder is opened to the group once. Else each start would open all files in it, and a coordinator
-        # refuses keys that others can read.
+        # Apply fsGroup to the volume only once. Otherwise every start would make all files group-readable, and a coordinator
+        # rejects keys that other users can read.
         fsGroup: 997
         fsGroupChangePolicy: OnRootMismatch
       initContainers:

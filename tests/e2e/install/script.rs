@@ -76,7 +76,7 @@ fn install_script_installs_reinstalls_and_uninstalls_cli_without_root() {
         assert!(off.code == Some(0) && !person.program().exists(), "{}", off.text);
         let again = person.call(&script, &["uninstall"]);
         assert!(
-            again.code == Some(0) && again.text.contains("nothing of Runyard"),
+            again.code == Some(0) && again.text.contains("Runyard is not installed"),
             "{}",
             again.text
         );
@@ -115,13 +115,13 @@ fn install_script_rejects_corrupt_release_and_invalid_arguments() {
     let refused: [(&[&str], &str); 9] = [
         (&["--from", &folder], "nothing was installed"),
         (&["--from", &archive], "nothing was installed"),
-        (&["--from", &nowhere], "there is no"),
+        (&["--from", &nowhere], "cannot fetch"),
         (&["--from", "http://127.0.0.1:9/r"], "--sha256"),
-        (&["--from", "https://127.0.0.1:9/r"], "there is no https://127.0.0.1:9/r/"),
-        (&[], "does not know where releases lie"),
-        (&["--form", &folder], "`--form` is no word"),
-        (&["--join", join], "--join is for agents"),
-        (&["agent", "--from", &folder, "--", "--label", "a=b c"], "has a blank"),
+        (&["--from", "https://127.0.0.1:9/r"], "cannot fetch https://127.0.0.1:9/r/"),
+        (&[], "has no release URL"),
+        (&["--form", &folder], "unknown argument `--form`"),
+        (&["--join", join], "--join applies only to agents"),
+        (&["agent", "--from", &folder, "--", "--label", "a=b c"], "contains whitespace"),
     ];
     for shell in shells() {
         let person = Person::new(shell);
