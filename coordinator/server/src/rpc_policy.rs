@@ -216,7 +216,7 @@ pub(crate) const CALLS: &[RpcPolicy] = &[
         .stale_read()
         .traffic(Stream)
         .subject_field(2)
-        .with(10, "of agents (`system`)", Operator, RoleScope::All),
+        .with(10, "for agent logs (`system`)", Operator, RoleScope::All),
     users("/runyard.v1.Runs/Metrics", Viewer, RoleScope::Project).stale_read(),
     users("/runyard.v1.Models/ListModels", Viewer, RoleScope::Project).stale_read(),
     users("/runyard.v1.Models/GetModel", Viewer, RoleScope::Project).stale_read(),

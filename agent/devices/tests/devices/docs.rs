@@ -7,9 +7,10 @@ const BEGIN: &str = "<!-- rules -->\n";
 const END: &str = "<!-- end of rules -->";
 
 fn printed() -> String {
-    let mut text = "| Sign | What it means | Device | Work on it | Until | What helps | Source |\n\
-                    |---|---|---|---|---|---|---|\n"
-        .to_owned();
+    let mut text =
+        "| Condition | Meaning | Device | Running work | Clears after | Remedy | Source |\n\
+         |---|---|---|---|---|---|---|\n"
+            .to_owned();
     for rule in RULES {
         let action = match rule.action {
             HealthAction::Warn => "warn",
@@ -18,18 +19,18 @@ fn printed() -> String {
         };
         let work = match rule.work {
             WorkloadImpact::Untouched => "",
-            WorkloadImpact::Own => "its own",
+            WorkloadImpact::Own => "likely cause",
             WorkloadImpact::Excused => "excused",
             WorkloadImpact::Stopped => "stopped",
         };
         let until = match rule.until {
-            ClearCondition::Gone => "it is gone",
-            ClearCondition::Hour => "an hour without it",
-            ClearCondition::Checked => "a check that goes well",
+            ClearCondition::Gone => "the cause disappears",
+            ClearCondition::Hour => "an hour without recurrence",
+            ClearCondition::Checked => "a passed self-test",
             ClearCondition::Reset => "a reset",
         };
         let source = match rule.source {
-            RuleSource::Catalogue => "XIDs",
+            RuleSource::Catalogue => "XID catalog",
             RuleSource::Guidelines => "guidelines",
             RuleSource::Plugin => "plugin",
             RuleSource::Dcgm => "DCGM",
@@ -52,6 +53,6 @@ fn health_rule_table_in_docs_is_up_to_date() {
         fs_err::write(PAGE, format!("{before}{BEGIN}{}{END}{after}", printed())).expect("written");
         return;
     }
-    let remedy = "RUNYARD_UPDATE_DOCS=1 cargo test -p runyard-devices prints it anew";
+    let remedy = "RUNYARD_UPDATE_DOCS=1 cargo test -p runyard-devices regenerates the table";
     assert_eq!(table, printed(), "{remedy}");
 }

@@ -365,7 +365,7 @@ const END: &str = "<!-- end -->\n";
 fn printed() -> String {
     let place = |scope: RoleScope| match scope {
         RoleScope::Project => "the project",
-        RoleScope::ProjectOrAll(_) => "the project that is named, else all projects",
+        RoleScope::ProjectOrAll(_) => "the given project, or all projects if none is given",
         RoleScope::All => "all projects",
         RoleScope::Somewhere => "any project",
     };
@@ -374,8 +374,8 @@ fn printed() -> String {
         None => ("any user".to_owned(), ""),
     };
     let mut text = String::new();
-    for (title, rules) in [("Call", CALLS), ("Route", ROUTES)] {
-        text += &format!("\n| {title} | needs | in | noted |\n|---|---|---|---|\n");
+    for (title, rules) in [("Method", CALLS), ("Route", ROUTES)] {
+        text += &format!("\n| {title} | Requires | Scope | Audited |\n|---|---|---|---|\n");
         for rule in rules {
             let (role, place) = match rule.whom {
                 CallerKind::Everybody => ("nothing".to_owned(), ""),
@@ -385,7 +385,7 @@ fn printed() -> String {
                 CallerKind::Users(one) => need(one),
                 CallerKind::UsersAndAgents(one) => {
                     let (role, place) = need(one);
-                    (format!("{role}, or an agent with work there"), place)
+                    (format!("{role}, or an agent with work in the project"), place)
                 }
             };
             let noted = if rule.is_audited { "yes" } else { "" };
@@ -413,6 +413,6 @@ fn access_table_in_docs_is_up_to_date() {
     assert_eq!(
         table,
         printed(),
-        "RUNYARD_UPDATE_DOCS=1 cargo test -p runyard-server prints it anew"
+        "RUNYARD_UPDATE_DOCS=1 cargo test -p runyard-server regenerates the table"
     );
 }
