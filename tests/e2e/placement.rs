@@ -102,7 +102,7 @@ fn node_is_empty_during_maintenance_and_accepts_only_work_that_ends_before() {
     let weekly = ["--every", "7d", "--reason", "new fan"];
     maintain(&[&["node-1", "--at", "1h", "--for", "1h"], &weekly[..]].concat());
     let long = submit(&cluster, &pipeline(&cluster, "long", "    timeout: 2h\n"));
-    wait_why(&cluster, &long, "maintenance starts before the task's expected");
+    wait_why(&cluster, &long, "maintenance starts within the task's expected");
     let short = submit(&cluster, &pipeline(&cluster, "short", "    timeout: 10m\n"));
     assert_eq!(cluster.wait_over(&short, OVER)["state"], "succeeded");
     let listed = maintain(&["ls"]).stdout;

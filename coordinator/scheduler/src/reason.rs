@@ -223,7 +223,7 @@ impl fmt::Display for WaitReason {
             Self::Closes { expected_ms } => {
                 write!(
                     f,
-                    "maintenance starts before the task's expected {} min are up",
+                    "maintenance starts within the task's expected run time of {} min",
                     expected_ms.div_ceil(60_000)
                 )
             }
@@ -233,7 +233,7 @@ impl fmt::Display for WaitReason {
             Self::Leaves { lasts_ms: Some(lasts) } => {
                 write!(
                     f,
-                    "going away within the {} min that the stage may take",
+                    "shutting down within the {} min that the stage may take",
                     lasts.div_ceil(60_000)
                 )
             }

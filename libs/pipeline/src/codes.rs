@@ -51,7 +51,7 @@ codes! {
         "The value is a map, list or scalar where another type is expected. Where a number is expected, \
          `1e-5` is accepted with or without quotes.";
     MissingKey = "RY0107", "missing key",
-        "A required key is missing.";
+        "A required key is missing. The error points to the incomplete section and says what to add.";
     UnsupportedVersion = "RY0108", "unsupported version",
         "`version` specifies the file format. This release supports `version: 1`.";
     BadName = "RY0109", "invalid name",

@@ -334,10 +334,10 @@ mod tests {
         assert_eq!(said("mount-namespace read-only-mounts", &spec), "");
         assert_eq!(said("no-read-only-mounts:EPERM", &WorkerSpec::default()), "");
         let text = said("mount-namespace no-read-only-mounts:EPERM", &spec);
-        assert!(text.contains("(EPERM)") && text.ends_with("in the input `rows`"), "{text}");
+        assert!(text.contains("(EPERM)") && text.ends_with("in input `rows`"), "{text}");
         let both = WorkerSpec { inputs: vec![mount("rows"), mount("raw")], ..spec };
         let text = said("no-pid-namespace:EPERM", &both);
-        assert!(text.ends_with("in the inputs `rows`, `raw`"), "{text}");
+        assert!(text.ends_with("in inputs `rows`, `raw`"), "{text}");
     }
 
     #[test]

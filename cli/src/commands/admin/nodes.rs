@@ -420,7 +420,7 @@ impl Printable for NodeList {
                     },
                     ill => Cell::new(format!("✗ {ill}"))
                         .with_tone(Tone::Bad)
-                        .with_short_form(Cell::new("✗ ill")),
+                        .with_short_form(Cell::new("✗ bad")),
                 },
                 Cell::new(gpus(&node.devices)).with_short_form(Cell::new(held(&node.devices))),
                 Cell::with_raw(

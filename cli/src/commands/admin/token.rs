@@ -362,7 +362,7 @@ mod tests {
         assert_eq!(of("x").expect("too short to be meant"), "x");
         assert_eq!(of("nope").expect("none"), "nope");
         let several = of("abcd").expect_err("three").render();
-        assert!(several.contains("3 tokens") && several.contains("abcd1, abcd2"), "{several}");
+        assert!(several.contains("3 token IDs") && several.contains("abcd1, abcd2"), "{several}");
     }
 
     #[test]

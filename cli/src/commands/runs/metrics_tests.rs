@@ -71,7 +71,7 @@ fn device_metrics_show_unsampled_time() {
     let mut answer = v1::MetricsResponse { devices: Vec::new(), ..answer() };
     answer.used[0].unread_ms = 300_000;
     let table = DeviceMetricsView { answer, csv: false }.table(&look()).render(&look());
-    assert!(table.contains(" 1h00m, 5m00s unread "), "{table}");
+    assert!(table.contains(" 1h00m, 5m00s missed "), "{table}");
 }
 
 #[test]

@@ -318,6 +318,6 @@ mod tests {
         let Resolution::Fail { cause: Cause::Failure, reason } = fourth else {
             panic!("{fourth:?}")
         };
-        assert!(reason.contains("over the per-worker limit of 524288"), "{reason}");
+        assert!(reason.contains("over the limit of 524288"), "{reason}");
     }
 }

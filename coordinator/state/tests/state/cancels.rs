@@ -26,7 +26,7 @@ fn cancel_ends_pending_tasks_and_asks_running_ones_to_stop() {
     assert_eq!((env.state_of("two-1/train"), env.run_state("two-1")), ("cancelled", "cancelled"));
     env.assert_settled();
     let refused = env.refused(Command::CancelRun(cancel("two-1")));
-    assert_eq!(refused, "run two-1 is cancelled already");
+    assert_eq!(refused, "run two-1 has already finished (cancelled)");
     let refused = env.refused(Command::CancelRun(cancel("two-2")));
     assert_eq!(refused, "run `two-2` not found");
 }

@@ -82,7 +82,7 @@ fn f20_state_version_rises_only_when_all_peers_support_it_and_never_falls() {
     env.ok(knows(2, 0));
     env.ok(knows(3, 1));
     let why = env.refused(raise(2));
-    for part in ["0000000000000002", "10.0.0.2:7444", "version 0.1.0", "upgrade it first"] {
+    for part in ["0000000000000002", "10.0.0.2:7444", "runyard 0.1.0", "upgrade it first"] {
         assert!(why.contains(part), "`{part}` is missing in {why}");
     }
     env.ok(knows(2, 3));

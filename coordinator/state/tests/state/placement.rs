@@ -431,7 +431,9 @@ fn preemption_requires_queued_task_of_higher_priority() {
         env.refused(preempt("two-2/train", &["long-1/train.1"]))
             .contains("priority class is not lower")
     );
-    assert!(env.refused(preempt("two-1/report", &["long-1/train.1"])).contains("no queued task"));
+    let refused = env.refused(preempt("two-1/report", &["long-1/train.1"]));
+    assert_eq!(refused, "queued task `two-1/report` not found");
     env.place("two-1/train", &["n2"]);
-    assert!(env.refused(preempt("two-1/train", &["long-1/train.1"])).contains("no queued task"));
+    let refused = env.refused(preempt("two-1/train", &["long-1/train.1"]));
+    assert_eq!(refused, "queued task `two-1/train` not found");
 }

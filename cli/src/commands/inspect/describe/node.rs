@@ -107,7 +107,7 @@ impl Printable for NodeView {
                     ("" | "ok", warning) => {
                         Cell::with_raw("! warn", warning).with_tone(Tone::Waiting)
                     }
-                    (ill, _) => Cell::with_raw("✗ ill", ill).with_tone(Tone::Bad),
+                    (ill, _) => Cell::with_raw("✗ bad", ill).with_tone(Tone::Bad),
                 },
                 match (device.held_by.as_str(), device.busy.as_str()) {
                     ("", "") => Cell::new(""),

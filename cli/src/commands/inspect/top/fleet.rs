@@ -294,7 +294,7 @@ fn state(node: &v1::Node) -> Cell {
 fn device(node: &v1::Node, device: &v1::Device) -> Cell {
     let busy = device.last.as_ref().and_then(|last| last.utilization_ratio);
     if is_ill(device) {
-        return Cell::new("✗ ill").with_tone(Tone::Bad);
+        return Cell::new("✗ bad").with_tone(Tone::Bad);
     }
     // The last sample of an unreachable node is stale.
     let busy = busy.filter(|_| node.liveness == "ready");

@@ -379,7 +379,7 @@ mod tests {
         env.queue("t-1/b", Vec::new());
         for target in ["t-1/a", "t-1/b"] {
             let said = ask(&env, target).sentence;
-            let parts = ["cannot be killed since ", "Z: python (pid 7, D) outlived SIGKILL"];
+            let parts = ["cannot be killed (since ", "Z): python (pid 7, D) outlived SIGKILL"];
             assert!(parts.iter().all(|part| said.contains(part)), "{target}: {said}");
         }
         let stranger = cluster_snapshot_with_holders(&env.state, &Grants::default());
