@@ -216,14 +216,14 @@ pub(crate) const CALLS: &[RpcPolicy] = &[
         .stale_read()
         .traffic(Stream)
         .subject_field(2)
-        .with(10, "of agents (`system`)", Operator, RoleScope::All),
+        .with(10, "for agent logs (`system`)", Operator, RoleScope::All),
     users("/runyard.v1.Runs/Metrics", Viewer, RoleScope::Project).stale_read(),
     users("/runyard.v1.Models/ListModels", Viewer, RoleScope::Project).stale_read(),
     users("/runyard.v1.Models/GetModel", Viewer, RoleScope::Project).stale_read(),
     users("/runyard.v1.Models/SetAlias", Operator, RoleScope::Project)
         .subject_field(2)
         .audited()
-        .with(6, "past its gate (`override_reason`)", Admin, RoleScope::Project)
+        .with(6, "overriding its gate (`override_reason`)", Admin, RoleScope::Project)
         .audit_fields(&[
             AuditField::Text(3, "alias"),
             AuditField::Number(4, "version"),

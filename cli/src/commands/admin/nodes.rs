@@ -403,6 +403,7 @@ impl Printable for NodeList {
         for node in &self.0.items {
             let orphans = match node.orphans.len() {
                 0 => String::new(),
+                1 => " (+1 orphan)".to_owned(),
                 count => format!(" (+{count} orphans)"),
             };
             table.row([
@@ -419,7 +420,7 @@ impl Printable for NodeList {
                     },
                     ill => Cell::new(format!("✗ {ill}"))
                         .with_tone(Tone::Bad)
-                        .with_short_form(Cell::new("✗ ill")),
+                        .with_short_form(Cell::new("✗ bad")),
                 },
                 Cell::new(gpus(&node.devices)).with_short_form(Cell::new(held(&node.devices))),
                 Cell::with_raw(

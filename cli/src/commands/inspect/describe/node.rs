@@ -107,7 +107,7 @@ impl Printable for NodeView {
                     ("" | "ok", warning) => {
                         Cell::with_raw("! warn", warning).with_tone(Tone::Waiting)
                     }
-                    (ill, _) => Cell::with_raw("✗ ill", ill).with_tone(Tone::Bad),
+                    (ill, _) => Cell::with_raw("✗ bad", ill).with_tone(Tone::Bad),
                 },
                 match (device.held_by.as_str(), device.busy.as_str()) {
                     ("", "") => Cell::new(""),
@@ -148,7 +148,7 @@ impl Printable for NodeView {
                 format!("{} of {} in use", bytes(node.memory_bytes_used), bytes(node.memory_bytes)),
             ),
             (
-                "leaves",
+                "shutdown",
                 match node.until_ms.saturating_sub(look.now_ms) {
                     _ if node.until_ms == 0 => String::new(),
                     left => format!("in {} min", left / 60_000),

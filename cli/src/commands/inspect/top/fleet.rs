@@ -70,7 +70,7 @@ impl FleetSnapshot {
         let away = self.nodes.iter().filter(|node| node.liveness != "ready").count();
         let mut said = vec![count(self.nodes.len() as u64, "node")];
         said.extend((away > 0).then(|| format!("{away} not ready")));
-        said.push(format!("{held} of {} GPUs in use", devices().count()));
+        said.push(format!("{held} of {} in use", count(devices().count() as u64, "GPU")));
         said.extend((ill > 0).then(|| format!("{ill} unhealthy")));
         said.push(count(self.runs.len() as u64, "run"));
         said.join(", ")
@@ -294,7 +294,7 @@ fn state(node: &v1::Node) -> Cell {
 fn device(node: &v1::Node, device: &v1::Device) -> Cell {
     let busy = device.last.as_ref().and_then(|last| last.utilization_ratio);
     if is_ill(device) {
-        return Cell::new("✗ ill").with_tone(Tone::Bad);
+        return Cell::new("✗ bad").with_tone(Tone::Bad);
     }
     // The last sample of an unreachable node is stale.
     let busy = busy.filter(|_| node.liveness == "ready");
