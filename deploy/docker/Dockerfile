@@ -3,7 +3,7 @@
 #   deploy/release.sh target/release/runyard release && docker build -f deploy/docker/Dockerfile -t runyard release
 FROM debian:12-slim
 RUN apt-get update && \
-    apt-get install -y --no-install-recommends ca-certificates git python3 python3-venv && \
+    apt-get install -y --no-install-recommends ca-certificates git git-lfs openssh-client python3 python3-venv && \
     rm -rf /var/lib/apt/lists/*
 ADD runyard-*-linux.tar.gz /opt
 RUN ln -s /opt/runyard/bin/runyard /usr/local/bin/runyard && \

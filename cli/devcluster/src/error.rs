@@ -25,13 +25,13 @@ pub enum ClusterError {
     Ended { name: String, how: String, log: PathBuf, tail: String },
     /// A process did not become ready within the timeout.
     #[error("timed out after {seconds} s waiting for the {name} to become ready; last lines of `{}`:\n{tail}", log.display())]
-    Slow { name: String, seconds: u64, log: PathBuf, tail: String },
+    ReadyTimeout { name: String, seconds: u64, log: PathBuf, tail: String },
     /// A file in the cluster's directory is corrupt.
     #[error("`{}` is corrupt: {why}; remove the directory to start over", path.display())]
     Damaged { path: PathBuf, why: String },
     /// A process is still alive after SIGKILL.
     #[error("process {pid} ({name}) is still running after SIGKILL")]
-    Undying { name: String, pid: i32 },
+    SurvivedSigkill { name: String, pid: i32 },
 }
 
 impl ClusterError {

@@ -163,7 +163,7 @@ impl Cluster {
         watched.process.signal(Signal::SIGKILL);
         match watched.process.wait(KILL_TIMEOUT) {
             true => Ok(Some(pid)),
-            false => Err(ClusterError::Undying { name: name.to_owned(), pid }),
+            false => Err(ClusterError::SurvivedSigkill { name: name.to_owned(), pid }),
         }
     }
 

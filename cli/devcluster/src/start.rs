@@ -234,7 +234,7 @@ impl Cluster {
             }
             if Instant::now() >= give_up {
                 let seconds = READY_TIMEOUT.as_secs();
-                return Err(ClusterError::Slow { name, seconds, tail: tail(), log });
+                return Err(ClusterError::ReadyTimeout { name, seconds, tail: tail(), log });
             }
             std::thread::sleep(POLL_INTERVAL);
         }

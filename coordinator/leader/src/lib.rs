@@ -39,7 +39,7 @@ pub use promotion::promotion;
 pub use push::PushState;
 pub use reports::convert::hello;
 pub use reports::ingest::{IngestedReports, ingest_reports, record_revision_reports, releases};
-pub use reports::orphans::{news as orphans_news, note as note_orphans};
+pub use reports::orphans::{note as note_orphans, orphans_update};
 pub use requeue::Requeue;
 pub use resolve::{TaskReadiness, task_readiness, variables};
 pub use retention::{ArchiveBatch, RetentionPolicy, leaving};

@@ -39,7 +39,7 @@ pub fn monitor(live: &LeaderSoftState, state: &State, now: DurationMs) -> Vec<Co
             commands.extend(lose(state, live.timeouts(), now, node, silent_ms));
         }
     }
-    commands.extend(maintenance::turn(state, now));
+    commands.extend(maintenance::due_commands(state, now));
     commands.extend(drain::evict(live, state, now));
     commands.extend(stop_timed_out_gangs(state, now));
     commands.extend(upgrade::advance(live, state, now));

@@ -79,6 +79,8 @@ pub(crate) enum Benchmark {
     Tasks,
     /// Latency from submission to process start, on an idle cluster
     Latency,
+    /// Delay from a webhook to its run, and CPU usage of polling
+    Repositories,
     /// Time breakdown of one task
     Profile,
     /// 100-byte lines through shim, spool, seal and a following reader

@@ -5,6 +5,7 @@ use std::time::Duration;
 use runyard_proto::v1;
 use runyard_proto::v1::blobs_client::BlobsClient;
 use runyard_proto::v1::fleet_client::FleetClient;
+use runyard_proto::v1::repositories_client::RepositoriesClient;
 use runyard_proto::v1::runs_client::RunsClient;
 use runyard_transport::token::UserToken;
 use runyard_transport::{AuthInterceptor, TrustAnchor};
@@ -63,6 +64,10 @@ impl BenchClient {
 
     pub(crate) fn fleet(&self) -> FleetClient<AuthChannel> {
         FleetClient::new(InterceptedService::new(self.channel.clone(), self.auth.clone()))
+    }
+
+    pub(crate) fn repositories(&self) -> RepositoriesClient<AuthChannel> {
+        RepositoriesClient::new(InterceptedService::new(self.channel.clone(), self.auth.clone()))
     }
 
     pub(crate) fn blobs(&self) -> BlobsClient<AuthChannel> {

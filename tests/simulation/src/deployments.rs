@@ -89,7 +89,7 @@ impl ServingEligibility {
         let served = revisions.iter().filter(|revision| revision.state.has_served());
         Self {
             passed: versions.map(|version| version.root).collect(),
-            served: served.map(|revision| revision.spec.anew()).collect(),
+            served: served.map(|revision| revision.spec.for_restart()).collect(),
         }
     }
 
@@ -99,7 +99,7 @@ impl ServingEligibility {
     }
 
     fn has_served(&self, revision: &Revision) -> bool {
-        self.served.contains(&revision.spec.anew())
+        self.served.contains(&revision.spec.for_restart())
     }
 
     /// Checks that, across one log entry, the deployment changed only as the accepted commands
@@ -224,7 +224,7 @@ impl ServingEligibility {
         };
         let next = is.rolling().or_else(|| is.revision(is.serving?));
         match next {
-            Some(next) if next.spec.anew() == wanted.spec.anew() => Ok(()),
+            Some(next) if next.spec.for_restart() == wanted.spec.for_restart() => Ok(()),
             _ => Err(format!("a rollback to revision {to} led to {next:?}")),
         }
     }
@@ -239,7 +239,7 @@ impl ServingEligibility {
         }
         let serving = is.serving.and_then(|number| is.revision(number));
         if let Some(new) = serving.filter(|serving| !self.has_served(serving)) {
-            self.served.push(new.spec.anew());
+            self.served.push(new.spec.for_restart());
         }
         Ok(())
     }

@@ -327,7 +327,7 @@ impl SimServer {
     ) -> Result<(), FatalError> {
         let view = self.view();
         let Some(leader) = &self.leader else { return Ok(()) };
-        let news = leader::orphans_news(&leader.live, &view.state, node);
+        let news = leader::orphans_update(&leader.live, &view.state, node);
         self.propose(turn, news.into_iter().collect(), ProposalContinuation::Nothing)
     }
 

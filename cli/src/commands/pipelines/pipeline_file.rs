@@ -54,7 +54,10 @@ impl PipelineFile {
 
     /// Returns the coordinator's warnings that were not already printed. The coordinator parses the
     /// same file, so it repeats warnings that were shown locally with their source locations.
-    pub(crate) fn news<'a>(&'a self, warnings: &'a [String]) -> impl Iterator<Item = &'a String> {
+    pub(crate) fn unprinted_warnings<'a>(
+        &'a self,
+        warnings: &'a [String],
+    ) -> impl Iterator<Item = &'a String> {
         let is_said = |text: &String| self.warnings.iter().any(|said| said.message == *text);
         warnings.iter().filter(move |text| !is_said(text))
     }

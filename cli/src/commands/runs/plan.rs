@@ -30,7 +30,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         async move { runs.plan(request).await }
     })
     .await?;
-    for warning in file.news(&plan.warnings) {
+    for warning in file.unprinted_warnings(&plan.warnings) {
         env.printer.warn(&format!("warning: {}", plain(warning)));
     }
     env.printer.show(&PlanView { answer: plan, estimate })?;

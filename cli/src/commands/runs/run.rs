@@ -125,7 +125,7 @@ async fn submit(
         )),
         _ => error,
     })?;
-    for warning in file.news(&answer.warnings) {
+    for warning in file.unprinted_warnings(&answer.warnings) {
         env.printer.warn(&format!("warning: {}", plain(warning)));
     }
     progress.line(&format!("● {} submitted", plain(&answer.run)));

@@ -47,6 +47,24 @@ impl Forge {
 
     /// Returns every open pull request that has a head commit, by ascending number.
     pub async fn open_pull_requests(&self) -> Result<Vec<PullRequest>, ForgeError> {
+        let error = match self.list_pull_requests().await {
+            Err(error) if self.api.kind == ForgeKind::Gitea && error.has_status(404) => error,
+            result => return result,
+        };
+        // Gitea also answers 404 for a repository that cannot have pull requests.
+        let repository = self.api.get::<Value>("read the repository", &self.repository).await;
+        let Ok(repository) = repository else { return Err(error) };
+        if repository["empty"] == true
+            || repository["mirror"] == true
+            || repository["has_pull_requests"] == false
+        {
+            return Ok(Vec::new());
+        }
+        // The repository counts as empty until a moment after its first push.
+        self.list_pull_requests().await
+    }
+
+    async fn list_pull_requests(&self) -> Result<Vec<PullRequest>, ForgeError> {
         let (kind, operation) = (self.api.kind, "list the open pull requests");
         // Oldest first, so that a new pull request changes only the last page.
         let list = match kind {

@@ -36,7 +36,7 @@ pub fn note(live: &LeaderSoftState, state: &State, node: &NodeName, keys: &[Stri
 }
 
 /// Returns a command that updates the node's orphans if they differ from those in the state.
-pub fn news(live: &LeaderSoftState, state: &State, node: &NodeName) -> Option<Command> {
+pub fn orphans_update(live: &LeaderSoftState, state: &State, node: &NodeName) -> Option<Command> {
     let listed = state.nodes.get(node)?;
     let orphans = unknown(state, node, live.orphans(node));
     let is_listed = orphans.iter().eq(listed.orphans.keys());

@@ -7,7 +7,7 @@ use runyard_types::DurationMs;
 use super::preempt::wall;
 
 /// Returns the commands that begin or end maintenance windows at `now`.
-pub(crate) fn turn(state: &State, now: DurationMs) -> Vec<Command> {
+pub(crate) fn due_commands(state: &State, now: DurationMs) -> Vec<Command> {
     let wall = wall(state, now);
     let due = state.maintenance.iter().filter_map(|(number, planned)| {
         if wall >= planned.until {

@@ -1,4 +1,5 @@
-//! Admission control: how much work a coordinator accepts at once, and which requests it sheds.
+//! Admission control and backpressure: how much work a coordinator accepts at once, and which
+//! requests it sheds.
 //!
 //! Agents and peers are always admitted: their number is known, and their messages keep running work alive. Users get a share
 //! of the file descriptors (enforced by the listener), a share of the memory, and a limited number of concurrent requests.

@@ -39,18 +39,18 @@ impl fmt::Display for AgentProcess {
 pub(super) struct CloneDetector {
     nodes: BTreeMap<NodeName, VecDeque<(u64, AgentProcess)>>,
     /// The nonce of the process currently accepted as each node.
-    believed: BTreeMap<NodeName, u64>,
+    accepted_nonces: BTreeMap<NodeName, u64>,
 }
 
 impl CloneDetector {
     /// Returns whether a process other than `nonce` is currently accepted as `node`.
     pub(super) fn is_other(&self, node: &NodeName, nonce: u64) -> bool {
-        self.believed.get(node).is_some_and(|believed| *believed != nonce)
+        self.accepted_nonces.get(node).is_some_and(|believed| *believed != nonce)
     }
 
     /// Accepts the process `nonce` as `node` from now on.
     pub(super) fn accept_agent_process(&mut self, node: &NodeName, nonce: u64) {
-        self.believed.insert(node.clone(), nonce);
+        self.accepted_nonces.insert(node.clone(), nonce);
     }
 
     /// Records that `process` opened a session at `now_ms` (monotonic clock). If two processes have

@@ -130,7 +130,10 @@ async fn pass(ctx: &ConnectivityContext) -> Duration {
         ctx.connectivity.with(|known| known.note(way, report));
     }
     let view = ctx.replicated.local_view();
-    for set in ctx.connectivity.with(|known| planner::news(&view.state, &ways, &known.ways, can)) {
+    for set in ctx
+        .connectivity
+        .with(|known| planner::reachability_updates(&view.state, &ways, &known.ways, can))
+    {
         // On failure, the next pass proposes the change again.
         if let Err(error) = ctx.replicated.propose(Command::SetApart(set)).await {
             tracing::debug!(%error, "failed to record node connectivity");

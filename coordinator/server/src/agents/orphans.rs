@@ -1,6 +1,6 @@
 //! Proposes changes to a node's list of orphaned workers.
 
-use runyard_leader::reports::orphans::news;
+use runyard_leader::reports::orphans::orphans_update;
 use runyard_types::NodeName;
 use tonic::Status;
 
@@ -12,7 +12,7 @@ pub(super) async fn propose_orphan_changes(
     ctx: &ReportContext,
     node: &NodeName,
 ) -> Result<(), Status> {
-    if let Some(command) = news(&ctx.live, &ctx.replicated.local_view().state, node) {
+    if let Some(command) = orphans_update(&ctx.live, &ctx.replicated.local_view().state, node) {
         ctx.replicated.propose(command).await.map_err(status)?;
     }
     Ok(())

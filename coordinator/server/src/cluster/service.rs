@@ -176,7 +176,7 @@ impl Peer for PeerService {
             Status::unavailable(format!("no copy of the state at index {index} is available"))
         })?;
         let made = tokio::task::spawn_blocking(move || state_digest(&marked.state)).await;
-        let digest = made.map_err(|_| Status::internal("failed to compute the state digest"))?;
+        let digest = made.map_err(crate::grpc_status::task_failed("compute the state digest"))?;
         let (digest, version) = (digest.as_bytes().to_vec().into(), VERSION.to_owned());
         Ok(Response::new(StateDigest { digest, version }))
     }

@@ -118,7 +118,7 @@ pub enum ServerError {
     #[error(transparent)]
     Keep(#[from] PreUpgradeBackupError),
     #[error("a background thread failed while {0}")]
-    Lost(&'static str),
+    TaskFailed(&'static str, #[source] tokio::task::JoinError),
 }
 
 impl ServerError {
@@ -246,7 +246,7 @@ async fn run_blocking_on_store<T: Send + 'static>(
 ) -> Result<T, ServerError> {
     let at = dir.clone();
     let done = tokio::task::spawn_blocking(move || work(&at)).await;
-    done.map_err(|_| ServerError::Lost("opening the blob store"))?
+    done.map_err(|error| ServerError::TaskFailed("opening the blob store", error))?
         .map_err(|source| ServerError::Store { dir, source: Box::new(source) })
 }
 
@@ -360,7 +360,10 @@ async fn try_start(
         let sharer = SharedDirSetup { home: &home, group: &group, is_alone, has_blobs };
         open_store(&sharer, shared, peer)
     });
-    let store = match opened.await.map_err(|_| ServerError::Lost("opening the blob store"))? {
+    let store = match opened
+        .await
+        .map_err(|error| ServerError::TaskFailed("opening the blob store", error))?
+    {
         Ok(store) => store,
         Err(error) => {
             // Release the directory before returning, because the caller may retry with other
@@ -397,8 +400,10 @@ async fn try_start(
         started_ms: wall_ms(),
         certificates: Default::default(),
     });
-    let read_model =
-        read_model.await.map(Arc::new).map_err(|_| ServerError::Lost("opening the read model"))?;
+    let read_model = read_model
+        .await
+        .map(Arc::new)
+        .map_err(|error| ServerError::TaskFailed("opening the read model", error))?;
     let base = BaseContext {
         replicated: ReplicatedState::new(consensus, published),
         group: Arc::clone(&group),
@@ -426,7 +431,7 @@ async fn try_start(
         versions::pre_upgrade_backup(&ctx.replicated, &ctx.store, &ctx.group, &dir)
     })
     .await
-    .map_err(|_| ServerError::Lost("creating the pre-upgrade backup"))??;
+    .map_err(|error| ServerError::TaskFailed("creating the pre-upgrade backup", error))??;
 
     let tracker = TaskTracker::new();
     let peer_address = way.as_ref().map(|way| way.listener.local_addr());
@@ -506,7 +511,7 @@ async fn start_consensus(
         runyard_consensus::start(settings, Arc::new(OsDisk), machine)
             .map_err(|source| ServerError::Consensus { dir, source: Box::new(source) })
     });
-    started.await.map_err(|_| ServerError::Lost("starting consensus"))?
+    started.await.map_err(|error| ServerError::TaskFailed("starting consensus", error))?
 }
 
 /// Waits until the WAL has been replayed.
@@ -516,7 +521,8 @@ async fn replayed(
     stopped: &Arc<OnceLock<String>>,
 ) -> Result<ConsensusHandle, ServerError> {
     let waited = tokio::task::spawn_blocking(move || (consensus.wait_ready(REPLAY_MAX), consensus));
-    let waited = waited.await.map_err(|_| ServerError::Lost("replaying the WAL"))?;
+    let waited =
+        waited.await.map_err(|error| ServerError::TaskFailed("replaying the WAL", error))?;
     match (waited, stopped.get()) {
         ((true, consensus), _) => Ok(consensus),
         (_, Some(why)) => Err(ServerError::Stopped(why.clone())),
@@ -561,7 +567,7 @@ impl RunningServer {
             ended = &mut serving => match ended {
                 // The server task may see the stop signal first.
                 Ok(result) => result.map_err(ServerError::Serve)?,
-                Err(_) => return Err(ServerError::Lost("serving")),
+                Err(error) => return Err(ServerError::TaskFailed("serving", error)),
             },
             () = stop.cancelled() => {}
         }

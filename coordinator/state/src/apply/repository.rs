@@ -134,6 +134,11 @@ impl State {
                 PollUpdate::Status(check) => self.queue_status(&key, check),
                 PollUpdate::Schedules(schedules) => repository.schedules = schedules,
                 PollUpdate::Decision(decision) => repository.record_decision(now, decision),
+                PollUpdate::NotifySecrets(secrets) => {
+                    for secret in secrets {
+                        self.ci.notify_secrets.insert_mut((key.0.clone(), secret));
+                    }
+                }
                 PollUpdate::KnowsRefs => repository.knows_refs = true,
                 PollUpdate::KnowsPullRequests => repository.knows_pull_requests = true,
             }
@@ -179,7 +184,11 @@ impl Repository {
         self.decisions.retain(|old| *old != TriggerDecision { at: old.at, ..decision.clone() });
         self.decisions.push_back(TriggerDecision { at, ..decision });
         if self.decisions.len() > DECISIONS_MAX {
-            self.decisions.pop_front();
+            // A push of many ignored branches must not displace the commits that started runs.
+            let runs = self.decisions.iter().filter(|one| one.run.is_some()).count();
+            let drops_run = runs > DECISIONS_MAX / 2;
+            let oldest = self.decisions.iter().position(|one| drops_run || one.run.is_none());
+            self.decisions.remove(oldest.unwrap_or(0));
         }
     }
 }

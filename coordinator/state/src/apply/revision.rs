@@ -210,7 +210,7 @@ impl State {
     ) -> Result<(), CommandError> {
         let (project, name) = names;
         let key = (project.clone(), name.clone());
-        let number = self.new_revision(ctx, key, next.spec.anew(), None)?;
+        let number = self.new_revision(ctx, key, next.spec.for_restart(), None)?;
         let entity = self.deployment_mut(project, name)?;
         (entity.serving, entity.made_room) = (Some(number), None);
         let is_bad = entity.leaving.take().is_some();

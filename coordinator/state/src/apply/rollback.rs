@@ -140,7 +140,7 @@ impl State {
         let ((project, name), from) = (names, bad.number);
         self.mark_model_rolled_back(ctx, names, bad, earlier);
         let key = (project.clone(), name.clone());
-        let number = self.new_revision(ctx, key, earlier.spec.anew(), None)?;
+        let number = self.new_revision(ctx, key, earlier.spec.for_restart(), None)?;
         let entity = self.deployment_mut(project, name)?;
         entity.latch = entity.latch.max(from);
         entity.leaving = Some(from);
@@ -306,7 +306,7 @@ impl State {
         if deployment.leaving != Some(standing.number) {
             return Some(standing);
         }
-        let is_other = |earlier: &&Revision| earlier.spec.anew() != ended.spec.anew();
+        let is_other = |earlier: &&Revision| earlier.spec.for_restart() != ended.spec.for_restart();
         self.replacement_rollback_target(deployment, standing, ended)
             .or_else(|| self.rollback_candidates(deployment, standing.number).find(is_other))
             .or_else(|| Some(standing).filter(|it| !self.has_rolled_back_model(deployment, it)))
@@ -335,9 +335,9 @@ impl State {
         deployment: &'a Deployment,
         from: u32,
     ) -> impl Iterator<Item = &'a Revision> {
-        let bad = deployment.revision(from).map(|bad| bad.spec.anew());
+        let bad = deployment.revision(from).map(|bad| bad.spec.for_restart());
         retired_revisions_before(deployment, from).filter(move |earlier| {
-            bad.as_ref() != Some(&earlier.spec.anew())
+            bad.as_ref() != Some(&earlier.spec.for_restart())
                 && !self.has_rolled_back_model(deployment, earlier)
         })
     }
@@ -358,9 +358,11 @@ fn retired_revisions_before(deployment: &Deployment, from: u32) -> impl Iterator
 
 /// Returns whether the newest revision with the same spec as `revision` reached serving.
 fn newest_same_spec_served(deployment: &Deployment, revision: &Revision) -> bool {
-    let spec = revision.spec.anew();
+    let spec = revision.spec.for_restart();
     let mut newest_first = deployment.current().iter().rev();
-    newest_first.find(|other| other.spec.anew() == spec).is_some_and(|last| last.state.has_served())
+    newest_first
+        .find(|other| other.spec.for_restart() == spec)
+        .is_some_and(|last| last.state.has_served())
 }
 
 /// Returns whether `revision` is a rollback target: an earlier revision recreated to replace the
@@ -369,7 +371,7 @@ fn is_way_back(deployment: &Deployment, revision: &Revision) -> bool {
     let Some(left) = deployment.leaving.filter(|_| revision.task.is_none()) else { return false };
     let mut earlier = deployment.current().iter().filter(|earlier| earlier.number < left);
     earlier.any(|earlier| {
-        earlier.state == RevisionState::Retired && earlier.spec.anew() == revision.spec
+        earlier.state == RevisionState::Retired && earlier.spec.for_restart() == revision.spec
     })
 }
 

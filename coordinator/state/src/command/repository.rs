@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use runyard_pipeline::SecretName;
 use runyard_types::{ProjectName, RunName, TimestampMs};
 use serde::{Deserialize, Serialize};
 
@@ -59,6 +60,8 @@ pub enum PollUpdate {
     /// Replaces [`Repository::schedules`](crate::entity::Repository::schedules).
     Schedules(BTreeMap<(String, String), TimestampMs>),
     Decision(TriggerDecision),
+    /// The default branch's `notify:` blocks use these secrets, so no stage may get them.
+    NotifySecrets(Vec<SecretName>),
     /// All refs that existed when the repository was added have been recorded.
     KnowsRefs,
     /// All pull requests that were open when the repository was added have been recorded.

@@ -147,7 +147,7 @@ pub struct RevisionSpec {
 impl RevisionSpec {
     /// Returns the spec for recreating a revision that has served before. It was already evaluated,
     /// so it skips the canary phase.
-    pub fn anew(&self) -> Self {
+    pub fn for_restart(&self) -> Self {
         Self { canary_permille: 1000, hold: DurationMs::ZERO, ..self.clone() }
     }
 }

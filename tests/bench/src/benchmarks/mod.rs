@@ -16,6 +16,7 @@ mod memory;
 mod overhead;
 mod profile;
 mod replace;
+mod repositories;
 mod restart;
 mod stall;
 mod start;
@@ -52,6 +53,7 @@ pub(crate) async fn run(args: &Args) -> ExitCode {
         Benchmark::Fair,
         Benchmark::Fleet,
         Benchmark::Overhead,
+        Benchmark::Repositories,
     ];
     let mut failed = Vec::new();
     for row in all {
@@ -90,6 +92,7 @@ async fn one(row: Benchmark, args: &Args) -> Result<(), BenchError> {
         Benchmark::Container => container::measure(args).await,
         Benchmark::Fair => fairness::measure(args).await,
         Benchmark::Overhead => overhead::measure(args).await,
+        Benchmark::Repositories => repositories::measure(args).await,
         // These block: they spawn processes and sleep.
         Benchmark::Fleet => tokio::task::block_in_place(|| fleet::measure(args)),
         Benchmark::Failover => tokio::task::block_in_place(|| failover::measure(args)),

@@ -108,10 +108,10 @@ pub(crate) fn cluster_error(error: ClusterError) -> CliError {
             CliErrorKind::Failed,
             "the directory must be writable by this user; use --dir to choose another",
         ),
-        ClusterError::Ended { .. } | ClusterError::Slow { .. } => {
+        ClusterError::Ended { .. } | ClusterError::ReadyTimeout { .. } => {
             (CliErrorKind::Failed, "run `runyard doctor` to check this host")
         }
-        ClusterError::Undying { .. } => {
+        ClusterError::SurvivedSigkill { .. } => {
             (CliErrorKind::Failed, "the process is blocked in the kernel, usually on disk I/O")
         }
         ClusterError::Verb { .. } | ClusterError::Damaged { .. } => (CliErrorKind::Failed, ""),

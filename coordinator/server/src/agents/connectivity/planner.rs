@@ -198,7 +198,7 @@ fn room(state: &State, way: &NetworkPath, was_open: bool) -> Option<u64> {
 }
 
 /// Returns the commands that bring the replicated state's record of unreachable nodes up to date.
-pub(super) fn news(
+pub(super) fn reachability_updates(
     state: &State,
     ways: &BTreeSet<NetworkPath>,
     known: &BTreeMap<NetworkPath, PathProbeResult>,
@@ -373,25 +373,30 @@ mod tests {
         assert!(!once.is_closed() && once.next() <= Instant::now() + SOON, "it may be chance");
 
         let known = tried(&all, |_, to| to == "n2");
-        let told = news(&env.state, &all, &known, can);
+        let told = reachability_updates(&env.state, &all, &known, can);
         let why = "n1 cannot reach it at 127.0.0.1: no answer within 3 s".to_owned();
         let apart = BTreeMap::from([(String::new(), why)]);
         assert_eq!(told, [SetUnreachableNodes { node: "n2".parse().expect("a name"), apart }]);
         told.into_iter().for_each(|set| drop(env.ok(Command::SetApart(set))));
-        assert!(news(&env.state, &all, &known, can).is_empty(), "said once");
+        assert!(reachability_updates(&env.state, &all, &known, can).is_empty(), "said once");
 
-        let half = news(&env.state, &all, &tried(&all, |from, to| (from, to) == ("n2", "n1")), can);
+        let half = reachability_updates(
+            &env.state,
+            &all,
+            &tried(&all, |from, to| (from, to) == ("n2", "n1")),
+            can,
+        );
         let words = half.iter().map(|set| (set.node.as_str(), set.apart[""].as_str()));
         let still = "it cannot reach n1 at 127.0.0.1: no answer within 3 s";
         assert_eq!(words.collect::<Vec<_>>(), [("n2", still)], "it stays the one");
 
         // A new leader has no probe results yet.
-        assert!(news(&env.state, &all, &BTreeMap::new(), can).is_empty());
-        assert!(news(&env.state, &all, &BTreeMap::new(), |_| None).is_empty());
+        assert!(reachability_updates(&env.state, &all, &BTreeMap::new(), can).is_empty());
+        assert!(reachability_updates(&env.state, &all, &BTreeMap::new(), |_| None).is_empty());
         let open = tried(&all, |_, _| false);
         let over = |told: Vec<SetUnreachableNodes>| told.len() == 1 && told[0].apart.is_empty();
-        assert!(over(news(&env.state, &all, &open, can)));
-        let too_old = news(&env.state, &all, &BTreeMap::new(), |_| Some(false));
+        assert!(over(reachability_updates(&env.state, &all, &open, can)));
+        let too_old = reachability_updates(&env.state, &all, &BTreeMap::new(), |_| Some(false));
         assert!(over(too_old), "nobody would ever look again");
 
         // The other hosts reboot, and will come back to the same firewall.
@@ -400,12 +405,15 @@ mod tests {
         }
         let nobody_else = ways(&env.state);
         assert!(nobody_else.is_empty());
-        assert!(news(&env.state, &nobody_else, &BTreeMap::new(), can).is_empty());
+        assert!(reachability_updates(&env.state, &nobody_else, &BTreeMap::new(), can).is_empty());
         for node in ["n1", "n3"].map(|name| name.parse::<NodeName>().expect("a name")) {
             let remove = RemoveNode { node, force: false, principal: "ops".into() };
             env.ok(Command::RemoveNode(remove));
         }
-        assert!(over(news(&env.state, &nobody_else, &BTreeMap::new(), can)), "they are no more");
+        assert!(
+            over(reachability_updates(&env.state, &nobody_else, &BTreeMap::new(), can)),
+            "they are no more"
+        );
     }
 
     #[test]

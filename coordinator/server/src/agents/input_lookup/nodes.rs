@@ -106,7 +106,7 @@ pub(super) async fn look_up_input_fingerprint(
                 tokio::time::sleep(NODE_AWAITED).await;
             }
             Some(_) | None => {
-                return Err(refused.map_or_else(|| nobody(&nodes), |refused| refused.why));
+                return Err(refused.map_or_else(|| no_node_reason(&nodes), |refused| refused.why));
             }
         }
     };
@@ -135,7 +135,7 @@ async fn verify_digest_on_all_nodes(
             return Err(format!("it is on the local disks of {count} nodes, too many to query"));
         }
         if nodes.values().any(|link| *link == AgentAvailability::Earlier) {
-            return Err(nobody(&nodes));
+            return Err(no_node_reason(&nodes));
         }
         // An agent that never connects does not block this for long: the liveness monitor soon
         // marks its node unreachable.
@@ -165,7 +165,7 @@ async fn verify_digest_on_all_nodes(
 }
 
 /// Returns a message explaining why `nodes` cannot answer the lookup.
-fn nobody(nodes: &BTreeMap<NodeName, AgentAvailability>) -> String {
+fn no_node_reason(nodes: &BTreeMap<NodeName, AgentAvailability>) -> String {
     let earlier = nodes.iter().find(|(_, link)| **link == AgentAvailability::Earlier);
     match earlier {
         None => "no node that provides it and could run the stage is accepting work".to_owned(),

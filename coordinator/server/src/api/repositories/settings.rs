@@ -6,7 +6,7 @@ use axum::http::Uri;
 use runyard_forge::{default_api, guess_forge};
 use runyard_git::check_url;
 use runyard_leader::run_policy::check_not_reserved;
-use runyard_pipeline::{SecretName};
+use runyard_pipeline::SecretName;
 use runyard_proto::v1;
 use runyard_state::State;
 use runyard_state::entity::{ForgeKind, RepositoryRef, RepositorySettings, SecretReservation};
@@ -42,7 +42,8 @@ pub(super) fn parse(given: v1::RepositorySettings) -> Result<RepositorySettings,
     }
     check_list("--release", &given.release, RELEASE_PATTERNS_MAX)?;
     for pattern in &given.release {
-        runyard_leader::triggers::check_release_pattern(pattern).map_err(|why| invalid(&format!("--release {pattern:?}"), why))?;
+        runyard_leader::triggers::check_release_pattern(pattern)
+            .map_err(|why| invalid(&format!("--release {pattern:?}"), why))?;
     }
     check_list("--branch-secret", &given.branch_secrets, BRANCH_SECRETS_MAX)?;
     let branch_secrets = given.branch_secrets.iter().map(|name| secret("--branch-secret", name));

@@ -34,6 +34,14 @@ pub(super) async fn resubmit(
             run.name
         )));
     }
+    // Part of a pipeline could succeed without its gate, and would then set the commit status.
+    if stage.is_some() && run.policy.trigger.is_some() {
+        return Err(Status::failed_precondition(format!(
+            "run {0} is archived and reports a commit status, so it can only be retried whole: \
+             `runyard retry {0}`",
+            run.name
+        )));
+    }
     storage_quota::check_stored(&ctx.replicated, &ctx.store, &run.project)?;
     let (worker, old) = (ctx.clone(), Arc::clone(&run));
     let checked = tokio::task::spawn_blocking(move || match stage {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use runyard_pipeline::{Parsed, Pipeline, Severity, parse};
+use runyard_state::PollUpdate;
 use runyard_support::shortened;
 
 use super::pass::Poll;
@@ -132,6 +133,23 @@ impl Poll<'_> {
         let files = self.files_at(&head).await?;
         self.cache.default_files = Some((head, Arc::clone(&files)));
         Ok(files)
+    }
+
+    /// Reserves the secrets of the default branch's webhooks before any run has used them.
+    pub(super) async fn reserve_notify_secrets(&mut self) -> Result<(), Problem> {
+        let (files, view) = (self.default_files().await?, self.ctx.replicated.local_view());
+        let webhooks =
+            files.values().filter_map(PipelineFile::pipeline).flat_map(|one| &one.notify);
+        let secrets: Vec<_> = webhooks
+            .flat_map(|webhook| webhook.secrets())
+            .filter(|secret| view.state.secret_reservation(&self.key.0, secret).is_none())
+            .cloned()
+            .collect();
+        if secrets.is_empty() {
+            Ok(())
+        } else {
+            self.record(PollUpdate::NotifySecrets(secrets)).await
+        }
     }
 
     /// Returns the full name of the default branch, and its last handled commit.

@@ -128,6 +128,8 @@ impl<'a> Poll<'a> {
             }
             Err(error) => poll.note(Err(error.into())),
         }
+        let result = poll.reserve_notify_secrets().await;
+        poll.note(result);
         // Schedules need only the mirror, so they fire while the server is down.
         let result = poll.handle_schedules().await;
         poll.note(result);

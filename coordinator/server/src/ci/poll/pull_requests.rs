@@ -6,7 +6,7 @@ use std::sync::Arc;
 use runyard_forge::{Forge, PullRequest};
 use runyard_git::{Commit, RemoteRefs};
 use runyard_leader::triggers::{Change, NoRun, PullRequestFacts, decide_pull_request};
-use runyard_pipeline::{Forks, Pipeline, PullRequestTrigger, StageKind, Start};
+use runyard_pipeline::{Pipeline, PullRequestTrigger, StageKind, Start};
 use runyard_state::PollUpdate;
 use runyard_state::entity::{
     CheckOutcome, CommitCheck, GroupName, PullRequestOrigin, PullRequestSeen, Run, RunTrigger,
@@ -95,7 +95,9 @@ impl Poll<'_> {
     ) -> Result<(), Problem> {
         let known = self.repository.pull_requests.get(&pull.number).cloned().unwrap_or_default();
         let mut comments = RunComments::new(forge, pull, &known.seen);
-        if seen_as(pull, known.seen.last_comment) == known.seen {
+        // An interrupted poll may have started a run for a head that has since been replaced.
+        let is_current = known.checks.values().all(|check| check.commit == pull.head);
+        if is_current && seen_as(pull, known.seen.last_comment) == known.seen {
             self.approve_by_comment(&mut comments, &known).await?;
             let mut outcomes = known.checks.values().map(|check| &check.outcome);
             if !outcomes.any(|outcome| matches!(outcome, CheckOutcome::Waiting(_)))
@@ -107,10 +109,19 @@ impl Poll<'_> {
         let base_ref = format!("refs/heads/{}", pull.base);
         // The forge may be ahead of the refs that were listed. The next poll catches up.
         let Some(base_commit) = remote.refs.get(&base_ref) else { return Ok(()) };
-        let (Some(_), Some(head)) = (
-            self.commit(&base_ref, base_commit).await?,
-            self.commit(&pull.head_ref, &pull.head).await?,
-        ) else {
+        // Anyone who can push can create a base branch with a weaker gate, so a pull request into
+        // another branch must not set the status that the default branch requires.
+        let is_default = remote.default_branch.as_ref() == Some(&pull.base);
+        let suffix = if is_default { String::new() } else { format!(" (into {})", pull.base) };
+        let base = self.commit(&base_ref, base_commit).await?;
+        let head = match self.commit(&pull.head_ref, &pull.head).await {
+            Err(error) if error.is_permanent() => {
+                let reason = format!("{error}; {}", error.remedy());
+                return self.refuse(pull, base_commit, &suffix, &reason).await;
+            }
+            head => head?,
+        };
+        let (Some(_), Some(head)) = (base, head) else {
             let (commit, number) = (short(&pull.head), pull.number);
             let error = format!("commit {commit} of pull request #{number} is not available yet");
             return Err(Problem::transient(error));
@@ -128,11 +139,6 @@ impl Poll<'_> {
         let requested_by = requested_by.as_deref();
         let fetched = FetchedPull { pull, head: &head, base_commit, requested_by };
 
-        // Anyone who can push can create a base branch with a weaker gate, so a pull request into
-        // it must not set the status that protected branches require.
-        let is_protected =
-            self.is_release(&base_ref) || remote.default_branch.as_ref() == Some(&pull.base);
-        let suffix = if is_protected { String::new() } else { format!(" (into {})", pull.base) };
         let paths = self.repository.settings.files.clone();
         let mut checks = Vec::new();
         for (path, context) in status_contexts(&paths, &[&base_files, &files], &suffix) {
@@ -169,6 +175,28 @@ impl Poll<'_> {
         Ok(())
     }
 
+    /// Fails the checks of a head that can never be fetched, so that no later poll tries again.
+    async fn refuse(
+        &mut self,
+        pull: &PullRequest,
+        base_commit: &str,
+        suffix: &str,
+        reason: &str,
+    ) -> Result<(), Problem> {
+        let files = self.files_at(base_commit).await?;
+        let contexts = status_contexts(&self.repository.settings.files, &[&files], suffix);
+        let checks = contexts.into_iter().map(|(file, context)| CommitCheck {
+            file,
+            context,
+            commit: pull.head.clone(),
+            outcome: CheckOutcome::Failed(reason.to_owned()),
+        });
+        let (number, seen, checks) = (pull.number, seen_as(pull, u64::MAX), checks.collect());
+        self.explain(&pull.head_ref, CommitName::unfetched(&pull.head), "", reason).await?;
+        self.cancel_outdated_runs(pull).await?;
+        self.record(PollUpdate::PullRequest { number, seen, checks }).await
+    }
+
     /// Cancels the runs of earlier heads, also if the new head starts none. A file with its own
     /// `concurrency:` keeps them.
     async fn cancel_outdated_runs(&self, pull: &PullRequest) -> Result<(), Problem> {
@@ -202,8 +230,14 @@ impl Poll<'_> {
             return Err(NoRun::Reported(CheckOutcome::Run { run, gate_approver: None }).into());
         }
         // A pull request that repairs an invalid file must be able to pass its required check.
-        let repair = PullRequestTrigger { forks: Forks::Never, ..PullRequestTrigger::default() };
+        let repair = PullRequestTrigger::default();
         let on_pull = match base {
+            PipelineFile::Invalid(_) if fork => {
+                return Err(Failure::invalid(format!(
+                    "pull requests from forks do not run while {path} is invalid on the base \
+                     branch; a maintainer must repair it first"
+                )));
+            }
             PipelineFile::Invalid(_) => Some(&repair),
             _ => base.pipeline().and_then(|pipeline| pipeline.triggers.pull_request.as_ref()),
         };

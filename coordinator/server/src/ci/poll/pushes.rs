@@ -148,7 +148,13 @@ impl Poll<'_> {
         self.explain_earlier_commits(push).await?;
         let (files, defaults) = (self.files_at(&commit.id).await?, self.default_files().await?);
         let paths = self.repository.settings.files.clone();
-        let contexts = status_contexts(&paths, &[&files, &defaults], " (push)");
+        // A commit can be the head of several refs, whose statuses must not overwrite each other.
+        let suffix = match (git_ref.strip_prefix("refs/heads/"), &self.repository.default_branch) {
+            (Some(branch), Some(default)) if branch == default => " (push)".to_owned(),
+            (Some(branch), _) => format!(" (push to {branch})"),
+            (None, _) => format!(" (tag {})", git_ref.trim_start_matches("refs/tags/")),
+        };
+        let contexts = status_contexts(&paths, &[&files, &defaults], &suffix);
         for (path, context) in contexts {
             let trigger = RunTrigger {
                 repository: self.key.1.clone(),

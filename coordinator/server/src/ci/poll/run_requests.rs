@@ -88,7 +88,8 @@ impl Poll<'_> {
         known: &entity::PullRequest,
     ) -> Result<(), Problem> {
         let project = self.key.0.clone();
-        for run in known.checks.values().filter_map(|check| check.run()) {
+        let checks = known.checks.values().filter(|check| check.commit == known.seen.head);
+        for run in checks.filter_map(|check| check.run()) {
             let view = self.ctx.replicated.local_view();
             let hold = view.state.run(&project, run).and_then(|run| view.state.hold_on(run));
             if hold != Some(RunHold::Approval) {

@@ -44,20 +44,17 @@ impl Poll<'_> {
             _ if self.is_release(&trigger.git_ref) => None,
             _ => Some(format!("{} is not a release ref", trigger.git_ref)),
         };
-        // A branch must not choose which secrets are sent requests.
-        let notify = match no_promote {
-            None => request.file.parsed.pipeline.notify.clone(),
-            Some(_) => {
-                let files = self.default_files().await?;
-                let pipeline = files.get(&trigger.file).and_then(|file| file.pipeline());
-                pipeline.map(|pipeline| pipeline.notify.clone()).unwrap_or_default()
-            }
-        };
         if no_promote.is_none() {
             self.check_not_older(trigger).await?;
         }
         let mut command = self.build(&request).await?;
-        command.pipeline.notify = notify;
+        // A branch must not choose which secrets are sent requests, or which runs it holds up.
+        if no_promote.is_some() {
+            let files = self.default_files().await?;
+            let trusted = files.get(&trigger.file).and_then(|file| file.pipeline());
+            command.pipeline.notify = trusted.map(|one| one.notify.clone()).unwrap_or_default();
+            command.pipeline.concurrency = trusted.and_then(|one| one.concurrency.clone());
+        }
         let trigger = Some(Box::new(request.trigger));
         command.policy = RunPolicy { trigger, no_promote, groups: Vec::new() };
         limit_secrets(&self.ctx.replicated.local_view().state, &mut command)?;
@@ -67,7 +64,10 @@ impl Poll<'_> {
             Ok(_) => Ok(self.flush().await?),
             // `if-running: skip`. It must not pass a pull request's required check.
             Err(ProposalError::Refused(CommandError::Conflict { what })) => match is_pull_request {
-                true => Err(NoRun::Reported(CheckOutcome::Waiting(what)).into()),
+                true => {
+                    let reason = format!("{what}; push again when it has");
+                    Err(NoRun::Reported(CheckOutcome::Waiting(reason)).into())
+                }
                 false => Err(Failure::ignored(what)),
             },
             Err(
