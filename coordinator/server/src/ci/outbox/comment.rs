@@ -164,11 +164,9 @@ fn run_paragraphs(run: &RunSummary, commit: &str, detail: Detail) -> Vec<String>
     // The comment is not edited as stages progress, so it lists them only once there is a result.
     if run.state.is_final() || !run.gates.is_empty() {
         paragraphs.extend((detail == Detail::Full).then(|| stage_table(&run.stages)));
-        paragraphs.extend(
-            run.skipped_releases
-                .as_ref()
-                .map(|(releases, reason)| format!("Skipped {}: {}", list(releases), text(reason))),
-        );
+        paragraphs.extend(run.skipped_releases.as_ref().map(|(releases, reason)| {
+            format!("Skipped because {}: {}.", text(reason), list(releases))
+        }));
     }
     if !run.withheld_secrets.is_empty() {
         paragraphs.push(format!("Secrets withheld from this run: {}", list(&run.withheld_secrets)));

@@ -57,7 +57,7 @@ fn finished_run_shows_warning_verdict_failure_and_stages() {
     | train | 1 failed, 7 succeeded | 3 of 8 |
     | gate | failed | – |
 
-    Skipped promotion to digits@°champion, deployment (serve): this run is for a pull request
+    Skipped because this run is for a pull request: promotion to digits@°champion, deployment (serve).
 
     Secrets withheld from this run: HF_TOKEN
     ");
