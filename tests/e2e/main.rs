@@ -7,6 +7,7 @@ mod archive;
 mod auto_rollback;
 mod backup;
 mod checkpoints;
+mod ci;
 mod cluster;
 mod containers;
 mod contracts;

@@ -1,0 +1,11 @@
+//! Runs that pushes, pull requests and schedules start, and what is reported to the forge.
+
+mod forge_faults;
+mod git_repo;
+mod gitea;
+mod gitea_project;
+mod gitea_server;
+mod mock_forge;
+mod pull_requests;
+mod pushes;
+mod schedules;
