@@ -257,8 +257,11 @@ async fn finish(
     narrator.heading("Next")?;
     let while_up = if stay { "" } else { "  (use `runyard demo --stay` to keep it up)" };
     narrator.raw(&format!(
-        "  status page   {page}{while_up}\n  runyard dev   start a local cluster for your own pipelines\n  \
-         runyard init  generate a runyard.yaml for your repository\n  runyard run   run that pipeline\n"
+        "  status page        {page}{while_up}\n  \
+         runyard dev        start a local cluster for your own pipelines\n  \
+         runyard init       generate a runyard.yaml for your repository\n  \
+         runyard run        run that pipeline\n  \
+         runyard repos add  connect your repository, so that pushes start runs\n"
     ))?;
     narrator.raw(&format!(
         "\n{}\n",

@@ -51,7 +51,7 @@ impl DemoRepository {
         let failed = || "failed to edit the example's pipeline file".to_owned();
         let mut text = fs_err::read_to_string(&file).context(CliErrorKind::Failed, failed)?;
         for (param, value) in change.params {
-            show(&format!("runyard.yaml: set the default of `{param}` to {value}"))?;
+            show(&format!("edit runyard.yaml: `{param}` now defaults to `{value}`"))?;
             text = with_default(&text, param, value)?;
         }
         fs_err::write(&file, text).context(CliErrorKind::Failed, failed)?;

@@ -224,7 +224,7 @@ pub(super) async fn broken(scene: &DemoContext<'_>) -> Result<StepSummary> {
     let tally = traffic.finish().await;
     scene.narrator.event(
         "rolled_back",
-        &format!("revision {}: {}", revision.number, plain(&revision.reason)),
+        &format!("revision {} was rolled back: {}", revision.number, plain(&revision.reason)),
     )?;
     scene.print_traffic_stats(&tally)?;
     let window = tally
