@@ -111,13 +111,18 @@ fn install_script_rejects_corrupt_release_and_invalid_arguments() {
     let (folder, archive) = (changed.path().display().to_string(), archive.display().to_string());
     let nowhere = format!("{folder}/nowhere");
     let join = "ry1.x@host:7443";
+    // A port that was free a moment ago, so that the download is refused.
+    let closed = std::net::TcpListener::bind("127.0.0.1:0").and_then(|port| port.local_addr());
+    let closed = closed.expect("a free port");
+    let (http, https) = (format!("http://{closed}/r"), format!("https://{closed}/r"));
+    let refused_download = format!("cannot fetch {https}/");
     // The arguments, and the text expected in the error.
     let refused: [(&[&str], &str); 9] = [
         (&["--from", &folder], "nothing was installed"),
         (&["--from", &archive], "nothing was installed"),
         (&["--from", &nowhere], "cannot fetch"),
-        (&["--from", "http://127.0.0.1:9/r"], "--sha256"),
-        (&["--from", "https://127.0.0.1:9/r"], "cannot fetch https://127.0.0.1:9/r/"),
+        (&["--from", &http], "--sha256"),
+        (&["--from", &https], &refused_download),
         (&[], "has no release URL"),
         (&["--form", &folder], "unknown argument `--form`"),
         (&["--join", join], "--join applies only to agents"),
