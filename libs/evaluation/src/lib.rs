@@ -7,5 +7,6 @@
 pub mod gate;
 pub mod metrics;
 pub mod results;
+mod set_metrics;
 pub mod stats;
 pub mod watch;

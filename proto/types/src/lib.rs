@@ -9,6 +9,7 @@ mod ids;
 mod image;
 mod keys;
 mod lease;
+mod metric;
 mod price;
 mod resources;
 mod status;
@@ -27,6 +28,7 @@ pub use ids::{
 pub use image::{ImageError, ImageRef};
 pub use keys::{AttemptKey, KeyError, Parent, RunName, TaskKey, WorkerKey};
 pub use lease::{LEASE_DEFAULT, LEASE_MIN, STAGE_GRACE, lease_holds};
+pub use metric::{Average, KnownMetric, SetMetric};
 pub use price::{PRICE_LABEL, Price};
 pub use resources::{DeviceMemory, GpuRequest, Launch, Resources};
 pub use status::{Cause, ExitReport, Outcome};

@@ -43,6 +43,9 @@ pub fn decide(input: &GateInput<'_>) -> Result<DecisionRecord, SpecError> {
         champion_broken,
         anchor,
         anchor_broken,
+        notes: Vec::new(),
+        changes: super::diff::summarize(input),
+        sources: None,
         checks,
     })
 }

@@ -5,6 +5,7 @@ mod amount;
 mod comparability;
 mod conditions;
 mod decide;
+mod diff;
 mod estimator;
 mod evaluate;
 mod format;
@@ -19,10 +20,11 @@ mod verdict;
 
 pub use amount::{AmountError, parse_amount};
 pub use decide::{RecomputeError, decide};
+pub use diff::ChangeSummary;
 pub use input::{Against, GateInput, Side};
 pub use record::{
     CheckRecord, ConditionKind, ConditionRecord, DecisionRecord, RECORD_FORMAT, RecordError,
-    SideRecord, TestRecord,
+    ResultsSource, ResultsSources, SideRecord, TestRecord,
 };
 pub use spec::{
     CheckSpec, Correction, GateSpec, Goal, IfNone, Inconclusive, MethodName, OnFail, SpecError,

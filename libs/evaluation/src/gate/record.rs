@@ -2,14 +2,16 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::diff::ChangeSummary;
 use super::spec::{GateSpec, Goal, OnFail};
 use super::verdict::Verdict;
+use crate::results::ResultsOptions;
 
 /// The version of the record format and of the statistical methods behind it. Increment it for any
 /// change that alters a record's structure, figures or verdicts for the same inputs. Within one
 /// format, figures and verdicts are identical, but the wording of the reasons may differ between
 /// releases.
-pub const RECORD_FORMAT: u32 = 2;
+pub const RECORD_FORMAT: u32 = 3;
 
 /// A gate's decision and all its supporting evidence. Within one release, the same inputs always
 /// serialize to the same bytes.
@@ -39,6 +41,41 @@ pub struct DecisionRecord {
     pub anchor_broken: Option<String>,
     /// The outcome of each check, in the spec's order.
     pub checks: Vec<CheckRecord>,
+    /// Rows and values that were left out or read in a way that the user may not expect.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub notes: Vec<String>,
+    /// The examples that got worse and better than with the champion.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub changes: Option<ChangeSummary>,
+    /// Where the results are stored. The caller of [`super::decide`] fills this in.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sources: Option<ResultsSources>,
+}
+
+/// The stored results behind a decision, and how they were read.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct ResultsSources {
+    /// The options with which all results were parsed.
+    pub options: ResultsOptions,
+    /// The candidate's results, one entry per task.
+    pub candidate: Vec<ResultsSource>,
+    /// The champion's results; empty if it has none.
+    pub champion: Vec<ResultsSource>,
+    /// The anchor's results; empty if it has none.
+    pub anchor: Vec<ResultsSource>,
+}
+
+/// The stored results of one task.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ResultsSource {
+    /// The task that wrote them.
+    pub task: String,
+    /// The digest of their tree in the blob store.
+    pub root: String,
+    /// The text that precedes each file's path in its name; empty without a matrix.
+    pub prefix: String,
+    /// The task's matrix axes and their values.
+    pub axes: Vec<(String, String)>,
 }
 
 /// An evaluated model, with the digests of its evaluation and results.

@@ -30,6 +30,9 @@ pub struct GateSpec {
     pub anchor_margin: Option<f64>,
     /// The number of bootstrap resamples.
     pub resamples: u32,
+    /// The columns that reports may show beside the examples that got worse.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub show: Vec<String>,
 }
 
 /// One check of a gate. All of its conditions must hold.
@@ -198,6 +201,7 @@ impl Default for GateSpec {
             stored: false,
             anchor_margin: None,
             resamples: 9999,
+            show: Vec::new(),
         }
     }
 }

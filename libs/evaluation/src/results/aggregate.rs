@@ -76,6 +76,7 @@ pub(crate) fn aggregate(
             .map(|(_, cells)| cells.iter().filter_map(Cell::label).collect())
             .unwrap_or_default(),
         ignored: roles.ignored.clone(),
+        warnings: Vec::new(),
     };
     let mean = MeanAggregator { groups: &groups, is_error: &is_error, policy: options.error_rows };
     let mut metrics = BTreeMap::new();
@@ -110,6 +111,7 @@ pub(crate) fn aggregate(
         errors,
         dropped,
         error_rows: options.error_rows,
+        error_rows_max: options.error_rows_max.unwrap_or(0.05),
         missing: options.missing,
         notes,
     })

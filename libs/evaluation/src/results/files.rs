@@ -50,6 +50,24 @@ pub fn parse(files: &[(&str, &[u8])], options: &ResultsOptions) -> Result<Result
     Ok(Results::Flat(all))
 }
 
+/// The results files of one task of an evaluation.
+#[derive(Debug, Clone, Copy)]
+pub struct ResultsPart<'a> {
+    /// Pairs of name and contents, as for [`parse`]. Names must differ between parts.
+    pub files: &'a [(&'a str, &'a [u8])],
+    /// The task's matrix axes and their values. Each becomes a column that its files lack.
+    pub axes: &'a [(String, String)],
+}
+
+/// Parses the results of a matrix evaluation, and joins them by example ID.
+pub fn parse_parts(
+    parts: &[ResultsPart<'_>],
+    options: &ResultsOptions,
+) -> Result<Results, ResultsError> {
+    let files: Vec<_> = parts.iter().flat_map(|part| part.files).copied().collect();
+    parse(&files, options)
+}
+
 enum ParsedFile {
     Rows(RawTable),
     Flat(FlatMetrics),

@@ -16,6 +16,9 @@ pub struct FlatMetrics {
     pub values: BTreeMap<String, f64>,
     /// Names whose value is NaN or infinite.
     pub not_finite: Vec<String>,
+    /// Whatever was left out, as sentences.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 impl FlatMetrics {

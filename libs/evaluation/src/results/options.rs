@@ -1,5 +1,6 @@
 //! Stage options that control how results files are interpreted.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
@@ -15,6 +16,12 @@ pub struct ResultsOptions {
     pub error_rows: ErrorRows,
     /// How a gate treats missing or NaN values.
     pub missing: Missing,
+    /// The file's own column for each role, such as `y_true: gold`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub columns: BTreeMap<String, String>,
+    /// The largest share of rows that `error-rows: drop` may remove; 5% if unset.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub error_rows_max: Option<f64>,
 }
 
 /// The policy for rows whose `error` column marks them as having no answer.

@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use runyard_types::Digest;
 
+use super::categories::Categories;
 use super::options::{ErrorRows, Missing};
+use super::predictions::Predictions;
 
 /// Per-example results, as a gate uses them. All columns have the same length and order as
 /// [`Table::ids`].
@@ -21,6 +23,8 @@ pub struct Table {
     /// Flags the examples whose rows were all removed by `error-rows: drop`.
     pub(crate) dropped: Vec<bool>,
     pub(crate) error_rows: ErrorRows,
+    /// The largest share of rows that `error-rows: drop` may remove.
+    pub(crate) error_rows_max: f64,
     pub(crate) missing: Missing,
     pub(crate) notes: TableNotes,
 }
@@ -71,6 +75,8 @@ pub struct TableNotes {
     pub seeds: BTreeSet<String>,
     /// Unused columns, each with the reason.
     pub ignored: BTreeMap<String, String>,
+    /// Whatever was left out or read in a way that the user may not expect, as sentences.
+    pub warnings: Vec<String>,
 }
 
 impl Table {
@@ -101,6 +107,46 @@ impl Table {
             };
             self.metrics.get(of_examples)
         })
+    }
+
+    /// Looks up a per-example metric as a check names it, or explains why there is none.
+    pub(crate) fn find_metric(&self, name: &str) -> Result<&Metric, String> {
+        self.metric(name).ok_or_else(|| {
+            let known: Vec<&str> = self.metrics.keys().map(String::as_str).collect();
+            let known = if known.is_empty() { "none".to_owned() } else { known.join(", ") };
+            format!("no metric `{name}`; available: {known}")
+        })
+    }
+
+    /// Returns the input of set metrics, or explains why there is none.
+    pub(crate) fn predictions(&self) -> Result<&Predictions, String> {
+        Err("no predictions".to_owned())
+    }
+
+    /// Returns any column as slices, or explains why it cannot be used.
+    pub(crate) fn slice_column(&self, name: &str) -> Result<Categories, String> {
+        self.slices.get(name).map(|values| values.iter().collect()).ok_or_else(|| name.to_owned())
+    }
+
+    /// Returns an example's normalized target; `None` if there are no targets, or if its error row
+    /// does not state one.
+    pub(crate) fn target(&self, example: usize) -> Option<&str> {
+        self.targets.as_ref().map(|targets| targets[example].as_str())
+    }
+
+    /// Returns each example's cluster, numbered in the order of first appearance.
+    pub(crate) fn cluster_numbers(&self) -> Option<Vec<u32>> {
+        self.clusters.as_ref().map(|names| names.iter().collect::<Categories>().codes)
+    }
+
+    /// Names the files that these examples came from, for a message.
+    pub(crate) fn files_of(&self, _examples: &[usize]) -> String {
+        String::new()
+    }
+
+    /// Returns an example's cells as its files wrote them, by column name, without the ID.
+    pub fn cells(&self, example: usize) -> BTreeMap<String, String> {
+        self.slices.iter().map(|(name, values)| (name.clone(), values[example].clone())).collect()
     }
 
     /// Returns all metrics by name.

@@ -18,7 +18,7 @@ fn allowed() -> BTreeMap<&'static str, &'static [&'static str]> {
         ("runyard-planted", &[]),
         (
             "runyard-state",
-            &["runyard-planted", "runyard-pipeline", "runyard-evaluation", "runyard-types"],
+            &["runyard-planted", "runyard-pipeline", "runyard-types"],
         ),
         ("runyard-scheduler", &["runyard-types"]),
         ("runyard-tuning", &["runyard-types"]),

@@ -198,6 +198,7 @@ fn judge(job: &GateJob) -> Result<GateJobResult, String> {
             _ => ErrorRows::Zero,
         },
         missing: job.missing_at_most.map_or(Missing::Refuse, Missing::DropUpTo),
+        ..ResultsOptions::default()
     };
     let candidate = side(&job.candidate, &options);
     let champion = match &job.champion {

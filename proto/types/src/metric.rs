@@ -1,0 +1,190 @@
+//! The metric names that Runyard knows, shared by the pipeline validator and the gate.
+
+/// A metric that is computed over a whole set of predictions instead of averaged over examples.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum SetMetric {
+    /// The harmonic mean of precision and recall.
+    F1(Average),
+    /// The share of predictions of a class that are correct.
+    Precision(Average),
+    /// The share of a class's examples that are predicted as that class.
+    Recall(Average),
+    /// The mean recall of the classes that occur in the ground truth.
+    BalancedAccuracy,
+    /// Matthews correlation coefficient.
+    Mcc,
+    /// The area under the ROC curve; one-vs-rest for several classes.
+    RocAuc(Average),
+    /// The area under the precision-recall curve, without interpolation.
+    AveragePrecision(Average),
+    /// Expected calibration error.
+    Ece,
+    /// Root mean squared error.
+    Rmse,
+    /// The coefficient of determination.
+    R2,
+}
+
+/// How a per-class metric is combined over classes. The names are scikit-learn's.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Average {
+    /// The positive class of a 0/1 problem.
+    Binary,
+    /// The unweighted mean over classes.
+    Macro,
+    /// The metric of the pooled counts of all classes.
+    Micro,
+    /// The mean over classes, weighted by their number of examples.
+    Weighted,
+    /// One class.
+    Class(String),
+}
+
+impl SetMetric {
+    /// Parses a name such as `f1`, `f1_macro`, `macro-f1` or `recall:cat`. Letter case is ignored,
+    /// except in the class.
+    pub fn parse(name: &str) -> Option<Self> {
+        let (name, class) = name.split_once(':').map_or((name, None), |(n, c)| (n, Some(c.trim())));
+        let name = normalized(name);
+        let (base, average) = match (split_average(&name), class) {
+            ((base, None), Some(class)) if !class.is_empty() => {
+                (base, Some(Average::Class(class.to_owned())))
+            }
+            (_, Some(_)) => return None,
+            (split, None) => split,
+        };
+        let or_binary = || average.clone().unwrap_or(Average::Binary);
+        Some(match (base, &average) {
+            ("f1" | "f1_score", _) => Self::F1(or_binary()),
+            ("precision", _) => Self::Precision(or_binary()),
+            ("recall", _) => Self::Recall(or_binary()),
+            ("roc_auc_ovr", None) => Self::RocAuc(Average::Macro),
+            ("roc_auc" | "roc_auc_ovr" | "auc" | "auroc", _) => Self::RocAuc(or_binary()),
+            ("average_precision", _) => Self::AveragePrecision(or_binary()),
+            ("balanced_accuracy", None) => Self::BalancedAccuracy,
+            ("mcc" | "matthews_corrcoef", None) => Self::Mcc,
+            ("ece", None) => Self::Ece,
+            ("rmse", None) => Self::Rmse,
+            ("r2", None) => Self::R2,
+            _ => return None,
+        })
+    }
+
+    /// Returns whether the metric lies between 0 and 1.
+    pub fn is_share(&self) -> bool {
+        !matches!(self, Self::Mcc | Self::Rmse | Self::R2)
+    }
+}
+
+/// What a metric's name says about its values.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct KnownMetric {
+    /// Whether the metric is a loss, an error or a cost.
+    pub lower_is_better: bool,
+    /// Whether the metric lies between 0 and 1.
+    pub is_share: bool,
+}
+
+/// Shares for which higher is better.
+const SCORES: &[&str] = &["correct", "accuracy", "acc", "acc_norm", "exact_match", "em"];
+/// Last words that make a name a loss, an error or a cost, as in `val_loss` or `word_perplexity`.
+const LOSSES: &[&str] = &[
+    "loss",
+    "logloss",
+    "nll",
+    "brier",
+    "error",
+    "mae",
+    "mape",
+    "mse",
+    "rmse",
+    "perplexity",
+    "ppl",
+    "wer",
+    "cer",
+    "latency",
+];
+/// Names of losses whose last word does not show it.
+const OTHER_LOSSES: &[&str] =
+    &["cross_entropy", "error_rate", "brier_score", "bits_per_byte", "latency_ms", "latency_s"];
+
+impl KnownMetric {
+    /// Looks up a metric's name. The filter of an lm-evaluation-harness name such as `acc,none` is
+    /// ignored. Returns `None` if the name does not say which direction is better.
+    pub fn of(name: &str) -> Option<Self> {
+        if let Some(metric) = SetMetric::parse(name) {
+            let lower_is_better = matches!(metric, SetMetric::Ece | SetMetric::Rmse);
+            return Some(Self { lower_is_better, is_share: metric.is_share() });
+        }
+        let name = normalized(name.split_once(',').map_or(name, |(name, _)| name));
+        if SCORES.contains(&name.as_str()) {
+            return Some(Self { lower_is_better: false, is_share: true });
+        }
+        let words: Vec<&str> = name.split(['_', '/', '.']).collect();
+        // scikit-learn's `neg_log_loss` is a score, and `no_error` is not an error.
+        let is_negated = words.iter().any(|word| matches!(*word, "neg" | "no" | "not" | "without"));
+        let is_loss = words.last().is_some_and(|word| LOSSES.contains(word))
+            || OTHER_LOSSES.contains(&name.as_str());
+        (is_loss && !is_negated).then_some(Self { lower_is_better: true, is_share: false })
+    }
+}
+
+fn normalized(name: &str) -> String {
+    name.trim().to_ascii_lowercase().replace(['-', ' '], "_")
+}
+
+/// Splits `f1_macro` or `macro_f1` into the metric and the average.
+fn split_average(name: &str) -> (&str, Option<Average>) {
+    let averages = [
+        ("binary", Average::Binary),
+        ("macro", Average::Macro),
+        ("micro", Average::Micro),
+        ("weighted", Average::Weighted),
+    ];
+    for (word, average) in averages {
+        let suffixed = name.strip_suffix(word).and_then(|rest| rest.strip_suffix('_'));
+        let prefixed = name.strip_prefix(word).and_then(|rest| rest.strip_prefix('_'));
+        if let Some(base) = suffixed.or(prefixed) {
+            return (base, Some(average));
+        }
+    }
+    (name, None)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn set_metrics_parse_in_the_usual_spellings() {
+        for (name, expected) in [
+            ("f1", Some(SetMetric::F1(Average::Binary))),
+            ("Macro-F1", Some(SetMetric::F1(Average::Macro))),
+            ("recall:Cat", Some(SetMetric::Recall(Average::Class("Cat".into())))),
+            ("roc_auc_ovr", Some(SetMetric::RocAuc(Average::Macro))),
+            ("roc_auc_ovr_weighted", Some(SetMetric::RocAuc(Average::Weighted))),
+            ("f1_macro:cat", None),
+            ("recall:", None),
+            ("rmse_macro", None),
+            ("precision_at_5", None),
+        ] {
+            assert_eq!(SetMetric::parse(name), expected, "{name}");
+        }
+    }
+
+    #[test]
+    fn only_unambiguous_names_have_a_direction() {
+        let lower = |name| KnownMetric::of(name).map(|known| known.lower_is_better);
+        for name in ["log_loss", "val/loss", "squared_error", "perplexity,none", "ece", "WER"] {
+            assert_eq!(lower(name), Some(true), "{name}");
+        }
+        for name in ["acc,none", "f1_macro", "r2"] {
+            assert_eq!(lower(name), Some(false), "{name}");
+        }
+        for name in ["neg_log_loss", "no_error", "error_free", "loss_reduction", "score"] {
+            assert_eq!(lower(name), None, "{name}");
+        }
+    }
+}
