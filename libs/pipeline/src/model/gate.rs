@@ -23,6 +23,9 @@ pub struct Gate {
     pub inconclusive: Inconclusive,
     #[serde(default)]
     pub promote: Option<Promote>,
+    /// The only columns that the Markdown report shows beside the worst examples.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub show: Vec<String>,
 }
 
 /// The model that a candidate is compared with.
@@ -35,7 +38,21 @@ pub struct Against {
     /// evaluation. The decision records this.
     #[serde(default)]
     pub stored_allow: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub anchor: Option<Anchor>,
 }
+
+/// A second, fixed baseline, which limits the total loss over a chain of promotions.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Anchor {
+    pub model: ModelRef,
+    /// How much worse than the anchor the candidate may be, in every check that has a margin.
+    /// Finite and at least 0.
+    pub margin: f64,
+}
+
+// The parser accepts only finite margins.
+impl Eq for Anchor {}
 
 /// A gate's behaviour when there is no baseline model yet.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -16,7 +16,9 @@ mod triggers;
 pub use checkpoint::{Checkpoint, Notice};
 pub use data::{Collect, Input, ModelAt, ModelRef, Output, Source};
 pub use deploy::{Canary, Deploy, Protocol, Ready};
-pub use gate::{Against, Check, Correction, Gate, Goal, IfNone, Inconclusive, OnFail, Promote};
+pub use gate::{
+    Against, Anchor, Check, Correction, Gate, Goal, IfNone, Inconclusive, OnFail, Promote,
+};
 pub use idle::{Idle, WhenIdle};
 pub use notify::{Notify, NotifyFormat, NotifyOn};
 pub use param::{Param, ParamType, ParamValue};

@@ -232,6 +232,12 @@ pub struct Results {
     pub error_rows: ErrorRows,
     #[serde(default)]
     pub missing: Missing,
+    /// The column that has each role, such as `y_true`. The ID column is in `id`, not here.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub columns: BTreeMap<String, String>,
+    /// The largest fraction of rows that `error-rows: drop` may drop, in 0..1; 5% if unset.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error_rows_max: Option<f64>,
 }
 
 /// The priority class in which a stage's tasks are queued.

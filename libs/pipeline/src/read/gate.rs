@@ -106,6 +106,7 @@ pub(crate) fn gate(
         correct: correct.unwrap_or_default(),
         inconclusive: inconclusive.unwrap_or_default(),
         promote,
+        show: Vec::new(),
     })
 }
 
@@ -114,7 +115,12 @@ fn against(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<Against> {
     if !matches!(node.value, YamlValue::Map(_)) {
         let text = cx.filled(node, "`against`")?;
         let model = model_ref(cx, node, text)?;
-        return Some(Against { model, if_none: IfNone::default(), stored_allow: false });
+        return Some(Against {
+            model,
+            if_none: IfNone::default(),
+            stored_allow: false,
+            anchor: None,
+        });
     }
     let fields = cx.fields(node, &AGAINST)?;
     let if_none = fields.get("if-none").and_then(|node| {
@@ -131,6 +137,7 @@ fn against(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<Against> {
         model,
         if_none: if_none.unwrap_or_default(),
         stored_allow: stored.unwrap_or_default(),
+        anchor: None,
     })
 }
 
