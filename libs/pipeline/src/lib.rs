@@ -32,12 +32,12 @@ pub use env::{
 };
 pub use matrix::{MatrixError, Point, RUN_TASKS_MAX, STAGE_TASKS_MAX, expand_matrix};
 pub use model::{
-    Against, Args, Canary, Check, Checkpoint, Collect, Concurrency, Correction, Deploy, ErrorRows,
-    Forks, Gate, Goal, Idle, IfNone, IfRunning, Inconclusive, Input, Matrix, Missed, Missing,
-    ModelAt, ModelRef, Notice, Notify, NotifyFormat, NotifyOn, OnFail, Output, Param, ParamType,
-    ParamValue, Pipeline, Priority, Promote, Protocol, PullRequestTrigger, PushTrigger, Python,
-    PythonSource, Ready, Results, Retry, RetryOn, Schedule, SecretName, SecretNameError, Source,
-    Stage, StageKind, Start, Triggers, WhenIdle,
+    Against, Anchor, Args, Canary, Check, Checkpoint, Collect, Concurrency, Correction, Deploy,
+    ErrorRows, Forks, Gate, Goal, Idle, IfNone, IfRunning, Inconclusive, Input, Matrix, Missed,
+    Missing, ModelAt, ModelRef, Notice, Notify, NotifyFormat, NotifyOn, OnFail, Output, Param,
+    ParamType, ParamValue, Pipeline, Priority, Promote, Protocol, PullRequestTrigger, PushTrigger,
+    Python, PythonSource, Ready, Results, Retry, RetryOn, Schedule, SecretName, SecretNameError,
+    Source, Stage, StageKind, Start, Triggers, WhenIdle,
 };
 pub use params::ParamError;
 pub use parse::{Parsed, missing_secrets, parse};
