@@ -19,14 +19,14 @@ const SLICE_BYTES_MAX: usize = 256;
 /// Derived metrics for which lower is better. Scoring an error row as 0 would reward it.
 const LOSSES: [&str; 4] = ["absolute_error", "squared_error", "brier", "log_loss"];
 
-struct MergedRows {
+struct MergedRows<'a> {
     ids: Vec<String>,
     id_column: String,
-    columns: BTreeMap<String, Vec<Cell>>,
+    columns: BTreeMap<String, Vec<Cell<'a>>>,
 }
 
-impl MergedRows {
-    fn column<'a>(&'a self, name: &'a Option<String>) -> Option<(&'a str, &'a [Cell])> {
+impl MergedRows<'_> {
+    fn column<'a>(&'a self, name: &'a Option<String>) -> Option<(&'a str, &'a [Cell<'a>])> {
         name.as_ref().map(|name| (name.as_str(), self.columns[name].as_slice()))
     }
 }
@@ -38,7 +38,7 @@ pub(crate) fn aggregate(
     tables: Vec<RawTable>,
     options: &ResultsOptions,
 ) -> Result<Table, ResultsError> {
-    let rows = concatenate(tables, options)?;
+    let rows = concatenate(&tables, options)?;
     let roles = ColumnRoles::of(&rows.id_column, &rows.columns);
     let groups = group(&rows, &roles)?;
     let is_error: Vec<bool> = match rows.column(&roles.error) {
@@ -76,7 +76,7 @@ pub(crate) fn aggregate(
             .map(|(_, cells)| cells.iter().filter_map(Cell::label).collect())
             .unwrap_or_default(),
         ignored: roles.ignored.clone(),
-        warnings: Vec::new(),
+        warnings: tables.iter().flat_map(|raw| raw.warnings.clone()).collect(),
     };
     let mean = MeanAggregator { groups: &groups, is_error: &is_error, policy: options.error_rows };
     let mut metrics = BTreeMap::new();
@@ -93,7 +93,7 @@ pub(crate) fn aggregate(
     }
     // Prefer `target_hash` if present: it represents a target that is too large to compare.
     let target = rows.column(&roles.target_hash).or_else(|| rows.column(&roles.truth));
-    let label = |cell: &Cell| cell.label().unwrap_or_default();
+    let label = |cell: &Cell<'_>| cell.label().unwrap_or_default();
     Ok(Table {
         targets: target.map(|(name, cells)| constant(&groups, name, cells, label)).transpose()?,
         clusters: rows
@@ -119,23 +119,27 @@ pub(crate) fn aggregate(
 
 /// Concatenates the rows of all files. Files may use different ID column names and have different
 /// columns.
-fn concatenate(
-    tables: Vec<RawTable>,
+fn concatenate<'a>(
+    tables: &'a [RawTable],
     options: &ResultsOptions,
-) -> Result<MergedRows, ResultsError> {
+) -> Result<MergedRows<'a>, ResultsError> {
     let mut all =
         MergedRows { ids: Vec::new(), id_column: String::new(), columns: BTreeMap::new() };
-    for mut raw in tables {
-        let id = id_column(&raw, options)?;
+    for raw in tables {
+        let id = id_column(raw, options)?;
         let before = all.ids.len();
-        for (row, cell) in raw.columns.remove(&id).unwrap_or_default().into_iter().enumerate() {
+        for (row, cell) in raw.columns[&id].iter().enumerate() {
             let text = cell.text.trim();
             if text.is_empty() {
-                return Err(ResultsError::BlankId { file: raw.file, row: row + 1, column: id });
+                return Err(ResultsError::BlankId {
+                    file: raw.file.clone(),
+                    row: row + 1,
+                    column: id,
+                });
             }
             if text.len() > ID_BYTES_MAX {
                 return Err(ResultsError::TooLong {
-                    file: raw.file,
+                    file: raw.file.clone(),
                     what: "an id",
                     bytes: text.len(),
                     start: shorten(text),
@@ -144,10 +148,10 @@ fn concatenate(
             }
             all.ids.push(text.to_owned());
         }
-        for (name, cells) in raw.columns {
-            let column = all.columns.entry(name).or_default();
+        for (name, cells) in raw.columns.iter().filter(|(name, _)| **name != id) {
+            let column = all.columns.entry(name.clone()).or_default();
             column.resize(before, Cell::unasked());
-            column.extend(cells);
+            column.extend(cells.iter());
         }
         if all.id_column.is_empty() {
             all.id_column = id;
@@ -159,7 +163,10 @@ fn concatenate(
     Ok(all)
 }
 
-fn group<'a>(rows: &'a MergedRows, roles: &ColumnRoles) -> Result<RowsByExample<'a>, ResultsError> {
+fn group<'a>(
+    rows: &'a MergedRows<'_>,
+    roles: &ColumnRoles,
+) -> Result<RowsByExample<'a>, ResultsError> {
     let part = |name: &Option<String>, row: usize| {
         name.as_ref().map_or("", |name| rows.columns[name][row].text.trim())
     };
@@ -187,7 +194,7 @@ struct MeanAggregator<'a> {
 impl MeanAggregator<'_> {
     /// Averages `values` per example. `cells` are the source cells, used to skip rows whose file
     /// does not have the column.
-    fn metric(&self, values: &[f64], cells: &[Cell], origin: Origin, loss: bool) -> Metric {
+    fn metric(&self, values: &[f64], cells: &[Cell<'_>], origin: Origin, loss: bool) -> Metric {
         let is_unasked = |row: &usize| cells.get(*row).is_some_and(|c| c.kind == CellKind::Unasked);
         let value = |row: usize| match (self.is_error[row], self.policy) {
             (false, _) => Some(values[row]),
@@ -219,8 +226,8 @@ impl MeanAggregator<'_> {
 fn constant(
     groups: &RowsByExample<'_>,
     name: &str,
-    cells: &[Cell],
-    text: impl Fn(&Cell) -> String,
+    cells: &[Cell<'_>],
+    text: impl Fn(&Cell<'_>) -> String,
 ) -> Result<Vec<String>, ResultsError> {
     let mut out = Vec::with_capacity(groups.len());
     for (id, members) in groups {
@@ -245,7 +252,7 @@ fn constant(
 fn weights(
     groups: &RowsByExample<'_>,
     name: &str,
-    cells: &[Cell],
+    cells: &[Cell<'_>],
 ) -> Result<Option<Vec<f64>>, ResultsError> {
     constant(groups, name, cells, |cell| cell.text.trim().to_owned())?;
     let mut weights = Vec::with_capacity(groups.len());
@@ -263,12 +270,12 @@ fn weights(
 fn slices(
     groups: &RowsByExample<'_>,
     roles: &ColumnRoles,
-    columns: &BTreeMap<String, Vec<Cell>>,
+    columns: &BTreeMap<String, Vec<Cell<'_>>>,
     notes: &mut TableNotes,
 ) -> BTreeMap<String, Vec<String>> {
     let mut slices = BTreeMap::new();
     for name in &roles.texts {
-        let text = |cell: &Cell| cell.text.trim().to_owned();
+        let text = |cell: &Cell<'_>| cell.text.trim().to_owned();
         let reason = match constant(groups, name, &columns[name], text) {
             Err(_) => "differs between the rows of an example",
             Ok(values) if values.iter().any(|value| value.len() > SLICE_BYTES_MAX) => "long text",

@@ -15,20 +15,20 @@ pub(crate) enum CellKind {
     Text,
     /// A CSV cell, which is always text.
     Untyped,
-    /// A JSON array or object.
+    /// A list or an object. The text is its compact JSON.
     Nested,
 }
 
 /// A cell's text and source type.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Cell {
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Cell<'a> {
     pub(crate) kind: CellKind,
-    pub(crate) text: Box<str>,
+    pub(crate) text: &'a str,
 }
 
-impl Cell {
-    pub(crate) fn new(kind: CellKind, text: &str) -> Self {
-        Self { kind, text: text.into() }
+impl<'a> Cell<'a> {
+    pub(crate) fn new(kind: CellKind, text: &'a str) -> Self {
+        Self { kind, text }
     }
 
     pub(crate) fn null() -> Self {

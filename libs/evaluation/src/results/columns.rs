@@ -52,7 +52,7 @@ pub(crate) fn id_column(raw: &RawTable, options: &ResultsOptions) -> Result<Stri
 }
 
 impl ColumnRoles {
-    pub(crate) fn of(id: &str, columns: &BTreeMap<String, Vec<Cell>>) -> Self {
+    pub(crate) fn of(id: &str, columns: &BTreeMap<String, Vec<Cell<'_>>>) -> Self {
         let first = |names: &[&str]| {
             names.iter().find(|name| columns.contains_key(**name)).map(|name| (*name).to_owned())
         };
@@ -92,7 +92,7 @@ impl ColumnRoles {
         self.id == name || named.into_iter().flatten().any(|taken| taken == name)
     }
 
-    fn place(&mut self, name: &str, cells: &[Cell]) {
+    fn place(&mut self, name: &str, cells: &[Cell<'_>]) {
         let numeric = cells.iter().all(|cell| cell.number().is_some());
         if cells.iter().any(|cell| cell.kind == CellKind::Nested) {
             self.ignored.insert(name.to_owned(), "contains lists or objects".to_owned());

@@ -2,7 +2,7 @@
 
 use super::cell::{Cell, CellKind};
 use super::error::ResultsError;
-use super::raw::{RawTable, check_name};
+use super::raw::{RawColumn, RawTable, check_name};
 
 /// Parses a CSV file, skipping the unnamed index column that pandas writes.
 pub(crate) fn read(file: &str, bytes: &[u8]) -> Result<RawTable, ResultsError> {
@@ -18,7 +18,7 @@ pub(crate) fn read(file: &str, bytes: &[u8]) -> Result<RawTable, ResultsError> {
     let mut table = RawTable::new(file);
     for name in names.iter().filter(|name| !is_pandas_index(name)) {
         check_name(file, name)?;
-        if table.columns.insert((*name).to_owned(), Vec::new()).is_some() {
+        if table.columns.insert((*name).to_owned(), RawColumn::default()).is_some() {
             return Err(ResultsError::ColumnTwice {
                 file: file.to_owned(),
                 column: (*name).to_owned(),

@@ -12,7 +12,7 @@ const PROBABILITY_MIN: f64 = f64::EPSILON;
 /// Returns the per-row values of each derived metric, by name.
 pub(crate) fn derive(
     roles: &ColumnRoles,
-    columns: &BTreeMap<String, Vec<Cell>>,
+    columns: &BTreeMap<String, Vec<Cell<'_>>>,
 ) -> BTreeMap<&'static str, Vec<f64>> {
     let mut derived = BTreeMap::new();
     let Some(truth) = roles.truth.as_ref().map(|name| &columns[name]) else {
@@ -25,7 +25,7 @@ pub(crate) fn derive(
         from_scores(truth, score, &mut derived);
     }
     if roles.probabilities.len() >= 2 {
-        let classes: Vec<(String, &Vec<Cell>)> = roles
+        let classes: Vec<(String, &Vec<Cell<'_>>)> = roles
             .probabilities
             .iter()
             .map(|(class, name)| {
@@ -42,11 +42,11 @@ pub(crate) fn derive(
 /// Derives `correct` for class labels, and absolute and squared errors for numbers. Integers could
 /// be either, so they get both.
 fn from_predictions(
-    truth: &[Cell],
-    prediction: &[Cell],
+    truth: &[Cell<'_>],
+    prediction: &[Cell<'_>],
     derived: &mut BTreeMap<&'static str, Vec<f64>>,
 ) {
-    let numbers = |cells: &[Cell]| cells.iter().map(Cell::number).collect::<Option<Vec<f64>>>();
+    let numbers = |cells: &[Cell<'_>]| cells.iter().map(Cell::number).collect::<Option<Vec<f64>>>();
     let pair = numbers(truth).zip(numbers(prediction));
     let whole = |values: &[f64]| values.iter().all(|v| !v.is_finite() || v.fract() == 0.0);
     if pair.as_ref().is_none_or(|(t, p)| whole(t) && whole(p)) {
@@ -65,7 +65,11 @@ fn from_predictions(
 
 /// Derives metrics from `y_score`, the probability of class 1. Derives nothing unless the ground
 /// truth is 0 or 1.
-fn from_scores(truth: &[Cell], score: &[Cell], derived: &mut BTreeMap<&'static str, Vec<f64>>) {
+fn from_scores(
+    truth: &[Cell<'_>],
+    score: &[Cell<'_>],
+    derived: &mut BTreeMap<&'static str, Vec<f64>>,
+) {
     let binary = truth.iter().all(|cell| {
         cell.number().is_some_and(|number| number.is_nan() || number == 0.0 || number == 1.0)
     });
@@ -88,8 +92,8 @@ fn from_scores(truth: &[Cell], score: &[Cell], derived: &mut BTreeMap<&'static s
 }
 
 fn from_probabilities(
-    truth: &[Cell],
-    classes: &[(String, &Vec<Cell>)],
+    truth: &[Cell<'_>],
+    classes: &[(String, &Vec<Cell<'_>>)],
     derived: &mut BTreeMap<&'static str, Vec<f64>>,
 ) {
     let (mut correct, mut brier, mut loss) = (Vec::new(), Vec::new(), Vec::new());

@@ -25,14 +25,27 @@ pub enum Results {
 /// determine the file type and appear in messages. Rows from all files are merged into one table.
 /// Flat metrics files are ignored if there are rows, which carry more information.
 pub fn parse(files: &[(&str, &[u8])], options: &ResultsOptions) -> Result<Results, ResultsError> {
+    parse_parts(&[ResultsPart { files, axes: &[] }], options)
+}
+
+/// Parses the results of a matrix evaluation, and joins them by example ID.
+pub fn parse_parts(
+    parts: &[ResultsPart<'_>],
+    options: &ResultsOptions,
+) -> Result<Results, ResultsError> {
     let (mut tables, mut samples, mut flats) = (Vec::new(), Vec::new(), Vec::new());
-    for (name, bytes) in files {
-        match read(name, bytes)? {
-            ParsedFile::Flat(flat) => flats.push(flat),
-            ParsedFile::Rows(raw) => match lm_eval::task(name).filter(|_| options.id.is_none()) {
-                Some(task) => samples.push((task.to_owned(), raw)),
-                None => tables.push(raw),
-            },
+    for part in parts {
+        for (name, bytes) in part.files {
+            match read(name, bytes)? {
+                ParsedFile::Flat(flat) => flats.push(flat),
+                ParsedFile::Rows(mut raw) => {
+                    raw.axes = part.axes.to_vec();
+                    match lm_eval::task(name).filter(|_| options.id.is_none()) {
+                        Some(task) => samples.push((task.to_owned(), raw)),
+                        None => tables.push(raw),
+                    }
+                }
+            }
         }
     }
     tables.extend(lm_eval::tables(samples)?);
@@ -57,15 +70,6 @@ pub struct ResultsPart<'a> {
     pub files: &'a [(&'a str, &'a [u8])],
     /// The task's matrix axes and their values. Each becomes a column that its files lack.
     pub axes: &'a [(String, String)],
-}
-
-/// Parses the results of a matrix evaluation, and joins them by example ID.
-pub fn parse_parts(
-    parts: &[ResultsPart<'_>],
-    options: &ResultsOptions,
-) -> Result<Results, ResultsError> {
-    let files: Vec<_> = parts.iter().flat_map(|part| part.files).copied().collect();
-    parse(&files, options)
 }
 
 enum ParsedFile {

@@ -6,6 +6,7 @@ use runyard_types::Digest;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
+use super::cell::Cell;
 use super::json::cell;
 
 /// Precomputed aggregate metrics. They support only absolute checks and have no confidence
@@ -39,7 +40,8 @@ impl FlatMetrics {
     pub(crate) fn of(object: &Map<String, Value>) -> Option<Self> {
         let mut flat = Self::default();
         for (name, value) in object {
-            match cell(value).number() {
+            let (kind, text) = cell(value);
+            match Cell::new(kind, &text).number() {
                 Some(number) if number.is_finite() => {
                     flat.values.insert(name.clone(), number);
                 }

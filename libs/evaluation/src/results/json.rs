@@ -23,7 +23,9 @@ pub(crate) fn read_lines(file: &str, bytes: &[u8]) -> Result<RawTable, ResultsEr
                 "expected a JSON object; write one {\"id\": …} per line".to_owned(),
             ));
         };
-        table.push_row(cells(object))?;
+        let cells: Vec<_> = object.values().map(cell).collect();
+        table
+            .push_row(object.keys().zip(cells.iter().map(|(kind, text)| Cell::new(*kind, text))))?;
     }
     table.finish()
 }
@@ -36,7 +38,7 @@ pub(crate) fn read_split(
 ) -> Option<Result<RawTable, ResultsError>> {
     let columns = object.get("columns")?.as_array()?;
     let data = object.get("data")?.as_array()?;
-    let names: Vec<String> = columns.iter().map(|name| cell(name).text.into_string()).collect();
+    let names: Vec<String> = columns.iter().map(|name| cell(name).1).collect();
     Some(split_rows(file, &names, data))
 }
 
@@ -49,25 +51,20 @@ fn split_rows(file: &str, names: &[String], data: &[Value]) -> Result<RawTable, 
                 format!("row {} of `data` does not have {} cells", index + 1, names.len());
             return Err(ResultsError::Syntax { file: file.to_owned(), line: 1, problem });
         };
-        table.push_row(names.iter().cloned().zip(row.iter().map(cell)))?;
+        let cells: Vec<_> = row.iter().map(cell).collect();
+        table
+            .push_row(names.iter().zip(cells.iter().map(|(kind, text)| Cell::new(*kind, text))))?;
     }
     table.finish()
 }
 
-fn cells(object: Map<String, Value>) -> impl Iterator<Item = (String, Cell)> {
-    object.into_iter().map(|(name, value)| {
-        let cell = cell(&value);
-        (name, cell)
-    })
-}
-
-pub(crate) fn cell(value: &Value) -> Cell {
+pub(crate) fn cell(value: &Value) -> (CellKind, String) {
     match value {
-        Value::Null => Cell::null(),
-        Value::Bool(value) => Cell::new(CellKind::Bool, if *value { "true" } else { "false" }),
-        Value::Number(number) => Cell::new(CellKind::Number, &number.to_string()),
-        Value::String(text) => Cell::new(CellKind::Text, text),
-        Value::Array(_) | Value::Object(_) => Cell::new(CellKind::Nested, "…"),
+        Value::Null => (CellKind::Null, String::new()),
+        Value::Bool(_) => (CellKind::Bool, value.to_string()),
+        Value::Number(_) => (CellKind::Number, value.to_string()),
+        Value::String(text) => (CellKind::Text, text.clone()),
+        Value::Array(_) | Value::Object(_) => (CellKind::Nested, value.to_string()),
     }
 }
 
@@ -124,8 +121,8 @@ mod tests {
     fn a7_jsonl_reader_accepts_python_nan_and_infinity() {
         let line = r#"{"id":"NaN \"x","a":NaN,"b":-Infinity,"c":1e309,"d":-1e999,"e":[NaN]}"#;
         let table = read_lines("r.jsonl", line.as_bytes()).expect("jsonl");
-        let number = |name: &str| table.columns[name][0].number().expect("a number");
-        assert_eq!(&*table.columns["id"][0].text, "NaN \"x");
+        let number = |name: &str| table.columns[name].get(0).number().expect("a number");
+        assert_eq!(table.columns["id"].get(0).text, "NaN \"x");
         assert!(number("a").is_nan());
         assert_eq!(number("b"), f64::NEG_INFINITY);
         assert_eq!(number("c"), f64::INFINITY);

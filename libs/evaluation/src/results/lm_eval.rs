@@ -29,31 +29,36 @@ pub(crate) fn tables(files: Vec<(String, RawTable)>) -> Result<Vec<RawTable>, Re
             return Err(ResultsError::TwoTimes { task, first, second: raw.file });
         }
         let mut table = RawTable::new(&raw.file);
-        for row in task_rows(&task, &raw)? {
-            table.push_row(row)?;
+        for (id, row) in task_rows(&task, &raw)? {
+            table.push_row(
+                row.into_iter().chain([(ID.to_owned(), Cell::new(CellKind::Text, &id))]),
+            )?;
         }
+        (table.warnings, table.axes) = (raw.warnings, raw.axes);
         tables.push(table.finish()?);
     }
     Ok(tables)
 }
 
 /// Builds one row per document, with the metrics of all its filters.
-fn task_rows(task: &str, raw: &RawTable) -> Result<Vec<BTreeMap<String, Cell>>, ResultsError> {
+fn task_rows<'a>(
+    task: &'a str,
+    raw: &'a RawTable,
+) -> Result<Vec<(String, BTreeMap<String, Cell<'a>>)>, ResultsError> {
     let ids = raw.columns.get("doc_id").ok_or_else(|| ResultsError::NoId {
         file: raw.file.clone(),
         columns: raw.column_names(),
     })?;
-    let mut rows: BTreeMap<usize, BTreeMap<String, Cell>> = BTreeMap::new();
+    let mut rows: BTreeMap<usize, BTreeMap<String, Cell<'a>>> = BTreeMap::new();
     let mut first_of: BTreeMap<&str, usize> = BTreeMap::new();
     let mut twice = Vec::new();
     for (index, id) in ids.iter().enumerate() {
-        let at = *first_of.entry(&id.text).or_insert(index);
+        let at = *first_of.entry(id.text).or_insert(index);
         let row = rows.entry(at).or_default();
-        row.insert(ID.to_owned(), Cell::new(CellKind::Text, &format!("{task}/{}", id.text.trim())));
         row.insert("task".to_owned(), Cell::new(CellKind::Text, task));
-        let filter = raw.columns.get("filter").map(|cells| &cells[index]);
+        let filter = raw.columns.get("filter").map(|cells| cells.get(index));
         for (name, cells) in &raw.columns {
-            let cell = &cells[index];
+            let cell = cells.get(index);
             let name = match (name.as_str(), filter) {
                 ("doc_id" | "filter", _) => continue,
                 ("target_hash" | "target" | "error", _) => name.clone(),
@@ -62,13 +67,13 @@ fn task_rows(task: &str, raw: &RawTable) -> Result<Vec<BTreeMap<String, Cell>>, 
                 }
                 _ => name.clone(),
             };
-            if cell.kind == CellKind::Null {
+            if cell.kind == CellKind::Null || name == ID {
                 continue;
             }
             if name.contains(',') && row.contains_key(&name) {
                 twice.push(id.text.to_string());
             }
-            row.insert(name, cell.clone());
+            row.insert(name, cell);
         }
     }
     if !twice.is_empty() {
@@ -76,10 +81,13 @@ fn task_rows(task: &str, raw: &RawTable) -> Result<Vec<BTreeMap<String, Cell>>, 
         let ids = super::error::format_first_five_ids(&twice);
         return Err(ResultsError::Duplicates { count: twice.len(), ids });
     }
-    Ok(rows.into_values().collect())
+    Ok(rows
+        .into_iter()
+        .map(|(at, row)| (format!("{task}/{}", ids.get(at).text.trim()), row))
+        .collect())
 }
 
-fn is_metric(cell: &Cell) -> bool {
+fn is_metric(cell: Cell<'_>) -> bool {
     matches!(cell.kind, CellKind::Number | CellKind::Bool)
         || (cell.kind == CellKind::Text && cell.number().is_some())
 }

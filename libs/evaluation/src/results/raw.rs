@@ -2,8 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use super::cell::Cell;
+use super::cell::{Cell, CellKind};
 use super::error::{ResultsError, shorten};
+
+/// The name of the unnamed index that pandas and R write.
+pub(crate) const INDEX_COLUMN: &str = "(index)";
 
 /// Maximum length of a column name, in bytes.
 const NAME_BYTES_MAX: usize = 256;
@@ -13,38 +16,93 @@ const COLUMNS_MAX: usize = 4_096;
 /// Maximum number of cells per file, including absent ones. This is about 1.5 GiB of memory.
 const CELLS_MAX: usize = 64 << 20;
 
+/// The cells of one column, with their texts in one allocation. The limits on results keep the texts
+/// of all files together below 4 GiB.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct RawColumn {
+    text: String,
+    ends: Vec<u32>,
+    kinds: Vec<CellKind>,
+}
+
+impl RawColumn {
+    pub(crate) fn len(&self) -> usize {
+        self.kinds.len()
+    }
+
+    pub(crate) fn get(&self, row: usize) -> Cell<'_> {
+        let start = row.checked_sub(1).map_or(0, |before| self.ends[before]);
+        Cell::new(self.kinds[row], &self.text[start as usize..self.ends[row] as usize])
+    }
+
+    pub(crate) fn iter(&self) -> impl ExactSizeIterator<Item = Cell<'_>> + Clone {
+        (0..self.len()).map(|row| self.get(row))
+    }
+
+    pub(crate) fn push(&mut self, cell: Cell<'_>) {
+        self.text.push_str(cell.text);
+        self.ends.push(self.text.len() as u32);
+        self.kinds.push(cell.kind);
+    }
+
+    /// Pads the column to `rows` cells with empty cells of this kind. Never shortens it.
+    pub(crate) fn resize(&mut self, rows: usize, kind: CellKind) {
+        if rows > self.len() {
+            self.ends.resize(rows, self.text.len() as u32);
+            self.kinds.resize(rows, kind);
+        }
+    }
+
+    pub(crate) fn append(&mut self, other: Self) {
+        if self.kinds.is_empty() {
+            *self = other;
+            return;
+        }
+        let offset = self.text.len() as u32;
+        self.text.push_str(&other.text);
+        self.ends.extend(other.ends.iter().map(|end| offset + end));
+        self.kinds.extend(other.kinds);
+    }
+}
+
 /// The cells of one file, stored by column. Every column has a cell for each row.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct RawTable {
     pub(crate) file: String,
     pub(crate) rows: usize,
-    pub(crate) columns: BTreeMap<String, Vec<Cell>>,
+    pub(crate) columns: BTreeMap<String, RawColumn>,
+    /// Whatever was left out of the file or read in an unusual way, as sentences.
+    pub(crate) warnings: Vec<String>,
+    /// The matrix axes of the task that wrote the file, with their values.
+    pub(crate) axes: Vec<(String, String)>,
 }
 
 impl RawTable {
     pub(crate) fn new(file: &str) -> Self {
-        Self { file: file.to_owned(), rows: 0, columns: BTreeMap::new() }
+        Self { file: file.to_owned(), ..Self::default() }
     }
 
     /// Appends a row. Columns that the row lacks get a null, as do earlier rows in new columns.
-    pub(crate) fn push_row(
+    pub(crate) fn push_row<'a>(
         &mut self,
-        cells: impl IntoIterator<Item = (String, Cell)>,
+        cells: impl IntoIterator<Item = (impl AsRef<str>, Cell<'a>)>,
     ) -> Result<(), ResultsError> {
         for (name, cell) in cells {
-            match self.columns.get_mut(&name) {
+            let name = name.as_ref();
+            match self.columns.get_mut(name) {
                 Some(column) => {
-                    column.resize(self.rows, Cell::null());
+                    column.resize(self.rows, CellKind::Null);
                     column.push(cell);
                 }
                 None => {
-                    check_name(&self.file, &name)?;
+                    check_name(&self.file, name)?;
                     if self.columns.len() == COLUMNS_MAX {
                         return Err(self.too_large());
                     }
-                    let mut column = vec![Cell::null(); self.rows];
+                    let mut column = RawColumn::default();
+                    column.resize(self.rows, CellKind::Null);
                     column.push(cell);
-                    self.columns.insert(name, column);
+                    self.columns.insert(name.to_owned(), column);
                 }
             }
         }
@@ -71,7 +129,7 @@ impl RawTable {
             return Err(ResultsError::Empty { file: self.file });
         }
         for column in self.columns.values_mut() {
-            column.resize(self.rows, Cell::null());
+            column.resize(self.rows, CellKind::Null);
         }
         Ok(self)
     }
