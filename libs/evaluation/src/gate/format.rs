@@ -1,6 +1,48 @@
 //! Formats numbers for display: proportions as percentages or points, other numbers with four
 //! digits.
 
+use super::record::{ConditionKind, ConditionRecord};
+
+/// Names the model that a condition compares the candidate with; `None` for an absolute bound.
+pub(crate) fn baseline(kind: ConditionKind) -> Option<&'static str> {
+    match kind {
+        ConditionKind::Min | ConditionKind::Max => None,
+        ConditionKind::Margin => Some("champion"),
+        ConditionKind::AnchorMargin => Some("anchor"),
+    }
+}
+
+/// Formats a number in the unit of a condition's estimate: a value, or a difference.
+pub(crate) fn estimate(number: f64, condition: &ConditionRecord) -> String {
+    match baseline(condition.kind) {
+        Some(_) => difference(number, condition.is_share),
+        None => value(number, condition.is_share),
+    }
+}
+
+/// Formats a condition's confidence interval; `None` if no method gave one.
+pub(crate) fn interval(condition: &ConditionRecord) -> Option<String> {
+    let show = |end: Option<f64>| end.map(|number| estimate(number, condition));
+    match (show(condition.low), show(condition.high)) {
+        (Some(low), Some(high)) => Some(format!("{low} to {high}")),
+        (Some(low), None) => Some(format!("{low} or more")),
+        (None, Some(high)) => Some(format!("{high} or less")),
+        (None, None) => condition.method.as_ref().map(|_| "unbounded".to_owned()),
+    }
+}
+
+/// Formats a condition's bound with its key in the pipeline file, such as `min 80.00 %`.
+pub(crate) fn bound(condition: &ConditionRecord) -> String {
+    let (bound, is_share) = (condition.bound, condition.is_share);
+    match condition.kind {
+        ConditionKind::Min => format!("min {}", value(bound, is_share)),
+        ConditionKind::Max => format!("max {}", value(bound, is_share)),
+        ConditionKind::Margin | ConditionKind::AnchorMargin => {
+            format!("margin {}", size(bound, is_share))
+        }
+    }
+}
+
 /// Formats a metric value.
 pub(crate) fn value(number: f64, is_share: bool) -> String {
     if is_share { format!("{:.2} %", number * 100.0) } else { plain(number) }

@@ -15,6 +15,7 @@ mod record;
 mod sample;
 mod seed;
 mod spec;
+mod summary;
 mod text;
 mod verdict;
 

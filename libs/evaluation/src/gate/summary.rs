@@ -1,0 +1,125 @@
+//! Summarizes a gate decision in one short line per check, for lists, events and commit statuses.
+
+use std::collections::BTreeSet;
+
+use runyard_text::{plain, shorten};
+
+use super::format;
+use super::record::{CheckRecord, ConditionKind, ConditionRecord, DecisionRecord};
+use super::spec::{Goal, OnFail};
+use super::verdict::Verdict;
+
+/// Maximum length of the cause of a "cannot test", which often ends with the remedy.
+const CAUSE_CHARS_MAX: usize = 240;
+/// Maximum length of the first note.
+const NOTE_CHARS_MAX: usize = 90;
+/// Maximum length of a slice's value.
+const SLICE_CHARS_MAX: usize = 24;
+
+impl DecisionRecord {
+    /// Returns one short line per check, and a last line for any notes, joined by newlines. The
+    /// most severe check comes first, so the first line explains the gate's verdict.
+    pub fn summary(&self) -> String {
+        let mut checks: Vec<&CheckRecord> = self.checks.iter().collect();
+        checks.sort_by_key(|check| (check.on_fail == OnFail::Warn, rank(check.verdict)));
+        let is_explained = checks.first().is_some_and(|check| {
+            check.on_fail == OnFail::Reject && check.verdict == Some(self.verdict)
+        });
+        let cause = self.reasons.first().filter(|_| !is_explained);
+        let cause = cause.map(|reason| first_line(reason, CAUSE_CHARS_MAX));
+        let notes = self.notes.first().map(|note| {
+            let note = first_line(note, NOTE_CHARS_MAX);
+            match self.notes.len() {
+                1 => format!("note: {note}"),
+                count => format!("note 1 of {count}: {note}"),
+            }
+        });
+        let lines = cause.into_iter().chain(checks.into_iter().map(line)).chain(notes);
+        lines.map(|line| plain(&line)).collect::<Vec<_>>().join("\n")
+    }
+}
+
+/// Orders verdicts, most severe first.
+pub(super) fn rank(verdict: Option<Verdict>) -> u8 {
+    match verdict {
+        Some(Verdict::Fail) => 0,
+        Some(Verdict::CannotTest) => 1,
+        Some(Verdict::Inconclusive) => 2,
+        Some(Verdict::Pass) => 3,
+        None => 4,
+    }
+}
+
+/// Returns how far the estimate lies on the good side of the bound; infinite without an estimate.
+pub(super) fn slack(condition: &ConditionRecord, goal: Goal) -> f64 {
+    condition.estimate.map_or(f64::INFINITY, |estimate| match (condition.kind, goal) {
+        (ConditionKind::Min, _) => estimate - condition.bound,
+        (ConditionKind::Max, _) | (_, Goal::Min) => condition.bound - estimate,
+        (_, Goal::Max) => condition.bound + estimate,
+    })
+}
+
+fn line(check: &CheckRecord) -> String {
+    let Some(condition) = deciding(check) else {
+        return format!("{} is skipped: there is no champion yet", check.name);
+    };
+    let is_warning = check.on_fail == OnFail::Warn && condition.verdict != Verdict::Pass;
+    let warning = if is_warning { "warning: " } else { "" };
+    let verb = match condition.verdict {
+        Verdict::Pass => "passes",
+        Verdict::Fail => "fails",
+        Verdict::Inconclusive => "is inconclusive",
+        Verdict::CannotTest => "cannot be tested",
+    };
+    format!("{warning}{} {verb}{}: {}", check.name, slices(check, condition), figures(condition))
+}
+
+/// Returns the condition that best explains a check's verdict: a comparison before an absolute
+/// bound, and the worst slice.
+fn deciding(check: &CheckRecord) -> Option<&ConditionRecord> {
+    let order = |condition: &ConditionRecord| {
+        let kind = match condition.kind {
+            ConditionKind::Margin => 0,
+            ConditionKind::AnchorMargin => 1,
+            ConditionKind::Min | ConditionKind::Max => 2,
+        };
+        (Some(condition.verdict) != check.verdict, rank(Some(condition.verdict)), kind)
+    };
+    check.conditions.iter().min_by(|a, b| {
+        order(a).cmp(&order(b)).then(slack(a, check.goal).total_cmp(&slack(b, check.goal)))
+    })
+}
+
+/// Says how many slices share the verdict of the `shown` condition, and which one that is.
+fn slices(check: &CheckRecord, shown: &ConditionRecord) -> String {
+    let Some(slice) = &shown.slice else { return String::new() };
+    let count = |verdict: Option<Verdict>| {
+        let alike = check.conditions.iter().filter(|c| verdict.is_none_or(|v| c.verdict == v));
+        alike.filter_map(|c| c.slice.as_deref()).collect::<BTreeSet<_>>().len()
+    };
+    let slice = shorten(slice, SLICE_CHARS_MAX);
+    let which = if shown.estimate.is_some() { "worst" } else { "such as" };
+    match count(Some(shown.verdict)) {
+        1 => format!(" in [{slice}]"),
+        alike => format!(" in {alike} of {} slices, {which} [{slice}]", count(None)),
+    }
+}
+
+fn figures(condition: &ConditionRecord) -> String {
+    let Some(estimate) = condition.estimate.filter(|_| condition.verdict != Verdict::CannotTest)
+    else {
+        return first_line(&condition.reason, CAUSE_CHARS_MAX);
+    };
+    let interval = format::interval(condition).unwrap_or_else(|| "no interval".to_owned());
+    let against = format::baseline(condition.kind);
+    let against = against.map(|model| format!(" against the {model}")).unwrap_or_default();
+    let estimate = format::estimate(estimate, condition);
+    format!("{estimate} ({interval}){against}, {}", format::bound(condition))
+}
+
+fn first_line(text: &str, chars_max: usize) -> String {
+    match text.trim().split_once('\n') {
+        Some((first, _)) => shorten(&format!("{} …", first.trim_end()), chars_max),
+        None => shorten(text.trim(), chars_max),
+    }
+}
