@@ -44,7 +44,7 @@ pub fn decide(input: &GateInput<'_>) -> Result<DecisionRecord, SpecError> {
         anchor,
         anchor_broken,
         notes: Vec::new(),
-        changes: super::diff::summarize(input),
+        changes: super::changes::summarize(input),
         sources: None,
         checks,
     })

@@ -1,14 +1,221 @@
-//! Lists the examples that got worse and better than with the champion.
+//! Lists the examples that got worse and better than with a baseline model.
 
+use runyard_types::{KnownMetric, SetMetric};
 use serde::{Deserialize, Serialize};
 
-use super::input::GateInput;
+use super::spec::{CheckSpec, Goal};
+use crate::results::{Metric, Table};
 
-/// The part of a diff that a decision record keeps for reports.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct ChangeSummary {}
+/// Scores that differ by less than this share of their size count as equal. Means of the same
+/// samples in another order differ by rounding.
+const TOLERANCE: f64 = 1e-12;
 
-/// Summarizes the changes; `None` if the two models' results cannot be compared.
-pub(crate) fn summarize(_input: &GateInput<'_>) -> Option<ChangeSummary> {
-    None
+/// Two models' scores on the same examples.
+#[derive(Debug, Clone, Copy)]
+pub struct Diff<'a> {
+    pub(super) candidate: Scores<'a>,
+    pub(super) baseline: Scores<'a>,
+    score: &'a str,
+    is_stand_in: bool,
+    goal: Goal,
+}
+
+/// The reason two results cannot be compared example by example.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct DiffError(String);
+
+/// How many examples changed.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChangeCounts {
+    /// The examples on which the candidate does worse.
+    pub worse: u64,
+    /// The examples on which the candidate does better.
+    pub better: u64,
+    /// The examples on which both models do equally well.
+    pub same: u64,
+    /// The examples that were dropped, have weight 0, or lack a finite score.
+    pub left_out: u64,
+}
+
+/// An example whose score changed.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub struct ExampleChange {
+    /// The example's index in both tables.
+    pub example: usize,
+    /// The baseline model's score; `None` if it gave no answer and that has no score.
+    pub baseline: Option<f64>,
+    /// The candidate's score; `None` if it gave no answer and that has no score.
+    pub candidate: Option<f64>,
+}
+
+/// One model's scores.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Scores<'a> {
+    pub(super) table: &'a Table,
+    metric: &'a Metric,
+    /// Whether 0, the score of an error row, is the worst possible score.
+    is_zero_worst: bool,
+}
+
+impl<'a> Scores<'a> {
+    fn new(table: &'a Table, metric: &'a Metric, goal: Goal) -> Self {
+        let is_zero_worst = goal == Goal::Max && !metric.values.iter().any(|value| *value < 0.0);
+        Self { table, metric, is_zero_worst }
+    }
+
+    /// Returns `None` if the example is left out, and `Some(None)` if it has no answer.
+    fn get(&self, example: usize) -> Option<Option<f64>> {
+        let value = self.metric.values[example];
+        if self.table.dropped[example] || !self.metric.is_asked(example) {
+            None
+        } else if self.table.errors[example] && !(self.is_zero_worst && value.is_finite()) {
+            Some(None)
+        } else {
+            value.is_finite().then_some(Some(value))
+        }
+    }
+}
+
+impl<'a> Diff<'a> {
+    /// Pairs two results on the metric of `check`. A metric of the whole set, such as F1, has no
+    /// value for one example, so a related score stands in for it.
+    ///
+    /// # Errors
+    /// Fails if the results cover different examples, or if one of them lacks the score.
+    pub fn new(
+        candidate: &'a Table,
+        baseline: &'a Table,
+        check: &'a CheckSpec,
+    ) -> Result<Self, DiffError> {
+        if candidate.ids() != baseline.ids() {
+            return Err(DiffError("the two results cover different examples".to_owned()));
+        }
+        let pair = |score: &'a str, goal, is_stand_in| {
+            let scores = |table: &'a Table| {
+                table.find_metric(score).map(|metric| Scores::new(table, metric, goal))
+            };
+            let (candidate, baseline) = (scores(candidate)?, scores(baseline)?);
+            Ok::<_, String>(Self { candidate, baseline, score, is_stand_in, goal })
+        };
+        let problem = match pair(&check.metric, check.goal, false) {
+            Ok(diff) => return Ok(diff),
+            Err(problem) => problem,
+        };
+        let stand_ins = stand_ins(&SetMetric::parse(&check.metric).ok_or(DiffError(problem))?);
+        stand_ins.iter().find_map(|(score, goal)| pair(score, *goal, true).ok()).ok_or_else(|| {
+            let names: Vec<String> = stand_ins.iter().map(|(name, _)| format!("`{name}`")).collect();
+            DiffError(format!(
+                "`{}` has no value for a single example, and the results have no {} to stand in for it",
+                check.metric,
+                names.join(" or ")
+            ))
+        })
+    }
+
+    /// Returns the name of the per-example score.
+    pub fn score(&self) -> &'a str {
+        self.score
+    }
+
+    /// Returns whether the score stands in for a metric of the whole set.
+    pub fn is_stand_in(&self) -> bool {
+        self.is_stand_in
+    }
+
+    /// Returns whether higher or lower scores are better.
+    pub fn goal(&self) -> Goal {
+        self.goal
+    }
+
+    /// Returns whether a mean of the score is a proportion.
+    pub fn is_share(&self) -> bool {
+        let metrics = [self.candidate.metric, self.baseline.metric];
+        let is_within = |metric: &&Metric| !metric.values.iter().any(|v| *v < 0.0 || *v > 1.0);
+        let is_known = KnownMetric::of(self.score).is_some_and(|known| known.is_share);
+        metrics.iter().all(|metric| metric.binary) || (is_known && metrics.iter().all(is_within))
+    }
+
+    /// Counts the examples that got worse and better.
+    pub fn counts(&self) -> ChangeCounts {
+        let mut counts = ChangeCounts::default();
+        for example in 0..self.candidate.table.len() {
+            let is_asked = |scores: Scores<'_>| scores.metric.is_asked(example);
+            match self.change(example).map(|change| self.loss(&change)) {
+                Some(loss) if loss > 0.0 => counts.worse += 1,
+                Some(loss) if loss < 0.0 => counts.better += 1,
+                Some(_) => counts.same += 1,
+                None if is_asked(self.candidate) || is_asked(self.baseline) => counts.left_out += 1,
+                None => {}
+            }
+        }
+        counts
+    }
+
+    /// Returns up to `limit` examples that got worse: the largest change first, ties by ID.
+    pub fn worse(&self, limit: usize) -> Vec<ExampleChange> {
+        self.largest(1.0, limit)
+    }
+
+    /// Returns up to `limit` examples that got better: the largest change first, ties by ID.
+    pub fn better(&self, limit: usize) -> Vec<ExampleChange> {
+        self.largest(-1.0, limit)
+    }
+
+    fn largest(&self, sign: f64, limit: usize) -> Vec<ExampleChange> {
+        let size = |example| Some((sign * self.loss(&self.change(example)?), example));
+        let sizes = (0..self.candidate.table.len()).filter_map(size);
+        let mut sizes: Vec<(f64, usize)> = sizes.filter(|(size, _)| *size > 0.0).collect();
+        let order = |a: &(f64, usize), b: &(f64, usize)| b.0.total_cmp(&a.0).then(a.1.cmp(&b.1));
+        if limit < sizes.len() {
+            sizes.select_nth_unstable_by(limit, order);
+            sizes.truncate(limit);
+        }
+        sizes.sort_unstable_by(order);
+        sizes.into_iter().filter_map(|(_, example)| self.change(example)).collect()
+    }
+
+    /// Returns both scores of an example; `None` if it is left out.
+    pub(super) fn change(&self, example: usize) -> Option<ExampleChange> {
+        let (baseline, candidate) = (self.baseline.get(example)?, self.candidate.get(example)?);
+        (self.weight(example) > 0.0).then_some(ExampleChange { example, baseline, candidate })
+    }
+
+    pub(super) fn weight(&self, example: usize) -> f64 {
+        self.candidate.table.weights.as_ref().map_or(1.0, |weights| weights[example])
+    }
+
+    /// Returns how much worse the candidate is. No answer is worse than any answer.
+    pub(super) fn loss(&self, change: &ExampleChange) -> f64 {
+        match (change.baseline, change.candidate) {
+            (Some(baseline), Some(candidate)) => self.loss_between(baseline, candidate),
+            (Some(_), None) => f64::INFINITY,
+            (None, Some(_)) => f64::NEG_INFINITY,
+            (None, None) => 0.0,
+        }
+    }
+
+    pub(super) fn loss_between(&self, baseline: f64, candidate: f64) -> f64 {
+        let loss = match self.goal {
+            Goal::Max => baseline - candidate,
+            Goal::Min => candidate - baseline,
+        };
+        if loss.abs() <= TOLERANCE * baseline.abs().max(candidate.abs()) { 0.0 } else { loss }
+    }
+
+    /// Returns whether both diffs compare the same scores in the same direction.
+    pub(super) fn is_same_as(&self, other: &Self) -> bool {
+        std::ptr::eq(self.candidate.metric, other.candidate.metric) && self.goal == other.goal
+    }
+}
+
+/// Returns the per-example scores that can stand in for a set metric, best first.
+fn stand_ins(metric: &SetMetric) -> &'static [(&'static str, Goal)] {
+    match metric {
+        SetMetric::RocAuc(_) | SetMetric::AveragePrecision(_) | SetMetric::Ece => {
+            &[("log_loss", Goal::Min), ("brier", Goal::Min), ("correct", Goal::Max)]
+        }
+        SetMetric::Rmse | SetMetric::R2 => &[("squared_error", Goal::Min)],
+        _ => &[("correct", Goal::Max)],
+    }
 }

@@ -33,14 +33,33 @@ pub(crate) fn interval(condition: &ConditionRecord) -> Option<String> {
 
 /// Formats a condition's bound with its key in the pipeline file, such as `min 80.00 %`.
 pub(crate) fn bound(condition: &ConditionRecord) -> String {
-    let (bound, is_share) = (condition.bound, condition.is_share);
-    match condition.kind {
-        ConditionKind::Min => format!("min {}", value(bound, is_share)),
-        ConditionKind::Max => format!("max {}", value(bound, is_share)),
-        ConditionKind::Margin | ConditionKind::AnchorMargin => {
-            format!("margin {}", size(bound, is_share))
-        }
+    let (key, as_share): (_, fn(f64, bool) -> String) = match condition.kind {
+        ConditionKind::Min => ("min", value),
+        ConditionKind::Max => ("max", value),
+        ConditionKind::Margin | ConditionKind::AnchorMargin => ("margin", size),
+    };
+    match condition.is_share {
+        true => format!("{key} {}", as_share(condition.bound, true)),
+        false => format!("{key} {}", trimmed(plain(condition.bound))),
     }
+}
+
+/// Formats a confidence level, such as `90 %` or `99.8 %`.
+pub(crate) fn level(level: f64) -> String {
+    format!("{} %", trimmed(format!("{:.4}", level * 100.0)))
+}
+
+/// Formats one example's score.
+pub(crate) fn score(score: Option<f64>) -> String {
+    score.map_or_else(|| "no answer".to_owned(), |score| trimmed(plain(score)))
+}
+
+/// Removes the trailing zeros of a decimal fraction.
+fn trimmed(number: String) -> String {
+    if !number.contains('.') || number.contains('e') {
+        return number;
+    }
+    number.trim_end_matches('0').trim_end_matches('.').to_owned()
 }
 
 /// Formats a metric value.
@@ -98,6 +117,8 @@ mod tests {
         assert_eq!(difference(0.004, true), "+0.40 pt");
         assert_eq!(value(28.4567, false), "28.46");
         assert_eq!(difference(-0.00001234, false), "-1.234e-5");
+        assert_eq!([level(0.9), level(0.998)], ["90 %", "99.8 %"]);
+        assert_eq!([Some(100.0), Some(0.25), None].map(score), ["100", "0.25", "no answer"]);
         assert_eq!(p(1e-9), "p < 0.0001");
     }
 }

@@ -1,116 +1,216 @@
 //! Renders a gate decision as Markdown, for a pull request comment.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
-use runyard_text::{code_block, escape_markdown as escape};
+use runyard_text::{code_block, escape_markdown as escape, shorten};
 
+use super::changes::{ChangeSummary, ScoreChanges};
 use super::format;
 use super::record::{CheckRecord, ConditionKind, ConditionRecord, DecisionRecord};
-use super::text::interval;
+use super::spec::OnFail;
+use super::summary::{rank, slack};
 use super::verdict::Verdict;
 
-/// Maximum number of table rows, because pull request comments have a size limit. The record has
-/// all rows.
-const ROWS_MAX: usize = 100;
+/// Maximum size of one table or list, in bytes. A report has at most six, and forges limit a
+/// comment to about 65,000 characters. The record has everything.
+const PART_BYTES_MAX: usize = 6_000;
+/// Maximum length of a name or a slice's value.
+const NAME_CHARS_MAX: usize = 80;
+/// Maximum length of a reason or a note, and of the code that follows it.
+const SENTENCE_CHARS_MAX: usize = 500;
+/// Maximum number of `show` columns.
+const COLUMNS_MAX: usize = 10;
+
+/// A table row: the conditions of one check on one slice.
+struct Row<'a> {
+    check: &'a CheckRecord,
+    conditions: Vec<&'a ConditionRecord>,
+}
 
 impl DecisionRecord {
-    /// Renders the decision as Markdown: the verdict table, the reasons and the minimum detectable
-    /// differences.
+    /// Renders the decision as Markdown: the verdict table, the reasons, the notes and the examples
+    /// that lost most.
     pub fn render_markdown(&self) -> String {
-        let mut out = String::new();
+        let (mark, verdict) = (mark(self.verdict), self.verdict);
+        let mut out = format!("### Gate: {mark} {verdict}\n\n{}\n", sentence(&self.models()));
+        let conditions = self.checks.iter().flat_map(|check| &check.conditions);
+        let with_interval = conditions.filter(|c| format::interval(c).is_some());
+        let levels: BTreeSet<String> = with_interval.map(|c| format::level(c.level)).collect();
+        for is_anchor in [false, true] {
+            verdict_table(&mut out, &rows(&self.checks, is_anchor), levels.len() > 1);
+        }
         // Writing to a string cannot fail.
-        let against = self
-            .champion
-            .as_ref()
-            .map_or_else(String::new, |side| format!(" against {}", escape(&side.label)));
-        let _ = writeln!(
-            out,
-            "### Gate: {} {}\n\n{}{against}\n",
-            mark(self.verdict),
-            self.verdict,
-            escape(&self.candidate.label)
-        );
-        out.push_str(
-            "| check | champion | candidate | difference | interval | bound | adjusted p | verdict |\n\
-             | --- | --- | --- | --- | --- | --- | --- | --- |\n",
-        );
-        let rows =
-            self.checks.iter().flat_map(|check| check.conditions.iter().map(move |c| (check, c)));
-        let count = rows.clone().count();
-        for (check, condition) in rows.take(ROWS_MAX) {
-            row(&mut out, check, condition);
+        if let Some(level) = levels.first() {
+            let level = if levels.len() == 1 { format!("{level} ") } else { String::new() };
+            let _ = writeln!(out, "\nThe ranges are {level}confidence intervals.");
         }
-        if count > ROWS_MAX {
-            let _ = writeln!(out, "\nSee the decision record for {} more rows.", count - ROWS_MAX);
-        }
-        out.push('\n');
-        for reason in &self.reasons {
-            match reason.split_once('\n') {
-                None => {
-                    let _ = writeln!(out, "* {}", escape(reason));
-                }
-                Some((first, code)) => {
-                    let code = code_block("python", code).replace('\n', "\n  ");
-                    let _ = writeln!(out, "* {}\n\n  {code}", escape(first));
-                }
-            }
-        }
-        for check in &self.checks {
-            detectable(&mut out, check);
+        list(&mut out, self.distinct_reasons().into_iter().map(|reason| item("", reason)));
+        let notes = self.all_notes();
+        let notes = notes.iter().map(|note| item("note: ", note));
+        list(&mut out, notes.chain(self.checks.iter().filter_map(detectable)));
+        if let (Some(summary), Some(changes)) = (&self.changes, self.main_changes()) {
+            changed_examples(&mut out, summary, changes);
         }
         out
     }
 }
 
-fn row(out: &mut String, check: &CheckRecord, condition: &ConditionRecord) {
-    let share = condition.is_share;
-    let dash = || "–".to_owned();
-    let value = |number: Option<f64>| number.map_or_else(dash, |n| format::value(n, share));
-    let slice = condition.slice.as_ref().map_or_else(String::new, |s| format!(" [{s}]"));
-    let bound = match condition.kind {
-        ConditionKind::Min => format!("≥ {}", format::value(condition.bound, share)),
-        ConditionKind::Max => format!("≤ {}", format::value(condition.bound, share)),
-        ConditionKind::Margin => format!("margin {}", format::size(condition.bound, share)),
-        ConditionKind::AnchorMargin => {
-            format!("anchor margin {}", format::size(condition.bound, share))
+/// Groups the conditions into rows, the most severe first.
+fn rows(checks: &[CheckRecord], is_anchor: bool) -> Vec<Row<'_>> {
+    let mut rows = Vec::new();
+    for check in checks {
+        let mut slices: BTreeMap<Option<&str>, Vec<&ConditionRecord>> = BTreeMap::new();
+        for condition in &check.conditions {
+            if (condition.kind == ConditionKind::AnchorMargin) == is_anchor {
+                slices.entry(condition.slice.as_deref()).or_default().push(condition);
+            }
         }
-    };
-    let adjusted = condition
-        .p_fail_adjusted
-        .map_or_else(dash, |p| if p < 0.0001 { "< 0.0001".to_owned() } else { format!("{p:.4}") });
-    let difference = condition
-        .champion
-        .and(condition.estimate)
-        .map_or_else(dash, |number| format::difference(number, share));
-    let interval = match (&condition.method, condition.estimate) {
-        (Some(_), _) => format!("{} ({:.0} %)", interval(condition), condition.level * 100.0),
-        (None, Some(_)) => "no interval".to_owned(),
-        (None, None) => dash(),
-    };
-    let _ = writeln!(
-        out,
-        "| {} | {} | {} | {difference} | {interval} | {bound} | {} | {} {} |",
-        escape(&format!("{}{slice}", check.name)),
-        value(condition.champion),
-        value(condition.candidate),
-        adjusted,
-        mark(condition.verdict),
-        condition.verdict
-    );
+        let first = rows.len();
+        for conditions in slices.into_values() {
+            // A comparison also leaves out the champion's error rows, so its value may differ.
+            let values =
+                conditions.iter().filter_map(|c| Some(format::value(c.candidate?, c.is_share)));
+            if values.collect::<BTreeSet<_>>().len() <= 1 {
+                rows.push(Row { check, conditions });
+            } else {
+                rows.extend(conditions.into_iter().map(|c| Row { check, conditions: vec![c] }));
+            }
+        }
+        rows[first..].sort_by(|a, b| a.slack().total_cmp(&b.slack()));
+    }
+    rows.sort_by_key(|row| (row.check.on_fail == OnFail::Warn, rank(Some(row.verdict()))));
+    rows
 }
 
-fn detectable(out: &mut String, check: &CheckRecord) {
-    let whole = check.conditions.iter().find(|c| c.slice.is_none() && c.champion.is_some());
-    let Some((condition, size)) = whole.and_then(|c| Some((c, c.detectable?))) else {
-        return;
+impl Row<'_> {
+    fn verdict(&self) -> Verdict {
+        Verdict::all(self.conditions.iter().map(|condition| condition.verdict))
+    }
+
+    fn slack(&self) -> f64 {
+        self.conditions.iter().map(|c| slack(c, self.check.goal)).fold(f64::INFINITY, f64::min)
+    }
+
+    fn comparison(&self) -> Option<&ConditionRecord> {
+        self.conditions.iter().copied().find(|c| format::baseline(c.kind).is_some())
+    }
+
+    fn cells(&self, has_baseline: bool, shows_level: bool) -> Vec<String> {
+        let estimate = |condition: &ConditionRecord| {
+            let estimate = format::estimate(condition.estimate?, condition);
+            let level = format!(", at {}", format::level(condition.level));
+            let level = if shows_level { level.as_str() } else { "" };
+            let interval = format::interval(condition).map(|range| format!("{range}{level}"));
+            Some(format!("{estimate} ({})", interval.as_deref().unwrap_or("no interval")))
+        };
+        let comparison = self.comparison();
+        let mut absolute = self.conditions.iter().filter(|c| format::baseline(c.kind).is_none());
+        let value = |number: Option<f64>| Some(format::value(number?, comparison?.is_share));
+        let candidate = absolute.find_map(|c| estimate(c)).or_else(|| value(comparison?.candidate));
+        let figures = match has_baseline {
+            true => {
+                let baseline = value(comparison.and_then(|c| c.champion));
+                vec![baseline, candidate, comparison.and_then(estimate)]
+            }
+            false => vec![candidate],
+        };
+        let bound = |condition: &&ConditionRecord| match self.conditions.len() {
+            1 => format::bound(condition),
+            _ => format!("{} {}", mark(condition.verdict), format::bound(condition)),
+        };
+        let slice = self.conditions.first().and_then(|condition| condition.slice.as_deref());
+        let slice = slice.map(|slice| format!(" \\[{}\\]", name(slice))).unwrap_or_default();
+        let warns = if self.check.on_fail == OnFail::Warn { " (warn-only)" } else { "" };
+        let mut cells = vec![format!("{}{slice}", name(&self.check.name))];
+        cells.extend(figures.into_iter().map(|figure| figure.unwrap_or_else(|| "–".to_owned())));
+        cells.push(self.conditions.iter().map(bound).collect::<Vec<_>>().join(", "));
+        cells.push(format!("{} {}{warns}", mark(self.verdict()), self.verdict()));
+        cells
+    }
+}
+
+fn verdict_table(out: &mut String, rows: &[Row<'_>], shows_level: bool) {
+    let baseline = rows.iter().find_map(|row| format::baseline(row.comparison()?.kind));
+    let titles = match baseline {
+        Some(baseline) => vec!["check", baseline, "candidate", "difference", "required", "verdict"],
+        None => vec!["check", "candidate", "required", "verdict"],
     };
-    let _ = writeln!(
-        out,
-        "\n{}: {} examples can detect a difference of {} or more (power 80 %).",
-        escape(&check.name),
-        condition.n,
-        format::size(size, condition.is_share)
-    );
+    table(out, &titles, rows.iter().map(|row| row.cells(baseline.is_some(), shows_level)));
+}
+
+fn changed_examples(out: &mut String, summary: &ChangeSummary, changes: &ScoreChanges) {
+    let _ = writeln!(out, "\n{}. `runyard gate diff` lists them.", sentence(&changes.sentence()));
+    let columns: Vec<String> = summary.columns.iter().take(COLUMNS_MAX).map(|c| name(c)).collect();
+    let mut titles = vec!["got worse", "champion", "candidate"];
+    titles.extend(columns.iter().map(String::as_str));
+    let examples = changes.worst.iter().map(|example| {
+        let scores = [example.champion, example.candidate].map(format::score);
+        let cells = example.cells.iter().take(COLUMNS_MAX).map(|cell| escape(cell));
+        [escape(&example.id)].into_iter().chain(scores).chain(cells).collect()
+    });
+    table(out, &titles, examples);
+    let slices = changes.slices.iter().map(|slice| {
+        vec![
+            format!("{} = {}", name(&slice.column), name(&slice.value)),
+            slice.examples.to_string(),
+            format::value(slice.baseline, changes.is_share),
+            format::value(slice.candidate, changes.is_share),
+            format::difference(slice.candidate - slice.baseline, changes.is_share),
+        ]
+    });
+    table(out, &["lost most", "examples", "champion", "candidate", "difference"], slices);
+}
+
+fn detectable(check: &CheckRecord) -> Option<String> {
+    let whole = check.conditions.iter().find(|c| c.slice.is_none() && c.champion.is_some())?;
+    Some(format!(
+        "* {}: {} examples can detect a difference of {} or more (power 80 %)\n",
+        name(&check.name),
+        whole.n,
+        format::size(whole.detectable?, whole.is_share)
+    ))
+}
+
+/// Writes a table, unless it has no rows. The cells must be escaped.
+fn table(out: &mut String, titles: &[&str], rows: impl Iterator<Item = Vec<String>>) {
+    let mut rows = rows.map(|cells| format!("| {} |\n", cells.join(" | "))).peekable();
+    if rows.peek().is_some() {
+        let _ = write!(out, "\n| {} |\n|{}", titles.join(" | "), " --- |".repeat(titles.len()));
+        list(out, rows);
+    }
+}
+
+/// Writes a newline, then as many lines as fit into one part, then the number of the others.
+fn list(out: &mut String, lines: impl Iterator<Item = String>) {
+    let mut lines = lines.peekable();
+    if lines.peek().is_some() {
+        out.push('\n');
+    }
+    let end = out.len() + PART_BYTES_MAX;
+    while let Some(line) = lines.next_if(|line| out.len() + line.len() <= end) {
+        out.push_str(&line);
+    }
+    if let more @ 1.. = lines.count() {
+        let _ = writeln!(out, "\n`runyard gate show` has {more} more.");
+    }
+}
+
+/// Formats a list item. Lines after the first are code or a program's output.
+fn item(prefix: &str, text: &str) -> String {
+    let Some((first, code)) = text.split_once('\n') else {
+        return format!("* {prefix}{}\n", sentence(text));
+    };
+    let code = code_block("python", &shorten(code, SENTENCE_CHARS_MAX)).replace('\n', "\n  ");
+    format!("* {prefix}{}\n\n  {code}\n", sentence(first))
+}
+
+fn name(text: &str) -> String {
+    escape(&shorten(text, NAME_CHARS_MAX))
+}
+
+fn sentence(text: &str) -> String {
+    escape(&shorten(text, SENTENCE_CHARS_MAX))
 }
 
 fn mark(verdict: Verdict) -> &'static str {

@@ -2,10 +2,12 @@
 //! the champion.
 
 mod amount;
+mod changes;
 mod comparability;
 mod conditions;
 mod decide;
 mod diff;
+mod diff_slices;
 mod estimator;
 mod evaluate;
 mod format;
@@ -18,10 +20,13 @@ mod spec;
 mod summary;
 mod text;
 mod verdict;
+mod wording;
 
 pub use amount::{AmountError, parse_amount};
+pub use changes::{ChangeSummary, ScoreChanges, WorseExample};
 pub use decide::{RecomputeError, decide};
-pub use diff::ChangeSummary;
+pub use diff::{ChangeCounts, Diff, DiffError, ExampleChange};
+pub use diff_slices::{SliceChange, find_column};
 pub use input::{Against, GateInput, Side};
 pub use record::{
     CheckRecord, ConditionKind, ConditionRecord, DecisionRecord, RECORD_FORMAT, RecordError,

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::diff::ChangeSummary;
+use super::changes::ChangeSummary;
 use super::spec::{GateSpec, Goal, OnFail};
 use super::verdict::Verdict;
 use crate::results::ResultsOptions;

@@ -2,26 +2,27 @@
 
 use std::fmt::Write as _;
 
+use runyard_text::plain;
+
 use super::format;
 use super::record::{CheckRecord, ConditionKind, ConditionRecord, DecisionRecord};
 use super::spec::{Goal, OnFail};
 use super::verdict::Verdict;
 
+/// The value of [`CheckRecord::stat`] for a metric of the whole set, such as F1.
+const SET_STAT: &str = "set";
+
 /// Returns the human-readable reason for a condition's verdict.
 pub(crate) fn reason(record: &ConditionRecord, goal: Goal) -> String {
     let share = record.is_share;
-    let is_difference = matches!(record.kind, ConditionKind::Margin | ConditionKind::AnchorMargin);
-    let show = |number: f64| {
-        if is_difference { format::difference(number, share) } else { format::value(number, share) }
-    };
+    let is_difference = format::baseline(record.kind).is_some();
     let figures = format!(
-        "{} is {} ({:.0} % interval {})",
+        "{} is {} ({})",
         if is_difference { "the difference" } else { "the value" },
-        show(record.estimate.unwrap_or(f64::NAN)),
-        record.level * 100.0,
+        record.estimate.map_or_else(|| "unknown".to_owned(), |n| format::estimate(n, record)),
         interval(record)
     );
-    let other = if record.kind == ConditionKind::AnchorMargin { "anchor" } else { "champion" };
+    let other = format::baseline(record.kind).unwrap_or_default();
     let bound = if is_difference {
         format::size(record.bound, share)
     } else {
@@ -43,24 +44,22 @@ pub(crate) fn reason(record: &ConditionRecord, goal: Goal) -> String {
         }
         (Verdict::Inconclusive | Verdict::CannotTest, _) => {
             let what = if is_difference { "the margin of " } else { "the bound of " };
-            let needed = record.examples_needed.map_or_else(String::new, |needed| {
-                format!("; about {} more examples are needed", needed - record.n)
-            });
+            let needed = match record.examples_needed.map(|all| all.saturating_sub(record.n)) {
+                None | Some(0) => String::new(),
+                Some(more) => format!("; about {more} more examples are needed"),
+            };
             format!("cannot determine whether {what}{bound} is met{needed}")
         }
     };
     format!("{figures}: {meaning}")
 }
 
-/// Formats a condition's interval in the unit of its estimate.
-pub(crate) fn interval(record: &ConditionRecord) -> String {
-    let share = record.is_share;
-    let is_difference = matches!(record.kind, ConditionKind::Margin | ConditionKind::AnchorMargin);
-    let show = |number: f64| {
-        if is_difference { format::difference(number, share) } else { format::value(number, share) }
-    };
-    let end = |end: Option<f64>| end.map_or_else(|| "unbounded".to_owned(), show);
-    format!("{} to {}", end(record.low), end(record.high))
+/// Formats a condition's interval with its level.
+fn interval(record: &ConditionRecord) -> String {
+    format::interval(record).map_or_else(
+        || "no interval".to_owned(),
+        |range| format!("{} interval {range}", format::level(record.level)),
+    )
 }
 
 impl DecisionRecord {
@@ -69,18 +68,16 @@ impl DecisionRecord {
     pub fn render_text(&self) -> String {
         let mut out = String::new();
         // Writing to a string cannot fail.
-        let _ = writeln!(
-            out,
-            "gate: {}  {}{}",
-            self.verdict,
-            self.candidate.label,
-            self.against_champion_suffix()
-        );
-        for reason in &self.reasons {
-            let _ = writeln!(out, "  {}", reason.replace('\n', "\n    "));
+        let _ = writeln!(out, "gate: {}  {}", self.verdict, plain(&self.models()));
+        let notes = self.all_notes().into_iter().map(|note| format!("note: {note}"));
+        for text in self.distinct_reasons().into_iter().map(str::to_owned).chain(notes) {
+            let _ = writeln!(out, "  {}", text.replace('\n', "\n    "));
         }
         for check in &self.checks {
             self.write_check_lines(&mut out, check);
+        }
+        if let Some(changes) = self.main_changes() {
+            let _ = writeln!(out, "{}; `runyard gate diff` lists them", plain(&changes.sentence()));
         }
         if self.set_uses > 0 {
             let times = match self.set_uses {
@@ -95,72 +92,47 @@ impl DecisionRecord {
         replace_control_chars(&out)
     }
 
-    fn against_champion_suffix(&self) -> String {
-        self.champion.as_ref().map_or_else(
-            || " (no champion yet)".to_owned(),
-            |champion| format!(" against {}", champion.label),
-        )
-    }
-
     fn write_check_lines(&self, out: &mut String, check: &CheckRecord) {
         let verdict =
             check.verdict.map_or_else(|| "skipped".to_owned(), |verdict| verdict.to_string());
         let warns = if check.on_fail == OnFail::Warn { ", warn-only" } else { "" };
-        let _ =
-            writeln!(out, "{}  {} of {}{warns}: {verdict}", check.name, check.stat, check.metric);
+        let stat =
+            if check.stat == SET_STAT { String::new() } else { format!("{} of ", check.stat) };
+        let _ = writeln!(out, "{}  {stat}{}{warns}: {verdict}", check.name, plain(&check.metric));
         for condition in &check.conditions {
-            self.write_condition_lines(out, condition);
+            let slice = condition.slice.as_ref().map(|slice| format!(" [{}]", plain(slice)));
+            let anchor = if condition.kind == ConditionKind::AnchorMargin { "anchor " } else { "" };
+            let (bound, slice) = (format::bound(condition), slice.unwrap_or_default());
+            let _ = writeln!(out, "  {anchor}{bound}{slice}: {}", condition.verdict);
+            if let Some(figures) = figures(condition) {
+                let _ = writeln!(out, "    {}", figures.join("\n    "));
+            } else if !self.reasons.iter().any(|reason| reason.ends_with(&condition.reason)) {
+                let _ = writeln!(out, "    {}", condition.reason.replace('\n', "\n      "));
+            }
         }
     }
+}
 
-    fn write_condition_lines(&self, out: &mut String, condition: &ConditionRecord) {
-        let share = condition.is_share;
-        let slice = condition.slice.as_ref().map_or_else(String::new, |s| format!(" [{s}]"));
-        let (name, bound) = match condition.kind {
-            ConditionKind::Min => ("min", format::value(condition.bound, share)),
-            ConditionKind::Max => ("max", format::value(condition.bound, share)),
-            ConditionKind::Margin => ("margin", format::size(condition.bound, share)),
-            ConditionKind::AnchorMargin => ("anchor", format::size(condition.bound, share)),
-        };
-        let _ = writeln!(out, "  {name} {bound}{slice}: {}", condition.verdict);
-        let (Some(candidate), Some(estimate)) = (condition.candidate, condition.estimate) else {
-            return;
-        };
-        let value = |number| format::value(number, share);
-        let level = condition.level * 100.0;
-        match condition.champion {
-            Some(champion) => {
-                let _ = writeln!(
-                    out,
-                    "    champion {}  candidate {}  difference {}  {level:.0} % interval {}",
-                    value(champion),
-                    value(candidate),
-                    format::difference(estimate, share),
-                    interval(condition)
-                );
-            }
-            None if condition.method.is_none() => {
-                let _ = writeln!(out, "    candidate {}  no interval", value(candidate));
-            }
-            None => {
-                let _ = writeln!(
-                    out,
-                    "    candidate {}  {level:.0} % interval {}",
-                    value(candidate),
-                    interval(condition)
-                );
-            }
-        }
-        let _ = writeln!(out, "    {}", format_evidence(condition));
-        if let Some(detectable) = condition.detectable {
-            let _ = writeln!(
-                out,
-                "    smallest detectable {}: {} (power 80 %)",
-                if condition.champion.is_some() { "difference" } else { "distance to the bound" },
-                format::size(detectable, share)
-            );
-        }
-    }
+/// Returns the lines with a condition's statistics; `None` if it has none.
+fn figures(condition: &ConditionRecord) -> Option<Vec<String>> {
+    let share = condition.is_share;
+    let candidate = format::value(condition.candidate?, share);
+    let (estimate, interval) = (condition.estimate?, interval(condition));
+    let comparison = format::baseline(condition.kind).zip(condition.champion);
+    let values = match comparison {
+        Some((other, value)) => format!(
+            "{other} {}  candidate {candidate}  difference {}  {interval}",
+            format::value(value, share),
+            format::difference(estimate, share),
+        ),
+        None => format!("candidate {candidate}  {interval}"),
+    };
+    let evidence = Some(format_evidence(condition)).filter(|line| !line.is_empty());
+    let detectable = condition.detectable.map(|size| {
+        let what = if comparison.is_some() { "difference" } else { "distance to the bound" };
+        format!("smallest detectable {what}: {} (power 80 %)", format::size(size, share))
+    });
+    Some([values].into_iter().chain(evidence).chain(detectable).collect())
 }
 
 /// Replaces control characters other than newline, so that user-supplied names and IDs cannot
@@ -181,8 +153,9 @@ fn format_evidence(condition: &ConditionRecord) -> String {
     if condition.left_out > 0 {
         parts.push(format!("{} excluded", condition.left_out));
     }
-    if let Some([candidate, champion]) = condition.discordant {
-        parts.push(format!("only candidate correct {candidate}, only champion correct {champion}"));
+    if let Some([ours, theirs]) = condition.discordant {
+        let other = format::baseline(condition.kind).unwrap_or_default();
+        parts.push(format!("only candidate correct {ours}, only {other} correct {theirs}"));
     }
     if let Some(method) = &condition.method {
         parts.push(format!("interval {method}"));

@@ -117,7 +117,7 @@ fn better_model_passes_gate_and_worse_model_fails_with_explanation() {
         assert!(text.contains(part), "no `{part}` in\n{text}");
     }
     let markdown = record.render_markdown();
-    assert!(markdown.contains("| accuracy | 98.33 % | 85.65 % | -12.68 pt |"), "{markdown}");
+    assert!(markdown.contains("| accuracy | 98.33 % | 85.65 % ("), "{markdown}");
     assert!(markdown.contains("899 examples can detect a difference of"), "{markdown}");
 }
 
@@ -340,7 +340,7 @@ fn percentile_checks_use_order_statistics() {
         judge(&gate([p95.clone()]), &side("m", &numbers(58, |i| i as f64)), &Against::Nothing);
     assert_eq!(record.verdict, Verdict::Inconclusive);
     assert_eq!(record.checks[0].conditions[0].high, None);
-    assert!(record.render_text().contains("unbounded"));
+    assert!(record.render_text().contains(" or more"));
     let pair = CheckSpec { max: None, margin: Some(20.0), ..p95 };
     let champion = Against::Model(side("a", &numbers(300, |i| (i * 7 % 300) as f64 + 5.0)));
     let record = judge(&gate([pair]), &side("m", &numbers(300, |i| i as f64)), &champion);

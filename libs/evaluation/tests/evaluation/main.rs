@@ -4,4 +4,5 @@ mod calibration;
 mod gate;
 mod properties;
 mod reference;
+mod report;
 mod results;

@@ -1,0 +1,135 @@
+//! The part of a diff that a decision record keeps. Reports are posted to the forge, so it holds no
+//! values of columns that the pipeline file does not name.
+
+use std::collections::BTreeMap;
+
+use runyard_text::shorten;
+use serde::{Deserialize, Serialize};
+
+use super::comparability::join;
+use super::diff::{ChangeCounts, Diff, ExampleChange};
+use super::diff_slices::{SliceChange, find_column, sample_columns};
+use super::input::{Against, GateInput};
+use super::spec::{CheckSpec, GateSpec, Goal};
+use crate::results::Table;
+
+/// Maximum number of scores.
+const SCORES_MAX: usize = 8;
+/// Maximum number of examples per score.
+const EXAMPLES_MAX: usize = 5;
+/// Maximum number of slices per score.
+const SLICES_MAX: usize = 3;
+/// Maximum length of an ID or a cell.
+const CELL_CHARS_MAX: usize = 80;
+
+/// What changed against the champion.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct ChangeSummary {
+    /// The changes of each per-example score that the checks use.
+    pub scores: Vec<ScoreChanges>,
+    /// The columns of `show` that the results have.
+    pub columns: Vec<String>,
+    /// The columns of `show` that the results lack.
+    pub unknown_columns: Vec<String>,
+}
+
+/// The changes of one per-example score.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct ScoreChanges {
+    /// The score's name.
+    pub score: String,
+    /// Whether higher or lower scores are better.
+    pub goal: Goal,
+    /// Whether a mean of the score is a proportion.
+    pub is_share: bool,
+    /// The checks that use the score.
+    pub checks: Vec<String>,
+    /// The metrics of the whole set that the score stands in for.
+    pub stands_in_for: Vec<String>,
+    /// How many examples changed.
+    pub counts: ChangeCounts,
+    /// The examples that lost most.
+    pub worst: Vec<WorseExample>,
+    /// The slices that lost most, among the columns of `show` and of the checks' `by`.
+    pub slices: Vec<SliceChange>,
+}
+
+/// An example on which the candidate does worse than the champion.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct WorseExample {
+    /// The example's ID, shortened.
+    pub id: String,
+    /// The champion's score.
+    pub champion: Option<f64>,
+    /// The candidate's score; `None` if it gave no answer.
+    pub candidate: Option<f64>,
+    /// The candidate's cells in the order of [`ChangeSummary::columns`], shortened.
+    pub cells: Vec<String>,
+}
+
+/// Summarizes the changes; `None` if the two models' results cannot be compared.
+pub(crate) fn summarize(input: &GateInput<'_>) -> Option<ChangeSummary> {
+    let (spec, Against::Model(champion)) = (input.spec, input.champion) else { return None };
+    let (ours, theirs) = join(input.candidate, champion, spec.stored).ok()?;
+    let has_names = !spec.show.is_empty() || spec.checks.iter().any(|check| check.by.is_some());
+    let mut sliced = if has_names { sample_columns(ours) } else { BTreeMap::new() };
+    let find = |name: &String| find_column(sliced.keys(), name).map(str::to_owned);
+    let columns: Vec<String> = spec.show.iter().filter_map(find).collect();
+    let is_id = |name: &str| name.eq_ignore_ascii_case(&ours.notes().id_column);
+    let unknown = spec.show.iter().filter(|name| find(name).is_none() && !is_id(name));
+    let unknown_columns = unknown.cloned().collect();
+    let by: Vec<String> = spec.checks.iter().filter_map(|check| find(check.by.as_ref()?)).collect();
+    sliced.retain(|column, _| columns.contains(column) || by.contains(column));
+
+    let changes = |(diff, checks): (Diff<'_>, Vec<&CheckSpec>)| {
+        let is_set_metric = |metric: &String| ours.find_metric(metric).is_err();
+        let mut stands_in_for: Vec<String> =
+            checks.iter().map(|check| check.metric.clone()).filter(is_set_metric).collect();
+        stands_in_for.sort();
+        stands_in_for.dedup();
+        let worst = diff.worse(EXAMPLES_MAX);
+        let mut slices = diff.slices_of(&sliced, SLICES_MAX);
+        slices.iter_mut().for_each(|slice| slice.value = shorten(&slice.value, CELL_CHARS_MAX));
+        ScoreChanges {
+            score: diff.score().to_owned(),
+            goal: diff.goal(),
+            is_share: diff.is_share(),
+            checks: checks.iter().map(|check| check.name.clone()).collect(),
+            stands_in_for,
+            counts: diff.counts(),
+            worst: worst.iter().map(|change| example(ours, change, &columns)).collect(),
+            slices,
+        }
+    };
+    let scores: Vec<_> = diffs(spec, ours, theirs).into_iter().map(changes).collect();
+    (!scores.is_empty()).then_some(ChangeSummary { scores, columns, unknown_columns })
+}
+
+/// Returns one diff per distinct score, with the checks that use it.
+fn diffs<'a>(
+    spec: &'a GateSpec,
+    ours: &'a Table,
+    theirs: &'a Table,
+) -> Vec<(Diff<'a>, Vec<&'a CheckSpec>)> {
+    let mut diffs: Vec<(Diff<'a>, Vec<&CheckSpec>)> = Vec::new();
+    for check in &spec.checks {
+        let Ok(diff) = Diff::new(ours, theirs, check) else { continue };
+        match diffs.iter().position(|(known, _)| known.is_same_as(&diff)) {
+            Some(known) => diffs[known].1.push(check),
+            None if diffs.len() < SCORES_MAX => diffs.push((diff, vec![check])),
+            None => {}
+        }
+    }
+    diffs
+}
+
+fn example(table: &Table, change: &ExampleChange, columns: &[String]) -> WorseExample {
+    let cells = table.cells(change.example);
+    let cell = |column| cells.get(column).map(|text| shorten(text, CELL_CHARS_MAX));
+    WorseExample {
+        id: shorten(&table.ids()[change.example], CELL_CHARS_MAX),
+        champion: change.baseline,
+        candidate: change.candidate,
+        cells: columns.iter().map(|column| cell(column).unwrap_or_default()).collect(),
+    }
+}

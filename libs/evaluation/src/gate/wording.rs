@@ -1,0 +1,89 @@
+//! The sentences that the text and Markdown reports share.
+
+use std::collections::BTreeSet;
+
+use super::changes::ScoreChanges;
+use super::diff::ChangeCounts;
+use super::record::{CheckRecord, ConditionKind, DecisionRecord};
+use super::spec::{Goal, OnFail};
+use super::summary::rank;
+
+impl DecisionRecord {
+    /// Returns the check that matters most: the one with the most severe verdict, and among equals
+    /// one that compares models.
+    pub fn main_check(&self) -> Option<&CheckRecord> {
+        self.checks.iter().min_by_key(|check| importance(check))
+    }
+
+    /// Returns the changes of the most important check that has any.
+    pub(super) fn main_changes(&self) -> Option<&ScoreChanges> {
+        let scores = &self.changes.as_ref()?.scores;
+        let of = |check: &CheckRecord| scores.iter().find(|s| s.checks.contains(&check.name));
+        let known = self.checks.iter().filter_map(|check| Some((importance(check), of(check)?)));
+        let (_, changes) = known.min_by_key(|(importance, _)| *importance)?;
+        (changes.counts.worse + changes.counts.better > 0).then_some(changes)
+    }
+
+    /// Names the candidate and the models that it was compared with.
+    pub(super) fn models(&self) -> String {
+        let champion = match (&self.champion, &self.champion_broken) {
+            (Some(champion), _) => format!(" against {}", champion.label),
+            (None, Some(_)) => " (the champion could not be evaluated)".to_owned(),
+            (None, None) => " (no champion yet)".to_owned(),
+        };
+        let anchor = match (&self.anchor, &self.anchor_broken) {
+            (Some(anchor), _) => format!(", anchor {}", anchor.label),
+            (None, Some(_)) => " (the anchor could not be evaluated)".to_owned(),
+            (None, None) => String::new(),
+        };
+        format!("{}{champion}{anchor}", self.candidate.label)
+    }
+
+    /// Returns the reasons without repetitions, which arise when one cause stops several conditions.
+    pub(super) fn distinct_reasons(&self) -> Vec<&str> {
+        let mut seen = BTreeSet::new();
+        self.reasons.iter().map(String::as_str).filter(|reason| seen.insert(*reason)).collect()
+    }
+
+    /// Returns the record's notes, and one for each `show` column that the results lack.
+    pub(super) fn all_notes(&self) -> Vec<String> {
+        let unknown = self.changes.iter().flat_map(|changes| &changes.unknown_columns);
+        let unknown = unknown.map(|name| format!("`show` names `{name}`, which the results lack"));
+        self.notes.iter().cloned().chain(unknown).collect()
+    }
+}
+
+fn importance(check: &CheckRecord) -> (bool, u8, bool) {
+    let compares = check.conditions.iter().any(|condition| condition.kind == ConditionKind::Margin);
+    (check.on_fail == OnFail::Warn, rank(check.verdict), !compares)
+}
+
+impl ChangeCounts {
+    /// Describes the counts in one sentence. `stands_in_for` lists the metrics of the whole set that
+    /// `score` replaces.
+    pub fn sentence(&self, score: &str, goal: Goal, stands_in_for: &[String]) -> String {
+        let mut remarks = Vec::new();
+        if !stands_in_for.is_empty() {
+            remarks.push(format!("standing in for {}", stands_in_for.join(", ")));
+        }
+        if goal == Goal::Min {
+            remarks.push("lower is better".to_owned());
+        }
+        let remarks = match remarks.is_empty() {
+            true => String::new(),
+            false => format!(" ({})", remarks.join("; ")),
+        };
+        let Self { worse, better, same, left_out } = *self;
+        let examples = if worse == 1 { "example" } else { "examples" };
+        let left_out = if left_out > 0 { format!(", {left_out} left out") } else { String::new() };
+        format!(
+            "{score}{remarks}: {worse} {examples} got worse, {better} better, {same} unchanged{left_out}"
+        )
+    }
+}
+
+impl ScoreChanges {
+    pub(super) fn sentence(&self) -> String {
+        self.counts.sentence(&self.score, self.goal, &self.stands_in_for)
+    }
+}
