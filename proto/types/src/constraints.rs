@@ -25,7 +25,7 @@ pub struct ConstraintError {
 
 impl ConstraintError {
     pub(crate) fn new(what: &'static str, wanted: &'static str, text: &str) -> Self {
-        let shown = text.chars().take(80).flat_map(char::escape_default).collect();
+        let shown = crate::escape_invisible(text, 80);
         Self { what, wanted, shown }
     }
 }

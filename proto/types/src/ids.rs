@@ -11,7 +11,8 @@ use serde::{Deserialize, Deserializer, Serialize};
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "`{shown}` is not a valid {what}: use 1 to 63 characters from a-z, 0-9, '.', '_' and '-', starting and \
-     ending with a letter or digit"
+     ending with a letter or digit{}",
+    non_ascii_note(.shown)
 )]
 pub struct IdError {
     what: &'static str,
@@ -21,9 +22,15 @@ pub struct IdError {
 
 impl IdError {
     pub(crate) fn new(what: &'static str, text: &str) -> Self {
-        let shown: String = text.chars().take(80).flat_map(char::escape_default).collect();
+        let shown = crate::escape_invisible(text, 80);
         Self { what, shown }
     }
+}
+
+/// Names the first non-ASCII character, which may look like an allowed one.
+fn non_ascii_note(text: &str) -> String {
+    let found = text.chars().find(|c| !c.is_ascii());
+    found.map(|c| format!("; it contains `{c}` (U+{:04X})", u32::from(c))).unwrap_or_default()
 }
 
 fn is_name(text: &str) -> bool {

@@ -50,7 +50,7 @@ impl ImageRef {
     /// `docker.io/library/python:latest`. If there is a digest, the tag is dropped.
     pub fn parse(text: &str) -> Result<Self, ImageError> {
         parse(text).map_err(|why| {
-            let shown = text.chars().take(80).flat_map(char::escape_default).collect();
+            let shown = crate::escape_invisible(text, 80);
             ImageError { shown, why }
         })
     }

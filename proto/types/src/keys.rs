@@ -43,11 +43,7 @@ impl FromStr for RunName {
 }
 
 fn malformed(text: &str, what: &'static str, example: &'static str) -> KeyError {
-    KeyError::Malformed {
-        text: text.chars().take(160).flat_map(char::escape_default).collect(),
-        what,
-        example,
-    }
+    KeyError::Malformed { text: crate::escape_invisible(text, 160), what, example }
 }
 
 /// The entity that a task belongs to.
