@@ -152,7 +152,7 @@ stages:
       results: eval
       against: { model: judged@champion, if-none: absolute }
       checks:
-        score: { metric: score, min: 0.5, margin: 0.02 }
+        score: { metric: score, goal: max, min: 0.5, margin: 0.02 }
       promote: { model: train.model, to: judged@champion }
 "#;
 

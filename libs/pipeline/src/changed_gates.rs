@@ -12,8 +12,8 @@ impl Pipeline {
     /// Returns the gates that were added, removed or changed since `base`, sorted by name.
     ///
     /// A gate has also changed if the `if:` or `needs` of the gate or of a stage upstream differs,
-    /// or a parameter that such an `if:` reads, or the `results:` or `evaluates:` of its
-    /// evaluation.
+    /// or a parameter that such an `if:` reads, or the `results:`, `evaluates:` or matrix
+    /// values of its evaluation.
     pub fn changed_gates(&self, base: &Pipeline) -> Vec<StageName> {
         // Stages are in topological order, so one pass carries a change downstream.
         let mut rerouted = BTreeSet::new();
@@ -51,7 +51,10 @@ impl Pipeline {
         let [Some(StageKind::Gate(new)), Some(StageKind::Gate(old))] = kinds else { return false };
         let evaluations = [self, base].map(|pipeline| pipeline.stage(new.results.as_str()));
         let [Some(ours), Some(theirs)] = evaluations else { return false };
+        let [our_tasks, their_tasks] = [ours, theirs]
+            .map(|stage| stage.matrix.as_ref().map(|matrix| (&matrix.axes, &matrix.exclude)));
         new == old
+            && our_tasks == their_tasks
             && ours.results == theirs.results
             && ours.evaluates == theirs.evaluates
             && ours.evaluates.iter().all(|name| ours.inputs.get(name) == theirs.inputs.get(name))

@@ -140,6 +140,13 @@ codes! {
         "The secrets named under `notify:` are used only by the coordinator. A stage cannot receive them, \
          because its code could then forge notifications. They do not need to be listed under the \
          top-level `secrets:`.";
+    GateCannotPass = "RY0213", "gate can never pass",
+        "No results could pass this gate, so it is rejected before any training. At least one check must \
+         decide, which a check with `on-fail: warn` does not. A share such as `correct` lies between 0 and \
+         1: write `min: 90%` or `min: 0.9`, not `min: 90`.\n\nA `method` must fit every condition of its \
+         check. `wilson` and `clopper-pearson` test only `min` and `max`, and `newcombe` and `agresti-min` \
+         only a `margin`. A quantile takes `order-statistics`, or `percentile` for a `margin` alone. Without \
+         `method`, each condition gets one that fits.";
     ExpressionSyntax = "RY0301", "invalid expression",
         "Expressions are a small subset of CEL, such as `params.lr < 0.1 && git.branch == \"main\"` or \
          `train.metrics[\"val/acc\"] >= 0.9`. They also support `size`, `startsWith`, `endsWith`, \
@@ -178,16 +185,37 @@ codes! {
     UnknownVariable = "RY0503", "undefined variable",
         "The command reads a `$RUNYARD_…` variable that will not be set in this stage. Declare the input or \
          parameter, or correct the name.";
-    NothingAbsolute = "RY0504", "first model passes unchecked",
+    NothingAbsolute = "RY0504", "first model cannot be tested",
         "With `if-none: absolute`, the first model has no champion to compare with, so it is tested only \
          against the checks' `min` and `max`. In this gate, no rejecting check has either.";
-    SetMetric = "RY0505", "dataset-level metric",
-        "F1, AUC, calibration error and RMSE are defined over a set of examples, not per example, and are \
-         not yet computed from predictions. If the results have a column with that name, the gate checks \
-         its mean. For regression, `squared_error` is equivalent to RMSE.";
+    SetMetric = "RY0505", "dataset-level metrics are not computed by an older release",
+        "This release computes metrics such as F1 and AUC from predictions and never reports this code. If \
+         you see it, upgrade the CLI or coordinator that reported it.";
     UnusedSecret = "RY0506", "unused secret",
         "A secret is declared at the top level, but no stage lists it under its own `secrets:`. A secret is \
          passed only to the stages that list it.";
+    MetricDirection = "RY0507", "unclear direction of a metric",
+        "A `margin` limits how much worse the candidate may be, so the gate must know which way is better. \
+         Without `goal`, known losses and errors such as `log_loss`, `rmse` and `latency_ms` use `goal: \
+         min`, and known scores such as `correct` and `f1` use `goal: max`. Any other metric uses `goal: \
+         min` if its check has a `max` and no `min`, and otherwise `goal: max`. With the wrong direction, \
+         a worse model passes.";
+    MetricUnit = "RY0508", "bound or margin in the wrong unit",
+        "Bounds and margins are in the metric's own unit, and `1pt` means 0.01 of that unit. On a share, \
+         `margin: 1` allows a loss of 100 points; write `1pt`. If your column holds percentages, give it a \
+         name such as `accuracy_percent`.\n\nThe anchor has one margin, which applies to every check that \
+         has a `margin`, so those checks should share a unit.";
+    CheckUnlikelyToPass = "RY0509", "check is unlikely to pass",
+        "The check fails or cannot be tested with ordinary results. A share lies between 0 and 1, and no \
+         confidence interval can show that it is exactly 0 or 1. A `method` must fit the check (see \
+         RY0213). Metrics such as F1 and AUC are computed over all examples, so they take no `stat` or \
+         `method` unless the results have a column with that name.";
+    ImprovementNotRequired = "RY0510", "improvement is not required",
+        "`margin: 0` passes only a model that is shown to be better. A model that is about as good, or \
+         somewhat worse, is inconclusive, and `inconclusive: allow` promotes it.";
+    MetricSpelling = "RY0511", "possibly misspelled metric",
+        "The name is one typo away from a metric that is computed from predictions. As written, it must be \
+         a column of the results; otherwise the gate cannot test it.";
     TriggersNotBuilt = "RY0901", "this trigger is not implemented yet",
         "This release supports the `push`, `pull_request` and `schedule` triggers, but not `dataset` or \
          `model`. Use a `schedule`, or start the run with `runyard run`. The key is rejected rather than \
@@ -215,8 +243,9 @@ codes! {
          Request whole devices: `1`, `H100:4`, `24GB:2` or `{ any: [H100, A100], count: 4, memory: 80GB.. \
          }`.";
     // RY0910 ("`checkpoint` is not built yet") is retired and must not be reused.
-    AnchorNotBuilt = "RY0911", "`anchor` is not implemented yet",
-        "In this release, a gate compares with only one model. The key is rejected rather than ignored.";
+    AnchorNotBuilt = "RY0911", "`anchor` is not supported by an older release",
+        "This release supports `anchor` and never reports this code. If you see it, upgrade the CLI \
+         or coordinator that reported it.";
     // RY0912 ("`exclusive` is not built yet") is retired and must not be reused.
     RolloutNotBuilt = "RY0913", "this rollout is not implemented yet",
         "This release supports one canary weight: `rollout: { strategy: canary, steps: [20%, 100%], hold: \
@@ -229,9 +258,9 @@ codes! {
          readiness is probed with a request to `path`. The key is rejected rather than ignored.";
     SweepRefNotBuilt = "RY0916", "sweep references are not implemented yet",
         "`sweep.best` and `sweep.top(n)` require `tune`, which this release does not support.";
-    ParquetNotBuilt = "RY0917", "Parquet results are not implemented yet",
-        "The syntax is valid, but this release reads results only from CSV and JSONL files. In pandas, use \
-         `to_csv(PATH)` or `to_json(PATH, orient=\"records\", lines=True)`.";
+    ParquetNotBuilt = "RY0917", "Parquet results are not supported by an older release",
+        "This release reads Parquet and never reports this code. If you see it, upgrade the CLI \
+         or coordinator that reported it.";
     LockNotBuilt = "RY0918", "this lock file format is not implemented yet",
         "Only `uv.lock` is supported. Export other lock files to a requirements file: `poetry export -o \
          requirements.txt`, `pipenv requirements > requirements.txt` or `pdm export -o requirements.txt`.";

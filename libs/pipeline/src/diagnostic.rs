@@ -178,14 +178,10 @@ fn to_u32(value: usize) -> u32 {
     u32::try_from(value).unwrap_or(u32::MAX)
 }
 
-/// Escapes and truncates user-supplied text for use in a message.
+/// Truncates user-supplied text for use in a message, and escapes its invisible characters.
 pub(crate) fn shown(text: &str) -> String {
     const MAX: usize = 80;
-    let mut out: String = text.chars().take(MAX).flat_map(char::escape_debug).collect();
-    // `escape_debug` also escapes quotes, which is just noise between backticks.
-    if out.contains("\\\"") || out.contains("\\'") {
-        out = out.replace("\\\"", "\"").replace("\\'", "'");
-    }
+    let mut out = runyard_types::escape_invisible(text, MAX);
     if text.chars().nth(MAX).is_some() {
         out.push('…');
     }

@@ -14,6 +14,7 @@ mod codes;
 mod diagnostic;
 mod env;
 pub mod expr;
+mod lookalikes;
 mod matrix;
 mod model;
 mod params;

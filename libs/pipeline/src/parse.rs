@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::check;
 use crate::codes::Code;
 use crate::diagnostic::{Diagnostic, Label, SourceFile};
+use crate::lookalikes;
 use crate::model::{Pipeline, SecretName};
 use crate::read::{self, ReadContext};
 use crate::yaml;
@@ -26,8 +27,16 @@ pub struct Parsed {
 /// # Errors
 /// Returns all errors and warnings in file order; at least one is a
 /// [`Severity::Error`](crate::Severity::Error). If the text is not valid YAML, only that error is
-/// reported.
+/// reported. If characters such as a no-break space cause errors, only they are reported.
 pub fn parse(file_name: &str, source: &str) -> Result<Parsed, Vec<Diagnostic>> {
+    parse_as_typed(file_name, source).map_err(|found| {
+        let diagnose = |text: &str| parse_as_typed(file_name, text).err().unwrap_or_default();
+        let causes = lookalikes::blame(file_name, source, &found, diagnose);
+        if causes.is_empty() { found } else { causes }
+    })
+}
+
+fn parse_as_typed(file_name: &str, source: &str) -> Result<Parsed, Vec<Diagnostic>> {
     let mut cx = ReadContext::new(SourceFile::new(file_name, source));
     let node = match yaml::read(source) {
         Ok(node) => node,

@@ -10,6 +10,8 @@ use schemars::generate::SchemaSettings;
 use schemars::{JsonSchema, Schema, transform};
 use serde_json::Value;
 
+use self::gate::{Gate, ResultsOr};
+
 /// Returns the JSON schema (draft 7) that `runyard schema` prints.
 pub fn schema() -> Value {
     let settings = SchemaSettings::draft07();
@@ -38,7 +40,7 @@ macro_rules! describe {
             #[derive(JsonSchema)]
             #[schemars(rename_all = "kebab-case", deny_unknown_fields)]
             #[expect(dead_code, reason = "only used to generate the schema")]
-            struct $name { $($(#[$field_doc])* $field: $type,)* }
+            pub(super) struct $name { $($(#[$field_doc])* $field: $type,)* }
         )*
     };
 }
@@ -51,7 +53,7 @@ macro_rules! either {
             #[derive(JsonSchema)]
             #[schemars(untagged)]
             #[expect(dead_code, reason = "only used to generate the schema")]
-            enum $name { $($variant($type),)* }
+            pub(super) enum $name { $($variant($type),)* }
         )*
     };
 }
@@ -63,10 +65,13 @@ macro_rules! words {
             #[derive(JsonSchema)]
             #[schemars(rename_all = "kebab-case")]
             #[expect(dead_code, reason = "only used to generate the schema")]
-            enum $name { $($variant,)* }
+            pub(super) enum $name { $($variant,)* }
         )*
     };
 }
+
+// Declared after the macros, which it uses.
+mod gate;
 
 /// A name of 1 to 63 characters: a-z, 0-9, '.', '_' and '-'.
 #[derive(JsonSchema)]
@@ -121,10 +126,6 @@ either! {
     enum IdleOr { Then(WhenIdle), Idle(Idle), }
     /// A requirements file, lock file or pyproject.toml, or a map.
     enum PythonOr { File(String), Python(Python), }
-    /// Glob patterns for the results files, or a map.
-    enum ResultsOr { Files(OneOrMany), Results(Results), }
-    /// A model such as `digits@champion`, or a map.
-    enum AgainstOr { Model(String), Against(Against), }
     /// The HTTP path of the readiness probe, or a map.
     enum ReadyOr { Path(String), Ready(Ready), }
     /// The outcomes to retry: `error`, `failure` or a list of them.
@@ -148,14 +149,7 @@ words! {
     enum RetryOn { Error, Failure, }
     enum WhenIdle { Allow, Warn, Stop, }
     enum Args { Flags, Hydra, }
-    enum ErrorRows { Zero, Drop, Fail, }
     enum Priority { Low, Normal, High, }
-    enum IfNone { Absolute, Block, }
-    enum Stored { Allow, }
-    enum Goal { Max, Min, }
-    enum OnFail { Reject, Warn, }
-    enum Correct { Holm, Bh, None, }
-    enum Inconclusive { Block, Ask, Allow, }
     enum Strategy { Canary, }
     enum Protocol { Http, }
     enum Forks { Never, Ask, Allow, }
@@ -509,81 +503,6 @@ describe! {
         /// The HTTP or HTTPS URL of the package index, without credentials. Default: the
         /// installer's default index.
         index: Option<String>,
-    }
-    struct Results {
-        /// Glob patterns for the CSV or JSON Lines result files, relative to the working directory.
-        /// Default: the files in `$RUNYARD_RESULTS`.
-        files: Option<OneOrMany>,
-        /// The column that holds the example ID. Default: `example_id`, `id`, `doc_id` or
-        /// `sample_id`.
-        id: Option<String>,
-        /// How to treat rows marked in the `error` column: score them 0 (`zero`), exclude them
-        /// (`drop`), or reject the results (`fail`). Default: `zero`.
-        error_rows: Option<ErrorRows>,
-        /// The share of rows with missing or NaN values that may be dropped, such as `drop <= 1%`.
-        /// Default: any missing value makes the metric untestable.
-        missing: Option<String>,
-    }
-    struct Gate {
-        /// The evaluation stage whose results are checked.
-        results: String,
-        /// The baseline model to compare the candidate with. Required for checks that have a
-        /// `margin`. Default: no comparison.
-        against: Option<AgainstOr>,
-        /// The checks by name. Each needs at least one of `min`, `max` and `margin`.
-        checks: BTreeMap<String, Check>,
-        /// The multiple-testing correction for checks and slices: Holm (`holm`), Benjamini-Hochberg
-        /// (`bh`) or `none`. Default: `holm`.
-        correct: Option<Correct>,
-        /// What to do when the verdict is inconclusive: `block` the model, `ask` an approver, or
-        /// `allow` the model. Default: `block`.
-        inconclusive: Option<Inconclusive>,
-        /// Registers the model and moves an alias to it when the gate passes. Default: no
-        /// promotion.
-        promote: Option<Promote>,
-    }
-    struct Against {
-        /// The baseline model, as `NAME@ALIAS` or `NAME@VERSION`.
-        model: String,
-        /// What to do while there is no baseline: check only `min` and `max` (`absolute`), or let
-        /// no model pass (`block`). Default: `block`.
-        if_none: Option<IfNone>,
-        /// Set to `allow` to reuse the results with which the baseline passed its own gate, even if
-        /// the evaluation has changed. Default: the baseline is scored by this run's evaluation.
-        stored: Option<Stored>,
-    }
-    struct Check {
-        /// The metric to check: a column of the results, or a derived metric such as `correct`.
-        metric: String,
-        /// The statistic to check: `mean`, or a percentile from `p1` to `p99`. Default: `mean`.
-        stat: Option<String>,
-        /// Whether higher (`max`) or lower (`min`) values are better. Default: `max`.
-        goal: Option<Goal>,
-        /// The lower bound for the candidate's whole confidence interval, in the metric's unit.
-        /// `1%` and `1pt` mean 0.01.
-        min: Option<Amount>,
-        /// The upper bound for the candidate's whole confidence interval, in the metric's unit.
-        /// `1%` and `1pt` mean 0.01.
-        max: Option<Amount>,
-        /// How much worse than the baseline model the candidate may be, in the metric's unit or in
-        /// points such as `2pt`. 0 requires an improvement.
-        margin: Option<Amount>,
-        /// A text column to slice by. Each slice is checked separately.
-        by: Option<String>,
-        /// The one-sided probability of a false pass, above 0 and below 0.5. Default: 0.05.
-        alpha: Option<Amount>,
-        /// The statistical method: `wilson`, `clopper-pearson`, `newcombe`, `agresti-min`, `t`,
-        /// `bca`, `percentile`, `clustered` or `order-statistics`. Default: chosen from the data.
-        method: Option<String>,
-        /// Whether a failed check rejects the model (`reject`) or only shows a warning (`warn`).
-        /// Default: `reject`.
-        on_fail: Option<OnFail>,
-    }
-    struct Promote {
-        /// The output to promote, such as `train.model`.
-        model: String,
-        /// The alias to move, such as `digits@champion`.
-        to: String,
     }
     struct Deploy {
         /// The name of the deployment to create or update.

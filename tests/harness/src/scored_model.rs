@@ -19,7 +19,7 @@ stages:
       results: eval
       against: { model: NAMED@champion, if-none: absolute }
       checks:
-        score: { metric: score, min: 0.5, margin: 0.02 }
+        score: { metric: score, goal: max, min: 0.5, margin: 0.02 }
       promote: { model: train.model, to: NAMED@champion }
 "#;
 

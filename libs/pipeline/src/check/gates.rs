@@ -1,5 +1,6 @@
 //! Checks that each gate refers to an evaluation and promotes only the model that was evaluated.
 
+use super::{conditions, metrics};
 use crate::codes::Code;
 use crate::model::{Against, Check, Gate, IfNone, OnFail, Source, StageKind};
 use crate::read::{PipelineDraft, ReadContext, StageDraft, StagePart};
@@ -7,6 +8,7 @@ use crate::read::{PipelineDraft, ReadContext, StageDraft, StagePart};
 pub(super) fn check(cx: &mut ReadContext<'_>, draft: &PipelineDraft) {
     for stage in &draft.stages {
         let StageKind::Gate(gate) = &stage.stage.kind else { continue };
+        metrics::check(cx, stage, gate);
         let Some(judged) = draft.stages.iter().find(|s| s.stage.name == gate.results) else {
             continue;
         };
@@ -25,6 +27,7 @@ pub(super) fn check(cx: &mut ReadContext<'_>, draft: &PipelineDraft) {
             check_evaluation_comparable(cx, stage, judged, against);
             absolute(cx, stage, gate, against);
         }
+        conditions::check(cx, stage, gate, &judged.stage.results.clone().unwrap_or_default());
         promoted(cx, stage, judged, gate);
         reject_matrix_model_gate(cx, draft, stage, judged, gate);
     }
@@ -39,16 +42,6 @@ fn check_evaluation_comparable(
     against: &Against,
 ) {
     if against.stored_allow {
-        return;
-    }
-    if judged.stage.matrix.is_some() {
-        let message = format!(
-            "`{}` has a matrix, but a comparison with `{}` requires an evaluation without one",
-            judged.stage.name, against.model
-        );
-        cx.error(Code::WrongStage, &stage.spot(&StagePart::Against), message);
-        cx.also(&judged.span, "evaluation defined here");
-        cx.help("evaluate everything in one task, and group the rows by a column: `by: suite`");
         return;
     }
     if judged.stage.evaluates.len() == 1 {
@@ -79,11 +72,13 @@ fn input_spots(stage: &StageDraft) -> usize {
 
 fn absolute(cx: &mut ReadContext<'_>, stage: &StageDraft, gate: &Gate, against: &Against) {
     let holds = |check: &Check| {
-        check.on_fail == OnFail::Reject && (check.min.is_some() || check.max.is_some())
+        let is_anchored = check.margin.is_some() && against.anchor.is_some();
+        check.on_fail == OnFail::Reject
+            && (check.min.is_some() || check.max.is_some() || is_anchored)
     };
     if against.if_none == IfNone::Absolute && !gate.checks.values().any(holds) {
         let message = format!(
-            "if `{}` does not exist yet, the first model passes unchecked: no rejecting check has a `min` \
+            "if `{}` does not exist yet, the first model cannot be tested: no rejecting check has a `min` \
              or `max`",
             against.model
         );

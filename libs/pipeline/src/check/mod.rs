@@ -2,10 +2,12 @@
 //! names and expressions.
 
 mod collisions;
+mod conditions;
 mod expressions;
 mod gates;
 mod graph;
 mod links;
+mod metrics;
 mod secrets;
 mod sizes;
 mod variables;

@@ -80,7 +80,7 @@ pub struct Check {
     /// The non-inferiority margin, at least 0. A margin of 0 requires superiority.
     #[serde(default)]
     pub margin: Option<f64>,
-    /// A text column to slice by; each slice is checked separately.
+    /// A column to slice by; each slice is checked separately.
     #[serde(default)]
     pub by: Option<String>,
     /// The one-sided significance level, in (0, 0.5).

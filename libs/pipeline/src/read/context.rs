@@ -163,13 +163,16 @@ impl<'a> ReadContext<'a> {
         shape: &MapShape,
     ) -> Option<MapFields<'n>> {
         let entries = self.entries(node, shape.what)?;
-        for entry in entries {
+        for (index, entry) in entries.iter().enumerate() {
             let key = entry.key.as_str();
             if key.starts_with("x-") || shape.keys.contains(&key) {
                 continue;
             }
             if let Some((_, code)) = shape.unbuilt.iter().find(|(name, _)| *name == key) {
                 self.report_unimplemented(*code, &entry.key_span, &format!("`{key}`"));
+                continue;
+            }
+            if entries[..index].last().is_some_and(|last| self.report_split_value(last, entry)) {
                 continue;
             }
             let message = format!("{} does not accept the key `{}`", shape.what, shown(key));
@@ -184,6 +187,27 @@ impl<'a> ReadContext<'a> {
             }
         }
         Some(MapFields { entries, span: &node.span, what: shape.what })
+    }
+
+    /// Reports `{ metric: acc,none }`, which YAML reads as `metric: acc` and a key `none`. Returns
+    /// whether `entry` is such a remainder of the value of `last`.
+    fn report_split_value(&mut self, last: &MapEntry, entry: &MapEntry) -> bool {
+        let between = self.source.text.get(last.node.span.end..entry.key_span.start);
+        let (YamlValue::Text(start) | YamlValue::Number(start), YamlValue::Null, Some(",")) =
+            (&last.node.value, &entry.node.value, between)
+        else {
+            return false;
+        };
+        let (key, start, rest) = (shown(&last.key), shown(start), shown(&entry.key));
+        let message = format!("inside `{{ }}`, the comma in `{start},{rest}` ends the value");
+        self.error(Code::UnknownKey, &(last.node.span.start..entry.key_span.end), message);
+        self.help(match last.node.value {
+            YamlValue::Number(_) => {
+                format!("write numbers without commas, and decimals with a point: `{start}.{rest}`")
+            }
+            _ => format!("quote the value: `{key}: \"{start},{rest}\"`"),
+        });
+        true
     }
 
     /// Like [`Self::fields`], but treats an empty value as a map without keys.

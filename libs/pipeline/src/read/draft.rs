@@ -46,6 +46,9 @@ pub(crate) enum StagePart {
     Against,
     Promote,
     Checks,
+    /// The value of a key of the named check.
+    CheckKey(Name, &'static str),
+    AnchorMargin,
     Launch,
     Checkpoint,
     Input(Name),
@@ -91,5 +94,10 @@ impl StageDraft {
     /// Returns the span of a part, falling back to the span of the stage.
     pub(crate) fn spot(&self, spot: &StagePart) -> Range<usize> {
         self.spans.get(spot).unwrap_or(&self.span).clone()
+    }
+
+    /// Returns the span of the value of a check's key.
+    pub(crate) fn check_spot(&self, check: &Name, key: &'static str) -> Range<usize> {
+        self.spot(&StagePart::CheckKey(check.clone(), key))
     }
 }

@@ -9,6 +9,7 @@ mod deploy;
 mod draft;
 mod exclusive;
 mod gate;
+mod gate_check;
 mod idle;
 mod image;
 mod matrix;
@@ -26,7 +27,7 @@ mod triggers;
 
 pub(crate) use context::ReadContext;
 pub(crate) use draft::{LinkKind, PipelineDraft, StageDraft, StageLink, StagePart};
-pub use gate::METHODS;
+pub use gate_check::METHODS;
 pub(crate) use root::root;
 pub(crate) use scalar::parse_float;
 
@@ -54,9 +55,11 @@ pub(crate) const SHAPES: &[(&str, &context::MapShape)] = &[
     ("Idle", &idle::IDLE),
     ("Python", &python::PYTHON),
     ("Results", &results::RESULTS),
+    ("Columns", &results::COLUMNS),
     ("Gate", &gate::GATE),
     ("Against", &gate::AGAINST),
-    ("Check", &gate::CHECK),
+    ("Anchor", &gate::ANCHOR),
+    ("Check", &gate_check::CHECK),
     ("Promote", &gate::PROMOTE),
     ("Deploy", &deploy::DEPLOY),
     ("Ready", &deploy::READY),

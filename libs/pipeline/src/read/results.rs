@@ -1,6 +1,8 @@
 //! Parses `results:`, which says where an evaluation writes its per-example results and how to
 //! interpret them.
 
+use std::collections::BTreeMap;
+
 use crate::codes::Code;
 use crate::diagnostic::shown;
 use crate::model::{ErrorRows, Missing, Results};
@@ -8,25 +10,54 @@ use crate::read::context::{MapShape, ReadContext};
 use crate::read::scalar::parse_float;
 use crate::yaml::{YamlNode, YamlValue};
 
-pub(crate) const RESULTS: MapShape =
-    MapShape { what: "`results`", keys: &["files", "id", "error-rows", "missing"], unbuilt: &[] };
+pub(crate) const RESULTS: MapShape = MapShape {
+    what: "`results`",
+    keys: &["files", "id", "error-rows", "missing", "columns"],
+    unbuilt: &[],
+};
+
+pub(crate) const COLUMNS: MapShape = MapShape {
+    what: "`columns`",
+    keys: &[
+        "id",
+        "y_true",
+        "y_pred",
+        "y_score",
+        "cluster_id",
+        "weight",
+        "error",
+        "sample",
+        "seed",
+        "target_hash",
+    ],
+    unbuilt: &[],
+};
 
 /// Parses `results:`, which is one or more glob patterns or a map.
 pub(crate) fn results(cx: &mut ReadContext<'_>, node: &YamlNode) -> Results {
-    const ERROR_ROWS: &[(&str, ErrorRows)] =
-        &[("zero", ErrorRows::Zero), ("drop", ErrorRows::Drop), ("fail", ErrorRows::Fail)];
     let mut results = Results::default();
     if !matches!(node.value, YamlValue::Map(_)) {
-        results.files = files(cx, node, "`results`");
+        results.files = cx.globs(node, "`results`");
         return results;
     }
     let Some(fields) = cx.fields(node, &RESULTS) else { return results };
     if let Some(node) = fields.get("files") {
-        results.files = files(cx, node, "`files`");
+        results.files = cx.globs(node, "`files`");
     }
     results.id = fields.get("id").and_then(|node| cx.filled(node, "`id`")).map(str::to_owned);
     if let Some(node) = fields.get("error-rows") {
-        results.error_rows = cx.choice(node, "`error-rows`", ERROR_ROWS).unwrap_or_default();
+        (results.error_rows, results.error_rows_max) = error_rows(cx, node).unwrap_or_default();
+    }
+    if let Some(node) = fields.get("columns") {
+        results.columns = columns(cx, node);
+        if let Some(id) = results.columns.remove("id") {
+            if results.id.as_ref().is_some_and(|other| *other != id) {
+                let message = "`id` and `columns` name different ID columns";
+                cx.error(Code::KeyOutOfPlace, &node.span, message);
+                cx.help("remove one of them");
+            }
+            results.id = Some(id);
+        }
     }
     if let Some(node) = fields.get("missing") {
         results.missing = missing(cx, node).unwrap_or_default();
@@ -34,28 +65,74 @@ pub(crate) fn results(cx: &mut ReadContext<'_>, node: &YamlNode) -> Results {
     results
 }
 
-/// Parses the results file patterns. Parquet is rejected here, rather than after hours of training.
-fn files(cx: &mut ReadContext<'_>, node: &YamlNode, what: &str) -> Vec<String> {
-    let files = cx.globs(node, what);
-    if let Some(file) = files.iter().find(|file| file.to_lowercase().ends_with(".parquet")) {
-        let message =
-            format!("{what} refers to `{}`, but Parquet is not supported yet", shown(file));
-        cx.error(Code::ParquetNotBuilt, &node.span, message);
-        cx.help("write CSV or JSONL instead: `to_csv(…)`, or `to_json(…, orient=\"records\", lines=True)`");
+/// Parses `columns:`, which maps roles to the names that the files use.
+fn columns(cx: &mut ReadContext<'_>, node: &YamlNode) -> BTreeMap<String, String> {
+    let mut columns = BTreeMap::new();
+    let is_role = |text: &str| COLUMNS.keys.contains(&text);
+    if let YamlValue::Map(entries) = &node.value {
+        for entry in entries.iter().filter(|e| !is_role(&e.key) && !e.key.starts_with("x-")) {
+            if let YamlValue::Text(role) = &entry.node.value
+                && is_role(role)
+            {
+                let column = shown(&entry.key);
+                cx.error(Code::UnknownKey, &entry.key_span, format!("`{column}` is not a role"));
+                cx.help(format!("write the role first: `{role}: {column}`"));
+                return columns;
+            }
+        }
     }
-    files
+    let Some(fields) = cx.fields(node, &COLUMNS) else { return columns };
+    for &role in COLUMNS.keys {
+        let Some(node) = fields.get(role) else { continue };
+        let Some(column) = cx.filled(node, &format!("`{role}`")) else { continue };
+        let is_truth = columns.get("y_true").is_some_and(|truth| truth == column);
+        if is_truth && matches!(role, "y_pred" | "y_score") {
+            let message = format!(
+                "`y_true` and `{role}` are both `{}`, so every prediction would be right",
+                shown(column)
+            );
+            cx.error(Code::OutOfRange, &node.span, message);
+            cx.help(format!("set `{role}` to the column that holds the model's output"));
+        }
+        columns.insert(role.to_owned(), column.to_owned());
+    }
+    columns
+}
+
+/// Parses an `error-rows:` policy and its limit.
+fn error_rows(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<(ErrorRows, Option<f64>)> {
+    let text = cx.text(node, "`error-rows`")?;
+    let policy = match text {
+        "zero" => Some((ErrorRows::Zero, None)),
+        "drop" => Some((ErrorRows::Drop, None)),
+        "fail" => Some((ErrorRows::Fail, None)),
+        // A bare 1 would allow every row to be dropped, where 1% was probably meant.
+        _ => drop_limit(text)
+            .filter(|limit| *limit < 1.0 || text.trim_end().ends_with('%'))
+            .map(|limit| (ErrorRows::Drop, Some(limit))),
+    };
+    if policy.is_none() {
+        let message = format!("invalid policy `error-rows: {}`", shown(text));
+        cx.error(Code::OutOfRange, &node.span, message);
+        cx.help("use `zero`, `fail`, `drop`, or a limit such as `drop <= 10%`");
+    }
+    policy
+}
+
+/// Returns the fraction in a policy such as `drop <= 1%`, if it is from 0 to 1.
+fn drop_limit(text: &str) -> Option<f64> {
+    let limit = text.trim().strip_prefix("drop")?.trim_start().strip_prefix("<=")?.trim();
+    let fraction = match limit.strip_suffix('%') {
+        Some(percent) => parse_float(&format!("{}e-2", percent.trim_end())),
+        None => parse_float(limit),
+    };
+    fraction.filter(|fraction| (0.0..=1.0).contains(fraction))
 }
 
 /// Parses a `missing:` policy such as `drop <= 1%`.
 fn missing(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<Missing> {
     let text = cx.text(node, "`missing`")?;
-    let limit = text.trim().strip_prefix("drop").map(str::trim_start);
-    let limit = limit.and_then(|rest| rest.strip_prefix("<=")).map(str::trim);
-    let at_most = limit.and_then(|limit| match limit.strip_suffix('%') {
-        Some(percent) => parse_float(&format!("{}e-2", percent.trim_end())),
-        None => parse_float(limit),
-    });
-    match at_most.filter(|limit| (0.0..=1.0).contains(limit)) {
+    match drop_limit(text) {
         Some(at_most) => Some(Missing::Drop { at_most }),
         None => {
             let message = format!("invalid policy `missing: {}`", shown(text));

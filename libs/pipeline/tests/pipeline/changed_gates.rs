@@ -32,6 +32,9 @@ fn edits_to_what_a_gate_checks_or_whether_it_runs_change_it() {
         ("full: true", "full: false"),
         ("run: fit", "run: fit, needs: other"),
         ("rows.csv", "easy.csv"),
+        ("rows.csv", "{ files: rows.csv, columns: { y_pred: gold } }"),
+        ("rows.csv", "rows.csv, matrix: { axes: { suite: [easy] } }"),
+        ("results: eval,", "results: eval, show: email,"),
         ("model: train.model }", "model: other.model }, needs: train"),
     ] {
         assert_eq!(changed(old, new), "check", "{new}");
@@ -44,5 +47,22 @@ fn edits_to_training_or_unrelated_stages_change_no_gate() {
     for (old, new) in [("fit", "fit2"), ("lr: 0.1", "lr: 0.2"), ("run: o,", "run: o, if: 'false',")]
     {
         assert_eq!(changed(old, new), "", "{new}");
+    }
+}
+
+#[test]
+fn edits_to_an_anchor_a_drop_limit_or_the_evaluated_suites_change_the_gate() {
+    let base = BASE
+        .replace(
+            "min: 0.9 } }",
+            "margin: 1pt } }, against: { model: m@c, anchor: { model: m@1, margin: 2pt } }",
+        )
+        .replace(
+            "rows.csv",
+            "{ error-rows: drop <= 1% }, matrix: { axes: { suite: [easy, hard] } }",
+        );
+    for (old, new) in [("m@1", "m@2"), ("2pt", "9pt"), ("1%", "50%"), (", hard", "")] {
+        let head = accepted(&base.replace(old, new)).pipeline;
+        assert_eq!(head.changed_gates(&accepted(&base).pipeline).len(), 1, "{old}");
     }
 }

@@ -21,8 +21,6 @@ fn churn_example_is_rejected_only_for_unimplemented_features() {
             "RY0501", // warning: no command uses epochs
             "RY0506", // warning: no stage uses HF_TOKEN
             "RY0908", // dataset://
-            "RY0917", // parquet
-            "RY0911", // anchor
             "RY0913", // a rollout with three steps
         ]
     );

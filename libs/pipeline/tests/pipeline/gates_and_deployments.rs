@@ -13,7 +13,7 @@ fn gate(block: &str) -> String {
 #[test]
 fn gate_stage_parses_checks_and_promotes_the_evaluated_model() {
     let pipeline = clean(&gate(
-        "results: eval, against: churn@7, checks: { a: { metric: m, stat: p95, goal: min, max: 30, margin: 0, alpha: 1%, by: country, method: wilson, on-fail: warn } }, correct: bh, inconclusive: ask, promote: { model: train.model, to: churn@champion }",
+        "results: eval, against: churn@7, checks: { a: { metric: m, stat: p95, goal: min, max: 30, margin: 0, alpha: 1%, by: country, method: order-statistics, on-fail: warn }, b: { metric: m, min: 1 } }, correct: bh, inconclusive: ask, promote: { model: train.model, to: churn@champion }",
     ));
     let StageKind::Gate(gate_) = &pipeline.stages[2].kind else { panic!("a gate") };
     let check = &gate_.checks[&name("a")];
@@ -28,7 +28,7 @@ fn gate_stage_parses_checks_and_promotes_the_evaluated_model() {
         ("results: eval, checks: {}".to_owned(), "RY0113"),
         ("results: eval, checks: { a: { metric: m } }".to_owned(), "RY0107"),
         ("results: eval, checks: { a: { min: 1 } }".to_owned(), "RY0107"),
-        ("results: eval, checks: { a: { metric: m, margin: 1pt } }".to_owned(), "RY0112"),
+        ("results: eval, checks: { a: { metric: correct, margin: 1pt } }".to_owned(), "RY0112"),
         ("results: eval, checks: { a: { metric: m, min: 2, max: 1 } }".to_owned(), "RY0113"),
         ("results: eval, checks: { a: { metric: m, min: x } }".to_owned(), "RY0106"),
         ("results: eval, checks: { a: { metric: m, min: .nan } }".to_owned(), "RY0106"),
@@ -43,7 +43,6 @@ fn gate_stage_parses_checks_and_promotes_the_evaluated_model() {
             "RY0113",
         ),
         (format!("results: eval, against: m, {ok}"), "RY0114"),
-        (format!("results: eval, against: {{ model: m@c, anchor: {{}} }}, {ok}"), "RY0911"),
         (format!("results: eval, {ok}, promote: {{ model: train.other, to: m@c }}"), "RY0208"),
         (format!("results: eval, {ok}, promote: {{ model: train.model, to: m@3 }}"), "RY0114"),
         (format!("results: eval, {ok}, correct: bonferroni"), "RY0113"),
@@ -53,7 +52,7 @@ fn gate_stage_parses_checks_and_promotes_the_evaluated_model() {
         assert_eq!(found, [code], "{block}");
     }
     let bare = with_stages(
-        "  eval: { run: x, results: r.csv }\n  gate: { gate: { results: eval, against: m@c, checks: { a: { metric: m, margin: 1pt } } } }\n",
+        "  eval: { run: x, results: r.csv }\n  gate: { gate: { results: eval, against: m@c, checks: { a: { metric: correct, margin: 1pt } } } }\n",
     );
     assert_eq!(codes(&bare), ["RY0208"]);
     accepted(&bare.replace("against: m@c", "against: { model: m@c, stored: allow }"));
@@ -75,11 +74,9 @@ fn gate_stage_parses_checks_and_promotes_the_evaluated_model() {
     assert!(only(&helps).contains("does not evaluate it"), "{}", only(&helps));
     let many = gate(&format!("results: eval, against: m@c, {ok}"))
         .replace("results: r.csv", "results: r.csv, matrix: { axes: { suite: [clean, ood] } }");
-    assert!(only(&many).contains("RY0208 `eval` has a matrix"), "{}", only(&many));
-    let of_set = accepted(&gate("results: eval, checks: { a: { metric: F1, min: 0.9 } }"));
-    assert_eq!(of_set.warnings[0].code.as_str(), "RY0505");
+    clean(&many);
     let warned = accepted(&gate(
-        "results: eval, against: { model: m@c, if-none: absolute }, checks: { a: { metric: m, margin: 1pt } }",
+        "results: eval, against: { model: m@c, if-none: absolute }, checks: { a: { metric: correct, margin: 1pt } }",
     ));
     assert_eq!(warned.warnings[0].code.as_str(), "RY0504");
 }
@@ -92,7 +89,7 @@ fn results_key_parses_files_and_options() {
     assert_eq!(full.missing, Missing::Drop { at_most: 0.01 });
     assert_eq!(codes(&with_task("results: { missing: some }")), ["RY0113"]);
     assert_eq!(codes(&with_task("results: ../r.csv")), ["RY0111"]);
-    assert_eq!(codes(&with_task("results: 'out/*.Parquet'")), ["RY0917"]);
+    assert_eq!(results("'out/*.Parquet'").files, ["out/*.Parquet"]);
     let own = clean(&with_stages("  a: { run: x, evaluates: { m: 'model://m@c' } }\n"));
     assert_eq!(own.stages[0].kind, StageKind::Evaluation);
 }

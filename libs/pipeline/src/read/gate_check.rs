@@ -1,0 +1,156 @@
+//! Parses one check of a gate.
+
+use runyard_types::{KnownMetric, Name};
+
+use crate::codes::Code;
+use crate::diagnostic::shown;
+use crate::model::{Check, Goal, OnFail};
+use crate::read::context::{MapFields, MapShape, ReadContext};
+use crate::read::draft::{StageDraft, StagePart};
+use crate::yaml::{YamlNode, YamlValue};
+
+/// The allowed values of `method`. The code that evaluates gates implements them.
+pub const METHODS: &[&str] = &[
+    "wilson",
+    "clopper-pearson",
+    "newcombe",
+    "agresti-min",
+    "t",
+    "bca",
+    "percentile",
+    "clustered",
+    "order-statistics",
+];
+
+/// The default one-sided significance level.
+const ALPHA_DEFAULT: f64 = 0.05;
+
+pub(crate) const CHECK: MapShape = MapShape {
+    what: "a check",
+    keys: &["metric", "stat", "goal", "min", "max", "margin", "by", "alpha", "method", "on-fail"],
+    unbuilt: &[],
+};
+
+/// Parses a check. `compared` says whether the gate has a baseline model.
+pub(super) fn check(
+    cx: &mut ReadContext<'_>,
+    name: &Name,
+    node: &YamlNode,
+    compared: bool,
+    draft: &mut StageDraft,
+) -> Option<Check> {
+    let fields = cx.fields(node, &CHECK)?;
+    for &key in CHECK.keys {
+        if let Some(node) = fields.get(key) {
+            draft.spans.insert(StagePart::CheckKey(name.clone(), key), node.span.clone());
+        }
+    }
+    let metric = fields.require(cx, "metric").and_then(|node| cx.filled(node, "`metric`"));
+    let stat = match fields.get("stat") {
+        Some(node) => stat(cx, node)?,
+        None => "mean".into(),
+    };
+    let goal = fields
+        .get("goal")
+        .and_then(|node| cx.choice(node, "`goal`", &[("max", Goal::Max), ("min", Goal::Min)]));
+    let min = fields.get("min").and_then(|node| cx.ratio(node, "`min`"));
+    let max = fields.get("max").and_then(|node| cx.ratio(node, "`max`"));
+    let margin = fields.get("margin").and_then(|node| margin(cx, node));
+    bounds(cx, name, fields, compared);
+    if let (Some(low), Some(high), Some(node)) = (min, max, fields.get("max"))
+        && low > high
+    {
+        let message = format!("check `{name}`: `min` {low} is greater than `max` {high}");
+        cx.error(Code::OutOfRange, &node.span, message);
+    }
+    let alpha = fields.get("alpha").map_or(Some(ALPHA_DEFAULT), |node| alpha(cx, node));
+    let on_fail = fields.get("on-fail").and_then(|node| {
+        cx.choice(node, "`on-fail`", &[("reject", OnFail::Reject), ("warn", OnFail::Warn)])
+    });
+    let method = fields.get("method").and_then(|node| {
+        let words: Vec<_> = METHODS.iter().map(|method| (*method, *method)).collect();
+        cx.choice(node, "`method`", &words)
+    });
+    let metric = metric?;
+    Some(Check {
+        metric: metric.to_owned(),
+        stat,
+        goal: goal.unwrap_or_else(|| implied_goal(metric, min, max)),
+        min,
+        max,
+        margin,
+        by: fields.get("by").and_then(|node| cx.filled(node, "`by`")).map(str::to_owned),
+        alpha: alpha?,
+        method: method.map(str::to_owned),
+        on_fail: on_fail.unwrap_or_default(),
+    })
+}
+
+/// Returns the direction of a check without `goal`.
+fn implied_goal(metric: &str, min: Option<f64>, max: Option<f64>) -> Goal {
+    let only_max = max.is_some() && min.is_none();
+    let lower_is_better = KnownMetric::of(metric).map_or(only_max, |known| known.lower_is_better);
+    if lower_is_better { Goal::Min } else { Goal::Max }
+}
+
+/// Rejects a check without any bound, and a margin in a gate without a baseline model.
+fn bounds(cx: &mut ReadContext<'_>, name: &Name, fields: MapFields<'_>, compared: bool) {
+    if ["min", "max", "margin"].iter().all(|key| fields.get(key).is_none()) {
+        cx.error(Code::MissingKey, fields.span, format!("check `{name}` has no bound"));
+        cx.help("add a `min` or `max`, or a `margin` relative to the baseline model");
+    }
+    if let (Some(entry), false) = (fields.entry("margin"), compared) {
+        let message = format!("check `{name}` has a `margin`, but the gate has no baseline model");
+        cx.error(Code::KeyOutOfPlace, &entry.key_span, message);
+        cx.help("set the baseline model with `against:`");
+    }
+}
+
+/// Parses `stat:`, which is `mean` or a quantile.
+fn stat(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<String> {
+    let text = cx.text(node, "`stat`")?;
+    let quantile = text.strip_prefix('p').and_then(|q| q.parse::<u8>().ok());
+    let quantile = quantile.filter(|q| (1..=99).contains(q) && text == format!("p{q}"));
+    if text == "mean" || quantile.is_some() {
+        return Some(text.to_owned());
+    }
+    let message = format!("`stat` must be `mean` or a quantile, but it is `{}`", shown(text));
+    cx.error(Code::OutOfRange, &node.span, message);
+    cx.help("use `mean`, or `p1` to `p99`");
+    None
+}
+
+/// Parses the `margin:` of a check or an anchor.
+pub(super) fn margin(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<f64> {
+    if let YamlValue::Text(text) = &node.value
+        && text.ends_with('%')
+    {
+        let message = format!(
+            "`margin: {}` is ambiguous: it could mean percentage points or a relative change",
+            shown(text)
+        );
+        cx.error(Code::OutOfRange, &node.span, message);
+        cx.help(format!(
+            "use percentage points: `{}pt`",
+            shown(text.trim_end_matches('%').trim_end())
+        ));
+        return None;
+    }
+    let margin = cx.ratio(node, "`margin`")?;
+    if margin < 0.0 {
+        cx.error(Code::OutOfRange, &node.span, "`margin` must not be negative");
+        cx.help("the margin is how much worse the candidate may be; 0 requires it to be better");
+        return None;
+    }
+    // Adding 0.0 normalizes -0, which would serialize differently in canonical JSON.
+    Some(margin + 0.0)
+}
+
+fn alpha(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<f64> {
+    let alpha = cx.ratio(node, "`alpha`")?;
+    if alpha > 0.0 && alpha < 0.5 {
+        return Some(alpha);
+    }
+    cx.error(Code::OutOfRange, &node.span, "`alpha` must be greater than 0 and less than 0.5");
+    None
+}

@@ -1,0 +1,149 @@
+//! The schema of evaluation results and gates.
+
+use std::collections::BTreeMap;
+
+use schemars::JsonSchema;
+
+use super::{Amount, OneOrMany};
+
+either! {
+    /// Glob patterns for the results files, or a map.
+    enum ResultsOr { Files(OneOrMany), Results(Results), }
+    /// A model such as `digits@champion`, or a map.
+    enum AgainstOr { Model(String), Against(Against), }
+}
+
+words! {
+    enum IfNone { Absolute, Block, }
+    enum Stored { Allow, }
+    enum Goal { Max, Min, }
+    enum OnFail { Reject, Warn, }
+    enum Correct { Holm, Bh, None, }
+    enum Inconclusive { Block, Ask, Allow, }
+}
+
+describe! {
+    struct Results {
+        /// Glob patterns for the result files (CSV, TSV, JSON, JSON Lines or Parquet), relative to
+        /// the working directory. Default: the files in `$RUNYARD_RESULTS`.
+        files: Option<OneOrMany>,
+        /// The column that holds the example ID. Default: `example_id`, `id`, `doc_id` or
+        /// `sample_id`.
+        id: Option<String>,
+        /// The files' own names for columns, such as `{ y_true: gold, y_pred: pred }`.
+        columns: Option<Columns>,
+        /// How to treat rows marked in the `error` column: count them as wrong (`zero`), exclude
+        /// them up to a limit (`drop <= 10%`; `drop` alone allows 5%), or reject the results
+        /// (`fail`). Default: `zero`.
+        error_rows: Option<String>,
+        /// The share of rows with missing or NaN values that may be dropped, such as `drop <= 1%`.
+        /// Default: any missing value makes the metric untestable.
+        missing: Option<String>,
+    }
+    /// Each key is a role, and its value is the name of the column that has this role. By default,
+    /// a role belongs to the column of the same name.
+    struct Columns {
+        /// The example ID. The same as `id` under `results`.
+        id: Option<String>,
+        /// The ground truth. Default: `y_true`, `target` or `label`.
+        #[schemars(rename = "y_true")]
+        y_true: Option<String>,
+        /// The prediction. Default: `y_pred` or `prediction`.
+        #[schemars(rename = "y_pred")]
+        y_pred: Option<String>,
+        /// The probability of class 1.
+        #[schemars(rename = "y_score")]
+        y_score: Option<String>,
+        /// The group of correlated examples that a row belongs to.
+        #[schemars(rename = "cluster_id")]
+        cluster_id: Option<String>,
+        /// The example's weight.
+        weight: Option<String>,
+        /// Marks a row without a prediction.
+        error: Option<String>,
+        /// Distinguishes repeated samples of one example.
+        sample: Option<String>,
+        /// Distinguishes repeats of one example with different seeds.
+        seed: Option<String>,
+        /// A hash of a ground truth that is too large to include.
+        #[schemars(rename = "target_hash")]
+        target_hash: Option<String>,
+    }
+    struct Gate {
+        /// The evaluation stage whose results are checked.
+        results: String,
+        /// The baseline model to compare the candidate with. Required for checks that have a
+        /// `margin`. Default: no comparison.
+        against: Option<AgainstOr>,
+        /// The checks by name. Each needs at least one of `min`, `max` and `margin`.
+        checks: BTreeMap<String, Check>,
+        /// The multiple-testing correction for checks and slices: Holm (`holm`), Benjamini-Hochberg
+        /// (`bh`) or `none`. Default: `holm`.
+        correct: Option<Correct>,
+        /// What to do when the verdict is inconclusive: `block` the model, `ask` an approver, or
+        /// `allow` the model. Default: `block`.
+        inconclusive: Option<Inconclusive>,
+        /// Registers the model and moves an alias to it when the gate passes. Default: no
+        /// promotion.
+        promote: Option<Promote>,
+        /// Up to 16 columns that the Markdown report shows beside the worst examples. The report is
+        /// posted to pull requests. Default: only IDs and scores.
+        show: Option<OneOrMany>,
+    }
+    struct Against {
+        /// The baseline model, as `NAME@ALIAS` or `NAME@VERSION`.
+        model: String,
+        /// What to do while there is no baseline: check only `min` and `max` (`absolute`), or let
+        /// no model pass (`block`). Default: `block`.
+        if_none: Option<IfNone>,
+        /// Set to `allow` to reuse the results with which the baseline passed its own gate, even if
+        /// the evaluation has changed. Default: the baseline is scored by this run's evaluation.
+        stored: Option<Stored>,
+        /// A second, fixed baseline, which limits the total loss over a chain of promotions.
+        /// Default: none.
+        anchor: Option<Anchor>,
+    }
+    struct Anchor {
+        /// The anchor model, as `NAME@VERSION`, or `NAME@ALIAS` with an alias that promotions do
+        /// not move.
+        model: String,
+        /// How much worse than the anchor the candidate may be, such as `1pt`. Applies to every
+        /// check that has a `margin`.
+        margin: Amount,
+    }
+    struct Check {
+        /// The metric to check: a column of the results, or one computed from predictions, such as
+        /// `correct`, `f1_macro`, `recall:CLASS`, `roc_auc` or `rmse`.
+        metric: String,
+        /// The statistic to check: `mean`, or a percentile from `p1` to `p99`. Default: `mean`.
+        stat: Option<String>,
+        /// Whether higher (`max`) or lower (`min`) values are better. Default: `min` for a known
+        /// loss or error, and for an unknown metric with a `max` and no `min`; otherwise `max`.
+        goal: Option<Goal>,
+        /// The lower bound for the candidate's whole confidence interval, in the metric's unit.
+        /// `1%` and `1pt` mean 0.01.
+        min: Option<Amount>,
+        /// The upper bound for the candidate's whole confidence interval, in the metric's unit.
+        /// `1%` and `1pt` mean 0.01.
+        max: Option<Amount>,
+        /// How much worse than the baseline model the candidate may be, in the metric's unit or in
+        /// points such as `2pt`. 0 requires an improvement.
+        margin: Option<Amount>,
+        /// A column to slice by. Each slice is checked separately.
+        by: Option<String>,
+        /// The one-sided probability of a false pass, above 0 and below 0.5. Default: 0.05.
+        alpha: Option<Amount>,
+        /// The statistical method: `wilson`, `clopper-pearson`, `newcombe`, `agresti-min`, `t`,
+        /// `bca`, `percentile`, `clustered` or `order-statistics`. Default: chosen from the data.
+        method: Option<String>,
+        /// Whether a failed check rejects the model (`reject`) or only shows a warning (`warn`).
+        /// Default: `reject`.
+        on_fail: Option<OnFail>,
+    }
+    struct Promote {
+        /// The output to promote, such as `train.model`.
+        model: String,
+        /// The alias to move, such as `digits@champion`.
+        to: String,
+    }
+}

@@ -1,0 +1,162 @@
+//! Tests of what validation infers about a gate's checks before any results exist.
+
+use runyard_pipeline::{Gate, Goal, StageKind, parse};
+
+use crate::common::{accepted, clean, name, rendered, with_stages};
+
+const ANCHORED: &str = "against: { model: m@c, anchor: { model: m@3, margin: 2pt } }";
+
+/// Returns a file whose gate has `keys` and the given checks, named `c0`, `c1` and so on.
+fn file(results: &str, keys: &str, checks: &[&str]) -> String {
+    let checks = checks.iter().enumerate().map(|(i, check)| format!("c{i}: {{ metric: {check} }}"));
+    with_stages(&format!(
+        "  train: {{ run: x, outputs: {{ model: out }} }}\n  eval: {{ run: x, evaluates: {{ model: train.model }}, results: {results} }}\n  gate: {{ gate: {{ results: eval, {keys}, checks: {{ {} }} }} }}\n",
+        checks.collect::<Vec<_>>().join(", ")
+    ))
+}
+
+fn compared(check: &str) -> String {
+    file("r.csv", "against: m@c", &[check])
+}
+
+fn gate(source: &str) -> Gate {
+    match accepted(source).pipeline.stages.remove(2).kind {
+        StageKind::Gate(gate) => Gate::clone(&gate),
+        other => panic!("{other:?}"),
+    }
+}
+
+/// Asserts that the file has one diagnostic, whose rendering starts with `head` and has `part`.
+#[track_caller]
+fn assert_finding(source: &str, head: &str, part: &str) {
+    let found = parse("runyard.yaml", source).map_or_else(|found| found, |parsed| parsed.warnings);
+    let text = rendered(source, &found);
+    assert!(found.len() == 1 && text.starts_with(head) && text.contains(part), "{source}\n{text}");
+}
+
+#[test]
+fn goal_follows_the_metric_and_then_the_bounds() {
+    for (check, goal) in [
+        ("log_loss, margin: 0.01", Goal::Min),
+        ("val/loss, min: 0.1", Goal::Min),
+        ("rmse, margin: 3", Goal::Min),
+        ("cost, max: 3", Goal::Min),
+        ("cost, max: 3, margin: 1", Goal::Min),
+        ("cost, min: 1, max: 3", Goal::Max),
+        ("cost, max: 3, goal: max", Goal::Max),
+        ("f1, max: 0.99, margin: 1pt", Goal::Max),
+        ("neg_log_loss, margin: 0.1", Goal::Max),
+    ] {
+        assert_eq!(gate(&compared(check)).checks[&name("c0")].goal, goal, "{check}");
+    }
+}
+
+#[test]
+fn ordinary_checks_have_no_findings() {
+    for check in [
+        "F1, min: 0.9",
+        "'recall:cat', min: 80%, margin: 1pt",
+        "'acc,none', margin: 0",
+        "log_loss, margin: 1",
+        "bleu, goal: max, margin: 2",
+        "f2_macro, min: 0.5",
+        "mcc, min: -0.5",
+        "latency_ms, stat: p95, max: 30, margin: 2, method: order-statistics",
+        "latency_ms, stat: p95, margin: 2, method: percentile",
+        "correct, margin: 1pt, method: newcombe",
+        "correct, min: 0.9, method: wilson",
+    ] {
+        clean(&compared(check));
+    }
+    clean(&file("metrics.json", "correct: holm", &["accuracy, min: 1"]));
+    clean(&file("r.csv", "inconclusive: allow", &["correct, min: 1"]));
+}
+
+#[test]
+fn doubtful_checks_are_accepted_with_a_warning() {
+    for (check, code, part) in [
+        ("bleu, margin: 2", "RY0507", "a higher `bleu` counts as better"),
+        ("cost, max: 9, margin: 2", "RY0507", "a lower `cost` counts as better"),
+        ("brier, goal: max, margin: 0.1", "RY0507", "a lower `brier` usually is"),
+        ("correct, margin: 1", "RY0508", "`1pt`"),
+        ("ece, max: 5", "RY0508", "`max: 5%`"),
+        ("latency_ms, margin: 5pt", "RY0508", "means 0.05 in the unit"),
+        ("accuracy, min: 90", "RY0509", "`min: 90%`"),
+        ("correct, min: 100%", "RY0509", "`min: 99%`"),
+        ("ece, max: 0", "RY0509", "`max: 1%`"),
+        ("f1, stat: p50, min: 0.5", "RY0509", "takes no `stat`"),
+        ("roc_auc, method: t, min: 0.5", "RY0509", "takes no `method`"),
+        ("f1_marco, min: 0.5", "RY0511", "`f1_macro`"),
+        ("'recal:cat', min: 0.5", "RY0511", "`recall:cat`"),
+    ] {
+        assert_finding(&compared(check), &format!("warning[{code}]"), part);
+    }
+    let lenient = file("r.csv", "against: m@c, inconclusive: allow", &["correct, margin: 0"]);
+    assert_finding(&lenient, "warning[RY0510]", "not clearly worse");
+}
+
+#[test]
+fn gate_that_can_never_pass_is_rejected() {
+    for (check, part) in [
+        ("correct, min: 0.9, on-fail: warn", "none decides"),
+        ("correct, min: 90", "`min: 90%`"),
+        ("correct, max: -1", "between 0 and 1"),
+        ("correct, margin: 1pt, method: wilson", "cannot test a `margin`"),
+        ("correct, min: 0.9, margin: 1pt, method: newcombe", "cannot test a `min`"),
+        ("cost, max: 3, method: order-statistics", "requires a quantile"),
+        ("cost, max: 3, stat: p95, method: t", "requires `stat: mean`"),
+        ("cost, max: 3, stat: p95, method: percentile", "a quantile's `min`"),
+    ] {
+        assert_finding(&compared(check), "error[RY0213]", part);
+    }
+    let mapped = file("{ columns: { y_true: gold } }", "correct: holm", &["f1, min: 80"]);
+    assert_finding(&mapped, "error[RY0213]", "`min: 80%`");
+}
+
+#[test]
+fn impossible_condition_only_warns_if_the_gate_can_still_pass() {
+    let first = "against: { model: m@c, if-none: absolute }";
+    for source in [
+        file("r.csv", first, &["correct, min: 0.9", "correct, min: 90, on-fail: warn"]),
+        file("r.csv", first, &["correct, min: 0.9, margin: 1pt, method: wilson"]),
+        file("metrics.json", first, &["correct, min: 0.9, method: newcombe"]),
+    ] {
+        assert_finding(&source, "warning[RY0509]", "unlikely to pass");
+    }
+}
+
+#[test]
+fn anchor_and_shown_columns_are_read() {
+    let checks = ["correct, margin: 1pt", "f1, margin: 1pt", "latency_ms, max: 30"];
+    let source = file("r.csv", &format!("{ANCHORED}, show: [text, country, text]"), &checks);
+    clean(&source);
+    let gate = gate(&source);
+    assert_eq!(gate.show, ["text", "country"]);
+    let anchor = gate.against.and_then(|against| against.anchor).expect("an anchor");
+    assert_eq!((anchor.model.to_string().as_str(), anchor.margin), ("m@3", 0.02));
+}
+
+#[test]
+fn anchor_must_differ_from_the_baseline_and_fit_the_margins() {
+    let source = file("r.csv", ANCHORED, &["correct, margin: 1pt"]);
+    for (old, new, head, part) in [
+        ("m@3", "m@c", "error[RY0114]", "the baseline model itself"),
+        ("margin: 1pt", "min: 0.9", "error[RY0112]", "no check has one"),
+        (", margin: 2pt", "", "error[RY0107]", "key `margin`"),
+        ("{ model: m@3, margin: 2pt }", "m@3", "error[RY0106]", "the model and its margin"),
+        ("2pt", "2%", "error[RY0113]", "`2pt`"),
+        ("2pt", "2", "warning[RY0508]", "`2pt`"),
+    ] {
+        assert_finding(&source.replace(old, new), head, part);
+    }
+    let mixed = file("r.csv", ANCHORED, &["correct, margin: 1pt", "latency_ms, margin: 2"]);
+    assert_finding(&mixed, "warning[RY0508]", "both `correct` and `latency_ms`");
+}
+
+#[test]
+fn unused_optional_keys_are_absent_from_the_encoded_pipeline() {
+    let json = clean(&compared("correct, margin: 1pt")).to_canonical_json();
+    for key in ["anchor", "show", "columns", "error_rows_max"] {
+        assert!(!json.contains(key), "{json}");
+    }
+}
