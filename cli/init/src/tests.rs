@@ -351,6 +351,42 @@ fn regression_model_is_gated_on_absolute_error() {
     );
 }
 
+/// Returns the file that `init` writes for an evaluation script with these lines.
+fn file_for_evaluation(lines: &str) -> String {
+    let eval = format!("m = joblib.load('out/model.joblib')\n{lines}\n");
+    pipeline(&[("train.py", SAVE), ("eval.py", &eval)]).1
+}
+
+#[test]
+fn gate_checks_a_metric_that_the_results_can_supply() {
+    let rows = "frame.to_csv('rows.csv')";
+    let flat = "json.dump(scores, open('metrics.json', 'w'))";
+    for (names, output, expected) in [
+        ("'f1'", "", "metric: f1_macro, min: 0.5"),
+        ("'auc'", "", "metric: correct, min: 0.5"),
+        ("'rmse'", "", "metric: rmse, goal: min"),
+        ("'score'", rows, "metric: score, goal: max"),
+        ("'error'", rows, "metric: correct,"),
+        ("'auc'", rows, "`auc` needs the columns `y_true`"),
+        ("'roc_auc'", flat, "metric: roc_auc, min: 0.5 }"),
+        ("'log_loss'", flat, "metric: log_loss, goal: min"),
+    ] {
+        let text = file_for_evaluation(&format!("write([{names}])\n{output}"));
+        assert!(text.contains(expected), "{expected}\n{text}");
+    }
+}
+
+#[test]
+fn other_names_of_prediction_columns_are_mapped() {
+    let text =
+        file_for_evaluation("write(['gold', 'pred', 'f1'])\nframe.to_parquet('rows.parquet')");
+    for expected in ["rows.parquet", "columns: { y_true: gold, y_pred: pred }", "metric: correct"] {
+        assert!(text.contains(expected), "{expected}\n{text}");
+    }
+    let text = file_for_evaluation("write(['label', 'y_pred', 'prob'])\nframe.to_csv('rows.csv')");
+    assert!(!text.contains("columns:"), "{text}");
+}
+
 #[test]
 fn model_path_is_found_in_config_file() {
     let train = "import hydra, torch\n@hydra.main(version_base=None, config_path='conf', config_name='config')\n\

@@ -2,6 +2,7 @@
 
 mod eval;
 mod inputs;
+mod metric;
 mod model_dir;
 mod release;
 mod results;

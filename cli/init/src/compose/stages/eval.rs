@@ -1,6 +1,7 @@
 //! Generates the `eval` stage: how it receives the model, and where it writes its results.
 
 use super::super::{THREE_LINES, yaml};
+use super::metric;
 use super::results::{self, ResultsLocation};
 use super::{OUT, PipelineComposer, ResultsFormat, quoted};
 use crate::repository::Script;
@@ -35,6 +36,16 @@ impl PipelineComposer<'_> {
         self.line(&format!("    evaluates: {{ model: {input} }}"));
         self.line(&format!("    run: {}", quoted(&command)));
         self.inputs(script);
+        let columns = metric::column_mapping(script).filter(|_| rows == ResultsFormat::Examples);
+        if let Some(columns) = columns {
+            self.line("    results:");
+            if let Some(results) = &results {
+                self.line(&format!("      files: {}", yaml::text(results)));
+            }
+            self.line(&format!("      columns: {{ {columns} }}"));
+            self.notes.push(format!("check the guessed columns of the results: {columns}"));
+            return;
+        }
         match results {
             Some(results) => self.line(&format!("    results: {}", yaml::text(&results))),
             // The script writes to `$RUNYARD_RESULTS`. A stage with `evaluates:` needs no

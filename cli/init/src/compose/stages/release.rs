@@ -1,42 +1,18 @@
 //! Generates the `gate` and `serve` stages.
 
+use runyard_types::SetMetric;
+
+use super::metric;
 use super::{OUT, PipelineComposer, ResultsFormat, commented, quoted};
 use crate::repository::Script;
 use crate::role::{OptionRole, role};
 
-/// Common names of columns and metrics for which higher is better.
-const MORE_IS_BETTER: &[&str] = &["accuracy", "f1", "auc", "score", "exact_match", "r2"];
-const LESS_IS_BETTER: &[&str] =
-    &["absolute_error", "squared_error", "error", "loss", "mae", "mse", "rmse", "latency_ms"];
-/// Strings that indicate a regression model, whose numeric predictions are never exactly correct.
-const OF_NUMBERS: &[&str] = &[
-    "Regressor",
-    "LinearRegression",
-    "Ridge(",
-    "Lasso(",
-    "SVR(",
-    "MSELoss",
-    "mean_squared_error",
-    "mean_absolute_error",
-];
-
 impl PipelineComposer<'_> {
     pub(super) fn gate(&mut self) {
         let name = self.name;
-        let named = self.metric();
+        let named = metric::choose(self.repository, self.rows);
         let metric = named.unwrap_or("accuracy");
-        // An achievable error depends on the data, so its bound is a placeholder for the user to
-        // set.
-        let checks = match (self.rows, LESS_IS_BETTER.contains(&metric)) {
-            (ResultsFormat::Flat, false) => format!("{metric}: {{ metric: {metric}, min: 0.5 }}"),
-            (ResultsFormat::Flat, true) => {
-                format!("{metric}: {{ metric: {metric}, goal: min, max: 1e9 }}")
-            }
-            (_, false) => format!("{metric}: {{ metric: {metric}, min: 0.5, margin: 2pt }}"),
-            (_, true) => {
-                format!("{metric}: {{ metric: {metric}, goal: min, max: 1e9, margin: 0.02 }}")
-            }
-        };
+        let checks = metric::check(metric, self.rows);
         let against = match self.rows {
             ResultsFormat::Flat => String::new(),
             _ => format!("      against: {{ model: {name}@champion, if-none: absolute }}\n"),
@@ -65,24 +41,14 @@ impl PipelineComposer<'_> {
                     "the gate's bounds on `{metric}` are placeholders: set the value that a model must \
                      reach, and how much worse than the champion it may be"
                 ));
+                if self.rows == ResultsFormat::Examples && SetMetric::parse(metric).is_some() {
+                    self.notes.push(format!(
+                        "`{metric}` needs the columns `y_true` and `y_pred` (`y_score` for an AUC), or a \
+                         column of its own: map other names with `results: {{ columns: … }}`"
+                    ));
+                }
             }
         }
-    }
-
-    /// Chooses the gate's metric: one derived from the predictions, or else a known name among the
-    /// evaluation script's string literals.
-    fn metric(&self) -> Option<&'static str> {
-        let eval = self.repository.eval.as_ref()?;
-        let has = |word: &&&str| eval.literals.contains(**word);
-        let predictions =
-            ["y_true", "target", "label"].iter().any(|word| eval.literals.contains(*word));
-        if self.rows != ResultsFormat::Flat && (predictions || eval.literals.contains("correct")) {
-            let scripts = || [&self.repository.train, &self.repository.eval].into_iter().flatten();
-            let of_numbers = OF_NUMBERS.iter().any(|sign| scripts().any(|script| script.has(sign)));
-            return Some(if of_numbers { "absolute_error" } else { "correct" });
-        }
-        let named = MORE_IS_BETTER.iter().chain(LESS_IS_BETTER).find(has).copied();
-        named.or((self.rows != ResultsFormat::Flat).then_some("correct"))
     }
 
     pub(super) fn serve(&mut self, script: &Script) {

@@ -105,8 +105,11 @@ fn guess(option: &ScriptOption, script: &Script) -> String {
     format!("{stem}.{}", ending(script))
 }
 
-/// Guesses the extension of the rows file: `jsonl` or `csv`.
+/// Guesses the extension of the rows file: `parquet`, `jsonl` or `csv`.
 fn ending(script: &Script) -> &'static str {
+    if (script.has("to_parquet") || script.has("write_parquet")) && !script.has("to_csv") {
+        return "parquet";
+    }
     let lines = script.has("jsonl")
         || script.has("jsonlines")
         || script.has("lines=True")
@@ -122,7 +125,7 @@ fn default(option: &ScriptOption) -> Option<&str> {
 }
 
 fn has_rows(path: &str) -> bool {
-    path.ends_with(".csv") || path.ends_with(".jsonl")
+    [".csv", ".tsv", ".jsonl", ".parquet"].iter().any(|ending| path.ends_with(ending))
 }
 
 /// Picks the path whose name suggests per-example rows, or else the first.
