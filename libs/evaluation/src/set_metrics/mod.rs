@@ -1,7 +1,21 @@
 //! Metrics that are computed over a whole set of predictions, such as F1 and ROC AUC.
 
-use runyard_types::SetMetric;
+mod calibration;
+mod classes;
+mod confusion;
+mod correlation;
+mod ranking;
+mod ratios;
+mod regression;
+mod rows;
+#[cfg(test)]
+mod tests;
 
+use runyard_types::{Average, SetMetric};
+
+use self::ranking::Curve;
+use self::ratios::Ratio;
+use self::rows::Rows;
 use crate::results::Predictions;
 
 /// A metric's value and its sensitivity to each example, from which intervals are computed.
@@ -13,7 +27,7 @@ pub(crate) struct SetScore {
     /// influences sum to 0, and the sum of their squares estimates the value's variance.
     pub(crate) influence: Vec<f64>,
     /// For a bounded metric, how much one example of average weight changes the value if its
-    /// prediction turns from right to wrong, at most. 0 for RMSE and R².
+    /// prediction turns from right to wrong, to first order. 0 for RMSE and R².
     pub(crate) step: f64,
     /// How far the value's expectation may lie above the true value. 0 except for ECE.
     pub(crate) bias: f64,
@@ -28,17 +42,114 @@ pub(crate) enum SetMetricError {
     Undefined(String),
 }
 
-/// Returns whether the example has rows, and all that `metric` needs in each of them.
-pub(crate) fn is_complete(_metric: &SetMetric, _predictions: &Predictions, _example: usize) -> bool {
-    true
+/// Returns whether the example has rows, and all that `metric` needs in each of them. An error row
+/// needs only its ground truth. A column that is absent altogether is left for [`score`] to report.
+pub(crate) fn is_complete(metric: &SetMetric, predictions: &Predictions, example: usize) -> bool {
+    let Predictions { errors, truth, predicted, scores, numbers, .. } = predictions;
+    if example + 1 >= predictions.starts.len() {
+        return false;
+    }
+    let has_truth = |row| truth.as_ref().is_none_or(|labels| labels.get(row).is_some());
+    let is_scored = |row: usize, only: Option<&[f64]>| match only {
+        Some(column) => !column[row].is_nan(),
+        None => scores.iter().all(|(_, column)| !column[row].is_nan()),
+    };
+    let is_row_complete = |row: usize| match metric {
+        SetMetric::Rmse | SetMetric::R2 => numbers.as_ref().is_none_or(|(truth, predicted)| {
+            !truth[row].is_nan() && (errors[row] || !predicted[row].is_nan())
+        }),
+        _ if !has_truth(row) => false,
+        _ if errors[row] => true,
+        SetMetric::RocAuc(Average::Class(name))
+        | SetMetric::AveragePrecision(Average::Class(name)) => {
+            is_scored(row, classes::scores_of(predictions, name))
+        }
+        SetMetric::RocAuc(_) | SetMetric::AveragePrecision(_) | SetMetric::Ece => {
+            is_scored(row, None)
+        }
+        _ => predicted.as_ref().is_none_or(|labels| labels.get(row).is_some()),
+    };
+    let mut rows = predictions.rows(example);
+    !rows.is_empty() && rows.all(is_row_complete)
 }
 
-/// Computes `metric` over `examples`. `weights` and the influences are parallel to `examples`.
+/// Computes `metric` over `examples`. `weights` and the influences are parallel to `examples`. An
+/// example of weight 0 counts as absent. Without examples the result is `Unsuitable` if the columns
+/// do not fit the metric, and `Undefined` otherwise.
 pub(crate) fn score(
-    _metric: &SetMetric,
-    _predictions: &Predictions,
-    _examples: &[usize],
-    _weights: Option<&[f64]>,
+    metric: &SetMetric,
+    predictions: &Predictions,
+    examples: &[usize],
+    weights: Option<&[f64]>,
 ) -> Result<SetScore, SetMetricError> {
-    Err(SetMetricError::Unsuitable(String::new()))
+    if !examples.iter().all(|&example| is_complete(metric, predictions, example)) {
+        // The absence of a whole column is the more useful message.
+        return Err(match score(metric, predictions, &[], None) {
+            Err(unsuitable @ SetMetricError::Unsuitable(_)) => unsuitable,
+            _ => unsuitable("some examples lack a ground truth or a prediction; fill them in"),
+        });
+    }
+    let rows = Rows::new(predictions, examples, weights);
+    let score = match metric {
+        SetMetric::F1(average) => ratios::score(Ratio::F1, average, &rows),
+        SetMetric::Precision(average) => ratios::score(Ratio::Precision, average, &rows),
+        SetMetric::Recall(average) => ratios::score(Ratio::Recall, average, &rows),
+        SetMetric::BalancedAccuracy => ratios::balanced_accuracy(&rows),
+        SetMetric::Mcc => correlation::mcc(&rows),
+        SetMetric::RocAuc(average) => ranking::score(Curve::Roc, average, &rows),
+        SetMetric::AveragePrecision(average) => {
+            ranking::score(Curve::PrecisionRecall, average, &rows)
+        }
+        SetMetric::Ece => calibration::ece(&rows),
+        SetMetric::Rmse => regression::rmse(&rows),
+        SetMetric::R2 => regression::r2(&rows),
+        _ => Err(unsuitable("this metric cannot be computed; write it as a results column")),
+    }?;
+    let figures = [score.value, score.step, score.bias];
+    if !figures.iter().chain(&score.influence).all(|figure| figure.is_finite()) {
+        return Err(undefined("some values or weights are infinite, or too large to square"));
+    }
+    Ok(score)
+}
+
+/// Returns the names of the set metrics that are worth showing for these predictions. One of them
+/// may still be undefined, as an AUC is with one class.
+pub(crate) fn applicable(predictions: &Predictions) -> Vec<&'static str> {
+    /// With more classes than this and few rows in each, the labels are free text or numbers.
+    const FEW_CLASSES: usize = 20;
+    let Predictions { classes, errors, multi_label, scores, .. } = predictions;
+    let is_binary = classes::is_binary(predictions);
+    let has_errors = errors.contains(&true);
+    let mut names = Vec::new();
+    if is_binary {
+        names.extend(["f1", "precision", "recall", "balanced_accuracy", "mcc"]);
+        names.extend(["roc_auc", "average_precision"]);
+    } else if *multi_label {
+        names.extend(["f1_macro", "f1_micro", "precision_micro", "recall_micro"]);
+        names.extend(["roc_auc_macro", "average_precision_macro"]);
+    } else if classes.len() <= FEW_CLASSES.max(errors.len() / 2) {
+        names.extend(["f1_macro", "precision_macro", "recall_macro", "balanced_accuracy", "mcc"]);
+        names.extend(["roc_auc_ovr", "average_precision_macro"]);
+    }
+    let mut all_scores = scores.iter().flat_map(|(_, column)| column);
+    if !has_errors && all_scores.all(|score| score.is_nan() || (0.0..=1.0).contains(score)) {
+        names.push("ece");
+    }
+    if !has_errors && (!is_binary || predictions.predicted.is_none()) {
+        names.extend(["rmse", "r2"]);
+    }
+    names.retain(|name| {
+        SetMetric::parse(name).is_some_and(|metric| {
+            !matches!(score(&metric, predictions, &[], None), Err(SetMetricError::Unsuitable(_)))
+        })
+    });
+    names
+}
+
+fn unsuitable(message: impl Into<String>) -> SetMetricError {
+    SetMetricError::Unsuitable(message.into())
+}
+
+fn undefined(message: impl Into<String>) -> SetMetricError {
+    SetMetricError::Undefined(message.into())
 }

@@ -1,0 +1,76 @@
+//! Expected calibration error: the mean absolute gap between confidence and outcome, over ten
+//! right-closed bins of equal width.
+
+use std::f64::consts::TAU;
+
+use statrs::function::erf::erfc;
+
+use super::rows::{Mass, Row, Rows};
+use super::{SetMetricError, SetScore, classes, unsuitable};
+
+const BINS: usize = 10;
+
+/// With one score column, compares that class's probability with how often the class is true. With
+/// one column per class, compares the highest probability with how often its class is true.
+pub(super) fn ece(rows: &Rows<'_>) -> Result<SetScore, SetMetricError> {
+    let predictions = rows.predictions;
+    classes::require_scores(predictions)?;
+    classes::require_single_label(predictions, "ece", "average_precision_macro")?;
+    rows.refuse_errors("ece")?;
+    rows.require_any()?;
+    require_probabilities(rows)?;
+
+    // Returns the row's bin, and its outcome minus its confidence.
+    let residual = |row: Row| {
+        let scores = predictions.scores.iter().map(|(class, column)| (*class, column[row.index()]));
+        let top = scores.reduce(|best, next| if next.1 > best.1 { next } else { best });
+        let (class, confidence) = top.unwrap_or_default();
+        let bin = (1..BINS).filter(|&edge| confidence > edge as f64 / BINS as f64).count();
+        (bin, f64::from(rows.truth(row) == [class]) - confidence)
+    };
+    let mut gaps = [Mass::default(); BINS];
+    for row in rows.iter() {
+        let (bin, residual) = residual(row);
+        gaps[bin].add_times(row, residual);
+    }
+    let total = rows.total();
+    let value = gaps.iter().map(|gap| gap.sum.abs()).sum::<f64>() / total.sum;
+    let influence = rows.influence(|row| {
+        let (bin, residual) = residual(row);
+        (gaps[bin].sum.signum() * residual - value) / total.sum
+    });
+    let bias = gaps.iter().map(noise).sum::<f64>() / total.sum;
+    Ok(SetScore { value, influence, step: total.step(), bias: bias.min(value) })
+}
+
+/// Returns E|X| - |μ| for a bin's gap X ~ N(μ, σ²). The observed gap overstates |μ| for the same
+/// reason, so σ is subtracted from it first.
+fn noise(gap: &Mass) -> f64 {
+    let sigma = gap.squares().sqrt();
+    if sigma == 0.0 {
+        return 0.0;
+    }
+    let z = (gap.sum.abs() / sigma - 1.0).max(0.0);
+    let density = (-z * z / 2.0).exp() / TAU.sqrt();
+    sigma * (2.0 * density - z * erfc(z / 2.0_f64.sqrt())).max(0.0)
+}
+
+fn require_probabilities(rows: &Rows<'_>) -> Result<(), SetMetricError> {
+    let predictions = rows.predictions;
+    let mut is_scored =
+        vec![classes::sole_scores(predictions).is_some(); predictions.classes.len()];
+    for (class, column) in &predictions.scores {
+        is_scored[*class as usize] = true;
+        let mut scores = rows.iter().map(|row| column[row.index()]);
+        if let Some(score) = scores.find(|score| !(0.0..=1.0).contains(score)) {
+            return Err(unsuitable(format!(
+                "`ece` needs probabilities between 0 and 1, but a score is {score:?}; apply a \
+                 sigmoid or softmax to the scores"
+            )));
+        }
+    }
+    match rows.iter().flat_map(|row| rows.truth(row)).find(|&&class| !is_scored[class as usize]) {
+        Some(&class) => Err(classes::unscored(predictions, class as usize)),
+        None => Ok(()),
+    }
+}

@@ -1,0 +1,53 @@
+//! Root mean squared error and the coefficient of determination.
+
+use super::rows::{Row, Rows};
+use super::{SetMetricError, SetScore, undefined, unsuitable};
+
+pub(super) fn rmse(rows: &Rows<'_>) -> Result<SetScore, SetMetricError> {
+    let (truth, predicted) = numbers(rows, "rmse")?;
+    let error = |row: Row| (predicted[row.index()] - truth[row.index()]).powi(2);
+    let total = rows.total().sum;
+    let mean = weighted_sum(rows, error) / total;
+    let value = mean.sqrt();
+    let influence = match value > 0.0 {
+        true => rows.influence(|row| (error(row) - mean) / (2.0 * value * total)),
+        false => rows.no_influence(),
+    };
+    Ok(SetScore { value, influence, step: 0.0, bias: 0.0 })
+}
+
+pub(super) fn r2(rows: &Rows<'_>) -> Result<SetScore, SetMetricError> {
+    let (truth, predicted) = numbers(rows, "r2")?;
+    // Measured from one of its values, a constant truth has exactly no variance.
+    let origin = rows.iter().next().map_or(0.0, |row| truth[row.index()]);
+    let mean = weighted_sum(rows, |row| truth[row.index()] - origin) / rows.total().sum;
+    let deviation = |row: Row| (truth[row.index()] - origin - mean).powi(2);
+    let error = |row: Row| (predicted[row.index()] - truth[row.index()]).powi(2);
+    let deviations = weighted_sum(rows, deviation);
+    if deviations == 0.0 {
+        return Err(undefined("all examples have the same true value"));
+    }
+    if deviations.is_infinite() {
+        return Err(undefined("the true values are too large to square"));
+    }
+    let unexplained = weighted_sum(rows, error) / deviations;
+    let influence = rows.influence(|row| (unexplained * deviation(row) - error(row)) / deviations);
+    Ok(SetScore { value: 1.0 - unexplained, influence, step: 0.0, bias: 0.0 })
+}
+
+/// Returns the true and the predicted values.
+fn numbers<'a>(rows: &Rows<'a>, metric: &str) -> Result<(&'a [f64], &'a [f64]), SetMetricError> {
+    let Some((truth, predicted)) = &rows.predictions.numbers else {
+        return Err(unsuitable(format!(
+            "`{metric}` needs numbers in `y_true` and `y_pred`; write these columns, or name yours \
+             in `results: {{ columns: {{ y_true: NAME, y_pred: NAME }} }}`"
+        )));
+    };
+    rows.refuse_errors(metric)?;
+    rows.require_any()?;
+    Ok((truth, predicted))
+}
+
+fn weighted_sum(rows: &Rows<'_>, term: impl Fn(Row) -> f64) -> f64 {
+    rows.iter().map(|row| row.weight * term(row)).sum()
+}
