@@ -4,6 +4,7 @@
 //! Invariant: nothing here depends on a clock, file, network, random source or hash order. The same
 //! inputs and seed give the same bytes.
 
+mod describe;
 pub mod gate;
 pub mod metrics;
 pub mod results;

@@ -32,14 +32,11 @@ pub(crate) fn join<'a>(
     if ours.targets.is_some() != theirs.targets.is_some() {
         return Err("only one of the two results has targets (y_true, target, label)".to_owned());
     }
-    if let (Some(a), Some(b), false) = (&ours.targets, &theirs.targets, stored) {
-        let differing: Vec<&String> = ours
-            .ids
-            .iter()
-            .zip(a.iter().zip(b))
-            .filter(|(_, (a, b))| a != b)
-            .map(|x| x.0)
-            .collect();
+    if !stored {
+        let differs =
+            |e: &usize| ours.target(*e).zip(theirs.target(*e)).is_some_and(|(a, b)| a != b);
+        let differing: Vec<&String> =
+            (0..ours.len()).filter(differs).map(|e| &ours.ids[e]).collect();
         if !differing.is_empty() {
             return Err(format!(
                 "the targets of {} examples differ between {} and {}: {}",

@@ -183,12 +183,12 @@ fn named<'a>(table: &'a Table, rows: &[usize], test: impl Fn(usize) -> bool) -> 
 }
 
 /// Assigns each example a cluster index. Returns `None` if every example is in its own cluster.
-fn number(column: &[String], rows: &[usize]) -> Option<(Vec<usize>, usize)> {
-    let mut numbers: BTreeMap<&str, usize> = BTreeMap::new();
+fn number(column: &[u32], rows: &[usize]) -> Option<(Vec<usize>, usize)> {
+    let mut numbers: BTreeMap<u32, usize> = BTreeMap::new();
     let mut groups = Vec::with_capacity(rows.len());
     for row in rows {
         let next = numbers.len();
-        groups.push(*numbers.entry(&column[*row]).or_insert(next));
+        groups.push(*numbers.entry(column[*row]).or_insert(next));
     }
     let count = numbers.len();
     (count < rows.len()).then_some((groups, count))

@@ -1,4 +1,4 @@
-//! A single cell of a results file, and its interpretation as a number, label or error marker.
+//! A single cell of a results file, and its interpretation as a number or error marker.
 
 /// The type that a cell had in its source file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -59,37 +59,29 @@ impl<'a> Cell<'a> {
             CellKind::Untyped => match text {
                 "True" | "true" | "TRUE" => Some(1.0),
                 "False" | "false" | "FALSE" => Some(0.0),
-                "NA" | "N/A" | "<NA>" | "null" | "NULL" | "None" => Some(f64::NAN),
+                "NA" | "N/A" | "n/a" | "#N/A" | "<NA>" | "null" | "NULL" | "None" => Some(f64::NAN),
                 _ => not_finite(text).or_else(|| text.parse().ok()),
             },
         }
     }
 
-    /// Returns whether this cell, in an `error` column, marks its row as an error row.
-    pub(crate) fn marks_error(&self) -> bool {
-        !self.is_blank() && self.number().is_none_or(|number| number != 0.0 && !number.is_nan())
+    pub(crate) fn trimmed(self) -> &'a str {
+        self.text.trim()
     }
 
-    /// Returns the value as a normalized class label: 7, 7.0 and "7" are the same class, as are
-    /// true, True and 1 in a numeric column.
-    pub(crate) fn label(&self) -> Option<String> {
-        match self.number() {
-            Some(number) if number.is_nan() => None,
-            Some(number) if number.fract() == 0.0 && number.abs() < 1e15 => {
-                Some(format!("{}", number as i64))
-            }
-            Some(number) => Some(format!("{number}")),
-            None => {
-                let text = self.text.trim();
-                // "7" as a JSON string is the class 7.
-                match text.parse::<f64>() {
-                    Ok(number) if number.fract() == 0.0 && number.abs() < 1e15 => {
-                        Some(format!("{}", number as i64))
-                    }
-                    _ => Some(text.to_owned()),
-                }
-            }
+    /// Like [`Cell::number`], but also reads a number that was written as a JSON string.
+    pub(crate) fn value(&self) -> Option<f64> {
+        match self.kind {
+            CellKind::Text => Self::new(CellKind::Untyped, self.text).number(),
+            _ => self.number(),
         }
+    }
+
+    /// Returns whether this cell, in an `error` column, marks its row as an error row.
+    pub(crate) fn marks_error(&self) -> bool {
+        const NO_ERROR: [&str; 9] = ["no", "none", "null", "nil", "false", "ok", "-", "[]", "{}"];
+        !NO_ERROR.iter().any(|word| word.eq_ignore_ascii_case(self.trimmed()))
+            && self.value().is_none_or(|number| number != 0.0 && !number.is_nan())
     }
 }
 
@@ -106,20 +98,6 @@ pub(crate) fn not_finite(text: &str) -> Option<f64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn equivalent_cell_spellings_give_the_same_class_label() {
-        let labels = [
-            Cell::new(CellKind::Number, "7"),
-            Cell::new(CellKind::Number, "7.0"),
-            Cell::new(CellKind::Text, "7"),
-            Cell::new(CellKind::Untyped, " 7.0 "),
-        ]
-        .map(|cell| cell.label());
-        assert!(labels.iter().all(|label| label.as_deref() == Some("7")), "{labels:?}");
-        assert_eq!(Cell::new(CellKind::Untyped, "nan").label(), None);
-        assert_eq!(Cell::new(CellKind::Text, "cat").label().as_deref(), Some("cat"));
-    }
 
     #[test]
     fn a7_numbers_beyond_range_are_infinite_not_wrong() {

@@ -1,134 +1,221 @@
-//! Derives per-example metrics from predictions and ground truth.
+//! Derives per-example metrics, and the input of set metrics, from predictions and ground truth.
 
 use std::collections::BTreeMap;
 
-use super::cell::{Cell, CellKind};
-use super::columns::ColumnRoles;
+use super::cell::Cell;
+use super::classes::{self, ClassIndex};
+use super::columns::Survey;
+use super::error::shorten;
+use super::labels::LabelKind;
+use super::lists::ListKind;
+use super::options::ErrorRows;
+use super::predictions::Predictions;
+use super::roles::Role;
+use super::rows::{Column, Rows};
+use super::scores;
+use super::table::{Metric, Origin};
 
-/// The lower clipping bound for probabilities in log loss: the machine epsilon of a double, as in
-/// scikit-learn.
-const PROBABILITY_MIN: f64 = f64::EPSILON;
+/// What follows from the ground truth and a model's output.
+#[derive(Debug, Clone)]
+pub(super) struct Derived {
+    pub(super) predictions: Result<Predictions, String>,
+    /// The reason `correct` is absent or meaningless, if there are predictions.
+    pub(super) no_correct: Option<String>,
+}
 
-/// Returns the per-row values of each derived metric, by name.
-pub(crate) fn derive(
-    roles: &ColumnRoles,
-    columns: &BTreeMap<String, Vec<Cell<'_>>>,
-) -> BTreeMap<&'static str, Vec<f64>> {
-    let mut derived = BTreeMap::new();
-    let Some(truth) = roles.truth.as_ref().map(|name| &columns[name]) else {
-        return derived;
+/// The derivation in progress. Its rows are the answers that are judged by their predictions.
+pub(super) struct Derivation<'a> {
+    pub(super) rows: &'a Rows,
+    pub(super) kind: LabelKind,
+    answers: Vec<u32>,
+    /// Each row's ground truth.
+    pub(super) truth: Vec<Cell<'a>>,
+    pub(super) index: ClassIndex,
+    pub(super) predictions: Predictions,
+    /// The value of each derived metric in each row.
+    pub(super) values: BTreeMap<&'static str, Vec<f64>>,
+    pub(super) no_correct: Option<String>,
+    pub(super) warnings: &'a mut Vec<String>,
+}
+
+/// Adds the derived metrics to `metrics`, unless a column has the same name.
+pub(super) fn derive(
+    rows: &Rows,
+    (kind, probabilities): (LabelKind, &[&Column]),
+    policy: ErrorRows,
+    metrics: &mut BTreeMap<String, Metric>,
+    warnings: &mut Vec<String>,
+) -> Derived {
+    let (prediction, score) = (rows.role(Role::Prediction), rows.role(Role::Score));
+    let outputs: Vec<&Column> =
+        prediction.into_iter().chain(score).chain(probabilities.iter().copied()).collect();
+    let (Some(truth), false) = (rows.role(Role::Truth), outputs.is_empty()) else {
+        let reason = "the results need the columns y_true and y_pred (or y_score, or proba_CLASS); \
+                      name other columns with `columns: { y_true: NAME, y_pred: NAME }`";
+        warnings
+            .extend(outputs.first().map(|c| format!("`{}` yields no metric: {reason}", c.name)));
+        return Derived { predictions: Err(reason.to_owned()), no_correct: None };
     };
-    if let Some(prediction) = roles.prediction.as_ref().map(|name| &columns[name]) {
-        from_predictions(truth, prediction, &mut derived);
-    }
-    if let Some(score) = roles.score.as_ref().map(|name| &columns[name]) {
-        from_scores(truth, score, &mut derived);
-    }
-    if roles.probabilities.len() >= 2 {
-        let classes: Vec<(String, &Vec<Cell<'_>>)> = roles
-            .probabilities
-            .iter()
-            .map(|(class, name)| {
-                let class =
-                    Cell::new(CellKind::Text, class).label().unwrap_or_else(|| class.clone());
-                (class, &columns[name])
-            })
-            .collect();
-        from_probabilities(truth, &classes, &mut derived);
-    }
-    derived
-}
-
-/// Derives `correct` for class labels, and absolute and squared errors for numbers. Integers could
-/// be either, so they get both.
-fn from_predictions(
-    truth: &[Cell<'_>],
-    prediction: &[Cell<'_>],
-    derived: &mut BTreeMap<&'static str, Vec<f64>>,
-) {
-    let numbers = |cells: &[Cell<'_>]| cells.iter().map(Cell::number).collect::<Option<Vec<f64>>>();
-    let pair = numbers(truth).zip(numbers(prediction));
-    let whole = |values: &[f64]| values.iter().all(|v| !v.is_finite() || v.fract() == 0.0);
-    if pair.as_ref().is_none_or(|(t, p)| whole(t) && whole(p)) {
-        let correct = truth.iter().zip(prediction).map(|(t, p)| match (t.label(), p.label()) {
-            (Some(t), Some(p)) => f64::from(u8::from(t == p)),
-            _ => f64::NAN,
-        });
-        derived.insert("correct", correct.collect());
-    }
-    if let Some((truth, prediction)) = pair {
-        let errors: Vec<f64> = truth.iter().zip(&prediction).map(|(t, p)| p - t).collect();
-        derived.insert("absolute_error", errors.iter().map(|e| e.abs()).collect());
-        derived.insert("squared_error", errors.iter().map(|e| e * e).collect());
-    }
-}
-
-/// Derives metrics from `y_score`, the probability of class 1. Derives nothing unless the ground
-/// truth is 0 or 1.
-fn from_scores(
-    truth: &[Cell<'_>],
-    score: &[Cell<'_>],
-    derived: &mut BTreeMap<&'static str, Vec<f64>>,
-) {
-    let binary = truth.iter().all(|cell| {
-        cell.number().is_some_and(|number| number.is_nan() || number == 0.0 || number == 1.0)
-    });
-    let scores: Option<Vec<f64>> = score.iter().map(Cell::number).collect();
-    let (true, Some(scores)) = (binary, scores) else {
-        return;
+    let mut notes = Vec::new();
+    let mut work = Derivation {
+        rows,
+        kind,
+        answers: Vec::new(),
+        truth: Vec::new(),
+        index: ClassIndex::default(),
+        predictions: Predictions::default(),
+        values: BTreeMap::new(),
+        no_correct: None,
+        warnings: &mut notes,
     };
-    if scores.iter().any(|p| *p < 0.0 || *p > 1.0) {
-        return;
-    }
-    let rows = || truth.iter().filter_map(Cell::number).zip(scores.iter().copied());
-    let keep_nan =
-        |y: f64, p: f64, value: f64| if y.is_nan() || p.is_nan() { f64::NAN } else { value };
-    derived.entry("correct").or_insert_with(|| {
-        rows().map(|(y, p)| keep_nan(y, p, f64::from(u8::from((p >= 0.5) == (y == 1.0))))).collect()
-    });
-    derived.insert("brier", rows().map(|(y, p)| keep_nan(y, p, (p - y) * (p - y))).collect());
-    let loss = |y: f64, p: f64| ln_loss(if y == 1.0 { p } else { 1.0 - p });
-    derived.insert("log_loss", rows().map(|(y, p)| keep_nan(y, p, loss(y, p))).collect());
-}
+    let unasked = work.select_rows(truth, &outputs, policy);
+    let mismatch = work.compare(truth, prediction, metrics.contains_key("correct"));
+    scores::derive(&mut work, score, probabilities);
 
-fn from_probabilities(
-    truth: &[Cell<'_>],
-    classes: &[(String, &Vec<Cell<'_>>)],
-    derived: &mut BTreeMap<&'static str, Vec<f64>>,
-) {
-    let (mut correct, mut brier, mut loss) = (Vec::new(), Vec::new(), Vec::new());
-    for (row, truth) in truth.iter().enumerate() {
-        let p: Vec<f64> =
-            classes.iter().map(|(_, cells)| cells[row].number().unwrap_or(f64::NAN)).collect();
-        let class = truth.label().and_then(|y| classes.iter().position(|(class, _)| *class == y));
-        let valid = p.iter().all(|p| (0.0..=1.0).contains(p));
-        // A true class without a `proba_` column has no probability, so its row cannot be scored.
-        let Some(class) = class.filter(|_| valid) else {
-            for column in [&mut correct, &mut brier, &mut loss] {
-                column.push(f64::NAN);
-            }
-            continue;
-        };
-        // On a tie, take the first maximum, as argmax does.
-        let mut best = 0;
-        for (index, value) in p.iter().enumerate() {
-            if *value > p[best] {
-                best = index;
-            }
+    let Derivation { mut predictions, values, index, no_correct, .. } = work;
+    warnings.append(&mut notes);
+    for (name, values) in values {
+        let derived = per_example(name, &values, &predictions, &unasked);
+        let own = metrics.entry(name.to_owned()).or_insert_with(|| derived.clone());
+        if own.origin == Origin::Column && mismatch.is_none() && own.differs_from(&derived) {
+            warnings.push(format!(
+                "the column `{name}` is used, and differs from the `{name}` that the predictions \
+                 give; rename the column to use that one"
+            ));
         }
-        correct.push(f64::from(u8::from(best == class)));
-        let square = |(i, p): (usize, &f64)| {
-            let hit = f64::from(u8::from(i == class));
-            (p - hit) * (p - hit)
-        };
-        brier.push(p.iter().enumerate().map(square).sum());
-        loss.push(ln_loss(p[class]));
     }
-    derived.entry("correct").or_insert(correct);
-    derived.insert("brier", brier);
-    derived.insert("log_loss", loss);
+    index.sort_into(&mut predictions);
+    let has_other_input = predictions.numbers.is_some() || !predictions.scores.is_empty();
+    if mismatch.is_some() {
+        predictions.predicted = None;
+    }
+    let predictions = mismatch.clone().filter(|_| !has_other_input).map_or(Ok(predictions), Err);
+    Derived { predictions, no_correct: mismatch.or(no_correct) }
 }
 
-fn ln_loss(probability: f64) -> f64 {
-    -probability.clamp(PROBABILITY_MIN, 1.0 - PROBABILITY_MIN).ln()
+impl<'a> Derivation<'a> {
+    /// Selects the rows, and flags the examples that belong to another test.
+    fn select_rows(
+        &mut self,
+        truth: &'a Column,
+        outputs: &[&Column],
+        policy: ErrorRows,
+    ) -> Vec<bool> {
+        let rows = self.rows;
+        let kind = self.kind;
+        let stated = |cell: &Cell<'_>| kind.is_stated(*cell);
+        let mut unasked = Vec::new();
+        self.predictions.starts.push(0);
+        for example in rows.examples() {
+            let shared =
+                rows.of_example(example).iter().filter_map(|at| truth.get(*at)).find(stated);
+            let mut is_asked = false;
+            // A ground truth without any output is a missing prediction.
+            for columns in [outputs, &[truth]] {
+                if is_asked {
+                    break;
+                }
+                for answer in rows.answers(example) {
+                    let source = columns.iter().find_map(|column| rows.source(column, answer));
+                    let Some((_, is_error)) = source else { continue };
+                    is_asked = true;
+                    if is_error && policy == ErrorRows::Drop {
+                        continue;
+                    }
+                    let own = rows.source(truth, answer).map(|(cell, _)| cell).filter(stated);
+                    self.truth.push(own.or(shared).unwrap_or(Cell::null()));
+                    self.answers.push(answer as u32);
+                    self.predictions.errors.push(is_error);
+                }
+            }
+            self.predictions.starts.push(self.answers.len() as u32);
+            unasked.push(!is_asked);
+        }
+        unasked
+    }
+
+    /// Returns each row's cell in a column of model output; error rows have none.
+    pub(super) fn cells(&self, column: &'a Column) -> Vec<Cell<'a>> {
+        let cell = |answer: &u32| match self.rows.source(column, *answer as usize) {
+            Some((cell, false)) => cell,
+            _ => Cell::null(),
+        };
+        self.answers.iter().map(cell).collect()
+    }
+
+    /// Compares the predictions with the ground truth, as labels, as numbers, or both if they are
+    /// integers. Returns the explanation if their labels do not meet.
+    fn compare(
+        &mut self,
+        truth: &Column,
+        prediction: Option<&'a Column>,
+        has_own_correct: bool,
+    ) -> Option<String> {
+        let is_fraction = |cell: &&Cell<'_>| {
+            cell.number().is_some_and(|number| number.is_finite() && number.fract() != 0.0)
+        };
+        let fraction = |cells: &[Cell<'_>]| cells.iter().find(is_fraction).map(|c| shorten(c.text));
+        let predicted = prediction.map(|column| self.cells(column)).unwrap_or_default();
+        let has_text = self.kind != LabelKind::Numbers
+            || self.truth.iter().chain(&predicted).any(|cell| cell.number().is_none());
+        let measured = match self.kind {
+            LabelKind::Lists(ListKind::Vectors) => Some("lists of fractions".to_owned()),
+            LabelKind::Numbers if !has_text => fraction(&self.truth),
+            _ => None,
+        };
+        if measured.is_none() {
+            classes::read_truth(self);
+        }
+        let column = prediction?;
+        let survey = Survey::of(self.rows, column);
+        let is_regression = !has_text || fraction(&self.truth).is_some();
+        if self.truth.iter().all(|cell| cell.value().is_some()) && survey.is_numeric() {
+            self.warnings.extend(survey.warning(self.rows, column).filter(|_| is_regression));
+            self.compare_numbers(&predicted);
+        }
+        let not_labels = |name: &str, found: String| {
+            format!(
+                "`{name}` holds measurements ({found}), not class labels, so there is no `correct`"
+            )
+        };
+        if let Some(found) = measured {
+            self.no_correct = Some(not_labels(&truth.name, found));
+        } else if let Some(found) = fraction(&predicted).filter(|_| !has_text) {
+            let remedy = "; if they are probabilities, name the column y_score";
+            self.no_correct = Some(not_labels(&column.name, found) + remedy);
+        } else {
+            return classes::compare(self, &predicted, has_own_correct);
+        }
+        if self.predictions.numbers.is_none() {
+            self.warnings.extend(self.no_correct.clone());
+        }
+        None
+    }
+
+    fn compare_numbers(&mut self, predicted: &[Cell<'_>]) {
+        let (truth, predicted) = (numbers(&self.truth), numbers(predicted));
+        let errors = || truth.iter().zip(&predicted).map(|(truth, predicted)| predicted - truth);
+        self.values.insert("absolute_error", errors().map(f64::abs).collect());
+        self.values.insert("squared_error", errors().map(|error| error * error).collect());
+        self.predictions.numbers = Some((truth, predicted));
+    }
+}
+
+/// Reads cells as numbers, with NaN for anything else.
+pub(super) fn numbers(cells: &[Cell<'_>]) -> Vec<f64> {
+    cells.iter().map(|cell| cell.value().unwrap_or(f64::NAN)).collect()
+}
+
+fn per_example(name: &str, values: &[f64], rows: &Predictions, unasked: &[bool]) -> Metric {
+    // All other derived metrics are losses, in which 0 would reward an error row.
+    let of_error = if name == "correct" { 0.0 } else { f64::NAN };
+    let value = |row: usize| if rows.errors[row] { of_error } else { values[row] };
+    let means = (0..unasked.len()).map(|example| mean(rows.rows(example).map(value)));
+    Metric::new(means.collect(), Origin::Predictions, unasked.to_vec())
+}
+
+/// Returns NaN if there are no values.
+pub(super) fn mean(values: impl Iterator<Item = f64>) -> f64 {
+    let (sum, count) = values.fold((0.0, 0.0), |(sum, count), value| (sum + value, count + 1.0));
+    sum / count
 }

@@ -74,6 +74,80 @@ pub enum ResultsError {
         /// The first few affected IDs.
         ids: String,
     },
+    /// Several rows have the same ID, sample and seed, in results that have several files or use the
+    /// index as the ID.
+    #[error("{count} examples have more than one row ({ids}) in {files}. {remedy}")]
+    DuplicatesIn {
+        /// The number of affected IDs.
+        count: usize,
+        /// The first few affected IDs.
+        ids: String,
+        /// The first few affected files.
+        files: String,
+        /// The suggested fix.
+        remedy: &'static str,
+    },
+    /// Rows that are joined by ID disagree on a column that both have.
+    #[error(
+        "example {id} has conflicting values for `{column}`: {first} and {second}. Rows of different \
+         files are joined by id; rename the column in one file, or give different examples different ids"
+    )]
+    JoinConflict {
+        /// The example's ID.
+        id: String,
+        /// The column's name.
+        column: String,
+        /// The first value and its location.
+        first: String,
+        /// The conflicting value and its location.
+        second: String,
+    },
+    /// `columns:` has a key that is not a role.
+    #[error("`{role}` is not a column role; the roles are {roles}")]
+    UnknownRole {
+        /// The key.
+        role: String,
+        /// The known roles.
+        roles: String,
+    },
+    /// `columns:` gives one column two roles.
+    #[error("the column `{column}` cannot be both {first} and {second}; name a column for each")]
+    TwoRoles {
+        /// The column's name.
+        column: String,
+        /// One role.
+        first: &'static str,
+        /// The other role.
+        second: &'static str,
+    },
+    /// A column that `columns:` names does not exist.
+    #[error("{file}: {role} column `{column}` not found. Columns: {columns}")]
+    ColumnNotThere {
+        /// The file's name.
+        file: String,
+        /// The column's role.
+        role: &'static str,
+        /// The column's name.
+        column: String,
+        /// The columns that the file has.
+        columns: String,
+    },
+    /// The files together have too many different columns.
+    #[error(
+        "the files have {examples} examples and {columns} different columns, which exceeds the limit of \
+         {cells_max} cells. Write the same few columns in every file"
+    )]
+    TooWide {
+        /// The number of examples.
+        examples: usize,
+        /// The number of distinct columns.
+        columns: usize,
+        /// The maximum number of examples times columns.
+        cells_max: usize,
+    },
+    /// Every example has the weight 0.
+    #[error("every example has the weight 0, so none is left; write positive weights")]
+    NoWeight,
     /// There are error rows (rows without an answer) and `error-rows: fail` is set.
     #[error("{count} rows have no answer ({ids}), and `error-rows: fail` is set")]
     ErrorRows {
@@ -107,7 +181,7 @@ pub enum ResultsError {
         /// The second file.
         second: String,
     },
-    /// A weight is not a finite positive number.
+    /// A weight is negative or not a finite number.
     #[error("example {id}: weight {weight} is not a positive number")]
     Weight {
         /// The example's ID.

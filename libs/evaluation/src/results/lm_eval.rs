@@ -1,13 +1,19 @@
 //! Converts the sample files written by lm-evaluation-harness into results tables.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::cell::{Cell, CellKind};
-use super::error::ResultsError;
-use super::raw::RawTable;
+use super::error::{ResultsError, format_first_five_ids};
+use super::raw::{RawColumn, RawTable};
+use super::roles::Role;
 
 /// The name of the ID column in the output of [`tables`].
 pub(crate) const ID: &str = "example_id";
+const LOG_LIKELIHOOD: &str = "log_likelihood";
+pub(super) const PERPLEXITY_ADVICE: &str = "lm-evaluation-harness writes each document's \
+    log-likelihood under perplexity and bits_per_byte; check `log_likelihood` instead, for which \
+    higher is better. A perplexity of at most P is a mean log-likelihood of at least -ln(P); word and \
+    byte perplexities also divide by the length";
 
 /// Extracts the task name from a `samples_<task>_<time>.jsonl` path in any directory.
 pub(crate) fn task(file: &str) -> Option<&str> {
@@ -19,77 +25,126 @@ pub(crate) fn task(file: &str) -> Option<&str> {
     (is_time && !task.is_empty()).then_some(task)
 }
 
+/// Returns whether the harness computes this metric from the log-likelihoods of all documents.
+pub(super) fn is_perplexity(name: &str) -> bool {
+    let names = ["perplexity", "word_perplexity", "byte_perplexity", "bits_per_byte"];
+    names.contains(&without_filter(name))
+}
+
+pub(super) fn is_log_likelihood(name: &str) -> bool {
+    without_filter(name) == LOG_LIKELIHOOD
+}
+
+fn without_filter(name: &str) -> &str {
+    name.split_once(',').map_or(name, |(name, _)| name)
+}
+
 /// Converts each task's file into its own table. IDs have the form `task/doc_id`. Metrics are named
 /// `name,filter`, because the harness writes one row per filter.
 pub(crate) fn tables(files: Vec<(String, RawTable)>) -> Result<Vec<RawTable>, ResultsError> {
-    let mut seen: BTreeMap<String, String> = BTreeMap::new();
+    let mut seen = BTreeMap::new();
     let mut tables = Vec::new();
     for (task, raw) in files {
-        if let Some(first) = seen.insert(task.clone(), raw.file.clone()) {
+        // The tasks of a matrix may each run a part of one harness task, or one seed.
+        if let Some(first) = seen.insert((task.clone(), raw.axes.clone()), raw.file.clone()) {
             return Err(ResultsError::TwoTimes { task, first, second: raw.file });
         }
-        let mut table = RawTable::new(&raw.file);
-        for (id, row) in task_rows(&task, &raw)? {
-            table.push_row(
-                row.into_iter().chain([(ID.to_owned(), Cell::new(CellKind::Text, &id))]),
-            )?;
-        }
-        (table.warnings, table.axes) = (raw.warnings, raw.axes);
-        tables.push(table.finish()?);
+        tables.push(table(&task, raw)?);
     }
     Ok(tables)
 }
 
 /// Builds one row per document, with the metrics of all its filters.
-fn task_rows<'a>(
-    task: &'a str,
-    raw: &'a RawTable,
-) -> Result<Vec<(String, BTreeMap<String, Cell<'a>>)>, ResultsError> {
-    let ids = raw.columns.get("doc_id").ok_or_else(|| ResultsError::NoId {
-        file: raw.file.clone(),
-        columns: raw.column_names(),
-    })?;
-    let mut rows: BTreeMap<usize, BTreeMap<String, Cell<'a>>> = BTreeMap::new();
-    let mut first_of: BTreeMap<&str, usize> = BTreeMap::new();
-    let mut twice = Vec::new();
-    for (index, id) in ids.iter().enumerate() {
-        let at = *first_of.entry(id.text).or_insert(index);
-        let row = rows.entry(at).or_default();
-        row.insert("task".to_owned(), Cell::new(CellKind::Text, task));
-        let filter = raw.columns.get("filter").map(|cells| cells.get(index));
-        for (name, cells) in &raw.columns {
-            let cell = cells.get(index);
-            let name = match (name.as_str(), filter) {
-                ("doc_id" | "filter", _) => continue,
-                ("target_hash" | "target" | "error", _) => name.clone(),
-                (_, Some(filter)) if !filter.is_blank() && is_metric(cell) => {
-                    format!("{name},{}", filter.text)
+fn table(task: &str, mut raw: RawTable) -> Result<RawTable, ResultsError> {
+    offer_log_likelihood(&mut raw);
+    let is_metric = |name: &str, cells: &RawColumn| {
+        Role::named(name).is_none()
+            && !["target", "doc_hash", "prompt_hash"].contains(&name)
+            && !name.starts_with("doc.")
+            && cells.iter().filter(|cell| !cell.is_blank()).any(|cell| cell.number().is_some())
+    };
+    let is_used =
+        |name: &str| !matches!(name, "doc_id" | "filter") && !name.starts_with("arguments.");
+    let used = raw.columns.iter().filter(|(name, _)| is_used(name));
+    let columns: Vec<_> = used.map(|(name, cells)| (name, cells, is_metric(name, cells))).collect();
+    let mut table = RawTable::new(&raw.file);
+    for (id, filters) in documents(&raw)? {
+        let id = format!("{task}/{id}");
+        let text = |name: &str, text| (name.to_owned(), Cell::new(CellKind::Text, text));
+        let mut row = BTreeMap::from([text(ID, &id), text("task", task)]);
+        for (filter, index) in filters {
+            for (name, cells, is_metric) in &columns {
+                let cell = cells.get(index);
+                if cell.kind == CellKind::Null {
+                    continue;
                 }
-                _ => name.clone(),
-            };
-            if cell.kind == CellKind::Null || name == ID {
-                continue;
+                let has_filter = *is_metric && !filter.is_empty();
+                let key = if has_filter { format!("{name},{filter}") } else { (*name).clone() };
+                let kept = row.entry(key).or_insert(cell);
+                if *name == "error" && !kept.marks_error() {
+                    *kept = cell;
+                }
             }
-            if name.contains(',') && row.contains_key(&name) {
-                twice.push(id.text.to_string());
-            }
-            row.insert(name, cell);
         }
+        table.push_row(row)?;
     }
-    if !twice.is_empty() {
-        twice.dedup();
-        let ids = super::error::format_first_five_ids(&twice);
-        return Err(ResultsError::Duplicates { count: twice.len(), ids });
-    }
-    Ok(rows
-        .into_iter()
-        .map(|(at, row)| (format!("{task}/{}", ids.get(at).text.trim()), row))
-        .collect())
+    (table.warnings, table.axes) = (raw.warnings, raw.axes);
+    table.finish()
 }
 
-fn is_metric(cell: Cell<'_>) -> bool {
-    matches!(cell.kind, CellKind::Number | CellKind::Bool)
-        || (cell.kind == CellKind::Text && cell.number().is_some())
+/// Each document's row for each filter.
+type Documents<'a> = BTreeMap<&'a str, BTreeMap<&'a str, usize>>;
+
+fn documents(raw: &RawTable) -> Result<Documents<'_>, ResultsError> {
+    let file = || raw.file.clone();
+    let no_id = || ResultsError::NoId { file: file(), columns: raw.column_names() };
+    let (ids, filters) = (raw.columns.get("doc_id").ok_or_else(no_id)?, raw.columns.get("filter"));
+    let (mut documents, mut twice) = (Documents::new(), BTreeSet::new());
+    for (row, id) in ids.iter().map(Cell::trimmed).enumerate() {
+        if id.is_empty() {
+            return Err(ResultsError::BlankId {
+                file: file(),
+                row: row + 1,
+                column: "doc_id".into(),
+            });
+        }
+        let filter = filters.map_or("", |cells| cells.get(row).trimmed());
+        if documents.entry(id).or_default().insert(filter, row).is_some() {
+            twice.insert(id);
+        }
+    }
+    if twice.is_empty() {
+        return Ok(documents);
+    }
+    let remedy = match filters {
+        Some(_) => "Keep one row per doc_id and filter",
+        None => {
+            "Older versions of lm-evaluation-harness write a row for each filter without naming it; \
+             upgrade the harness, add a `filter` key, or keep the rows of one filter"
+        }
+    };
+    let (count, ids) = (twice.len(), format_first_five_ids(twice));
+    Err(ResultsError::DuplicatesIn { count, ids, files: file(), remedy })
+}
+
+/// Replaces the perplexity columns, which hold a log-likelihood or a pair that starts with one.
+fn offer_log_likelihood(raw: &mut RawTable) {
+    let names: Vec<String> = raw.columns.keys().filter(|n| is_perplexity(n)).cloned().collect();
+    for name in names {
+        let mut values = RawColumn::default();
+        for cell in raw.columns[&name].iter() {
+            let first = cell.text.strip_prefix('[').and_then(|pair| pair.split(',').next());
+            values.push(
+                first.map_or(cell, |text| Cell::new(CellKind::Untyped, text.trim_matches('"'))),
+            );
+        }
+        // A task of the user's own may write real perplexities, which are positive.
+        if values.iter().any(|cell| cell.value().is_some_and(|value| value < 0.0)) {
+            raw.columns.remove(&name);
+            raw.columns.entry(LOG_LIKELIHOOD.to_owned()).or_insert(values);
+            raw.warnings.push(PERPLEXITY_ADVICE.to_owned());
+        }
+    }
 }
 
 #[cfg(test)]

@@ -1,30 +1,44 @@
 //! Parses evaluation results files into a table with one row per example, keyed by ID.
 
 mod aggregate;
+mod attributes;
 mod categories;
 mod cell;
+mod classes;
 mod columns;
 mod csv;
 mod derive;
-mod describe;
+mod description;
+mod digest;
 mod error;
 mod files;
 mod flat;
 mod grouping;
+mod join;
 mod json;
+mod labels;
+mod lists;
 mod lm_eval;
+mod lookup;
+mod merge;
 mod options;
 mod predictions;
 mod raw;
+mod roles;
+mod rows;
+mod scores;
+mod slices;
 mod table;
 
 pub(crate) use categories::Categories;
 pub(crate) use cell::not_finite;
-pub use describe::{ColumnDescription, Description, PairDescription};
+pub(crate) use description::{ASSUMED_DISCORDANCE, LEVEL, POWER};
+pub use description::{ColumnDescription, Description, PairDescription, SetMetricDescription};
 pub use error::ResultsError;
 pub(crate) use error::format_first_five_ids;
 pub use files::{Results, ResultsPart, parse, parse_parts};
 pub use flat::FlatMetrics;
+pub(crate) use grouping::looks_grouped;
 pub(crate) use json::parse_value;
 pub use options::{ErrorRows, Missing, OptionError, ResultsOptions};
 pub(crate) use predictions::{Labels, Predictions};

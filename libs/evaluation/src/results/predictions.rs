@@ -49,6 +49,16 @@ impl Labels {
         self.missing.push(classes.is_none());
     }
 
+    /// Replaces each class with `numbers[class]`.
+    pub(super) fn renumber(&mut self, numbers: &[u32]) {
+        self.classes.iter_mut().for_each(|class| *class = numbers[*class as usize]);
+        let mut start = 0;
+        for end in &self.ends {
+            self.classes[start..*end as usize].sort_unstable();
+            start = *end as usize;
+        }
+    }
+
     /// Returns a row's classes: exactly one unless the rows are multi-label.
     pub(crate) fn get(&self, row: usize) -> Option<&[u32]> {
         let start = row.checked_sub(1).map_or(0, |before| self.ends[before]);

@@ -1,22 +1,24 @@
 //! The aggregated results table: one row per example, sorted by ID.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::OnceLock;
 
-use runyard_types::Digest;
-
-use super::categories::Categories;
+use super::cell::CellKind;
+use super::derive::Derived;
 use super::options::{ErrorRows, Missing};
 use super::predictions::Predictions;
+use super::raw::RawColumn;
+use super::rows::Rows;
+use super::slices;
 
 /// Per-example results, as a gate uses them. All columns have the same length and order as
 /// [`Table::ids`].
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone)]
 pub struct Table {
     pub(crate) ids: Vec<String>,
     pub(crate) metrics: BTreeMap<String, Metric>,
-    pub(crate) slices: BTreeMap<String, Vec<String>>,
-    pub(crate) targets: Option<Vec<String>>,
-    pub(crate) clusters: Option<Vec<String>>,
+    pub(crate) targets: Option<RawColumn>,
+    pub(crate) clusters: Option<Vec<u32>>,
     pub(crate) weights: Option<Vec<f64>>,
     /// Flags the examples that have at least one error row.
     pub(crate) errors: Vec<bool>,
@@ -27,6 +29,17 @@ pub struct Table {
     pub(crate) error_rows_max: f64,
     pub(crate) missing: Missing,
     pub(crate) notes: TableNotes,
+    pub(super) rows: Rows,
+    pub(super) derived: Derived,
+    /// Each text column's index in `rows`, and its number of distinct values.
+    pub(super) slice_columns: BTreeMap<String, (usize, usize)>,
+    pub(super) slices: OnceLock<BTreeMap<String, Vec<String>>>,
+}
+
+impl PartialEq for Table {
+    fn eq(&self, other: &Self) -> bool {
+        self.notes == other.notes && self.digest() == other.digest()
+    }
 }
 
 /// A metric column: one number per example.
@@ -44,6 +57,18 @@ pub struct Metric {
 }
 
 impl Metric {
+    pub(super) fn new(values: Vec<f64>, origin: Origin, unasked: Vec<bool>) -> Self {
+        let binary = values.iter().all(|v| v.is_nan() || *v == 0.0 || *v == 1.0);
+        let unasked = if unasked.contains(&true) { unasked } else { Vec::new() };
+        Self { values, binary, origin, unasked }
+    }
+
+    /// Returns whether `other` has a value that this metric lacks, or that differs beyond rounding.
+    pub(super) fn differs_from(&self, other: &Self) -> bool {
+        let differs = |(a, b): (&f64, &f64)| !b.is_nan() && (a.is_nan() || (a - b).abs() > 1e-6);
+        self.values.iter().zip(&other.values).any(differs)
+    }
+
     /// Returns whether the example at this index is expected to have the metric.
     pub fn is_asked(&self, example: usize) -> bool {
         !self.unasked.get(example).copied().unwrap_or(false)
@@ -95,58 +120,40 @@ impl Table {
         self.ids.is_empty()
     }
 
-    /// Looks up a metric by name. `accuracy`, `mae` and `mse` are aliases of the derived metrics,
-    /// unless a column has that name.
-    pub fn metric(&self, name: &str) -> Option<&Metric> {
-        self.metrics.get(name).or_else(|| {
-            let of_examples = match name {
-                "accuracy" => "correct",
-                "mae" => "absolute_error",
-                "mse" => "squared_error",
-                _ => return None,
-            };
-            self.metrics.get(of_examples)
-        })
-    }
-
-    /// Looks up a per-example metric as a check names it, or explains why there is none.
-    pub(crate) fn find_metric(&self, name: &str) -> Result<&Metric, String> {
-        self.metric(name).ok_or_else(|| {
-            let known: Vec<&str> = self.metrics.keys().map(String::as_str).collect();
-            let known = if known.is_empty() { "none".to_owned() } else { known.join(", ") };
-            format!("no metric `{name}`; available: {known}")
-        })
-    }
-
     /// Returns the input of set metrics, or explains why there is none.
     pub(crate) fn predictions(&self) -> Result<&Predictions, String> {
-        Err("no predictions".to_owned())
-    }
-
-    /// Returns any column as slices, or explains why it cannot be used.
-    pub(crate) fn slice_column(&self, name: &str) -> Result<Categories, String> {
-        self.slices.get(name).map(|values| values.iter().collect()).ok_or_else(|| name.to_owned())
+        self.derived.predictions.as_ref().map_err(String::clone)
     }
 
     /// Returns an example's normalized target; `None` if there are no targets, or if its error row
     /// does not state one.
     pub(crate) fn target(&self, example: usize) -> Option<&str> {
-        self.targets.as_ref().map(|targets| targets[example].as_str())
+        let cell = self.targets.as_ref()?.get(example);
+        (cell.kind != CellKind::Null).then_some(cell.text)
     }
 
     /// Returns each example's cluster, numbered in the order of first appearance.
     pub(crate) fn cluster_numbers(&self) -> Option<Vec<u32>> {
-        self.clusters.as_ref().map(|names| names.iter().collect::<Categories>().codes)
+        self.clusters.clone()
     }
 
     /// Names the files that these examples came from, for a message.
-    pub(crate) fn files_of(&self, _examples: &[usize]) -> String {
-        String::new()
+    pub(crate) fn files_of(&self, examples: &[usize]) -> String {
+        self.rows.file_names(examples.iter().flat_map(|example| self.rows.of_example(*example)))
     }
 
-    /// Returns an example's cells as its files wrote them, by column name, without the ID.
+    /// Returns an example's cells as its files wrote them, by column name, without the ID. If it has
+    /// several rows, each column shows the first cell that is not empty.
     pub fn cells(&self, example: usize) -> BTreeMap<String, String> {
-        self.slices.iter().map(|(name, values)| (name.clone(), values[example].clone())).collect()
+        let mut cells = BTreeMap::new();
+        for column in &self.rows.columns {
+            let rows = self.rows.of_example(example).iter();
+            let found = rows.filter_map(|at| Some((at, column.get(*at)?)));
+            if let Some((at, cell)) = found.min_by_key(|(_, cell)| cell.is_blank()) {
+                cells.insert(column.parts[&at.file].0.clone(), cell.text.to_owned());
+            }
+        }
+        cells
     }
 
     /// Returns all metrics by name.
@@ -156,67 +163,22 @@ impl Table {
 
     /// Returns the text columns that can be used as slices, by name.
     pub fn slices(&self) -> &BTreeMap<String, Vec<String>> {
-        &self.slices
+        self.slices.get_or_init(|| {
+            let values = |(name, (index, _)): (&String, &(usize, usize))| {
+                let column = slices::categories(&self.rows, &self.rows.columns[*index]).ok()?;
+                Some((name.clone(), (0..self.len()).map(|e| column.get(e).to_owned()).collect()))
+            };
+            self.slice_columns.iter().filter_map(values).collect()
+        })
+    }
+
+    /// Returns the names of [`Table::slices`], each with its number of distinct values.
+    pub(crate) fn slice_sizes(&self) -> BTreeMap<String, usize> {
+        self.slice_columns.iter().map(|(name, (_, values))| (name.clone(), *values)).collect()
     }
 
     /// Returns the facts collected during parsing.
     pub fn notes(&self) -> &TableNotes {
         &self.notes
     }
-
-    /// Returns the digest of the evaluation set: the sorted IDs and the hashes of their targets.
-    /// Two results with equal digests cover the same examples.
-    pub fn set_digest(&self) -> Digest {
-        let mut hasher = blake3::Hasher::new();
-        hasher.update(b"runyard evaluation set 1\n");
-        for (index, id) in self.ids.iter().enumerate() {
-            feed(&mut hasher, id.as_bytes());
-            match &self.targets {
-                None => feed(&mut hasher, b""),
-                Some(targets) => {
-                    feed(&mut hasher, blake3::hash(targets[index].as_bytes()).as_bytes());
-                }
-            }
-        }
-        Digest::from_bytes(*hasher.finalize().as_bytes())
-    }
-
-    /// Returns the digest of everything that a decision can depend on. Values are hashed by bit
-    /// pattern.
-    pub fn digest(&self) -> Digest {
-        let mut hasher = blake3::Hasher::new();
-        hasher.update(b"runyard results 1\n");
-        hasher.update(self.set_digest().as_bytes());
-        let texts = self.clusters.iter().map(|column| ("cluster_id", column));
-        let slices = self.slices.iter().map(|(name, column)| (name.as_str(), column));
-        for (name, column) in texts.chain(slices) {
-            feed(&mut hasher, name.as_bytes());
-            column.iter().for_each(|text| feed(&mut hasher, text.as_bytes()));
-        }
-        let weights = self.weights.iter().map(|column| ("weight", column));
-        let metrics = self.metrics.iter().map(|(name, metric)| (name.as_str(), &metric.values));
-        for (name, column) in weights.chain(metrics) {
-            feed(&mut hasher, name.as_bytes());
-            for value in column {
-                // Canonicalize NaNs, whose payload bits are meaningless.
-                let value = if value.is_nan() { f64::NAN } else { *value };
-                hasher.update(&value.to_bits().to_le_bytes());
-            }
-        }
-        let unasked = self.metrics.values().map(|metric| &metric.unasked);
-        for flags in [&self.errors, &self.dropped].into_iter().chain(unasked) {
-            flags.iter().for_each(|flag| {
-                hasher.update(&[u8::from(*flag)]);
-            });
-        }
-        feed(&mut hasher, format!("{:?} {:?}", self.error_rows, self.missing).as_bytes());
-        Digest::from_bytes(*hasher.finalize().as_bytes())
-    }
-}
-
-/// Hashes `bytes` with a length prefix, so that different sequences of strings never produce the
-/// same input.
-fn feed(hasher: &mut blake3::Hasher, bytes: &[u8]) {
-    hasher.update(&(bytes.len() as u64).to_le_bytes());
-    hasher.update(bytes);
 }

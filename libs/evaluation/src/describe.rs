@@ -1,0 +1,212 @@
+//! Computes the [`Description`] of a results table, with the figures that a gate would judge.
+
+use std::collections::BTreeMap;
+
+use runyard_types::SetMetric;
+
+use crate::results::{
+    ASSUMED_DISCORDANCE, ColumnDescription, Description, ErrorRows, LEVEL, Origin, POWER,
+    PairDescription, SetMetricDescription, Table, format_first_five_ids, looks_grouped,
+};
+use crate::set_metrics;
+use crate::stats::{MeanSummary, mcnemar_mde, mean_mde};
+
+/// The set metrics that are shown for the classes 0 and 1, for other targets, and for both.
+const BINARY_METRICS: &[&str] = &["f1", "precision", "recall", "roc_auc", "average_precision"];
+const OTHER_METRICS: &[&str] = &[
+    "f1_macro",
+    "f1_micro",
+    "f1_weighted",
+    "precision_macro",
+    "recall_macro",
+    "roc_auc_ovr",
+    "average_precision_macro",
+    "rmse",
+    "r2",
+];
+const COMMON_METRICS: &[&str] = &["balanced_accuracy", "mcc", "ece"];
+
+impl Table {
+    /// Summarizes the table, optionally comparing it with a second model's results.
+    pub fn describe(&self, other: Option<&Table>) -> Description {
+        let pair = other.map(|other| self.pair(other));
+        let metrics = self
+            .metrics()
+            .keys()
+            .map(|name| (name.clone(), self.describe_metric(name, other, pair.as_ref())))
+            .collect();
+        Description {
+            examples: self.len(),
+            rows: self.notes.rows,
+            error_rows: self.notes.error_rows,
+            id_column: self.notes.id_column.clone(),
+            set_digest: self.set_digest().to_string(),
+            metrics,
+            set_metrics: self.describe_set_metrics(),
+            slices: self.slice_sizes(),
+            ignored: self.notes.ignored.clone(),
+            notes: self.advice(pair.as_ref()),
+            pair,
+        }
+    }
+
+    fn describe_metric(
+        &self,
+        name: &str,
+        other: Option<&Table>,
+        pair: Option<&PairDescription>,
+    ) -> ColumnDescription {
+        let metric = &self.metrics[name];
+        let counted = || (0..self.len()).filter(|e| metric.is_asked(*e) && !self.dropped[*e]);
+        let examples = counted().count();
+        let finite: Vec<usize> = counted().filter(|e| metric.values[*e].is_finite()).collect();
+        let detectable = if metric.binary {
+            let measured = pair.and_then(|pair| pair.discordance.get(name).copied());
+            let discordance = measured.unwrap_or(ASSUMED_DISCORDANCE);
+            mcnemar_mde(finite.len() as u64, discordance, LEVEL, POWER)
+        } else {
+            other
+                .filter(|other| other.ids == self.ids)
+                .and_then(|other| other.metrics.get(name))
+                .and_then(|other| {
+                    let differences: Vec<f64> =
+                        metric.values.iter().zip(&other.values).map(|(a, b)| a - b).collect();
+                    let summary = MeanSummary::of(&differences)?;
+                    let usable = summary.n >= 2 && summary.sd.is_finite();
+                    usable.then(|| mean_mde(summary.se(), summary.n as f64 - 1.0, LEVEL, POWER))
+                })
+        };
+        ColumnDescription {
+            binary: metric.binary,
+            derived: metric.origin == Origin::Predictions,
+            examples,
+            missing: examples - finite.len(),
+            mean: self.mean(&metric.values, &finite),
+            detectable,
+        }
+    }
+
+    fn mean(&self, values: &[f64], examples: &[usize]) -> Option<f64> {
+        let values: Vec<f64> = examples.iter().map(|example| values[*example]).collect();
+        let Some(weights) = self.weights_of(examples) else {
+            return MeanSummary::of(&values).map(|summary| summary.mean);
+        };
+        let sum: f64 = values.iter().zip(&weights).map(|(value, weight)| value * weight).sum();
+        Some(sum / weights.iter().sum::<f64>()).filter(|mean| mean.is_finite())
+    }
+
+    fn weights_of(&self, examples: &[usize]) -> Option<Vec<f64>> {
+        self.weights.as_ref().map(|all| examples.iter().map(|example| all[*example]).collect())
+    }
+
+    fn describe_set_metrics(&self) -> BTreeMap<String, SetMetricDescription> {
+        let Ok(predictions) = self.predictions() else { return BTreeMap::new() };
+        let classes = &predictions.classes;
+        let is_binary = !predictions.multi_label
+            && !classes.is_empty()
+            && classes.iter().all(|class| class == "0" || class == "1");
+        let has_rows = |example: &usize| !predictions.rows(*example).is_empty();
+        let asked: Vec<usize> =
+            (0..self.len()).filter(has_rows).filter(|example| !self.dropped[*example]).collect();
+        let describe = |name: &&str| {
+            let metric = SetMetric::parse(name).filter(|_| self.metric(name).is_none())?;
+            let mut examples = asked.clone();
+            examples.retain(|example| set_metrics::is_complete(&metric, predictions, *example));
+            let weights = self.weights_of(&examples);
+            let score = set_metrics::score(&metric, predictions, &examples, weights.as_deref());
+            let value = score.ok().map(|score| score.value).filter(|value| value.is_finite())?;
+            let missing = asked.len() - examples.len();
+            Some(((*name).to_owned(), SetMetricDescription { value, missing }))
+        };
+        let specific = if is_binary { BINARY_METRICS } else { OTHER_METRICS };
+        specific.iter().chain(COMMON_METRICS).filter_map(describe).collect()
+    }
+
+    fn pair(&self, other: &Table) -> PairDescription {
+        let alone = |a: &Table, b: &Table| -> Vec<String> {
+            a.ids.iter().filter(|id| b.ids.binary_search(id).is_err()).take(5).cloned().collect()
+        };
+        let mut discordance = BTreeMap::new();
+        if self.ids == other.ids {
+            for (name, metric) in self.metrics.iter().filter(|(_, metric)| metric.binary) {
+                if let Some(theirs) = other.metrics.get(name).filter(|theirs| theirs.binary) {
+                    let pairs = metric.values.iter().zip(&theirs.values);
+                    let pairs = pairs.filter(|(a, b)| !a.is_nan() && !b.is_nan());
+                    let differing = pairs.clone().filter(|(a, b)| a != b).count();
+                    discordance
+                        .insert(name.clone(), differing as f64 / pairs.count().max(1) as f64);
+                }
+            }
+        }
+        let agree = |e: usize| self.target(e).zip(other.target(e)).is_none_or(|(a, b)| a == b);
+        PairDescription {
+            same_set: self.ids == other.ids
+                && self.targets.is_some() == other.targets.is_some()
+                && (0..self.len()).all(agree),
+            only_here: alone(self, other),
+            only_there: alone(other, self),
+            discordance,
+        }
+    }
+
+    fn advice(&self, pair: Option<&PairDescription>) -> Vec<String> {
+        let mut notes = self.notes.warnings.clone();
+        if self.weights.is_some() {
+            notes.push("the examples have weights, and all values are weighted by them".to_owned());
+        }
+        let share = self.notes.error_rows as f64 / self.notes.rows as f64;
+        if self.error_rows == ErrorRows::Drop && share > 0.0 {
+            notes.push(format!(
+                "{} error rows ({:.1}%) are left out; a gate accepts at most {:.1}%",
+                self.notes.error_rows,
+                share * 100.0,
+                self.error_rows_max * 100.0
+            ));
+        }
+        if self.metrics.is_empty() {
+            notes.push(
+                "no metrics found: add a numeric or boolean column, or y_true and y_pred"
+                    .to_owned(),
+            );
+        }
+        if self.len() < 2 {
+            notes.push("an evaluation set with a single example cannot be tested".to_owned());
+        }
+        if let Some(groups) = looks_grouped(&self.ids).filter(|_| self.clusters.is_none()) {
+            notes.push(format!(
+                "the ids appear to form {groups} groups; if examples in a group are correlated, add a \
+                 cluster_id column, or intervals will be too narrow"
+            ));
+        }
+        if self.targets.is_none() {
+            notes.push(
+                "no y_true, target, label or target_hash column: only ids can be used to check that two \
+                 models were scored against the same targets"
+                    .to_owned(),
+            );
+        }
+        if self.notes.seeds.len() > 1 {
+            notes.push(format!(
+                "{} seeds: their mean is tested, and the interval covers variation between examples, not \
+                 between seeds",
+                self.notes.seeds.len()
+            ));
+        }
+        if let Some(pair) = pair.filter(|pair| !pair.same_set) {
+            notes.push(if pair.only_here.is_empty() && pair.only_there.is_empty() {
+                "the two files have the same ids but different targets".to_owned()
+            } else {
+                format!(
+                    "the two files have different examples; only in this file: {}; only in the other: {}",
+                    list(&pair.only_here),
+                    list(&pair.only_there)
+                )
+            });
+        }
+        notes
+    }
+}
+
+fn list(ids: &[String]) -> String {
+    if ids.is_empty() { "none".to_owned() } else { format_first_five_ids(ids) }
+}

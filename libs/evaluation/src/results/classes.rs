@@ -1,0 +1,187 @@
+//! Compares predicted labels with the ground truth, and notices when they are spelled differently.
+
+use std::collections::BTreeMap;
+
+use super::cell::Cell;
+use super::derive::Derivation;
+use super::error::format_first_five_ids;
+use super::labels::LabelKind;
+use super::lists::{ListKind, items_or_single};
+use super::predictions::{Labels, Predictions};
+
+/// With more classes than this, labels are answers or quantities, and unknown ones are ordinary.
+const FEW_CLASSES: usize = 20;
+/// The two classes of a binary problem, in sorted order. They belong together even if the ground
+/// truth has only one and the predictions only the other.
+const OPPOSITES: [[&str; 2]; 4] = [["0", "1"], ["-1", "1"], ["false", "true"], ["no", "yes"]];
+
+/// Numbers classes in the order of first appearance.
+#[derive(Default)]
+pub(super) struct ClassIndex(BTreeMap<String, u32>);
+
+impl ClassIndex {
+    pub(super) fn number(&mut self, class: &str) -> u32 {
+        let next = self.0.len() as u32;
+        self.0.get(class).copied().unwrap_or_else(|| {
+            self.0.insert(class.to_owned(), next);
+            next
+        })
+    }
+
+    /// Returns the classes that occur in the first `rows` rows of `labels`, sorted.
+    pub(super) fn names(&self, labels: &Labels, rows: usize) -> Vec<&str> {
+        let mut occurs = vec![false; self.0.len()];
+        (0..rows).filter_map(|row| labels.get(row)).flatten().for_each(|class| {
+            occurs[*class as usize] = true;
+        });
+        let occurring = self.0.iter().filter(|(_, number)| occurs[**number as usize]);
+        occurring.map(|(name, _)| name.as_str()).collect()
+    }
+
+    /// Stores the classes in sorted order, and renumbers their uses.
+    pub(super) fn sort_into(self, predictions: &mut Predictions) {
+        let mut ranks = vec![0; self.0.len()];
+        for (rank, number) in (0..).zip(self.0.values()) {
+            ranks[*number as usize] = rank;
+        }
+        for labels in predictions.truth.iter_mut().chain(&mut predictions.predicted) {
+            labels.renumber(&ranks);
+        }
+        predictions.scores.iter_mut().for_each(|(class, _)| *class = ranks[*class as usize]);
+        predictions.scores.sort_by_key(|(class, _)| *class);
+        predictions.classes = self.0.into_keys().collect();
+    }
+
+    fn read(&mut self, kind: LabelKind, cells: &[Cell<'_>]) -> Labels {
+        let (mut labels, mut names, mut numbers) = (Labels::default(), Vec::new(), Vec::new());
+        for cell in cells {
+            let is_present = kind.classes(*cell, &mut names);
+            numbers.clear();
+            numbers.extend(names.iter().map(|name| self.number(name)));
+            numbers.sort_unstable();
+            numbers.dedup();
+            labels.push(is_present.then_some(&numbers));
+        }
+        labels
+    }
+}
+
+pub(super) fn read_truth(work: &mut Derivation<'_>) {
+    if let LabelKind::Lists(ListKind::Indicators(length)) = work.kind {
+        for class in 0..length {
+            work.index.number(&class.to_string());
+        }
+    }
+    work.predictions.multi_label = matches!(work.kind, LabelKind::Lists(_));
+    work.predictions.truth = Some(work.index.read(work.kind, &work.truth));
+}
+
+/// Derives `correct`. Returns the explanation if no predicted label occurs in the ground truth.
+/// With `has_own_correct`, the evaluation judged its answers itself, so spelling is not warned of.
+pub(super) fn compare(
+    work: &mut Derivation<'_>,
+    cells: &[Cell<'_>],
+    has_own_correct: bool,
+) -> Option<String> {
+    let kind = work.kind;
+    let correct = work.truth.iter().zip(cells).map(|(truth, predicted)| {
+        let pair = kind.label(*truth).zip(kind.label(*predicted));
+        pair.map_or(f64::NAN, |(truth, predicted)| f64::from(u8::from(truth == predicted)))
+    });
+    work.values.insert("correct", correct.collect());
+    let predicted = work.index.read(kind, cells);
+    let true_names = work.index.names(work.predictions.truth.as_ref()?, cells.len());
+    let predicted_names = work.index.names(&predicted, cells.len());
+    let mismatch = match kind {
+        LabelKind::Lists(ListKind::Indicators(length)) => {
+            let is_stated = |row: &usize| kind.is_stated(cells[*row]);
+            let mut stated = (0..cells.len()).filter(is_stated);
+            let malformed = stated.clone().find(|row| predicted.get(*row).is_none()).map(|row| {
+                let found = quoted([cells[row].text]);
+                format!("the targets are vectors of {length} zeros and ones, but {found} is not")
+            });
+            work.warnings.extend(malformed.clone());
+            malformed.filter(|_| stated.all(|row| predicted.get(row).is_none()))
+        }
+        _ => {
+            let mismatch = mismatch(&true_names, &predicted_names);
+            let is_quantity = work.predictions.numbers.is_some() && true_names.len() > FEW_CLASSES;
+            let warning =
+                mismatch.clone().or_else(|| partial_mismatch(&true_names, &predicted_names));
+            work.warnings.extend(warning.filter(|_| !has_own_correct && !is_quantity));
+            mismatch
+        }
+    };
+    if let LabelKind::Lists(kind @ (ListKind::Sets | ListKind::Ordered)) = kind {
+        work.warnings.extend(order_warning(kind, &work.truth, cells));
+    }
+    if kind == LabelKind::Lists(ListKind::Sequences) {
+        // Counting a sequence's distinct tokens as its classes would ignore their positions.
+        work.predictions.truth = None;
+    } else {
+        work.predictions.predicted = Some(predicted);
+    }
+    mismatch
+}
+
+fn quoted<'a>(labels: impl IntoIterator<Item = &'a str>) -> String {
+    let quote = |label: &str| format!("`{}`", label.chars().take(50).collect::<String>());
+    format_first_five_ids(labels.into_iter().map(quote))
+}
+
+fn mismatch(truth: &[&str], predicted: &[&str]) -> Option<String> {
+    let are_opposites = match (truth, predicted) {
+        ([a], [b]) => OPPOSITES.contains(&[*a.min(b), *a.max(b)]),
+        _ => false,
+    };
+    let meet = predicted.iter().any(|label| truth.binary_search(label).is_ok());
+    (!meet && !are_opposites && !truth.is_empty() && !predicted.is_empty()).then(|| {
+        format!(
+            "the predictions ({}) and the targets ({}) share no label, so `correct` and other label \
+             metrics cannot be tested; write the same labels in both, or score the answers in a \
+             `correct` column of your own",
+            quoted(predicted.iter().copied()),
+            quoted(truth.iter().copied())
+        )
+    })
+}
+
+/// Warns if a class is never predicted while an unknown label is, which suggests a misspelling.
+fn partial_mismatch(truth: &[&str], predicted: &[&str]) -> Option<String> {
+    if truth.len() > FEW_CLASSES {
+        return None;
+    }
+    let unknown = || predicted.iter().copied().filter(|label| !truth.contains(label));
+    let is_variant = |label: &str| truth.iter().any(|class| class.eq_ignore_ascii_case(label));
+    let never_predicted = truth.iter().any(|class| predicted.binary_search(class).is_err());
+    let meet = unknown().count() < predicted.len();
+    (meet && unknown().any(|label| never_predicted || is_variant(label))).then(|| {
+        format!(
+            "some predictions ({}) are not among the targets ({}), and count as wrong",
+            quoted(unknown()),
+            quoted(truth.iter().copied())
+        )
+    })
+}
+
+/// Says how lists were compared, if that decided any row.
+fn order_warning(kind: ListKind, truth: &[Cell<'_>], predicted: &[Cell<'_>]) -> Option<String> {
+    let is_reordered = |(a, b): &(&Cell<'_>, &Cell<'_>)| {
+        items_or_single(**a) != items_or_single(**b)
+            && ListKind::Sets.label(**a) == ListKind::Sets.label(**b)
+    };
+    let count = truth.iter().zip(predicted).filter(is_reordered).count();
+    let consequence = match kind {
+        ListKind::Sets => {
+            "right, because the targets look like sets of classes; if order matters, write a \
+             `correct` column"
+        }
+        _ => "wrong, because the targets may be sequences; if they are sets, sort both lists",
+    };
+    (count > 0).then(|| {
+        format!(
+            "in {count} rows the prediction has the target's items in another order. `correct` \
+             counts them as {consequence}"
+        )
+    })
+}

@@ -1,0 +1,114 @@
+//! Checks rows that share an ID, sample and seed. They are joined if their files have different
+//! metrics, as suites do; otherwise they are duplicates.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::cell::Cell;
+use super::error::{ResultsError, format_first_five_ids, shorten};
+use super::labels::LabelKind;
+use super::roles::Role;
+use super::rows::{Column, RowRef, Rows};
+
+/// Flags the bare files, and rejects duplicates and conflicts. `is_measured` flags the columns that
+/// hold metrics or a model's output.
+pub(super) fn join(
+    rows: &mut Rows,
+    ids: &[String],
+    is_measured: &[bool],
+    warnings: &mut Vec<String>,
+) -> Result<(), ResultsError> {
+    let mut measured = vec![BTreeSet::new(); rows.files.len()];
+    let mut all = measured.clone();
+    for (index, column) in rows.columns.iter().enumerate() {
+        for file in column.parts.keys() {
+            all[*file as usize].insert(index);
+            measured[*file as usize].extend(is_measured[index].then_some(index));
+        }
+    }
+    let distinct: BTreeSet<&BTreeSet<usize>> = measured.iter().collect();
+    for (file, own) in rows.files.iter_mut().zip(&measured) {
+        // A crashed shard may still record something, such as its latency.
+        let lacks_some = || distinct.iter().any(|other| *other != own && other.is_superset(own));
+        file.is_bare = own.is_empty() || (!file.errors.contains(&false) && lacks_some());
+    }
+    // Files of one kind are shards. Those without metrics are told apart by their other columns.
+    let mut kinds = BTreeMap::new();
+    let kind_of_file: Vec<usize> = (measured.iter().zip(&all))
+        .map(|(own, all)| {
+            let next = kinds.len();
+            *kinds.entry(if own.is_empty() { all } else { own }).or_insert(next)
+        })
+        .collect();
+    reject_duplicates(rows, ids, &kind_of_file)?;
+    if rows.order.len() + 1 == rows.answer_starts.len() {
+        return Ok(());
+    }
+    for (column, is_measured) in rows.columns.iter().zip(is_measured) {
+        let is_per_file = column.is_descriptive || column.role == Some(Role::Error);
+        if column.parts.len() < 2 || is_per_file {
+            continue;
+        }
+        match find_conflict(rows, ids, column) {
+            Some(conflict) if *is_measured || column.role.is_some() => return Err(conflict),
+            Some(_) => warnings.push(format!(
+                "rows of different files were joined by id although their `{}` differs; if they \
+                 are different examples, give them different ids",
+                column.name
+            )),
+            None => {}
+        }
+    }
+    Ok(())
+}
+
+fn reject_duplicates(rows: &Rows, ids: &[String], kinds: &[usize]) -> Result<(), ResultsError> {
+    let is_duplicate = |answer: &&[RowRef]| {
+        let mut seen = BTreeSet::new();
+        answer.len() > 1
+            && answer
+                .iter()
+                .any(|at| rows.file(*at).has_index_ids || !seen.insert(kinds[at.file as usize]))
+    };
+    let of_example = |example| {
+        let answer = rows.answers(example).map(|answer| rows.of_answer(answer)).find(is_duplicate);
+        answer.map(|answer| (&ids[example], answer))
+    };
+    let found: Vec<(&String, &[RowRef])> = rows.examples().filter_map(of_example).collect();
+    let Some((_, first)) = found.first() else { return Ok(()) };
+    let (count, ids) = (found.len(), format_first_five_ids(found.iter().map(|(id, _)| id)));
+    let remedy = if first.iter().any(|at| rows.file(*at).has_index_ids) {
+        "The unnamed index is used as the id, and it repeats; write an `id` column that is unique \
+         across all files"
+    } else if rows.files.len() == 1 {
+        return Err(ResultsError::Duplicates { count, ids });
+    } else if first.iter().all(|at| at.file == first[0].file) {
+        "Write one row per example, or add a `sample` or `seed` column to distinguish them"
+    } else {
+        "Give each example to one shard and remove old files. If these are different examples, \
+         make their ids unique; if they are repeats, add a `sample` or `seed` column or matrix axis"
+    };
+    let files = rows.file_names(found.iter().flat_map(|(_, answer)| *answer));
+    Err(ResultsError::DuplicatesIn { count, ids, files, remedy })
+}
+
+fn find_conflict(rows: &Rows, ids: &[String], column: &Column) -> Option<ResultsError> {
+    let answers =
+        rows.examples().flat_map(|example| rows.answers(example).map(move |a| (example, a)));
+    answers.into_iter().find_map(|(example, answer)| {
+        let answered = rows.of_answer(answer).iter().filter(|at| !rows.is_error(**at));
+        let cells = answered.filter_map(|at| Some((*at, column.get(*at)?)));
+        let mut cells = cells.filter(|(_, cell)| !cell.is_blank());
+        let (first, cell) = cells.next()?;
+        let (second, _) = cells.find(|(_, other)| !is_same(cell, *other))?;
+        Some(ResultsError::JoinConflict {
+            id: shorten(&ids[example]),
+            column: column.name.clone(),
+            first: rows.quote(column, first),
+            second: rows.quote(column, second),
+        })
+    })
+}
+
+fn is_same(a: Cell<'_>, b: Cell<'_>) -> bool {
+    a.text == b.text || LabelKind::Numbers.label(a) == LabelKind::Numbers.label(b)
+}

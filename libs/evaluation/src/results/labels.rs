@@ -1,0 +1,152 @@
+//! Normalizes class labels. The rules follow from the ground truth alone, so that all models get the
+//! same targets and are judged alike.
+
+use std::borrow::Cow;
+
+use super::cell::{Cell, CellKind};
+use super::lists::{self, ListKind};
+
+/// What a ground-truth column holds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum LabelKind {
+    /// Numbers or booleans. They are compared by value, and `NA` or `None` is a missing value.
+    Numbers,
+    /// Words, codes or objects. They are compared as written, and `NA` or `None` is a class.
+    Text,
+    Lists(ListKind),
+}
+
+impl LabelKind {
+    pub(super) fn of<'a>(cells: impl Iterator<Item = Cell<'a>> + Clone) -> Self {
+        let cells = cells.filter(|cell| !cell.is_blank());
+        if cells.clone().all(is_number) {
+            return Self::Numbers;
+        }
+        ListKind::of(cells.filter(|cell| !is_missing(*cell))).map_or(Self::Text, Self::Lists)
+    }
+
+    /// Returns a text that is equal for equal labels, or `None` if the label is missing.
+    pub(super) fn label(self, cell: Cell<'_>) -> Option<Cow<'_, str>> {
+        match self {
+            Self::Text => text_label(cell),
+            _ if is_missing(cell) => None,
+            Self::Numbers => Some(number_label(cell)),
+            Self::Lists(kind) => Some(kind.label(cell).into()),
+        }
+    }
+
+    /// Returns whether a ground-truth cell holds a label. Only text can have an empty one.
+    pub(super) fn is_stated(self, cell: Cell<'_>) -> bool {
+        match self {
+            Self::Text => text_label(cell).is_some(),
+            _ => !cell.is_blank() && !is_missing(cell),
+        }
+    }
+
+    /// Returns the label of a single class, such as the one in a column's name.
+    pub(super) fn class(self, cell: Cell<'_>) -> Cow<'_, str> {
+        match self {
+            Self::Numbers => number_label(cell),
+            _ => text_label(cell).unwrap_or(cell.text.into()),
+        }
+    }
+
+    /// Replaces `classes` with the classes in a cell. Returns false if the label is missing.
+    pub(super) fn classes<'a>(self, cell: Cell<'a>, classes: &mut Vec<Cow<'a, str>>) -> bool {
+        classes.clear();
+        match self {
+            Self::Lists(kind) => !is_missing(cell) && kind.classes(cell, classes),
+            _ => {
+                classes.extend(self.label(cell));
+                !classes.is_empty()
+            }
+        }
+    }
+}
+
+fn is_missing(cell: Cell<'_>) -> bool {
+    cell.number().is_some_and(f64::is_nan)
+}
+
+/// Returns whether the cell is a number, a boolean or missing. `007` is a code, and so is `"2.50"`
+/// as a JSON string.
+fn is_number(cell: Cell<'_>) -> bool {
+    let text = cell.trimmed();
+    match cell.kind {
+        _ if has_leading_zero(text) => false,
+        CellKind::Text => integer(text).is_some() || boolean(text).is_some() || is_missing(cell),
+        _ => cell.number().is_some(),
+    }
+}
+
+fn has_leading_zero(text: &str) -> bool {
+    matches!(text.as_bytes(), [b'0', b'0'..=b'9', ..])
+}
+
+fn boolean(text: &str) -> Option<bool> {
+    match text {
+        "True" | "true" | "TRUE" => Some(true),
+        "False" | "false" | "FALSE" => Some(false),
+        _ => None,
+    }
+}
+
+/// Returns the digits of `12` or `12.0`. They stay text, because a double cannot hold 19 digits.
+fn integer(text: &str) -> Option<&str> {
+    let whole = text.strip_suffix(".0").unwrap_or(text);
+    let digits = whole.strip_prefix('-').unwrap_or(whole);
+    let is_plain = !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit());
+    (is_plain && !has_leading_zero(digits)).then_some(if digits == "0" { digits } else { whole })
+}
+
+/// Returns the shortest spelling of a number, 0 or 1 for a boolean, and other text unchanged.
+pub(super) fn number_label(cell: Cell<'_>) -> Cow<'_, str> {
+    let text = cell.trimmed();
+    if let Some(digits) = integer(text) {
+        return digits.into();
+    }
+    match cell.value().filter(|value| !value.is_nan() && !has_leading_zero(text)) {
+        // Adding 0 turns -0 into 0.
+        Some(value) => (value + 0.0).to_string().into(),
+        None => text.into(),
+    }
+}
+
+/// Returns the text as written, except that `1.0` is `1`, `True` is `true`, and objects are in
+/// canonical form.
+pub(super) fn text_label(cell: Cell<'_>) -> Option<Cow<'_, str>> {
+    let text = cell.trimmed();
+    let is_absent = cell.is_blank() && cell.kind != CellKind::Text;
+    if is_absent || matches!(text, "NaN" | "nan" | "<NA>") {
+        return None;
+    }
+    Some(if let Some(value) = boolean(text) {
+        Cow::Borrowed(if value { "true" } else { "false" })
+    } else if cell.kind == CellKind::Number {
+        number_label(cell)
+    } else if cell.kind == CellKind::Nested || text.starts_with('{') {
+        lists::canonical_json(text).map_or(text.into(), Cow::Owned)
+    } else {
+        integer(text).unwrap_or(text).into()
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn equivalent_cell_spellings_give_the_same_class_label() {
+        let cells = [
+            Cell::new(CellKind::Number, "7"),
+            Cell::new(CellKind::Number, "7.0"),
+            Cell::new(CellKind::Text, "7"),
+            Cell::new(CellKind::Untyped, " 7.0 "),
+        ];
+        for kind in [LabelKind::Numbers, LabelKind::Text] {
+            assert!(cells.iter().all(|cell| kind.label(*cell).as_deref() == Some("7")), "{kind:?}");
+            assert_eq!(kind.label(Cell::new(CellKind::Untyped, "nan")), None);
+            assert_eq!(kind.label(Cell::new(CellKind::Text, "cat")).as_deref(), Some("cat"));
+        }
+    }
+}

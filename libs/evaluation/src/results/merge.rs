@@ -1,0 +1,161 @@
+//! Merges the columns of all files by role or name, and sorts their rows by example.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::cell::{Cell, CellKind};
+use super::error::{ResultsError, shorten};
+use super::lm_eval;
+use super::raw::{INDEX_COLUMN, RawColumn, RawTable};
+use super::roles::{Mapping, Role, spellings};
+use super::rows::{Column, RowRef, Rows, SourceFile};
+use super::table::TableNotes;
+
+const ID_BYTES_MAX: usize = 1024;
+/// The limit on examples × distinct columns, which files with unrelated columns multiply.
+const CELLS_MAX: usize = 128 << 20;
+/// The roles that a matrix axis can have. An axis named `target` or `weight` is a setting.
+const AXIS_ROLES: [Role; 3] = [Role::Sample, Role::Seed, Role::Cluster];
+
+/// What makes columns of different files the same column.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Key {
+    Role(Role),
+    Name(String),
+}
+
+/// Returns the rows and the sorted example IDs.
+pub(super) fn merge(
+    tables: Vec<RawTable>,
+    mapping: &Mapping<'_>,
+    notes: &mut TableNotes,
+) -> Result<(Rows, Vec<String>), ResultsError> {
+    let case_matters = names_that_differ_only_by_case(&tables);
+    let mut columns: BTreeMap<Key, Column> = BTreeMap::new();
+    let (mut rows, mut ids) = (Rows::default(), Vec::new());
+    for (file, mut raw) in (0..).zip(tables) {
+        notes.warnings.append(&mut raw.warnings);
+        notes.rows += raw.rows;
+        let mut roles = mapping.resolve(&raw, &mut notes.warnings)?;
+        let axes = add_axes(&mut raw, &mut roles);
+        let is_lm_eval = lm_eval::task(&raw.file).is_some();
+        for (name, cells) in raw.columns {
+            let role = roles.get(&name).copied();
+            if role == Some(Role::Id) {
+                check_ids(&raw.file, &name, &cells)?;
+                if file == 0 {
+                    notes.id_column = name;
+                }
+                ids.push(cells);
+                continue;
+            }
+            let parent = name.split_once('.').map(|(parent, _)| parent);
+            let is_descriptive = axes.contains(&name)
+                || name == INDEX_COLUMN
+                || parent.is_some_and(|p| roles.contains_key(p) || (is_lm_eval && p == "doc"));
+            let key = match (role, name.to_ascii_lowercase()) {
+                (Some(role), _) => Key::Role(role),
+                (None, lower) if case_matters.contains(&lower) => Key::Name(name.clone()),
+                (None, lower) => Key::Name(lower),
+            };
+            let column = columns.entry(key).or_insert_with(|| Column {
+                name: name.clone(),
+                role,
+                is_descriptive,
+                parts: BTreeMap::new(),
+            });
+            column.is_descriptive &= is_descriptive;
+            column.parts.insert(file, (name, cells));
+        }
+        rows.files.push(SourceFile {
+            name: raw.file,
+            errors: vec![false; raw.rows],
+            is_bare: false,
+            has_index_ids: roles.get(INDEX_COLUMN) == Some(&Role::Id),
+        });
+    }
+    rows.columns = columns.into_values().collect();
+    let ids = sort(&mut rows, &ids);
+    if ids.len().saturating_mul(rows.columns.len()) > CELLS_MAX {
+        let (examples, columns) = (ids.len(), rows.columns.len());
+        return Err(ResultsError::TooWide { examples, columns, cells_max: CELLS_MAX });
+    }
+    Ok((rows, ids))
+}
+
+/// Returns, in lower case, the names that one file uses in two spellings.
+fn names_that_differ_only_by_case(tables: &[RawTable]) -> BTreeSet<String> {
+    let mut names = BTreeSet::new();
+    for raw in tables {
+        let mut seen = BTreeSet::new();
+        let lower = raw.columns.keys().map(|name| name.to_ascii_lowercase());
+        names.extend(lower.filter(|name| !seen.insert(name.clone())));
+    }
+    names
+}
+
+/// Adds a constant column for each matrix axis that the file lacks, and returns their names.
+fn add_axes(raw: &mut RawTable, roles: &mut BTreeMap<String, Role>) -> BTreeSet<String> {
+    let mut added = BTreeSet::new();
+    for (name, value) in std::mem::take(&mut raw.axes) {
+        if spellings(raw, &name).next().is_some() {
+            continue;
+        }
+        let is_free = |role: &Role| !roles.values().any(|taken| taken == role);
+        if let Some(role) = Role::named(&name).filter(|r| AXIS_ROLES.contains(r) && is_free(r)) {
+            roles.insert(name.clone(), role);
+        }
+        let mut cells = RawColumn::default();
+        (0..raw.rows).for_each(|_| cells.push(Cell::new(CellKind::Text, &value)));
+        raw.columns.insert(name.clone(), cells);
+        added.insert(name);
+    }
+    added
+}
+
+fn check_ids(file: &str, column: &str, cells: &RawColumn) -> Result<(), ResultsError> {
+    for (row, text) in (1..).zip(cells.iter().map(|cell| cell.text.trim())) {
+        if text.is_empty() {
+            let (file, column) = (file.to_owned(), column.to_owned());
+            return Err(ResultsError::BlankId { file, row, column });
+        }
+        if text.len() > ID_BYTES_MAX {
+            return Err(ResultsError::TooLong {
+                file: file.to_owned(),
+                what: "an id",
+                bytes: text.len(),
+                start: shorten(text),
+                limit: ID_BYTES_MAX,
+            });
+        }
+    }
+    Ok(())
+}
+
+/// Fills the index of `rows` from each file's ID column, and returns the distinct IDs.
+fn sort(rows: &mut Rows, id_columns: &[RawColumn]) -> Vec<String> {
+    let mut keyed = Vec::with_capacity(id_columns.iter().map(RawColumn::len).sum());
+    for (file, cells) in (0..).zip(id_columns) {
+        let key = |(row, cell)| (Cell::trimmed(cell), RowRef { file, row });
+        keyed.extend((0..).zip(cells.iter()).map(key));
+    }
+    let repeats = [rows.role(Role::Sample), rows.role(Role::Seed)];
+    let repeat = |at: RowRef| repeats.map(|column| column?.get(at).map(Cell::trimmed));
+    let repeat = |at: RowRef| repeat(at).map(Option::unwrap_or_default);
+    keyed.sort_unstable_by(|(a, at_a), (b, at_b)| {
+        a.cmp(b).then_with(|| (repeat(*at_a), at_a).cmp(&(repeat(*at_b), at_b)))
+    });
+    let (mut ids, mut answer_starts, mut example_starts) = (Vec::new(), vec![0], vec![0]);
+    let mut end = 0;
+    for example in keyed.chunk_by(|(a, _), (b, _)| a == b) {
+        for answer in example.chunk_by(|(_, a), (_, b)| repeat(*a) == repeat(*b)) {
+            end += answer.len() as u32;
+            answer_starts.push(end);
+        }
+        example_starts.push(answer_starts.len() as u32 - 1);
+        ids.push(example[0].0.to_owned());
+    }
+    rows.order = keyed.iter().map(|(_, at)| *at).collect();
+    rows.answer_starts = answer_starts;
+    rows.example_starts = example_starts;
+    ids
+}

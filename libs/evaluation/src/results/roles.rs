@@ -1,0 +1,152 @@
+//! Finds the columns of one file that have a fixed meaning, by their names.
+
+use std::collections::BTreeMap;
+
+use super::error::ResultsError;
+use super::options::ResultsOptions;
+use super::raw::{INDEX_COLUMN, RawTable};
+
+/// The fixed meaning of a column.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Role {
+    Id,
+    Truth,
+    Prediction,
+    Score,
+    TargetHash,
+    Cluster,
+    Sample,
+    Seed,
+    Weight,
+    Error,
+}
+
+/// Each role, its key in `columns:`, and its conventional column names in order of preference.
+const ROLES: [(Role, &str, &[&str]); 10] = [
+    (Role::Id, "id", &["example_id", "id", "doc_id", "sample_id"]),
+    (Role::Truth, "y_true", &["y_true", "target", "label"]),
+    (Role::Prediction, "y_pred", &["y_pred", "prediction"]),
+    (Role::Score, "y_score", &["y_score"]),
+    (Role::TargetHash, "target_hash", &["target_hash"]),
+    (Role::Cluster, "cluster_id", &["cluster_id"]),
+    (Role::Sample, "sample", &["sample"]),
+    (Role::Seed, "seed", &["seed"]),
+    (Role::Weight, "weight", &["weight"]),
+    (Role::Error, "error", &["error"]),
+];
+
+impl Role {
+    /// Looks up a role by its key in `columns:`.
+    pub(super) fn named(key: &str) -> Option<Self> {
+        ROLES.iter().find(|(_, name, _)| name.eq_ignore_ascii_case(key)).map(|(role, ..)| *role)
+    }
+
+    pub(super) fn key(self) -> &'static str {
+        ROLES[self as usize].1
+    }
+}
+
+/// The columns that the options assign to roles.
+pub(super) struct Mapping<'a> {
+    /// Each column's name, and whether any file has it.
+    columns: BTreeMap<Role, (&'a str, bool)>,
+}
+
+impl<'a> Mapping<'a> {
+    pub(super) fn of(
+        options: &'a ResultsOptions,
+        tables: &[RawTable],
+    ) -> Result<Self, ResultsError> {
+        let id = options.id.iter().map(|name| ("id", name));
+        let mut columns = BTreeMap::new();
+        for (key, name) in options.columns.iter().map(|(key, name)| (key.as_str(), name)).chain(id)
+        {
+            let role = Role::named(key).ok_or_else(|| ResultsError::UnknownRole {
+                role: key.to_owned(),
+                roles: ROLES.map(|(_, key, _)| key).join(", "),
+            })?;
+            let exists = tables.iter().any(|raw| spellings(raw, name).next().is_some());
+            columns.insert(role, (name.as_str(), exists));
+        }
+        Ok(Self { columns })
+    }
+
+    /// Returns whether the options name the role's column.
+    pub(super) fn has(&self, role: Role) -> bool {
+        self.columns.contains_key(&role)
+    }
+
+    /// Returns the role of each of the file's columns that has one. Exactly one is the ID.
+    pub(super) fn resolve(
+        &self,
+        raw: &RawTable,
+        warnings: &mut Vec<String>,
+    ) -> Result<BTreeMap<String, Role>, ResultsError> {
+        let mut roles = BTreeMap::new();
+        for (role, (name, exists)) in &self.columns {
+            if let Some(column) = spellings(raw, name).next() {
+                if let Some(other) = roles.insert(column.clone(), *role) {
+                    let (first, second) = (other.key(), role.key());
+                    return Err(ResultsError::TwoRoles { column: column.clone(), first, second });
+                }
+                continue;
+            }
+            let (file, column) = (raw.file.clone(), (*name).to_owned());
+            let columns = raw.column_names();
+            let has_conventional = !candidates(raw, *role).is_empty();
+            match role {
+                Role::Id => return Err(ResultsError::IdNotThere { file, id: column, columns }),
+                // A shard of error rows, or another suite, need not have the column.
+                _ if *exists && !has_conventional => {}
+                // JSON rows have no such key if nothing failed.
+                Role::Error if !has_conventional => warnings
+                    .push(format!("no file has the column `{name}`, so there are no error rows")),
+                _ => {
+                    let role = role.key();
+                    return Err(ResultsError::ColumnNotThere { file, role, column, columns });
+                }
+            }
+        }
+        for (role, key, _) in ROLES.into_iter().filter(|(role, ..)| !self.has(*role)) {
+            let mut found = candidates(raw, role);
+            found.retain(|name| !roles.contains_key(*name));
+            let Some((chosen, others)) = found.split_first() else { continue };
+            let texts = |name: &str| raw.columns[name].iter().map(|cell| cell.text.trim());
+            if let Some(other) = others.iter().find(|other| !texts(other).eq(texts(chosen))) {
+                warnings.push(format!(
+                    "`{chosen}` and `{other}` could both be {key}, and they differ; `{chosen}` is \
+                     used. Choose one with `columns: {{ {key}: NAME }}`"
+                ));
+            }
+            roles.insert((*chosen).clone(), role);
+        }
+        if !roles.values().any(|role| *role == Role::Id) {
+            if !raw.columns.contains_key(INDEX_COLUMN) {
+                let (file, columns) = (raw.file.clone(), raw.column_names());
+                return Err(ResultsError::NoId { file, columns });
+            }
+            warnings.push(
+                "the unnamed index column is used as the id, so it must identify the same example \
+                 for every model; to be sure, write an `id` column"
+                    .to_owned(),
+            );
+            roles.insert(INDEX_COLUMN.to_owned(), Role::Id);
+        }
+        Ok(roles)
+    }
+}
+
+/// Returns the columns with one of the role's conventional names; lower-case names come first.
+fn candidates(raw: &RawTable, role: Role) -> Vec<&String> {
+    let names = ROLES[role as usize].2;
+    let mut found: Vec<&String> = names.iter().flat_map(|name| spellings(raw, name)).collect();
+    found.sort_by_key(|column| !names.contains(&column.as_str()));
+    found
+}
+
+/// Returns the columns with this name in any letter case, starting with an exact match.
+pub(super) fn spellings<'a>(raw: &'a RawTable, name: &str) -> impl Iterator<Item = &'a String> {
+    let exact = raw.columns.get_key_value(name).map(|(column, _)| column);
+    let is_variant = move |column: &&String| *column != name && column.eq_ignore_ascii_case(name);
+    exact.into_iter().chain(raw.columns.keys().filter(is_variant))
+}

@@ -1,0 +1,165 @@
+//! The cells of all files, indexed by example.
+//!
+//! An example has one *answer* for each sample and seed. An answer has one row, or one in each of
+//! several files that are joined. Cells stay in their file's columns and are never copied.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use super::cell::Cell;
+use super::error::{ResultsError, shorten};
+use super::raw::RawColumn;
+use super::roles::Role;
+
+/// A row of a file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct RowRef {
+    pub(super) file: u32,
+    pub(super) row: u32,
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct SourceFile {
+    pub(super) name: String,
+    /// Flags the error rows.
+    pub(super) errors: Vec<bool>,
+    /// Whether the file has no metric of its own. Its rows lack the metrics of the other files,
+    /// instead of belonging to another test.
+    pub(super) is_bare: bool,
+    pub(super) has_index_ids: bool,
+}
+
+/// The columns of several files that have the same role or name.
+#[derive(Debug, Clone)]
+pub(super) struct Column {
+    pub(super) name: String,
+    pub(super) role: Option<Role>,
+    /// Whether the column describes the examples, so that it is not a metric even if it is numeric.
+    pub(super) is_descriptive: bool,
+    /// The name and the cells in each file that has the column.
+    pub(super) parts: BTreeMap<u32, (String, RawColumn)>,
+}
+
+impl Column {
+    /// Returns `None` if the row's file does not have the column.
+    pub(super) fn get(&self, at: RowRef) -> Option<Cell<'_>> {
+        self.parts.get(&at.file).map(|(_, cells)| cells.get(at.row as usize))
+    }
+
+    /// Returns all cells, file by file.
+    pub(super) fn cells(&self) -> impl Iterator<Item = (RowRef, Cell<'_>)> + Clone {
+        self.parts.iter().flat_map(|(file, (_, cells))| {
+            (0..).zip(cells.iter()).map(|(row, cell)| (RowRef { file: *file, row }, cell))
+        })
+    }
+}
+
+#[derive(Debug, Clone, Default)]
+pub(super) struct Rows {
+    pub(super) files: Vec<SourceFile>,
+    pub(super) columns: Vec<Column>,
+    /// All rows, sorted by ID, sample and seed.
+    pub(super) order: Vec<RowRef>,
+    /// Each answer's start in `order`, followed by the number of rows.
+    pub(super) answer_starts: Vec<u32>,
+    /// Each example's first answer, followed by the number of answers.
+    pub(super) example_starts: Vec<u32>,
+}
+
+impl Rows {
+    pub(super) fn role(&self, role: Role) -> Option<&Column> {
+        self.columns.iter().find(|column| column.role == Some(role))
+    }
+
+    pub(super) fn examples(&self) -> Range<usize> {
+        0..self.example_starts.len() - 1
+    }
+
+    pub(super) fn answers(&self, example: usize) -> Range<usize> {
+        self.example_starts[example] as usize..self.example_starts[example + 1] as usize
+    }
+
+    pub(super) fn of_answer(&self, answer: usize) -> &[RowRef] {
+        self.of_answers(answer..answer + 1)
+    }
+
+    pub(super) fn of_example(&self, example: usize) -> &[RowRef] {
+        self.of_answers(self.answers(example))
+    }
+
+    fn of_answers(&self, answers: Range<usize>) -> &[RowRef] {
+        let start = |answer: usize| self.answer_starts[answer] as usize;
+        &self.order[start(answers.start)..start(answers.end)]
+    }
+
+    pub(super) fn file(&self, at: RowRef) -> &SourceFile {
+        &self.files[at.file as usize]
+    }
+
+    pub(super) fn is_error(&self, at: RowRef) -> bool {
+        self.file(at).errors[at.row as usize]
+    }
+
+    /// Returns an answer's cell and whether it is in an error row, or `None` if the answer is not
+    /// expected to have the column.
+    pub(super) fn source<'a>(&self, column: &'a Column, answer: usize) -> Option<(Cell<'a>, bool)> {
+        let rows = self.of_answer(answer);
+        let own = rows.iter().filter_map(|at| Some((column.get(*at)?, self.is_error(*at))));
+        own.min_by_key(|(cell, is_error)| (*is_error || cell.is_blank(), !is_error)).or_else(|| {
+            let is_bare = |at: &RowRef| self.file(*at).is_bare;
+            let crashed = rows.iter().any(|at| is_bare(at) && self.is_error(*at));
+            (crashed || rows.iter().all(is_bare)).then_some((Cell::null(), crashed))
+        })
+    }
+
+    /// Returns the one value that `read` finds in an example's rows, or fails if they disagree.
+    pub(super) fn constant<'a, T: PartialEq>(
+        &self,
+        column: &'a Column,
+        (example, id): (usize, &str),
+        read: impl Fn(Cell<'a>) -> Option<T>,
+    ) -> Result<Option<T>, ResultsError> {
+        let cells = self.of_example(example).iter().filter_map(|at| column.get(*at));
+        let mut values = cells.filter_map(|cell| Some((cell, read(cell)?)));
+        let Some((first, value)) = values.next() else { return Ok(None) };
+        match values.find(|(_, other)| *other != value) {
+            None => Ok(Some(value)),
+            Some((second, _)) => Err(ResultsError::Disagreement {
+                id: shorten(id),
+                column: column.name.clone(),
+                first: shorten(first.text.trim()),
+                second: shorten(second.text.trim()),
+            }),
+        }
+    }
+
+    /// Removes the examples that `keep` does not flag.
+    pub(super) fn retain(&mut self, keep: &[bool]) {
+        let (mut order, mut answer_starts, mut example_starts) = (Vec::new(), vec![0], vec![0]);
+        for example in self.examples().filter(|example| keep[*example]) {
+            for answer in self.answers(example) {
+                order.extend(self.of_answer(answer));
+                answer_starts.push(order.len() as u32);
+            }
+            example_starts.push(answer_starts.len() as u32 - 1);
+        }
+        self.order = order;
+        self.answer_starts = answer_starts;
+        self.example_starts = example_starts;
+    }
+
+    /// Names the files of these rows, for a message.
+    pub(super) fn file_names<'a>(&self, rows: impl IntoIterator<Item = &'a RowRef>) -> String {
+        const SHOWN_MAX: usize = 5;
+        let files: BTreeSet<u32> = rows.into_iter().map(|at| at.file).collect();
+        let name = |file: &u32| self.files[*file as usize].name.as_str();
+        let shown: Vec<&str> = files.iter().take(SHOWN_MAX).map(name).collect();
+        format!("{}{}", shown.join(", "), if files.len() > SHOWN_MAX { ", …" } else { "" })
+    }
+
+    /// Quotes a cell and says where it is, for a message.
+    pub(super) fn quote(&self, column: &Column, at: RowRef) -> String {
+        let text = column.get(at).map_or("", |cell| cell.text.trim());
+        format!("`{}` in {}, row {}", shorten(text), self.file(at).name, at.row + 1)
+    }
+}

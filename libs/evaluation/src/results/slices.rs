@@ -1,0 +1,56 @@
+//! Reads a column as one text value per example, by which examples are sliced.
+
+use std::borrow::Cow;
+use std::collections::BTreeSet;
+
+use super::categories::Categories;
+use super::cell::{Cell, CellKind};
+use super::labels::text_label;
+use super::rows::{Column, Rows};
+
+/// A text column with more distinct values than this, or with values longer than `BYTES_MAX`, is
+/// treated as free text rather than a slice.
+const VALUES_MAX: usize = 1000;
+const BYTES_MAX: usize = 256;
+
+/// Returns a function that spells the column's cells. Text is kept as written; numbers and booleans
+/// get one spelling, whichever library wrote them.
+pub(super) fn speller(column: &Column) -> for<'a> fn(Cell<'a>) -> Cow<'a, str> {
+    match column.cells().all(|(_, cell)| cell.number().is_some()) {
+        true => |cell| text_label(cell).unwrap_or_default(),
+        false => |cell| match cell.kind {
+            CellKind::Number => text_label(cell).unwrap_or_default(),
+            _ => cell.trimmed().into(),
+        },
+    }
+}
+
+/// Returns each example's value, which is empty if none of its rows has one.
+fn values<'a>(
+    rows: &'a Rows,
+    column: &'a Column,
+) -> impl Iterator<Item = Result<Cow<'a, str>, &'static str>> {
+    let spell = speller(column);
+    let read = move |cell| Some(spell(cell)).filter(|text| !text.is_empty());
+    rows.examples().map(move |example| match rows.constant(column, (example, ""), read) {
+        Err(_) => Err("differs between the rows of an example"),
+        Ok(Some(value)) if value.len() > BYTES_MAX => Err("long text"),
+        Ok(value) => Ok(value.unwrap_or_default()),
+    })
+}
+
+/// Returns the number of distinct values, or the reason the column is not listed as a slice.
+pub(super) fn count(rows: &Rows, column: &Column) -> Result<usize, &'static str> {
+    let mut distinct = BTreeSet::new();
+    for value in values(rows, column) {
+        distinct.insert(value?);
+        if distinct.len() > VALUES_MAX {
+            return Err("more than 1,000 distinct values");
+        }
+    }
+    Ok(distinct.len())
+}
+
+pub(super) fn categories(rows: &Rows, column: &Column) -> Result<Categories, &'static str> {
+    values(rows, column).collect()
+}
