@@ -209,7 +209,8 @@ codes! {
         "The check fails or cannot be tested with ordinary results. A share lies between 0 and 1, and no \
          confidence interval can show that it is exactly 0 or 1. A `method` must fit the check (see \
          RY0213). Metrics such as F1 and AUC are computed over all examples, so they take no `stat` or \
-         `method` unless the results have a column with that name.";
+         `method` unless the results have a column with that name. Aggregate metrics, as in a \
+         `metrics.json`, support only `min` and `max`.";
     ImprovementNotRequired = "RY0510", "improvement is not required",
         "`margin: 0` passes only a model that is shown to be better. A model that is about as good, or \
          somewhat worse, is inconclusive, and `inconclusive: allow` promotes it.";

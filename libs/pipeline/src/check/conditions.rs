@@ -30,6 +30,7 @@ pub(super) fn check(cx: &mut ReadContext<'_>, stage: &StageDraft, gate: &Gate, r
         check.share_bounds(cx);
         check.method(cx);
         check.set_metric_options(cx);
+        check.needs_rows(cx);
         check.superiority(cx);
     }
 }
@@ -73,7 +74,9 @@ impl CheckInGate<'_> {
         let percent = |key: &str, bound: f64| format!("for a percentage, write `{key}: {bound}%`");
         if let Some(min) = min.filter(|min| *min > 1.0) {
             self.report(cx, "min", is_certain, &range);
-            cx.help(if min <= 100.0 { percent("min", min) } else { "use a `min` below 1".into() });
+            let remedy =
+                if min <= 100.0 { percent("min", min) } else { "use a `min` below 1".into() };
+            cx.help(format!("{remedy}; if the column holds another unit, rename it"));
         } else if max.is_some_and(|max| max < 0.0) {
             self.report(cx, "max", is_certain, &range);
             cx.help("use a `max` above 0");
@@ -128,6 +131,19 @@ impl CheckInGate<'_> {
             let why = format!("`{metric}` is computed over all examples and takes no `{key}`");
             self.report(cx, key, false, &why);
             cx.help(format!("remove `{key}`, unless the results have a column named `{metric}`"));
+        }
+    }
+
+    /// Warns of a check that needs rows if the results seem to hold only aggregate metrics.
+    fn needs_rows(&self, cx: &mut ReadContext<'_>) {
+        let Check { margin, by, stat, .. } = self.check;
+        let keys = [("margin", margin.is_some()), ("by", by.is_some()), ("stat", stat != "mean")];
+        let Some((key, _)) = keys.into_iter().find(|(_, is_set)| *is_set) else { return };
+        if self.files_end_with(&["metrics.json"]) && self.results.columns.is_empty() {
+            let why =
+                format!("`{key}` needs one row per example, which a `metrics.json` rarely has");
+            self.report(cx, key, false, &why);
+            cx.help(format!("write the rows and list them under `results`, or remove `{key}`"));
         }
     }
 

@@ -68,6 +68,9 @@ pub(crate) fn gate(
         cx.choice(node, "`inconclusive`", WORDS)
     });
     let promote = fields.get("promote").and_then(|node| promote(cx, node, draft));
+    if let (Some(against), Some(promote)) = (&against, &promote) {
+        reject_moving_anchor(cx, draft, against, promote);
+    }
     let show = fields.get("show").map(|node| show(cx, node));
     Some(Gate {
         results: results?,
@@ -180,6 +183,24 @@ fn anchor(
         cx.help("add a `margin` to a check, or remove `anchor`");
     }
     Some(Anchor { model, margin })
+}
+
+/// Rejects an anchor that the gate's own promotions would move, and that would thus limit nothing.
+fn reject_moving_anchor(
+    cx: &mut ReadContext<'_>,
+    draft: &StageDraft,
+    against: &Against,
+    promote: &Promote,
+) {
+    let target =
+        ModelRef { name: promote.model.clone(), at: ModelAt::Alias(promote.alias.clone()) };
+    let is_anchor = against.anchor.as_ref().is_some_and(|anchor| anchor.model == target);
+    // An anchor that is also the baseline has already been reported.
+    if is_anchor && against.model != target {
+        let message = format!("the anchor `{target}` would move with every promotion of this gate");
+        cx.error(Code::BadReference, &draft.spot(&StagePart::Against), message);
+        cx.help("use a version, or an alias that promotions do not move");
+    }
 }
 
 /// Parses `promote:`, such as `{ model: train.model, to: churn@champion }`.

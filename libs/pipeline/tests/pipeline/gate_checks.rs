@@ -96,6 +96,16 @@ fn doubtful_checks_are_accepted_with_a_warning() {
 }
 
 #[test]
+fn check_that_needs_rows_warns_on_aggregate_results() {
+    for keys in ["margin: 1pt", "min: 0.5, by: country", "min: 0.5, stat: p50"] {
+        let check = format!("acc, {keys}");
+        let source = file("out/metrics.json", "against: m@c", &[&check]);
+        assert_finding(&source, "warning[RY0509]", "needs one row per example");
+        clean(&file("rows.json", "against: m@c", &[&check]));
+    }
+}
+
+#[test]
 fn gate_that_can_never_pass_is_rejected() {
     for (check, part) in [
         ("correct, min: 0.9, on-fail: warn", "none decides"),
@@ -149,6 +159,13 @@ fn anchor_must_differ_from_the_baseline_and_fit_the_margins() {
     ] {
         assert_finding(&source.replace(old, new), head, part);
     }
+    let moved = file(
+        "r.csv",
+        &format!("{ANCHORED}, promote: {{ model: train.model, to: m@next }}"),
+        &["correct, margin: 1pt"],
+    );
+    clean(&moved);
+    assert_finding(&moved.replace("m@3", "m@next"), "error[RY0114]", "move with every promotion");
     let mixed = file("r.csv", ANCHORED, &["correct, margin: 1pt", "latency_ms, margin: 2"]);
     assert_finding(&mixed, "warning[RY0508]", "both `correct` and `latency_ms`");
 }
