@@ -6,4 +6,4 @@ mod markdown;
 mod sanitise;
 
 pub use markdown::{break_links, code_block, escape_markdown};
-pub use sanitise::{Sanitiser, plain, shorten};
+pub use sanitise::{Sanitiser, join_lines, plain, shorten};

@@ -158,6 +158,18 @@ pub fn plain(text: &str) -> String {
     out
 }
 
+/// Like [`plain`], but separates the lines with semicolons, so that a list stays readable.
+pub fn join_lines(text: &str) -> String {
+    let mut out = String::with_capacity(text.len());
+    for line in text.lines().map(str::trim).filter(|line| !line.is_empty()) {
+        if !out.is_empty() {
+            out.push_str(if out.ends_with([':', ';', ',', '.']) { " " } else { "; " });
+        }
+        out.push_str(&plain(line));
+    }
+    out
+}
+
 /// Returns the first `chars_max` characters of `text`, followed by `…` if there were more.
 pub fn shorten(text: &str, chars_max: usize) -> String {
     match text.char_indices().nth(chars_max) {
@@ -175,6 +187,11 @@ mod tests {
         let mut out = sanitiser.push(bytes);
         out.push_str(&sanitiser.finish());
         out
+    }
+
+    #[test]
+    fn joined_lines_stay_apart_and_hold_no_control_characters() {
+        assert_eq!(join_lines("failed:\n  a\n\nb\u{1b}\n"), r"failed: a; b\u{1b}");
     }
 
     const EVIL: &[(&[u8], &str)] = &[

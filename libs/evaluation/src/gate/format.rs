@@ -49,9 +49,13 @@ pub(crate) fn level(level: f64) -> String {
     format!("{} %", trimmed(format!("{:.4}", level * 100.0)))
 }
 
-/// Formats one example's score.
-pub(crate) fn score(score: Option<f64>) -> String {
-    score.map_or_else(|| "no answer".to_owned(), |score| trimmed(plain(score)))
+/// Formats two scores of one example, with all digits if rounding would hide their difference.
+pub(crate) fn scores(scores: [Option<f64>; 2]) -> [String; 2] {
+    let both = |format: fn(f64) -> String| {
+        scores.map(|score| score.map_or_else(|| "no answer".to_owned(), format))
+    };
+    let rounded = both(|score| trimmed(plain(score)));
+    if rounded[0] == rounded[1] { both(|score| format!("{score:?}")) } else { rounded }
 }
 
 /// Removes the trailing zeros of a decimal fraction.
@@ -118,7 +122,8 @@ mod tests {
         assert_eq!(value(28.4567, false), "28.46");
         assert_eq!(difference(-0.00001234, false), "-1.234e-5");
         assert_eq!([level(0.9), level(0.998)], ["90 %", "99.8 %"]);
-        assert_eq!([Some(100.0), Some(0.25), None].map(score), ["100", "0.25", "no answer"]);
+        assert_eq!(scores([Some(100.0), None]), ["100", "no answer"]);
+        assert_eq!(scores([Some(0.25), Some(0.250_000_1)]), ["0.25", "0.2500001"]);
         assert_eq!(p(1e-9), "p < 0.0001");
     }
 }

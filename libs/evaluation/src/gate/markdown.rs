@@ -145,19 +145,15 @@ fn changed_examples(out: &mut String, summary: &ChangeSummary, changes: &ScoreCh
     let mut titles = vec!["got worse", "champion", "candidate"];
     titles.extend(columns.iter().map(String::as_str));
     let examples = changes.worst.iter().map(|example| {
-        let scores = [example.champion, example.candidate].map(format::score);
+        let scores = format::scores([example.champion, example.candidate]);
         let cells = example.cells.iter().take(COLUMNS_MAX).map(|cell| escape(cell));
         [escape(&example.id)].into_iter().chain(scores).chain(cells).collect()
     });
     table(out, &titles, examples);
     let slices = changes.slices.iter().map(|slice| {
-        vec![
-            format!("{} = {}", name(&slice.column), name(&slice.value)),
-            slice.examples.to_string(),
-            format::value(slice.baseline, changes.is_share),
-            format::value(slice.candidate, changes.is_share),
-            format::difference(slice.candidate - slice.baseline, changes.is_share),
-        ]
+        let title = format!("{} = {}", name(&slice.column), name(&slice.value));
+        let head = [title, slice.examples.to_string()];
+        head.into_iter().chain(slice.figures(changes.is_share)).collect()
     });
     table(out, &["lost most", "examples", "champion", "candidate", "difference"], slices);
 }

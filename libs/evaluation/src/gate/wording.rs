@@ -3,24 +3,27 @@
 use std::collections::BTreeSet;
 
 use super::changes::ScoreChanges;
-use super::diff::ChangeCounts;
+use super::diff::{ChangeCounts, ExampleChange};
+use super::diff_slices::SliceChange;
+use super::format;
 use super::record::{CheckRecord, ConditionKind, DecisionRecord};
 use super::spec::{Goal, OnFail};
 use super::summary::rank;
 
 impl DecisionRecord {
-    /// Returns the check that matters most: the one with the most severe verdict, and among equals
-    /// one that compares models.
-    pub fn main_check(&self) -> Option<&CheckRecord> {
-        self.checks.iter().min_by_key(|check| importance(check))
+    /// Returns the checks, those with the most severe verdict first, and among equals those that
+    /// compare models.
+    pub fn checks_by_importance(&self) -> Vec<&CheckRecord> {
+        let mut checks: Vec<&CheckRecord> = self.checks.iter().collect();
+        checks.sort_by_key(|check| importance(check));
+        checks
     }
 
     /// Returns the changes of the most important check that has any.
     pub(super) fn main_changes(&self) -> Option<&ScoreChanges> {
         let scores = &self.changes.as_ref()?.scores;
         let of = |check: &CheckRecord| scores.iter().find(|s| s.checks.contains(&check.name));
-        let known = self.checks.iter().filter_map(|check| Some((importance(check), of(check)?)));
-        let (_, changes) = known.min_by_key(|(importance, _)| *importance)?;
+        let changes = self.checks_by_importance().into_iter().find_map(of)?;
         (changes.counts.worse + changes.counts.better > 0).then_some(changes)
     }
 
@@ -79,6 +82,24 @@ impl ChangeCounts {
         format!(
             "{score}{remarks}: {worse} {examples} got worse, {better} better, {same} unchanged{left_out}"
         )
+    }
+}
+
+impl ExampleChange {
+    /// Formats the baseline model's score and the candidate's.
+    pub fn figures(&self) -> [String; 2] {
+        format::scores([self.baseline, self.candidate])
+    }
+}
+
+impl SliceChange {
+    /// Formats the baseline model's mean, the candidate's, and their difference.
+    pub fn figures(&self, is_share: bool) -> [String; 3] {
+        [
+            format::value(self.baseline, is_share),
+            format::value(self.candidate, is_share),
+            format::difference(self.candidate - self.baseline, is_share),
+        ]
     }
 }
 

@@ -236,3 +236,21 @@ fn diff_ranks_slices_by_weighted_loss_and_skips_the_models_outputs() {
     assert_eq!(found[..2], [("b", 20, 0.5), ("a", 20, 0.8)]);
     assert!(slices.iter().all(|slice| !["answer", "correct"].contains(&slice.column.as_str())));
 }
+
+#[test]
+fn records_of_the_first_release_show_their_recorded_figures() {
+    let answers = include_str!("../../../../tests/releases/0.1.0/answers.json");
+    let answers: Vec<serde_json::Value> = serde_json::from_str(answers).expect("JSON");
+    let answer = answers.iter().find(|answer| answer["command"] == "gate show churn-3");
+    let stored = answer.and_then(|answer| answer["json"]["record_json"].as_str());
+    let record = DecisionRecord::from_bytes(stored.expect("a record").as_bytes()).expect("valid");
+    assert_eq!(record.format, 2);
+    let figures = ["40.00 %", "34.47 % to 45.79 %", "-50.00 pt", "-55.57 pt to -43.84 pt"];
+    for report in [record.render_text(), record.render_markdown()] {
+        assert_has(&report, &figures);
+        assert_has(&report, &["12.76 to 13.21", "-0.26000 to +0.20000", "13.93 pt"]);
+        assert!(!report.contains("adjusted p"), "{report}");
+    }
+    assert_has(&record.render_text(), &["wilson/1", "bootstrap-bca/1"]);
+    assert!(record.summary().starts_with("accuracy fails: -50.00 pt"));
+}
