@@ -8,7 +8,7 @@ pub enum ResultsError {
     #[error("no results: the stage wrote no file matching `results:` and none to $RUNYARD_RESULTS")]
     NoFile,
     /// The file type is not supported.
-    #[error("{file}: results must be csv or jsonl, with one row per example{hint}")]
+    #[error("{file}: results must be .csv, .tsv, .jsonl, .json or .parquet, optionally with .gz{hint}")]
     Kind {
         /// The file's name.
         file: String,
@@ -24,6 +24,22 @@ pub enum ResultsError {
         line: u64,
         /// A description of the problem.
         problem: String,
+    },
+    /// The file cannot be decoded, for a reason that concerns no particular line.
+    #[error("{file}: {problem}")]
+    Contents {
+        /// The file's name.
+        file: String,
+        /// The problem and its fix.
+        problem: String,
+    },
+    /// The files up to and including this one exceed a limit on their size.
+    #[error("{file}: the results exceed the limit of {limit}; write fewer rows or columns")]
+    Limit {
+        /// The file's name.
+        file: String,
+        /// The limit, with its unit.
+        limit: String,
     },
     /// The file has no rows.
     #[error("{file}: no rows")]

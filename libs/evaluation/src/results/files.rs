@@ -1,15 +1,12 @@
 //! Parses results files by type and merges them into one table.
 
-use serde_json::Value;
-
 use super::aggregate::aggregate;
 use super::error::ResultsError;
-use super::flat::FlatMetrics;
+use super::flat::{self, FlatMetrics};
+use super::formats::{self, Budget, ParsedFile, Source};
 use super::lm_eval;
 use super::options::ResultsOptions;
-use super::raw::RawTable;
 use super::table::Table;
-use super::{csv, json};
 
 /// The results that an evaluation produced.
 #[derive(Debug, Clone, PartialEq)]
@@ -23,7 +20,7 @@ pub enum Results {
 
 /// Parses results files, given as pairs of name and contents. Names are relative paths; they
 /// determine the file type and appear in messages. Rows from all files are merged into one table.
-/// Flat metrics files are ignored if there are rows, which carry more information.
+/// If there are rows, flat metrics files are left out with a warning.
 pub fn parse(files: &[(&str, &[u8])], options: &ResultsOptions) -> Result<Results, ResultsError> {
     parse_parts(&[ResultsPart { files, axes: &[] }], options)
 }
@@ -34,13 +31,19 @@ pub fn parse_parts(
     options: &ResultsOptions,
 ) -> Result<Results, ResultsError> {
     let (mut tables, mut samples, mut flats) = (Vec::new(), Vec::new(), Vec::new());
+    let mut budget = Budget::default();
     for part in parts {
-        for (name, bytes) in part.files {
-            match read(name, bytes)? {
-                ParsedFile::Flat(flat) => flats.push(flat),
+        // The other tasks' examples must not pass for the whole evaluation.
+        if part.files.is_empty() {
+            return Err(ResultsError::NoFile);
+        }
+        for &(file, bytes) in part.files {
+            match formats::read(&mut Source { file, options, budget: &mut budget }, bytes)? {
+                ParsedFile::Flat(flat) => flats.push((file, flat)),
                 ParsedFile::Rows(mut raw) => {
                     raw.axes = part.axes.to_vec();
-                    match lm_eval::task(name).filter(|_| options.id.is_none()) {
+                    let task = lm_eval::task(formats::without_gzip_suffix(file));
+                    match task.filter(|_| options.id.is_none()) {
                         Some(task) => samples.push((task.to_owned(), raw)),
                         None => tables.push(raw),
                     }
@@ -49,18 +52,11 @@ pub fn parse_parts(
         }
     }
     tables.extend(lm_eval::tables(samples)?);
-    if !tables.is_empty() {
-        return aggregate(tables, options).map(Results::Rows);
-    }
-    let mut all = FlatMetrics::default();
-    for flat in flats {
-        all.values.extend(flat.values);
-        all.not_finite.extend(flat.not_finite);
-    }
-    if all == FlatMetrics::default() {
-        return Err(ResultsError::NoFile);
-    }
-    Ok(Results::Flat(all))
+    let Some(first) = tables.first_mut() else {
+        return flat::merge(&flats).map(Results::Flat);
+    };
+    first.warnings.extend(flats.iter().map(|(file, flat)| flat.warning_beside_rows(file)));
+    aggregate(tables, options).map(Results::Rows)
 }
 
 /// The results files of one task of an evaluation.
@@ -70,46 +66,4 @@ pub struct ResultsPart<'a> {
     pub files: &'a [(&'a str, &'a [u8])],
     /// The task's matrix axes and their values. Each becomes a column that its files lack.
     pub axes: &'a [(String, String)],
-}
-
-enum ParsedFile {
-    Rows(RawTable),
-    Flat(FlatMetrics),
-}
-
-fn read(name: &str, bytes: &[u8]) -> Result<ParsedFile, ResultsError> {
-    let kind = |hint| ResultsError::Kind { file: name.to_owned(), hint };
-    let extension = name.rsplit_once('.').map_or("", |(_, extension)| extension);
-    match extension.to_ascii_lowercase().as_str() {
-        "csv" => csv::read(name, bytes).map(ParsedFile::Rows),
-        "jsonl" | "ndjson" => json::read_lines(name, bytes).map(ParsedFile::Rows),
-        "json" => read_json(name, bytes),
-        "parquet" => {
-            Err(kind("; parquet is not implemented yet: use to_csv or to_json(lines=True)"))
-        }
-        "tsv" => Err(kind("; separate columns with commas")),
-        _ => Err(kind("")),
-    }
-}
-
-fn read_json(name: &str, bytes: &[u8]) -> Result<ParsedFile, ResultsError> {
-    let syntax = |line, problem| ResultsError::Syntax { file: name.to_owned(), line, problem };
-    let text = std::str::from_utf8(bytes).map_err(|_| syntax(1, "invalid UTF-8".to_owned()))?;
-    let value = json::parse_value(text.trim_start_matches('\u{feff}'))
-        .map_err(|error| syntax(error.line() as u64, format!("invalid JSON: {error}")))?;
-    let Value::Object(object) = value else {
-        return Err(syntax(
-            1,
-            "expected a JSON object; for rows, write one object per line to a .jsonl file".into(),
-        ));
-    };
-    if let Some(table) = json::read_split(name, &object) {
-        return table.map(ParsedFile::Rows);
-    }
-    FlatMetrics::of(&object).map(ParsedFile::Flat).ok_or_else(|| {
-        syntax(
-            1,
-            "expected metrics (names with numeric values) or a table (`columns` and `data`)".into(),
-        )
-    })
 }

@@ -4,10 +4,8 @@ use std::collections::BTreeMap;
 
 use runyard_types::Digest;
 use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value};
 
-use super::cell::Cell;
-use super::json::cell;
+use super::error::{ResultsError, format_first_five_ids, shorten};
 
 /// Precomputed aggregate metrics. They support only absolute checks and have no confidence
 /// intervals. Non-finite metrics are listed separately by name.
@@ -35,20 +33,61 @@ impl FlatMetrics {
         Digest::of(text.as_bytes())
     }
 
-    /// Collects the numeric entries of a JSON object and ignores the rest. Returns `None` if there
-    /// are none.
-    pub(crate) fn of(object: &Map<String, Value>) -> Option<Self> {
-        let mut flat = Self::default();
-        for (name, value) in object {
-            let (kind, text) = cell(value);
-            match Cell::new(kind, &text).number() {
-                Some(number) if number.is_finite() => {
-                    flat.values.insert(name.clone(), number);
-                }
-                Some(_) if !value.is_null() => flat.not_finite.push(name.clone()),
-                _ => {}
+    pub(super) fn new(numbers: BTreeMap<String, f64>, warnings: Vec<String>) -> Self {
+        let (values, others): (BTreeMap<_, _>, _) =
+            numbers.into_iter().partition(|(_, number)| number.is_finite());
+        Self { values, not_finite: others.into_keys().collect(), warnings }
+    }
+
+    fn numbers(&self) -> impl Iterator<Item = (&str, f64)> {
+        let finite = self.values.iter().map(|(name, value)| (name.as_str(), *value));
+        finite.chain(self.not_finite.iter().map(|name| (name.as_str(), f64::NAN)))
+    }
+
+    /// Says that these metrics are left out in favour of rows.
+    pub(super) fn warning_beside_rows(&self, file: &str) -> String {
+        let names = format_first_five_ids(self.numbers().map(|(name, _)| name));
+        format!(
+            "{file} is left out ({names}), because checks use the per-example rows; to check these \
+             numbers, write them as columns or list the file in another stage's results"
+        )
+    }
+}
+
+pub(super) fn same_value(a: f64, b: f64) -> bool {
+    a == b || (a.is_nan() && b.is_nan())
+}
+
+/// Merges the metrics of several files. A metric on which they disagree is left out with a warning,
+/// so that a check on it cannot be tested. Fails if no metric remains.
+pub(super) fn merge(files: &[(&str, FlatMetrics)]) -> Result<FlatMetrics, ResultsError> {
+    const CONFLICTS_SHOWN: usize = 10;
+    let (mut numbers, mut conflicts) = (BTreeMap::new(), BTreeMap::new());
+    for (file, flat) in files {
+        for (name, value) in flat.numbers() {
+            let (first_file, first) = *numbers.entry(name).or_insert((*file, value));
+            if !same_value(first, value) {
+                conflicts.entry(name).or_insert((first_file, first, *file, value));
             }
         }
-        (!flat.values.is_empty() || !flat.not_finite.is_empty()).then_some(flat)
     }
+    numbers.retain(|name, _| !conflicts.contains_key(name));
+    let mut problems = conflicts.iter().map(|(name, (first_file, first, file, value))| {
+        let problem = format!(
+            "`{}` is {value}, but {first} in {first_file}, so neither is used; list only one of the \
+             files, rename the metric in one, or write per-example rows",
+            shorten(name)
+        );
+        ResultsError::Contents { file: (*file).to_owned(), problem }
+    });
+    if numbers.is_empty() {
+        return Err(problems.next().unwrap_or(ResultsError::NoFile));
+    }
+    let mut warnings: Vec<_> = files.iter().flat_map(|(_, flat)| flat.warnings.clone()).collect();
+    warnings.extend(problems.take(CONFLICTS_SHOWN).map(|problem| problem.to_string()));
+    if let Some(more @ 1..) = conflicts.len().checked_sub(CONFLICTS_SHOWN) {
+        warnings.push(format!("{more} more metrics differ between the files, and are left out"));
+    }
+    let numbers = numbers.into_iter().map(|(name, (_, value))| (name.to_owned(), value));
+    Ok(FlatMetrics::new(numbers.collect(), warnings))
 }

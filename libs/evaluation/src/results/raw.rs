@@ -12,9 +12,9 @@ pub(crate) const INDEX_COLUMN: &str = "(index)";
 const NAME_BYTES_MAX: usize = 256;
 /// Maximum number of columns per file; enough for a probability column for each of a few thousand
 /// classes.
-const COLUMNS_MAX: usize = 4_096;
-/// Maximum number of cells per file, including absent ones. This is about 1.5 GiB of memory.
-const CELLS_MAX: usize = 64 << 20;
+pub(crate) const COLUMNS_MAX: usize = 4_096;
+/// Maximum number of cells in all files, including empty ones.
+pub(crate) const CELLS_MAX: usize = 64 << 20;
 
 /// The cells of one column, with their texts in one allocation. The limits on results keep the texts
 /// of all files together below 4 GiB.
@@ -37,6 +37,11 @@ impl RawColumn {
 
     pub(crate) fn iter(&self) -> impl ExactSizeIterator<Item = Cell<'_>> + Clone {
         (0..self.len()).map(|row| self.get(row))
+    }
+
+    /// Returns whether any cell contains this character.
+    pub(crate) fn contains(&self, character: char) -> bool {
+        self.text.contains(character)
     }
 
     pub(crate) fn push(&mut self, cell: Cell<'_>) {

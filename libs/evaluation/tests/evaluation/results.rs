@@ -68,7 +68,7 @@ fn results_errors_name_location_and_remedy() {
     );
     let message = refusal("r.csv", "id,correct\na,1\na,0\nb,1\nb,1\nc,1\n");
     assert!(message.starts_with("2 examples have more than one row (a, b)."), "{message}");
-    assert!(refusal("r.parquet", "PAR1").contains("parquet is not implemented yet"));
+    assert!(refusal("r.parquet", "PAR1").contains("the Parquet file is truncated"));
     assert!(
         refusal("r.csv", "id,y_true,sample\na,1,1\na,2,2\n")
             .contains("conflicting values for `y_true`")

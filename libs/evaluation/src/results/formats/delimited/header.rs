@@ -1,0 +1,119 @@
+//! Finds a delimited file's delimiter and column names, and recognizes headers among its rows.
+
+use std::collections::BTreeSet;
+
+use super::records::{Dialect, Record, Records};
+use crate::results::error::ResultsError;
+use crate::results::formats::source::Source;
+use crate::results::raw::INDEX_COLUMN;
+
+/// The number of rows that decide between delimiters that all occur in the header.
+const SAMPLE_ROWS: usize = 100;
+
+/// Returns a cursor at the header, with the file's delimiter.
+pub(super) fn detect<'a>(
+    source: &Source<'_>,
+    text: &'a str,
+    is_tsv: bool,
+) -> Result<Records<'a>, ResultsError> {
+    let cursor =
+        |at, delimiter| Records { text, at, dialect: Dialect { delimiter, quoting: true } };
+    let body = text.trim_start_matches(['\u{feff}', '\r', '\n']);
+    let first_line = body.split(['\r', '\n']).next().unwrap_or_default();
+    // Excel's way to name the delimiter.
+    if let [b's', b'e', b'p', b'=', delimiter @ (b',' | b';' | b'\t' | b'|')] =
+        first_line.trim_matches('"').as_bytes()
+    {
+        return Ok(cursor(text.len() - body.len() + first_line.len(), *delimiter));
+    }
+    let mut fits: Vec<_> = [b'\t', b';', b',']
+        .into_iter()
+        .filter_map(|delimiter| Some((fit(cursor(0, delimiter))?, delimiter)))
+        .collect();
+    if is_tsv && fits.first().is_some_and(|(_, delimiter)| *delimiter == b'\t') {
+        return Ok(cursor(0, b'\t'));
+    }
+    fits.sort_unstable();
+    let delimiter = match fits[..] {
+        [.., (second, other), (best, delimiter)] if second == best && best.0 => {
+            return Err(source.error(format!(
+                "both {:?} and {:?} could separate the columns; quote the names in the header, or \
+                 add a first line such as `sep=;`",
+                char::from(delimiter),
+                char::from(other)
+            )));
+        }
+        [.., (_, delimiter)] => delimiter,
+        // The default of R's `write.table`.
+        [] if first_line.contains("\" \"") => b' ',
+        [] if first_line.contains('|') => b'|',
+        [] => b',',
+    };
+    Ok(cursor(0, delimiter))
+}
+
+/// Returns whether the first rows are as wide as the header, and its width. Returns `None` if the
+/// delimiter does not split the header.
+fn fit(mut records: Records<'_>) -> Option<(bool, usize)> {
+    let mut record = Record::default();
+    if !records.read_filled(&mut record).ok()? || record.len() < 2 {
+        return None;
+    }
+    let width = record.len();
+    let is_even = (0..SAMPLE_ROWS).all(|_| {
+        !records.read_filled(&mut record).unwrap_or(false)
+            || record.len() == width
+            || (record.len() == width + 1 && records.dialect.delimiter != b',')
+    });
+    Some((is_even, width))
+}
+
+/// The names in a file's first record.
+#[derive(Debug)]
+pub(super) struct Header {
+    pub(super) names: Vec<String>,
+    known: BTreeSet<String>,
+    id: Option<usize>,
+}
+
+impl Header {
+    pub(super) fn new(source: &Source<'_>, record: &Record) -> Self {
+        let names: Vec<String> = record.cells().map(|name| name.trim().to_owned()).collect();
+        let known = names.iter().filter(|name| !name.is_empty()).cloned().collect();
+        Self { id: names.iter().position(|name| source.is_id(name)), known, names }
+    }
+
+    pub(super) fn is_repeated_by(&self, record: &Record) -> bool {
+        record.cells().map(str::trim).eq(&self.names)
+    }
+
+    /// Returns whether a record has no numbers, and repeats the ID's name or most of the names.
+    pub(super) fn resembles(&self, record: &Record) -> bool {
+        let cells = record.cells().map(str::trim);
+        if cells.clone().any(|cell| cell.starts_with(|c: char| c.is_ascii_digit())) {
+            return false;
+        }
+        let is_id = |at| {
+            cells.clone().nth(at).is_some_and(|cell| cell.eq_ignore_ascii_case(&self.names[at]))
+        };
+        let shared: BTreeSet<&str> =
+            cells.clone().filter(|cell| self.known.contains(*cell)).collect();
+        self.id.is_some_and(is_id) || (shared.len() >= 2 && shared.len() * 2 > record.len())
+    }
+
+    /// Returns each column's name, or `None` for an unnamed column that is not the index.
+    pub(super) fn into_columns(self, has_row_names: bool) -> Vec<Option<String>> {
+        let mut names = self.names;
+        if has_row_names {
+            names.insert(0, String::new());
+        }
+        // pandas calls an index `Unnamed: 0` once it has read it back; a newer one only counts rows.
+        let index = names.iter().position(|name| name == "Unnamed: 0");
+        let index = index.or_else(|| names.first().is_some_and(String::is_empty).then_some(0));
+        let column = |(at, name): (usize, String)| match Some(at) == index {
+            true => Some(INDEX_COLUMN.to_owned()),
+            false => (!name.is_empty() && !name.starts_with("Unnamed: ")).then_some(name),
+        };
+        names.into_iter().enumerate().map(column).collect()
+    }
+}

@@ -1,0 +1,59 @@
+//! Reads JSON files: lines, lists of rows, tables in one object, and flat metrics.
+
+mod fields;
+mod metrics;
+mod rows;
+mod scan;
+mod tables;
+mod value;
+
+pub(super) use fields::add_fields_of_objects;
+use rows::Rows;
+use value::Json;
+pub(super) use value::write_cell;
+
+use super::ParsedFile;
+use super::source::Source;
+use crate::results::error::ResultsError;
+
+/// Reads a sequence of values. `is_lines` says that the file's name promises rows.
+pub(super) fn read(
+    source: &mut Source<'_>,
+    text: &str,
+    is_lines: bool,
+) -> Result<ParsedFile, ResultsError> {
+    let next_value = |at: usize| {
+        text.len()
+            - text[at..].trim_start_matches(|c: char| c.is_whitespace() || c == '\u{feff}').len()
+    };
+    let (mut rows, first) = (Rows::default(), next_value(0));
+    let mut at = first;
+    while at < text.len() {
+        let value = Json::parse(text, at).map_err(|invalid| {
+            // A line that was cut short is noticed only on a later one.
+            let is_line = (is_lines || at > first) && text[at..].starts_with("{\"");
+            let offset = if is_line { at } else { invalid.offset };
+            let problem =
+                format!("invalid JSON: {}; write it with a JSON library", invalid.problem);
+            source.error_at(text.as_bytes(), offset, problem)
+        })?;
+        let end = next_value(at + value.text().len());
+        if at == first && end == text.len() && value.is_object() {
+            // In a file of lines, this is a single row if it has a plain value such as an ID.
+            if (!is_lines || value.entries().all(|(_, value)| value.is_list() || value.is_object()))
+                && let Some(table) = tables::read(source, text, value)?
+            {
+                return Ok(ParsedFile::Rows(table));
+            }
+            if !is_lines {
+                return metrics::read(source, value).map(ParsedFile::Flat);
+            }
+        }
+        match value.is_list() {
+            true => value.items().try_for_each(|row| rows.push_object(source, text, row))?,
+            false => rows.push_object(source, text, value)?,
+        }
+        at = end;
+    }
+    rows.into_table(source).map(ParsedFile::Rows)
+}

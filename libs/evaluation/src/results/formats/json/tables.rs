@@ -1,0 +1,184 @@
+//! Reads the tables that are written as one JSON object: those of pandas, MLflow and `json.dump`.
+
+use std::borrow::Cow;
+
+use super::rows::Rows;
+use super::value::Json;
+use crate::results::error::{ResultsError, format_first_five_ids, shorten};
+use crate::results::formats::source::Source;
+use crate::results::raw::{INDEX_COLUMN, RawColumn, RawTable};
+
+const REMEDY: &str = "write a list with one object for each row (orient=\"records\")";
+
+type Entry<'a> = (Cow<'a, str>, Json<'a>);
+
+/// Returns `None` if the object is not a table. `text` is the whole file.
+pub(super) fn read(
+    source: &mut Source<'_>,
+    text: &str,
+    object: Json<'_>,
+) -> Result<Option<RawTable>, ResultsError> {
+    // A table has few keys, unless each is a row; then the first ones show that.
+    let entries: Vec<Entry<'_>> = object.entries().take(10_000).collect();
+    let get = |key: &str| entries.iter().find(|(name, _)| name == key).map(|(_, value)| *value);
+    let list = |key: &str| get(key).filter(|value| value.is_list());
+    if entries.iter().filter(|(name, value)| name == "data" && value.is_list()).count() > 1 {
+        return Err(source.error("the key `data` appears twice; write each key once"));
+    }
+    let mut table = match (list("columns"), get("schema"), list("data"), &entries[..]) {
+        (.., []) => return Ok(None),
+        (Some(names), _, Some(data), _) => split(source, names, list("index"), data)?,
+        (_, Some(schema), Some(data), _) if schema.is_object() => {
+            let mut table = records(source, text, data)?;
+            let mut keys = schema.entries().filter(|(key, _)| key == "primaryKey");
+            if keys.any(|(_, names)| names.items().map(Json::string).eq(["index"]))
+                && let Some(index) = table.columns.remove("index")
+            {
+                table.columns.insert(INDEX_COLUMN.to_owned(), index);
+            }
+            table
+        }
+        (.., [(_, only)]) if only.is_list() && only.items().all(Json::is_object) => {
+            records(source, text, *only)?
+        }
+        _ if entries.iter().all(|(_, value)| value.is_list()) => lists(source, &entries)?,
+        _ if entries.iter().all(|(_, value)| value.is_object()) => {
+            return objects(source, text, object, &entries);
+        }
+        _ => return Ok(None),
+    };
+    let is_metric = |(_, value): &&Entry<'_>| value.text().parse::<f64>().is_ok();
+    let unread = format_first_five_ids(entries.iter().filter(is_metric).map(|(name, _)| name));
+    if !unread.is_empty() {
+        table
+            .warnings
+            .push(format!("{}: left out the numbers beside the table: {unread}", source.file));
+    }
+    Ok(Some(table))
+}
+
+fn records(source: &mut Source<'_>, text: &str, list: Json<'_>) -> Result<RawTable, ResultsError> {
+    let mut rows = Rows::default();
+    list.items().try_for_each(|row| rows.push_object(source, text, row))?;
+    rows.into_table(source)
+}
+
+/// Reads `{"columns": […], "index": […], "data": [[…], …]}`.
+fn split(
+    source: &mut Source<'_>,
+    names: Json<'_>,
+    index: Option<Json<'_>>,
+    data: Json<'_>,
+) -> Result<RawTable, ResultsError> {
+    source.check_size(0, names.items().count())?;
+    let mut columns: Vec<_> =
+        names.items().map(|name| (name.string().into_owned(), RawColumn::default())).collect();
+    let (mut rows, mut buffer) = (0, String::new());
+    for row in data.items() {
+        rows += 1;
+        source.check_size(rows, columns.len())?;
+        if !row.is_list() || row.items().count() != columns.len() {
+            return Err(
+                source.error(format!("row {rows} of `data` does not have {} cells", columns.len()))
+            );
+        }
+        for ((_, column), value) in columns.iter_mut().zip(row.items()) {
+            source.push(column, value.cell(&mut buffer))?;
+        }
+    }
+    if let Some(index) = index {
+        if index.items().count() != rows {
+            return Err(source.error(format!("`index` and `data` differ in length; {REMEDY}")));
+        }
+        columns.push((INDEX_COLUMN.to_owned(), column(source, index.items())?));
+    }
+    source.table(rows, columns)
+}
+
+fn column<'a>(
+    source: &mut Source<'_>,
+    values: impl Iterator<Item = Json<'a>>,
+) -> Result<RawColumn, ResultsError> {
+    let (mut column, mut buffer) = (RawColumn::default(), String::new());
+    for value in values {
+        source.push(&mut column, value.cell(&mut buffer))?;
+    }
+    Ok(column)
+}
+
+/// Reads `{"id": […], "correct": […]}`.
+fn lists(source: &mut Source<'_>, entries: &[Entry<'_>]) -> Result<RawTable, ResultsError> {
+    let (first, rows) = (&entries[0].0, entries[0].1.items().count());
+    source.check_size(rows, entries.len())?;
+    let mut columns = Vec::new();
+    for (name, list) in entries {
+        let length = list.items().count();
+        if length != rows {
+            return Err(source.error(format!(
+                "`{}` has {rows} values, but `{}` has {length}; every list needs one value for each row",
+                shorten(first),
+                shorten(name)
+            )));
+        }
+        columns.push((name.to_string(), column(source, list.items())?));
+    }
+    source.table(rows, columns)
+}
+
+/// Reads an object of objects, whose outer keys are either columns or rows. Nested metrics have the
+/// same shape, so only the name of a well-known column makes it a table.
+fn objects(
+    source: &mut Source<'_>,
+    text: &str,
+    object: Json<'_>,
+    entries: &[Entry<'_>],
+) -> Result<Option<RawTable>, ResultsError> {
+    const ROLES: [&str; 3] = ["y_true", "y_pred", "y_score"];
+    let is_cell = |name: &str, value: Json<'_>| match name.eq_ignore_ascii_case("correct") {
+        true => matches!(value.text(), "0" | "1" | "0.0" | "1.0" | "true" | "false" | "null"),
+        false => source.is_id(name) || source.is_named(name, &ROLES, &ROLES),
+    };
+    let by_column = entries.iter().any(|(name, cells)| {
+        cells.entries().all(|(_, value)| is_cell(name, value)) && cells.items().next().is_some()
+    });
+    let by_row =
+        entries.iter().all(|(_, row)| row.entries().any(|(name, value)| is_cell(&name, value)));
+    match (by_column, by_row) {
+        (false, false) => Ok(None),
+        (true, true) => {
+            Err(source.error(format!("the outer keys could be columns or rows; {REMEDY}")))
+        }
+        (true, false) => columns_by_index(source, entries).map(Some),
+        (false, true) => {
+            let (mut rows, mut items) = (Rows::default(), object.items());
+            while let Some((key, row)) = items.next().zip(items.next()) {
+                rows.set(source, INDEX_COLUMN, key)?;
+                rows.push_object(source, text, row)?;
+            }
+            rows.into_table(source).map(Some)
+        }
+    }
+}
+
+/// Reads `{"y_true": {"0": …, "1": …}, …}`.
+fn columns_by_index(
+    source: &mut Source<'_>,
+    entries: &[Entry<'_>],
+) -> Result<RawTable, ResultsError> {
+    let (first, cells) = &entries[0];
+    let rows = cells.items().count() / 2;
+    source.check_size(rows, entries.len())?;
+    let index = column(source, cells.items().step_by(2))?;
+    let mut columns = Vec::new();
+    for (name, cells) in entries {
+        if !cells.entries().map(|(key, _)| key).eq(index.iter().map(|cell| cell.text)) {
+            let (first, name) = (shorten(first), shorten(name));
+            return Err(source.error(format!(
+                "`{first}` and `{name}` do not list the same rows in the same order; {REMEDY}"
+            )));
+        }
+        columns.push((name.to_string(), column(source, cells.items().skip(1).step_by(2))?));
+    }
+    columns.push((INDEX_COLUMN.to_owned(), index));
+    source.table(rows, columns)
+}

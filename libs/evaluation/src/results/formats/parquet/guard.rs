@@ -1,0 +1,190 @@
+//! Checks the sizes that a Parquet file declares, before the `parquet` crate trusts them.
+//!
+//! A failed allocation or a stack overflow ends the process, and cannot be caught like a panic.
+
+use std::io::Read;
+
+use flate2::bufread::MultiGzDecoder;
+use parquet::basic::Compression;
+use parquet::file::metadata::ColumnChunkMetaData;
+
+use super::damaged;
+use crate::results::error::{ResultsError, shorten};
+use crate::results::formats::source::{ROWS_MAX, Source};
+
+/// Maximum number of lists and structs in a schema, which also bounds the crate's recursion.
+const GROUPS_MAX: usize = 1024;
+const THRIFT_DEPTH_MAX: usize = 16;
+
+/// Checks the file's frame and the size of its schema.
+pub(super) fn check_footer(source: &Source<'_>, bytes: &[u8]) -> Result<(), ResultsError> {
+    if bytes.starts_with(b"PARE") || bytes.ends_with(b"PARE") {
+        return Err(
+            source.error("encrypted Parquet is not supported; write the file without encryption")
+        );
+    }
+    if !bytes.starts_with(b"PAR1") {
+        return Err(source.error("not a Parquet file; give it the extension of its format"));
+    }
+    let Some((body, length)) = bytes.strip_suffix(b"PAR1").and_then(<[u8]>::split_last_chunk)
+    else {
+        return Err(
+            source.error("the Parquet file is truncated; close its writer before the stage ends")
+        );
+    };
+    let (mut groups, mut leaves) = (0, 0);
+    let start = body.len().checked_sub(u32::from_le_bytes(*length) as usize);
+    start
+        .and_then(|start| {
+            Thrift::new(&body[start..]).read_struct(&mut |path, value| match path {
+                [2, 1] => leaves += 1,
+                [2, 5] if value > 0 => groups += 1,
+                _ => {}
+            })
+        })
+        .ok_or_else(|| damaged(source, "invalid footer"))?;
+    if groups > GROUPS_MAX {
+        return Err(source.error(format!(
+            "more than the limit of {GROUPS_MAX} lists and structs; write fewer columns"
+        )));
+    }
+    source.check_size(0, leaves)
+}
+
+/// Checks a column chunk's codec and page headers.
+pub(super) fn check_chunk(
+    source: &mut Source<'_>,
+    bytes: &[u8],
+    chunk: &ColumnChunkMetaData,
+) -> Result<(), ResultsError> {
+    if let Some(codec) = match chunk.compression() {
+        Compression::BROTLI(_) => Some("brotli"),
+        Compression::LZO => Some("LZO"),
+        _ => None,
+    } {
+        return Err(source.error(format!(
+            "Parquet's {codec} compression is not supported; use snappy, zstd, gzip or lz4"
+        )));
+    }
+    let size = check_pages(bytes, chunk, false);
+    source.count_decompressed(size.unwrap_or(0))?;
+    // The crate's gzip decoder ignores the size that a page declares.
+    let is_gzip = matches!(chunk.compression(), Compression::GZIP(_));
+    if size.is_none() || (is_gzip && check_pages(bytes, chunk, true).is_none()) {
+        let column = shorten(&chunk.column_path().string());
+        return Err(damaged(source, format!("invalid page in column `{column}`")));
+    }
+    Ok(())
+}
+
+/// Returns the decompressed size of the pages, if they agree with the chunk's metadata.
+fn check_pages(bytes: &[u8], chunk: &ColumnChunkMetaData, inflate: bool) -> Option<usize> {
+    let size = |value: i64| usize::try_from(value).ok();
+    let start = size(chunk.dictionary_page_offset().unwrap_or(chunk.data_page_offset()))?;
+    let mut rest = bytes.get(start..)?.get(..size(chunk.compressed_size())?)?;
+    let (mut total, mut values_left) = (0_usize, size(chunk.num_values())?);
+    while !rest.is_empty() {
+        let (mut plain, mut stored, mut values, mut entries, mut levels) = (0, 0, 0, 0, 0_i64);
+        let mut header = Thrift::new(rest);
+        header.read_struct(&mut |path, value| match path {
+            [2] => plain = value,
+            [3] => stored = value,
+            [5 | 8, 1] => values = value.max(values),
+            [7, 1] => entries = value,
+            [8, 5 | 6] => levels = levels.saturating_add(value),
+            _ => {}
+        })?;
+        let (page, after) = header.rest.split_at_checked(size(stored)?)?;
+        rest = after;
+        values_left = values_left.checked_sub(size(values)?)?;
+        total = total.checked_add(size(plain)?)?;
+        if plain > chunk.uncompressed_size() || size(entries)? > size(plain)?.min(ROWS_MAX) {
+            return None;
+        }
+        if inflate {
+            let mut decoder =
+                MultiGzDecoder::new(page.get(size(levels)?..)?).take(plain as u64 + 1);
+            if std::io::copy(&mut decoder, &mut std::io::sink()).is_ok_and(|n| n > plain as u64) {
+                return None;
+            }
+        }
+    }
+    (values_left == 0).then_some(total)
+}
+
+/// Receives an integer field, and the field numbers that lead to it.
+type Visit<'a> = dyn FnMut(&[i64], i64) + 'a;
+
+/// A cursor over Thrift's compact protocol, in which Parquet writes its metadata.
+pub(super) struct Thrift<'a> {
+    pub(super) rest: &'a [u8],
+    path: Vec<i64>,
+}
+
+impl<'a> Thrift<'a> {
+    pub(super) fn new(rest: &'a [u8]) -> Self {
+        Self { rest, path: Vec::new() }
+    }
+
+    fn byte(&mut self) -> Option<u8> {
+        self.rest.split_off_first().copied()
+    }
+
+    pub(super) fn unsigned(&mut self) -> Option<u64> {
+        let mut value = 0;
+        for shift in (0..64).step_by(7) {
+            let byte = self.byte()?;
+            value |= u64::from(byte & 0x7f) << shift;
+            if byte < 0x80 {
+                return Some(value);
+            }
+        }
+        None
+    }
+
+    fn signed(&mut self) -> Option<i64> {
+        self.unsigned().map(|zigzag| (zigzag >> 1) as i64 ^ -((zigzag & 1) as i64))
+    }
+
+    fn read_struct(&mut self, visit: &mut Visit<'_>) -> Option<()> {
+        let mut field = 0_i64;
+        while self.path.len() < THRIFT_DEPTH_MAX {
+            let header = self.byte()?;
+            field = match header >> 4 {
+                0 if header == 0 => return Some(()),
+                0 => self.signed()?,
+                delta => field.checked_add(i64::from(delta))?,
+            };
+            self.path.push(field);
+            // A boolean field's value is part of its header.
+            if !matches!(header & 0xf, 1 | 2) {
+                self.read_value(header & 0xf, visit)?;
+            }
+            self.path.pop();
+        }
+        None
+    }
+
+    fn read_value(&mut self, kind: u8, visit: &mut Visit<'_>) -> Option<()> {
+        const LIST: u8 = 9;
+        let skipped = match kind {
+            // Booleans in a list, and bytes.
+            1..=3 => 1,
+            // Integers.
+            4..=6 => return self.signed().map(|value| visit(&self.path, value)),
+            // Doubles and strings.
+            7 => 8,
+            8 => self.unsigned()?,
+            LIST => {
+                let header = self.byte().filter(|header| header & 0xf != LIST)?;
+                let length =
+                    if header >> 4 == 15 { self.unsigned()? } else { u64::from(header >> 4) };
+                return (0..length).try_for_each(|_| self.read_value(header & 0xf, visit));
+            }
+            12 => return self.read_struct(visit),
+            _ => return None,
+        };
+        self.rest = self.rest.get(usize::try_from(skipped).ok()?..)?;
+        Some(())
+    }
+}

@@ -1,0 +1,203 @@
+//! The file being decoded: its errors, and the limits that all files of an evaluation share.
+
+use std::collections::BTreeSet;
+
+use crate::results::cell::Cell;
+use crate::results::error::{ResultsError, shorten};
+use crate::results::options::ResultsOptions;
+use crate::results::raw::{CELLS_MAX, COLUMNS_MAX, RawColumn, RawTable, check_name};
+
+pub(super) const ROWS_MAX: usize = 16_000_000;
+/// Maximum size of all cells' texts. `RawColumn` needs it to be below 4 GiB.
+const TEXT_BYTES_MAX: usize = 2 << 30;
+/// Maximum size of all gzip files and Parquet pages once they are decompressed.
+const DECOMPRESSED_BYTES_MAX: usize = 1 << 30;
+/// Maximum number of cells once every file is padded with the columns of the others.
+const JOINED_CELLS_MAX: usize = 4 * CELLS_MAX;
+
+/// What the files of one evaluation have used of the limits so far.
+#[derive(Debug, Default)]
+pub(crate) struct Budget {
+    rows: usize,
+    cells: usize,
+    names: BTreeSet<String>,
+    pub(super) text_bytes: usize,
+    decompressed_bytes: usize,
+}
+
+/// One file's name, with the state that decoding it needs.
+#[derive(Debug)]
+pub(crate) struct Source<'a> {
+    pub(crate) file: &'a str,
+    pub(crate) options: &'a ResultsOptions,
+    pub(crate) budget: &'a mut Budget,
+}
+
+impl Source<'_> {
+    /// Returns an error about the whole file.
+    pub(super) fn error(&self, problem: impl Into<String>) -> ResultsError {
+        ResultsError::Contents { file: self.file.to_owned(), problem: problem.into() }
+    }
+
+    /// Returns an error about the line that contains this byte offset of `text`.
+    pub(super) fn error_at(
+        &self,
+        text: &[u8],
+        offset: usize,
+        problem: impl Into<String>,
+    ) -> ResultsError {
+        ResultsError::Syntax {
+            file: self.file.to_owned(),
+            line: line_at(text, offset),
+            problem: problem.into(),
+        }
+    }
+
+    fn over_limit(&self, limit: String) -> ResultsError {
+        ResultsError::Limit { file: self.file.to_owned(), limit }
+    }
+
+    /// Appends a cell to a column, within the limit on text.
+    pub(super) fn push(
+        &mut self,
+        column: &mut RawColumn,
+        cell: Cell<'_>,
+    ) -> Result<(), ResultsError> {
+        self.check_text(cell.text.len())?;
+        self.budget.text_bytes += cell.text.len();
+        column.push(cell);
+        Ok(())
+    }
+
+    /// Checks that there is room for this much more text.
+    pub(super) fn check_text(&self, bytes: usize) -> Result<(), ResultsError> {
+        if self.budget.text_bytes + bytes > TEXT_BYTES_MAX {
+            return Err(self.over_limit(format!("{} GiB of text in cells", TEXT_BYTES_MAX >> 30)));
+        }
+        Ok(())
+    }
+
+    pub(super) fn count_decompressed(&mut self, bytes: usize) -> Result<(), ResultsError> {
+        self.budget.decompressed_bytes = self.budget.decompressed_bytes.saturating_add(bytes);
+        if self.budget.decompressed_bytes > DECOMPRESSED_BYTES_MAX {
+            let limit = format!("{} GiB after decompression", DECOMPRESSED_BYTES_MAX >> 30);
+            return Err(self.over_limit(limit));
+        }
+        Ok(())
+    }
+
+    /// Checks that there is room for a table of this size.
+    pub(super) fn check_size(&self, rows: usize, columns: usize) -> Result<(), ResultsError> {
+        if columns > COLUMNS_MAX {
+            return Err(self.over_limit(format!("{COLUMNS_MAX} columns")));
+        }
+        if self.budget.rows.saturating_add(rows) > ROWS_MAX {
+            return Err(self.over_limit(format!("{ROWS_MAX} rows")));
+        }
+        self.check_cells(rows * columns)
+    }
+
+    pub(super) fn check_cells(&self, cells: usize) -> Result<(), ResultsError> {
+        if self.budget.cells.saturating_add(cells) > CELLS_MAX {
+            return Err(self.over_limit(format!("{CELLS_MAX} cells")));
+        }
+        Ok(())
+    }
+
+    /// Adds a finished table to the totals.
+    pub(super) fn count_table(&mut self, table: &RawTable) -> Result<(), ResultsError> {
+        self.check_size(table.rows, table.columns.len())?;
+        self.budget.rows += table.rows;
+        self.budget.cells += table.rows * table.columns.len();
+        self.budget.names.extend(table.columns.keys().cloned());
+        if self.budget.rows.saturating_mul(self.budget.names.len()) > JOINED_CELLS_MAX {
+            let limit = format!("{JOINED_CELLS_MAX} cells, counting the columns that a file lacks");
+            return Err(self.over_limit(limit));
+        }
+        Ok(())
+    }
+
+    /// Builds a table from columns with distinct names.
+    pub(super) fn table(
+        &self,
+        rows: usize,
+        columns: impl IntoIterator<Item = (String, RawColumn)>,
+    ) -> Result<RawTable, ResultsError> {
+        let mut table = RawTable { rows, ..RawTable::new(self.file) };
+        for (name, column) in columns {
+            check_name(self.file, &name)?;
+            if table.columns.contains_key(&name) {
+                return Err(ResultsError::ColumnTwice { file: table.file, column: shorten(&name) });
+            }
+            table.columns.insert(name, column);
+        }
+        Ok(table)
+    }
+
+    /// Returns whether a column has one of the conventional names, or is mapped to one of the roles.
+    pub(super) fn is_named(&self, name: &str, conventional: &[&str], roles: &[&str]) -> bool {
+        let mapped = roles.iter().filter_map(|role| self.options.columns.get(*role));
+        let mut names = mapped.map(String::as_str).chain(conventional.iter().copied());
+        names.any(|known| known.eq_ignore_ascii_case(name))
+    }
+
+    /// Returns whether a column's name is that of an ID.
+    pub(super) fn is_id(&self, name: &str) -> bool {
+        self.options.id.as_ref().is_some_and(|id| id.eq_ignore_ascii_case(name))
+            || self.is_named(name, &["example_id", "id", "doc_id", "sample_id"], &["id"])
+    }
+}
+
+/// Returns the 1-based line of a byte offset. Lines end with LF, CRLF or CR.
+pub(super) fn line_at(text: &[u8], offset: usize) -> u64 {
+    let ends_line = |at: &usize| match text[*at] {
+        b'\r' => text.get(at + 1) != Some(&b'\n'),
+        byte => byte == b'\n',
+    };
+    1 + (0..offset.min(text.len())).filter(ends_line).count() as u64
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+
+    use super::*;
+    use crate::results::formats::read;
+
+    fn refusal(file: &str, bytes: &[u8], mut budget: Budget) -> String {
+        let options = ResultsOptions::default();
+        let read = read(&mut Source { file, options: &options, budget: &mut budget }, bytes);
+        read.err().expect("refused").to_string()
+    }
+
+    #[test]
+    fn limits_hold_for_every_format_and_count_earlier_files() {
+        let files: [(&str, &[u8]); 4] = [
+            ("r.csv", b"id,x\na,1\nb,2\n"),
+            ("r.jsonl", b"{\"id\":1,\"x\":1}\n{\"id\":2,\"x\":1}"),
+            ("r.json", b"{\"id\":[1,2],\"x\":[1,2]}"),
+            ("r.parquet", include_bytes!("../../../tests/files/pandas-snappy.parquet")),
+        ];
+        for (file, bytes) in files {
+            let rows = Budget { rows: ROWS_MAX - 1, ..Budget::default() };
+            assert!(refusal(file, bytes, rows).contains("limit of 16000000 rows"), "{file}");
+            let cells = Budget { cells: CELLS_MAX - 3, ..Budget::default() };
+            assert!(refusal(file, bytes, cells).contains("limit of 67108864 cells"), "{file}");
+            let text = Budget { text_bytes: TEXT_BYTES_MAX - 3, ..Budget::default() };
+            assert!(refusal(file, bytes, text).contains("limit of 2 GiB of text"), "{file}");
+        }
+    }
+
+    #[test]
+    fn decompression_stops_at_the_limit() {
+        let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+        gzip.write_all(&[b'\n'; 1000]).expect("written");
+        let gzip = gzip.finish().expect("finished");
+        let parquet: &[u8] = include_bytes!("../../../tests/files/pandas-zstd.parquet");
+        for (file, bytes) in [("r.csv.gz", gzip.as_slice()), ("r.parquet", parquet)] {
+            let used =
+                Budget { decompressed_bytes: DECOMPRESSED_BYTES_MAX - 99, ..Budget::default() };
+            assert!(refusal(file, bytes, used).contains("limit of 1 GiB after decompression"));
+        }
+    }
+}
