@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use runyard_types::SetMetric;
+use runyard_types::{KnownMetric, SetMetric};
 
 use crate::results::{
     ASSUMED_DISCORDANCE, ColumnDescription, Description, ErrorRows, LEVEL, Origin, POWER,
@@ -10,21 +10,6 @@ use crate::results::{
 };
 use crate::set_metrics;
 use crate::stats::{MeanSummary, mcnemar_mde, mean_mde};
-
-/// The set metrics that are shown for the classes 0 and 1, for other targets, and for both.
-const BINARY_METRICS: &[&str] = &["f1", "precision", "recall", "roc_auc", "average_precision"];
-const OTHER_METRICS: &[&str] = &[
-    "f1_macro",
-    "f1_micro",
-    "f1_weighted",
-    "precision_macro",
-    "recall_macro",
-    "roc_auc_ovr",
-    "average_precision_macro",
-    "rmse",
-    "r2",
-];
-const COMMON_METRICS: &[&str] = &["balanced_accuracy", "mcc", "ece"];
 
 impl Table {
     /// Summarizes the table, optionally comparing it with a second model's results.
@@ -35,6 +20,8 @@ impl Table {
             .keys()
             .map(|name| (name.clone(), self.describe_metric(name, other, pair.as_ref())))
             .collect();
+        let set_metrics = self.describe_set_metrics();
+        let has_metrics = !self.metrics.is_empty() || !set_metrics.is_empty();
         Description {
             examples: self.len(),
             rows: self.notes.rows,
@@ -42,10 +29,10 @@ impl Table {
             id_column: self.notes.id_column.clone(),
             set_digest: self.set_digest().to_string(),
             metrics,
-            set_metrics: self.describe_set_metrics(),
+            set_metrics,
             slices: self.slice_sizes(),
             ignored: self.notes.ignored.clone(),
-            notes: self.advice(pair.as_ref()),
+            notes: self.advice(has_metrics, pair.as_ref()),
             pair,
         }
     }
@@ -59,7 +46,10 @@ impl Table {
         let metric = &self.metrics[name];
         let counted = || (0..self.len()).filter(|e| metric.is_asked(*e) && !self.dropped[*e]);
         let examples = counted().count();
-        let finite: Vec<usize> = counted().filter(|e| metric.values[*e].is_finite()).collect();
+        let is_flattered = self.rewards_errors(name);
+        let has_value =
+            |e: &usize| metric.values[*e].is_finite() && !(is_flattered && self.errors[*e]);
+        let finite: Vec<usize> = counted().filter(has_value).collect();
         let detectable = if metric.binary {
             let measured = pair.and_then(|pair| pair.discordance.get(name).copied());
             let discordance = measured.unwrap_or(ASSUMED_DISCORDANCE);
@@ -86,6 +76,20 @@ impl Table {
         }
     }
 
+    /// Returns whether the 0 of an error row would be a good value of this metric. A gate refuses
+    /// such a mean, so it must not be shown either.
+    fn rewards_errors(&self, name: &str) -> bool {
+        let metric = &self.metrics[name];
+        self.error_rows == ErrorRows::Zero
+            && self
+                .errors
+                .iter()
+                .zip(&metric.values)
+                .any(|(error, value)| *error && !value.is_nan())
+            && (KnownMetric::of(name).is_some_and(|known| known.lower_is_better)
+                || metric.values.iter().any(|value| *value < 0.0))
+    }
+
     fn mean(&self, values: &[f64], examples: &[usize]) -> Option<f64> {
         let values: Vec<f64> = examples.iter().map(|example| values[*example]).collect();
         let Some(weights) = self.weights_of(examples) else {
@@ -101,14 +105,10 @@ impl Table {
 
     fn describe_set_metrics(&self) -> BTreeMap<String, SetMetricDescription> {
         let Ok(predictions) = self.predictions() else { return BTreeMap::new() };
-        let classes = &predictions.classes;
-        let is_binary = !predictions.multi_label
-            && !classes.is_empty()
-            && classes.iter().all(|class| class == "0" || class == "1");
         let has_rows = |example: &usize| !predictions.rows(*example).is_empty();
         let asked: Vec<usize> =
             (0..self.len()).filter(has_rows).filter(|example| !self.dropped[*example]).collect();
-        let describe = |name: &&str| {
+        let describe = |name: &str| {
             let metric = SetMetric::parse(name).filter(|_| self.metric(name).is_none())?;
             let mut examples = asked.clone();
             examples.retain(|example| set_metrics::is_complete(&metric, predictions, *example));
@@ -116,10 +116,9 @@ impl Table {
             let score = set_metrics::score(&metric, predictions, &examples, weights.as_deref());
             let value = score.ok().map(|score| score.value).filter(|value| value.is_finite())?;
             let missing = asked.len() - examples.len();
-            Some(((*name).to_owned(), SetMetricDescription { value, missing }))
+            Some((name.to_owned(), SetMetricDescription { value, missing }))
         };
-        let specific = if is_binary { BINARY_METRICS } else { OTHER_METRICS };
-        specific.iter().chain(COMMON_METRICS).filter_map(describe).collect()
+        set_metrics::applicable(predictions).into_iter().filter_map(describe).collect()
     }
 
     fn pair(&self, other: &Table) -> PairDescription {
@@ -149,23 +148,41 @@ impl Table {
         }
     }
 
-    fn advice(&self, pair: Option<&PairDescription>) -> Vec<String> {
+    fn error_row_advice(&self) -> Option<String> {
+        let errors = self.notes.error_rows;
+        if self.error_rows == ErrorRows::Drop && errors > 0 {
+            let (share, limit) = (errors as f64 / self.notes.rows as f64, self.error_rows_max);
+            let consequence = match share > limit + 1e-9 {
+                true => "a gate cannot test these results, because the limit is",
+                false => "the limit is",
+            };
+            return Some(format!(
+                "{errors} error rows ({:.1}%) are left out; {consequence} {}%",
+                share * 100.0,
+                (limit * 1e6).round() / 1e4
+            ));
+        }
+        let names = self.metrics.keys().filter(|name| self.rewards_errors(name));
+        let names: Vec<String> = names.map(|name| format!("`{name}`")).collect();
+        (!names.is_empty()).then(|| {
+            format!(
+                "error rows count as missing in {}, because 0 would be a good score; a check needs \
+                 `error-rows: drop`",
+                format_first_five_ids(names)
+            )
+        })
+    }
+
+    fn advice(&self, has_metrics: bool, pair: Option<&PairDescription>) -> Vec<String> {
         let mut notes = self.notes.warnings.clone();
         if self.weights.is_some() {
             notes.push("the examples have weights, and all values are weighted by them".to_owned());
         }
-        let share = self.notes.error_rows as f64 / self.notes.rows as f64;
-        if self.error_rows == ErrorRows::Drop && share > 0.0 {
-            notes.push(format!(
-                "{} error rows ({:.1}%) are left out; a gate accepts at most {:.1}%",
-                self.notes.error_rows,
-                share * 100.0,
-                self.error_rows_max * 100.0
-            ));
-        }
-        if self.metrics.is_empty() {
+        notes.extend(self.error_row_advice());
+        if !has_metrics {
             notes.push(
-                "no metrics found: add a numeric or boolean column, or y_true and y_pred"
+                "no metrics found: add a numeric or boolean column, or y_true and y_pred; name other \
+                 columns with `columns: { y_true: NAME, y_pred: NAME }`"
                     .to_owned(),
             );
         }

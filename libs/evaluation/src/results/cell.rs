@@ -5,8 +5,6 @@
 pub(crate) enum CellKind {
     /// Absent from its row, or null.
     Null,
-    /// The row's file does not have this column at all.
-    Unasked,
     /// A JSON boolean.
     Bool,
     /// A JSON number.
@@ -35,13 +33,9 @@ impl<'a> Cell<'a> {
         Self::new(CellKind::Null, "")
     }
 
-    pub(crate) fn unasked() -> Self {
-        Self::new(CellKind::Unasked, "")
-    }
-
     /// Returns whether the cell is null, absent or only whitespace.
     pub(crate) fn is_blank(&self) -> bool {
-        matches!(self.kind, CellKind::Null | CellKind::Unasked) || self.text.trim().is_empty()
+        self.kind == CellKind::Null || self.text.trim().is_empty()
     }
 
     /// Returns the value as a number: NaN if it is missing, 0 or 1 for a boolean, and infinity if
@@ -49,7 +43,7 @@ impl<'a> Cell<'a> {
     pub(crate) fn number(&self) -> Option<f64> {
         let text = self.text.trim();
         match self.kind {
-            CellKind::Null | CellKind::Unasked => Some(f64::NAN),
+            CellKind::Null => Some(f64::NAN),
             CellKind::Bool => Some(f64::from(u8::from(text == "true"))),
             CellKind::Number => text.parse().ok(),
             CellKind::Nested => None,

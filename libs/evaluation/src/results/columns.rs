@@ -88,7 +88,7 @@ impl Survey {
     /// Explains why a column is not numeric.
     pub(super) fn objection(&self, rows: &Rows, column: &Column) -> Option<String> {
         let first = rows.quote(column, self.first_other?);
-        Some(format!("`{}` is not a metric: {first} is not a number", column.name))
+        Some(format!("`{}` is read as text: {first} is not a number", column.name))
     }
 }
 
@@ -139,6 +139,13 @@ pub(super) fn mark_errors(rows: &mut Rows, is_mapped: bool, warnings: &mut Vec<S
     let unusual = unusual.filter(|_| !is_mapped).map(|(at, _)| rows.quote(column, at));
     let has_residuals = unusual.is_some() && holds_residuals(rows, column);
     let name = &column.name;
+    let has_one = || column.cells().any(|(_, cell)| cell.value() == Some(1.0));
+    if !is_mapped && unusual.is_none() && has_one() && holds_residuals(rows, column) {
+        warnings.push(format!(
+            "`{name}` is 1 exactly where the prediction is wrong, and marks those rows as without \
+             an answer; if it is a metric, rename it"
+        ));
+    }
     warnings.extend(unusual.map(|cell| match has_residuals {
         true => format!(
             "`{name}` holds measurements ({cell}), so its numbers mark no error rows; if they \

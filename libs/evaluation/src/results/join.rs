@@ -25,11 +25,12 @@ pub(super) fn join(
             measured[*file as usize].extend(is_measured[index].then_some(index));
         }
     }
-    let distinct: BTreeSet<&BTreeSet<usize>> = measured.iter().collect();
+    let files = rows.files.iter().zip(&measured);
+    let answering: BTreeSet<&BTreeSet<usize>> =
+        files.filter(|(file, _)| file.errors.contains(&false)).map(|(_, own)| own).collect();
     for (file, own) in rows.files.iter_mut().zip(&measured) {
-        // A crashed shard may still record something, such as its latency.
-        let lacks_some = || distinct.iter().any(|other| *other != own && other.is_superset(own));
-        file.is_bare = own.is_empty() || (!file.errors.contains(&false) && lacks_some());
+        // A crashed shard may still record something, such as its latency or exit code.
+        file.is_bare = own.is_empty() || !answering.contains(own);
     }
     // Files of one kind are shards. Those without metrics are told apart by their other columns.
     let mut kinds = BTreeMap::new();

@@ -72,6 +72,16 @@ impl Table {
             let ignored = || self.notes.ignored.get(&column.name);
             return objection.or_else(|| Some(format!("the column is ignored: {}", ignored()?)));
         }
+        if matches!(alias(name).unwrap_or(name), "absolute_error" | "squared_error") {
+            let mut columns = [Role::Truth, Role::Prediction].into_iter();
+            let objection = columns.find_map(|role| {
+                let column = self.rows.role(role)?;
+                Survey::of(&self.rows, column).objection(&self.rows, column)
+            });
+            if objection.is_some() {
+                return objection;
+            }
+        }
         (self.notes.error_rows == self.rows.order.len()).then(|| "every row is an error row".into())
     }
 

@@ -24,6 +24,24 @@ pub struct ResultsOptions {
     pub error_rows_max: Option<f64>,
 }
 
+impl ResultsOptions {
+    /// Sets the policy for error rows from `zero`, `fail`, `drop`, or a limit such as `drop <= 10%`.
+    pub fn set_error_rows(&mut self, text: &str) -> Result<(), OptionError> {
+        // A bare 1 would allow every row to be dropped, where 1% was probably meant.
+        let limit = drop_limit(text).filter(|limit| *limit < 1.0 || text.contains('%'));
+        self.error_rows = if limit.is_some() { ErrorRows::Drop } else { text.parse()? };
+        self.error_rows_max = limit;
+        Ok(())
+    }
+}
+
+/// Returns the fraction in a policy such as `drop <= 1%`, if it is from 0 to 1.
+fn drop_limit(text: &str) -> Option<f64> {
+    let share = text.trim().strip_prefix("drop")?.trim_start().strip_prefix("<=")?.trim();
+    let (digits, scale) = share.strip_suffix('%').map_or((share, 1.0), |d| (d.trim(), 0.01));
+    Some(digits.parse::<f64>().ok()? * scale).filter(|share| (0.0..=1.0).contains(share))
+}
+
 /// The policy for rows whose `error` column marks them as having no answer.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -74,17 +92,11 @@ impl FromStr for ErrorRows {
 impl FromStr for Missing {
     type Err = OptionError;
     fn from_str(text: &str) -> Result<Self, OptionError> {
-        let refused = || OptionError::Missing(text.to_owned());
-        let text = text.trim();
-        if text == "refuse" {
+        if text.trim() == "refuse" {
             return Ok(Self::Refuse);
         }
-        let share = text.strip_prefix("drop").map(str::trim_start).ok_or_else(refused)?;
-        let share = share.strip_prefix("<=").map(str::trim).ok_or_else(refused)?;
-        let (digits, scale) =
-            share.strip_suffix('%').map_or((share, 1.0), |digits| (digits.trim(), 0.01));
-        let share = digits.parse::<f64>().map_err(|_| refused())? * scale;
-        if (0.0..1.0).contains(&share) { Ok(Self::DropUpTo(share)) } else { Err(refused()) }
+        let share = drop_limit(text).filter(|share| *share < 1.0);
+        share.map(Self::DropUpTo).ok_or_else(|| OptionError::Missing(text.to_owned()))
     }
 }
 
@@ -112,5 +124,9 @@ mod tests {
         }
         assert_eq!("fail".parse(), Ok(ErrorRows::Fail));
         assert!("ignore".parse::<ErrorRows>().is_err());
+        let mut options = ResultsOptions::default();
+        assert_eq!(options.set_error_rows("drop <= 10%"), Ok(()));
+        assert_eq!((options.error_rows, options.error_rows_max), (ErrorRows::Drop, Some(0.1)));
+        assert!(options.set_error_rows("drop <= 1").is_err());
     }
 }

@@ -58,7 +58,8 @@ fn from_score<'a>(work: &mut Derivation<'a>, truth: &Labels, column: &'a Column)
     }
     let survey = Survey::of(work.rows, column);
     if !survey.is_numeric() {
-        return work.warnings.extend(survey.objection(work.rows, column));
+        let objection = survey.objection(work.rows, column);
+        return work.warnings.extend(objection.map(|reason| no_metric(column, &reason)));
     }
     work.warnings.extend(survey.warning(work.rows, column));
     let scores = numbers(&work.cells(column));

@@ -1,6 +1,7 @@
 //! Integration tests of result parsing, statistics and gates.
 
 mod calibration;
+mod columns;
 mod formats;
 mod gate;
 mod properties;
