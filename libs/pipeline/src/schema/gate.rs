@@ -8,7 +8,7 @@ use super::{Amount, OneOrMany};
 
 either! {
     /// Glob patterns for the results files, or a map.
-    enum ResultsOr { Files(OneOrMany), Results(Results), }
+    enum ResultsOr { Files(OneOrMany), Results(Box<Results>), }
     /// A model such as `digits@champion`, or a map.
     enum AgainstOr { Model(String), Against(Against), }
 }
