@@ -33,6 +33,7 @@ pub(crate) fn join<'a>(
         return Err("only one of the two results has targets (y_true, target, label)".to_owned());
     }
     if !stored {
+        // An error row may lack its target.
         let differs =
             |e: &usize| ours.target(*e).zip(theirs.target(*e)).is_some_and(|(a, b)| a != b);
         let differing: Vec<&String> =
@@ -82,6 +83,6 @@ fn unmatched(candidate: &Side, ours: &Table, other: &Side, theirs: &Table) -> St
 }
 
 /// Formats up to five example IDs for a message.
-pub(crate) fn five(ids: &[&String]) -> String {
+fn five(ids: &[&String]) -> String {
     crate::results::format_first_five_ids(ids.iter().map(|id| id.as_str()))
 }

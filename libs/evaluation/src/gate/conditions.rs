@@ -1,12 +1,10 @@
 //! Expands a check into conditions (one per bound, baseline model and slice) and evaluates them.
 
-use std::collections::BTreeSet;
-
 use super::comparability::join;
-use super::evaluate::ConditionSpec;
+use super::evaluate::{ConditionSpec, Evidence};
 use super::input::{Against, GateInput, Side};
 use super::record::{ConditionKind, ConditionRecord};
-use super::sample::SliceFilter;
+use super::selection::Scores;
 use super::spec::{CheckSpec, IfNone};
 use super::verdict::Verdict;
 use crate::results::{Results, Table};
@@ -64,7 +62,7 @@ fn relative(
     input: &GateInput<'_>,
     question: &ConditionSpec<'_>,
     against: &Against,
-    what: &str,
+    what: &'static str,
 ) -> Vec<ConditionRecord> {
     let other = match against {
         Against::Model(side) => side,
@@ -92,44 +90,52 @@ fn relative(
         }];
     }
     match join(input.candidate, other, input.spec.stored) {
-        Ok((ours, theirs)) => evaluate_per_slice(question, ours, Some(theirs)),
+        Ok((ours, theirs)) => evaluate_per_slice(question, ours, Some((theirs, what))),
         Err(reason) => vec![question.cannot_test_record(None, reason)],
     }
 }
 
+/// `baseline` is the other model's results and its role.
 fn evaluate_per_slice(
     question: &ConditionSpec<'_>,
     table: &Table,
-    other: Option<&Table>,
+    baseline: Option<(&Table, &'static str)>,
 ) -> Vec<ConditionRecord> {
-    let Some(name) = &question.check.by else {
-        return vec![question.evaluate_on_rows(table, other, None)];
+    let evaluate = || -> Result<Vec<ConditionRecord>, String> {
+        let name = &question.check.metric;
+        let evidence = Evidence {
+            candidate: Scores::of(table, name, "candidate")?,
+            baseline: baseline.map(|(table, role)| Scores::of(table, name, role)).transpose()?,
+            clusters: table.cluster_numbers(),
+        };
+        let Some(by) = &question.check.by else {
+            let all: Vec<usize> = (0..table.len()).collect();
+            return Ok(vec![question.evaluate_on_rows(&evidence, &all, None)]);
+        };
+        let slices = slices(&evidence, by)?.into_iter();
+        Ok(slices
+            .map(|(value, of)| question.evaluate_on_rows(&evidence, &of, Some(&value)))
+            .collect())
     };
-    let Some(column) = table.slices().get(name) else {
-        return vec![question.cannot_test_record(None, missing_slice_message(table, name))];
-    };
-    // Skip slice values whose examples are not expected to have this metric.
-    let metric = table.metric(&question.check.metric);
-    let is_asked = |example: usize| metric.is_none_or(|metric| metric.is_asked(example));
-    let asked = column.iter().enumerate().filter(|(example, _)| is_asked(*example));
-    let values: BTreeSet<&str> = asked.map(|(_, value)| value.as_str()).collect();
-    if values.len() > SLICES_MAX {
-        let reason =
-            format!("`{name}` has {} values; the limit is {SLICES_MAX} slices", values.len());
-        return vec![question.cannot_test_record(None, reason)];
-    }
-    let of = |value| {
-        let slice: SliceFilter<'_> = Some((column, value));
-        question.evaluate_on_rows(table, other, slice)
-    };
-    values.into_iter().map(of).collect()
+    evaluate().unwrap_or_else(|reason| vec![question.cannot_test_record(None, reason)])
 }
 
-fn missing_slice_message(table: &Table, name: &str) -> String {
-    if let Some(reason) = table.notes().ignored.get(name) {
-        return format!("`by: {name}`: the column is ignored ({reason})");
+/// Groups the examples that have the metric by their value of the column `by`.
+fn slices(evidence: &Evidence<'_>, by: &str) -> Result<Vec<(String, Vec<usize>)>, String> {
+    let table = evidence.candidate.table;
+    let column = table.slice_column(by).map_err(|reason| format!("`by: {by}`: {reason}"))?;
+    let mut groups = vec![Vec::new(); column.values.len()];
+    for (example, code) in column.codes.iter().enumerate() {
+        let mut sides = std::iter::once(&evidence.candidate).chain(&evidence.baseline);
+        if sides.any(|side| side.is_asked(example)) {
+            groups[*code as usize].push(example);
+        }
     }
-    let known: Vec<&str> = table.slices().keys().map(String::as_str).collect();
-    let known = if known.is_empty() { "none".to_owned() } else { known.join(", ") };
-    format!("`by: {name}`: no such text column; available: {known}")
+    let slices = column.values.into_iter().zip(groups);
+    let slices: Vec<_> = slices.filter(|(_, examples)| !examples.is_empty()).collect();
+    match slices.len() {
+        0 => Err("no usable examples remain".to_owned()),
+        1..=SLICES_MAX => Ok(slices),
+        count => Err(format!("`{by}` has {count} values; the limit is {SLICES_MAX} slices")),
+    }
 }

@@ -5,8 +5,9 @@ use runyard_types::Digest;
 use super::comparability::join;
 use super::conditions::judge;
 use super::input::{Against, GateInput, Side};
-use super::record::{CheckRecord, DecisionRecord, RECORD_FORMAT, SideRecord};
-use super::spec::{CheckSpec, Correction, OnFail, SpecError};
+use super::record::{CheckRecord, DecisionRecord, RECORD_FORMAT, SET_STAT, SideRecord};
+use super::selection::{Scores, Source};
+use super::spec::{CheckSpec, Correction, Inconclusive, OnFail, SpecError};
 use super::verdict::Verdict;
 use crate::results::Results;
 use crate::stats::{benjamini_hochberg, holm};
@@ -43,7 +44,7 @@ pub fn decide(input: &GateInput<'_>) -> Result<DecisionRecord, SpecError> {
         champion_broken,
         anchor,
         anchor_broken,
-        notes: Vec::new(),
+        notes: super::notes::notes(input),
         changes: super::changes::summarize(input),
         sources: None,
         checks,
@@ -95,7 +96,7 @@ impl DecisionRecord {
         same("anchor", self.anchor.as_ref(), results_of(anchor))?;
         let (seed, set_uses) = (self.seed, self.set_uses);
         let input = GateInput { spec: &self.spec, candidate, champion, anchor, seed, set_uses };
-        Ok(decide(&input)?)
+        Ok(DecisionRecord { sources: self.sources.clone(), ..decide(&input)? })
     }
 }
 
@@ -118,10 +119,15 @@ fn same(
 }
 
 fn check_record(input: &GateInput<'_>, check: &CheckSpec) -> CheckRecord {
+    let is_set_metric = match &input.candidate.results {
+        Ok(Results::Rows(table)) => Scores::of(table, &check.metric, "candidate")
+            .is_ok_and(|scores| matches!(scores.source, Source::Set(..))),
+        Ok(Results::Flat(_)) | Err(_) => false,
+    };
     CheckRecord {
         name: check.name.clone(),
         metric: check.metric.clone(),
-        stat: check.stat.to_string(),
+        stat: if is_set_metric { SET_STAT.to_owned() } else { check.stat.to_string() },
         goal: check.goal,
         on_fail: check.on_fail,
         verdict: None,
@@ -130,8 +136,12 @@ fn check_record(input: &GateInput<'_>, check: &CheckSpec) -> CheckRecord {
 }
 
 /// Applies the multiple-comparison correction to the checks in `family`: the more conditions there
-/// are, the more evidence it takes to fail one of them.
+/// are, the more evidence it takes to fail one of them. A gate that promotes inconclusive models
+/// gets no correction, which would turn a failure into a promotion.
 fn adjust(input: &GateInput<'_>, checks: &mut [CheckRecord], family: OnFail) {
+    if family == OnFail::Reject && input.spec.inconclusive == Inconclusive::Allow {
+        return;
+    }
     let alphas: Vec<f64> =
         input.spec.checks.iter().map(|check| check.alpha.unwrap_or(input.spec.alpha)).collect();
     let mut conditions: Vec<_> = checks

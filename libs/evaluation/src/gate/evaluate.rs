@@ -1,24 +1,32 @@
 //! Evaluates one condition: computes its estimate, confidence interval and verdict.
 
+use super::default_method::default_estimator;
 use super::estimator::Estimator;
-use super::format;
-use super::record::{ConditionKind, ConditionRecord, TestRecord};
-use super::sample::{ConditionSample, SliceFilter};
+use super::named_method::named_estimator;
+use super::record::{ConditionKind, ConditionRecord};
+use super::sample::{ConditionSample, SampleData, SampleError};
 use super::seed::child;
+use super::selection::{Scores, select_examples};
 use super::spec::{CheckSpec, Goal, Stat};
 use super::verdict::Verdict;
-use crate::results::{FlatMetrics, Table};
-use crate::stats::{
-    ClusteredMean, Interval, MeanSummary, Resamples, mcnemar_mde, mean_mde, normal_quantile_upper,
-    quantile, sign_flip,
-};
+use super::{figures, format};
+use crate::results::FlatMetrics;
+use crate::stats::{Interval, Resamples};
 
-/// Statistical power used for detectable-effect and sample-size estimates.
-const POWER: f64 = 0.80;
-/// Samples with fewer pairs than this, or skewness above `T_SKEWNESS_MAX`, use a sign-flip test
-/// instead of the paired t-test.
-const T_PAIRS_MIN: usize = 30;
-const T_SKEWNESS_MAX: f64 = 1.0;
+/// The most examples × resamples for which a condition resamples. With more, the closed-form
+/// interval is as good and takes a fraction of the time.
+const DRAWS_MAX: u64 = 200_000_000;
+/// The smallest p value that a record holds.
+const LEVEL_MIN: f64 = 1e-9;
+
+/// The results on which a condition is evaluated.
+#[derive(Debug)]
+pub(crate) struct Evidence<'a> {
+    pub(crate) candidate: Scores<'a>,
+    pub(crate) baseline: Option<Scores<'a>>,
+    /// Each example's cluster.
+    pub(crate) clusters: Option<Vec<u32>>,
+}
 
 /// One bound of a check, with the parameters needed to evaluate it.
 #[derive(Debug, Clone, Copy)]
@@ -102,23 +110,52 @@ impl ConditionSpec<'_> {
         }
     }
 
-    /// Evaluates the condition on per-example rows, alone or paired with another model's rows.
+    /// Evaluates the condition on `examples`, which are all examples or those of `slice`.
     pub(crate) fn evaluate_on_rows(
         &self,
-        table: &Table,
-        other: Option<&Table>,
-        slice: SliceFilter<'_>,
+        evidence: &Evidence<'_>,
+        examples: &[usize],
+        slice: Option<&str>,
     ) -> ConditionRecord {
-        let value = slice.map(|(_, value)| value);
-        let answer = ConditionSample::of(self.check, table, other, slice).and_then(|sample| {
-            let seed = self.stream(value);
-            let resamples = Resamples::Seeded { seed, count: self.resamples };
-            let estimator = Estimator::choose(self.check, &sample, resamples)?;
-            Ok((sample, estimator))
-        });
-        match answer {
-            Ok((sample, estimator)) => self.record(&sample, &estimator, value),
-            Err(reason) => self.cannot_test_record(value, reason),
+        let (ours, theirs) = (&evidence.candidate, evidence.baseline.as_ref());
+        let selection = match select_examples(ours, theirs, examples, self.lower_wins()) {
+            Ok(selection) => selection,
+            Err(reason) => return self.cannot_test_record(slice, reason),
+        };
+        let draws = ours.table.len() as u64 * u64::from(self.resamples);
+        let seed = (draws <= DRAWS_MAX).then(|| self.stream(slice));
+        let sample = ConditionSample::of(ours, theirs, evidence.clusters.as_deref(), &selection);
+        let record = match sample.and_then(|sample| self.record(&sample, seed, slice)) {
+            Ok(record) => record,
+            Err(SampleError::TooFew(reason)) if slice.is_some() => ConditionRecord {
+                verdict: Verdict::Inconclusive,
+                ..self.cannot_test_record(slice, reason)
+            },
+            Err(SampleError::TooFew(reason) | SampleError::Unsuitable(reason)) => {
+                self.cannot_test_record(slice, reason)
+            }
+        };
+        ConditionRecord {
+            n: selection.kept.len() as u64,
+            left_out: selection.left_out as u64,
+            ..record
+        }
+    }
+
+    /// Returns whether lower values help the candidate to meet the condition.
+    fn lower_wins(&self) -> bool {
+        match self.kind {
+            ConditionKind::Min => false,
+            ConditionKind::Max => true,
+            ConditionKind::Margin | ConditionKind::AnchorMargin => self.check.goal == Goal::Min,
+        }
+    }
+
+    /// Returns the value of the estimate at which the verdict changes.
+    pub(crate) fn threshold(&self) -> f64 {
+        match (self.kind, self.check.goal) {
+            (ConditionKind::Min | ConditionKind::Max, _) | (_, Goal::Min) => self.bound,
+            (_, Goal::Max) => -self.bound,
         }
     }
 
@@ -132,57 +169,99 @@ impl ConditionSpec<'_> {
         child(self.seed, &[&self.check.name, kind, slice.unwrap_or("")])
     }
 
+    /// Decides the condition. Without a `seed`, nothing is resampled.
     fn record(
         &self,
         sample: &ConditionSample,
-        estimator: &Estimator,
+        seed: Option<u64>,
         slice: Option<&str>,
-    ) -> ConditionRecord {
+    ) -> Result<ConditionRecord, SampleError> {
+        let check = self.check;
+        if sample.values().is_none() && check.stat != Stat::Mean {
+            return Err(SampleError::Unsuitable(format!(
+                "`{}` is one number for the whole set, so it has no {}; remove `stat`",
+                check.metric, check.stat
+            )));
+        }
+        let default = default_estimator(check.stat, sample);
+        let by_default = self.verdict(default.interval(self.alpha));
+        let resamples = seed.map(|seed| Resamples::Seeded { seed, count: self.resamples });
+        let estimator = match check.method {
+            None => default,
+            Some(method) => named_estimator(method, check, sample, resamples, default)
+                .map_err(SampleError::Unsuitable)?,
+        };
         let interval = estimator.interval(self.alpha);
-        let verdict = if self.holds(interval) {
+        let verdict = self.verdict(interval);
+        let is_share = match &sample.data {
+            SampleData::Values(values) => values.binary && check.stat == Stat::Mean,
+            SampleData::Set { metric, .. } => metric.is_share(),
+        };
+        let finite = |number: f64| number.is_finite().then_some(number);
+        let level =
+            |wanted| smallest_level(|tail| self.verdict(estimator.interval(tail)) == wanted);
+        let counts = sample.values().and_then(|values| values.counts()).filter(|_| is_share);
+        let (candidate, champion) = figures::values(check.stat, sample);
+        let mut record = ConditionRecord {
+            verdict,
+            is_share,
+            n: sample.n() as u64,
+            clusters: sample.clusters.as_ref().map(|(_, count)| *count as u64),
+            candidate: finite(candidate),
+            champion: champion.and_then(finite),
+            estimate: finite(estimator.estimate()),
+            low: finite(interval.low),
+            high: finite(interval.high),
+            method: Some(estimator.method(self.alpha).to_owned()),
+            t_interval: figures::t_interval(self, sample, &estimator),
+            resamples: match &estimator {
+                Estimator::Bootstrap { bootstrap, .. } => Some(bootstrap.replicates() as u64),
+                _ => None,
+            },
+            discordant: counts.map(|counts| [counts.only_candidate, counts.only_champion]),
+            test: figures::test(self, sample, seed),
+            p_pass: Some(level(Verdict::Pass)),
+            p_fail: Some(level(Verdict::Fail)),
+            detectable: figures::detectable(self, sample, &estimator),
+            examples_needed: (verdict == Verdict::Inconclusive)
+                .then(|| figures::examples_needed(self, sample.n(), &estimator))
+                .flatten(),
+            ..self.cannot_test_record(slice, String::new())
+        };
+        record.reason = super::text::reason(&record, check.goal);
+        record.reason.extend(self.remark(&record, &estimator, by_default));
+        Ok(record)
+    }
+
+    /// Returns what the figures alone do not tell about a verdict.
+    fn remark(
+        &self,
+        record: &ConditionRecord,
+        estimator: &Estimator,
+        by_default: Verdict,
+    ) -> Option<String> {
+        if record.verdict == Verdict::Pass && by_default != Verdict::Pass {
+            let method = self.check.method?;
+            return Some(format!(" by `method: {method}`; the default method would not pass it"));
+        }
+        let Estimator::Share { share, least, .. } = estimator else { return None };
+        let best = least + share.best_bound(self.alpha) * (1.0 - least);
+        let is_capped = self.kind == ConditionKind::Min && best < self.bound;
+        let clusters = record.clusters.filter(|_| is_capped)?;
+        (record.verdict == Verdict::Inconclusive).then(|| {
+            let best = format::value(best, record.is_share);
+            format!("; {clusters} clusters cannot show more than {best}, so add clusters")
+        })
+    }
+
+    fn verdict(&self, interval: Interval) -> Verdict {
+        if self.holds(interval) {
             Verdict::Pass
         } else if self.is_broken(interval) {
             Verdict::Fail
         } else {
             Verdict::Inconclusive
-        };
-        let is_share = sample.binary && self.check.stat == Stat::Mean;
-        let finite = |end: f64| end.is_finite().then_some(end);
-        let level = |decided: &dyn Fn(Interval) -> bool| {
-            smallest_level(estimator.min_significance_level(), |tail| {
-                decided(estimator.interval(tail))
-            })
-        };
-        let counts = sample.counts().filter(|_| is_share);
-        let mut record = ConditionRecord {
-            verdict,
-            is_share,
-            n: sample.n() as u64,
-            left_out: sample.left_out as u64,
-            clusters: sample.clusters.as_ref().map(|(_, count)| *count as u64),
-            candidate: Some(self.value(&sample.candidate, sample.weights.as_deref())),
-            champion: sample.other.as_ref().map(|v| self.value(v, sample.weights.as_deref())),
-            estimate: Some(estimator.estimate()),
-            low: finite(interval.low),
-            high: finite(interval.high),
-            method: Some(estimator.method(self.alpha).to_owned()),
-            t_interval: self.t_interval(sample, estimator),
-            resamples: match estimator {
-                Estimator::Bca(b) | Estimator::Percentile(b) => Some(b.replicates() as u64),
-                _ => None,
-            },
-            discordant: counts.map(|counts| [counts.only_candidate, counts.only_champion]),
-            test: self.test(sample, slice),
-            p_pass: Some(level(&|interval| self.holds(interval))),
-            p_fail: Some(level(&|interval| self.is_broken(interval))),
-            detectable: self.detectable(sample, estimator),
-            examples_needed: (verdict == Verdict::Inconclusive)
-                .then(|| self.examples_needed(sample.n(), estimator))
-                .flatten(),
-            ..self.cannot_test_record(slice, String::new())
-        };
-        record.reason = super::text::reason(&record, self.check.goal);
-        record
+        }
     }
 
     /// Returns whether the whole interval satisfies the bound.
@@ -214,100 +293,12 @@ impl ConditionSpec<'_> {
             Goal::Min => interval.negated(),
         }
     }
-
-    fn value(&self, values: &[f64], weights: Option<&[f64]>) -> f64 {
-        match (self.check.stat, weights) {
-            (Stat::Quantile(q), _) => {
-                let mut sorted = values.to_vec();
-                sorted.sort_unstable_by(f64::total_cmp);
-                quantile(&sorted, q)
-            }
-            (Stat::Mean, None) => values.iter().sum::<f64>() / values.len() as f64,
-            (Stat::Mean, Some(weights)) => {
-                let total: f64 = weights.iter().sum();
-                values.iter().zip(weights).map(|(v, w)| v * w).sum::<f64>() / total
-            }
-        }
-    }
-
-    /// Returns Student's t interval, reported for comparison with the bootstrap interval of an
-    /// unweighted, unclustered mean.
-    fn t_interval(&self, sample: &ConditionSample, estimator: &Estimator) -> Option<[f64; 2]> {
-        let is_bootstrap = matches!(estimator, Estimator::Bca(_) | Estimator::Percentile(_));
-        let plain = sample.weights.is_none() && sample.clusters.is_none();
-        if !(is_bootstrap && plain && self.check.stat == Stat::Mean) {
-            return None;
-        }
-        let interval = MeanSummary::of(&sample.judged())?.t_interval(self.alpha)?;
-        Some([interval.low, interval.high])
-    }
-
-    /// Runs the test of no difference that suits the data.
-    fn test(&self, sample: &ConditionSample, slice: Option<&str>) -> Option<TestRecord> {
-        let record = |name: &str, p: f64| Some(TestRecord { name: name.to_owned(), p });
-        if sample.other.is_none() || self.check.stat != Stat::Mean || sample.weights.is_some() {
-            return None;
-        }
-        let differences = sample.judged();
-        if let Some((groups, count)) = &sample.clusters {
-            return record("clustered-t/1", ClusteredMean::of(&differences, groups, *count)?.p()?);
-        }
-        if let Some(counts) = sample.counts() {
-            return record("mcnemar-mid-p/1", counts.mcnemar().mid_p);
-        }
-        let summary = MeanSummary::of(&differences)?;
-        if summary.n < T_PAIRS_MIN || summary.skewness.abs() > T_SKEWNESS_MAX {
-            let flip = sign_flip(&differences, self.resamples, self.stream(slice) ^ 1);
-            return record(if flip.exact { "sign-flip-exact/1" } else { "sign-flip/1" }, flip.p);
-        }
-        record("paired-t/1", summary.t_test(0.0)?.p)
-    }
-
-    fn detectable(&self, sample: &ConditionSample, estimator: &Estimator) -> Option<f64> {
-        if matches!(estimator, Estimator::OrderStatistics { .. }) {
-            return None;
-        }
-        if let (Estimator::Newcombe(counts) | Estimator::AgrestiMin(counts), true) =
-            (estimator, sample.other.is_some())
-        {
-            let discordance = counts.discordant() as f64 / counts.n() as f64;
-            return mcnemar_mde(counts.n(), discordance, self.alpha, POWER);
-        }
-        let (se, df) = match estimator {
-            Estimator::Clustered(mean) => (mean.se, mean.clusters as f64 - 1.0),
-            Estimator::Wilson { n, .. } | Estimator::ClopperPearson { n, .. }
-                if self.bound > 0.0 && self.bound < 1.0 =>
-            {
-                ((self.bound * (1.0 - self.bound) / *n as f64).sqrt(), f64::INFINITY)
-            }
-            other => (other.se(self.alpha), sample.n() as f64 - 1.0),
-        };
-        // The test is one-sided for an absolute bound and two-sided for a difference.
-        let level = if sample.other.is_some() { self.alpha } else { 2.0 * self.alpha };
-        let mde = mean_mde(se, df, level, POWER);
-        mde.is_finite().then_some(mde)
-    }
-
-    fn examples_needed(&self, n: usize, estimator: &Estimator) -> Option<u64> {
-        let bound = match (self.kind, self.check.goal) {
-            (ConditionKind::Min | ConditionKind::Max, _) => self.bound,
-            (_, Goal::Max) => -self.bound,
-            (_, Goal::Min) => self.bound,
-        };
-        let distance = (estimator.estimate() - bound).abs();
-        let z = normal_quantile_upper(self.alpha) + normal_quantile_upper(1.0 - POWER);
-        let ratio = z * estimator.se(self.alpha) / distance;
-        let needed = (n as f64 * ratio * ratio).ceil();
-        // Above 1e9 the estimate practically equals the bound, so a sample size would not be useful
-        // advice.
-        (needed.is_finite() && needed < 1e9).then(|| (needed as u64).max(n as u64 + 1))
-    }
 }
 
 /// Finds by bisection the smallest level at which the interval is decisive. Returns 1 if it is not
 /// decisive even at 0.5.
-fn smallest_level(least: f64, decides: impl Fn(f64) -> bool) -> f64 {
-    let (mut low, mut high) = (least, 0.5);
+fn smallest_level(decides: impl Fn(f64) -> bool) -> f64 {
+    let (mut low, mut high) = (LEVEL_MIN, 0.5);
     if !decides(high) {
         return 1.0;
     }

@@ -2,20 +2,27 @@
 //! the champion.
 
 mod amount;
+#[cfg(test)]
+mod calibration;
 mod changes;
 mod comparability;
 mod conditions;
 mod decide;
+mod default_method;
 mod diff;
 mod diff_slices;
 mod estimator;
 mod evaluate;
+mod figures;
 mod format;
 mod input;
 mod markdown;
+mod named_method;
+mod notes;
 mod record;
 mod sample;
 mod seed;
+mod selection;
 mod spec;
 mod summary;
 mod text;

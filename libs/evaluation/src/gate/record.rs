@@ -13,6 +13,9 @@ use crate::results::ResultsOptions;
 /// releases.
 pub const RECORD_FORMAT: u32 = 3;
 
+/// The value of [`CheckRecord::stat`] for a metric of the whole set, such as F1.
+pub(super) const SET_STAT: &str = "set";
+
 /// A gate's decision and all its supporting evidence. Within one release, the same inputs always
 /// serialize to the same bytes.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -104,7 +107,7 @@ pub struct CheckRecord {
     pub name: String,
     /// The metric's name.
     pub metric: String,
-    /// The statistic that was checked, such as `mean` or `p95`.
+    /// The statistic that was checked, such as `mean` or `p95`; `set` for a metric of the whole set.
     pub stat: String,
     /// Whether higher or lower values are better.
     pub goal: Goal,
@@ -143,7 +146,7 @@ pub struct ConditionRecord {
     pub bound: f64,
     /// The condition's verdict.
     pub verdict: Verdict,
-    /// Whether all values are 0 or 1, so that the statistics are proportions.
+    /// Whether the statistics are proportions: means of 0/1 values, or scores such as F1.
     pub is_share: bool,
     /// The number of examples evaluated.
     pub n: u64,
@@ -165,7 +168,7 @@ pub struct ConditionRecord {
     pub level: f64,
     /// The name and version of the interval's method.
     pub method: Option<String>,
-    /// Student's t interval, for comparison with a bootstrap interval.
+    /// Student's t interval, for comparison with the wider interval of a mean.
     pub t_interval: Option<[f64; 2]>,
     /// The number of bootstrap resamples.
     pub resamples: Option<u64>,

@@ -17,8 +17,8 @@ pub struct GateSpec {
     /// The multiple-comparison correction applied before one of several slices or checks is
     /// declared a failure.
     pub correct: Correction,
-    /// The policy for an inconclusive verdict. [`super::decide`] only reports the verdict and
-    /// ignores this field; it is here because the record must show the whole spec.
+    /// The policy for an inconclusive verdict, which the caller of [`super::decide`] applies. With
+    /// `Allow`, `correct` has no effect on the checks that decide.
     pub inconclusive: Inconclusive,
     /// The gate's behaviour when there is no champion.
     pub if_none: IfNone,
@@ -54,7 +54,7 @@ pub struct CheckSpec {
     /// How much worse than the champion the candidate may be, in the metric's unit. 0 requires an
     /// improvement.
     pub margin: Option<f64>,
-    /// A text column to slice by: the check runs once for each of its values.
+    /// A column to slice by: the check runs once for each of its values.
     pub by: Option<String>,
     /// Overrides the gate's significance level.
     pub alpha: Option<f64>,

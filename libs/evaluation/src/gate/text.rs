@@ -5,12 +5,9 @@ use std::fmt::Write as _;
 use runyard_text::plain;
 
 use super::format;
-use super::record::{CheckRecord, ConditionKind, ConditionRecord, DecisionRecord};
+use super::record::{CheckRecord, ConditionKind, ConditionRecord, DecisionRecord, SET_STAT};
 use super::spec::{Goal, OnFail};
 use super::verdict::Verdict;
-
-/// The value of [`CheckRecord::stat`] for a metric of the whole set, such as F1.
-const SET_STAT: &str = "set";
 
 /// Returns the human-readable reason for a condition's verdict.
 pub(crate) fn reason(record: &ConditionRecord, goal: Goal) -> String {

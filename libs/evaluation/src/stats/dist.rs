@@ -87,6 +87,15 @@ pub(crate) fn beta_quantile(p: f64, a: f64, b: f64) -> f64 {
     x
 }
 
+/// Returns the CDF of Beta(a, b) at `x` in `[0, 1]`. A shape of 0 or less puts all mass at that end.
+pub(crate) fn beta_cdf(a: f64, b: f64, x: f64) -> f64 {
+    match (a > 0.0, b > 0.0) {
+        (true, true) => beta_reg(a, b, x),
+        (true, false) => 0.0,
+        (false, _) => 1.0,
+    }
+}
+
 /// Returns P(X ≤ k) for X ~ Binomial(n, p).
 pub(crate) fn binomial_cdf(k: u64, n: u64, p: f64) -> f64 {
     if k >= n {

@@ -7,7 +7,9 @@
 
 mod bootstrap;
 mod cluster;
+mod design;
 mod dist;
+mod effective_share;
 mod interval;
 mod mean;
 mod multiplicity;
@@ -16,10 +18,15 @@ mod paired;
 mod permutation;
 mod power;
 mod proportion;
+mod score;
+mod weighted_quantile;
 
 pub use bootstrap::{Bootstrap, BootstrapInterval, RatioOfSums, Resamples};
 pub use cluster::ClusteredMean;
+pub(crate) use design::Design;
+pub(crate) use dist::normal_cdf;
 pub use dist::{normal_quantile_upper, student_quantile_upper};
+pub(crate) use effective_share::EffectiveShare;
 pub use interval::Interval;
 pub use mean::{MeanSummary, TTest};
 pub use multiplicity::{benjamini_hochberg, holm};
@@ -28,6 +35,8 @@ pub use paired::{McNemar, PairedCounts};
 pub use permutation::{SignFlip, sign_flip};
 pub use power::{mcnemar_examples, mcnemar_mde, mean_mde};
 pub use proportion::{clopper_pearson, wilson};
+pub(crate) use score::ScoreInterval;
+pub(crate) use weighted_quantile::{Quantile, QuantileDifference};
 
 /// Random numbers for simulations in tests.
 #[cfg(test)]
@@ -49,6 +58,12 @@ pub(crate) mod test_random {
 
         pub(crate) fn chance(&mut self, p: f64) -> bool {
             self.uniform() < p
+        }
+
+        /// Returns a standard normal value.
+        pub(crate) fn normal(&mut self) -> f64 {
+            let radius = (-2.0 * (1.0 - self.uniform()).ln()).sqrt();
+            radius * (std::f64::consts::TAU * self.uniform()).cos()
         }
     }
 }

@@ -7,11 +7,11 @@ use runyard_evaluation::gate::{
 use runyard_evaluation::results::{ErrorRows, Missing, ResultsOptions, parse};
 
 /// Builds a model's results from CSV text.
-fn side(label: &str, csv: &str) -> Side {
+pub(crate) fn side(label: &str, csv: &str) -> Side {
     side_with(label, csv, &ResultsOptions::default())
 }
 
-fn side_with(label: &str, csv: &str, options: &ResultsOptions) -> Side {
+pub(crate) fn side_with(label: &str, csv: &str, options: &ResultsOptions) -> Side {
     let name = if csv.starts_with('{') { "metrics.json" } else { "rows.csv" };
     Side {
         label: label.to_owned(),
@@ -22,28 +22,28 @@ fn side_with(label: &str, csv: &str, options: &ResultsOptions) -> Side {
 }
 
 /// Returns a different model with identical results.
-fn twin(side: &Side) -> Side {
+pub(crate) fn twin(side: &Side) -> Side {
     Side { model: format!("another than {}", side.model), ..side.clone() }
 }
 
 /// Returns CSV predictions for `n` examples; `wrong` selects the incorrect ones.
-fn rows(n: usize, wrong: impl Fn(usize) -> bool) -> String {
+pub(crate) fn rows(n: usize, wrong: impl Fn(usize) -> bool) -> String {
     let rows: String = (0..n)
         .map(|i| format!("e{i:04},{},{}\n", i % 10, if wrong(i) { 99 } else { i % 10 }))
         .collect();
     format!("id,y_true,y_pred\n{rows}")
 }
 
-fn numbers(n: usize, value: impl Fn(usize) -> f64) -> String {
+pub(crate) fn numbers(n: usize, value: impl Fn(usize) -> f64) -> String {
     let rows: String = (0..n).map(|i| format!("e{i:04},{}\n", value(i))).collect();
     format!("id,ms\n{rows}")
 }
 
-fn accuracy() -> CheckSpec {
+pub(crate) fn accuracy() -> CheckSpec {
     CheckSpec { name: "accuracy".into(), metric: "correct".into(), ..CheckSpec::default() }
 }
 
-fn latency() -> CheckSpec {
+pub(crate) fn latency() -> CheckSpec {
     CheckSpec {
         name: "latency".into(),
         metric: "ms".into(),
@@ -52,7 +52,7 @@ fn latency() -> CheckSpec {
     }
 }
 
-fn gate(checks: impl IntoIterator<Item = CheckSpec>) -> GateSpec {
+pub(crate) fn gate(checks: impl IntoIterator<Item = CheckSpec>) -> GateSpec {
     GateSpec {
         checks: checks.into_iter().collect(),
         if_none: IfNone::Absolute,
@@ -61,13 +61,13 @@ fn gate(checks: impl IntoIterator<Item = CheckSpec>) -> GateSpec {
     }
 }
 
-fn judge(spec: &GateSpec, candidate: &Side, champion: &Against) -> DecisionRecord {
+pub(crate) fn judge(spec: &GateSpec, candidate: &Side, champion: &Against) -> DecisionRecord {
     let anchor = Against::Nothing;
     let input = GateInput { spec, candidate, champion, anchor: &anchor, seed: 7, set_uses: 0 };
     decide(&input).expect("a valid rule")
 }
 
-fn reason(record: &DecisionRecord) -> &str {
+pub(crate) fn reason(record: &DecisionRecord) -> &str {
     &record.reasons[0]
 }
 
@@ -110,7 +110,7 @@ fn better_model_passes_gate_and_worse_model_fails_with_explanation() {
         "lower than the champion by more than the margin of 2.00 pt",
         "90 % interval",
         "899 examples",
-        "newcombe-10/1",
+        "paired-score/1",
         "mcnemar-mid-p/1 p < 0.0001",
         "smallest detectable difference",
     ] {
@@ -224,7 +224,7 @@ fn single_example_gives_cannot_test_verdict() {
 }
 
 #[test]
-fn a7_nan_and_infinite_metrics_cannot_be_tested() {
+fn nan_and_infinite_metrics_cannot_be_tested() {
     let bad =
         |text: &str| numbers(200, |i| i as f64).replace("e0007,7\n", &format!("e0007,{text}\n"));
     let spec = gate([CheckSpec { max: Some(1000.0), ..latency() }]);
@@ -298,7 +298,7 @@ fn aggregate_metrics_support_only_absolute_bounds() {
 }
 
 #[test]
-fn paired_numeric_metrics_use_bootstrap_and_also_report_t_interval() {
+fn paired_numeric_metrics_allow_for_skew_and_also_report_t_interval() {
     let noise = |i: usize| ((i * 7919) % 101) as f64 / 10.0;
     let champion = Against::Model(side("a", &numbers(300, |i| 20.0 + noise(i))));
     let spec = gate([CheckSpec { margin: Some(1.0), ..latency() }]);
@@ -306,8 +306,7 @@ fn paired_numeric_metrics_use_bootstrap_and_also_report_t_interval() {
     let record = judge(&spec, &faster, &champion);
     let condition = &record.checks[0].conditions[0];
     assert_eq!(record.verdict, Verdict::Pass, "{:?}", record.reasons);
-    assert_eq!(condition.method.as_deref(), Some("bootstrap-bca/1"));
-    assert_eq!(condition.resamples, Some(1999));
+    assert_eq!(condition.method.as_deref(), Some("skew-t/1"));
     let [low, _] = condition.t_interval.expect("beside");
     assert!((low - condition.low.expect("finite")).abs() < 0.1);
     assert!(condition.estimate.expect("there") < 0.0, "faster is a negative difference");
@@ -316,15 +315,6 @@ fn paired_numeric_metrics_use_bootstrap_and_also_report_t_interval() {
     let record = judge(&spec, &slower, &champion);
     assert_eq!(record.verdict, Verdict::Fail);
     assert!(reason(&record).contains("higher than the champion"), "{}", reason(&record));
-}
-
-#[test]
-fn zero_variance_differences_give_cannot_test_verdict() {
-    let same = side("a", &numbers(50, |i| i as f64));
-    let spec = gate([CheckSpec { margin: Some(1.0), ..latency() }]);
-    let record = judge(&spec, &same, &Against::Model(twin(&same)));
-    assert_eq!(record.verdict, Verdict::CannotTest);
-    assert!(reason(&record).contains("zero variance"));
 }
 
 #[test]
@@ -345,7 +335,7 @@ fn percentile_checks_use_order_statistics() {
     let champion = Against::Model(side("a", &numbers(300, |i| (i * 7 % 300) as f64 + 5.0)));
     let record = judge(&gate([pair]), &side("m", &numbers(300, |i| i as f64)), &champion);
     assert_eq!(record.verdict, Verdict::Pass, "{:?}", record.reasons);
-    assert_eq!(record.checks[0].conditions[0].method.as_deref(), Some("bootstrap-percentile/1"));
+    assert_eq!(record.checks[0].conditions[0].method.as_deref(), Some("paired-quantiles/1"));
 }
 
 #[test]
@@ -359,7 +349,7 @@ fn clustered_examples_widen_the_interval() {
     let spec = gate([CheckSpec { min: Some(0.5), ..accuracy() }]);
     let record = judge(&spec, &candidate, &Against::Nothing);
     let condition = &record.checks[0].conditions[0];
-    assert_eq!(condition.method.as_deref(), Some("clustered/1"));
+    assert_eq!(condition.method.as_deref(), Some("korn-graubard/1"));
     assert_eq!(condition.clusters, Some(20));
     let width = condition.high.expect("finite") - condition.low.expect("finite");
     assert!(width > 0.3, "20 clusters, not 400 examples: {width}");
@@ -399,7 +389,7 @@ fn slices_are_tested_separately_with_multiple_testing_correction() {
     );
     let unknown = CheckSpec { by: Some("city".into()), margin: Some(0.02), ..accuracy() };
     let record = judge(&gate([unknown]), &candidate, &champion);
-    assert!(reason(&record).contains("available: country"), "{}", reason(&record));
+    assert!(reason(&record).contains("available: y_true, y_pred, country"), "{}", reason(&record));
 }
 
 #[test]
@@ -457,7 +447,7 @@ fn error_rows_are_not_scored_as_zero_latency() {
     let record = judge(&spec, &side("m", text), &Against::Nothing);
     assert_eq!(record.verdict, Verdict::CannotTest);
     assert!(reason(&record).contains("would score 0, the best value"), "{}", reason(&record));
-    let drop = ResultsOptions { error_rows: ErrorRows::Drop, ..ResultsOptions::default() };
+    let drop = ResultsOptions { error_rows: ErrorRows::Drop, error_rows_max: Some(0.4), ..ResultsOptions::default() };
     let record = judge(&spec, &side_with("m", text, &drop), &Against::Nothing);
     assert_eq!(record.checks[0].conditions[0].n, 2);
 }
@@ -498,7 +488,7 @@ fn decision_record_is_reproducible_byte_for_byte() {
 #[test]
 fn adding_a_check_does_not_change_other_checks_intervals() {
     let candidate = side("b", &numbers(100, |i| (i * i % 37) as f64));
-    let check = CheckSpec { max: Some(30.0), ..latency() };
+    let check = CheckSpec { max: Some(30.0), method: Some(MethodName::Bca), ..latency() };
     let more = CheckSpec { name: "another".into(), max: Some(20.0), ..latency() };
     let alone = judge(&gate([check.clone()]), &candidate, &Against::Nothing);
     let both = judge(&gate([more, check]), &candidate, &Against::Nothing);
@@ -526,9 +516,9 @@ fn invalid_gate_specs_and_inapplicable_methods_are_reported() {
     let misfit = CheckSpec { method: Some(MethodName::Newcombe), min: Some(0.5), ..accuracy() };
     let record = judge(&gate([misfit]), &first(), &Against::Nothing);
     assert!(reason(&record).contains("method newcombe requires pairs of 0/1 values"));
-    let unknown = CheckSpec { metric: "f1".into(), min: Some(0.5), ..accuracy() };
+    let unknown = CheckSpec { metric: "bleu".into(), min: Some(0.5), ..accuracy() };
     let record = judge(&gate([unknown]), &first(), &Against::Nothing);
-    assert!(reason(&record).contains("no metric `f1`; available:"), "{}", reason(&record));
+    assert!(reason(&record).contains("no metric `bleu`; available:"), "{}", reason(&record));
 }
 
 #[test]

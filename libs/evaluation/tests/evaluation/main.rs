@@ -8,3 +8,4 @@ mod properties;
 mod reference;
 mod report;
 mod results;
+mod verdicts;

@@ -1,0 +1,140 @@
+//! The figures that a condition reports beside its interval. None of them affects the verdict.
+
+use runyard_types::SetMetric;
+
+use super::estimator::Estimator;
+use super::evaluate::ConditionSpec;
+use super::record::TestRecord;
+use super::sample::{ConditionSample, SampleData};
+use super::spec::Stat;
+use crate::stats::{
+    ClusteredMean, MeanSummary, Quantile, mcnemar_mde, mean_mde, normal_cdf, normal_quantile_upper,
+    sign_flip,
+};
+
+/// Statistical power used for detectable-effect and sample-size estimates.
+const POWER: f64 = 0.80;
+/// Samples with fewer pairs than this, or skewness above `T_SKEWNESS_MAX`, use a sign-flip test
+/// instead of the paired t-test.
+const T_PAIRS_MIN: usize = 30;
+const T_SKEWNESS_MAX: f64 = 1.0;
+
+/// Returns the candidate's value and the baseline's.
+pub(super) fn values(stat: Stat, sample: &ConditionSample) -> (f64, Option<f64>) {
+    let values = match &sample.data {
+        SampleData::Set { candidate, other, .. } => {
+            return (candidate.value, other.as_ref().map(|other| other.value));
+        }
+        SampleData::Values(values) => values,
+    };
+    let design = sample.design();
+    let of = |values: &[f64]| match stat {
+        Stat::Quantile(q) => Quantile::of(values, q, &design).0.estimate,
+        Stat::Mean => design.mean(values).0,
+    };
+    (of(&values.candidate), values.other.as_deref().map(of))
+}
+
+/// Returns Student's t interval of an unweighted, unclustered mean, for comparison with a wider
+/// one.
+pub(super) fn t_interval(
+    condition: &ConditionSpec<'_>,
+    sample: &ConditionSample,
+    estimator: &Estimator,
+) -> Option<[f64; 2]> {
+    let values = sample.values().filter(|_| sample.is_plain())?;
+    let is_wider = match estimator {
+        Estimator::Score(..) => !values.binary,
+        other => matches!(other, Estimator::Bootstrap { .. }),
+    };
+    if !is_wider || condition.check.stat != Stat::Mean {
+        return None;
+    }
+    let interval = MeanSummary::of(&values.judged())?.t_interval(condition.alpha)?;
+    Some([interval.low, interval.high]).filter(|ends| ends.iter().all(|end| end.is_finite()))
+}
+
+/// Runs the test of no difference that suits the data. Without a `seed`, nothing is resampled.
+pub(super) fn test(
+    condition: &ConditionSpec<'_>,
+    sample: &ConditionSample,
+    seed: Option<u64>,
+) -> Option<TestRecord> {
+    let record =
+        |name: &str, p: f64| p.is_finite().then(|| TestRecord { name: name.to_owned(), p });
+    let values = match &sample.data {
+        SampleData::Set { metric, candidate, other } => {
+            let other = other.as_ref()?;
+            let pairs = candidate.influence.iter().zip(&other.influence);
+            let influence: Vec<f64> = pairs.map(|(a, b)| a - b).collect();
+            let se = sample.design().spread(&influence).variance.sqrt();
+            let z = Some((candidate.value - other.value) / se).filter(|z| z.is_finite())?;
+            let name = if matches!(metric, SetMetric::RocAuc(_)) { "delong/1" } else { "wald/1" };
+            return record(name, 2.0 * normal_cdf(-z.abs()));
+        }
+        SampleData::Values(values) => values,
+    };
+    if values.other.is_none() || condition.check.stat != Stat::Mean || sample.weights.is_some() {
+        return None;
+    }
+    let differences = values.judged();
+    if let Some((groups, count)) = &sample.clusters {
+        return record("clustered-t/1", ClusteredMean::of(&differences, groups, *count)?.p()?);
+    }
+    if let Some(counts) = values.counts() {
+        return record("mcnemar-mid-p/1", counts.mcnemar().mid_p);
+    }
+    let summary = MeanSummary::of(&differences)?;
+    let suits_t = summary.n >= T_PAIRS_MIN && summary.skewness.abs() <= T_SKEWNESS_MAX;
+    if let (false, Some(seed)) = (suits_t, seed) {
+        let flip = sign_flip(&differences, condition.resamples, seed ^ 1);
+        return record(if flip.exact { "sign-flip-exact/1" } else { "sign-flip/1" }, flip.p);
+    }
+    record("paired-t/1", summary.t_test(0.0)?.p)
+}
+
+/// Returns the smallest difference, or distance from the bound, that the sample would detect.
+pub(super) fn detectable(
+    condition: &ConditionSpec<'_>,
+    sample: &ConditionSample,
+    estimator: &Estimator,
+) -> Option<f64> {
+    let (alpha, bound) = (condition.alpha, condition.bound);
+    let counts = sample.values().and_then(|values| values.counts());
+    if let (Some(counts), true, Stat::Mean) = (counts, sample.is_plain(), condition.check.stat) {
+        let discordance = counts.discordant() as f64 / counts.n() as f64;
+        return mcnemar_mde(counts.n(), discordance, alpha, POWER);
+    }
+    let (se, df) = match estimator {
+        Estimator::Quantile(..) | Estimator::Exact(_) => return None,
+        Estimator::ClusteredT(mean) => (mean.se, mean.clusters as f64 - 1.0),
+        Estimator::T(summary) => (summary.se(), summary.n as f64 - 1.0),
+        Estimator::Wilson { n, .. } | Estimator::ClopperPearson { n, .. }
+            if bound > 0.0 && bound < 1.0 =>
+        {
+            ((bound * (1.0 - bound) / *n as f64).sqrt(), f64::INFINITY)
+        }
+        // The interval's width already allows for a small sample.
+        other => (other.se(alpha), f64::INFINITY),
+    };
+    // The test is one-sided for an absolute bound and two-sided for a difference.
+    let level = if sample.is_paired() { alpha } else { 2.0 * alpha };
+    Some(mean_mde(se, df, level, POWER)).filter(|mde| mde.is_finite() && *mde > 0.0)
+}
+
+/// Returns the sample size that would decide the condition if the estimate stayed the same.
+pub(super) fn examples_needed(
+    condition: &ConditionSpec<'_>,
+    n: usize,
+    estimator: &Estimator,
+) -> Option<u64> {
+    let (estimate, threshold) = (estimator.estimate(), condition.threshold());
+    let interval = estimator.interval(condition.alpha);
+    let arm = if threshold < estimate { estimate - interval.low } else { interval.high - estimate };
+    let z = normal_quantile_upper(condition.alpha);
+    let ratio = (z + normal_quantile_upper(1.0 - POWER)) * arm / z / (estimate - threshold).abs();
+    let needed = (n as f64 * ratio * ratio).ceil();
+    // Above 1e9 the estimate practically equals the bound, so a sample size would not be useful
+    // advice.
+    (needed.is_finite() && needed < 1e9).then(|| (needed as u64).max(n as u64 + 1))
+}

@@ -1,0 +1,105 @@
+//! Applies the interval method that a check names with `method:`.
+
+use super::estimator::Estimator;
+use super::sample::{ConditionSample, Values};
+use super::spec::{CheckSpec, MethodName, Stat};
+use crate::stats::{Bootstrap, ClusteredMean, MeanSummary, RatioOfSums, Resamples};
+
+/// Returns the estimator of `method`, or the reason it does not suit the data. Returns `default`
+/// where it is that method, where the data have no variance, and in place of a bootstrap if there
+/// are no `resamples`.
+pub(crate) fn named_estimator(
+    method: MethodName,
+    check: &CheckSpec,
+    sample: &ConditionSample,
+    resamples: Option<Resamples<'_>>,
+    default: Estimator,
+) -> Result<Estimator, String> {
+    let requires = |what: &str| {
+        format!("`{}` of `{}`: method {method} requires {what}", check.stat, check.metric)
+    };
+    let values = sample.values().ok_or_else(|| requires("one value per example"))?;
+    if let Some(what) = unmet_requirement(method, check.stat, sample, values) {
+        return Err(requires(what));
+    }
+    let (successes, n) = (values.successes(), sample.n() as u64);
+    let found = match method {
+        MethodName::Wilson => Some(Estimator::Wilson { successes, n }),
+        MethodName::ClopperPearson => Some(Estimator::ClopperPearson { successes, n }),
+        MethodName::Newcombe => values.counts().map(Estimator::Newcombe),
+        MethodName::AgrestiMin => values.counts().map(Estimator::AgrestiMin),
+        MethodName::T => match &sample.clusters {
+            None => MeanSummary::of(&values.judged()).filter(|s| s.sd > 0.0).map(Estimator::T),
+            Some((groups, count)) => ClusteredMean::of(&values.judged(), groups, *count)
+                .filter(|mean| mean.se > 0.0)
+                .map(Estimator::ClusteredT),
+        },
+        MethodName::Clustered | MethodName::OrderStatistics => None,
+        MethodName::Bca | MethodName::Percentile => {
+            let Some(resamples) = resamples else { return Ok(default) };
+            return Ok(Estimator::Bootstrap {
+                bootstrap: bootstrap(check.stat, sample, values, resamples),
+                accelerated: method == MethodName::Bca,
+                floor: Box::new(default),
+            });
+        }
+    };
+    Ok(found.unwrap_or(default))
+}
+
+fn unmet_requirement(
+    method: MethodName,
+    stat: Stat,
+    sample: &ConditionSample,
+    values: &Values,
+) -> Option<&'static str> {
+    use MethodName::{
+        AgrestiMin, Bca, ClopperPearson, Clustered, Newcombe, OrderStatistics, Percentile, T,
+        Wilson,
+    };
+    let (is_mean, paired) = (stat == Stat::Mean, values.other.is_some());
+    Some(match method {
+        Wilson | ClopperPearson if paired || !values.binary => "0/1 values from a single model",
+        Newcombe | AgrestiMin if !paired || !values.binary => "pairs of 0/1 values",
+        OrderStatistics if is_mean => "a quantile",
+        Wilson | ClopperPearson | Newcombe | AgrestiMin | T | Clustered if !is_mean => {
+            "`stat: mean`"
+        }
+        Bca if !is_mean => "`stat: mean`; use `percentile` for a quantile",
+        Percentile if !is_mean && !paired => {
+            "two models to compare; use `order-statistics` for one"
+        }
+        Clustered | OrderStatistics => return None,
+        Bca | Percentile if is_mean => return None,
+        _ if sample.weights.is_some() => "equally weighted examples",
+        T => return None,
+        _ if sample.clusters.is_some() => {
+            "independent examples, but cluster_id groups some of them"
+        }
+        _ => return None,
+    })
+}
+
+fn bootstrap(
+    stat: Stat,
+    sample: &ConditionSample,
+    values: &Values,
+    resamples: Resamples<'_>,
+) -> Bootstrap {
+    if let (Stat::Quantile(q), Some(other)) = (stat, &values.other) {
+        return Bootstrap::of_quantile_difference(&values.candidate, other, q, resamples);
+    }
+    let judged = values.judged();
+    if sample.is_plain() {
+        return Bootstrap::of(&RatioOfSums::mean(judged), resamples);
+    }
+    let n = judged.len();
+    let weights = sample.weights.clone().unwrap_or_else(|| vec![1.0; n]);
+    let (groups, count) = sample.clusters.clone().unwrap_or_else(|| ((0..n).collect(), n));
+    let (mut top, mut bottom) = (vec![0.0; count], vec![0.0; count]);
+    for ((value, weight), group) in judged.iter().zip(&weights).zip(&groups) {
+        top[*group] += value * weight;
+        bottom[*group] += weight;
+    }
+    Bootstrap::of(&RatioOfSums::ratio(top, bottom), resamples)
+}

@@ -1,0 +1,202 @@
+//! Decides which examples a condition is evaluated on, and rejects results in which missing values
+//! or crashed rows could flatter a model.
+
+use runyard_types::SetMetric;
+
+use crate::results::{ErrorRows, Metric, Missing, Predictions, Table, format_first_five_ids};
+use crate::set_metrics;
+use crate::stats::clopper_pearson;
+
+/// Where a check's values come from in one model's results.
+#[derive(Debug, Clone)]
+pub(crate) enum Source<'a> {
+    /// One value per example.
+    Column(&'a Metric),
+    /// A metric of the whole set.
+    Set(SetMetric, &'a Predictions),
+}
+
+/// One model's results for one metric.
+#[derive(Debug, Clone)]
+pub(crate) struct Scores<'a> {
+    pub(crate) table: &'a Table,
+    pub(crate) source: Source<'a>,
+    /// The model's role: `candidate`, `champion` or `anchor`.
+    role: &'static str,
+    name: &'a str,
+}
+
+impl<'a> Scores<'a> {
+    /// Looks up a metric. A column wins over a set metric of the same name.
+    pub(crate) fn of(table: &'a Table, name: &'a str, role: &'static str) -> Result<Self, String> {
+        let source = match (table.find_metric(name), SetMetric::parse(name)) {
+            (Ok(metric), _) => Ok(Source::Column(metric)),
+            (Err(reason), None) => Err(reason),
+            (Err(_), Some(metric)) => match table.predictions() {
+                Ok(predictions) => Ok(Source::Set(metric, predictions)),
+                Err(reason) => Err(format!("`{name}` cannot be computed: {reason}")),
+            },
+        };
+        let source = source.map_err(|reason| format!("in the {role}'s results: {reason}"))?;
+        Ok(Self { table, source, role, name })
+    }
+
+    /// Returns whether the example's file has the metric.
+    pub(crate) fn is_asked(&self, example: usize) -> bool {
+        match &self.source {
+            Source::Column(metric) => metric.is_asked(example),
+            Source::Set(_, predictions) => {
+                self.table.errors[example] || !predictions.rows(example).is_empty()
+            }
+        }
+    }
+
+    /// Returns whether an example that was not dropped lacks a value.
+    pub(crate) fn is_missing(&self, example: usize) -> bool {
+        match &self.source {
+            Source::Column(metric) => metric.values[example].is_nan(),
+            Source::Set(metric, predictions) => {
+                !set_metrics::is_complete(metric, predictions, example)
+            }
+        }
+    }
+
+    /// Lists the first few IDs of `examples` for a message.
+    pub(crate) fn ids(&self, examples: &[usize]) -> String {
+        format_first_five_ids(examples.iter().map(|example| &self.table.ids()[*example]))
+    }
+
+    /// Rejects error rows whose score is not the worst one, which would reward a crash.
+    fn reject_rewarded_errors(&self, examples: &[usize], lower_wins: bool) -> Result<(), String> {
+        if self.table.error_rows != ErrorRows::Zero {
+            return Ok(());
+        }
+        let scored = select(examples, |e| self.table.errors[e] && !self.is_missing(e));
+        let effect = match &self.source {
+            _ if scored.is_empty() => return Ok(()),
+            Source::Column(_) if lower_wins => {
+                "would score 0, the best value, because lower is better"
+            }
+            Source::Column(metric) if metric.values.iter().any(|value| *value < 0.0) => {
+                "would score 0, which is better than the negative values"
+            }
+            Source::Set(..) if lower_wins => "would lower the score, and lower is better",
+            Source::Column(_) | Source::Set(..) => return Ok(()),
+        };
+        Err(format!(
+            "the {} has no answer for {} examples ({}); they {effect} for `{}`; set `error-rows: \
+             drop` or `fail`",
+            self.role,
+            scored.len(),
+            self.ids(&scored),
+            self.name
+        ))
+    }
+
+    /// Rejects results of which `error-rows: drop` would remove too much: of all rows, or
+    /// significantly too much of `examples`, which may be a small slice.
+    fn reject_excess_drops(&self, examples: &[usize]) -> Result<(), String> {
+        let (table, limit) = (self.table, self.table.error_rows_max);
+        if table.error_rows != ErrorRows::Drop {
+            return Ok(());
+        }
+        let (errors, rows) = (table.notes().error_rows, table.notes().rows);
+        let dropped = select(examples, |e| table.errors[e] && table.dropped[e]);
+        let here = || clopper_pearson(dropped.len() as u64, examples.len() as u64, 0.05).low;
+        let what = if errors as f64 > limit * rows as f64 + 1e-9 {
+            format!("{errors} of {rows} rows")
+        } else if !dropped.is_empty() && here() > limit + 1e-9 {
+            format!(
+                "{} of these {} examples ({})",
+                dropped.len(),
+                examples.len(),
+                self.ids(&dropped)
+            )
+        } else {
+            return Ok(());
+        };
+        Err(format!(
+            "the {} has no answer for {what}, more than the {} % that `error-rows: drop` allows; \
+             fix the cause, or raise the limit with `error-rows: drop <= N%`",
+            self.role,
+            (limit * 1e6).round() / 1e4
+        ))
+    }
+
+    fn reject_infinite(&self, examples: &[usize]) -> Result<(), String> {
+        let Source::Column(metric) = &self.source else { return Ok(()) };
+        let infinite = select(examples, |example| metric.values[example].is_infinite());
+        if infinite.is_empty() {
+            return Ok(());
+        }
+        let (count, ids) = (infinite.len(), self.ids(&infinite));
+        Err(format!("the {}'s `{}` is infinite for {count} examples: {ids}", self.role, self.name))
+    }
+}
+
+/// The examples that a condition uses.
+#[derive(Debug)]
+pub(crate) struct Selection {
+    pub(crate) kept: Vec<usize>,
+    /// The number of examples that have the metric but are not used.
+    pub(crate) left_out: usize,
+}
+
+/// Selects the usable ones of `examples`, or returns the reason the condition cannot be tested.
+/// `lower_wins` says whether lower values help to meet the condition.
+pub(crate) fn select_examples(
+    ours: &Scores<'_>,
+    theirs: Option<&Scores<'_>>,
+    examples: &[usize],
+    lower_wins: bool,
+) -> Result<Selection, String> {
+    let sides = || std::iter::once(ours).chain(theirs);
+    let asked = select(examples, |e| sides().any(|side| side.is_asked(e)));
+    let answered = select(&asked, |e| {
+        let has_weight = ours.table.weights.as_ref().is_none_or(|weights| weights[e] > 0.0);
+        has_weight && !sides().any(|side| side.table.dropped[e])
+    });
+    let one_sided = select(&answered, |e| !sides().all(|side| side.is_asked(e)));
+    if !one_sided.is_empty() {
+        return Err(format!(
+            "only one of the two results has `{}` for {} examples: {}",
+            ours.name,
+            one_sided.len(),
+            ours.ids(&one_sided)
+        ));
+    }
+    // A baseline's crashes only shrink the comparison, and must not keep its successor out.
+    ours.reject_excess_drops(&asked)?;
+    for side in sides() {
+        side.reject_rewarded_errors(&answered, lower_wins)?;
+        side.reject_infinite(&answered)?;
+    }
+    let (missing, kept): (Vec<usize>, Vec<usize>) =
+        answered.iter().partition(|e| sides().any(|side| side.is_missing(**e)));
+    reject_missing(ours, &missing, answered.len())?;
+    Ok(Selection { left_out: asked.len() - kept.len(), kept })
+}
+
+fn reject_missing(scores: &Scores<'_>, missing: &[usize], n: usize) -> Result<(), String> {
+    let share = missing.len() as f64 / n.max(1) as f64;
+    let remedy = match scores.table.missing {
+        _ if missing.is_empty() => return Ok(()),
+        Missing::DropUpTo(allowed) if share <= allowed => return Ok(()),
+        Missing::DropUpTo(allowed) => format!(", more than the {:.2} % allowed", allowed * 100.0),
+        Missing::Refuse if missing.iter().all(|example| scores.table.errors[*example]) => {
+            "; they are error rows, so set `error-rows: drop` to tolerate a few".to_owned()
+        }
+        Missing::Refuse => "; set `missing: drop <= 1%` to tolerate a few".to_owned(),
+    };
+    Err(format!(
+        "`{}` is NaN or missing for {} of {n} examples ({}){remedy}",
+        scores.name,
+        missing.len(),
+        scores.ids(missing)
+    ))
+}
+
+/// Returns the examples that satisfy `test`.
+pub(crate) fn select(examples: &[usize], test: impl Fn(usize) -> bool) -> Vec<usize> {
+    examples.iter().copied().filter(|example| test(*example)).collect()
+}

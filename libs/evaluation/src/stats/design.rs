@@ -1,0 +1,153 @@
+//! The weights and clusters of a sample, and the variance of an estimate under them.
+//!
+//! Every estimate is described by its *influences*: one number per example, such that the
+//! estimate's error is approximately their sum. For a mean, an example's influence is its share of
+//! the weight times its distance from the mean.
+
+use super::dist::{normal_quantile_upper, student_quantile_upper};
+
+/// How many errors are imagined beside the observed ones when a design effect is estimated. With
+/// few observed errors, the imagined ones dominate. The value was chosen by simulation.
+pub(crate) const PRIOR_ERRORS: f64 = 4.0;
+
+/// How a sample's examples are weighted and grouped into independent units.
+#[derive(Debug, Clone)]
+pub(crate) struct Design {
+    /// Each example's share of the total weight.
+    shares: Vec<f64>,
+    /// Each example's unit; `None` if every example is a unit of its own.
+    unit_of: Option<Vec<usize>>,
+    /// Each unit's share of the total weight.
+    unit_shares: Vec<f64>,
+    /// Kish's effective number of examples.
+    pub(crate) examples: f64,
+    /// Kish's effective number of units.
+    pub(crate) units: f64,
+    /// The degrees of freedom of a variance: one less than the number of units if they weigh the
+    /// same, and fewer if a few dominate (Satterthwaite).
+    pub(crate) df: f64,
+}
+
+/// The sampling variation of an estimate.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(crate) struct Spread {
+    /// The cluster-robust variance, with the small-sample correction CR2.
+    pub(crate) variance: f64,
+    /// The variance if all examples were independent.
+    pub(crate) independent: f64,
+    /// The third moment of the units' influences divided by the second. For a mean, this is
+    /// skewness × standard deviation / n.
+    pub(crate) skew: f64,
+}
+
+impl Design {
+    /// Describes `n` examples. `weights` are positive, and `clusters` holds each example's cluster
+    /// index and the number of clusters.
+    pub(crate) fn of(
+        n: usize,
+        weights: Option<&[f64]>,
+        clusters: Option<&(Vec<usize>, usize)>,
+    ) -> Self {
+        let shares: Vec<f64> = match weights {
+            None => vec![1.0 / n as f64; n],
+            Some(weights) => {
+                // Scale first, so that the sum cannot overflow.
+                let largest = weights.iter().copied().fold(0.0, f64::max);
+                let total: f64 = weights.iter().map(|weight| weight / largest).sum();
+                weights.iter().map(|weight| weight / largest / total).collect()
+            }
+        };
+        let unit_shares = match clusters {
+            None => shares.clone(),
+            Some((unit_of, count)) => sums_by_unit(&shares, unit_of, *count),
+        };
+        let power = |shares: &[f64], k| shares.iter().map(|share| share.powi(k)).sum::<f64>();
+        let squares = power(&unit_shares, 2);
+        Self {
+            examples: 1.0 / power(&shares, 2),
+            units: 1.0 / squares,
+            df: (squares * squares / power(&unit_shares, 4) - 1.0).max(1.0),
+            unit_of: clusters.map(|(unit_of, _)| unit_of.clone()),
+            shares,
+            unit_shares,
+        }
+    }
+
+    /// Returns each example's share of the total weight.
+    pub(crate) fn shares(&self) -> &[f64] {
+        &self.shares
+    }
+
+    /// Returns the design effect if all examples of a cluster were copies of each other.
+    pub(crate) fn cluster_size(&self) -> f64 {
+        (self.examples / self.units).max(1.0)
+    }
+
+    /// Returns the weighted mean of `values` and each example's influence on it.
+    pub(crate) fn mean(&self, values: &[f64]) -> (f64, Vec<f64>) {
+        let pairs = || values.iter().zip(&self.shares);
+        // Centre on a value of the sample, so that equal values have exactly no influence.
+        let origin = values.first().copied().unwrap_or(0.0);
+        let offset: f64 = pairs().map(|(value, share)| (value - origin) * share).sum();
+        (origin + offset, pairs().map(|(value, share)| (value - origin - offset) * share).collect())
+    }
+
+    /// Returns the variation of an estimate with these influences.
+    pub(crate) fn spread(&self, influence: &[f64]) -> Spread {
+        let units = self.by_unit(influence);
+        let second: f64 = units.iter().map(|u| u * u).sum();
+        let third: f64 = units.iter().map(|u| u * u * u).sum();
+        Spread {
+            variance: corrected_products(&units, &units, &self.unit_shares),
+            independent: corrected_products(influence, influence, &self.shares),
+            skew: if second > 0.0 { third / second } else { 0.0 },
+        }
+    }
+
+    /// Returns the cluster-robust covariance of two estimates.
+    pub(crate) fn covariance(&self, first: &[f64], second: &[f64]) -> f64 {
+        corrected_products(&self.by_unit(first), &self.by_unit(second), &self.unit_shares)
+    }
+
+    /// Returns the factor by which an effective sample size shrinks because the variance was
+    /// estimated from few units (Korn and Graubard 1998).
+    pub(crate) fn few_units_factor(&self, tail: f64) -> f64 {
+        let tail = tail.min(0.49);
+        let t = |df: f64| student_quantile_upper(tail, df);
+        let usual = match self.shares.len() {
+            0..=1000 => t((self.shares.len() as f64 - 1.0).max(1.0)),
+            _ => normal_quantile_upper(tail),
+        };
+        (usual / t(self.df)).powi(2).min(1.0)
+    }
+
+    fn by_unit(&self, influence: &[f64]) -> Vec<f64> {
+        match &self.unit_of {
+            None => influence.to_vec(),
+            Some(unit_of) => sums_by_unit(influence, unit_of, self.unit_shares.len()),
+        }
+    }
+}
+
+impl Spread {
+    /// Returns the factor by which clusters raise the variance, at least 1. A few errors say little
+    /// about it, so [`PRIOR_ERRORS`] errors of size `step` with the design effect `prior` are added.
+    pub(crate) fn design_effect(&self, step: f64, prior: f64) -> f64 {
+        let imagined = PRIOR_ERRORS * step * step;
+        ((self.variance + imagined * prior) / (self.independent + imagined)).max(1.0)
+    }
+}
+
+fn sums_by_unit(values: &[f64], unit_of: &[usize], units: usize) -> Vec<f64> {
+    let mut sums = vec![0.0; units];
+    for (value, unit) in values.iter().zip(unit_of) {
+        sums[*unit] += value;
+    }
+    sums
+}
+
+/// Sums the products, each raised because its own unit pulled the estimate towards it.
+fn corrected_products(first: &[f64], second: &[f64], shares: &[f64]) -> f64 {
+    let terms = first.iter().zip(second).zip(shares);
+    terms.map(|((a, b), share)| a * b / (1.0 - share).max(f64::EPSILON)).sum()
+}
