@@ -18,7 +18,7 @@
 //!
 //! Version 4 collects all such changes until it ships in a release. Then it is frozen too.
 
-use runyard_pipeline::StageKind;
+use runyard_pipeline::{Pipeline, StageKind};
 use runyard_types::{DurationMs, Launch};
 
 use crate::command::{Command, WorkerStep};
@@ -60,6 +60,8 @@ pub(crate) const V3: u32 = 3;
 /// * Repositories, whose pushes, pull requests and schedules start runs.
 /// * Runs that may not promote, concurrency groups, and the outbox of statuses, comments and
 ///   notifications.
+/// * Results can map columns and limit error rows. Gates can have an anchor, name the columns to
+///   show, and compare matrix evaluations, for which `AddReferenceTask` adds the whole matrix.
 pub(crate) const V4: u32 = 4;
 const NEWEST: u32 = V4;
 /// The newest state version that this binary supports. With the `next-version` feature, the binary
@@ -95,6 +97,7 @@ impl Command {
                 if run.policy != RunPolicy::default()
                     || !run.pipeline.triggers.is_empty()
                     || run.pipeline.concurrency.is_some()
+                    || has_v4_evaluation(&run.pipeline)
                     || !run.pipeline.notify.is_empty() =>
             {
                 V4
@@ -131,6 +134,25 @@ impl Command {
             _ => V1,
         }
     }
+}
+
+/// Returns whether the pipeline has results or gates that a binary before version 4 would misread.
+fn has_v4_evaluation(pipeline: &Pipeline) -> bool {
+    let mut results = pipeline.stages.iter().filter_map(|stage| stage.results.as_ref());
+    let mut gates = pipeline.stages.iter().filter_map(|stage| match &stage.kind {
+        StageKind::Gate(gate) => Some(gate),
+        _ => None,
+    });
+    results.any(|results| !results.columns.is_empty() || results.error_rows_max.is_some())
+        || gates.any(|gate| {
+            let evaluation = pipeline.stage(gate.results.as_str());
+            let has_matrix = evaluation.is_some_and(|stage| stage.matrix.is_some());
+            // Version 3 accepts a matrix that is compared with stored results.
+            !gate.show.is_empty()
+                || gate.against.as_ref().is_some_and(|against| {
+                    against.anchor.is_some() || has_matrix && !against.stored_allow
+                })
+        })
 }
 
 fn is_idle(step: &WorkerStep) -> bool {
@@ -269,6 +291,11 @@ impl State {
     /// Returns whether aliases retain their full history of moves.
     pub(crate) fn keeps_moves(&self) -> bool {
         self.version < V3
+    }
+
+    /// Returns whether a gate can run a matrix evaluation on another model.
+    pub fn supports_matrix_references(&self) -> bool {
+        self.version >= V4
     }
 
     /// Returns the word used in a run's cancellation reason. The `next-version` feature changes it,

@@ -240,8 +240,9 @@ fn took_ms(state: &State, key: &TaskKey) -> Option<u64> {
 }
 
 fn stage_of<'a>(state: &'a State, key: &TaskKey) -> Option<&'a Stage> {
-    let Parent::Stage { run, stage } = &key.parent else { return None };
-    state.run(&key.project, run)?.pipeline.stage(stage.as_str())
+    // A reference task is defined by another stage than the one in its key.
+    let stage = state.tasks.get(key)?.stage.as_ref()?;
+    state.run(&key.project, key.run()?)?.pipeline.stage(stage.as_str())
 }
 
 #[cfg(test)]

@@ -342,9 +342,11 @@ impl State {
     /// Cancels the remaining tasks of a matrix stage that sets `fail_fast`.
     fn fail_fast(&mut self, ctx: &mut ApplyContext, key: &AttemptKey) {
         let Parent::Stage { run, stage } = &key.task.parent else { return };
+        // A reference task is defined by another stage than the one in its key.
+        let defined_by = self.tasks.get(&key.task).and_then(|task| task.stage.as_ref());
         let wanted = self
             .run(&key.task.project, run)
-            .and_then(|run| run.pipeline.stage(stage.as_str()))
+            .and_then(|run| run.pipeline.stage(defined_by?.as_str()))
             .and_then(|stage| stage.matrix.as_ref())
             .is_some_and(|matrix| matrix.fail_fast);
         if wanted {

@@ -1,12 +1,14 @@
-//! Adds a reference task, which runs a run's own evaluation stage on another model for comparison
-//! in a gate.
+//! Adds reference tasks, which run a run's own evaluation stage on another model for comparison in
+//! a gate.
 
 use std::sync::Arc;
 
-use runyard_types::{DurationMs, Parent, TaskKey};
+use runyard_pipeline::{Point, expand_matrix};
+use runyard_types::{Parent, TaskKey};
 
+use super::submit::new_tasks;
 use crate::command::AddReferenceTask;
-use crate::entity::{StageProgress, Task, TaskState};
+use crate::entity::{StageProgress, Task};
 use crate::error::CommandError;
 use crate::state::{ApplyContext, CommandReply, State};
 
@@ -37,49 +39,39 @@ impl State {
         let definition = run
             .pipeline
             .stage(stage.as_str())
-            .ok_or_else(|| CommandError::not_found("stage", &stage))?
-            .clone();
-        let priority = run.priority;
-        let key = TaskKey {
-            project: project.clone(),
-            parent: Parent::Stage { run: name.clone(), stage: added.clone() },
-            index: None,
+            .ok_or_else(|| CommandError::not_found("stage", &stage))?;
+        let has_matrix = definition.matrix.is_some() && self.supports_matrix_references();
+        let points = match has_matrix {
+            true => expand_matrix(definition).map_err(|error| CommandError::Invalid {
+                what: format!("stage {stage}: {error}"),
+            })?,
+            false => vec![Point { index: 0, label: String::new(), values: Default::default() }],
         };
-        let task = Task {
-            key: key.clone(),
-            stage: Some(stage),
-            label: String::new(),
-            values_in: Default::default(),
-            state: TaskState::Waiting,
-            resources: definition.resources,
-            nodes: definition.nodes.max(1),
-            network: definition.network,
-            priority,
-            attempts: Vec::new(),
-            failures: 0,
-            errors: 0,
-            not_before: DurationMs::ZERO,
-            queued_at: None,
-            ended_at: None,
-            content_key: None,
-            inputs: Vec::new(),
-            env: Default::default(),
-            variant: Some(Box::new((input, root))),
-            cached: false,
-            cache_reason: String::new(),
-            result: Default::default(),
-            reason: String::new(),
-            gate: None,
-            revision: None,
-            earlier: None,
-        };
-        self.tasks.insert_mut(key.clone(), Arc::new(task));
-        self.update_unfinished_task_counts(&project, 1, 0);
+        let parent = Parent::Stage { run: name.clone(), stage: added.clone() };
+        let tasks: Vec<Task> = new_tasks(&project, &name, definition, points, run.priority)
+            .map(|task| Task {
+                key: TaskKey {
+                    project: project.clone(),
+                    parent: parent.clone(),
+                    index: task.key.index.filter(|_| has_matrix),
+                },
+                priority: run.priority,
+                variant: Some(Box::new((input.clone(), root))),
+                ..task
+            })
+            .collect();
+        let keys: Vec<TaskKey> = tasks.iter().map(|task| task.key.clone()).collect();
+        for task in tasks {
+            self.tasks.insert_mut(task.key.clone(), Arc::new(task));
+        }
+        // The limits on open tasks do not apply, so that a run that was admitted can finish.
+        let waiting = keys.len() as u32;
+        self.update_unfinished_task_counts(&project, waiting, 0);
         self.run_mut(&project, &name)?.stages.insert(
             added.clone(),
-            StageProgress { waiting: 1, auxiliary: true, ..StageProgress::default() },
+            StageProgress { waiting, auxiliary: true, ..StageProgress::default() },
         );
         self.resolvable.insert_mut((project, name, added));
-        Ok(CommandReply::Tasks(vec![key]))
+        Ok(CommandReply::Tasks(keys))
     }
 }

@@ -243,7 +243,7 @@ fn expand(pipeline: &Pipeline, most: u32) -> Result<(u32, Vec<Vec<Point>>), Comm
 }
 
 /// Creates the tasks of a stage, one for each point of its matrix.
-fn new_tasks<'a>(
+pub(super) fn new_tasks<'a>(
     project: &'a runyard_types::ProjectName,
     run: &'a RunName,
     stage: &'a Stage,

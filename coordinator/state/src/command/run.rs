@@ -96,7 +96,8 @@ pub enum Resolution {
     },
 }
 
-/// Adds a task that runs a run's evaluation stage on another model, for comparison in its gate.
+/// Adds a task that runs a run's evaluation stage on another model, for comparison in its gate. A
+/// stage with a matrix gets one task for each point.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct AddReferenceTask {
     pub project: ProjectName,

@@ -63,7 +63,7 @@ pub struct Task {
     #[serde(default, skip_serializing_if = "is_default")]
     pub env: BTreeMap<String, String>,
     /// The name of an input and the model to substitute for it, if a gate added this task to
-    /// re-evaluate the champion.
+    /// evaluate the champion or the anchor.
     #[serde(default, skip_serializing_if = "is_default")]
     pub variant: Option<Box<(String, Digest)>>,
     /// Whether the result was restored from the cache rather than computed.

@@ -24,6 +24,7 @@ mod pipelines;
 mod placement;
 mod prefetched_attempts;
 mod properties;
+mod references;
 mod restore;
 mod retries;
 mod rollbacks;

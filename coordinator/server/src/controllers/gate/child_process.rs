@@ -1,22 +1,22 @@
-//! The child process that computes a gate's statistics under resource limits. It reads a job from
-//! stdin and writes a decision record to stdout.
+//! Runs a gate's statistics in a child process with its own resource limits, because the rows are
+//! untrusted user data. A child that exceeds a limit is reported with that limit.
 
-use std::io::{Read as _, Write as _};
+use std::io::Write as _;
+use std::os::unix::process::ExitStatusExt as _;
 use std::path::Path;
-use std::process::Stdio;
+use std::process::{Output, Stdio};
 use std::time::Duration;
 
-use nix::sys::resource::{Resource, setrlimit};
-use runyard_evaluation::gate::{
-    Against, CheckRecord, CheckSpec, ConditionKind, ConditionRecord, Correction, DecisionRecord,
-    GateInput, GateSpec, Goal, IfNone, OnFail, Side, Verdict, decide,
-};
-use runyard_evaluation::results::{ErrorRows, Missing, ResultsOptions, parse};
-use runyard_pipeline as pipeline;
-use runyard_pipeline::Gate;
+use bytes::Bytes;
+use futures::stream::{Stream, StreamExt as _};
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use nix::sys::signal::Signal;
+use runyard_support::shortened;
 use runyard_types::{decode, encode};
-use serde::{Deserialize, Serialize};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::AsyncWriteExt as _;
+use tokio::process::Command;
+
+use super::job::{GateJobResult, judge};
 
 /// Wall-clock timeout for the child.
 const CHILD_TIMEOUT: Duration = Duration::from_secs(300);
@@ -24,382 +24,152 @@ const CHILD_TIMEOUT: Duration = Duration::from_secs(300);
 const MEMORY_BYTES_MAX: u64 = 4 << 30;
 /// CPU time limit, in seconds.
 const CPU_SECONDS_MAX: u64 = 240;
-/// Maximum input size, in bytes.
-const INPUT_BYTES_MAX: u64 = 600 << 20;
+/// How far the hard CPU limit lies above the soft one. If they were equal, the kernel would send
+/// `SIGKILL` instead of `SIGXCPU`, which looks like a lack of memory.
+const CPU_SECONDS_GRACE: u64 = 10;
+/// Maximum size of the child's stderr in a reason, in bytes.
+const STDERR_BYTES_MAX: usize = 1 << 10;
 
-/// The child's input: a gate's rule and the rows to evaluate.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct GateJob {
-    pub(crate) rule: GateJobRule,
-    pub(crate) id: Option<String>,
-    pub(crate) error_rows: String,
-    pub(crate) missing_at_most: Option<f64>,
-    pub(crate) candidate: GateSideInput,
-    /// `None` if there is no champion; `Err` with the reason if it could not be evaluated.
-    pub(crate) champion: Option<Result<GateSideInput, String>>,
-    pub(crate) seed: u64,
-    pub(crate) set_uses: u32,
+const LESS_WORK: &str = "use fewer rows, checks or slices, or remove a bootstrap `method`";
+const LESS_DATA: &str = "write fewer rows, or leave out columns that no check uses";
+
+/// Starts the child, writes `input` to it, and returns its answer.
+pub(super) async fn ask(
+    program: &Path,
+    input: impl Stream<Item = Result<Bytes, String>>,
+) -> Result<GateJobResult, String> {
+    run(Command::new(program).arg("__gate").env_clear(), input, CHILD_TIMEOUT).await
 }
 
-/// Result files, as pairs of name and contents.
-pub(crate) type ResultFiles = Vec<(String, Vec<u8>)>;
-
-/// The result rows of one model, either the candidate or the champion.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct GateSideInput {
-    pub(crate) label: String,
-    pub(crate) model: String,
-    pub(crate) evaluation_key: String,
-    pub(crate) files: ResultFiles,
-}
-
-/// The gate's settings from the pipeline file.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct GateJobRule {
-    pub(crate) checks: Vec<GateJobCheck>,
-    pub(crate) correct: String,
-    pub(crate) absolute_if_none: bool,
-    pub(crate) stored: bool,
-}
-
-/// One check's settings from the pipeline file.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct GateJobCheck {
-    pub(crate) name: String,
-    pub(crate) metric: String,
-    pub(crate) stat: String,
-    pub(crate) lower_is_better: bool,
-    pub(crate) min: Option<f64>,
-    pub(crate) max: Option<f64>,
-    pub(crate) margin: Option<f64>,
-    pub(crate) by: Option<String>,
-    pub(crate) alpha: f64,
-    pub(crate) method: Option<String>,
-    pub(crate) warn: bool,
-}
-
-/// The child's output: the decision record, verdict and summary.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct GateJobResult {
-    pub(crate) record: Vec<u8>,
-    pub(crate) verdict: String,
-    pub(crate) summary: String,
-}
-
-impl GateJobRule {
-    pub(super) fn of(gate: &Gate) -> Self {
-        Self {
-            checks: gate
-                .checks
-                .iter()
-                .map(|(name, check)| GateJobCheck {
-                    name: name.to_string(),
-                    metric: check.metric.clone(),
-                    stat: check.stat.clone(),
-                    lower_is_better: check.goal == pipeline::Goal::Min,
-                    min: check.min,
-                    max: check.max,
-                    margin: check.margin,
-                    by: check.by.clone(),
-                    alpha: check.alpha,
-                    method: check.method.clone(),
-                    warn: check.on_fail == pipeline::OnFail::Warn,
-                })
-                .collect(),
-            correct: match gate.correct {
-                pipeline::Correction::Holm => "holm",
-                pipeline::Correction::Bh => "bh",
-                pipeline::Correction::None => "none",
-            }
-            .to_owned(),
-            absolute_if_none: gate
-                .against
-                .as_ref()
-                .is_none_or(|against| against.if_none == pipeline::IfNone::Absolute),
-            stored: gate.against.as_ref().is_some_and(|against| against.stored_allow),
-        }
-    }
-}
-
-/// Runs the statistics in a child process with its own resource limits, because the rows are
-/// untrusted user data.
-pub(super) async fn ask(program: &Path, job: Box<GateJob>) -> Result<GateJobResult, String> {
-    let mut child = tokio::process::Command::new(program)
-        .arg("__gate")
-        .env_clear()
+async fn run(
+    command: &mut Command,
+    input: impl Stream<Item = Result<Bytes, String>>,
+    timeout: Duration,
+) -> Result<GateJobResult, String> {
+    let mut child = command
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .kill_on_drop(true)
         .spawn()
         .map_err(|error| format!("failed to start the gate process: {error}"))?;
-    let (stdin, stdout) = (child.stdin.take(), child.stdout.take());
-    let (Some(mut stdin), Some(mut stdout)) = (stdin, stdout) else {
-        return Err("the gate process has no stdin or stdout pipe".to_owned());
+    let mut stdin = child.stdin.take().ok_or("the gate process has no stdin pipe")?;
+    let write = async move {
+        let mut input = std::pin::pin!(input);
+        while let Some(bytes) = input.next().await {
+            let bytes = bytes?;
+            // A write fails only if the child has ended, and its exit status says why.
+            if stdin.write_all(&bytes).await.is_err() {
+                break;
+            }
+        }
+        Ok::<(), String>(())
     };
-    let input = encode(&job);
-    // Free the rows now; the child may run for minutes.
-    drop(job);
-    let talk = async {
-        let write = async move {
-            let written = stdin.write_all(&input).await;
-            drop((stdin, input));
-            written
-        };
-        let mut output = Vec::new();
-        let (written, read) = tokio::join!(write, stdout.read_to_end(&mut output));
-        written.and(read.map(drop)).map(|()| output)
+    let wait = async {
+        let ended = child.wait_with_output().await;
+        ended.map_err(|error| format!("failed to wait for the gate process: {error}"))
     };
-    let output = tokio::time::timeout(CHILD_TIMEOUT, talk)
-        .await
-        .map_err(|_| {
-            format!("timed out after {} s computing the gate's statistics", CHILD_TIMEOUT.as_secs())
-        })?
-        .map_err(|error| format!("failed to communicate with the gate process: {error}"));
-    let ended = child
-        .wait_with_output()
-        .await
-        .map_err(|error| format!("failed to wait for the gate process: {error}"))?;
-    let output = output?;
+    let both = async { tokio::try_join!(write, wait) };
+    let ((), ended) = tokio::time::timeout(timeout, both).await.map_err(|_| {
+        format!(
+            "the gate exceeded its time limit of {} s; retry when the coordinator is less busy, or \
+             {LESS_WORK}",
+            timeout.as_secs()
+        )
+    })??;
     if !ended.status.success() {
-        let stderr = String::from_utf8_lossy(&ended.stderr);
-        return Err(format!("the gate process exited with {}: {}", ended.status, stderr.trim()));
+        return Err(failure_reason(&ended));
     }
-    decode::<Result<GateJobResult, String>>("a gate's answer", &output)
+    decode::<Result<GateJobResult, String>>("a gate's answer", &ended.stdout)
         .map_err(|error| error.to_string())?
+}
+
+/// Explains why the child ended without an answer.
+fn failure_reason(ended: &Output) -> String {
+    let stderr = String::from_utf8_lossy(&ended.stderr);
+    match ended.status.signal().and_then(|signal| Signal::try_from(signal).ok()) {
+        Some(Signal::SIGXCPU) => {
+            format!("the gate exceeded its limit of {CPU_SECONDS_MAX} s of CPU time; {LESS_WORK}")
+        }
+        // Rust prints this and aborts when an allocation fails.
+        Some(Signal::SIGABRT) if stderr.contains("memory allocation of") => format!(
+            "the gate exceeded its memory limit of {} GiB; {LESS_DATA}",
+            MEMORY_BYTES_MAX >> 30
+        ),
+        Some(Signal::SIGKILL) => format!(
+            "the gate process was killed, most likely because the coordinator's host or container \
+             reached its memory limit; give it more memory (a gate may use {} GiB), or {LESS_DATA}",
+            MEMORY_BYTES_MAX >> 30
+        ),
+        signal => {
+            let how = signal.map_or_else(|| ended.status.to_string(), |signal| signal.to_string());
+            format!(
+                "the gate process ended unexpectedly ({how}); retry the run, and report a bug if it \
+                 happens again: {}",
+                shortened(stderr.trim(), STDERR_BYTES_MAX)
+            )
+        }
+    }
 }
 
 /// Entry point of the gate's child process. Returns the exit code.
 pub fn gate_child_main() -> i32 {
-    // Continue even if a limit cannot be set: the parent still enforces its timeout.
-    let _ = setrlimit(Resource::RLIMIT_AS, MEMORY_BYTES_MAX, MEMORY_BYTES_MAX);
-    let _ = setrlimit(Resource::RLIMIT_CPU, CPU_SECONDS_MAX, CPU_SECONDS_MAX);
-    let _ = setrlimit(Resource::RLIMIT_CORE, 0, 0);
-    let mut input = Vec::new();
-    if std::io::stdin().take(INPUT_BYTES_MAX).read_to_end(&mut input).is_err() {
-        return 74;
-    }
-    let answer = decode::<GateJob>("a gate's job", &input)
-        .map_err(|error| error.to_string())
-        .and_then(|job| judge(&job));
-    match std::io::stdout().write_all(&encode(&answer)) {
+    lower_limit(Resource::RLIMIT_AS, MEMORY_BYTES_MAX, 0);
+    lower_limit(Resource::RLIMIT_CPU, CPU_SECONDS_MAX, CPU_SECONDS_GRACE);
+    lower_limit(Resource::RLIMIT_CORE, 0, 0);
+    // If the host runs out of memory, the kernel should kill this process, not the coordinator.
+    let _ = std::fs::write("/proc/self/oom_score_adj", "1000");
+    let answer = encode(&judge(std::io::stdin().lock()));
+    let mut stdout = std::io::stdout();
+    match stdout.write_all(&answer).and_then(|()| stdout.flush()) {
         Ok(()) => 0,
         Err(_) => 74,
     }
 }
 
-fn judge(job: &GateJob) -> Result<GateJobResult, String> {
-    let spec = spec(&job.rule)?;
-    let options = ResultsOptions {
-        id: job.id.clone(),
-        error_rows: match job.error_rows.as_str() {
-            "drop" => ErrorRows::Drop,
-            "fail" => ErrorRows::Fail,
-            _ => ErrorRows::Zero,
-        },
-        missing: job.missing_at_most.map_or(Missing::Refuse, Missing::DropUpTo),
-        ..ResultsOptions::default()
-    };
-    let candidate = side(&job.candidate, &options);
-    let champion = match &job.champion {
-        None => Against::Nothing,
-        Some(Err(reason)) => Against::Broken(reason.clone()),
-        Some(Ok(champion)) => Against::Model(side(champion, &options)),
-    };
-    let input = GateInput {
-        spec: &spec,
-        candidate: &candidate,
-        champion: &champion,
-        anchor: &Against::Nothing,
-        seed: job.seed,
-        set_uses: job.set_uses,
-    };
-    let record = decide(&input).map_err(|error| error.to_string())?;
-    Ok(GateJobResult {
-        verdict: record.verdict.to_string(),
-        summary: summary(&record),
-        record: record.to_bytes(),
-    })
-}
-
-fn side(job: &GateSideInput, options: &ResultsOptions) -> Side {
-    let files: Vec<(&str, &[u8])> =
-        job.files.iter().map(|(name, bytes)| (name.as_str(), bytes.as_slice())).collect();
-    Side {
-        label: job.label.clone(),
-        model: job.model.clone(),
-        evaluation_key: job.evaluation_key.clone(),
-        results: parse(&files, options).map_err(|error| error.to_string()),
-    }
-}
-
-fn spec(rule: &GateJobRule) -> Result<GateSpec, String> {
-    let checks = rule
-        .checks
-        .iter()
-        .map(|check| {
-            Ok(CheckSpec {
-                name: check.name.clone(),
-                metric: check.metric.clone(),
-                stat: check
-                    .stat
-                    .parse()
-                    .map_err(|error| format!("check {}: {error}", check.name))?,
-                goal: if check.lower_is_better { Goal::Min } else { Goal::Max },
-                min: check.min,
-                max: check.max,
-                margin: check.margin,
-                by: check.by.clone(),
-                alpha: Some(check.alpha),
-                method: check
-                    .method
-                    .as_ref()
-                    .map(|method| method.parse())
-                    .transpose()
-                    .map_err(|error| format!("check {}: {error}", check.name))?,
-                on_fail: if check.warn { OnFail::Warn } else { OnFail::Reject },
-            })
-        })
-        .collect::<Result<Vec<_>, String>>()?;
-    Ok(GateSpec {
-        checks,
-        correct: match rule.correct.as_str() {
-            "bh" => Correction::Bh,
-            "none" => Correction::None,
-            _ => Correction::Holm,
-        },
-        if_none: if rule.absolute_if_none { IfNone::Absolute } else { IfNone::CannotTest },
-        stored: rule.stored,
-        ..GateSpec::default()
-    })
-}
-
-/// Returns a one-line explanation of the verdict, for lists and events.
-///
-/// One failed condition is enough to explain a failure. A pass needs all conditions, so it shows
-/// the most informative ones: the comparison with the champion, then an absolute bound.
-fn summary(record: &DecisionRecord) -> String {
-    let decisive: Vec<(&CheckRecord, &ConditionRecord)> = record
-        .checks
-        .iter()
-        .filter(|check| check.on_fail == OnFail::Reject)
-        .flat_map(|check| check.conditions.iter().map(move |condition| (check, condition)))
-        .filter(|(_, condition)| condition.verdict == record.verdict)
-        .collect();
-    let first = |compared: bool| {
-        let is_compared = |kind: ConditionKind| {
-            matches!(kind, ConditionKind::Margin | ConditionKind::AnchorMargin)
-        };
-        decisive.iter().find(|(_, condition)| is_compared(condition.kind) == compared)
-    };
-    let told = match record.verdict {
-        Verdict::Pass => [first(true), first(false)],
-        Verdict::Fail | Verdict::Inconclusive | Verdict::CannotTest => [decisive.first(), None],
-    };
-    let told = told.into_iter().flatten().map(|(check, condition)| {
-        // With `by`, the figures cover only one slice of the examples, so name it.
-        let slice =
-            condition.slice.as_ref().map_or_else(String::new, |slice| format!(" [{slice}]"));
-        format!("{}{slice}: {}", check.name, condition.reason)
-    });
-    let told: Vec<String> = told.collect();
-    match (told.is_empty(), record.reasons.first()) {
-        (true, Some(reason)) => reason.clone(),
-        _ => told.join("; "),
-    }
+/// Sets a soft limit, and the hard limit `grace` above it, within the inherited hard limit.
+fn lower_limit(resource: Resource, soft: u64, grace: u64) {
+    let inherited = getrlimit(resource).map_or(u64::MAX, |(_, hard)| hard);
+    let hard = inherited.min(soft + grace);
+    // Continue even if a limit cannot be set: the parent still enforces its timeout.
+    let _ = setrlimit(resource, hard.saturating_sub(grace).max(hard / 2), hard);
 }
 
 #[cfg(test)]
 mod tests {
-    use runyard_evaluation::gate::MethodName;
+    use futures::stream;
 
     use super::*;
 
-    /// Returns the rows of a model that gets every `nth` of 899 examples wrong.
-    fn side(label: &str, nth: usize) -> GateSideInput {
-        let row = |i: usize| {
-            let predicted = if i.is_multiple_of(nth) { 99 } else { i % 10 };
-            let half = if i.is_multiple_of(2) { "even" } else { "odd" };
-            format!("e{i:04},{},{predicted},{half}\n", i % 10)
-        };
-        let rows: String = (0..899).map(row).collect();
-        GateSideInput {
-            label: label.into(),
-            model: label.into(),
-            evaluation_key: "eval".into(),
-            files: vec![("rows.csv".into(), format!("id,y_true,y_pred,half\n{rows}").into_bytes())],
+    /// Returns the reason for a child that runs `script` while it is sent more than a pipe holds.
+    async fn reason(script: &str, timeout: Duration) -> String {
+        let input = stream::repeat(Ok(Bytes::from(vec![0; 1 << 16]))).take(64);
+        let mut command = Command::new("sh");
+        command.args(["-c", &format!("ulimit -c 0; {script}")]);
+        run(&mut command, input, timeout).await.expect_err("it gives no answer")
+    }
+
+    #[tokio::test]
+    async fn child_that_exceeds_a_limit_is_reported_with_that_limit() {
+        let failed_allocation = "echo memory allocation of 8 bytes failed >&2; kill -ABRT $$";
+        for (script, expected) in [
+            ("kill -XCPU $$", "limit of 240 s of CPU time; use fewer rows"),
+            (failed_allocation, "memory limit of 4 GiB; write fewer rows"),
+            ("kill -KILL $$", "reached its memory limit; give it more memory"),
+            ("echo index out of bounds >&2; exit 101", "happens again: index out of bounds"),
+        ] {
+            let reason = reason(script, CHILD_TIMEOUT).await;
+            assert!(reason.contains(expected), "{reason}");
+            assert!(!reason.contains("signal") && !reason.contains("pipe"), "{reason}");
         }
+        let slow = reason("exec sleep 600", Duration::ZERO).await;
+        assert!(slow.contains("time limit of 0 s"), "{slow}");
     }
 
-    /// Returns the verdict and summary of a gate that warns below 99%, and requires 80% and at most
-    /// two points less than the champion.
-    fn told(
-        candidate: GateSideInput,
-        champion: Option<GateSideInput>,
-        by: Option<&str>,
-    ) -> (String, String) {
-        let check = |name: &str, min, margin, warn| GateJobCheck {
-            name: name.into(),
-            metric: "correct".into(),
-            stat: "mean".into(),
-            lower_is_better: false,
-            min: Some(min),
-            max: None,
-            margin,
-            by: by.map(str::to_owned),
-            alpha: 0.05,
-            method: None,
-            warn,
-        };
-        let rule = GateJobRule {
-            checks: vec![
-                check("hope", 0.99, None, true),
-                check("accuracy", 0.80, Some(0.02), false),
-            ],
-            correct: "none".into(),
-            absolute_if_none: true,
-            stored: false,
-        };
-        let job = GateJob {
-            rule,
-            id: None,
-            error_rows: "zero".into(),
-            missing_at_most: None,
-            candidate,
-            champion: champion.map(Ok),
-            seed: 7,
-            set_uses: 0,
-        };
-        let answer = judge(&job).expect("a valid rule");
-        (answer.verdict, answer.summary)
-    }
-
-    #[test]
-    fn gate_summary_lists_all_checks_on_pass_and_deciding_check_on_failure() {
-        let (verdict, alone) = told(side("digits-1", 20), None, None);
-        assert_eq!(verdict, "pass", "{alone}");
-        assert!(alone.starts_with("accuracy: the value is 94.99 % ("), "{alone}");
-        assert!(alone.ends_with("): at least 80.00 %"), "{alone}");
-
-        let (verdict, better) = told(side("digits-2", 60), Some(side("digits@1", 20)), None);
-        assert_eq!(verdict, "pass", "{better}");
-        assert!(better.starts_with("accuracy: the difference is +3.34 pt ("), "{better}");
-        let both = "by the margin of 2.00 pt; accuracy: the value is 98.33 % (";
-        assert!(better.contains(both) && better.ends_with("): at least 80.00 %"), "{better}");
-
-        let (verdict, worse) = told(side("digits-3", 7), Some(side("digits@2", 60)), None);
-        assert_eq!(verdict, "fail", "{worse}");
-        assert!(worse.starts_with("accuracy: the difference is -12.68 pt ("), "{worse}");
-
-        let (verdict, half) = told(side("digits-4", 4), None, Some("half"));
-        assert_eq!(verdict, "fail", "{half}");
-        assert!(half.starts_with("accuracy [even]: the value is 50.00 % ("), "{half}");
-    }
-
-    #[test]
-    fn gate_evaluator_supports_every_pipeline_method() {
-        for method in runyard_pipeline::METHODS {
-            assert!(method.parse::<MethodName>().is_ok(), "{method}");
-        }
+    #[tokio::test]
+    async fn failure_to_read_the_store_is_reported_instead_of_the_truncated_input() {
+        let input = stream::iter([Ok(Bytes::from("x")), Err("a chunk is lost".to_owned())]);
+        let answer = run(&mut Command::new("cat"), input, CHILD_TIMEOUT).await;
+        assert_eq!(answer.expect_err("it has no input"), "a chunk is lost");
     }
 }

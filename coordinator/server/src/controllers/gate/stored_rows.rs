@@ -1,8 +1,9 @@
-//! Loads the rows with which a champion passed its own gate, for gates with `stored: allow`. The
-//! evaluation may have changed since.
+//! Loads the rows with which a champion or an anchor passed its own gate, for gates with
+//! `stored: allow`. The evaluation may have changed since.
 
 use std::sync::Arc;
 
+use runyard_blobs::LocalStore;
 use runyard_evaluation::gate::DecisionRecord;
 use runyard_history::lookup::load_archived;
 use runyard_leader::resolve::model_version;
@@ -10,61 +11,66 @@ use runyard_pipeline::{Gate, ModelRef, StageKind};
 use runyard_replication::StateView;
 use runyard_state::State;
 use runyard_state::entity::Task;
-use runyard_types::{ProjectName, RunName};
+use runyard_types::{Digest, ProjectName, RunName};
 use tonic::{Code, Status};
 
-use super::child_process::ResultFiles;
+use super::job::JobPart;
 use super::rows;
 use crate::controllers::context::ControllerContext;
 
-/// Returns a view that includes the run whose gate evaluated the champion, loading it from the
+/// Returns a view that includes the run whose gate evaluated `model`, loading it from the
 /// archive if `gate` accepts stored rows and the run has been archived.
 ///
 /// # Errors
 /// Fails while the run's position in the archive is not known yet.
-pub(super) async fn view_with_champion_gate_run(
+pub(super) async fn view_with_gate_run(
     ctx: &ControllerContext,
     view: &Arc<StateView>,
     project: &ProjectName,
     gate: &Gate,
+    model: Option<&ModelRef>,
 ) -> Result<Arc<StateView>, Status> {
-    let Some(run) = archived_champion_gate_run(&view.state, project, gate) else {
+    let Some(run) = archived_gate_run(&view.state, project, gate, model) else {
         return Ok(Arc::clone(view));
     };
     match load_archived(&ctx.history_context(), project.as_str(), &run.to_string()).await {
         Ok(replicated) => Ok(replicated.local_view()),
-        // The run is lost for good, so the champion will be evaluated again.
+        // The run is lost for good, so the model will be evaluated again.
         Err(status) if status.code() == Code::DataLoss => Ok(Arc::clone(view)),
         Err(status) => Err(status),
     }
 }
 
-fn archived_champion_gate_run<'a>(
+fn archived_gate_run<'a>(
     state: &'a State,
     project: &ProjectName,
     gate: &Gate,
+    model: Option<&ModelRef>,
 ) -> Option<&'a RunName> {
-    let against = gate.against.as_ref().filter(|against| against.stored_allow)?;
-    let run = model_version(state, project, &against.model).ok()?.gate.as_ref()?.run()?;
+    gate.against.as_ref().filter(|against| against.stored_allow)?;
+    let run = model_version(state, project, model?).ok()?.gate.as_ref()?.run()?;
     state.is_archived(project, run).then_some(run)
 }
 
 /// Returns the evaluation key and rows that the model's own gate evaluated. Returns `None` if they
 /// are gone or no gate evaluated the model.
 pub(super) fn stored(
-    ctx: &ControllerContext,
+    store: &LocalStore,
     state: &State,
     project: &ProjectName,
     model: &ModelRef,
-) -> Option<(String, ResultFiles)> {
-    let version = model_version(state, project, model).ok()?;
-    let bytes = ctx.store.get_blob(project, version.gate_record.as_ref()?).ok()?;
+    root: Digest,
+) -> Option<(String, Vec<JobPart>)> {
+    let version = model_version(state, project, model).ok().filter(|found| found.root == root)?;
+    let bytes = store.get_blob(project, version.gate_record.as_ref()?).ok()?;
     let record = DecisionRecord::from_bytes(&bytes).ok()?;
     let gate = version.gate.as_ref()?;
     let StageKind::Gate(rule) = state.kind_of(gate)? else { return None };
     let tasks: Vec<&Task> =
         state.stage_tasks(project, gate.run()?, &rule.results).map(|task| &**task).collect();
-    let rows = rows(ctx, &tasks).ok().filter(|rows| !rows.is_empty())?;
+    let rows = rows::list(store, &tasks)
+        .ok()
+        .filter(|parts| parts.iter().any(|part| !part.files.is_empty()))?;
     Some((record.candidate.evaluation_key, rows))
 }
 
@@ -105,6 +111,10 @@ mod tests {
         }
     }
 
+    fn champion(run: &Run) -> Option<&ModelRef> {
+        gate(run).against.as_ref().map(|against| &against.model)
+    }
+
     #[test]
     fn archived_champion_run_is_needed_only_for_stored_results_comparison() {
         for (against, is_wanted) in [(STORED, true), ("{ model: digits@1 }", false)] {
@@ -114,7 +124,7 @@ mod tests {
             let project = ProjectName::default_project();
             let run = env.state.runs.first().expect("a run").1.clone();
             assert_eq!(
-                archived_champion_gate_run(&env.state, &project, gate(&run)),
+                archived_gate_run(&env.state, &project, gate(&run), champion(&run)),
                 None,
                 "it is here"
             );
@@ -122,7 +132,7 @@ mod tests {
             let pipelines = BTreeMap::from([("digits".parse().expect("a name"), past)]);
             let archive = Archive { pipelines, ..Archive::default() };
             env.state.archives.insert_mut(project.clone(), Arc::new(archive));
-            let found = archived_champion_gate_run(&env.state, &project, gate(&run))
+            let found = archived_gate_run(&env.state, &project, gate(&run), champion(&run))
                 .map(ToString::to_string);
             assert_eq!(found, is_wanted.then(|| "digits-7".to_owned()));
         }
@@ -154,19 +164,25 @@ mod tests {
         let view = Arc::new(StateView { index: view.index, state: Arc::new(state) });
         assert!(view.state.run(&project, &name).is_none());
 
-        let waits =
-            view_with_champion_gate_run(&ctx.controller_context(), &view, &project, gate(&run))
-                .await;
+        let waits = view_with_gate_run(
+            &ctx.controller_context(),
+            &view,
+            &project,
+            gate(&run),
+            champion(&run),
+        )
+        .await;
         assert_eq!(waits.expect_err("nobody has read the archive").code(), Code::Unavailable);
         let stop = CancellationToken::new();
         let found = async {
             let end = tokio::time::Instant::now() + std::time::Duration::from_secs(60);
             loop {
-                match view_with_champion_gate_run(
+                match view_with_gate_run(
                     &ctx.controller_context(),
                     &view,
                     &project,
                     gate(&run),
+                    champion(&run),
                 )
                 .await
                 {

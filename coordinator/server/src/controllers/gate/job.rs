@@ -1,0 +1,264 @@
+//! The job of the gate's child process: its encoding, and the decision that it computes.
+//!
+//! The child's input is the length of the encoded [`GateJob`], the job, and then the raw contents of
+//! all results files in the job's order. The child can therefore parse one model's files and free
+//! them before it reads the next model's.
+
+use std::io::Read;
+
+use runyard_blobs::ChunkRef;
+use runyard_evaluation::gate::{
+    Against, GateInput, GateSpec, ResultsSource, ResultsSources, Side, Verdict, decide,
+};
+use runyard_evaluation::results::{ResultsOptions, ResultsPart, parse_parts};
+use runyard_state::entity::GateVerdict;
+use runyard_types::{decode, encode};
+use serde::{Deserialize, Serialize};
+
+/// Maximum size of an encoded job, which is mostly file names.
+const JOB_BYTES_MAX: usize = 64 << 20;
+
+/// A gate's settings and the results to judge.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct GateJob {
+    pub(super) spec: GateSpec,
+    pub(super) options: ResultsOptions,
+    pub(super) candidate: JobSide,
+    pub(super) champion: JobBaseline,
+    pub(super) anchor: JobBaseline,
+    pub(super) seed: u64,
+    pub(super) set_uses: u32,
+}
+
+/// The champion or the anchor.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum JobBaseline {
+    Nothing,
+    /// The model could not be evaluated, for this reason.
+    Broken(String),
+    Model(JobSide),
+}
+
+/// One model and its results.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct JobSide {
+    pub(super) label: String,
+    pub(super) model: String,
+    pub(super) evaluation_key: String,
+    pub(super) parts: Vec<JobPart>,
+}
+
+/// The results of one task.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct JobPart {
+    pub(super) source: ResultsSource,
+    pub(super) files: Vec<JobFile>,
+}
+
+/// A results file.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct JobFile {
+    /// The source's prefix and the file's path.
+    pub(super) name: String,
+    pub(super) size: u64,
+    /// Where the coordinator finds the contents. The child does not need this.
+    #[serde(skip)]
+    pub(super) chunks: Vec<ChunkRef>,
+}
+
+/// The child's output.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct GateJobResult {
+    /// The decision record, as JSON.
+    pub(super) record: String,
+    pub(super) verdict: GateVerdict,
+    pub(super) summary: String,
+}
+
+impl JobBaseline {
+    fn parts(&self) -> &[JobPart] {
+        match self {
+            Self::Model(side) => &side.parts,
+            Self::Nothing | Self::Broken(_) => &[],
+        }
+    }
+
+    fn read(&self, input: &mut impl Read, options: &ResultsOptions) -> Result<Against, String> {
+        Ok(match self {
+            Self::Nothing => Against::Nothing,
+            Self::Broken(reason) => Against::Broken(reason.clone()),
+            Self::Model(side) => Against::Model(side.read(input, options)?),
+        })
+    }
+}
+
+impl JobSide {
+    /// Reads the contents of this side's files from `input`, and parses them.
+    fn read(&self, input: &mut impl Read, options: &ResultsOptions) -> Result<Side, String> {
+        let sizes = self.parts.iter().flat_map(|part| &part.files).map(|file| file.size as usize);
+        let bytes = read_exactly(input, sizes.sum())?;
+        let mut rest = bytes.as_slice();
+        let mut files = Vec::new();
+        for part in &self.parts {
+            let named = part.files.iter().map(|file| {
+                let (contents, after) = rest.split_at(file.size as usize);
+                rest = after;
+                (file.name.as_str(), contents)
+            });
+            files.push(named.collect::<Vec<_>>());
+        }
+        let parts = self.parts.iter().zip(&files);
+        let parts: Vec<_> =
+            parts.map(|(part, files)| ResultsPart { files, axes: &part.source.axes }).collect();
+        Ok(Side {
+            label: self.label.clone(),
+            model: self.model.clone(),
+            evaluation_key: self.evaluation_key.clone(),
+            results: parse_parts(&parts, options).map_err(|error| error.to_string()),
+        })
+    }
+}
+
+impl GateJob {
+    /// Returns all files in the order in which their contents follow the job.
+    pub(super) fn files(&self) -> impl Iterator<Item = &JobFile> {
+        let baselines = self.champion.parts().iter().chain(self.anchor.parts());
+        self.candidate.parts.iter().chain(baselines).flat_map(|part| &part.files)
+    }
+
+    /// Returns the part of the child's input that precedes the files' contents.
+    pub(super) fn to_header(&self) -> Result<Vec<u8>, String> {
+        let job = encode(self);
+        if job.len() > JOB_BYTES_MAX {
+            return Err(format!(
+                "the names of the {} results files exceed the gate's input limit of {} MiB; write the \
+                 rows to fewer files",
+                self.files().count(),
+                JOB_BYTES_MAX >> 20
+            ));
+        }
+        Ok([&(job.len() as u32).to_le_bytes()[..], &job].concat())
+    }
+
+    fn sources(&self) -> ResultsSources {
+        let of = |parts: &[JobPart]| parts.iter().map(|part| part.source.clone()).collect();
+        ResultsSources {
+            options: self.options.clone(),
+            candidate: of(&self.candidate.parts),
+            champion: of(self.champion.parts()),
+            anchor: of(self.anchor.parts()),
+        }
+    }
+}
+
+/// Reads a job and its files from `input`, and decides the gate.
+pub(super) fn judge(mut input: impl Read) -> Result<GateJobResult, String> {
+    let mut length = [0; 4];
+    input.read_exact(&mut length).map_err(unreadable)?;
+    let length = (u32::from_le_bytes(length) as usize).min(JOB_BYTES_MAX);
+    let job: GateJob = decode("a gate's job", &read_exactly(&mut input, length)?)
+        .map_err(|error| error.to_string())?;
+    let candidate = job.candidate.read(&mut input, &job.options)?;
+    let champion = job.champion.read(&mut input, &job.options)?;
+    let anchor = job.anchor.read(&mut input, &job.options)?;
+    let mut record = decide(&GateInput {
+        spec: &job.spec,
+        candidate: &candidate,
+        champion: &champion,
+        anchor: &anchor,
+        seed: job.seed,
+        set_uses: job.set_uses,
+    })
+    .map_err(|error| error.to_string())?;
+    record.sources = Some(job.sources());
+    Ok(GateJobResult {
+        verdict: match record.verdict {
+            Verdict::Pass => GateVerdict::Pass,
+            Verdict::Fail => GateVerdict::Fail,
+            Verdict::Inconclusive => GateVerdict::Inconclusive,
+            Verdict::CannotTest => GateVerdict::CannotTest,
+        },
+        summary: record.summary(),
+        record: String::from_utf8(record.to_bytes()).map_err(|error| error.to_string())?,
+    })
+}
+
+fn read_exactly(input: &mut impl Read, length: usize) -> Result<Vec<u8>, String> {
+    let mut bytes = vec![0; length];
+    input.read_exact(&mut bytes).map_err(unreadable)?;
+    Ok(bytes)
+}
+
+#[expect(clippy::needless_pass_by_value, reason = "passed to `map_err`")]
+fn unreadable(error: std::io::Error) -> String {
+    format!("the gate process failed to read its input: {error}")
+}
+
+#[cfg(test)]
+mod tests {
+    use runyard_evaluation::gate::{CheckSpec, DecisionRecord};
+
+    use super::*;
+
+    /// Returns a model with two shards of 300 examples, of which every `nth` is wrong. Appends the
+    /// files to `contents`.
+    fn side(label: &str, nth: usize, contents: &mut Vec<u8>) -> JobSide {
+        let mut part = |shard: &str| {
+            let row = |i: usize| format!("{shard}{i},{}\n", u8::from(!i.is_multiple_of(nth)));
+            let text = format!("id,score\n{}", (0..300).map(row).collect::<String>());
+            contents.extend(text.as_bytes());
+            let (name, size) = (format!("{shard}/rows.csv"), text.len() as u64);
+            JobPart {
+                source: ResultsSource { task: format!("{label}/{shard}"), ..Default::default() },
+                files: vec![JobFile { name, size, chunks: Vec::new() }],
+            }
+        };
+        let parts = vec![part("a"), part("b")];
+        JobSide { label: label.into(), model: label.into(), evaluation_key: "eval".into(), parts }
+    }
+
+    /// Returns the input for a candidate that is as good as the champion.
+    fn input(anchor_nth: usize) -> Vec<u8> {
+        let check = CheckSpec {
+            name: "score".into(),
+            metric: "score".into(),
+            margin: Some(0.05),
+            ..CheckSpec::default()
+        };
+        let mut contents = Vec::new();
+        let job = GateJob {
+            spec: GateSpec { checks: vec![check], anchor_margin: Some(0.05), ..Default::default() },
+            options: ResultsOptions::default(),
+            candidate: side("new", 5, &mut contents),
+            champion: JobBaseline::Model(side("champion", 5, &mut contents)),
+            anchor: JobBaseline::Model(side("anchor", anchor_nth, &mut contents)),
+            seed: 7,
+            set_uses: 0,
+        };
+        assert_eq!(job.files().map(|file| file.size).sum::<u64>(), contents.len() as u64);
+        [job.to_header().expect("a small job"), contents].concat()
+    }
+
+    #[test]
+    fn each_model_is_judged_by_its_own_files_and_the_record_names_them() {
+        let passed = judge(input(5).as_slice()).expect("a valid job");
+        assert_eq!(passed.verdict, GateVerdict::Pass, "{}", passed.summary);
+        let failed = judge(input(100).as_slice()).expect("a valid job");
+        assert_eq!(failed.verdict, GateVerdict::Fail, "{}", failed.summary);
+        let record = DecisionRecord::from_bytes(failed.record.as_bytes()).expect("a record");
+        assert_eq!(record.candidate.examples, Some(600));
+        let sources = record.sources.expect("they are recorded");
+        let tasks = [sources.candidate, sources.champion, sources.anchor].concat();
+        let tasks: Vec<_> = tasks.iter().map(|source| source.task.as_str()).collect();
+        assert_eq!(tasks, ["new/a", "new/b", "champion/a", "champion/b", "anchor/a", "anchor/b"]);
+    }
+
+    #[test]
+    fn truncated_input_is_not_judged() {
+        let input = input(5);
+        for length in [0, 10, input.len() - 1] {
+            let error = judge(&input[..length]).expect_err("a part is missing");
+            assert!(error.contains("failed to read its input"), "{error}");
+        }
+    }
+}

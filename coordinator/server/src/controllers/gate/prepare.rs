@@ -1,0 +1,195 @@
+//! Works out a gate's next step: wait, evaluate the champion or the anchor, or judge.
+
+use runyard_blobs::LocalStore;
+use runyard_leader::resolve::model_root;
+use runyard_pipeline::{Gate, IfNone};
+use runyard_state::entity::{ResolvedSource, Run, Task};
+use runyard_state::{Command, State};
+use runyard_types::Digest;
+
+use super::baseline::{Baseline, Evaluation};
+use super::job::{GateJob, JobBaseline};
+use super::rows;
+use super::settings::{gate_spec, results_options};
+
+pub(super) enum GateStep {
+    Wait,
+    /// The champion or the anchor must first be scored by this run's evaluation stage.
+    Reference(Box<Command>),
+    Judge(Box<GateJob>),
+}
+
+/// Returns the gate's next step. The two states include the runs whose gates passed the champion
+/// and the anchor, if their stored results are needed.
+pub(super) fn prepare(
+    store: &LocalStore,
+    [state, anchor_state]: [&State; 2],
+    run: &Run,
+    gate: &Gate,
+    task: &Task,
+) -> Result<GateStep, String> {
+    let stage = run
+        .pipeline
+        .stage(gate.results.as_str())
+        .ok_or_else(|| format!("stage {} not found", gate.results))?;
+    let evaluation = Evaluation { store, state, run, stage };
+    let candidates: Vec<&Task> =
+        state.stage_tasks(&run.project, &run.name, &gate.results).map(|task| &**task).collect();
+    let first = candidates.first().ok_or_else(|| format!("stage {} has no tasks", gate.results))?;
+    // Only check that results exist. Files are listed last, because a gate that waits for its
+    // champion is rechecked on every state change.
+    candidates.iter().try_for_each(|task| rows::results(task).map(drop))?;
+    let mut spec = gate_spec(gate)?;
+    let (mut champion, mut anchor) = (Baseline::Nothing, Baseline::Nothing);
+    if let Some(against) = &gate.against {
+        match model_root(state, &run.project, &against.model) {
+            Err((_, reason)) if against.if_none == IfNone::Block => return Err(reason),
+            Err(_) => {}
+            Ok(root) => {
+                let stored = against.stored_allow.then_some(state);
+                champion = evaluation.baseline("champion", &against.model, root, stored)?;
+            }
+        }
+        if let Some(model) = against.anchor.as_ref().map(|anchor| &anchor.model) {
+            match model_root(state, &run.project, model) {
+                // The first model has nothing to be compared with.
+                Err(_) if matches!(champion, Baseline::Nothing) => spec.anchor_margin = None,
+                Err((_, reason)) => {
+                    anchor = Baseline::Broken(format!(
+                        "{reason}; set `anchor` to a version or alias that exists"
+                    ));
+                }
+                Ok(root) => {
+                    let stored = against.stored_allow.then_some(anchor_state);
+                    anchor = evaluation.baseline("anchor", model, root, stored)?;
+                }
+            }
+        }
+    }
+    // Add both evaluations before waiting for either, so that they run at the same time.
+    let (champion, anchor) = match (champion, anchor) {
+        (Baseline::Add(command), _) | (_, Baseline::Add(command)) => {
+            return Ok(GateStep::Reference(command));
+        }
+        (Baseline::Wait, _) | (_, Baseline::Wait) => return Ok(GateStep::Wait),
+        found => found,
+    };
+    let load = |baseline: Baseline<'_>| -> Result<JobBaseline, String> {
+        Ok(match baseline {
+            Baseline::Nothing | Baseline::Wait | Baseline::Add(_) => JobBaseline::Nothing,
+            Baseline::Broken(reason) => JobBaseline::Broken(reason),
+            Baseline::Stored(side) => JobBaseline::Model(side),
+            Baseline::Evaluated { label, root, tasks } => {
+                JobBaseline::Model(evaluation.side(label, root.to_string(), &tasks)?)
+            }
+        })
+    };
+    let model = evaluation.swapped().and_then(|input| input_root(first, input));
+    Ok(GateStep::Judge(Box::new(GateJob {
+        spec,
+        options: results_options(stage),
+        candidate: evaluation.side(run.name.to_string(), model.unwrap_or_default(), &candidates)?,
+        champion: load(champion)?,
+        anchor: load(anchor)?,
+        // Seed from the task key, so that the same gate of the same run draws the same resamples.
+        seed: u64::from_le_bytes(digest_prefix_bytes(&Digest::of(task.key.to_string().as_bytes()))),
+        set_uses: uses(state, run, task),
+    })))
+}
+
+fn digest_prefix_bytes(digest: &Digest) -> [u8; 8] {
+    let mut bytes = [0; 8];
+    bytes.copy_from_slice(&digest.as_bytes()[..8]);
+    bytes
+}
+
+/// Returns how many times this gate of this pipeline has been evaluated before.
+fn uses(state: &State, run: &Run, task: &Task) -> u32 {
+    let count = state
+        .tasks
+        .values()
+        // Re-evaluating the same gate task counts only once.
+        .filter(|other| other.gate.is_some() && other.stage == task.stage && other.key != task.key)
+        .filter(|other| {
+            let pipeline = other.key.run().map(|name| &name.pipeline);
+            other.key.project == run.project && pipeline == Some(&run.name.pipeline)
+        })
+        .count();
+    let archive = state.archives.get(&run.project);
+    let before = archive.zip(task.stage.as_ref());
+    let before = before.map_or(0, |(past, stage)| past.judged(&run.name.pipeline, stage));
+    u32::try_from(count).unwrap_or(u32::MAX).saturating_add(before)
+}
+
+fn input_root(task: &Task, input: &str) -> Option<String> {
+    task.inputs.iter().find(|own| own.name == input).and_then(|own| match &own.source {
+        ResolvedSource::Tree(root) => Some(root.to_string()),
+        ResolvedSource::Mount { .. } | ResolvedSource::Image(_) => None,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use runyard_state::entity::{GateDecision, GateOutcome, GateVerdict};
+    use runyard_test_state::{StateFixture, task};
+    use runyard_types::{ProjectName, TaskKey};
+
+    use super::*;
+    use crate::controllers::gate::gate_of;
+    use crate::controllers::gate::rows::RESULTS;
+    use crate::testing::TestServer;
+
+    const GATED: &str = "version: 1\nname: digits\nstages:\n  train: { run: x, outputs: { model: { path: out, type: model } } }\n  eval: { evaluates: { model: train.model }, run: x, results: rows.csv }\n  gate: { gate: { results: eval, against: { model: digits@1 }, checks: { accuracy: { metric: accuracy, min: 0.5 } } } }\n";
+
+    #[tokio::test]
+    async fn gate_reads_no_results_while_waiting_for_champion_evaluation() {
+        let stage = TestServer::new().await;
+        let mut env = StateFixture::new();
+        env.node("n1", &[]);
+        env.model();
+        env.submit(GATED);
+        env.work("digits-1/train", "n1", "model");
+        // The results are not in the store, so any attempt to read them fails.
+        env.work("digits-1/eval", "n1", RESULTS);
+        let step = |env: &StateFixture| {
+            let gate = &env.state.tasks[&task("digits-1/gate")];
+            let (run, rule) = gate_of(&env.state, gate).expect("a gate");
+            let store = &stage.ctx.controller_context().store;
+            prepare(store, [&env.state; 2], run, rule, gate)
+        };
+        let Ok(GateStep::Reference(command)) = step(&env) else {
+            panic!("the champion has no rows")
+        };
+        env.ok(*command);
+        assert!(matches!(step(&env), Ok(GateStep::Wait)), "its evaluation has not begun");
+        env.work("digits-1/eval.champion", "n1", RESULTS);
+        assert!(step(&env).is_err(), "now they are read");
+    }
+
+    #[test]
+    fn a22_evaluation_set_use_count_excludes_other_projects() {
+        let mut env = StateFixture::new();
+        let other: ProjectName = "vision".parse().expect("a name");
+        env.submit(GATED);
+        env.submit(GATED);
+        env.submit_to(&other, GATED);
+        let judged = GateOutcome {
+            verdict: GateVerdict::Pass,
+            decision: GateDecision::Passed,
+            record: Digest::of(b"record"),
+            summary: String::new(),
+            approver: None,
+            reason: String::new(),
+            champion: None,
+        };
+        for key in [task("digits-1/gate"), TaskKey { project: other, ..task("digits-1/gate") }] {
+            let gate = env.state.tasks.get_mut(&key).map(Arc::make_mut).expect("a gate");
+            gate.gate = Some(Box::new(judged.clone()));
+        }
+        let gate = &env.state.tasks[&task("digits-2/gate")];
+        let (run, _) = gate_of(&env.state, gate).expect("a gate");
+        assert_eq!(uses(&env.state, run, gate), 1);
+    }
+}

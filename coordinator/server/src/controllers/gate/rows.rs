@@ -1,0 +1,113 @@
+//! Lists the results files of an evaluation's tasks, and streams their contents from the store.
+//! The coordinator holds one chunk of them at a time.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::stream::{self, Stream, StreamExt as _};
+use runyard_blobs::tree::ChunkSource as _;
+use runyard_blobs::{ChunkRef, LocalStore};
+use runyard_evaluation::gate::ResultsSource;
+use runyard_state::entity::{OutputRoot, Task, TaskState};
+use runyard_types::ProjectName;
+
+use super::job::{GateJob, JobFile, JobPart};
+
+/// Maximum size of one model's results files, in bytes.
+const ROWS_BYTES_MAX: u64 = 256 << 20;
+/// The name of the output that holds an evaluation's results.
+pub(super) const RESULTS: &str = "results";
+
+/// Returns the results of `task`. A task that did not succeed has none, because its files may lack
+/// rows.
+pub(super) fn results(task: &Task) -> Result<&OutputRoot, String> {
+    if task.state != TaskState::Succeeded {
+        return Err(format!(
+            "the gate needs the results of every evaluation task, but {key} is in state {}; see \
+             `runyard logs {key}`",
+            task.state.as_str(),
+            key = task.key
+        ));
+    }
+    task.result.outputs.get(RESULTS).ok_or_else(|| no_results(task))
+}
+
+fn no_results(task: &Task) -> String {
+    format!(
+        "{} produced no results; write rows to $RUNYARD_RESULTS/ or list the files in `results:`",
+        task.key
+    )
+}
+
+/// Lists the results files of `tasks`, which together are one model's evaluation.
+pub(super) fn list(store: &LocalStore, tasks: &[&Task]) -> Result<Vec<JobPart>, String> {
+    let mut parts = Vec::new();
+    let mut bytes = 0u64;
+    for task in tasks {
+        let part = part(store, task)?;
+        bytes = part.files.iter().fold(bytes, |sum, file| sum.saturating_add(file.size));
+        if bytes > ROWS_BYTES_MAX {
+            return Err(format!(
+                "the results of {} exceed the gate's size limit of {} MiB per model; write Parquet \
+                 or gzip files, or leave out columns that no check uses",
+                task.key,
+                ROWS_BYTES_MAX >> 20
+            ));
+        }
+        parts.push(part);
+    }
+    Ok(parts)
+}
+
+fn part(store: &LocalStore, task: &Task) -> Result<JobPart, String> {
+    let root = results(task)?.root;
+    let tree = store
+        .tree(&task.key.project, root)
+        .map_err(|error| format!("failed to read the results of {}: {error}", task.key))?;
+    // The other tasks' rows would hide that this task wrote none.
+    if tree.files.is_empty() && task.key.index.is_some() {
+        return Err(no_results(task));
+    }
+    let prefix = if task.label.is_empty() { String::new() } else { format!("{}/", task.label) };
+    let files = tree.files.iter().map(|file| JobFile {
+        name: format!("{prefix}{}", file.path),
+        size: file.chunks.iter().map(|chunk| u64::from(chunk.len)).sum(),
+        chunks: file.chunks.clone(),
+    });
+    let files = files.collect();
+    let axes = task.values_in.iter().map(|(axis, value)| (axis.to_owned(), value.to_owned()));
+    let source = ResultsSource {
+        task: task.key.to_string(),
+        root: root.to_string(),
+        prefix,
+        axes: axes.collect(),
+    };
+    Ok(JobPart { source, files })
+}
+
+/// Returns the input of the gate's child process: the job, then the contents of its files.
+pub(super) fn child_input<'a>(
+    store: &'a Arc<LocalStore>,
+    project: &'a ProjectName,
+    job: &GateJob,
+) -> impl Stream<Item = Result<Bytes, String>> + use<'a> {
+    let chunks: Vec<ChunkRef> = job.files().flat_map(|file| &file.chunks).copied().collect();
+    let contents = stream::iter(chunks).then(move |chunk| {
+        let (store, project) = (Arc::clone(store), project.clone());
+        async move {
+            let read = tokio::task::spawn_blocking(move || read_chunk(&store, &project, chunk));
+            let read = read.await.unwrap_or_else(|error| Err(error.to_string()));
+            read.map_err(|error| format!("failed to read the evaluation's results: {error}"))
+        }
+    });
+    stream::iter([job.to_header().map(Bytes::from)]).chain(contents)
+}
+
+fn read_chunk(store: &LocalStore, project: &ProjectName, chunk: ChunkRef) -> Result<Bytes, String> {
+    let bytes = store.source(project).chunk(&chunk.id).map_err(|error| error.to_string())?;
+    // The child splits its input by the listed sizes.
+    if bytes.len() != chunk.len as usize {
+        return Err(format!("the length of chunk {} does not match the chunk list", chunk.id));
+    }
+    Ok(bytes)
+}

@@ -1,0 +1,87 @@
+//! Converts a pipeline's gate and results settings to those of the evaluation library.
+
+use runyard_evaluation::gate::{
+    CheckSpec, Correction, GateSpec, Goal, IfNone, Inconclusive, OnFail, SpecError,
+};
+use runyard_evaluation::results::{ErrorRows, Missing, ResultsOptions};
+use runyard_pipeline as pipeline;
+
+pub(super) fn gate_spec(gate: &pipeline::Gate) -> Result<GateSpec, String> {
+    let against = gate.against.as_ref();
+    let checks = gate.checks.iter().map(|(name, check)| {
+        check_spec(name.as_str(), check).map_err(|error| format!("check {name}: {error}"))
+    });
+    Ok(GateSpec {
+        checks: checks.collect::<Result<_, _>>()?,
+        correct: match gate.correct {
+            pipeline::Correction::Holm => Correction::Holm,
+            pipeline::Correction::Bh => Correction::Bh,
+            pipeline::Correction::None => Correction::None,
+        },
+        inconclusive: match gate.inconclusive {
+            pipeline::Inconclusive::Block => Inconclusive::Block,
+            pipeline::Inconclusive::Ask => Inconclusive::Ask,
+            pipeline::Inconclusive::Allow => Inconclusive::Allow,
+        },
+        if_none: match against.map(|against| against.if_none) {
+            None | Some(pipeline::IfNone::Absolute) => IfNone::Absolute,
+            Some(pipeline::IfNone::Block) => IfNone::CannotTest,
+        },
+        stored: against.is_some_and(|against| against.stored_allow),
+        anchor_margin: against.and_then(|against| Some(against.anchor.as_ref()?.margin)),
+        show: gate.show.clone(),
+        ..GateSpec::default()
+    })
+}
+
+fn check_spec(name: &str, check: &pipeline::Check) -> Result<CheckSpec, SpecError> {
+    Ok(CheckSpec {
+        name: name.to_owned(),
+        metric: check.metric.clone(),
+        stat: check.stat.parse()?,
+        goal: match check.goal {
+            pipeline::Goal::Min => Goal::Min,
+            pipeline::Goal::Max => Goal::Max,
+        },
+        min: check.min,
+        max: check.max,
+        margin: check.margin,
+        by: check.by.clone(),
+        alpha: Some(check.alpha),
+        method: check.method.as_deref().map(str::parse).transpose()?,
+        on_fail: match check.on_fail {
+            pipeline::OnFail::Warn => OnFail::Warn,
+            pipeline::OnFail::Reject => OnFail::Reject,
+        },
+    })
+}
+
+pub(super) fn results_options(evaluation: &pipeline::Stage) -> ResultsOptions {
+    let results = evaluation.results.clone().unwrap_or_default();
+    ResultsOptions {
+        id: results.id,
+        error_rows: match results.error_rows {
+            pipeline::ErrorRows::Zero => ErrorRows::Zero,
+            pipeline::ErrorRows::Drop => ErrorRows::Drop,
+            pipeline::ErrorRows::Fail => ErrorRows::Fail,
+        },
+        missing: match results.missing {
+            pipeline::Missing::CannotTest => Missing::Refuse,
+            pipeline::Missing::Drop { at_most } => Missing::DropUpTo(at_most),
+        },
+        columns: results.columns,
+        error_rows_max: results.error_rows_max,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use runyard_evaluation::gate::MethodName;
+
+    #[test]
+    fn gate_evaluator_supports_every_pipeline_method() {
+        for method in runyard_pipeline::METHODS {
+            assert!(method.parse::<MethodName>().is_ok(), "{method}");
+        }
+    }
+}
