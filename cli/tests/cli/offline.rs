@@ -294,6 +294,35 @@ fn a_results_file_is_described() {
 }
 
 #[test]
+fn results_check_takes_the_options_of_a_stage() {
+    let home = Home::new();
+    home.write("rows.csv", "key,gold,out,weight,error\na,1,1,3,\nb,1,0,1,\nc,0,0,4,\nd,1,,2,oom\n");
+    let check = |more: &[&str]| {
+        let columns = ["--column=id=key", "--column=y_true=gold", "--column=y_pred=out"];
+        home.run(&[&["results", "check", "rows.csv", "--json"], &columns[..], more].concat())
+    };
+    let figures = |more: &[&str]| {
+        let value: serde_json::Value = serde_json::from_slice(&check(more).stdout).expect("JSON");
+        [&value["metrics"]["correct"]["mean"], &value["set_metrics"]["recall"]["value"]]
+            .map(|figure| (figure.as_f64().expect("a number") * 1000.0).round())
+    };
+    assert_eq!(figures(&[]), [700.0, 500.0]);
+    assert_eq!(figures(&["--error-rows", "drop <= 25%"]), [875.0, 750.0]);
+    for wrong in ["--error-rows=fail", "--error-rows=skip", "--column=gold", "--id=gold"] {
+        assert_eq!(code(&check(&[wrong])), 3, "{wrong}");
+    }
+}
+
+#[test]
+fn results_check_lists_flat_metrics_that_are_not_finite() {
+    let home = Home::new();
+    home.write("metrics.json", r#"{"bleu": NaN, "rouge": 0.5}"#);
+    let checked = home.run(&["results", "check", "metrics.json"]);
+    let text = String::from_utf8_lossy(&checked.stdout);
+    assert!(text.contains("bleu") && text.contains("NaN or infinite"), "{text}");
+}
+
+#[test]
 fn broken_stdout_pipe_is_not_an_error() {
     let home = Home::new();
     let script =

@@ -5,7 +5,9 @@ use std::path::PathBuf;
 
 use runyard_client::CommandContext;
 use runyard_errors::{CliError, CliErrorKind, ErrorContext as _, ExitOutcome, Result};
-use runyard_evaluation::results::{self, Description, Results, ResultsOptions, Table as Rows};
+use runyard_evaluation::results::{
+    self, Description, FlatMetrics, Results, ResultsOptions, Table as Rows,
+};
 use runyard_output::{Cell, Column, Printable, RenderOptions, Table, count, number, plain};
 use serde_json::{Value, json};
 
@@ -23,12 +25,18 @@ enum ResultsCommand {
     /// Show the columns, the examples and the smallest detectable difference (exit code 1:
     /// --against has different examples)
     Check {
-        /// CSV or JSONL files of one evaluation, or a flat metrics.json
+        /// The results files of one evaluation (CSV, TSV, JSON or Parquet), or a flat metrics.json
         #[arg(required = true, value_name = "FILE")]
         files: Vec<PathBuf>,
         /// Column that holds the example IDs, if it does not have one of the usual names
         #[arg(long, value_name = "COLUMN")]
         id: Option<String>,
+        /// Column that has a role, such as y_true=gold, like `columns:` in runyard.yaml
+        #[arg(long, value_name = "ROLE=NAME")]
+        column: Vec<String>,
+        /// How rows without an answer count: zero (the default), fail, drop, or a limit such as 'drop <= 10%'
+        #[arg(long, value_name = "POLICY")]
+        error_rows: Option<String>,
         /// Results of another model on the same examples, for comparison
         #[arg(long, value_name = "FILE")]
         against: Vec<PathBuf>,
@@ -40,18 +48,20 @@ const BYTES_MAX: u64 = 4 << 30;
 
 /// Runs `runyard results check`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
-    let ResultsCommand::Check { files, id, against } = args.verb;
-    let rows = match read(&files, id.as_deref())? {
+    let ResultsCommand::Check { files, id, column, error_rows, against } = args.verb;
+    let options = options(id, &column, error_rows.as_deref().unwrap_or("zero"))?;
+    let rows = match read(&files, &options)? {
         Results::Rows(rows) => rows,
         Results::Flat(flat) => {
-            env.printer.show(&FlatMetricsView(flat.values.into_iter().collect()))?;
+            env.printer.show(&FlatMetricsView(flat.clone()))?;
+            flat.warnings.iter().for_each(|warning| env.printer.warn(&plain(warning)));
             env.printer.note("no per-example rows: only absolute checks are possible, without confidence intervals");
             return Ok(ExitOutcome::OK);
         }
     };
     let other = match against.is_empty() {
         true => None,
-        false => match read(&against, id.as_deref())? {
+        false => match read(&against, &options)? {
             Results::Rows(rows) => Some(rows),
             Results::Flat(_) => {
                 return Err(CliError::usage(
@@ -73,7 +83,25 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     Ok(ExitOutcome::of(CliErrorKind::Failed))
 }
 
-fn read(paths: &[PathBuf], id: Option<&str>) -> Result<Results> {
+fn options(id: Option<String>, columns: &[String], error_rows: &str) -> Result<ResultsOptions> {
+    let mut options = ResultsOptions::default();
+    options.set_error_rows(error_rows).map_err(|error| CliError::usage(error.to_string()))?;
+    options.columns.extend(id.map(|id| ("id".to_owned(), id)));
+    for text in columns {
+        let Some((role, name)) = text.split_once('=').filter(|(_, name)| !name.is_empty()) else {
+            return Err(CliError::usage(format!("invalid --column `{text}`"))
+                .help("write ROLE=NAME, such as y_true=gold"));
+        };
+        if options.columns.insert(role.to_ascii_lowercase(), name.to_owned()).is_some() {
+            return Err(CliError::usage(format!("the column for `{role}` is given twice"))
+                .help("name one column for each role"));
+        }
+    }
+    options.id = options.columns.remove("id");
+    Ok(options)
+}
+
+fn read(paths: &[PathBuf], options: &ResultsOptions) -> Result<Results> {
     let mut files = Vec::new();
     let mut total = 0;
     for path in paths {
@@ -94,27 +122,33 @@ fn read(paths: &[PathBuf], id: Option<&str>) -> Result<Results> {
     }
     let named: Vec<(&str, &[u8])> =
         files.iter().map(|(name, bytes)| (name.as_str(), bytes.as_slice())).collect();
-    let options = ResultsOptions { id: id.map(str::to_owned), ..ResultsOptions::default() };
-    results::parse(&named, &options)
+    results::parse(&named, options)
         .context(CliErrorKind::Usage, || format!("failed to parse {} as results", files[0].0))
 }
 
 /// Printable view of a flat `metrics.json`.
-struct FlatMetricsView(Vec<(String, f64)>);
+struct FlatMetricsView(FlatMetrics);
 
 impl Printable for FlatMetricsView {
     fn json(&self) -> Result<Value> {
-        let values: serde_json::Map<String, Value> =
-            self.0.iter().map(|(name, value)| (name.clone(), json!(value))).collect();
-        Ok(json!({ "api_version": "runyard.v1", "flat": values }))
+        let FlatMetrics { values, not_finite, warnings } = &self.0;
+        Ok(json!({
+            "api_version": "runyard.v1",
+            "flat": values,
+            "not_finite": not_finite,
+            "notes": warnings,
+        }))
     }
     fn names(&self) -> Vec<String> {
-        self.0.iter().map(|(name, _)| name.clone()).collect()
+        self.0.values.keys().cloned().collect()
     }
     fn table(&self, _look: &RenderOptions) -> Table {
         let mut table = Table::new([Column::new("METRIC"), Column::new("VALUE")], "No metrics.");
-        for (name, value) in &self.0 {
+        for (name, value) in &self.0.values {
             table.row([Cell::new(name), Cell::with_raw(number(*value), value)]);
+        }
+        for name in &self.0.not_finite {
+            table.row([Cell::new(name), Cell::new("NaN or infinite")]);
         }
         table
     }
@@ -132,7 +166,7 @@ impl Printable for ResultsCheckView {
     }
 
     fn names(&self) -> Vec<String> {
-        self.0.metrics.keys().cloned().collect()
+        self.0.metrics.keys().chain(self.0.set_metrics.keys()).cloned().collect()
     }
 
     fn table(&self, _look: &RenderOptions) -> Table {
@@ -156,6 +190,16 @@ impl Printable for ResultsCheckView {
                 Cell::new(column.missing),
                 Cell::new(column.detectable.map(|d| format!("±{}", number(d))).unwrap_or_default()),
                 Cell::new(discordance.map(|d| number(*d)).unwrap_or_default()),
+            ]);
+        }
+        for (name, metric) in &self.0.set_metrics {
+            table.row([
+                Cell::new(name),
+                Cell::new("whole set, from predictions"),
+                Cell::new(number(metric.value)),
+                Cell::new(metric.missing),
+                Cell::new(""),
+                Cell::new(""),
             ]);
         }
         table
