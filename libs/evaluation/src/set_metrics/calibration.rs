@@ -44,13 +44,13 @@ pub(super) fn ece(rows: &Rows<'_>) -> Result<SetScore, SetMetricError> {
 }
 
 /// Returns E|X| - |μ| for a bin's gap X ~ N(μ, σ²). The observed gap overstates |μ| for the same
-/// reason, so σ is subtracted from it first.
+/// reason, so 2σ is subtracted from it first.
 fn noise(gap: &Mass) -> f64 {
     let sigma = gap.squares().sqrt();
     if sigma == 0.0 {
         return 0.0;
     }
-    let z = (gap.sum.abs() / sigma - 1.0).max(0.0);
+    let z = (gap.sum.abs() / sigma - 2.0).max(0.0);
     let density = (-z * z / 2.0).exp() / TAU.sqrt();
     sigma * (2.0 * density - z * erfc(z / 2.0_f64.sqrt())).max(0.0)
 }

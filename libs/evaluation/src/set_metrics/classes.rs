@@ -5,10 +5,11 @@ use runyard_types::Average;
 use super::{SetMetricError, undefined, unsuitable};
 use crate::results::{Predictions, format_first_five_ids};
 
-/// Returns whether each row has one label, and all labels are 0 or 1.
+/// Returns whether each row has one label, and the labels are 0 and 1, or -1 and 1.
 pub(super) fn is_binary(predictions: &Predictions) -> bool {
     let Predictions { classes, multi_label, .. } = predictions;
-    !multi_label && classes.iter().all(|class| class == "0" || class == "1")
+    let all_are = |negative: &str| classes.iter().all(|class| class == negative || class == "1");
+    !multi_label && (all_are("0") || all_are("-1"))
 }
 
 /// Returns the one class that `average` selects, or `None` if it combines several.

@@ -62,13 +62,18 @@ pub(super) fn score(
     for (class, scores) in &predictions.scores {
         scored[*class as usize] = Some((scores.as_slice(), 1.0));
     }
-    let (mut columns, row_count) = (Vec::new(), rows.iter().count());
+    // A class of no row or of every row is left out, unless scikit-learn gives it a value: an
+    // average precision of 0 or 1, among multi-label classes.
+    let counts_all = predictions.multi_label && curve == Curve::PrecisionRecall;
+    let (mut columns, mut zeros, row_count) = (Vec::new(), 0.0, rows.iter().count());
     for class in selected.map_or(0..support.len(), |class| class..class + 1) {
         let positives = support[class].0;
+        let has_area = positives > 0 && (positives < row_count || counts_all);
         match scored[class] {
-            Some((scores, sign)) if is_pooled || (1..row_count).contains(&positives) => {
+            Some((scores, sign)) if is_pooled || has_area => {
                 columns.push(Column { class: class as u32, scores, sign });
             }
+            Some(_) if counts_all && *average == Average::Macro => zeros += 1.0,
             None if positives > 0 => return Err(classes::unscored(predictions, class)),
             _ => {}
         }
@@ -86,7 +91,7 @@ pub(super) fn score(
     let is_weighted = *average == Average::Weighted;
     let size =
         |column: &Column<'_>| if is_weighted { support[column.class as usize].1 } else { 1.0 };
-    let total: f64 = columns.iter().map(size).sum();
+    let total = columns.iter().map(size).sum::<f64>() + zeros;
     let (mut value, mut step, mut areas) = (0.0, 0.0_f64, vec![None; support.len()]);
     for column in &columns {
         let share = size(column) / total;
@@ -105,8 +110,8 @@ pub(super) fn score(
     Ok(SetScore { value: value.min(1.0), influence, step, bias: 0.0 })
 }
 
-/// Returns the area and the step for the pooled `columns`, which have positives and negatives, and
-/// adds `share` of each example's influence on the area.
+/// Returns the area and the step for the pooled `columns`, and adds `share` of each example's
+/// influence on the area.
 fn area(
     curve: Curve,
     columns: &[Column<'_>],

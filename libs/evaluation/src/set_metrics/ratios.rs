@@ -102,13 +102,14 @@ pub(super) fn balanced_accuracy(rows: &Rows<'_>) -> Result<SetScore, SetMetricEr
 }
 
 /// Returns equal shares for the classes that occur in the truth or the predictions. An absent class
-/// that an error row could have predicted counts too, with a ratio of 0.
+/// that an error row could have predicted counts too, with a ratio of 0. So does every
+/// absent class of multi-label rows, as a column of zeros does in scikit-learn.
 fn macro_shares(confusion: &Confusion, rows: &Rows<'_>) -> Vec<f64> {
     let occurs = |class: &ClassCounts| class.truth.sum > 0.0 || class.predicted.sum > 0.0;
     let present = confusion.classes.iter().filter(|class| occurs(class)).count();
-    let count = match confusion.error_rows {
-        1.. if rows.predictions.multi_label => confusion.classes.len(),
-        errors => confusion.classes.len().min(present + errors),
+    let count = match rows.predictions.multi_label {
+        true => confusion.classes.len(),
+        false => confusion.classes.len().min(present + confusion.error_rows),
     };
     confusion.classes.iter().map(|class| f64::from(occurs(class)) / count as f64).collect()
 }
