@@ -74,19 +74,15 @@ impl CanaryMonitor {
             let limit = rate.limit() * 100.0;
             return format!(
                 "{errors} of {requests} requests failed while revision {} served alone; at most {limit:.1} % \
-                 were expected (evidence {:.0}, limit {:.0})",
-                self.revision,
-                self.e_value(),
-                1.0 / WATCH_ALPHA
+                 were expected",
+                self.revision
             );
         }
         let (own, all) = self.ratio.as_ref().map_or((0, 0), ErrorRatio::counts);
         format!(
-            "{own} of {all} errors came from revision {} at {:.1} % of the traffic (evidence {:.0}, limit {:.0})",
+            "{own} of {all} errors came from revision {} at {:.1} % of the traffic, too many to be chance",
             self.revision,
-            share * 100.0,
-            self.e_value(),
-            1.0 / WATCH_ALPHA
+            share * 100.0
         )
     }
 }

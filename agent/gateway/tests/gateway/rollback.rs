@@ -40,7 +40,7 @@ async fn a_faulty_canary_is_rolled_back_and_stays_so_after_a_restart() {
     }
     let report = env.until(2, "rolled back", |report| report.rolled_back).await;
     assert_eq!((report.affected, errors), (4, 4));
-    assert!(report.e_value >= 100.0 || report.reason.contains("evidence"), "{report:?}");
+    assert!(report.reason.ends_with("of the traffic, too many to be chance"), "{report:?}");
     let told = "4 of 4 errors came from revision 2 at 20.0 %";
     assert!(report.reason.starts_with(told), "{}", report.reason);
     // After the rollback, not a single further request reaches the canary.
