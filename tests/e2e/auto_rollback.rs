@@ -140,3 +140,65 @@ fn failing_promoted_revision_is_rolled_back_with_and_without_coordinator() {
     taken_in(&cluster, &folder, 3, errors);
     cluster.stop();
 }
+
+#[test]
+fn rolled_back_model_stays_out_until_its_server_changes_or_an_operator_gives_a_reason() {
+    let mut cluster = Cluster::builder(BINARY).agents(1).gateway().start();
+    let gateway = cluster.gateway().expect("it has one");
+    let folder = cluster.folder("repository");
+    let cli = |arguments: &[&str]| cluster.cli(&folder, arguments);
+    let serves = |kind: &str| {
+        wait_for("the model to serve", PATIENCE, || match ask(gateway) {
+            (200, body) if body == kind => Ok(()),
+            other => Err(format!("{other:?}")),
+        });
+    };
+    let server = SERVE.replace(">= 10", "< 0");
+    write_files(
+        &folder,
+        &[
+            ("runyard.yaml", &scored_model_pipeline("alone", SERVED)),
+            ("serve.py", &server),
+            ("rows.csv", &scored_model_rows()),
+        ],
+    );
+    deploy(&cluster, &folder, "good");
+    deploy(&cluster, &folder, "odd");
+    cli(&["rollback", "alone", "--reason", "odd answers"]).exits(0);
+    serves("good");
+
+    // A file that the server does not use is no reason to try the model again.
+    write_files(&folder, &[("notes.py", "print('hello')\n")]);
+    cli(&["run", "--detach", "-p", "kind=odd"]).exits(0);
+    let waiting = wait_for("the gate to wait", PATIENCE, || {
+        let said = cli(&["gate", "show", "alone-3", "-o", "json"]);
+        if said.stdout.contains("rolled back") { Ok(said.json()) } else { Err(said.to_string()) }
+    });
+    assert_eq!(waiting["decision"], "waiting", "{waiting}");
+    for part in ["as alone@2", "odd answers", "runyard gate approve alone-3/gate"] {
+        assert!(waiting["reason"].to_string().contains(part), "{waiting}");
+    }
+    let refused = cli(&["models", "alias", "alone@staging", "2"]);
+    assert!(refused.code != Some(0) && refused.stderr.contains("odd answers"), "{refused}");
+    assert_eq!(ask(gateway), (200, "good".to_owned()));
+
+    cli(&["gate", "approve", "alone-3", "--reason", "the client was at fault"]).exits(0);
+    cli(&["watch", "alone-3"]).exits(0);
+    serves("odd");
+    let shown = cli(&["gate", "show", "alone-3", "-o", "json"]).exits(0).json();
+    assert_eq!(shown["reason"], "the client was at fault", "{shown}");
+
+    cli(&["rollback", "alone"]).exits(0);
+    wait_for("the rollback to finish", PATIENCE, || {
+        let shown = cli(&["deploy", "get", "alone", "-o", "json"]).exits(0).json();
+        if shown["state"] == "serving" { Ok(()) } else { Err(shown.to_string()) }
+    });
+    serves("good");
+    write_files(
+        &folder,
+        &[("serve.py", &server.replace("kind.encode()", "kind.upper().encode()"))],
+    );
+    deploy(&cluster, &folder, "odd");
+    serves("ODD");
+    cluster.stop();
+}

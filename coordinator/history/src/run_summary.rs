@@ -6,7 +6,9 @@ use std::sync::Arc;
 use runyard_pipeline::{Stage, StageKind};
 use runyard_proto::v1;
 use runyard_state::State;
-use runyard_state::entity::{Attempt, GateDecision, ResourceUsage, Run, Task, TaskState};
+use runyard_state::entity::{
+    Attempt, GateDecision, GateVerdict, ResourceUsage, Run, Task, TaskState,
+};
 use runyard_types::StageName;
 
 use crate::run_trigger::{trigger, waiting_for};
@@ -24,10 +26,8 @@ pub fn run_summary(state: &State, run: &Run) -> v1::Run {
     for stage in &run.pipeline.stages {
         let shown = stage_base(run, &stage.name, stage.kind.noun(), &stage.needs);
         let queued = run.stages.get(&stage.name).map_or(0, |progress| progress.queued);
-        let reason = match waits_for_approver(state, run, stage) {
-            true => "waiting for approval".to_owned(),
-            false => describe_queued_tasks(queued),
-        };
+        let reason =
+            describe_approval(state, run, stage).unwrap_or_else(|| describe_queued_tasks(queued));
         view.stages.extend(shown.map(|shown| v1::Stage { reason, ..shown }));
     }
     if view.reason.is_empty() {
@@ -40,15 +40,20 @@ pub fn run_summary(state: &State, run: &Run) -> v1::Run {
     view
 }
 
-/// Returns whether `stage` is a gate that is waiting for manual approval.
-fn waits_for_approver(state: &State, run: &Run, stage: &Stage) -> bool {
-    let asks = |task: &Arc<Task>| {
+/// Describes the wait if `stage` is a gate that is waiting for manual approval.
+fn describe_approval(state: &State, run: &Run, stage: &Stage) -> Option<String> {
+    let asks = |task: &&Arc<Task>| {
         let gate = task.gate.as_ref();
         task.state == TaskState::Active
             && gate.is_some_and(|gate| gate.decision == GateDecision::Waiting)
     };
-    matches!(stage.kind, StageKind::Gate(_))
-        && state.stage_tasks(&run.project, &run.name, &stage.name).any(asks)
+    let StageKind::Gate(_) = stage.kind else { return None };
+    let task = state.stage_tasks(&run.project, &run.name, &stage.name).find(asks)?;
+    Some(match task.gate.as_ref()?.verdict {
+        // Only a rollback holds up a model that passed. The task's reason names it and the remedy.
+        GateVerdict::Pass => format!("waiting for approval: {}", task.reason),
+        _ => "waiting for approval".to_owned(),
+    })
 }
 
 /// Describes how many of a stage's tasks are queued, which the stage's state does not show. Empty
@@ -188,7 +193,7 @@ pub fn idle(attempt: &Attempt) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use runyard_state::entity::{GateOutcome, GateVerdict};
+    use runyard_state::entity::GateOutcome;
     use runyard_test_state::StateFixture;
     use runyard_types::Digest;
 

@@ -5,7 +5,7 @@ use runyard_state::entity::Run;
 use runyard_state::{Promotion, State};
 
 /// Returns the promotion to perform if `gate` passes, or `None` if the gate has no `promote` or
-/// the run may not promote.
+/// the run may not promote. The caller fills in `changed_servers`, which takes access to the store.
 pub fn promotion(state: &State, run: &Run, gate: &Gate) -> Result<Option<Promotion>, String> {
     let (Some(promote), None) = (&gate.promote, &run.policy.no_promote) else { return Ok(None) };
     let from = state
@@ -20,5 +20,6 @@ pub fn promotion(state: &State, run: &Run, gate: &Gate) -> Result<Option<Promoti
         alias: promote.alias.clone(),
         from: from.key.clone(),
         root: output.root,
+        changed_servers: Vec::new(),
     }))
 }

@@ -15,8 +15,8 @@ use crate::command::Command;
 use crate::compact_serde::{self, is_default};
 use crate::entity::{
     Archive, Attempt, BackupStatus, CaBundle, CiState, ClusterSettings, Deployment,
-    EncryptionKeyChain, Liveness, Maintenance, Model, Node, Peer, PreemptionReservation, Quota,
-    Run, Secret, Task, Token, Upgrade, User, Worker, WorkerPhase,
+    EncryptionKeyChain, Liveness, Maintenance, Model, ModelRollback, Node, Peer,
+    PreemptionReservation, Quota, Run, Secret, Task, Token, Upgrade, User, Worker, WorkerPhase,
 };
 use crate::error::CommandError;
 use crate::event::{Event, EventKind, EventNumber};
@@ -98,6 +98,9 @@ pub struct State {
     pub nodes: RedBlackTreeMapSync<NodeName, Arc<Node>>,
     pub models: RedBlackTreeMapSync<(ProjectName, ModelName), Arc<Model>>,
     pub deployments: RedBlackTreeMapSync<(ProjectName, DeploymentName), Arc<Deployment>>,
+    /// The rollbacks of each model, by its digest, oldest first.
+    #[serde(default, skip_serializing_if = "RedBlackTreeMapSync::is_empty")]
+    pub model_rollbacks: RedBlackTreeMapSync<(ProjectName, Digest), Arc<Vec<ModelRollback>>>,
     pub tokens: RedBlackTreeMapSync<String, Token>,
     /// Users by name. Empty in a state that predates users; see [`State::migrate_legacy_token_holders`].
     #[serde(default)]
@@ -200,6 +203,7 @@ impl Default for State {
             nodes: RedBlackTreeMapSync::new_sync(),
             models: RedBlackTreeMapSync::new_sync(),
             deployments: RedBlackTreeMapSync::new_sync(),
+            model_rollbacks: RedBlackTreeMapSync::new_sync(),
             tokens: RedBlackTreeMapSync::new_sync(),
             users: RedBlackTreeMapSync::new_sync(),
             peers: RedBlackTreeMapSync::new_sync(),

@@ -62,6 +62,7 @@ pub(crate) const V3: u32 = 3;
 ///   notifications.
 /// * Results can map columns and limit error rows. Gates can have an anchor, name the columns to
 ///   show, and compare matrix evaluations, for which `AddReferenceTask` adds the whole matrix.
+/// * A model that was rolled back needs a user's reason or a changed server to go out again.
 pub(crate) const V4: u32 = 4;
 const NEWEST: u32 = V4;
 /// The newest state version that this binary supports. With the `next-version` feature, the binary
@@ -124,6 +125,12 @@ impl Command {
                 needs.max().unwrap_or(V1)
             }
             Self::FinishAttempt(end) if !end.used.is_empty() => V3,
+            Self::DecideGate(gate)
+                if gate.promote.as_ref().is_some_and(|it| !it.changed_servers.is_empty()) =>
+            {
+                V4
+            }
+            Self::Deploy(deploy) if !deploy.changed_servers.is_empty() => V4,
             Self::Deploy(deploy)
                 if !deploy.spec.secrets.is_empty()
                     || deploy.spec.image.is_some()
@@ -286,6 +293,11 @@ impl State {
     /// Returns whether a failed deploy stage reports which revision serves instead.
     pub(crate) fn reports_serving_revision(&self) -> bool {
         self.version >= V3
+    }
+
+    /// Returns whether rollbacks are recorded by model digest, and keep that model out.
+    pub(crate) fn keeps_rolled_back_out(&self) -> bool {
+        self.version >= V4
     }
 
     /// Returns whether aliases retain their full history of moves.

@@ -67,6 +67,8 @@ pub(crate) fn check_moves(
     let mut due = champion(before);
     for command in taken {
         match command {
+            // A model that was rolled back waits for an approver instead.
+            Command::DecideGate(gate) if is_rolled_back(gate, before) => {}
             Command::DecideGate(gate) if gate.verdict == GateVerdict::Pass => {
                 due = Some(promoted(gate, due, after)?);
             }
@@ -83,6 +85,11 @@ pub(crate) fn check_moves(
             "the alias names {is:?}, and gates, overrides and rollbacks have it at {due:?}"
         )),
     }
+}
+
+fn is_rolled_back(gate: &DecideGate, state: &State) -> bool {
+    let root = trained(&gate.task, state);
+    root.is_some_and(|root| state.open_rollbacks(&gate.task.project, root).next().is_some())
 }
 
 /// Checks that a passing verdict was made against the current champion, and returns the new

@@ -11,7 +11,9 @@ use runyard_leader::{RetentionPolicy, TaskReadiness};
 use runyard_pipeline::{Inconclusive, Stage, StageKind};
 use runyard_replication::ArchiveWriteResult;
 use runyard_state::entity::{GateVerdict, Run, Task, TaskState};
-use runyard_state::{ArchiveRuns, Command, DecideGate, Deploy, Resolution, ResolveTasks, State};
+use runyard_state::{
+    ApproveGate, ArchiveRuns, Command, DecideGate, Deploy, Resolution, ResolveTasks, State,
+};
 use runyard_types::{Cause, Digest, DurationMs, TaskKey};
 
 use crate::random::SimRng;
@@ -66,9 +68,9 @@ impl SimServer {
     fn deploy(&mut self, turn: &mut StepContext<'_>) -> Result<(), FatalError> {
         let (view, now) = (self.view(), DurationMs(self.elapsed(turn.now)));
         let Some(leader) = &self.leader else { return Ok(()) };
-        let (commands, _) = leader::deploy(&leader.live, &view.state, now, &|_, _, path| {
-            Err(format!("no simulated run has {path}"))
-        });
+        let read = |_: &Run, _, path: &str| Err(format!("no simulated run has {path}"));
+        let (commands, _) =
+            leader::deploy(&leader.live, &view.state, now, &read, &leader::deploy::NoSnapshots);
         for command in commands {
             if let Command::Deploy(deploy) = &command {
                 turn.out.deploys.push((Arc::clone(&view), Deploy::clone(deploy)));
@@ -152,6 +154,17 @@ fn gates(state: &State, random: &mut SimRng) -> Vec<Command> {
         let Some(StageKind::Gate(gate)) = state.kind_of(key) else { continue };
         let Some(run) = key.run().and_then(|run| state.run(&key.project, run)) else { continue };
         let Ok(promote) = leader::promotion(state, run, gate) else { continue };
+        if state.tasks.get(key).is_some_and(|task| !state.is_undecided(task)) {
+            // The gate waits because its model was rolled back. An operator turns it down.
+            commands.push(Command::ApproveGate(ApproveGate {
+                task: key.clone(),
+                approve: false,
+                principal: crate::aliases::PERSON.to_owned(),
+                reason: "it was rolled back".to_owned(),
+                promote: None,
+            }));
+            continue;
+        }
         let verdict = if random.chance(700) { GateVerdict::Pass } else { GateVerdict::Fail };
         commands.push(Command::DecideGate(Box::new(DecideGate {
             task: key.clone(),

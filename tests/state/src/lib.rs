@@ -354,6 +354,7 @@ impl StateFixture {
             deployment: "digits".parse().expect("a name"),
             spec,
             task: by.map(task),
+            changed_servers: Vec::new(),
         })));
         let CommandReply::Revision(number) = reply else { panic!("{reply:?}") };
         number

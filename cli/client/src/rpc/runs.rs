@@ -136,9 +136,9 @@ impl Client {
 /// Returns the exit code for a gate's decision and verdict. `cannot_test` counts as rejected.
 pub fn gate_exit(gate: &v1::GateView) -> ExitOutcome {
     match (gate.decision.as_str(), gate.verdict.as_str()) {
-        ("promoted" | "passed" | "approved", _) | (_, "pass") => ExitOutcome::OK,
         ("waiting", _) => ExitOutcome::of(CliErrorKind::Pending),
         ("refused", _) => ExitOutcome::of(CliErrorKind::GateRejected),
+        ("promoted" | "passed" | "approved", _) | (_, "pass") => ExitOutcome::OK,
         (_, "inconclusive") => ExitOutcome::of(CliErrorKind::GateInconclusive),
         (_, "fail" | "cannot_test") => ExitOutcome::of(CliErrorKind::GateRejected),
         _ => ExitOutcome::of(CliErrorKind::Failed),

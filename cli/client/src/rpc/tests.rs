@@ -186,6 +186,7 @@ fn gates_have_exit_codes_of_their_own() {
     assert_eq!(gate("inconclusive", "rejected"), 9);
     assert_eq!(gate("inconclusive", "approved"), 0);
     assert_eq!(gate("inconclusive", "waiting"), 8);
+    assert_eq!((gate("pass", "waiting"), gate("pass", "refused")), (8, 7));
     assert_eq!(gate("inconclusive", "refused"), 7, "a person said no");
 }
 

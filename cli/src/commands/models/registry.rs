@@ -34,7 +34,8 @@ enum ModelsCommand {
         /// Remove the alias
         #[arg(long)]
         remove: bool,
-        /// Move a protected alias without passing its gate; the reason is recorded
+        /// Move a protected alias without passing its gate, or allow a model that was rolled back; the
+        /// reason is recorded
         #[arg(long, value_name = "REASON", default_value = "", hide_default_value = true)]
         override_reason: String,
         /// Proceed only if the alias is at this revision, from `models get -o json`; 0 means that

@@ -1,6 +1,8 @@
 //! Decides the next steps of deployments: creating revisions, shifting traffic, and retiring replaced revisions.
 
 pub mod capacity;
+mod server_change;
+mod serving_code;
 #[cfg(test)]
 mod tests;
 
@@ -17,6 +19,7 @@ use runyard_state::{
 };
 use runyard_types::{Cause, Digest, DurationMs, ProjectName, TaskKey};
 
+pub use self::server_change::{CodeSnapshots, NoSnapshots, SnapshotReader, changed_servers};
 use crate::expressions::TaskEnv;
 use crate::soft_state::LeaderSoftState;
 use crate::{permissions, stage_spec};
@@ -37,10 +40,11 @@ pub fn deploy(
     state: &State,
     now: DurationMs,
     read: ReadText<'_>,
+    snapshots: &dyn CodeSnapshots,
 ) -> (Vec<Command>, Option<u64>) {
     let mut commands = Vec::new();
     for key in state.active.iter() {
-        commands.extend(begin(read, state, key));
+        commands.extend(begin(read, snapshots, state, key));
     }
     let mut due = None;
     for deployment in state.deployments.values() {
@@ -99,16 +103,24 @@ fn follow(state: &State, deployment: &Deployment) -> Option<Command> {
             .unwrap_or_else(|_| serving.spec.secrets.clone()),
         ..serving.spec.clone()
     };
+    // The model may have been rolled back elsewhere since the alias was moved.
+    state.check_not_rolled_back((&deployment.project, &deployment.name), &spec, &[]).ok()?;
     Some(Command::Deploy(Box::new(Deploy {
         project: deployment.project.clone(),
         deployment: deployment.name.clone(),
         spec,
         task: None,
+        changed_servers: Vec::new(),
     })))
 }
 
 /// Returns the command that creates the revision that a deploy stage requests.
-fn begin(read: ReadText<'_>, state: &State, key: &TaskKey) -> Option<Command> {
+fn begin(
+    read: ReadText<'_>,
+    snapshots: &dyn CodeSnapshots,
+    state: &State,
+    key: &TaskKey,
+) -> Option<Command> {
     let task = state
         .tasks
         .get(key)
@@ -124,13 +136,19 @@ fn begin(read: ReadText<'_>, state: &State, key: &TaskKey) -> Option<Command> {
         return None;
     }
     let made = permissions::check_owner_may_deploy(state, run)
-        .and_then(|()| spec(read, state, run, stage, deploy, task));
+        .and_then(|()| spec(read, state, run, stage, deploy, task))
+        .and_then(|spec| {
+            let changed = changed_servers(snapshots, state, run, spec.model_root);
+            state.check_not_rolled_back((&key.project, &deploy.name), &spec, &changed)?;
+            Ok((spec, changed))
+        });
     match made {
-        Ok(spec) => Some(Command::Deploy(Box::new(Deploy {
+        Ok((spec, changed_servers)) => Some(Command::Deploy(Box::new(Deploy {
             project: key.project.clone(),
             deployment: deploy.name.clone(),
             spec,
             task: Some(key.clone()),
+            changed_servers,
         }))),
         Err(reason) => {
             Some(Command::FailTask(FailTask { task: key.clone(), cause: Cause::Failure, reason }))

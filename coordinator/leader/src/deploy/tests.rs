@@ -1,6 +1,7 @@
 //! Tests the fallback revision in gateway routes, and how the leader handles gateway reports.
 
 mod alias_following;
+mod server_change;
 
 use std::collections::BTreeMap;
 

@@ -256,6 +256,7 @@ mod tests {
             deployment: deployment.name.clone(),
             spec: RevisionSpec { replicas: 2, command: "serve two".into(), ..known },
             task: None,
+            changed_servers: Vec::new(),
         })));
         for (replica, node) in ["digits@2/replica[0]", "digits@2/replica[1]"].iter().zip(nodes) {
             let attempt = env.place(replica, &[node]);

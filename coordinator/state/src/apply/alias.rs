@@ -36,6 +36,16 @@ impl State {
             )));
         }
         let reason = override_reason.as_deref().map(str::trim).filter(|reason| !reason.is_empty());
+        let root = version.and_then(|number| model.version(number)).map(|version| version.root);
+        let rollback = root.and_then(|root| self.describe_rollback(project, root, &[]));
+        if let (Some(rollback), None) = (&rollback, reason) {
+            return Err(CommandError::Denied {
+                what: format!(
+                    "cannot set {name}@{alias}: {rollback}; an admin can allow the model again with \
+                     `--override-reason TEXT`"
+                ),
+            });
+        }
         if known.is_some_and(|alias| alias.protected) && reason.is_none() {
             return Err(CommandError::Denied {
                 what: format!(
@@ -49,6 +59,9 @@ impl State {
             return Err(CommandError::not_found("alias", format!("{name}@{alias}")));
         }
         let by = match reason {
+            Some(reason) if rollback.is_some() => {
+                format!("{principal}, overriding its rollback: {reason}")
+            }
             Some(reason) => format!("{principal}, overriding: {reason}"),
             None => principal.clone(),
         };
@@ -69,6 +82,9 @@ impl State {
             None => drop(model.aliases.remove(alias)),
         }
         self.models.insert_mut((project.clone(), name.clone()), Arc::new(model));
+        if let Some(root) = root.filter(|_| rollback.is_some()) {
+            self.allow_rolled_back_model(project, root);
+        }
         self.emit(
             ctx,
             Some(project),

@@ -19,7 +19,7 @@ impl State {
         ctx: &mut ApplyContext,
         command: Deploy,
     ) -> Result<CommandReply, CommandError> {
-        let Deploy { project, deployment: name, spec, task } = command;
+        let Deploy { project, deployment: name, spec, task, changed_servers } = command;
         if spec.replicas == 0 {
             return Err(CommandError::Invalid {
                 what: "a deployment needs at least one replica".to_owned(),
@@ -54,6 +54,8 @@ impl State {
                 rolling.number
             )));
         }
+        self.check_not_rolled_back((&project, &name), &spec, &changed_servers)
+            .map_err(CommandError::precondition)?;
         if let (Some(task), Some(number)) = (&task, self.identical_serving_revision(&key, &spec)) {
             self.task_mut(task)?.revision = Some(number);
             let reason = format!("{name} revision {number} serves just this already");

@@ -35,6 +35,14 @@ impl State {
             (GateVerdict::Fail | GateVerdict::CannotTest, _)
             | (GateVerdict::Inconclusive, Inconclusive::Block) => GateDecision::Rejected,
         };
+        let rollback = promote
+            .as_ref()
+            .filter(|_| decision != GateDecision::Rejected)
+            .and_then(|it| self.describe_rollback(&key.project, it.root, &it.changed_servers));
+        let (decision, summary) = match &rollback {
+            Some(rollback) => (GateDecision::Waiting, format!("{rollback}\n{summary}")),
+            None => (decision, summary),
+        };
         let word = match decision {
             GateDecision::Passed => "passed",
             GateDecision::Waiting => "waits for an approver",
@@ -73,8 +81,15 @@ impl State {
             }
             GateDecision::Rejected => self.transition_task(ctx, &key, TaskState::Failed, &summary),
             GateDecision::Waiting | GateDecision::Approved | GateDecision::Refused => {
-                self.task_mut(&key)?.reason =
-                    format!("inconclusive, waits for `runyard gate approve {key}`: {summary}");
+                self.task_mut(&key)?.reason = match rollback {
+                    Some(rollback) => format!(
+                        "{rollback}; waits for `runyard gate approve {key} --reason TEXT`; if the \
+                         server was at fault, change it and start a new run instead"
+                    ),
+                    None => {
+                        format!("inconclusive, waits for `runyard gate approve {key}`: {summary}")
+                    }
+                };
             }
         }
         Ok(CommandReply::Done)
@@ -128,6 +143,9 @@ impl State {
             },
         );
         if approve {
+            if let Some(promotion) = &promote {
+                self.allow_rolled_back_model(&key.project, promotion.root);
+            }
             let same = promote.and_then(|promotion| {
                 let version = self.promote(ctx, &key, &promotion, record, Some(principal))?;
                 Some(already_champion_suffix(&promotion, version))

@@ -34,6 +34,7 @@ mod resolve;
 mod retry;
 mod revision;
 mod rollback;
+mod rolled_back_model;
 mod secret;
 mod settings;
 mod submit;

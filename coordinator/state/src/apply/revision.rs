@@ -52,6 +52,7 @@ impl State {
                     self.set_revision_state(ctx, project, name, before, RevisionState::Warm, &why);
                 }
                 self.set_model_version_status(project, name, *number, VersionStatus::Served);
+                self.set_served_since_rollback((project, name), revision.spec.model_root, true);
                 if let Some(task) = &revision.task
                     && self.is_waiting_for_revision(task, *number)
                 {

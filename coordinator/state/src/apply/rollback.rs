@@ -14,6 +14,19 @@ impl State {
         ctx: &mut ApplyContext,
         command: &Rollback,
     ) -> Result<CommandReply, CommandError> {
+        let allowed = self.check_rollback_target(command)?;
+        let reply = self.roll_back_deployment(ctx, command)?;
+        if let Some(root) = allowed {
+            self.allow_rolled_back_model(&command.project, root);
+        }
+        Ok(reply)
+    }
+
+    fn roll_back_deployment(
+        &mut self,
+        ctx: &mut ApplyContext,
+        command: &Rollback,
+    ) -> Result<CommandReply, CommandError> {
         let Rollback { project, deployment: name, to, principal, reason } = command;
         let deployment = self
             .deployment(project, name)
@@ -40,6 +53,13 @@ impl State {
                 // leaving.
                 self.deployment_mut(project, name)?.leaving = None;
                 self.set_model_version_status(project, name, left, VersionStatus::Served);
+                if let Some(left) = deployment.revision(left) {
+                    self.set_served_since_rollback((project, name), left.spec.model_root, true);
+                }
+            }
+            if let Some(bad) = deployment.revision(from).filter(|_| !is_way_back) {
+                let revisions = (bad, deployment.standing());
+                self.record_model_rollback((project, name), revisions, (principal, reason));
             }
             let why = format!("rolled back by {principal}: {reason}");
             self.fail_starting_revision(ctx, (project, name), from, ("rollback", &why))?;
@@ -118,6 +138,7 @@ impl State {
             self.mark_model_rolled_back(ctx, names, bad, earlier);
         }
         // Either another revision is already rolling out, or there is nothing to roll back to.
+        self.record_model_rollback(names, (bad, None), (by, reason));
         let entity = self.deployment_mut(project, name)?;
         entity.latch = entity.latch.max(from);
         entity.leaving = Some(from);
@@ -138,6 +159,7 @@ impl State {
         affected: u64,
     ) -> Result<(), CommandError> {
         let ((project, name), from) = (names, bad.number);
+        self.record_model_rollback(names, (bad, Some(earlier)), (by, reason));
         self.mark_model_rolled_back(ctx, names, bad, earlier);
         let key = (project.clone(), name.clone());
         let number = self.new_revision(ctx, key, earlier.spec.for_restart(), None)?;
@@ -183,6 +205,7 @@ impl State {
         };
         let (bad, good) = (known(from)?, known(to)?);
         let both_bad = deployment.leaving == Some(to);
+        self.record_model_rollback(names, (bad, Some(good)), (by, reason));
         let entity = self.deployment_mut(project, name)?;
         entity.latch = entity.latch.max(from);
         (entity.serving, entity.made_room) = (Some(to), None);
@@ -255,10 +278,13 @@ impl State {
     ) {
         let model =
             |revision: &Revision| (revision.spec.model.clone(), revision.spec.model_version);
+        // A cached run registers the same bytes as another version.
+        let root = bad.spec.model_root;
+        let is_out = self.is_kept_out_of((project, name), root) && good.spec.model_root != root;
         let is_alike = |other: &&Revision| {
             other.state == RevisionState::Warm
                 && other.number != bad.number
-                && model(other) == model(bad)
+                && (model(other) == model(bad) || is_out && other.spec.model_root == root)
                 && model(other) != model(good)
         };
         let Some(deployment) = self.deployment(project, name) else { return };
@@ -343,6 +369,17 @@ impl State {
     }
 
     fn has_rolled_back_model(&self, deployment: &Deployment, revision: &Revision) -> bool {
+        self.is_marked_rolled_back(deployment, revision)
+            || self
+                .is_kept_out_of((&deployment.project, &deployment.name), revision.spec.model_root)
+    }
+
+    /// Returns whether the revision's model version has the status `RolledBack`.
+    pub(super) fn is_marked_rolled_back(
+        &self,
+        deployment: &Deployment,
+        revision: &Revision,
+    ) -> bool {
         let model = self.model(&deployment.project, &revision.spec.model);
         let version = model.and_then(|model| model.version(revision.spec.model_version));
         version.is_some_and(|version| version.status == VersionStatus::RolledBack)

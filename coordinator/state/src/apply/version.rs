@@ -37,7 +37,11 @@ impl State {
                 peer.max_state_version()
             )));
         }
+        let kept_out = self.keeps_rolled_back_out();
         let from = std::mem::replace(&mut self.version, version);
+        if !kept_out && self.keeps_rolled_back_out() {
+            self.record_earlier_rollbacks();
+        }
         self.emit(ctx, None, EventKind::VersionRaised { from, to: version, principal });
         Ok(CommandReply::Done)
     }

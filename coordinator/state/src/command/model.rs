@@ -4,7 +4,7 @@ use runyard_pipeline::Inconclusive;
 use runyard_types::{AliasName, DeploymentName, Digest, ModelName, ProjectName, TaskKey};
 use serde::{Deserialize, Serialize};
 
-use crate::entity::{GateVerdict, RevisionSpec};
+use crate::entity::{GateVerdict, RevisionRef, RevisionSpec};
 
 /// Records a gate's verdict, which a child process of the leader computed.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -30,6 +30,10 @@ pub struct Promotion {
     /// The task whose output is promoted.
     pub from: TaskKey,
     pub root: Digest,
+    /// The rolled-back revisions of this model whose server the run changes. Their rollbacks do not
+    /// keep the model out.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub changed_servers: Vec<RevisionRef>,
 }
 
 /// Approves or refuses a gate that is waiting for an approver.
@@ -52,7 +56,7 @@ pub struct SetAlias {
     /// The version to point to, or `None` to remove the alias.
     pub version: Option<u64>,
     pub principal: String,
-    /// An admin's reason for moving a protected alias.
+    /// An admin's reason for moving a protected alias, or for using a model that was rolled back.
     pub override_reason: Option<String>,
     /// If set, the command is rejected unless the alias is at this revision. 0 means that the alias
     /// must not exist.
@@ -68,6 +72,10 @@ pub struct Deploy {
     pub spec: RevisionSpec,
     /// The deploy task that requested the revision, if any.
     pub task: Option<TaskKey>,
+    /// The rolled-back revisions of this model whose server the run changes. Their rollbacks do not
+    /// keep the model out.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub changed_servers: Vec<RevisionRef>,
 }
 
 /// Advances a revision through its rollout. Proposed by the leader.

@@ -486,7 +486,8 @@ impl GateVerdict {
 pub enum GateDecision {
     Passed,
     Rejected,
-    /// The verdict was inconclusive, and the gate is waiting for an approver.
+    /// The gate is waiting for an approver: the verdict was inconclusive, or the model was rolled
+    /// back earlier.
     Waiting,
     Approved,
     Refused,

@@ -35,7 +35,7 @@ fn rollout(env: &mut TestEnv, run: &str) -> u32 {
 }
 
 /// Advances a new run to its gate, with the same outputs as the task `key`.
-fn before_gate_leaving(env: &mut TestEnv, key: &str) -> String {
+pub(crate) fn before_gate_leaving(env: &mut TestEnv, key: &str) -> String {
     let run = env.submit(DIGITS).to_string();
     for stage in ["train", "eval"] {
         env.resolve();

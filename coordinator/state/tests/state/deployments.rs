@@ -52,6 +52,7 @@ pub(crate) fn deploy(version: u64, by: Option<&str>) -> Command {
         deployment: "digits".parse().expect("a name"),
         spec: spec(version),
         task: by.map(task),
+        changed_servers: Vec::new(),
     }))
 }
 

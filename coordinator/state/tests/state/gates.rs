@@ -27,6 +27,7 @@ pub(crate) fn promotion(run: &str) -> Promotion {
         alias: "champion".parse().expect("a name"),
         from: task(&format!("{run}/train")),
         root: model_root(&format!("{run}/train")),
+        changed_servers: Vec::new(),
     }
 }
 

@@ -28,6 +28,7 @@ mod references;
 mod restore;
 mod retries;
 mod rollbacks;
+mod rolled_back_models;
 mod runs;
 mod seals;
 mod upgrades;

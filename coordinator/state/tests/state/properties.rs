@@ -392,6 +392,7 @@ pub(crate) fn deployment(env: &TestEnv, kind: u8, a: u16, b: u16) -> Option<Comm
             deployment: "digits".parse().ok()?,
             spec,
             task: waiting.cloned(),
+            changed_servers: Vec::new(),
         })));
     }
     let known = env.state.deployments.first()?.1;

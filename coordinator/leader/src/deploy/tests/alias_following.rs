@@ -131,6 +131,7 @@ impl DeployFixture {
             deployment: deployment.name.clone(),
             spec,
             task: None,
+            changed_servers: Vec::new(),
         })));
     }
 

@@ -1,0 +1,66 @@
+//! The record of a model that was rolled back, which keeps it from going out again unnoticed.
+
+use runyard_types::{DeploymentName, TimestampMs};
+use serde::{Deserialize, Serialize};
+
+/// Identifies a revision within a project by its deployment and number.
+pub type RevisionRef = (DeploymentName, u32);
+
+/// One rollback of a model. It is forgotten when a user gives a reason to use the model again.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ModelRollback {
+    pub deployment: DeploymentName,
+    /// The revision that had the model. Its spec is the server with which the model failed.
+    pub revision: u32,
+    pub at: TimestampMs,
+    /// Who rolled the model back and why, such as `by ann: it is slow`.
+    pub cause: String,
+    /// Whether the model has served in this deployment since, which it can only with a changed
+    /// server. The rollback then has no effect, unless the model is rolled back again.
+    pub has_served_since: bool,
+}
+
+impl ModelRollback {
+    /// Returns the revision that was rolled back.
+    pub fn revision_ref(&self) -> RevisionRef {
+        (self.deployment.clone(), self.revision)
+    }
+
+    /// Formats the time of the rollback in UTC, such as `2026-01-31 09:05Z`.
+    pub(crate) fn time(&self) -> String {
+        let minutes = self.at.0 / 60_000;
+        // Count from 0000-03-01 in eras of 400 years, so that a leap day ends its year.
+        let days = minutes / 1_440 + 719_468;
+        let (era, of_era) = (days / 146_097, days % 146_097);
+        let years = (of_era - of_era / 1_460 + of_era / 36_524 - of_era / 146_096) / 365;
+        let of_year = of_era - (365 * years + years / 4 - years / 100);
+        let months = (5 * of_year + 2) / 153;
+        let (month, day) = ((months + 2) % 12 + 1, of_year - (153 * months + 2) / 5 + 1);
+        let year = era * 400 + years + u64::from(month <= 2);
+        format!("{year}-{month:02}-{day:02} {:02}:{:02}Z", minutes / 60 % 24, minutes % 60)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rollback_time_is_formatted_in_utc() {
+        for (seconds, expected) in [
+            (0, "1970-01-01 00:00Z"),
+            (1_709_251_199, "2024-02-29 23:59Z"),
+            (1_709_251_200, "2024-03-01 00:00Z"),
+            (1_767_225_599, "2025-12-31 23:59Z"),
+        ] {
+            let rollback = ModelRollback {
+                deployment: "digits".parse().expect("a name"),
+                revision: 1,
+                at: TimestampMs(seconds * 1_000),
+                cause: String::new(),
+                has_served_since: false,
+            };
+            assert_eq!(rollback.time(), expected);
+        }
+    }
+}
