@@ -57,17 +57,6 @@ impl RawColumn {
             self.kinds.resize(rows, kind);
         }
     }
-
-    pub(crate) fn append(&mut self, other: Self) {
-        if self.kinds.is_empty() {
-            *self = other;
-            return;
-        }
-        let offset = self.text.len() as u32;
-        self.text.push_str(&other.text);
-        self.ends.extend(other.ends.iter().map(|end| offset + end));
-        self.kinds.extend(other.kinds);
-    }
 }
 
 /// The cells of one file, stored by column. Every column has a cell for each row.

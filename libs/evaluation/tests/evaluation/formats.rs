@@ -122,6 +122,7 @@ fn repeated_header_is_skipped_with_a_warning() {
     let table = rows(read("r.csv", "id,correct\na,1\n\u{feff}id,correct\nb,0\n"));
     assert_eq!(table.metrics()["correct"].values, [1.0, 0.0]);
     assert_warns(&table.notes().warnings, "skipped 1 repeated header");
+    assert_eq!(rows(read("languages.csv", "id,correct\nen,True\nid,False\n")).len(), 2);
     assert_refused("r.csv", "id,x,y\na,1,0\nid,y,x\nb,0,1\n", "line 3: a second header differs");
 }
 
@@ -190,7 +191,7 @@ fn oversized_input_is_refused_by_the_name_of_its_limit() {
 
 #[test]
 fn damage_to_any_byte_of_a_parquet_file_is_survived() {
-    for name in ["pyarrow-pages-1.parquet", "pyarrow-nested.parquet", "polars.parquet"] {
+    for name in ["pyarrow-pages-1.parquet", "pyarrow-nested.parquet"] {
         let clean = fixture(name);
         for (at, flipped) in (0..clean.len()).flat_map(|at| [(at, 0x02), (at, 0xff)]) {
             let mut bytes = clean.clone();

@@ -87,10 +87,14 @@ impl Header {
         record.cells().map(str::trim).eq(&self.names)
     }
 
-    /// Returns whether a record has no numbers, and repeats the ID's name or most of the names.
+    /// Returns whether a record has no numbers or booleans, and repeats the ID's name or most of the names.
     pub(super) fn resembles(&self, record: &Record) -> bool {
         let cells = record.cells().map(str::trim);
-        if cells.clone().any(|cell| cell.starts_with(|c: char| c.is_ascii_digit())) {
+        let is_value = |cell: &str| {
+            cell.starts_with(|c: char| c.is_ascii_digit() || c == '-' || c == '.')
+                || ["true", "false"].iter().any(|word| word.eq_ignore_ascii_case(cell))
+        };
+        if cells.clone().any(is_value) {
             return false;
         }
         let is_id = |at| {

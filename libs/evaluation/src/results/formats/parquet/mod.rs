@@ -4,10 +4,10 @@ mod delta;
 mod field;
 mod guard;
 mod leaf;
+mod panics;
 mod scalar;
 
 use std::fmt::Display;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -31,9 +31,8 @@ pub(super) fn read(source: &mut Source<'_>, bytes: &[u8]) -> Result<RawTable, Re
     }
     guard::check_footer(source, bytes)?;
     let bytes = Arc::new(Bytes::copy_from_slice(bytes));
-    // The crate's decoders panic on some invalid pages.
-    catch_unwind(AssertUnwindSafe(|| read_table(source, &bytes)))
-        .unwrap_or_else(|_| Err(damaged(source, "invalid page")))
+    panics::contain(|| read_table(source, &bytes))
+        .unwrap_or_else(|| Err(damaged(source, "invalid page")))
 }
 
 fn damaged(source: &Source<'_>, cause: impl Display) -> ResultsError {
