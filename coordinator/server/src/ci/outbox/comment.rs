@@ -4,7 +4,7 @@
 //! [`code_block`].
 
 use runyard_forge::StatusState;
-use runyard_state::entity::{CheckOutcome, RepositoryRef, RunState, TaskState};
+use runyard_state::entity::{CheckOutcome, GateVerdict, RepositoryRef, RunState, TaskState};
 use runyard_text::{code_block, escape_markdown, shorten};
 
 use super::run_summary::{CheckReport, GateSummary, HoldReason, RunSummary, StageSummary};
@@ -125,6 +125,9 @@ fn headline(report: &CheckReport, run: &RunSummary) -> &'static str {
     let are_gates_unapproved = !run.changed_gates.is_empty() && report.gate_approver().is_none();
     match run.state {
         _ if run.hold == Some(HoldReason::Approval) => "waiting for approval",
+        _ if run.waiting_gate().is_some_and(|gate| gate.outcome.verdict == GateVerdict::Pass) => {
+            "model was rolled back, waiting for an approver"
+        }
         _ if run.waiting_gate().is_some() => "inconclusive, waiting for an approver",
         RunState::Succeeded if are_gates_unapproved => "succeeded, waiting for approval",
         RunState::Failed if run.gates.iter().any(GateSummary::has_rejected) => "model rejected",

@@ -3,8 +3,8 @@
 use runyard_pipeline::{Stage, StageKind};
 use runyard_state::State;
 use runyard_state::entity::{
-    CheckOutcome, CommitCheck, GateDecision, GateOutcome, Run, RunHold, RunState, StageProgress,
-    Task, TaskState,
+    CheckOutcome, CommitCheck, GateDecision, GateOutcome, GateVerdict, Run, RunHold, RunState,
+    StageProgress, Task, TaskState,
 };
 use runyard_types::{ProjectName, RunName, StageName, TaskKey};
 
@@ -173,6 +173,14 @@ impl RunSummary {
 }
 
 impl GateSummary {
+    /// Returns why the gate waits for an approver. After a pass, only a rollback can be the cause.
+    pub(super) fn waiting_cause(&self) -> &'static str {
+        match self.outcome.verdict {
+            GateVerdict::Pass => "model was rolled back",
+            _ => "inconclusive",
+        }
+    }
+
     pub(super) fn has_rejected(&self) -> bool {
         matches!(self.outcome.decision, GateDecision::Rejected | GateDecision::Refused)
     }

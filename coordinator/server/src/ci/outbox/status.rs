@@ -1,7 +1,7 @@
 //! Maps a check to the commit status that the forge shows.
 
 use runyard_forge::{CommitStatus, StatusState};
-use runyard_state::entity::{CheckOutcome, GateDecision, RunState};
+use runyard_state::entity::{CheckOutcome, GateDecision, GateVerdict, RunState};
 use runyard_text::plain;
 
 use super::run_summary::{CheckReport, GateSummary, HoldReason, RunSummary};
@@ -57,7 +57,7 @@ fn describe_unfinished(run: &RunSummary) -> String {
         }
         (Some(HoldReason::Behind(earlier)), _) => format!("{name} is queued behind {earlier}"),
         (None, Some(gate)) => {
-            format!("inconclusive; waiting for `{}`", run.approve_gate_command(gate))
+            format!("{}; waiting for `{}`", gate.waiting_cause(), run.approve_gate_command(gate))
         }
         (None, None) => format!("{name} is {}", run.state.as_str()),
     }
@@ -70,7 +70,10 @@ pub(super) fn describe_gate(gate: &GateSummary) -> String {
     match outcome.decision {
         GateDecision::Passed => format!("{stage} passed: {}", outcome.summary),
         GateDecision::Rejected => format!("{stage} rejected the model: {}", outcome.summary),
-        GateDecision::Waiting => format!("{stage} is inconclusive: {}", outcome.summary),
+        GateDecision::Waiting => match outcome.verdict {
+            GateVerdict::Pass => format!("{stage} needs approval: {}", outcome.summary),
+            _ => format!("{stage} is inconclusive: {}", outcome.summary),
+        },
         GateDecision::Approved => format!("{stage} was approved by {approver}: {}", outcome.reason),
         GateDecision::Refused => format!("{stage} was refused by {approver}: {}", outcome.reason),
     }

@@ -37,6 +37,13 @@ fn unfinished_run_is_pending_and_says_what_it_waits_for() {
         Pending,
         "inconclusive; waiting for `runyard gate approve digits-3/gate --reason TEXT`",
     );
+    let mut passed = gate(GateDecision::Waiting, "");
+    passed.outcome.verdict = runyard_state::entity::GateVerdict::Pass;
+    assert_status(
+        &with_run(RunState::Running, |run| run.gates.push(passed.clone())),
+        Pending,
+        "model was rolled back; waiting for `runyard gate approve digits-3/gate --reason TEXT`",
+    );
 }
 
 #[test]
@@ -51,6 +58,14 @@ fn changed_gates_keep_a_succeeded_run_pending_until_they_are_approved() {
     assert_status(&report, Pending, waiting);
     report.check.outcome = follows_run(Some("operator"));
     assert_status(&report, Success, "digits-3 succeeded");
+}
+
+#[test]
+fn rejection_names_only_the_most_severe_check() {
+    let mut gate = gate(GateDecision::Rejected, "");
+    gate.outcome.summary = "f1 fails: 0.4\nlatency passes: 9".to_owned();
+    let report = with_run(RunState::Failed, |run| run.gates.push(gate.clone()));
+    assert_status(&report, Failure, "gate rejected the model: f1 fails: 0.4");
 }
 
 #[test]
