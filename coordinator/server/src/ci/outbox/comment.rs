@@ -5,7 +5,7 @@
 
 use runyard_forge::StatusState;
 use runyard_state::entity::{CheckOutcome, GateVerdict, RepositoryRef, RunState, TaskState};
-use runyard_text::{code_block, escape_markdown, shorten};
+use runyard_text::{code_block, escape_markdown, join_lines, shorten};
 
 use super::run_summary::{CheckReport, GateSummary, HoldReason, RunSummary, StageSummary};
 use super::status;
@@ -151,7 +151,7 @@ fn run_paragraphs(run: &RunSummary, commit: &str, detail: Detail) -> Vec<String>
         let has_table = detail >= Detail::Tables && !gate.markdown.is_empty();
         // The table has the verdict, but neither the gate's name nor an approver's decision.
         if !has_table || run.gates.len() > 1 || gate.outcome.approver.is_some() {
-            paragraphs.push(format!("Stage {}", text(&status::describe_gate(gate))));
+            paragraphs.push(format!("Stage {}", text(&join_lines(&status::describe_gate(gate)))));
         }
         paragraphs.extend(has_table.then(|| gate.markdown.trim().to_owned()));
     }

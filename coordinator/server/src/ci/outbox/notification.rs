@@ -5,7 +5,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use runyard_forge::{escape_slack, send_signed, send_slack};
 use runyard_pipeline::{NotifyFormat, NotifyOn};
 use runyard_state::entity::{OutboxKey, OutboxMessage};
-use runyard_state::{Event, State};
+use runyard_state::{Event, EventKind, State};
 use runyard_text::{break_links, plain, shorten};
 use runyard_types::{Digest, ProjectName, RunName, encode};
 use serde_json::{Value, json};
@@ -66,13 +66,18 @@ fn slack_text(on: NotifyOn, event: &Event, link: &str) -> String {
         NotifyOn::RolledBack => "Deployment rolled back",
     };
     // Slack-compatible services turn a bare `@channel` into a mention.
-    let text = |text: &str| escape_slack(&break_links(&plain(&shorten(text, MESSAGE_CHARS_MAX))));
+    let text = |text: &str| escape_slack(&break_links(&plain(text)));
+    let message = shorten(&event.kind.message(), MESSAGE_CHARS_MAX);
+    let message = match event.kind {
+        // One line per check. Other messages may quote a program's output, which stays on one line.
+        EventKind::GateDecided { .. } => message.lines().map(text).collect::<Vec<_>>().join("\n"),
+        _ => text(&message),
+    };
     format!(
-        "{title}: <{}|{}> in project {}\n{}",
+        "{title}: <{}|{}> in project {}\n{message}",
         escape_slack(link),
         text(&event.kind.subject()),
         event.home(),
-        text(&event.kind.message())
     )
 }
 
@@ -92,7 +97,6 @@ fn json_body(id: &str, on: NotifyOn, event: &Event, link: &str) -> Value {
 
 #[cfg(test)]
 mod tests {
-    use runyard_state::EventKind;
     use runyard_types::TimestampMs;
 
     use super::*;
@@ -117,6 +121,19 @@ mod tests {
             "Run failed: <https://ci.example/#/runs/digits-3|digits-3> in project default\n\
              failed: &lt;!channel&gt; @·here &lt;https:·//evil.example|x&gt;"
         );
+    }
+
+    #[test]
+    fn slack_text_has_one_line_per_check() {
+        let kind = EventKind::GateDecided {
+            task: runyard_test_state::task("digits-3/gate"),
+            verdict: "fail".to_owned(),
+            decision: "rejected".to_owned(),
+            summary: "f1 fails: 0.4\nlatency passes in [<b>]: 9".to_owned(),
+        };
+        let text = slack_text(NotifyOn::GateRejected, &Event { kind, ..run_failed("") }, LINK);
+        let end = "\nfail, rejected: f1 fails: 0.4\nlatency passes in [&lt;b&gt;]: 9";
+        assert!(text.ends_with(end), "{text}");
     }
 
     #[test]

@@ -8,7 +8,6 @@ use super::run_summary::{CheckReport, GateSummary, HoldReason, RunSummary};
 
 /// Returns the status of a check. Forges show its description as plain text.
 pub(super) fn render(report: &CheckReport) -> CommitStatus {
-    let first_line = |reason: &str| reason.lines().next().unwrap_or_default().to_owned();
     let (state, description) = match (&report.check.outcome, &report.run) {
         (CheckOutcome::Skipped(reason), _) => (StatusState::Success, first_line(reason)),
         (CheckOutcome::Waiting(reason), _) => (StatusState::Pending, first_line(reason)),
@@ -26,6 +25,10 @@ pub(super) fn render(report: &CheckReport) -> CommitStatus {
     }
 }
 
+fn first_line(text: &str) -> String {
+    text.lines().next().unwrap_or_default().to_owned()
+}
+
 fn of_run(run: &RunSummary, are_gate_changes_approved: bool) -> (StatusState, String) {
     let name = &run.name;
     let failure = run.failures.first().map(|task| format!("{} {}", task.name, task.ending()));
@@ -38,6 +41,7 @@ fn of_run(run: &RunSummary, are_gate_changes_approved: bool) -> (StatusState, St
         RunState::Succeeded => (StatusState::Success, format!("{name} succeeded")),
         RunState::Failed => {
             let rejection = run.gates.iter().find(|gate| gate.has_rejected()).map(describe_gate);
+            let rejection = rejection.as_deref().map(first_line);
             (StatusState::Failure, rejection.or(failure).unwrap_or(format!("{name} failed")))
         }
         RunState::Error => {
@@ -63,7 +67,7 @@ fn describe_unfinished(run: &RunSummary) -> String {
     }
 }
 
-/// Returns a gate's decision and its reason in one line.
+/// Returns a gate's decision and its reason. Further lines describe the less severe checks.
 pub(super) fn describe_gate(gate: &GateSummary) -> String {
     let (stage, outcome) = (&gate.stage, &gate.outcome);
     let approver = outcome.approver.as_deref().unwrap_or("an approver");

@@ -85,7 +85,10 @@ fn sentence(state: &State, task: &Task) -> String {
         };
         let reason =
             if gate.reason.is_empty() { String::new() } else { format!(" ({})", gate.reason) };
-        return format!("the gate {decision}: {}{reason}", gate.summary);
+        return match gate.summary.contains('\n') {
+            true => format!("the gate {decision}{reason}:\n{}", gate.summary),
+            false => format!("the gate {decision}: {}{reason}", gate.summary),
+        };
     }
     let mut told = word.to_owned();
     let reason = match task.state {
