@@ -155,7 +155,7 @@ fn user_repository_is_onboarded_then_gated_retried_and_cancelled() {
     let report = said.exits(0);
     for part in [
         "tumours-1 succeeded",
-        "| check | champion | candidate | difference | interval | bound | adjusted p | verdict |",
+        "| check | candidate | required | verdict |",
         "✅ pass",
         "| train | ✓ succeeded |",
         "**Cost**",

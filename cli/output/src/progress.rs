@@ -9,7 +9,7 @@ use runyard_proto::v1;
 use tokio::time::Instant;
 
 use crate::progress_choice::ProgressChoice;
-use crate::stage_summary::{cut, waits, words};
+use crate::stage_summary::{cut, further_checks, waits, words};
 use crate::{Printer, glyph, plain, tone};
 
 /// How often elapsed times are redrawn.
@@ -242,6 +242,7 @@ impl StageProgressBars {
                 if !(first && matches!(stage.state.as_str(), "waiting" | "queued")) {
                     let (glyph, name) = (glyph(&stage.state), plain(&stage.name));
                     self.progress.line(&format!("{glyph} {name}: {words}"));
+                    further_checks(stage).for_each(|line| self.progress.line(&line));
                 }
                 self.seen.insert(stage.name.clone(), words);
             }

@@ -1,4 +1,4 @@
-//! Formats one-line summaries of stages.
+//! Formats short summaries of stages.
 
 use runyard_proto::v1;
 
@@ -46,15 +46,25 @@ pub(super) fn words(stage: &v1::Stage, now_ms: u64) -> String {
     } else if now_ms > 0 && started > 0 {
         words.push_str(&format!(" {}", duration(now_ms, started, 0)));
     }
-    let reason =
-        [&stage.reason, &tasks.first().map(|task| task.reason.clone()).unwrap_or_default()]
-            .into_iter()
-            .find(|reason| !reason.is_empty())
-            .map(|reason| plain(reason));
-    if let Some(reason) = reason {
-        words.push_str(&format!(": {reason}"));
+    let reason = reason(stage);
+    let reason = if stage.kind == "gate" { reason.lines().next().unwrap_or("") } else { reason };
+    if !reason.is_empty() {
+        words.push_str(&format!(": {}", plain(reason)));
     }
     words
+}
+
+fn reason(stage: &v1::Stage) -> &str {
+    match stage.tasks.first() {
+        Some(task) if stage.reason.is_empty() => &task.reason,
+        _ => &stage.reason,
+    }
+}
+
+/// Returns the indented lines of a gate's summary that follow the one in [`words`].
+pub(super) fn further_checks(stage: &v1::Stage) -> impl Iterator<Item = String> {
+    let summary = if stage.kind == "gate" { reason(stage) } else { "" };
+    summary.lines().skip(1).map(|line| format!("  {}", plain(line)))
 }
 
 /// Returns the summary to print after the live display is cleared: failed stages, and successful
@@ -67,6 +77,7 @@ pub fn remains(run: &v1::Run, width: Option<u16>) -> String {
     };
     let mut out = String::new();
     for stage in run.stages.iter().filter(stays) {
+        let checks: String = further_checks(stage).map(|line| fitted(&line, width)).collect();
         let mut stage = stage.clone();
         // Further lines, such as installer output, are left to `runyard why`.
         let brief = |text: &mut String| text.truncate(text.find('\n').unwrap_or(text.len()));
@@ -75,6 +86,7 @@ pub fn remains(run: &v1::Run, width: Option<u16>) -> String {
         let (name, words) = (plain(&stage.name), words(&stage, 0));
         let line = format!("{} {name}: {}", glyph(&stage.state), words.trim_end_matches(':'));
         out.push_str(&fitted(&line, width));
+        out.push_str(&checks);
     }
     out
 }
@@ -182,6 +194,9 @@ mod tests {
         };
         let narrow = remains(&run, Some(30));
         assert_eq!(narrow, "✗ gate: failed: accuracy:\n  lower than the champion\n");
+        run.stages = vec![stage("gate", "gate", "failed", "f1 fails: 0.4\nlatency passes: 9")];
+        assert_eq!(words(&run.stages[0], 0), "failed: f1 fails: 0.4");
+        assert_eq!(remains(&run, None), "✗ gate: failed: f1 fails: 0.4\n  latency passes: 9\n");
         run.stages = vec![
             stage("train", "task", "failed", "pip failed:\nno such package"),
             stage("serve", "deploy", "succeeded", "churn revision 2 serves"),

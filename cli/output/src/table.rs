@@ -3,9 +3,9 @@
 use comfy_table::{ColumnConstraint, ContentArrangement, Width, presets};
 
 use crate::look::RenderOptions;
-use crate::plain;
 use crate::wrap::wrap_text;
 use crate::{Tone, age, bytes, csv, duration, glyph, minute, time, tone};
+use crate::{join_lines, plain};
 
 /// Spaces between columns, and the indent of overflow lines below a row.
 const GAP: u16 = 2;
@@ -48,6 +48,8 @@ pub struct Cell {
     tone: Option<Tone>,
     /// A short form, shown when the full text does not fit.
     brief: Option<String>,
+    /// The lines that `text` joins, if they stay apart below the row.
+    lines: Vec<String>,
 }
 
 impl Cell {
@@ -55,13 +57,20 @@ impl Cell {
     pub fn new(text: impl ToString) -> Self {
         Self { text: plain(&text.to_string()), ..Self::default() }
     }
+    /// Creates a cell from lines of text. The row shows them joined; if the terminal is too narrow
+    /// for that, each starts its own line below the row.
+    pub fn lines(text: &str) -> Self {
+        let lines = text.lines().filter(|line| !line.trim().is_empty()).map(plain).collect();
+        Self { text: join_lines(text), brief: Some(String::new()), lines, ..Self::default() }
+    }
+
     /// Creates a cell with a state and its glyph.
     pub fn state(state: &str) -> Self {
         Self {
             text: format!("{} {}", glyph(state), plain(state)),
             raw: Some(state.into()),
             tone: Some(tone(state)),
-            brief: None,
+            ..Self::default()
         }
     }
     /// Sets the cell's colour.
@@ -137,6 +146,11 @@ impl Table {
         debug_assert_eq!(cells.len(), self.columns.len(), "a row must have one cell per column");
         self.rows.push(cells);
     }
+    /// Returns whether the table has no rows.
+    pub fn is_empty(&self) -> bool {
+        self.rows.is_empty()
+    }
+
     /// Returns the message to print if the table has no rows.
     pub(crate) fn empty_note(&self) -> Option<&str> {
         self.rows.is_empty().then_some(&self.empty)
@@ -264,7 +278,11 @@ impl Table {
         let cut = self.visible(look, cells).zip(is_brief).filter(|(cell, is_brief)| {
             **is_brief && cell.brief.as_ref().is_some_and(|brief| *brief != cell.text)
         });
-        let lines = cut.flat_map(|(cell, _)| wrap_text(&cell.text, room));
+        let lines = cut.flat_map(|(cell, _)| match cell.lines.as_slice() {
+            [] => std::slice::from_ref(&cell.text),
+            lines => lines,
+        });
+        let lines = lines.flat_map(|line| wrap_text(line, room));
         lines.map(|line| format!("  {line}\n")).collect()
     }
 

@@ -3,7 +3,7 @@
 use runyard_client::{Client, CommandContext};
 use runyard_errors::{CliErrorKind, ExitOutcome, Result};
 use runyard_output::{
-    Cell, Column, Printable, RenderOptions, StreamingList, Table, json_of, plain, time,
+    Cell, Column, Printable, RenderOptions, StreamingList, Table, join_lines, json_of, plain, time,
 };
 use runyard_proto::v1;
 use serde_json::{Value, json};
@@ -98,7 +98,7 @@ fn line(event: &v1::Event) -> String {
         time(event.at_ms),
         plain(&event.kind),
         plain(&event.subject),
-        plain(&event.message)
+        join_lines(&event.message)
     )
 }
 
@@ -151,7 +151,7 @@ impl Printable for EventList {
                 Cell::age(look, event.at_ms),
                 Cell::new(&event.kind),
                 Cell::new(&event.subject),
-                Cell::new(&event.message),
+                Cell::new(join_lines(&event.message)),
                 Cell::new(time(event.at_ms)),
             ]);
         }

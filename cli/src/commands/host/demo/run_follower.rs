@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use runyard_client::{Client, RunUpdate, RunUpdateStream};
 use runyard_errors::{CliError, CliErrorKind, Result};
-use runyard_output::{bytes, duration, number, percent, plain};
+use runyard_output::{bytes, duration, join_lines, number, percent, plain};
 use runyard_proto::v1;
 
 use super::narrator::Narrator;
@@ -241,7 +241,7 @@ fn words(stage: &v1::Stage, task: &v1::Task) -> String {
     }
     let reason = if stage.reason.is_empty() { &task.reason } else { &stage.reason };
     if !reason.is_empty() {
-        words.push_str(&format!(": {}", plain(reason)));
+        words.push_str(&format!(": {}", join_lines(reason)));
     }
     words
 }

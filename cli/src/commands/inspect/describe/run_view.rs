@@ -292,7 +292,7 @@ impl Printable for RunView {
                 } else {
                     task.attempts.len().to_string()
                 }),
-                Cell::new(reason).with_short_form(Cell::default()),
+                Cell::lines(reason),
                 Cell::new(&stage.kind),
                 Cell::new(&task.label),
                 Cell::new(stage.needs.join(",")),

@@ -5,7 +5,7 @@ use runyard_client::Client;
 use runyard_errors::{CliErrorKind, Result};
 use runyard_output::{
     Printable, RenderOptions, Table, bytes, duration, escape_markdown as escape, format_money,
-    glyph, json_of, number,
+    glyph, join_lines, json_of, number,
 };
 use runyard_proto::v1;
 use serde_json::{Value, json};
@@ -49,9 +49,10 @@ impl RunReport {
         let mut out = String::new();
         for gate in &self.gates {
             let decision = if gate.decision.is_empty() { &gate.verdict } else { &gate.decision };
-            let reason = match gate.reason.is_empty() {
-                true => String::new(),
-                false => format!(": {}", escape(&gate.reason)),
+            let reason: String = match gate.reason.lines().count() {
+                0 => String::new(),
+                1 => format!(": {}", escape(&gate.reason)),
+                _ => gate.reason.lines().map(|line| format!("\n- {}", escape(line))).collect(),
             };
             out.push_str(&format!(
                 "\n### {} {} {}{reason}\n",
@@ -96,7 +97,8 @@ impl RunReport {
         for (stage, task) in self.tasks() {
             let reason = if task.reason.is_empty() { &stage.reason } else { &task.reason };
             if matches!(task.state.as_str(), "failed" | "error") && !reason.is_empty() {
-                out.push_str(&format!("\n- **{}**: {}", escape(&task.key), escape(reason)));
+                let reason = escape(&join_lines(reason));
+                out.push_str(&format!("\n- **{}**: {reason}", escape(&task.key)));
                 let end = self.ends.iter().find(|end| end.task == task.key);
                 out.push_str(&end.map(FailureLogTail::markdown).unwrap_or_default());
             }
@@ -184,7 +186,12 @@ impl Printable for RunReport {
     fn text(&self, look: &RenderOptions) -> Option<String> {
         let mut text = RunView::new(self.run.clone()).text(look)?;
         for gate in &self.gates {
-            let shown = crate::commands::models::gate::GateOutput(gate.clone()).text(look)?;
+            let mut gate = gate.clone();
+            if gate.approver.is_empty() {
+                // The table of stages has the gate's summary.
+                gate.reason.clear();
+            }
+            let shown = crate::commands::models::gate::GateOutput(gate).text(look)?;
             text.push_str(&format!("\n{shown}"));
         }
         text.extend(self.ends.iter().map(FailureLogTail::text));
