@@ -17,6 +17,7 @@ mod digits;
 mod exec;
 mod faults;
 mod gangs;
+mod gate_diff;
 mod gpus;
 mod install;
 mod linearizable;

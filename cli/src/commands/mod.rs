@@ -245,7 +245,7 @@ verbs! {
         Results => models::results,
         /// Manage registered models
         Models => models::registry,
-        /// Show, approve or reject gates
+        /// Inspect, approve or reject gates
         Gate => models::gate,
         /// Manage deployments
         Deploy => models::deploy,

@@ -248,6 +248,8 @@ fn each_command_prints_one_json_document_with_api_version() {
         ("token revoke", vec!["token", "revoke", &id], 0),
         // No gate awaits approval, so the error document goes to stderr and stdout stays empty.
         ("gate approve", vec!["gate", "approve", &gate, "--reason", "a test"], 6),
+        // The first model had no champion.
+        ("gate diff", vec!["gate", "diff", &gate], 5),
         ("rollback", vec!["rollback", "tiny"], 0),
         ("deploy rm", vec!["deploy", "rm", "tiny"], 0),
         // The run has logged no metrics.

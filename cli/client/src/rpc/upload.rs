@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use futures::stream::{self, StreamExt as _};
 use runyard_blobs::{Downloader, PublishedTree, RelPath, RemoteStore, TransferError, Uploader};
 use runyard_errors::{CliError, CliErrorKind, ErrorContext as _, Result};
 use runyard_output::Progress;
@@ -13,6 +14,9 @@ use tonic::service::Interceptor;
 
 use super::Client;
 use crate::paths::CliPaths;
+
+/// The number of chunks that are requested at once when a tree is read into memory.
+const READS_AT_ONCE: usize = 8;
 
 /// A tree that has been uploaded to the blob store.
 #[derive(Debug, Clone)]
@@ -110,9 +114,7 @@ impl Client {
         replace: bool,
         progress: &Progress,
     ) -> Result<()> {
-        let root = Digest::parse(root).context(CliErrorKind::Internal, || {
-            format!("the coordinator returned an invalid digest: `{root}`")
-        })?;
+        let root = parse_root(root)?;
         let name = place.file_name().unwrap_or_default().to_string_lossy();
         let part = place.with_file_name(format!(".{name}.{}.part", std::process::id()));
         let bar = progress.bytes("downloading");
@@ -133,6 +135,37 @@ impl Client {
             let _ = fs_err::remove_dir_all(&part);
         }
         put
+    }
+
+    /// Reads a tree into memory, as pairs of path and contents. `what` names it in errors.
+    ///
+    /// # Errors
+    /// Fails before it downloads any file if the tree is larger than `bytes_max`.
+    pub async fn read_tree(
+        &self,
+        root: &str,
+        what: &str,
+        bytes_max: u64,
+    ) -> Result<Vec<(String, Vec<u8>)>> {
+        let (remote, tried) = (&self.remote()?, format!("failed to download {what}"));
+        let failed = |error| transfer(error, &tried);
+        let tree = Downloader::new(remote.clone()).tree(parse_root(root)?).await.map_err(failed)?;
+        if tree.bytes() > bytes_max {
+            let limit = runyard_output::bytes(bytes_max);
+            return Err(CliError::failed(format!("{tried}: at most {limit} are read into memory"))
+                .help("`runyard artifacts get` downloads to a directory"));
+        }
+        let mut files = Vec::new();
+        for file in &tree.files {
+            let ids: Vec<Digest> = file.chunks.iter().map(|chunk| chunk.id).collect();
+            let chunks = stream::iter(ids).map(|id| async move { remote.get_blob(&id).await });
+            let (mut chunks, mut contents) = (chunks.buffered(READS_AT_ONCE), Vec::new());
+            while let Some(chunk) = chunks.next().await {
+                contents.extend_from_slice(&chunk.map_err(failed)?);
+            }
+            files.push((file.path.to_string(), contents));
+        }
+        Ok(files)
     }
 
     pub(super) fn uploader(
@@ -227,6 +260,12 @@ fn move_download_into_place(part: &Path, place: &Path, replace: bool) -> Result<
     }
     fs_err::rename(part, place).context(CliErrorKind::Failed, || {
         format!("failed to move the download to `{}`", place.display())
+    })
+}
+
+fn parse_root(root: &str) -> Result<Digest> {
+    Digest::parse(root).context(CliErrorKind::Internal, || {
+        format!("the coordinator returned an invalid digest: `{root}`")
     })
 }
 

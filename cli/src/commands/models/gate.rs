@@ -1,5 +1,8 @@
 //! `runyard gate`: shows gate decisions, and approves or rejects candidate models.
 
+mod diff;
+mod diff_view;
+
 use runyard_client::{Client, CommandContext, gate_exit};
 use runyard_errors::{CliError, ExitOutcome, Result};
 use runyard_output::{
@@ -22,6 +25,11 @@ enum GateCommand {
         /// RUN or RUN/STAGE
         name: String,
     },
+    /// List the examples that got worse and better, and the slices that lost most
+    ///
+    /// Downloads the results that the gate judged. Where the models differ in a column, both values
+    /// are shown. For a metric of the whole set, such as F1, a score per example stands in.
+    Diff(diff::Args),
     /// Approve a candidate that is waiting at a gate
     Approve(GateDecisionArgs),
     /// Reject a candidate that is waiting at a gate
@@ -40,7 +48,7 @@ struct GateDecisionArgs {
 /// Runs a `runyard gate` subcommand.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let client = match &args.verb {
-        GateCommand::Show { .. } => env.reader().await?,
+        GateCommand::Show { .. } | GateCommand::Diff(_) => env.reader().await?,
         GateCommand::Approve(_) | GateCommand::Reject(_) => env.client().await?,
     };
     match args.verb {
@@ -51,6 +59,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             env.printer.show(&GateOutput(gate))?;
             Ok(exit)
         }
+        GateCommand::Diff(args) => diff::run(args, &client, env).await,
         GateCommand::Approve(decision) => decide(&client, env, decision, true).await,
         GateCommand::Reject(decision) => decide(&client, env, decision, false).await,
     }
@@ -128,7 +137,7 @@ impl Printable for GateOutput {
             state(&self.0.verdict),
             state(&self.0.decision),
             Cell::new(&self.0.approver),
-            Cell::new(&self.0.reason),
+            Cell::lines(&self.0.reason),
             Cell::new(&self.0.record),
         ]);
         table
@@ -142,10 +151,15 @@ impl Printable for GateOutput {
             out.push_str(&format!(" by {}", plain(&gate.approver)));
         }
         // Avoid repeating the reason: the report of a rejecting gate already starts with it.
-        if !gate.reason.is_empty() && !gate.text.contains(&gate.reason) {
-            out.push_str(&format!(" ({})", plain(&gate.reason)));
+        let reason = if gate.text.contains(&gate.reason) { "" } else { &gate.reason };
+        let is_summary = gate.approver.is_empty() && !gate.verdict.is_empty();
+        if !reason.is_empty() && !is_summary {
+            out.push_str(&format!(" ({})", plain(reason)));
         }
         out = fitted(&out, look.width);
+        for line in reason.lines().filter(|_| is_summary) {
+            out.push_str(&fitted(&format!("  {}", plain(line)), look.width));
+        }
         if let Some(why) = self.skipped_promotion().filter(|why| !gate.reason.contains(why)) {
             out.push_str(&fitted(&format!("promotion skipped: {}", plain(why)), look.width));
         }
@@ -167,6 +181,23 @@ impl Printable for GateOutput {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn summary_has_one_line_per_check() {
+        let shown = GateOutput(v1::GateView {
+            task: "churn-7/gate".into(),
+            verdict: "fail".into(),
+            decision: "rejected".into(),
+            reason: "f1 fails: 0.4\nlatency passes: 9".into(),
+            ..Default::default()
+        });
+        let look = |width| RenderOptions { now_ms: 1, wide: false, width, color: false };
+        let lines = "\n  f1 fails: 0.4\n  latency passes: 9\n";
+        assert_eq!(shown.text(&look(None)), Some(format!("✗ churn-7/gate: rejected{lines}")));
+        let table = |width| shown.table(&look(width)).render(&look(width));
+        assert!(table(None).ends_with("  f1 fails: 0.4; latency passes: 9\n"), "{}", table(None));
+        assert!(table(Some(70)).ends_with(lines), "{}", table(Some(70)));
+    }
 
     #[test]
     fn a_gate_fits_a_terminal_and_says_its_reason_once() {

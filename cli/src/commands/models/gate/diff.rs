@@ -1,0 +1,197 @@
+//! `runyard gate diff`: compares the stored results behind a gate's decision, example by example.
+
+use runyard_client::{Client, CommandContext};
+use runyard_errors::{CliError, CliErrorKind, ErrorContext as _, ExitOutcome, Result};
+use runyard_evaluation::gate::{
+    CheckSpec, DecisionRecord, Diff, ResultsSource, SideRecord, find_column,
+};
+use runyard_evaluation::results::{Results, ResultsOptions, ResultsPart, Table, parse_parts};
+use runyard_output::{join_lines, plain};
+use runyard_proto::v1;
+
+use super::diff_view::DiffView;
+
+/// The default number of examples in each list of a table.
+const EXAMPLES_SHOWN: usize = 10;
+/// Limit on the size of one model's results in bytes, because they are held in memory.
+const BYTES_MAX: u64 = 4 << 30;
+
+/// Arguments of `runyard gate diff`.
+#[derive(Debug, clap::Args)]
+pub(super) struct Args {
+    /// RUN or RUN/STAGE
+    name: String,
+    /// Check whose metric is compared [default: the one with the most severe verdict]
+    #[arg(long, value_name = "NAME")]
+    check: Option<String>,
+    /// Compare with the anchor instead of the champion
+    #[arg(long)]
+    anchor: bool,
+    /// Show only these columns [default: all; in Markdown, those of the gate's `show`]
+    #[arg(long, value_name = "COLUMN,…", value_delimiter = ',')]
+    columns: Vec<String>,
+    /// Show at most N entries in each list; 0 shows all
+    #[arg(short = 'n', long, value_name = "N", default_value_t = EXAMPLES_SHOWN)]
+    limit: usize,
+}
+
+/// Runs `runyard gate diff`.
+pub(super) async fn run(args: Args, client: &Client, env: &CommandContext) -> Result<ExitOutcome> {
+    let gate = client.gate(&client.target(&args.name).await?.key()).await?;
+    let record = record(&gate)?;
+    let checks = checks(&record, args.check.as_deref())?;
+    let (role, baseline) = baseline(&gate.task, &record, args.anchor)?;
+    let sources = record.sources.as_ref().ok_or_else(|| {
+        CliError::not_found(format!("the decision of {} does not name its results", gate.task))
+            .help("an earlier version decided this gate; run the pipeline again")
+    })?;
+    let baseline_sources = if args.anchor { &sources.anchor } else { &sources.champion };
+    let ours = read(client, env, &record.candidate, &sources.candidate, &sources.options).await?;
+    let theirs = read(client, env, baseline, baseline_sources, &sources.options).await?;
+
+    let (check, diff) = first_diff(&ours, &theirs, &checks).map_err(|problem| {
+        CliError::failed(format!(
+            "cannot compare {} with the {role}: {problem}",
+            record.candidate.label
+        ))
+        .help(format!("`runyard gate show {}` has the details", gate.task))
+    })?;
+    let known = diff.columns();
+    let columns = chosen_columns(&known, &args.columns)?;
+    let limit = if args.limit == 0 { usize::MAX } else { args.limit };
+    let (is_chosen, mut slices) = (!args.columns.is_empty(), diff.slices(usize::MAX));
+    slices.retain(|slice| columns.contains(&slice.column));
+    let named = record.spec.show.iter().chain(&check.by);
+    let named: Vec<&str> = named.filter_map(|name| find_column(&known, name)).collect();
+    let shown: Vec<&str> =
+        record.spec.show.iter().filter_map(|name| find_column(&known, name)).collect();
+    let publishable = |names: &[&str]| -> Vec<String> {
+        columns.iter().filter(|c| is_chosen || names.contains(&c.as_str())).cloned().collect()
+    };
+    env.printer.show(&DiffView {
+        task: &gate.task,
+        role,
+        labels: [&baseline.label, &record.candidate.label],
+        tables: [&theirs, &ours],
+        check,
+        diff,
+        limit,
+        slices,
+        markdown_columns: publishable(&shown),
+        markdown_slice_columns: publishable(&named),
+        columns,
+    })?;
+    Ok(ExitOutcome::OK)
+}
+
+fn record(gate: &v1::GateView) -> Result<DecisionRecord> {
+    if gate.record_json.is_empty() {
+        return Err(CliError::not_found(format!("{} has no decision record", gate.task))
+            .help(format!("`runyard gate show {}` shows its state", gate.task)));
+    }
+    DecisionRecord::from_bytes(gate.record_json.as_bytes())
+        .context(CliErrorKind::Failed, || format!("failed to read the decision of {}", gate.task))
+}
+
+/// Returns the named check, or else all checks with the most important first.
+fn checks<'a>(record: &'a DecisionRecord, name: Option<&str>) -> Result<Vec<&'a CheckSpec>> {
+    let spec = |name: &str| record.spec.checks.iter().find(|check| check.name == name);
+    let Some(name) = name else {
+        return Ok(record.checks_by_importance().iter().filter_map(|c| spec(&c.name)).collect());
+    };
+    spec(name).map(|check| vec![check]).ok_or_else(|| {
+        let known: Vec<&str> = record.spec.checks.iter().map(|check| check.name.as_str()).collect();
+        CliError::not_found(format!("the gate has no check `{name}`"))
+            .help(format!("available checks: {}", known.join(", ")))
+    })
+}
+
+/// Returns the role and the record of the model that the candidate is compared with.
+fn baseline<'a>(
+    task: &str,
+    record: &'a DecisionRecord,
+    is_anchor: bool,
+) -> Result<(&'static str, &'a SideRecord)> {
+    let (role, side, broken) = match is_anchor {
+        true => ("anchor", &record.anchor, &record.anchor_broken),
+        false => ("champion", &record.champion, &record.champion_broken),
+    };
+    side.as_ref().map(|side| (role, side)).ok_or_else(|| {
+        CliError::not_found(match broken {
+            Some(reason) => format!("the {role} could not be evaluated: {}", join_lines(reason)),
+            None => format!("{task} had no {role} to compare with"),
+        })
+        .help(format!("`runyard gate show {task}` has the candidate's own figures"))
+    })
+}
+
+/// Downloads a model's results and parses them as the gate did.
+async fn read(
+    client: &Client,
+    env: &CommandContext,
+    side: &SideRecord,
+    sources: &[ResultsSource],
+    options: &ResultsOptions,
+) -> Result<Table> {
+    let (mut trees, mut bytes_left) = (Vec::new(), BYTES_MAX);
+    for source in sources {
+        let what = format!("the results of {}", source.task);
+        let mut files = client.read_tree(&source.root, &what, bytes_left).await?;
+        for (name, bytes) in &mut files {
+            name.insert_str(0, &source.prefix);
+            bytes_left = bytes_left.saturating_sub(bytes.len() as u64);
+        }
+        trees.push(files);
+    }
+    let files: Vec<Vec<(&str, &[u8])>> = trees
+        .iter()
+        .map(|files| files.iter().map(|(name, bytes)| (name.as_str(), bytes.as_slice())).collect())
+        .collect();
+    let parts = sources.iter().zip(&files);
+    let parts: Vec<_> =
+        parts.map(|(source, files)| ResultsPart { files, axes: &source.axes }).collect();
+    let label = &side.label;
+    let results = parse_parts(&parts, options)
+        .context(CliErrorKind::Failed, || format!("failed to parse the results of {label}"))?;
+    let Results::Rows(table) = results else {
+        return Err(CliError::failed(format!("{label} has no per-example rows"))
+            .help("write one row per example, with its ID, to the stage's `results`"));
+    };
+    if table.digest().to_string() != side.results_digest {
+        env.printer.warn(&format!(
+            "this version reads the results of {} differently than the gate did, so figures may differ",
+            plain(label)
+        ));
+    }
+    Ok(table)
+}
+
+/// Returns the first check that has a score per example, or else the first check's problem.
+fn first_diff<'a>(
+    ours: &'a Table,
+    theirs: &'a Table,
+    checks: &[&'a CheckSpec],
+) -> Result<(&'a CheckSpec, Diff<'a>), String> {
+    let mut first_problem = None;
+    for &check in checks {
+        match Diff::new(ours, theirs, check) {
+            Ok(diff) => return Ok((check, diff)),
+            Err(problem) => first_problem = first_problem.or(Some(problem.to_string())),
+        }
+    }
+    Err(first_problem.unwrap_or_else(|| "the gate has no checks".to_owned()))
+}
+
+/// Returns the `wanted` columns as the results spell them, or all if none is wanted.
+fn chosen_columns(known: &[String], wanted: &[String]) -> Result<Vec<String>> {
+    if wanted.is_empty() {
+        return Ok(known.to_vec());
+    }
+    let find = |name: &String| {
+        find_column(known, name).map(str::to_owned).ok_or_else(|| {
+            CliError::not_found(format!("the results have no column `{name}`"))
+                .help(format!("available columns: {}", plain(&known.join(", "))))
+        })
+    };
+    wanted.iter().map(find).collect()
+}

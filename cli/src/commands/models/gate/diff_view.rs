@@ -1,0 +1,200 @@
+//! Prints the examples and slices in which two models differ.
+
+use std::collections::BTreeMap;
+
+use runyard_errors::Result;
+use runyard_evaluation::gate::{CheckSpec, Diff, ExampleChange, SliceChange};
+use runyard_evaluation::results::Table as Rows;
+use runyard_output::{
+    Cell, Column, Printable, RenderOptions, Table, escape_markdown, fitted, plain, shorten,
+};
+use serde_json::{Value, json};
+
+/// Maximum length of a column's value in a table that is not wide.
+const VALUE_CHARS_MAX: usize = 60;
+
+/// Printable view of a diff. Pairs hold the baseline model first, then the candidate.
+pub(super) struct DiffView<'a> {
+    pub(super) task: &'a str,
+    /// `champion` or `anchor`.
+    pub(super) role: &'static str,
+    pub(super) labels: [&'a str; 2],
+    pub(super) tables: [&'a Rows; 2],
+    pub(super) check: &'a CheckSpec,
+    pub(super) diff: Diff<'a>,
+    /// Maximum length of each list.
+    pub(super) limit: usize,
+    /// All slices that lost, the largest loss first.
+    pub(super) slices: Vec<SliceChange>,
+    pub(super) columns: Vec<String>,
+    /// The columns that Markdown shows beside an example. Markdown is often posted to a forge.
+    pub(super) markdown_columns: Vec<String>,
+    /// The columns whose slices Markdown shows.
+    pub(super) markdown_slice_columns: Vec<String>,
+}
+
+impl DiffView<'_> {
+    fn lists(&self) -> [(&'static str, Vec<ExampleChange>); 2] {
+        [("worse", self.diff.worse(self.limit)), ("better", self.diff.better(self.limit))]
+    }
+
+    fn id(&self, change: &ExampleChange) -> &str {
+        &self.tables[1].ids()[change.example]
+    }
+
+    /// Returns both models' cells of an example in the given columns.
+    fn cells(&self, change: &ExampleChange, columns: &[String]) -> [BTreeMap<String, String>; 2] {
+        self.tables.map(|table| {
+            let mut cells = table.cells(change.example);
+            cells.retain(|column, _| columns.contains(column));
+            cells
+        })
+    }
+
+    /// Describes an example's columns, one per line, with both values where the models differ.
+    fn describe(&self, change: &ExampleChange, columns: &[String], is_wide: bool) -> String {
+        let [before, after] = self.cells(change, columns);
+        let short = |text: &str| match text {
+            "" => "–".to_owned(),
+            text => plain(&shorten(text, if is_wide { usize::MAX } else { VALUE_CHARS_MAX })),
+        };
+        let line = |column: &String| {
+            let values =
+                [&before, &after].map(|cells| cells.get(column).map_or("", String::as_str));
+            let text = match values {
+                ["", ""] => return None,
+                [before, after] if before == after => short(after),
+                [before, after] => format!("{} → {}", short(before), short(after)),
+            };
+            Some(format!("{}: {text}", plain(column)))
+        };
+        let others = columns.iter().filter(|column| *column != self.diff.score());
+        others.filter_map(line).collect::<Vec<_>>().join("\n")
+    }
+
+    fn baseline_column(&self) -> Column {
+        Column::whole(if self.role == "anchor" { "ANCHOR" } else { "CHAMPION" })
+    }
+
+    fn slice_table(&self, columns: &[String]) -> Table {
+        let titles = [
+            Column::new("LOST MOST"),
+            Column::new("EXAMPLES"),
+            self.baseline_column(),
+            Column::whole("CANDIDATE"),
+            Column::whole("DIFFERENCE"),
+        ];
+        let (mut table, is_share) = (Table::new(titles, ""), self.diff.is_share());
+        for slice in self.slices.iter().filter(|s| columns.contains(&s.column)).take(self.limit) {
+            let name = format!("{} = {}", slice.column, shorten(&slice.value, VALUE_CHARS_MAX));
+            let [before, after, difference] = slice.figures(is_share);
+            table.row([name, slice.examples.to_string(), before, after, difference].map(Cell::new));
+        }
+        table
+    }
+
+    /// Returns the tables of the worse examples, the better ones and the slices, unless empty.
+    fn sections(&self, columns: &[String], sliced: &[String], look: &RenderOptions) -> Vec<Table> {
+        let examples = |(change, list): (&str, Vec<ExampleChange>)| {
+            let lines: Vec<_> = list.iter().map(|e| self.describe(e, columns, look.wide)).collect();
+            let titles = [
+                Column::whole(if change == "worse" { "GOT WORSE" } else { "GOT BETTER" }),
+                self.baseline_column(),
+                Column::whole("CANDIDATE"),
+                Column::wide_if("COLUMNS", lines.iter().all(String::is_empty)),
+            ];
+            let mut table = Table::new(titles, "");
+            for (example, lines) in list.iter().zip(lines) {
+                let [before, after] = example.figures().map(Cell::new);
+                table.row([Cell::new(self.id(example)), before, after, Cell::lines(&lines)]);
+            }
+            table
+        };
+        let tables = self.lists().map(examples).into_iter().chain([self.slice_table(sliced)]);
+        tables.filter(|table| !table.is_empty()).collect()
+    }
+
+    fn stands_in_for(&self) -> Option<String> {
+        self.diff.is_stand_in().then(|| self.check.metric.clone())
+    }
+
+    /// Returns a line that names the models and the check, and a line with the counts.
+    fn head(&self) -> [String; 2] {
+        let ([baseline, candidate], diff) = (self.labels, &self.diff);
+        let counts = diff.counts();
+        let mut sentence =
+            counts.sentence(diff.score(), diff.goal(), self.stands_in_for().as_slice());
+        if counts.worse.max(counts.better) > self.limit as u64 {
+            sentence.push_str(&format!("; the lists stop at {} (-n 0 shows all)", self.limit));
+        }
+        let (role, check) = (self.role, &self.check.name);
+        [format!("{candidate} against the {role} {baseline}, check {check}"), sentence]
+    }
+}
+
+impl Printable for DiffView<'_> {
+    fn json(&self) -> Result<Value> {
+        let mut items = Vec::new();
+        for (change, list) in self.lists() {
+            items.extend(list.iter().map(|example| {
+                let [before, after] = self.cells(example, &self.columns);
+                json!({
+                    "id": self.id(example),
+                    "change": change,
+                    "baseline": { "score": example.baseline, "columns": before },
+                    "candidate": { "score": example.candidate, "columns": after },
+                })
+            }));
+        }
+        Ok(json!({
+            "api_version": "runyard.v1",
+            "task": self.task,
+            "against": self.role,
+            "baseline": self.labels[0],
+            "candidate": self.labels[1],
+            "check": self.check.name,
+            "metric": self.check.metric,
+            "score": self.diff.score(),
+            "goal": self.diff.goal(),
+            "counts": self.diff.counts(),
+            "items": items,
+            "slices": self.slices.iter().take(self.limit).collect::<Vec<_>>(),
+        }))
+    }
+
+    fn names(&self) -> Vec<String> {
+        self.diff.worse(self.limit).iter().map(|example| self.id(example).to_owned()).collect()
+    }
+
+    fn table(&self, _look: &RenderOptions) -> Table {
+        let titles = ["ID", "CHANGE", "BASELINE", "CANDIDATE", "COLUMNS"].map(Column::new);
+        let mut table = Table::new(titles, "No example changed.");
+        let score = |score: Option<f64>| score.map(Cell::new).unwrap_or_default();
+        for (change, list) in self.lists() {
+            for example in &list {
+                table.row([
+                    Cell::new(self.id(example)),
+                    Cell::new(change),
+                    score(example.baseline),
+                    score(example.candidate),
+                    Cell::lines(&self.describe(example, &self.columns, true)),
+                ]);
+            }
+        }
+        table
+    }
+
+    fn text(&self, look: &RenderOptions) -> Option<String> {
+        let head = self.head().map(|line| fitted(&plain(&line), look.width)).concat();
+        let tables = self.sections(&self.columns, &self.columns, look);
+        let parts = std::iter::once(head).chain(tables.iter().map(|table| table.render(look)));
+        Some(parts.collect::<Vec<_>>().join("\n"))
+    }
+
+    fn markdown(&self, look: &RenderOptions) -> Option<String> {
+        let head = self.head().map(|line| format!("{}\n", escape_markdown(&line)));
+        let tables = self.sections(&self.markdown_columns, &self.markdown_slice_columns, look);
+        let parts = head.into_iter().chain(tables.iter().map(|table| table.markdown(look)));
+        Some(parts.collect::<Vec<_>>().join("\n"))
+    }
+}
