@@ -5,6 +5,7 @@ mod labels;
 mod roles;
 mod shards;
 mod values;
+mod verdicts;
 
 use runyard_evaluation::results::{Results, ResultsOptions, Table, parse};
 
