@@ -72,12 +72,16 @@ pub(super) fn derive(
     let mismatch = work.compare(truth, prediction, metrics.contains_key("correct"));
     scores::derive(&mut work, score, probabilities);
 
-    let Derivation { mut predictions, values, index, no_correct, .. } = work;
+    let Derivation { mut predictions, values, index, no_correct, truth, .. } = work;
+    drop(truth);
     warnings.append(&mut notes);
     for (name, values) in values {
         let derived = per_example(name, &values, &predictions, &unasked);
-        let own = metrics.entry(name.to_owned()).or_insert_with(|| derived.clone());
-        if own.origin == Origin::Column && mismatch.is_none() && own.differs_from(&derived) {
+        let Some(own) = metrics.get(name) else {
+            metrics.insert(name.to_owned(), derived);
+            continue;
+        };
+        if mismatch.is_none() && own.differs_from(&derived) {
             warnings.push(format!(
                 "the column `{name}` is used, and differs from the `{name}` that the predictions \
                  give; rename the column to use that one"

@@ -41,5 +41,7 @@ pub use flat::FlatMetrics;
 pub(crate) use grouping::looks_grouped;
 pub(crate) use json::parse_value;
 pub use options::{ErrorRows, Missing, OptionError, ResultsOptions};
-pub(crate) use predictions::{Labels, Predictions};
+#[cfg(test)]
+pub(crate) use predictions::Labels;
+pub(crate) use predictions::Predictions;
 pub use table::{Metric, Origin, Table, TableNotes};

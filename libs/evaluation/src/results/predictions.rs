@@ -36,22 +36,34 @@ impl Predictions {
 /// The classes of each row, as indices into [`Predictions::classes`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Labels {
+    /// The end of each row in `classes`. Empty as long as every row has one entry.
     ends: Vec<u32>,
     classes: Vec<u32>,
-    missing: Vec<bool>,
 }
+
+/// The only entry of a row whose label is missing.
+const MISSING: u32 = u32::MAX;
 
 impl Labels {
     /// Appends a row's classes, sorted and without duplicates, or `None` for a missing label.
     pub(crate) fn push(&mut self, classes: Option<&[u32]>) {
-        self.classes.extend(classes.unwrap_or_default());
+        let classes = classes.unwrap_or(&[MISSING]);
+        let earlier = self.classes.len() as u32;
+        self.classes.extend(classes);
+        if self.ends.is_empty() {
+            if classes.len() == 1 {
+                return;
+            }
+            self.ends.extend(1..=earlier);
+        }
         self.ends.push(self.classes.len() as u32);
-        self.missing.push(classes.is_none());
     }
 
     /// Replaces each class with `numbers[class]`.
     pub(super) fn renumber(&mut self, numbers: &[u32]) {
-        self.classes.iter_mut().for_each(|class| *class = numbers[*class as usize]);
+        for class in self.classes.iter_mut().filter(|class| **class != MISSING) {
+            *class = numbers[*class as usize];
+        }
         let mut start = 0;
         for end in &self.ends {
             self.classes[start..*end as usize].sort_unstable();
@@ -61,7 +73,23 @@ impl Labels {
 
     /// Returns a row's classes: exactly one unless the rows are multi-label.
     pub(crate) fn get(&self, row: usize) -> Option<&[u32]> {
-        let start = row.checked_sub(1).map_or(0, |before| self.ends[before]);
-        (!self.missing[row]).then(|| &self.classes[start as usize..self.ends[row] as usize])
+        let end = |row: usize| self.ends.get(row).map_or(row + 1, |end| *end as usize);
+        let classes = &self.classes[row.checked_sub(1).map_or(0, end)..end(row)];
+        (classes != [MISSING]).then_some(classes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rows_keep_their_classes_whatever_their_lengths() {
+        let rows: [Option<&[u32]>; 5] = [Some(&[4]), None, Some(&[]), Some(&[1, 2]), Some(&[0])];
+        for first in 0..rows.len() {
+            let mut labels = Labels::default();
+            rows[first..].iter().for_each(|row| labels.push(*row));
+            assert!((first..rows.len()).all(|row| labels.get(row - first) == rows[row]));
+        }
     }
 }
