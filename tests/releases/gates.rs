@@ -1,6 +1,6 @@
-//! Recomputes a release's gate decisions from its stored records and results.
+//! Opens a release's gate decisions, and decides them again from the stored results.
 
-use runyard_evaluation::gate::{Against, DecisionRecord, Side, SideRecord};
+use runyard_evaluation::gate::{Against, DecisionRecord, GateInput, Side, SideRecord, decide};
 use runyard_evaluation::results::{ResultsOptions, parse};
 use serde_json::Value;
 
@@ -8,10 +8,22 @@ use crate::answers::{RecordedAnswer, value_differences};
 use crate::cluster::RecordedCluster;
 use crate::release::Release;
 
-/// The sentences of a record, which a later version may word differently. Figures and verdicts must be equal.
-const PROSE: &[&str] = &["reasons", "checks.conditions.reason"];
+/// What a later format may compute differently: the sentences, and the figures that depend on the interval's method.
+const CHANGEABLE: &[&str] = &[
+    "format",
+    "reasons",
+    "checks.conditions.reason",
+    "checks.conditions.method",
+    "checks.conditions.low",
+    "checks.conditions.high",
+    "checks.conditions.p_pass",
+    "checks.conditions.p_fail",
+    "checks.conditions.p_fail_adjusted",
+    "checks.conditions.examples_needed",
+];
 
-/// Recomputes every recorded decision from the results in the cluster's folder `outputs`.
+/// Checks that every recorded decision keeps its figures, and that the results in the cluster's folder `outputs` still give its
+/// digests, estimates and verdicts.
 pub(crate) fn assert_decisions_recompute(
     cluster: &RecordedCluster,
     release: &Release,
@@ -21,17 +33,27 @@ pub(crate) fn assert_decisions_recompute(
         answers.iter().filter_map(|answer| answer.json["record_json"].as_str()).collect();
     assert!(!records.is_empty(), "release {} has no decision records", release.version);
     for text in records {
+        let recorded: Value = serde_json::from_str(text).expect("JSON");
+        let differences = |record: &DecisionRecord, ignored| {
+            let current: Value = serde_json::from_slice(&record.to_bytes()).expect("JSON");
+            value_differences(&recorded, &current, "", ignored)
+        };
         let stored = DecisionRecord::from_bytes(text.as_bytes()).expect("a readable record");
-        let candidate = side(cluster, &stored.candidate);
+        release.assert_no_differences(&differences(&stored, &[]));
+
         let champion = match &stored.champion {
             Some(champion) => Against::Model(side(cluster, champion)),
             None => Against::Nothing,
         };
-        let recomputed =
-            stored.recompute(&candidate, &champion, &Against::Nothing).expect("the same inputs");
-        let recorded: Value = serde_json::from_str(text).expect("JSON");
-        let current: Value = serde_json::from_slice(&recomputed.to_bytes()).expect("JSON");
-        release.assert_no_differences(&value_differences(&recorded, &current, "", PROSE));
+        let again = decide(&GateInput {
+            spec: &stored.spec,
+            candidate: &side(cluster, &stored.candidate),
+            champion: &champion,
+            anchor: &Against::Nothing,
+            seed: stored.seed,
+            set_uses: stored.set_uses,
+        });
+        release.assert_no_differences(&differences(&again.expect("a valid gate"), CHANGEABLE));
     }
 }
 

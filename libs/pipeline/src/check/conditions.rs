@@ -65,10 +65,11 @@ impl CheckInGate<'_> {
         if !is_share(metric) {
             return;
         }
-        // A user's own column named `accuracy` or `f1` may hold percentages.
-        let is_computed = metric == "accuracy" || SetMetric::parse(metric).is_some();
+        // A user's own column named `correct` or `f1` may hold counts or percentages.
+        let is_computed = ["accuracy", "correct"].contains(&metric.as_str())
+            || SetMetric::parse(metric).is_some();
         let has_predictions = self.results.columns.keys().any(|role| role.starts_with("y_"));
-        let is_certain = metric == "correct" || (is_computed && has_predictions);
+        let is_certain = is_computed && has_predictions;
         let usually = if is_certain { "" } else { "usually " };
         let range = format!("`{}` {usually}lies between 0 and 1", shown(metric));
         let percent = |key: &str, bound: f64| format!("for a percentage, write `{key}: {bound}%`");

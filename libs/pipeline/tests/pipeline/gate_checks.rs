@@ -82,6 +82,8 @@ fn doubtful_checks_are_accepted_with_a_warning() {
         ("ece, max: 5", "RY0508", "`max: 5%`"),
         ("latency_ms, margin: 5pt", "RY0508", "means 0.05 in the unit"),
         ("accuracy, min: 90", "RY0509", "`min: 90%`"),
+        ("correct, min: 90", "RY0509", "`min: 90%`"),
+        ("correct, max: -1", "RY0509", "between 0 and 1"),
         ("correct, min: 100%", "RY0509", "`min: 99%`"),
         ("ece, max: 0", "RY0509", "`max: 1%`"),
         ("f1, stat: p50, min: 0.5", "RY0509", "takes no `stat`"),
@@ -109,8 +111,6 @@ fn check_that_needs_rows_warns_on_aggregate_results() {
 fn gate_that_can_never_pass_is_rejected() {
     for (check, part) in [
         ("correct, min: 0.9, on-fail: warn", "none decides"),
-        ("correct, min: 90", "`min: 90%`"),
-        ("correct, max: -1", "between 0 and 1"),
         ("correct, margin: 1pt, method: wilson", "cannot test a `margin`"),
         ("correct, min: 0.9, margin: 1pt, method: newcombe", "cannot test a `min`"),
         ("cost, max: 3, method: order-statistics", "requires a quantile"),
