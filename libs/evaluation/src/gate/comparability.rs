@@ -1,6 +1,7 @@
 //! Checks that two models' results come from the same evaluation and can be compared.
 
 use super::input::Side;
+use super::sample::{renumber, unequal_weights};
 use crate::results::{Results, Table};
 
 /// Python snippet that writes per-example rows, suggested to users whose results contain only
@@ -48,11 +49,24 @@ pub(crate) fn join<'a>(
             ));
         }
     }
-    if ours.clusters != theirs.clusters || ours.weights != theirs.weights {
-        let what = if ours.clusters == theirs.clusters { "weight" } else { "cluster_id" };
+    // An error row may lack its weight and cluster too.
+    let answered: Vec<usize> =
+        (0..ours.len()).filter(|e| !ours.errors[*e] && !theirs.errors[*e]).collect();
+    let same_clusters = ours.clusters == theirs.clusters
+        || clusters(ours, &answered) == clusters(theirs, &answered);
+    if !same_clusters || weights(ours, &answered) != weights(theirs, &answered) {
+        let what = if same_clusters { "weight" } else { "cluster_id" };
         return Err(format!("`{what}` differs between {} and {}", candidate.label, other.label));
     }
     Ok((ours, theirs))
+}
+
+fn clusters(table: &Table, examples: &[usize]) -> Option<(Vec<usize>, usize)> {
+    renumber(table.clusters.as_ref()?, examples)
+}
+
+fn weights(table: &Table, examples: &[usize]) -> Option<Vec<f64>> {
+    unequal_weights(table.weights.as_ref()?, examples)
 }
 
 fn rows(side: &Side) -> Result<&Table, String> {

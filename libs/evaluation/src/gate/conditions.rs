@@ -1,5 +1,7 @@
 //! Expands a check into conditions (one per bound, baseline model and slice) and evaluates them.
 
+use std::collections::BTreeMap;
+
 use super::comparability::join;
 use super::evaluate::{ConditionSpec, Evidence};
 use super::input::{Against, GateInput, Side};
@@ -106,7 +108,7 @@ fn evaluate_per_slice(
         let evidence = Evidence {
             candidate: Scores::of(table, name, "candidate")?,
             baseline: baseline.map(|(table, role)| Scores::of(table, name, role)).transpose()?,
-            clusters: table.cluster_numbers(),
+            clusters: baseline.map_or(table, |(other, _)| other).cluster_numbers(),
         };
         let Some(by) = &question.check.by else {
             let all: Vec<usize> = (0..table.len()).collect();
@@ -124,18 +126,23 @@ fn evaluate_per_slice(
 fn slices(evidence: &Evidence<'_>, by: &str) -> Result<Vec<(String, Vec<usize>)>, String> {
     let table = evidence.candidate.table;
     let column = table.slice_column(by).map_err(|reason| format!("`by: {by}`: {reason}"))?;
-    let mut groups = vec![Vec::new(); column.values.len()];
-    for (example, code) in column.codes.iter().enumerate() {
+    // An error row may lack the column, and still belongs to its slice.
+    let is_blank = |example: usize| table.errors[example] && column.get(example).is_empty();
+    let other = evidence.baseline.as_ref().filter(|_| (0..table.len()).any(is_blank));
+    let other = other.and_then(|other| other.table.slice_column(by).ok());
+    let mut slices: BTreeMap<&str, Vec<usize>> = BTreeMap::new();
+    for example in 0..table.len() {
         let mut sides = std::iter::once(&evidence.candidate).chain(&evidence.baseline);
         if sides.any(|side| side.is_asked(example)) {
-            groups[*code as usize].push(example);
+            let column = other.as_ref().filter(|_| is_blank(example)).unwrap_or(&column);
+            slices.entry(column.get(example)).or_default().push(example);
         }
     }
-    let slices = column.values.into_iter().zip(groups);
-    let slices: Vec<_> = slices.filter(|(_, examples)| !examples.is_empty()).collect();
     match slices.len() {
         0 => Err("no usable examples remain".to_owned()),
-        1..=SLICES_MAX => Ok(slices),
+        1..=SLICES_MAX => {
+            Ok(slices.into_iter().map(|(value, of)| (value.to_owned(), of)).collect())
+        }
         count => Err(format!("`{by}` has {count} values; the limit is {SLICES_MAX} slices")),
     }
 }

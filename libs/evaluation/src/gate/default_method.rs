@@ -21,6 +21,7 @@ const CONTINUOUS_VALUES_MIN: usize = 20;
 pub(crate) fn default_estimator(stat: Stat, sample: &ConditionSample) -> Estimator {
     let design = sample.design();
     match (&sample.data, stat) {
+        (SampleData::Values(values), _) if are_identical(values, stat) => Estimator::Exact(0.0),
         (SampleData::Set { metric, candidate, other }, _) => {
             of_set(metric, candidate, other.as_ref(), design)
         }
@@ -32,6 +33,17 @@ pub(crate) fn default_estimator(stat: Stat, sample: &ConditionSample) -> Estimat
         }
         (SampleData::Values(values), Stat::Mean) => of_mean(values, &design),
     }
+}
+
+/// Returns whether two models agree too well for chance, as a model and its export do. Means of few
+/// distinct values often agree by chance, and are treated as shares are.
+fn are_identical(values: &Values, stat: Stat) -> bool {
+    let ours = &values.candidate;
+    let is_constant = || ours.iter().all(|value| *value == ours[0]);
+    values.other.as_ref() == Some(ours)
+        && !values.binary
+        && ours.len() >= CONTINUOUS_VALUES_MIN
+        && (stat != Stat::Mean || is_constant() || is_continuous(ours))
 }
 
 fn of_share(values: &Values, is_plain: bool, design: Design) -> Estimator {
@@ -123,7 +135,6 @@ fn finish(score: ScoreInterval, name: &'static str, is_believable: bool) -> Esti
 
 fn of_quantile(values: &Values, q: f64, is_plain: bool, design: &Design) -> Estimator {
     match &values.other {
-        Some(other) if *other == values.candidate && is_continuous(other) => Estimator::Exact(0.0),
         Some(other) => Estimator::QuantileDifference(QuantileDifference::of(
             &values.candidate,
             other,

@@ -59,11 +59,6 @@ pub(super) struct Scores<'a> {
 }
 
 impl<'a> Scores<'a> {
-    fn new(table: &'a Table, metric: &'a Metric, goal: Goal) -> Self {
-        let is_zero_worst = goal == Goal::Max && !metric.values.iter().any(|value| *value < 0.0);
-        Self { table, metric, is_zero_worst }
-    }
-
     /// Returns `None` if the example is left out, and `Some(None)` if it has no answer.
     fn get(&self, example: usize) -> Option<Option<f64>> {
         let value = self.metric.values[example];
@@ -92,10 +87,11 @@ impl<'a> Diff<'a> {
             return Err(DiffError("the two results cover different examples".to_owned()));
         }
         let pair = |score: &'a str, goal, is_stand_in| {
-            let scores = |table: &'a Table| {
-                table.find_metric(score).map(|metric| Scores::new(table, metric, goal))
-            };
-            let (candidate, baseline) = (scores(candidate)?, scores(baseline)?);
+            let (ours, theirs) = (candidate.find_metric(score)?, baseline.find_metric(score)?);
+            let has_negatives = ours.values.iter().chain(&theirs.values).any(|value| *value < 0.0);
+            let is_zero_worst = goal == Goal::Max && !has_negatives;
+            let candidate = Scores { table: candidate, metric: ours, is_zero_worst };
+            let baseline = Scores { table: baseline, metric: theirs, is_zero_worst };
             Ok::<_, String>(Self { candidate, baseline, score, is_stand_in, goal })
         };
         let problem = match pair(&check.metric, check.goal, false) {
@@ -182,7 +178,10 @@ impl<'a> Diff<'a> {
     }
 
     pub(super) fn weight(&self, example: usize) -> f64 {
-        self.candidate.table.weights.as_ref().map_or(1.0, |weights| weights[example])
+        // The candidate's error rows may lack a weight.
+        let side =
+            if self.candidate.table.errors[example] { self.baseline } else { self.candidate };
+        side.table.weights.as_ref().map_or(1.0, |weights| weights[example])
     }
 
     /// Returns how much worse the candidate is. No answer is worse than any answer.

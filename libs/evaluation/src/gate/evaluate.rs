@@ -118,10 +118,12 @@ impl ConditionSpec<'_> {
         slice: Option<&str>,
     ) -> ConditionRecord {
         let (ours, theirs) = (&evidence.candidate, evidence.baseline.as_ref());
-        let selection = match select_examples(ours, theirs, examples, self.lower_wins()) {
-            Ok(selection) => selection,
-            Err(reason) => return self.cannot_test_record(slice, reason),
-        };
+        let is_negative = self.kind == ConditionKind::Min && self.bound < 0.0;
+        let selection =
+            match select_examples(ours, theirs, examples, self.lower_wins(), is_negative) {
+                Ok(selection) => selection,
+                Err(reason) => return self.cannot_test_record(slice, reason),
+            };
         let draws = ours.table.len() as u64 * u64::from(self.resamples);
         let seed = (draws <= DRAWS_MAX).then(|| self.stream(slice));
         let sample = ConditionSample::of(ours, theirs, evidence.clusters.as_deref(), &selection);

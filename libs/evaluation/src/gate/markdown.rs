@@ -11,6 +11,7 @@ use super::record::{CheckRecord, ConditionKind, ConditionRecord, DecisionRecord}
 use super::spec::OnFail;
 use super::summary::{rank, slack};
 use super::verdict::Verdict;
+use crate::results::without_cell_values;
 
 /// Maximum size of one table or list, in bytes. A report has at most six, and forges limit a
 /// comment to about 65,000 characters. The record has everything.
@@ -194,6 +195,7 @@ fn list(out: &mut String, lines: impl Iterator<Item = String>) {
 
 /// Formats a list item. Lines after the first are code or a program's output.
 fn item(prefix: &str, text: &str) -> String {
+    let text = &without_cell_values(text);
     let Some((first, code)) = text.split_once('\n') else {
         return format!("* {prefix}{}\n", sentence(text));
     };

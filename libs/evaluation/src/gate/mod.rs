@@ -11,6 +11,7 @@ mod decide;
 mod default_method;
 mod diff;
 mod diff_slices;
+mod drop_limit;
 mod estimator;
 mod evaluate;
 mod figures;

@@ -2,7 +2,7 @@
 
 use super::input::{Against, GateInput, Side};
 use super::selection::{Scores, select};
-use crate::results::{Results, Table};
+use crate::results::{ErrorRows, Results, Table, format_first_five_ids};
 
 /// Returns the notes on every model's results.
 pub(super) fn notes(input: &GateInput<'_>) -> Vec<String> {
@@ -33,6 +33,13 @@ fn of_side(input: &GateInput<'_>, side: &Side, role: &'static str) -> Vec<String
         Err(_) => return Vec::new(),
     };
     let mut notes = table.notes().warnings.clone();
+    let crashed: Vec<usize> = (0..table.len()).filter(|e| table.is_crashed(*e)).collect();
+    let effect = match (role, table.error_rows) {
+        ("candidate", ErrorRows::Drop) => "`error-rows: drop` leaves them out",
+        ("candidate", _) => "their error rows score 0",
+        _ => "they have error rows, and are left out of the comparison",
+    };
+    notes.extend(note(table, &crashed, effect));
     for check in &input.spec.checks {
         if let Ok(scores) = Scores::of(table, &check.metric, role) {
             notes.extend(left_out(table, &scores, &check.metric));
@@ -46,14 +53,17 @@ fn left_out(table: &Table, scores: &Scores<'_>, metric: &str) -> Vec<String> {
     let all: Vec<usize> = (0..table.len()).collect();
     let counts = |e: usize| scores.is_asked(e) && !table.dropped[e];
     let unasked = select(&all, |e| !scores.is_asked(e) && !table.dropped[e]);
-    let groups = [
-        ("`error-rows: drop` leaves them out".to_owned(), select(&all, |e| table.dropped[e])),
-        (format!("no value for `{metric}`"), select(&all, |e| counts(e) && scores.is_missing(e))),
-        (format!("not counted for `{metric}`, which {} lacks", table.files_of(&unasked)), unasked),
+    let missing = select(&all, |e| counts(e) && scores.is_missing(e));
+    let lacking = format!("not counted for `{metric}`, which {} lacks", table.files_of(&unasked));
+    let notes = [
+        note(table, &missing, &format!("no value for `{metric}`")),
+        note(table, &unasked, &lacking),
     ];
-    let groups = groups.into_iter().filter(|(_, examples)| !examples.is_empty());
-    let note = |(why, examples): (String, Vec<usize>)| {
-        format!("{} of {} examples ({}): {why}", examples.len(), all.len(), scores.ids(&examples))
-    };
-    groups.map(note).collect()
+    notes.into_iter().flatten().collect()
+}
+
+fn note(table: &Table, examples: &[usize], text: &str) -> Option<String> {
+    let ids = format_first_five_ids(examples.iter().map(|example| &table.ids()[*example]));
+    (!examples.is_empty())
+        .then(|| format!("{} of {} examples ({ids}): {text}", examples.len(), table.len()))
 }

@@ -63,8 +63,9 @@ impl ConditionSample {
             _ => {}
         }
         let pick = |column: &[f64]| kept.iter().map(|e| column[*e]).collect::<Vec<f64>>();
-        let weights = ours.table.weights.as_deref().map(pick);
-        let weights = weights.filter(|weights| weights.iter().any(|weight| *weight != weights[0]));
+        // The candidate's error rows may lack a weight; the baseline's are not in the sample.
+        let weights = theirs.unwrap_or(ours).table.weights.as_deref();
+        let weights = weights.and_then(|weights| unequal_weights(weights, kept));
         let score = |metric, predictions| {
             set_metrics::score(metric, predictions, kept, weights.as_deref()).map_err(|error| {
                 match error {
@@ -162,7 +163,7 @@ impl Values {
 }
 
 /// Numbers the clusters of `examples` from 0. Returns `None` if every example is in its own.
-fn renumber(clusters: &[u32], examples: &[usize]) -> Option<(Vec<usize>, usize)> {
+pub(super) fn renumber(clusters: &[u32], examples: &[usize]) -> Option<(Vec<usize>, usize)> {
     let mut numbers: BTreeMap<u32, usize> = BTreeMap::new();
     let mut groups = Vec::with_capacity(examples.len());
     for example in examples {
@@ -170,4 +171,10 @@ fn renumber(clusters: &[u32], examples: &[usize]) -> Option<(Vec<usize>, usize)>
         groups.push(*numbers.entry(clusters[*example]).or_insert(next));
     }
     (numbers.len() < examples.len()).then_some((groups, numbers.len()))
+}
+
+/// Returns the weights of `examples`, or `None` if they are all equal.
+pub(super) fn unequal_weights(weights: &[f64], examples: &[usize]) -> Option<Vec<f64>> {
+    let weights: Vec<f64> = examples.iter().map(|example| weights[*example]).collect();
+    weights.iter().any(|weight| *weight != weights[0]).then_some(weights)
 }

@@ -3,9 +3,9 @@
 
 use runyard_types::SetMetric;
 
+use super::drop_limit::reject_excess_drops;
 use crate::results::{ErrorRows, Metric, Missing, Predictions, Table, format_first_five_ids};
 use crate::set_metrics;
-use crate::stats::clopper_pearson;
 
 /// Where a check's values come from in one model's results.
 #[derive(Debug, Clone)]
@@ -66,8 +66,17 @@ impl<'a> Scores<'a> {
         format_first_five_ids(examples.iter().map(|example| &self.table.ids()[*example]))
     }
 
+    fn has_negatives(&self) -> bool {
+        matches!(&self.source, Source::Column(metric) if metric.values.iter().any(|v| *v < 0.0))
+    }
+
     /// Rejects error rows whose score is not the worst one, which would reward a crash.
-    fn reject_rewarded_errors(&self, examples: &[usize], lower_wins: bool) -> Result<(), String> {
+    fn reject_rewarded_errors(
+        &self,
+        examples: &[usize],
+        lower_wins: bool,
+        has_negatives: bool,
+    ) -> Result<(), String> {
         if self.table.error_rows != ErrorRows::Zero {
             return Ok(());
         }
@@ -77,7 +86,7 @@ impl<'a> Scores<'a> {
             Source::Column(_) if lower_wins => {
                 "would score 0, the best value, because lower is better"
             }
-            Source::Column(metric) if metric.values.iter().any(|value| *value < 0.0) => {
+            Source::Column(_) if has_negatives => {
                 "would score 0, which is better than the negative values"
             }
             Source::Set(..) if lower_wins => "would lower the score, and lower is better",
@@ -90,36 +99,6 @@ impl<'a> Scores<'a> {
             scored.len(),
             self.ids(&scored),
             self.name
-        ))
-    }
-
-    /// Rejects results of which `error-rows: drop` would remove too much: of all rows, or
-    /// significantly too much of `examples`, which may be a small slice.
-    fn reject_excess_drops(&self, examples: &[usize]) -> Result<(), String> {
-        let (table, limit) = (self.table, self.table.error_rows_max);
-        if table.error_rows != ErrorRows::Drop {
-            return Ok(());
-        }
-        let (errors, rows) = (table.notes().error_rows, table.notes().rows);
-        let dropped = select(examples, |e| table.errors[e] && table.dropped[e]);
-        let here = || clopper_pearson(dropped.len() as u64, examples.len() as u64, 0.05).low;
-        let what = if errors as f64 > limit * rows as f64 + 1e-9 {
-            format!("{errors} of {rows} rows")
-        } else if !dropped.is_empty() && here() > limit + 1e-9 {
-            format!(
-                "{} of these {} examples ({})",
-                dropped.len(),
-                examples.len(),
-                self.ids(&dropped)
-            )
-        } else {
-            return Ok(());
-        };
-        Err(format!(
-            "the {} has no answer for {what}, more than the {} % that `error-rows: drop` allows; \
-             fix the cause, or raise the limit with `error-rows: drop <= N%`",
-            self.role,
-            (limit * 1e6).round() / 1e4
         ))
     }
 
@@ -143,19 +122,23 @@ pub(crate) struct Selection {
 }
 
 /// Selects the usable ones of `examples`, or returns the reason the condition cannot be tested.
-/// `lower_wins` says whether lower values help to meet the condition.
+/// `lower_wins` says whether lower values help to meet the condition, and `has_negative_bound`
+/// whether it expects values below 0.
 pub(crate) fn select_examples(
     ours: &Scores<'_>,
     theirs: Option<&Scores<'_>>,
     examples: &[usize],
     lower_wins: bool,
+    has_negative_bound: bool,
 ) -> Result<Selection, String> {
     let sides = || std::iter::once(ours).chain(theirs);
     let asked = select(examples, |e| sides().any(|side| side.is_asked(e)));
-    let answered = select(&asked, |e| {
-        let has_weight = ours.table.weights.as_ref().is_none_or(|weights| weights[e] > 0.0);
-        has_weight && !sides().any(|side| side.table.dropped[e])
-    });
+    // A baseline's crash says nothing about the candidate, and must not flatter it.
+    let is_crashed = |e| theirs.is_some_and(|side| side.table.is_crashed(e));
+    let answered = select(&asked, |e| !ours.table.dropped[e] && !is_crashed(e));
+    if let (Some(side), true) = (theirs, asked.iter().all(|e| is_crashed(*e))) {
+        return Err(format!("the {} has no answer for any of these examples", side.role));
+    }
     let one_sided = select(&answered, |e| !sides().all(|side| side.is_asked(e)));
     if !one_sided.is_empty() {
         return Err(format!(
@@ -165,10 +148,16 @@ pub(crate) fn select_examples(
             ours.ids(&one_sided)
         ));
     }
-    // A baseline's crashes only shrink the comparison, and must not keep its successor out.
-    ours.reject_excess_drops(&asked)?;
+    let set_metric = match &ours.source {
+        Source::Set(metric, _) => Some(metric),
+        Source::Column(_) => None,
+    };
+    reject_excess_drops(ours.table, theirs.unwrap_or(ours).table, &asked, set_metric)?;
+    if answered.iter().any(|e| ours.table.errors[*e]) {
+        let has_negatives = has_negative_bound || sides().any(Scores::has_negatives);
+        ours.reject_rewarded_errors(&answered, lower_wins, has_negatives)?;
+    }
     for side in sides() {
-        side.reject_rewarded_errors(&answered, lower_wins)?;
         side.reject_infinite(&answered)?;
     }
     let (missing, kept): (Vec<usize>, Vec<usize>) =

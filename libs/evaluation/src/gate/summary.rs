@@ -8,6 +8,7 @@ use super::format;
 use super::record::{CheckRecord, ConditionKind, ConditionRecord, DecisionRecord};
 use super::spec::{Goal, OnFail};
 use super::verdict::Verdict;
+use crate::results::without_cell_values;
 
 /// Maximum length of the cause of a "cannot test", which often ends with the remedy.
 const CAUSE_CHARS_MAX: usize = 240;
@@ -118,6 +119,8 @@ fn figures(condition: &ConditionRecord) -> String {
 }
 
 fn first_line(text: &str, chars_max: usize) -> String {
+    // A summary also becomes a commit status.
+    let text = without_cell_values(text);
     match text.trim().split_once('\n') {
         Some((first, _)) => shorten(&format!("{} …", first.trim_end()), chars_max),
         None => shorten(text.trim(), chars_max),

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::cell::Cell;
 use super::derive::Derivation;
-use super::error::format_first_five_ids;
+use super::error::quote_cells;
 use super::labels::LabelKind;
 use super::lists::{ListKind, items_or_single};
 use super::predictions::{Labels, Predictions};
@@ -97,7 +97,7 @@ pub(super) fn compare(
             let is_stated = |row: &usize| kind.is_stated(cells[*row]);
             let mut stated = (0..cells.len()).filter(is_stated);
             let malformed = stated.clone().find(|row| predicted.get(*row).is_none()).map(|row| {
-                let found = quoted([cells[row].text]);
+                let found = quote_cells([cells[row].text]);
                 format!("the targets are vectors of {length} zeros and ones, but {found} is not")
             });
             work.warnings.extend(malformed.clone());
@@ -124,11 +124,6 @@ pub(super) fn compare(
     mismatch
 }
 
-fn quoted<'a>(labels: impl IntoIterator<Item = &'a str>) -> String {
-    let quote = |label: &str| format!("`{}`", label.chars().take(50).collect::<String>());
-    format_first_five_ids(labels.into_iter().map(quote))
-}
-
 fn mismatch(truth: &[&str], predicted: &[&str]) -> Option<String> {
     let are_opposites = match (truth, predicted) {
         ([a], [b]) => OPPOSITES.contains(&[*a.min(b), *a.max(b)]),
@@ -140,8 +135,8 @@ fn mismatch(truth: &[&str], predicted: &[&str]) -> Option<String> {
             "the predictions ({}) and the targets ({}) share no label, so `correct` and other label \
              metrics cannot be tested; write the same labels in both, or score the answers in a \
              `correct` column of your own",
-            quoted(predicted.iter().copied()),
-            quoted(truth.iter().copied())
+            quote_cells(predicted.iter().copied()),
+            quote_cells(truth.iter().copied())
         )
     })
 }
@@ -158,8 +153,8 @@ fn partial_mismatch(truth: &[&str], predicted: &[&str]) -> Option<String> {
     (meet && unknown().any(|label| never_predicted || is_variant(label))).then(|| {
         format!(
             "some predictions ({}) are not among the targets ({}), and count as wrong",
-            quoted(unknown()),
-            quoted(truth.iter().copied())
+            quote_cells(unknown()),
+            quote_cells(truth.iter().copied())
         )
     })
 }

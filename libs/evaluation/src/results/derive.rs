@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use super::cell::Cell;
+use super::cell::{Cell, CellKind};
 use super::classes::{self, ClassIndex};
 use super::columns::Survey;
-use super::error::shorten;
+use super::error::quote_cell;
 use super::labels::LabelKind;
 use super::lists::ListKind;
 use super::options::ErrorRows;
@@ -158,7 +158,8 @@ impl<'a> Derivation<'a> {
         let is_fraction = |cell: &&Cell<'_>| {
             cell.number().is_some_and(|number| number.is_finite() && number.fract() != 0.0)
         };
-        let fraction = |cells: &[Cell<'_>]| cells.iter().find(is_fraction).map(|c| shorten(c.text));
+        let fraction =
+            |cells: &[Cell<'_>]| cells.iter().find(is_fraction).map(|c| quote_cell(c.text));
         let predicted = prediction.map(|column| self.cells(column)).unwrap_or_default();
         let has_text = self.kind != LabelKind::Numbers
             || self.truth.iter().chain(&predicted).any(|cell| cell.number().is_none());
@@ -187,6 +188,8 @@ impl<'a> Derivation<'a> {
         } else if let Some(found) = fraction(&predicted).filter(|_| !has_text) {
             let remedy = "; if they are probabilities, name the column y_score";
             self.no_correct = Some(not_labels(&column.name, found) + remedy);
+        } else if let Some(reason) = self.ambiguous_code(&predicted) {
+            self.no_correct = Some(reason);
         } else {
             return classes::compare(self, &predicted, has_own_correct);
         }
@@ -194,6 +197,26 @@ impl<'a> Derivation<'a> {
             self.warnings.extend(self.no_correct.clone());
         }
         None
+    }
+
+    /// Finds a prediction that equals its target as a number but not as a code, such as `250.1` for
+    /// `250.10`, and explains that there is no `correct`.
+    fn ambiguous_code(&self, predicted: &[Cell<'_>]) -> Option<String> {
+        let kind = self.kind;
+        let may_be_code = |cell: &Cell<'_>| match (kind, cell.kind) {
+            (LabelKind::Lists(_), _) | (_, CellKind::Number) => false,
+            (LabelKind::Text, _) => cell.text.contains('.') && cell.value().is_some(),
+            (LabelKind::Numbers, _) => cell.value().is_some_and(|number| number.fract().abs() > 0.0),
+        };
+        let (target, prediction) = self.truth.iter().zip(predicted).find(|(a, b)| {
+            may_be_code(a) && a.trimmed() != b.trimmed() && kind.label(**a) == kind.label(**b)
+        })?;
+        Some(format!(
+            "the prediction {} equals its target {} as a number but not as a code, so there is no \
+             `correct`; write both the same way, or write a `correct` column of your own",
+            quote_cell(prediction.trimmed()),
+            quote_cell(target.trimmed())
+        ))
     }
 
     fn compare_numbers(&mut self, predicted: &[Cell<'_>]) {

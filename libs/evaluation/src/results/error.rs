@@ -8,7 +8,9 @@ pub enum ResultsError {
     #[error("no results: the stage wrote no file matching `results:` and none to $RUNYARD_RESULTS")]
     NoFile,
     /// The file type is not supported.
-    #[error("{file}: results must be .csv, .tsv, .jsonl, .json or .parquet, optionally with .gz{hint}")]
+    #[error(
+        "{file}: results must be .csv, .tsv, .jsonl, .json or .parquet, optionally with .gz{hint}"
+    )]
     Kind {
         /// The file's name.
         file: String,
@@ -173,7 +175,7 @@ pub enum ResultsError {
         ids: String,
     },
     /// Rows of the same example disagree on a column that must be constant per example.
-    #[error("example {id} has conflicting values for `{column}`: `{first}` and `{second}`")]
+    #[error("example {id} has conflicting values for `{column}`: {} and {}", quote_cell(.first), quote_cell(.second))]
     Disagreement {
         /// The example's ID.
         id: String,
@@ -248,9 +250,16 @@ pub enum ResultsError {
 
 /// Formats up to five of `ids` for a message.
 pub(crate) fn format_first_five_ids<S: AsRef<str>>(ids: impl IntoIterator<Item = S>) -> String {
-    let mut ids = ids.into_iter();
-    let shown: Vec<String> = ids.by_ref().take(5).map(|id| shorten(id.as_ref())).collect();
-    let more = if ids.next().is_some() { ", …" } else { "" };
+    first_five(ids, shorten)
+}
+
+fn first_five<S: AsRef<str>>(
+    items: impl IntoIterator<Item = S>,
+    show: fn(&str) -> String,
+) -> String {
+    let mut items = items.into_iter();
+    let shown: Vec<String> = items.by_ref().take(5).map(|item| show(item.as_ref())).collect();
+    let more = if items.next().is_some() { ", …" } else { "" };
     format!("{}{more}", shown.join(", "))
 }
 
@@ -261,4 +270,22 @@ pub(crate) fn shorten(text: &str) -> String {
         None => text.to_owned(),
         Some((end, _)) => format!("{}…", &text[..end]),
     }
+}
+
+/// Quotes the value of a cell for a message. Only such values get curly quotes, so that
+/// [`without_cell_values`] can find them.
+pub(crate) fn quote_cell(text: &str) -> String {
+    format!("“{}”", shorten(text).replace(['“', '”'], "\""))
+}
+
+/// Quotes the first few of these values for a message.
+pub(crate) fn quote_cells<S: AsRef<str>>(values: impl IntoIterator<Item = S>) -> String {
+    first_five(values, quote_cell)
+}
+
+/// Hides the values of cells in a message that may be posted to a forge.
+pub(crate) fn without_cell_values(message: &str) -> String {
+    let mut parts = message.split('“');
+    let start = parts.next().unwrap_or_default().to_owned();
+    parts.fold(start, |text, part| text + "“…”" + part.split_once('”').map_or("", |(_, rest)| rest))
 }

@@ -35,7 +35,7 @@ pub(crate) use cell::not_finite;
 pub(crate) use description::{ASSUMED_DISCORDANCE, LEVEL, POWER};
 pub use description::{ColumnDescription, Description, PairDescription, SetMetricDescription};
 pub use error::ResultsError;
-pub(crate) use error::format_first_five_ids;
+pub(crate) use error::{format_first_five_ids, quote_cell, quote_cells, without_cell_values};
 pub use files::{Results, ResultsPart, parse, parse_parts};
 pub use flat::FlatMetrics;
 pub(crate) use grouping::looks_grouped;

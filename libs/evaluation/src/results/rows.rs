@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use super::cell::Cell;
-use super::error::{ResultsError, shorten};
+use super::error::{ResultsError, quote_cell, shorten};
 use super::raw::RawColumn;
 use super::roles::Role;
 
@@ -160,6 +160,6 @@ impl Rows {
     /// Quotes a cell and says where it is, for a message.
     pub(super) fn quote(&self, column: &Column, at: RowRef) -> String {
         let text = column.get(at).map_or("", |cell| cell.text.trim());
-        format!("`{}` in {}, row {}", shorten(text), self.file(at).name, at.row + 1)
+        format!("{} in {}, row {}", quote_cell(text), self.file(at).name, at.row + 1)
     }
 }

@@ -3,7 +3,7 @@
 use super::cell::{Cell, CellKind};
 use super::columns::{Survey, class_of};
 use super::derive::{Derivation, numbers};
-use super::error::{format_first_five_ids, shorten};
+use super::error::{format_first_five_ids, quote_cell};
 use super::predictions::Labels;
 use super::rows::Column;
 
@@ -69,7 +69,7 @@ fn from_score<'a>(work: &mut Derivation<'a>, truth: &Labels, column: &'a Column)
             "`{}` has values outside 0 to 1, such as {}, so it yields roc_auc and average_precision, \
              but no `correct`, `brier` or `log_loss`; write probabilities for those",
             column.name,
-            shorten(&score.to_string())
+            quote_cell(&score.to_string())
         ));
     } else {
         let judge = |row: usize| {

@@ -137,6 +137,11 @@ impl Table {
         self.clusters.clone()
     }
 
+    /// Returns whether error rows leave the example without a score, or have lowered its score.
+    pub(crate) fn is_crashed(&self, example: usize) -> bool {
+        self.dropped[example] || (self.errors[example] && self.error_rows != ErrorRows::Drop)
+    }
+
     /// Names the files that these examples came from, for a message.
     pub(crate) fn files_of(&self, examples: &[usize]) -> String {
         self.rows.file_names(examples.iter().flat_map(|example| self.rows.of_example(*example)))

@@ -3,7 +3,7 @@
 use runyard_types::Average;
 
 use super::{SetMetricError, undefined, unsuitable};
-use crate::results::{Predictions, format_first_five_ids};
+use crate::results::{Predictions, format_first_five_ids, quote_cells};
 
 /// Returns whether each row has one label, and the labels are 0 and 1, or -1 and 1.
 pub(super) fn is_binary(predictions: &Predictions) -> bool {
@@ -18,7 +18,7 @@ pub(super) fn selected(
     metric: &str,
     average: &Average,
 ) -> Result<Option<usize>, SetMetricError> {
-    let known = || format_first_five_ids(&predictions.classes);
+    let known = || quote_cells(&predictions.classes);
     let name = match average {
         Average::Macro | Average::Micro | Average::Weighted => return Ok(None),
         Average::Class(name) => name,
@@ -131,5 +131,5 @@ pub(super) fn unscored(predictions: &Predictions, class: usize) -> SetMetricErro
 }
 
 fn name(predictions: &Predictions, class: usize) -> String {
-    format_first_five_ids(predictions.classes.get(class))
+    quote_cells(predictions.classes.get(class))
 }

@@ -5,6 +5,9 @@ use super::dist::beta_cdf;
 use super::interval::Interval;
 use super::order::quantile;
 
+/// With fewer clusters, a sample cannot show that the examples within them differ.
+const UNITS_MIN: f64 = 4.5;
+
 /// A quantile and its order-statistic interval at the effective sample size (Woodruff 1952).
 /// Without weights and clusters, this is the exact interval of [`super::quantile_interval`].
 #[derive(Debug, Clone)]
@@ -97,6 +100,9 @@ fn effective_size(q: f64, influence: &[f64], ranks: &[f64], design: &Design) -> 
     let imagined = PRIOR_ERRORS * step;
     let variance = design.spread(influence).variance + imagined * step * of_ranks;
     let size = ((q * (1.0 - q) + imagined) / variance).min(design.examples / of_ranks);
+    if design.units < UNITS_MIN {
+        return size.min(design.units);
+    }
     (size * design.few_units_factor(0.05)).max(size.min(design.units))
 }
 

@@ -447,7 +447,11 @@ fn error_rows_are_not_scored_as_zero_latency() {
     let record = judge(&spec, &side("m", text), &Against::Nothing);
     assert_eq!(record.verdict, Verdict::CannotTest);
     assert!(reason(&record).contains("would score 0, the best value"), "{}", reason(&record));
-    let drop = ResultsOptions { error_rows: ErrorRows::Drop, error_rows_max: Some(0.4), ..ResultsOptions::default() };
+    let drop = ResultsOptions {
+        error_rows: ErrorRows::Drop,
+        error_rows_max: Some(0.4),
+        ..ResultsOptions::default()
+    };
     let record = judge(&spec, &side_with("m", text, &drop), &Against::Nothing);
     assert_eq!(record.checks[0].conditions[0].n, 2);
 }

@@ -202,3 +202,103 @@ fn set_metrics_work_with_bounds_margins_slices_and_clusters() {
     let p95 = CheckSpec { stat: Stat::Quantile(0.95), min: Some(0.5), ..named("f1") };
     assert!(reason(&judge(&gate([p95]), &good, &Against::Nothing)).contains("remove `stat`"));
 }
+
+#[test]
+fn a_crash_does_not_beat_a_champion_with_negative_scores() {
+    let crashed = side("m", &csv("reward,error", 100, |_| "-100,oom".into()));
+    let champion = Against::Model(side("a", &csv("reward", 100, |i| format!("-{}", 1 + i % 3))));
+    for check in [
+        CheckSpec { margin: Some(0.05), ..named("reward") },
+        CheckSpec { min: Some(-1.5), ..named("reward") },
+    ] {
+        assert_verdict(&judge(&gate([check]), &crashed, &champion), Verdict::CannotTest);
+    }
+}
+
+#[test]
+fn the_champions_crashes_do_not_flatter_the_candidate() {
+    let champion =
+        side("a", &csv("correct,error", 1000, |i| if i < 500 { ",timeout" } else { "1," }.into()));
+    let candidate = side("m", &csv("correct", 1000, |i| u8::from(i % 5 < 3).to_string()));
+    let spec = gate([CheckSpec { margin: Some(0.01), ..accuracy() }]);
+    let record = judge(&spec, &candidate, &Against::Model(champion));
+    assert_verdict(&record, Verdict::Fail);
+    assert!(record.notes[0].starts_with("champion: 500 of 1000 examples"), "{:?}", record.notes);
+}
+
+#[test]
+fn the_drop_limit_also_holds_for_weight_and_for_each_class() {
+    let options = ResultsOptions { error_rows: ErrorRows::Drop, ..ResultsOptions::default() };
+    let decide = |metric: &str, text: String| {
+        let spec = gate([CheckSpec { min: Some(0.5), ..named(metric) }]);
+        judge(&spec, &side_with("m", &text, &options), &Against::Nothing)
+    };
+    let heavy =
+        csv("correct,weight,error", 1000, |i| if i < 40 { ",100,oom" } else { "1,1," }.into());
+    assert!(reason(&decide("correct", heavy)).contains("80.6 % of the weight"));
+    let row = |i| {
+        if i < 45 {
+            "1,,oom"
+        } else if i < 60 {
+            "1,1,"
+        } else {
+            "0,0,"
+        }
+        .to_owned()
+    };
+    let record = decide("recall", csv("y_true,y_pred,error", 1000, row));
+    assert!(reason(&record).contains("45 of the 60 examples"), "{}", reason(&record));
+}
+
+#[test]
+fn error_rows_without_weight_cluster_or_slice_take_the_champions() {
+    let model = |label: &str, crashes: usize, wrong: usize| {
+        let row = |i: usize| match i < crashes {
+            true => ",,,,oom".to_owned(),
+            false => format!("{},{},q{},l{},", u8::from(i % wrong != 9), 1 + i % 3, i / 2, i % 2),
+        };
+        side(label, &csv("correct,weight,cluster_id,lang,error", 4000, row))
+    };
+    let spec = gate([CheckSpec { margin: Some(0.02), by: Some("lang".into()), ..accuracy() }]);
+    let record = judge(&spec, &model("m", 2, 100), &Against::Model(model("a", 0, 10)));
+    assert_verdict(&record, Verdict::Pass);
+    let sizes: Vec<u64> = record.checks[0].conditions.iter().map(|condition| condition.n).collect();
+    assert_eq!(sizes, [2000, 2000]);
+}
+
+#[test]
+fn identical_constants_and_quantiles_of_few_values_keep_a_margin() {
+    let check = CheckSpec { margin: Some(0.01), ..latency() };
+    assert_verdict(&against_itself(check.clone(), &numbers(100, |_| 1000.0)), Verdict::Pass);
+    let p95 = CheckSpec { stat: Stat::Quantile(0.95), ..check };
+    let text = numbers(1000, |i| if i % 20 == 0 { 50.0 } else { 10.0 });
+    assert_verdict(&against_itself(p95, &text), Verdict::Pass);
+}
+
+#[test]
+fn codes_that_are_equal_only_as_numbers_cannot_be_tested() {
+    for (target, prediction, other) in
+        [("250.10", "250.1", "1,unknown"), ("250.0", "250", "V01,V01")]
+    {
+        let row = |i| if i == 0 { other.to_owned() } else { format!("{target},{prediction}") };
+        let record =
+            alone(CheckSpec { min: Some(0.5), ..accuracy() }, &csv("y_true,y_pred", 100, row));
+        assert!(reason(&record).contains("as a number but not as a code"), "{}", reason(&record));
+    }
+}
+
+#[test]
+fn messages_for_the_forge_quote_no_cells() {
+    let text = csv("y_true,y_pred,rouge,salary", 100, |i| {
+        format!(
+            "secret”{i},secret“{i}x,0.9,{}",
+            if i == 3 { "secret".to_owned() } else { i.to_string() }
+        )
+    });
+    for metric in ["rouge", "correct", "salary", "f1"] {
+        let record = alone(CheckSpec { min: Some(0.5), ..named(metric) }, &text);
+        assert!(record.render_text().contains("secret"), "{}", record.render_text());
+        let posted = record.render_markdown() + &record.summary();
+        assert!(!posted.contains("secret"), "{posted}");
+    }
+}

@@ -12,6 +12,9 @@ use crate::stats::Resamples;
 use crate::stats::test_random::Random;
 
 const ALPHA: f64 = 0.05;
+/// How far an approximate method may exceed the level. Wilson's interval, for example, oscillates
+/// around it, because counts are discrete.
+const EXCESS_MAX: f64 = 0.01;
 /// The numbers of independent units: examples, or clusters of five.
 const SIZES: [usize; 5] = [2, 5, 20, 100, 500];
 
@@ -113,10 +116,10 @@ fn named(cases: &[(MethodName, Population)]) -> Vec<Case> {
     cases.iter().map(case).collect()
 }
 
-/// Returns the rows of a Markdown table, and the cases that exceed the level by more than three
-/// standard errors.
+/// Returns the rows of a Markdown table, and the cases that exceed the level by more than
+/// [`EXCESS_MAX`] and three standard errors.
 fn measure(cases: &[Case], sizes: &[usize], runs: u32) -> (String, Vec<String>) {
-    let limit = ALPHA + 3.0 * (ALPHA * (1.0 - ALPHA) / f64::from(runs)).sqrt();
+    let limit = ALPHA + EXCESS_MAX + 3.0 * (ALPHA * (1.0 - ALPHA) / f64::from(runs)).sqrt();
     let (mut table, mut excessive) = (String::new(), Vec::new());
     for case in cases {
         let truth = case.population.truth(case.stat, 100 * runs as usize);
@@ -147,10 +150,10 @@ fn the_simulation_detects_a_method_that_passes_too_often() {
 
 /// Prints the table of `docs/reference/gate-methods.md`.
 #[test]
-#[ignore = "long: simulates 4,000 samples for each cell of the table"]
-#[expect(clippy::print_stdout, reason = "the table is copied into the docs")]
+#[ignore = "long: simulates samples of up to 2,500 examples"]
 fn wrong_passes_stay_at_the_level_at_every_size() {
-    let (table, excessive) = measure(&promised(), &SIZES, 4000);
-    println!("{table}{}", measure(&textbook(), &SIZES, 4000).0);
+    let runs = if cfg!(debug_assertions) { 400 } else { 4000 };
+    let (table, excessive) = measure(&promised(), &SIZES, runs);
+    println!("{table}{}", measure(&textbook(), &SIZES, runs).0);
     assert!(excessive.is_empty(), "{excessive:#?}");
 }

@@ -9,8 +9,8 @@ fn unsuitable_results_are_refused_with_a_remedy() {
     let lists = Case { multi_label: true, scores: scored.scores.clone(), ..Case::of("01", "01") };
     let partly_scored = Case::scored("012", &[0.1, 0.8, 0.3]);
     for (case, name, expected) in [
-        (&labels, "f1", "the classes are 0, 1, 2; use `f1_macro`, or `f1:CLASS`"),
-        (&labels, "recall:cat", "there is no class cat; the classes are 0, 1, 2"),
+        (&labels, "f1", "the classes are “0”, “1”, “2”; use `f1_macro`, or `f1:CLASS`"),
+        (&labels, "recall:cat", "there is no class cat; the classes are “0”, “1”, “2”"),
         (&labels, "roc_auc_ovr", "write a `y_score` column"),
         (&labels, "rmse", "needs numbers in `y_true` and `y_pred`"),
         (&scored, "mcc", "write a `y_pred` column"),
@@ -18,7 +18,7 @@ fn unsuitable_results_are_refused_with_a_remedy() {
         (&lists, "mcc", "the rows have lists; use `f1_macro`"),
         (&lists, "balanced_accuracy", "use `recall_macro`"),
         (&lists, "ece", "the rows have lists"),
-        (&partly_scored, "roc_auc_ovr", "the class 0 has no scores"),
+        (&partly_scored, "roc_auc_ovr", "the class “0” has no scores"),
         (&partly_scored, "ece", "the class 0 has no scores"),
         (&Case::numeric(&[0.5], &[0.5]), "f1", "no true class labels"),
         (&Case::scored("01", &[0.5, f64::NAN]), "roc_auc", "some examples lack"),
@@ -32,7 +32,7 @@ fn unsuitable_results_are_refused_with_a_remedy() {
 #[test]
 fn a_metric_without_a_meaning_is_undefined() {
     for (case, name, expected) in [
-        (Case::of("00", "01"), "recall", "no example has the class 1"),
+        (Case::of("00", "01"), "recall", "no example has the class “1”"),
         (Case::of("11", "01"), "mcc", "the same class"),
         (Case::scored("11", &[0.2, 0.9]), "roc_auc", "the same class"),
         (Case::scored("11", &[0.2, 0.9]), "average_precision", "the same class"),

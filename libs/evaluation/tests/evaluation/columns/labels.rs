@@ -74,7 +74,7 @@ fn codes_and_long_integers_are_not_rounded() {
 #[test]
 fn labels_that_never_meet_are_reported_with_examples_of_both() {
     let table = csv("id,y_true,y_pred\na,spam,Spam\nb,ham,Ham\n");
-    assert_warns(&table, &["(`Ham`, `Spam`)", "(`ham`, `spam`)", "share no label"]);
+    assert_warns(&table, &["(“Ham”, “Spam”)", "(“ham”, “spam”)", "share no label"]);
     assert!(table.describe(None).set_metrics.is_empty());
     let partly = csv("id,y_true,y_pred\na,spam,Spam\nb,ham,ham\n");
     assert_warns(&partly, &["(`Spam`) are not among the targets"]);

@@ -76,7 +76,7 @@ fn an_error_column_of_residuals_is_a_metric() {
 fn an_error_column_that_may_be_a_metric_is_reported() {
     let codes = csv("id,correct,error\na,1,0\nb,,503\n");
     assert_eq!(codes.notes().error_rows, 1);
-    assert_warns(&codes, &["`503` in r.csv, row 2"]);
+    assert_warns(&codes, &["“503” in r.csv, row 2"]);
     let mistakes = csv("id,y_true,y_pred,error\na,1,1,0\nb,0,1,1\n");
     assert_warns(&mistakes, &["exactly where the prediction is wrong"]);
 }

@@ -1,7 +1,7 @@
 //! Turns decimal commas into points, in the columns where a comma can mean nothing else.
 
 use crate::results::cell::Cell;
-use crate::results::error::{ResultsError, shorten};
+use crate::results::error::{ResultsError, quote_cell, shorten};
 use crate::results::formats::source::Source;
 use crate::results::raw::{INDEX_COLUMN, RawColumn, RawTable};
 
@@ -133,14 +133,14 @@ pub(super) fn convert(
     for (name, census, column) in columns.into_iter().filter(|(_, census, _)| !census.is_text()) {
         let example = |shapes: &[Shape]| {
             let cell = column.iter().find(|cell| shapes.contains(&Shape::of(cell.text)));
-            shorten(cell.map_or("", |cell| cell.text.trim()))
+            quote_cell(cell.map_or("", |cell| cell.text.trim()))
         };
         let (file, shown) = (source.file, shorten(name));
         if census.has_only_commas() && commas_are_decimal && !(labels_stay && is_label(name)) {
             if delimiter == b',' || !has_commas {
                 let example = example(&COMMAS);
                 table.warnings.push(format!(
-                    "{file}: the comma in `{example}` (column `{shown}`) is read as a decimal point"
+                    "{file}: the comma in {example} (column `{shown}`) is read as a decimal point"
                 ));
             }
             *column = with_points(column);
@@ -148,7 +148,7 @@ pub(super) fn convert(
             let example =
                 example(if census.has(&[Shape::Digits]) { &[Shape::Digits] } else { &COMMAS });
             table.warnings.push(format!(
-                "{file}: `{example}` (column `{shown}`) is not read as a number, because its comma may \
+                "{file}: {example} (column `{shown}`) is not read as a number, because its comma may \
                  separate thousands or items; write numbers like 1234.5"
             ));
         } else if delimiter != b','
