@@ -18,6 +18,7 @@ mod exec;
 mod faults;
 mod gangs;
 mod gate_diff;
+mod gates;
 mod gpus;
 mod install;
 mod linearizable;
