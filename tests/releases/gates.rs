@@ -8,12 +8,16 @@ use crate::answers::{RecordedAnswer, value_differences};
 use crate::cluster::RecordedCluster;
 use crate::release::Release;
 
-/// What a later format may compute differently: the sentences, and the figures that depend on the interval's method.
+/// What a later format may compute differently: the sentences, the results' digest, and the figures that depend on the interval's method.
 const CHANGEABLE: &[&str] = &[
     "format",
     "reasons",
+    "candidate.results_digest",
+    "champion.results_digest",
     "checks.conditions.reason",
     "checks.conditions.method",
+    "checks.conditions.resamples",
+    "checks.conditions.detectable",
     "checks.conditions.low",
     "checks.conditions.high",
     "checks.conditions.p_pass",
@@ -23,7 +27,7 @@ const CHANGEABLE: &[&str] = &[
 ];
 
 /// Checks that every recorded decision keeps its figures, and that the results in the cluster's folder `outputs` still give its
-/// digests, estimates and verdicts.
+/// evaluation set, estimates and verdicts.
 pub(crate) fn assert_decisions_recompute(
     cluster: &RecordedCluster,
     release: &Release,

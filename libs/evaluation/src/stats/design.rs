@@ -15,6 +15,7 @@ pub(crate) const PRIOR_ERRORS: f64 = 4.0;
 pub(crate) struct Design {
     /// Each example's share of the total weight.
     shares: Vec<f64>,
+    is_weighted: bool,
     /// Each example's unit; `None` if every example is a unit of its own.
     unit_of: Option<Vec<usize>>,
     /// Each unit's share of the total weight.
@@ -68,6 +69,7 @@ impl Design {
             units: 1.0 / squares,
             df: (squares * squares / power(&unit_shares, 4) - 1.0).max(1.0),
             unit_of: clusters.map(|(unit_of, _)| unit_of.clone()),
+            is_weighted: weights.is_some(),
             shares,
             unit_shares,
         }
@@ -89,7 +91,12 @@ impl Design {
         // Centre on a value of the sample, so that equal values have exactly no influence.
         let origin = values.first().copied().unwrap_or(0.0);
         let offset: f64 = pairs().map(|(value, share)| (value - origin) * share).sum();
-        (origin + offset, pairs().map(|(value, share)| (value - origin - offset) * share).collect())
+        // A plain sum is exact for counts, so that 4 of 5 is 0.8.
+        let mean = match self.is_weighted || offset == 0.0 {
+            true => origin + offset,
+            false => values.iter().sum::<f64>() / values.len() as f64,
+        };
+        (mean, pairs().map(|(value, share)| (value - origin - offset) * share).collect())
     }
 
     /// Returns the variation of an estimate with these influences.
