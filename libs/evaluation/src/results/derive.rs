@@ -206,7 +206,9 @@ impl<'a> Derivation<'a> {
         let may_be_code = |cell: &Cell<'_>| match (kind, cell.kind) {
             (LabelKind::Lists(_), _) | (_, CellKind::Number) => false,
             (LabelKind::Text, _) => cell.text.contains('.') && cell.value().is_some(),
-            (LabelKind::Numbers, _) => cell.value().is_some_and(|number| number.fract().abs() > 0.0),
+            (LabelKind::Numbers, _) => {
+                cell.value().is_some_and(|number| number.fract().abs() > 0.0)
+            }
         };
         let (target, prediction) = self.truth.iter().zip(predicted).find(|(a, b)| {
             may_be_code(a) && a.trimmed() != b.trimmed() && kind.label(**a) == kind.label(**b)

@@ -16,10 +16,7 @@ fn allowed() -> BTreeMap<&'static str, &'static [&'static str]> {
         ("runyard-telemetry", &["runyard-proto"]),
         ("runyard-blobs", &["runyard-transport", "runyard-proto", "runyard-types"]),
         ("runyard-planted", &[]),
-        (
-            "runyard-state",
-            &["runyard-planted", "runyard-pipeline", "runyard-types"],
-        ),
+        ("runyard-state", &["runyard-planted", "runyard-pipeline", "runyard-types"]),
         ("runyard-scheduler", &["runyard-types"]),
         ("runyard-tuning", &["runyard-types"]),
         ("runyard-consensus", &["runyard-planted"]),
