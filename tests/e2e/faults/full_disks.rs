@@ -213,7 +213,7 @@ fn f34_an_agents_full_disk_stops_no_stage_and_heals() {
         });
         assert!(text.starts_with("the first line\n"), "{}", &text[..text.len().min(200)]);
         let whole = text.len() > 6_000_000;
-        let end = &text[text.len().saturating_sub(300)..];
+        let end = String::from_utf8_lossy(&text.as_bytes()[text.len().saturating_sub(300)..]);
         assert!(whole || text.contains(" of log output dropped here"), "unsaid: {end}");
         cluster.stop();
     });

@@ -8,14 +8,14 @@ of indices into the case's classes.
 """
 
 import json
-from typing import Any
+from typing import Any, TypeAlias
 
 import numpy as np
 import sklearn
 from numpy.typing import NDArray
 from sklearn import metrics
 
-Array = NDArray[Any]
+Array: TypeAlias = NDArray[Any]
 Values = dict[str, float]
 
 rng = np.random.default_rng(20240501)
