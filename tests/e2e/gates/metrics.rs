@@ -33,7 +33,7 @@ fn f1(found: f64) -> f64 {
 }
 
 #[test]
-fn f1_is_computed_from_mapped_columns_and_compared_with_the_champion() {
+fn set_metric_is_computed_from_mapped_columns_and_compared_with_the_champion() {
     let project = Project::new(MAPPED, COPY_ROWS);
     let run =
         |found, crashes, exit| project.run(&[("model/rows.csv", &rows(found, crashes))], exit);

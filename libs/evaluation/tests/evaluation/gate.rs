@@ -224,7 +224,7 @@ fn single_example_gives_cannot_test_verdict() {
 }
 
 #[test]
-fn nan_and_infinite_metrics_cannot_be_tested() {
+fn a7_nan_and_infinite_metrics_cannot_be_tested() {
     let bad =
         |text: &str| numbers(200, |i| i as f64).replace("e0007,7\n", &format!("e0007,{text}\n"));
     let spec = gate([CheckSpec { max: Some(1000.0), ..latency() }]);

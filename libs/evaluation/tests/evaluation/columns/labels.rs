@@ -77,7 +77,7 @@ fn labels_that_never_meet_are_reported_with_examples_of_both() {
     assert_warns(&table, &["(“Ham”, “Spam”)", "(“ham”, “spam”)", "share no label"]);
     assert!(table.describe(None).set_metrics.is_empty());
     let partly = csv("id,y_true,y_pred\na,spam,Spam\nb,ham,ham\n");
-    assert_warns(&partly, &["(`Spam`) are not among the targets"]);
+    assert_warns(&partly, &["(“Spam”) are not among the targets"]);
 }
 
 #[test]

@@ -36,7 +36,7 @@ fn labels_that_never_meet_cannot_be_tested() {
     for metric in ["accuracy", "f1_macro"] {
         let record = judge(csv(&format!("id,y_true,y_pred\n{rows}")), metric, 0.0);
         assert_eq!(record.verdict, Verdict::CannotTest, "{metric}");
-        assert_has(&record.reasons[0], &["(`class_0`, `class_1`)", "(`0`, `1`)"]);
+        assert_has(&record.reasons[0], &["(“class_0”, “class_1”)", "(“0”, “1”)"]);
     }
 }
 
@@ -59,7 +59,7 @@ fn a_harness_metric_is_found_or_explained() {
 #[test]
 fn a_missing_metric_names_the_cell_that_prevents_it() {
     let table = csv("id,y_true,y_pred\na,1.5,1\nb,unknown,2\nc,2.5,2\n");
-    assert_has(&judge(table, "mae", 0.0).reasons[0], &["`unknown` in r.csv, row 2"]);
+    assert_has(&judge(table, "mae", 0.0).reasons[0], &["“unknown” in r.csv, row 2"]);
 }
 
 #[test]
