@@ -19,7 +19,7 @@ fn unsuitable_results_are_refused_with_a_remedy() {
         (&lists, "balanced_accuracy", "use `recall_macro`"),
         (&lists, "ece", "the rows have lists"),
         (&partly_scored, "roc_auc_ovr", "the class “0” has no scores"),
-        (&partly_scored, "ece", "the class 0 has no scores"),
+        (&partly_scored, "ece", "the class “0” has no scores"),
         (&Case::numeric(&[0.5], &[0.5]), "f1", "no true class labels"),
         (&Case::scored("01", &[0.5, f64::NAN]), "roc_auc", "some examples lack"),
     ] {
