@@ -16,7 +16,6 @@ const CHANGEABLE: &[&str] = &[
     "champion.results_digest",
     "checks.conditions.reason",
     "checks.conditions.method",
-    "checks.conditions.resamples",
     "checks.conditions.detectable",
     "checks.conditions.low",
     "checks.conditions.high",
@@ -57,7 +56,10 @@ pub(crate) fn assert_decisions_recompute(
             seed: stored.seed,
             set_uses: stored.set_uses,
         });
-        release.assert_no_differences(&differences(&again.expect("a valid gate"), CHANGEABLE));
+        let mut changed = differences(&again.expect("a valid gate"), CHANGEABLE);
+        // A method that does not resample has no such count.
+        changed.retain(|change| !change.starts_with("checks.conditions.resamples "));
+        release.assert_no_differences(&changed);
     }
 }
 
