@@ -5,8 +5,9 @@ use super::dist::beta_cdf;
 use super::interval::Interval;
 use super::order::quantile;
 
-/// With fewer clusters, a sample cannot show that the examples within them differ.
-const UNITS_MIN: f64 = 4.5;
+/// Below this effective size, interpolating between counts passes too often, so they are rounded
+/// outwards.
+const INTERPOLATED_SIZE_MIN: f64 = 4.5;
 
 /// A quantile and its order-statistic interval at the effective sample size (Woodruff 1952).
 /// Without weights and clusters, this is the exact interval of [`super::quantile_interval`].
@@ -53,14 +54,17 @@ impl Quantile {
 
     /// Returns the interval. A bound that the sample is too small for is infinite.
     pub(crate) fn interval(&self, tail: f64) -> Interval {
+        let is_tiny = self.size < INTERPOLATED_SIZE_MIN;
         // The probability that at most this share of the sample lies below the true quantile.
         let at_most = |share: f64| {
             let count = share * self.size;
+            let count = if is_tiny { (count + 1e-9).floor() } else { count };
             beta_cdf(self.size - count, count + 1.0, 1.0 - self.q)
         };
         // The probability that less than this share does.
         let less_than = |share: f64| {
             let count = share * self.size;
+            let count = if is_tiny { (count - 1e-9).ceil() } else { count };
             beta_cdf(self.size - count + 1.0, count, 1.0 - self.q)
         };
         let n = self.sorted.len();
@@ -100,9 +104,6 @@ fn effective_size(q: f64, influence: &[f64], ranks: &[f64], design: &Design) -> 
     let imagined = PRIOR_ERRORS * step;
     let variance = design.spread(influence).variance + imagined * step * of_ranks;
     let size = ((q * (1.0 - q) + imagined) / variance).min(design.examples / of_ranks);
-    if design.units < UNITS_MIN {
-        return size.min(design.units);
-    }
     (size * design.few_units_factor(0.05)).max(size.min(design.units))
 }
 
