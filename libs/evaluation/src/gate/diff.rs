@@ -43,9 +43,9 @@ pub struct ChangeCounts {
 pub struct ExampleChange {
     /// The example's index in both tables.
     pub example: usize,
-    /// The baseline model's score; `None` if it gave no answer and that has no score.
+    /// The baseline model's score; `None` for an error row that has no score.
     pub baseline: Option<f64>,
-    /// The candidate's score; `None` if it gave no answer and that has no score.
+    /// The candidate's score; `None` for an error row that has no score.
     pub candidate: Option<f64>,
 }
 
@@ -184,7 +184,7 @@ impl<'a> Diff<'a> {
         side.table.weights.as_ref().map_or(1.0, |weights| weights[example])
     }
 
-    /// Returns how much worse the candidate is. No answer is worse than any answer.
+    /// Returns how much worse the candidate is. A missing answer is worse than every score.
     pub(super) fn loss(&self, change: &ExampleChange) -> f64 {
         match (change.baseline, change.candidate) {
             (Some(baseline), Some(candidate)) => self.loss_between(baseline, candidate),

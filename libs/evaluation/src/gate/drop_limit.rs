@@ -11,7 +11,8 @@ use crate::stats::clopper_pearson;
 const LEVEL: f64 = 0.05;
 
 /// Applies the limit to all of the candidate's rows. `examples`, which may be a small slice, and
-/// each of their classes must not exceed it significantly. `facts` has their weights and targets.
+/// each of their classes must not exceed it significantly. Weights and targets come from `facts`,
+/// the baseline's results if there are any, because error rows may lack them.
 pub(super) fn reject_excess_drops(
     table: &Table,
     facts: &Table,

@@ -148,7 +148,7 @@ impl<'a> Derivation<'a> {
     }
 
     /// Compares the predictions with the ground truth, as labels, as numbers, or both if they are
-    /// integers. Returns the explanation if their labels do not meet.
+    /// integers. Returns an explanation if they share no label.
     fn compare(
         &mut self,
         truth: &Column,
