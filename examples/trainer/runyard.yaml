@@ -1,0 +1,48 @@
+# Routes support tickets: fine-tunes a small pretrained encoder with the Hugging Face Trainer, gates it on
+# macro-F1 and serves it with FastAPI. The training code knows nothing about Runyard.
+version: 2
+name: tickets
+
+params:
+  steps: { type: int, default: 120, min: 1 }
+
+defaults:
+  conda: environment.yml
+
+stages:
+  data:
+    run: python make_data.py --out data
+    code: [make_data.py]
+    outputs: { data: data }
+
+  train:
+    run: python train.py --steps "$RUNYARD_PARAM_STEPS"
+    code: [train.py]
+    inputs: { data: { from: data.data, at: data } }
+    checkpoint: out/                # the Trainer's output_dir
+    outputs:
+      model: { path: out, type: model, exclude: ["checkpoint-*/", "runs/"] }
+
+  eval:
+    evaluates: { model: train.model }
+    run: python evaluate.py --model "$RUNYARD_INPUT_MODEL"
+    code: [evaluate.py]
+    inputs: { data: { from: data.data, at: data } }
+    results: rows.csv
+
+  gate:
+    gate:
+      results: eval
+      against: { model: tickets@champion, if-none: absolute }
+      checks:
+        quality: { metric: f1_macro, min: 0.8, margin: 2pt }
+      promote: { model: train.model, to: tickets@champion }
+
+  serve:
+    needs: gate
+    resources: { cpu: 0.25 }
+    deploy:
+      name: tickets
+      model: tickets@champion
+      run: uvicorn serve:app --host "$HOST" --port "$PORT"
+      ready: { path: /ready, within: 5m }
