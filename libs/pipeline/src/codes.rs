@@ -53,7 +53,8 @@ codes! {
     MissingKey = "RY0107", "missing key",
         "A required key is missing. The error points to the incomplete section and says what to add.";
     UnsupportedVersion = "RY0108", "unsupported version",
-        "`version` specifies the file format. This release supports `version: 1`.";
+        "`version` specifies the file format. This release reads versions 1 and 2. Use `version: 2` in new \
+         files; `runyard validate --upgrade` converts a version 1 file and lists what changes.";
     BadName = "RY0109", "invalid name",
         "A name must have 1 to 63 characters from `a-z 0-9 . _ -`, begin and end with a letter or digit, \
          and not contain `..`. These rules prevent lookalike names. A stage name cannot contain `.` at all, \
@@ -75,7 +76,8 @@ codes! {
         "A reference is `stage.output` (long form: `stage.outputs.NAME`), `file:PATH`, `mount:/PATH` or \
          `model://NAME@VERSION-or-ALIAS`. Elsewhere, models and aliases are written `NAME@ALIAS`.";
     BadGlob = "RY0115", "invalid glob pattern",
-        "`code` and `results` take glob patterns such as `src/**/*.py`, relative to the working directory.\n\n\
+        "`code` and `results` take glob patterns such as `src/**/*.py`, relative to the working directory. \
+         An output's `exclude` takes patterns as in `.gitignore`, relative to the output.\n\n\
          In a trigger's `branches`, `tags` and `paths`, `*` and `?` do not match `/`, but `**` does. A \
          pattern that starts with `!` excludes what it matches, and the last matching pattern decides. \
          These paths are relative to the repository's root. Quote a pattern that starts with `*` or `!`.";
@@ -100,6 +102,16 @@ codes! {
         "Anyone who knows a webhook's URL can post to it, so `url` and `signing-key` under `notify:` take \
          the name of a secret. Store the value with `runyard secrets set SLACK_URL` and write `url: \
          SLACK_URL`. If the value was already committed, replace the webhook or key.";
+    NeedsNewerVersion = "RY0120", "key requires a newer file version",
+        "`shell:` requires `version: 2`, because version 1 runs every command with `/bin/sh -c`. `runyard \
+         validate --upgrade` rewrites the file and lists what else changes.";
+    ArgsMisplaced = "RY0121", "`args` may not reach the program",
+        "`args:` appends the parameters to the end of `run:`, so `run:` must end in its only program. \
+         Comments and setup commands such as `cd` and `export` may come first, and redirections are \
+         allowed. After `&& echo done`, a pipe or a `# comment`, the program would run with its defaults.\n\n\
+         Move the commands into a script that passes on `\"$@\"`, or set `args: none` and write \
+         `\"$RUNYARD_PARAM_NAME\"` where each value belongs. With an interpreter other than a shell, read \
+         those variables from the environment.";
     UnknownStage = "RY0201", "unknown stage",
         "A `needs` entry or a reference names a stage that is not defined in the file.";
     Cycle = "RY0202", "dependency cycle",
@@ -217,6 +229,34 @@ codes! {
     MetricSpelling = "RY0511", "possibly misspelled metric",
         "The name is one typo away from a metric that is computed from predictions. As written, it must be \
          a column of the results; otherwise the gate cannot test it.";
+    FailureIgnored = "RY0601", "version 1 ignores a failed command",
+        "Version 1 runs `run:` with `/bin/sh -c`, so only the last command of the script or of a pipe decides \
+         the result. A stage whose training crashed can succeed and be cached. Version 2 uses `bash -eo \
+         pipefail`; `runyard validate --upgrade` converts the file. To stay with version 1, begin the script \
+         with `set -e`, and redirect to a file instead of using a pipe.";
+    ShebangIgnored = "RY0602", "version 1 ignores `#!`",
+        "Version 1 runs every command with `/bin/sh -c`, to which a `#!` line is a comment. Version 2 runs \
+         the interpreter that the line names; `runyard validate --upgrade` converts the file.";
+    ArgsMayBeLost = "RY0603", "version 1 may misplace `args`",
+        "`args:` appends the parameters to the end of `run:`. After `&& echo done`, a pipe or a `# comment`, \
+         the program does not get them and runs with its defaults. Version 2 rejects such a stage; see \
+         RY0121 for the fixes.";
+    BooleanFlagValue = "RY0604", "version 1 passes a boolean flag with a value",
+        "With `args: flags`, version 1 passes `--amp true` or `--amp false`. argparse's `store_true` rejects \
+         the value, and `type=bool` reads both as true. Version 2 passes `--amp` or nothing. Ignore this \
+         warning if the program parses the two words.";
+    GpuModelSubstring = "RY0605", "version 1 matches part of a GPU model",
+        "Version 1 accepts a GPU whose name contains the requested text, so `A10` matches an A100 and `L4` \
+         an L40S. Version 2 matches whole words; `runyard validate --upgrade` converts the file.";
+    GpuUuids = "RY0606", "version 1 passes GPU UUIDs",
+        "Version 1 sets `CUDA_VISIBLE_DEVICES` to UUIDs, which vLLM and the DeepSpeed launcher try to parse \
+         as integers. Version 2 counts from 0 wherever other GPUs are hidden from the stage; `runyard \
+         validate --upgrade` converts the file.";
+    CheckpointRules = "RY0607", "version 1 expects renamed checkpoints",
+        "Version 1 expects each checkpoint to appear in the checkpoint directory complete and under a new \
+         name. Hugging Face Trainer, Lightning, Accelerate and `torch.save` write in place, which needs \
+         version 2; `runyard validate --upgrade` converts the file. Ignore this warning if the program \
+         renames each finished checkpoint into the directory.";
     TriggersNotBuilt = "RY0901", "this trigger is not implemented yet",
         "This release supports the `push`, `pull_request` and `schedule` triggers, but not `dataset` or \
          `model`. Use a `schedule`, or start the run with `runyard run`. The key is rejected rather than \
@@ -251,9 +291,9 @@ codes! {
     RolloutNotBuilt = "RY0913", "this rollout is not implemented yet",
         "This release supports one canary weight: `rollout: { strategy: canary, steps: [20%, 100%], hold: \
          10m }`. Additional steps and other strategies are rejected rather than ignored.";
-    CondaNotBuilt = "RY0914", "`conda` is not implemented yet",
-        "This release builds environments with uv or with venv and pip, or uses an existing `venv:`. The \
-         key is rejected rather than ignored.";
+    CondaNotBuilt = "RY0914", "`conda` is not supported by an older release",
+        "This release supports `conda` and never reports this code. If you see it, upgrade the CLI \
+         or coordinator that reported it.";
     ServingNotBuilt = "RY0915", "this serving option is not implemented yet",
         "Your own command serves the model over HTTP. There are no presets, `protocol` must be `http`, and \
          readiness is probed with a request to `path`. The key is rejected rather than ignored.";
@@ -263,8 +303,8 @@ codes! {
         "This release reads Parquet and never reports this code. If you see it, upgrade the CLI \
          or coordinator that reported it.";
     LockNotBuilt = "RY0918", "this lock file format is not implemented yet",
-        "Only `uv.lock` is supported. Export other lock files to a requirements file: `poetry export -o \
-         requirements.txt`, `pipenv requirements > requirements.txt` or `pdm export -o requirements.txt`.";
+        "`uv.lock` and `poetry.lock` are supported. Export other lock files to a requirements file: \
+         `pipenv requirements > requirements.txt` or `pdm export -o requirements.txt`.";
     // RY0919 ("`digest` of a mount is not built yet") is retired and must not be reused.
 }
 

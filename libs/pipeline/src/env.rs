@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use runyard_types::Name;
 
-use crate::model::{Args, ParamValue};
+use crate::model::{Args, ParamType, ParamValue, Pipeline, Stage};
 
 /// Converts a name to upper case and replaces non-alphanumeric characters with `_`: `val-set`
 /// becomes `VAL_SET`.
@@ -34,19 +34,44 @@ pub fn params_env(values: &BTreeMap<Name, ParamValue>) -> BTreeMap<String, Strin
     values.iter().map(|(name, value)| (param_variable(name), value.to_string())).collect()
 }
 
-/// Appends the parameters to the command as references to their environment variables, so that no
-/// value is ever parsed as shell code.
+/// Returns the stage's command with `params` appended as its `args:` and the file's version
+/// require. From version 2, `args: flags` passes a boolean as `--name` if it is true, and otherwise
+/// omits it.
+pub fn command_line(pipeline: &Pipeline, stage: &Stage, params: &BTreeMap<Name, String>) -> String {
+    let run = stage.command().unwrap_or_default();
+    let Some(args) = stage.args else { return run.to_owned() };
+    let has_switches = pipeline.version >= 2 && args == Args::Flags;
+    let mut command = run.trim_end().to_owned();
+    for (name, value) in params {
+        let is_bool = pipeline.params.get(name).is_some_and(|param| param.kind == ParamType::Bool);
+        if !(has_switches && is_bool) {
+            command += &argument(args, name);
+        } else if value == "true" {
+            command += &format!(" --{name}");
+        }
+    }
+    command
+}
+
+/// Appends the parameters to the command as in version 1, where a boolean has a value like any other
+/// parameter.
 pub fn command_with_args(run: &str, args: Option<Args>, params: &[Name]) -> String {
     let Some(args) = args else { return run.to_owned() };
     let mut command = run.trim_end().to_owned();
     for name in params {
-        let variable = param_variable(name);
-        command += &match args {
-            Args::Flags => format!(" --{name} \"${variable}\""),
-            Args::Hydra => format!(" {name}=\"${variable}\""),
-        };
+        command += &argument(args, name);
     }
     command
+}
+
+/// Formats a parameter as a reference to its environment variable, so that no value is ever parsed
+/// as shell code.
+fn argument(args: Args, name: &Name) -> String {
+    let variable = param_variable(name);
+    match args {
+        Args::Flags => format!(" --{name} \"${variable}\""),
+        Args::Hydra => format!(" {name}=\"${variable}\""),
+    }
 }
 
 #[cfg(test)]

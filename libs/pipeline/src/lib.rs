@@ -14,6 +14,7 @@ mod codes;
 mod diagnostic;
 mod env;
 pub mod expr;
+pub mod git_requirements;
 mod lookalikes;
 mod matrix;
 mod model;
@@ -23,13 +24,17 @@ mod patterns;
 mod read;
 mod schedule;
 mod schema;
+mod script;
 mod select;
+mod snapshot_paths;
+mod upgrade;
 mod yaml;
 
 pub use codes::{Code, codes, explain};
 pub use diagnostic::{Diagnostic, Label, Severity};
 pub use env::{
-    command_with_args, input_variable, matrix_variable, param_variable, params_env, variable_suffix,
+    command_line, command_with_args, input_variable, matrix_variable, param_variable, params_env,
+    variable_suffix,
 };
 pub use matrix::{MatrixError, Point, RUN_TASKS_MAX, STAGE_TASKS_MAX, expand_matrix};
 pub use model::{
@@ -46,3 +51,5 @@ pub use patterns::{any_path_matches, check_pattern, matches_patterns, skips_ci};
 pub use read::METHODS;
 pub use schema::schema;
 pub use select::{SelectError, Selection};
+pub use snapshot_paths::{fresh_paths, unmatched_code_patterns};
+pub use upgrade::{ChangeTopic, StageChange, UpgradedFile, upgrade, version_1_warnings};

@@ -101,7 +101,7 @@ struct Arch(#[schemars(regex(pattern = r"^(x86_64|aarch64|amd64|arm64)$"))] Stri
 #[derive(JsonSchema)]
 #[schemars(transparent)]
 #[expect(dead_code, reason = "only used to generate the schema")]
-struct Version(#[schemars(range(min = 1, max = 1))] u32);
+struct Version(#[schemars(range(min = 1, max = 2))] u32);
 
 either! {
     /// A string or a list of strings.
@@ -124,7 +124,7 @@ either! {
     enum CheckpointOr { Path(String), Checkpoint(Checkpoint), }
     /// The action to take when the stage leaves its GPUs idle, or a map.
     enum IdleOr { Then(WhenIdle), Idle(Idle), }
-    /// A requirements file, lock file or pyproject.toml, or a map.
+    /// A requirements file, lock file, pyproject.toml or conda environment file, or a map.
     enum PythonOr { File(String), Python(Python), }
     /// The HTTP path of the readiness probe, or a map.
     enum ReadyOr { Path(String), Ready(Ready), }
@@ -148,7 +148,7 @@ words! {
     enum Launch { None, PerGpu, Torchrun, }
     enum RetryOn { Error, Failure, }
     enum WhenIdle { Allow, Warn, Stop, }
-    enum Args { Flags, Hydra, }
+    enum Args { Flags, Hydra, None, }
     enum Priority { Low, Normal, High, }
     enum Strategy { Canary, }
     enum Protocol { Http, }
@@ -163,7 +163,7 @@ words! {
 describe! {
     /// A Runyard pipeline.
     struct File {
-        /// The version of the file format. Must be 1.
+        /// The version of the file format: 2, or 1 to keep the behaviour of older files.
         version: Version,
         /// The pipeline's name. Runs are named NAME-1, NAME-2 and so on.
         name: NameText,
@@ -274,16 +274,21 @@ describe! {
         cache: Option<bool>,
         /// Glob patterns for the files whose changes invalidate the cache. Default: all files.
         code: Option<OneOrMany>,
-        /// The Python environment of stages that set neither `python` nor `image`.
+        /// The Python environment of stages that set none of `python`, `conda` and `image`.
         python: Option<PythonOr>,
-        /// The container image of stages that set neither `python` nor `image`, such as
-        /// `python:3.12`. Cannot be combined with `python`.
+        /// The conda environment file of stages that set none of `python`, `conda` and `image`.
+        conda: Option<String>,
+        /// The container image of stages that set none of `python`, `conda` and `image`, such as
+        /// `python:3.12`. Cannot be combined with `python` or `conda`.
         image: Option<String>,
         /// Environment variables for all stages. A stage's `env` overrides variables of the same
         /// name.
         env: Option<BTreeMap<String, Scalar>>,
-        /// How parameters are appended to commands: `flags` as `--name VALUE`, `hydra` as
-        /// `name=VALUE`. Default: not appended.
+        /// The interpreter of commands that have neither their own `shell` nor a `#!` line.
+        /// Requires version 2.
+        shell: Option<String>,
+        /// How parameters are appended to the commands of stages that do not set `args`. Default:
+        /// `none`.
         args: Option<Args>,
         /// How long to wait for an unreachable node before replacing its attempt. Does not apply to
         /// exclusive stages.
@@ -316,8 +321,14 @@ describe! {
         /// The condition for running the stage, such as `git.branch == "main"`. Default:
         /// `success()`.
         r#if: Option<String>,
-        /// The command, run with `/bin/sh -c`. Required, except in gate and deploy stages.
+        /// The command or script. Required, except in gate and deploy stages. Version 2 runs it
+        /// with `bash -eo pipefail`, unless `shell` or a `#!` line names another interpreter.
+        /// Version 1 runs it with `/bin/sh -c`.
         run: Option<String>,
+        /// The interpreter of the command, with optional arguments, such as `python` or `zsh -e`.
+        /// `bash` alone means `bash -eo pipefail`, and `sh` alone means `sh -e`. Requires version
+        /// 2, and cannot be combined with a `#!` line. Default: `bash`.
+        shell: Option<String>,
         /// The stage's inputs. Each input's path is passed in `$RUNYARD_INPUT_NAME`.
         inputs: Option<BTreeMap<String, InputOr>>,
         /// The model inputs under evaluation, for which a gate may substitute another model.
@@ -352,6 +363,9 @@ describe! {
         /// The Python environment to run the command in. Cannot be combined with `image`. Default:
         /// the software on the host.
         python: Option<PythonOr>,
+        /// The conda environment file to run the command in, such as `environment.yml`. Cannot be
+        /// combined with `python` or `image`.
+        conda: Option<String>,
         /// The container image to run the command in, such as `python:3.12` or `NAME@sha256:...`.
         image: Option<String>,
         /// Environment variables. Values may contain `${{ expressions }}`.
@@ -360,7 +374,8 @@ describe! {
         /// file.
         secrets: Option<OneOrMany>,
         /// How parameters are appended to the command: `flags` as `--name VALUE`, `hydra` as
-        /// `name=VALUE`. Default: not appended.
+        /// `name=VALUE`. In version 2, `flags` passes a boolean as `--name` or not at all, and `run`
+        /// must end in its only program. Default: `none`.
         args: Option<Args>,
         /// Makes the stage an evaluation and locates its per-example results. Default with
         /// `evaluates`: the files in `$RUNYARD_RESULTS`.
@@ -408,6 +423,9 @@ describe! {
         /// Whether a gang's output is collected from the `first` worker or from `all` workers.
         /// Default: `first`.
         from: Option<From>,
+        /// Up to 100 patterns for files that are not stored, written as in `.gitignore` and
+        /// relative to `path`, such as `checkpoint-*/`. Default: none.
+        exclude: Option<OneOrMany>,
     }
     struct Resources {
         /// The whole GPUs to request for each worker. Default: none.
@@ -425,8 +443,8 @@ describe! {
         labels: Option<BTreeMap<String, ScalarOrMany>>,
     }
     struct Gpu {
-        /// The acceptable GPU models, each matched as part of the model name, such as
-        /// `[H100, A100]`. Default: any model.
+        /// The acceptable GPU models, such as `[H100, A100]`. Version 2 matches whole words of
+        /// the model name, and version 1 any part of it. Default: any model.
         any: Option<OneOrMany>,
         /// The number of GPUs for each worker, from 1 to 1024. Default: 1.
         count: Option<u32>,
@@ -488,13 +506,15 @@ describe! {
         then: Option<WhenIdle>,
     }
     struct Python {
-        /// The path of a requirements file. Set exactly one of `requirements`, `project`, `lock`
-        /// and `venv`.
+        /// The path of a requirements file. Set exactly one of `requirements`, `project`, `lock`,
+        /// `conda` and `venv`.
         requirements: Option<String>,
         /// The path of a `pyproject.toml`, or of the directory that contains it.
         project: Option<String>,
-        /// The path of a `uv.lock` file. Other lock file formats are not supported.
+        /// The path of a `uv.lock` or `poetry.lock` file. Other lock file formats are not supported.
         lock: Option<String>,
+        /// The path of a conda environment file, which must end in `.yml` or `.yaml`.
+        conda: Option<String>,
         /// The path of an existing virtual environment: absolute on the host, or relative to the
         /// working directory.
         venv: Option<String>,
@@ -503,6 +523,9 @@ describe! {
         /// The HTTP or HTTPS URL of the package index, without credentials. Default: the
         /// installer's default index.
         index: Option<String>,
+        /// The packages to build after the others are installed, because their builds import
+        /// them, such as `flash-attn`. Default: none.
+        no_build_isolation: Option<OneOrMany>,
     }
     struct Deploy {
         /// The name of the deployment to create or update.

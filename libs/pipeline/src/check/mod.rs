@@ -1,6 +1,7 @@
 //! The second pass over a pipeline file: resolves references, orders the stage graph, and checks
 //! names and expressions.
 
+mod args;
 mod collisions;
 mod conditions;
 mod expressions;
@@ -23,6 +24,7 @@ pub(crate) fn check(cx: &mut ReadContext<'_>, mut draft: PipelineDraft) -> Optio
     expressions::check(cx, &mut draft);
     links::check(cx, &draft);
     gates::check(cx, &draft);
+    args::check(cx, &draft);
     collisions::check(cx, &draft);
     secrets::check(cx, &draft);
     sizes::check(cx, &draft);
@@ -35,5 +37,5 @@ pub(crate) fn check(cx: &mut ReadContext<'_>, mut draft: PipelineDraft) -> Optio
     let params = draft.params.into_iter().map(|(name, (param, _))| (name, param)).collect();
     let concurrency = draft.concurrency.map(|(concurrency, _)| concurrency);
     let (triggers, notify) = (draft.triggers, draft.notify);
-    Some(Pipeline { version: 1, name, params, stages, triggers, concurrency, notify })
+    Some(Pipeline { version: cx.version, name, params, stages, triggers, concurrency, notify })
 }

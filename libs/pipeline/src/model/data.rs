@@ -97,4 +97,7 @@ pub struct Output {
     pub kind: String,
     #[serde(default)]
     pub from: Collect,
+    /// Patterns for files that are not stored, in `.gitignore` syntax and relative to `path`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub exclude: Vec<String>,
 }

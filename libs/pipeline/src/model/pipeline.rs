@@ -10,7 +10,7 @@ use crate::model::{Concurrency, Notify, Param, Stage, Triggers};
 /// A pipeline whose references, names and graph have been validated.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Pipeline {
-    /// The file format version; always 1.
+    /// The file format version, from 1 to [`Self::LATEST_VERSION`].
     pub version: u32,
     pub name: PipelineName,
     #[serde(default)]
@@ -27,6 +27,9 @@ pub struct Pipeline {
 }
 
 impl Pipeline {
+    /// The newest file format version that this release reads.
+    pub const LATEST_VERSION: u32 = 2;
+
     /// Returns the stage with the given name.
     pub fn stage(&self, name: &str) -> Option<&Stage> {
         self.stages.iter().find(|stage| stage.name.as_str() == name)

@@ -50,6 +50,10 @@ pub struct Stage {
     /// The shell command of a task or evaluation. A deployment's command is in [`Deploy::run`].
     #[serde(default)]
     pub run: Option<String>,
+    /// The command's interpreter: a program and its arguments, separated by spaces. `None` selects
+    /// the command's `#!` line or the default shell. Always `None` in version 1.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shell: Option<String>,
     #[serde(default)]
     pub inputs: BTreeMap<Name, Input>,
     /// The inputs for which another model may be substituted. A subset of `inputs`.
@@ -167,10 +171,12 @@ pub enum PythonSource {
     Requirements(String),
     /// A `pyproject.toml`, or the directory that contains one.
     Project(String),
-    /// A lock file in the snapshot.
+    /// A `uv.lock` or `poetry.lock` in the snapshot.
     Lock(String),
     /// An existing virtual environment: an absolute host path, or a path relative to the snapshot.
     Venv(String),
+    /// A conda environment file in the snapshot, whose name ends in `.yml` or `.yaml`.
+    Conda(String),
 }
 
 /// The Python environment of a stage.
@@ -183,6 +189,10 @@ pub struct Python {
     /// The package index, without credentials.
     #[serde(default)]
     pub index: Option<String>,
+    /// The packages that are built after the others are installed, so that their builds can import
+    /// them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub no_build_isolation: Vec<String>,
 }
 
 /// How parameters are appended to a command.

@@ -8,6 +8,7 @@ use runyard_types::IdError;
 
 use crate::codes::Code;
 use crate::diagnostic::{Diagnostic, Label, Severity, SourceFile, nearest, shown};
+use crate::model::Pipeline;
 use crate::yaml::{MapEntry, YamlNode, YamlValue};
 
 /// Maximum number of diagnostics kept. More are not useful, and a malicious file must not be able
@@ -28,6 +29,8 @@ pub(crate) struct MapShape {
 #[derive(Debug)]
 pub(crate) struct ReadContext<'a> {
     pub(crate) source: SourceFile<'a>,
+    /// The file's `version:`. The latest if it is missing or invalid, to avoid follow-up errors.
+    pub(crate) version: u32,
     diagnostics: Vec<Diagnostic>,
     /// The index of the diagnostic that was reported last, or `None` if it was dropped.
     latest: Option<usize>,
@@ -70,7 +73,8 @@ impl<'n> MapFields<'n> {
 
 impl<'a> ReadContext<'a> {
     pub(crate) fn new(source: SourceFile<'a>) -> Self {
-        Self { source, diagnostics: Vec::new(), latest: None, files: BTreeMap::new() }
+        let version = Pipeline::LATEST_VERSION;
+        Self { source, version, diagnostics: Vec::new(), latest: None, files: BTreeMap::new() }
     }
 
     /// Returns the collected diagnostics in file order, without duplicates.
@@ -312,6 +316,29 @@ impl<'a> ReadContext<'a> {
             Some(at) => span.start + at + inner.start..span.start + at + inner.end,
             None => span.clone(),
         }
+    }
+
+    /// Like [`Self::inner`], but also exact in an indented `|` block. The result ends with the line
+    /// on which `inner` starts.
+    pub(crate) fn inner_line(
+        &self,
+        span: &Range<usize>,
+        text: &str,
+        inner: &Range<usize>,
+    ) -> Range<usize> {
+        let (mut line_start, mut written_start) = (0, span.start);
+        for line in text.split('\n') {
+            let written = self.source.text.get(written_start..span.end);
+            let Some(at) = written.and_then(|written| written.find(line)) else { break };
+            let line_end = line_start + line.len();
+            if inner.start <= line_end {
+                let in_file =
+                    |offset: usize| written_start + at + offset.min(line_end) - line_start;
+                return in_file(inner.start)..in_file(inner.end);
+            }
+            (line_start, written_start) = (line_end + 1, written_start + at + line.len());
+        }
+        span.clone()
     }
 }
 

@@ -10,6 +10,7 @@ use crate::diagnostic::shown;
 use crate::model::{Collect, Input, ModelAt, ModelRef, Output, Source};
 use crate::read::context::{MapFields, MapShape, ReadContext};
 use crate::read::draft::{LinkKind, StageDraft, StageLink, StagePart};
+use crate::read::output_exclude::exclude;
 use crate::read::scalar::{host_path, relative_path};
 use crate::yaml::{YamlNode, YamlValue};
 
@@ -17,7 +18,7 @@ pub(crate) const INPUT: MapShape =
     MapShape { what: "an input", keys: &["from", "at", "digest"], unbuilt: &[] };
 
 pub(crate) const OUTPUT: MapShape =
-    MapShape { what: "an output", keys: &["path", "type", "from"], unbuilt: &[] };
+    MapShape { what: "an output", keys: &["path", "type", "from", "exclude"], unbuilt: &[] };
 
 /// URL schemes that are recognized but cannot be fetched yet.
 const REMOTE: &[(&str, Code)] = &[
@@ -196,16 +197,17 @@ fn output(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<Output> {
     let kind = "files".to_owned();
     if !matches!(node.value, YamlValue::Map(_)) {
         let path = cx.path(node, "an output's path")?;
-        return Some(Output { path, kind, from: Collect::First });
+        return Some(Output { path, kind, from: Collect::First, exclude: Vec::new() });
     }
     let fields = cx.fields(node, &OUTPUT)?;
     let from = fields.get("from").and_then(|node| cx.choice(node, "`from`", FROM));
+    let exclude = fields.get("exclude").map(|node| exclude(cx, node)).unwrap_or_default();
     let kind = match fields.get("type") {
         Some(node) => cx.name(node, "`type`", Name::new)?.as_str().to_owned(),
         None => kind,
     };
     let path = fields.require(cx, "path").and_then(|node| cx.path(node, "`path`"))?;
-    Some(Output { path, kind, from: from.unwrap_or_default() })
+    Some(Output { path, kind, from: from.unwrap_or_default(), exclude })
 }
 
 /// Parses `env:`. Expressions in the values are checked in the second pass.

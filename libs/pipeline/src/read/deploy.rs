@@ -8,7 +8,7 @@ use crate::model::{Canary, Deploy, Protocol, Ready};
 use crate::read::context::{MapShape, ReadContext};
 use crate::read::data::model_ref;
 use crate::read::draft::{StageDraft, StagePart};
-use crate::read::stage::shell;
+use crate::read::stage::command_text;
 use crate::yaml::{YamlNode, YamlValue};
 
 /// Maximum number of replicas per deployment.
@@ -66,7 +66,7 @@ pub(crate) fn deploy(
         None if draft.stage.image.is_some() => Some(String::new()),
         _ => fields.require(cx, "run").and_then(|node| {
             draft.spans.insert(StagePart::Run, node.span.clone());
-            shell(cx, node, "`run`")
+            command_text(cx, node, "`run`")
         }),
     };
     let port = fields.get("port").and_then(|node| port(cx, node, draft));

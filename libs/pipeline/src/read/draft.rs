@@ -41,6 +41,8 @@ pub(crate) struct StageDraft {
 pub(crate) enum StagePart {
     Condition,
     Run,
+    Args,
+    Resources,
     Matrix,
     GateResults,
     Against,

@@ -19,13 +19,19 @@ pub(crate) fn image(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<ImageRe
     }
 }
 
-/// Rejects a stage or `defaults` block that has both `image` and `python`.
-pub(crate) fn reject_image_with_python(cx: &mut ReadContext<'_>, fields: MapFields<'_>) {
-    let (Some(image), Some(python)) = (fields.entry("image"), fields.entry("python")) else {
-        return;
-    };
-    let message = "a stage cannot have both `python` and `image`";
-    cx.error(Code::KeyOutOfPlace, &python.key_span, message);
-    cx.also(&image.key_span, "the image provides its own Python");
-    cx.help("install the packages in the image, or in `run`");
+/// Rejects a stage or `defaults` block that has more than one of `image`, `python` and `conda`.
+pub(crate) fn reject_several_environments(cx: &mut ReadContext<'_>, fields: MapFields<'_>) {
+    let mut given = ["image", "python", "conda"].into_iter().filter_map(|key| fields.entry(key));
+    let Some(first) = given.next() else { return };
+    for other in given {
+        let message = format!("a stage cannot have both `{}` and `{}`", other.key, first.key);
+        cx.error(Code::KeyOutOfPlace, &other.key_span, message);
+        if first.key == "image" {
+            cx.also(&first.key_span, "the image provides its own Python");
+            cx.help("install the packages in the image, or in `run`");
+        } else {
+            cx.also(&first.key_span, "this already defines the environment");
+            cx.help("list the Python packages under `pip:` in the conda environment file");
+        }
+    }
 }

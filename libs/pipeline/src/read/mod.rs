@@ -14,6 +14,7 @@ mod idle;
 mod image;
 mod matrix;
 mod notify;
+mod output_exclude;
 mod param;
 mod patterns;
 mod python;
@@ -22,6 +23,7 @@ mod results;
 mod root;
 mod scalar;
 mod secrets;
+mod shell;
 mod stage;
 mod triggers;
 

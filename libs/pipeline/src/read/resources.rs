@@ -63,6 +63,7 @@ pub(crate) fn resources(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<Dec
     let mut constraints = Constraints::default();
     if let Some(node) = fields.get("gpu") {
         resources.gpu = gpu(cx, node, &mut constraints).unwrap_or_default();
+        resources.gpu.whole_words = cx.version >= 2 && !resources.gpu.models.is_empty();
     }
     if let Some(node) = fields.get("arch") {
         constraints.arch = cx.choice(node, "`arch`", ARCHS);

@@ -4,6 +4,7 @@ use runyard_types::{Name, PipelineName, StageName};
 
 use crate::codes::Code;
 use crate::diagnostic::shown;
+use crate::model::Pipeline;
 use crate::read::context::{MapShape, ReadContext};
 use crate::read::draft::PipelineDraft;
 use crate::read::{concurrency, notify, param, secrets, stage, triggers};
@@ -32,7 +33,7 @@ pub(crate) fn root(cx: &mut ReadContext<'_>, node: &YamlNode) -> PipelineDraft {
     if let Some(node) = fields.require(cx, "version") {
         version(cx, node);
     } else {
-        cx.help("begin the file with `version: 1`");
+        cx.help("begin the file with `version: 2`");
     }
     if let Some(node) = fields.require(cx, "name") {
         draft.name = cx.name(node, "`name`", PipelineName::new);
@@ -80,9 +81,16 @@ pub(crate) fn root(cx: &mut ReadContext<'_>, node: &YamlNode) -> PipelineDraft {
 
 fn version(cx: &mut ReadContext<'_>, node: &YamlNode) {
     let Some(text) = cx.text(node, "`version`") else { return };
-    if text != "1" {
-        let message = format!("unsupported `version: {}`", shown(text));
-        cx.error(Code::UnsupportedVersion, &node.span, message);
-        cx.help("this release supports `version: 1`");
+    if let Some(known) = (1..=Pipeline::LATEST_VERSION).find(|known| known.to_string() == text) {
+        cx.version = known;
+        return;
     }
+    let message = format!("unsupported `version: {}`", shown(text));
+    cx.error(Code::UnsupportedVersion, &node.span, message);
+    cx.help(match text.parse::<u32>() {
+        Ok(number) if number > Pipeline::LATEST_VERSION => {
+            "this release reads versions 1 and 2; upgrade Runyard, or write `version: 2`"
+        }
+        _ => "`version` is the file's format, 1 or 2; write `version: 2` in a new file",
+    });
 }

@@ -14,7 +14,7 @@ use crate::read::draft::{LinkKind, StageDraft, StageLink, StagePart};
 use crate::read::resources::DeclaredResources;
 use crate::read::{
     checkpoint, data, deploy, exclusive, gate, idle, image, matrix, python, resources, results,
-    secrets,
+    secrets, shell,
 };
 use crate::yaml::{MapEntry, YamlNode, YamlValue};
 
@@ -31,6 +31,7 @@ pub(crate) const STAGE: MapShape = MapShape {
         "needs",
         "if",
         "run",
+        "shell",
         "inputs",
         "evaluates",
         "outputs",
@@ -44,6 +45,7 @@ pub(crate) const STAGE: MapShape = MapShape {
         "cache",
         "code",
         "python",
+        "conda",
         "image",
         "env",
         "secrets",
@@ -71,8 +73,10 @@ pub(crate) const DEFAULTS: MapShape = MapShape {
         "cache",
         "code",
         "python",
+        "conda",
         "image",
         "env",
+        "shell",
         "args",
         "lost-after",
         "idle",
@@ -92,9 +96,11 @@ const DEPLOY_KEYS: &[&str] = &[
     "needs",
     "if",
     "deploy",
+    "shell",
     "resources",
     "code",
     "python",
+    "conda",
     "image",
     "env",
     "secrets",
@@ -123,7 +129,9 @@ struct CommonSettings {
     python: Option<Python>,
     image: Option<ImageRef>,
     env: BTreeMap<String, String>,
-    args: Option<Args>,
+    shell: Option<String>,
+    /// `Some(None)` for `args: none`.
+    args: Option<Option<Args>>,
     lost_after: Option<DurationMs>,
     idle: Option<Idle>,
     priority: Option<Priority>,
@@ -147,18 +155,25 @@ fn common(
     if let Some(node) = fields.get("env") {
         env = data::env(cx, node, spans);
     }
-    image::reject_image_with_python(cx, fields);
+    for (key, part) in [("args", StagePart::Args), ("resources", StagePart::Resources)] {
+        spans.extend(fields.get(key).map(|node| (part, node.span.clone())));
+    }
+    image::reject_several_environments(cx, fields);
+    let conda = fields.get("conda").and_then(|node| python::conda(cx, node));
     CommonSettings {
         resources: fields.get("resources").and_then(|node| resources::resources(cx, node)),
         retry: fields.get("retry").and_then(|node| retry(cx, node)),
         timeout: fields.get("timeout").and_then(|node| cx.duration(node, "`timeout`")),
         cache: fields.get("cache").and_then(|node| cx.boolean(node, "`cache`")),
         code: fields.get("code").map(|node| cx.globs(node, "`code`")),
-        python: fields.get("python").and_then(|node| python::python(cx, node)),
+        python: fields.get("python").and_then(|node| python::python(cx, node)).or(conda),
         image: fields.get("image").and_then(|node| image::image(cx, node)),
         env,
+        shell: shell::shell(cx, fields),
         args: fields.get("args").and_then(|node| {
-            cx.choice(node, "`args`", &[("flags", Args::Flags), ("hydra", Args::Hydra)])
+            const STYLES: &[(&str, Option<Args>)] =
+                &[("flags", Some(Args::Flags)), ("hydra", Some(Args::Hydra)), ("none", None)];
+            cx.choice(node, "`args`", STYLES)
         }),
         lost_after: fields.get("lost-after").and_then(|node| cx.duration(node, "`lost-after`")),
         idle: fields.get("idle").and_then(|node| idle::idle(cx, node)),
@@ -197,7 +212,7 @@ pub(crate) fn stage(
     let tolerations = own.tolerations.or_else(|| default.tolerations.clone()).unwrap_or_default();
     stage.resources.constrain(|constraints| constraints.tolerations = tolerations);
     stage.code = own.code.or_else(|| default.code.clone()).unwrap_or_default();
-    // A stage's own `python` or `image` replaces the default environment, whichever kind that is.
+    // A stage's own `python`, `conda` or `image` replaces the default environment, whichever kind that is.
     let is_own = own.python.is_some() || own.image.is_some();
     let environment = if is_own {
         (own.python, own.image)
@@ -232,7 +247,7 @@ pub(crate) fn stage(
         stage.retry = own.retry.or_else(|| default.retry.clone()).unwrap_or_default();
         stage.timeout = own.timeout.or(default.timeout);
         stage.cache = own.cache.or(default.cache).unwrap_or(true);
-        stage.args = own.args.or(default.args);
+        stage.args = own.args.or(default.args).flatten();
         stage.lost_after = own.lost_after.or(default.lost_after);
         let has_devices = stage.resources.gpu.count > 0;
         stage.idle = own.idle.or(default.idle).filter(|_| has_devices);
@@ -240,6 +255,8 @@ pub(crate) fn stage(
         command(cx, fields, &mut draft);
         exclusive::exclusive(cx, fields, &mut draft.stage);
     }
+    draft.stage.shell =
+        shell::effective_shell(cx, fields, &draft.stage, own.shell, default.shell.as_ref());
     draft
 }
 
@@ -250,6 +267,7 @@ fn empty(name: StageName) -> Stage {
         needs: Vec::new(),
         condition: None,
         run: None,
+        shell: None,
         inputs: BTreeMap::new(),
         evaluates: BTreeSet::new(),
         outputs: BTreeMap::new(),
@@ -386,12 +404,16 @@ fn run(cx: &mut ReadContext<'_>, node: &YamlNode, draft: &mut StageDraft) {
         cx.help("put multiple commands on separate lines of a `run: |` block");
         return;
     }
-    draft.stage.run = shell(cx, node, "`run`");
+    draft.stage.run = command_text(cx, node, "`run`");
 }
 
 /// Parses a shell command and rejects `${{ }}`: values are never substituted into shell code
 /// (RELIABILITY A4).
-pub(crate) fn shell(cx: &mut ReadContext<'_>, node: &YamlNode, what: &str) -> Option<String> {
+pub(crate) fn command_text(
+    cx: &mut ReadContext<'_>,
+    node: &YamlNode,
+    what: &str,
+) -> Option<String> {
     let text = cx.filled(node, what)?;
     if let Some(at) = text.find("${{") {
         let end = text[at..].find("}}").map_or(text.len(), |end| at + end + 2);

@@ -1,5 +1,6 @@
 //! Integration tests of pipeline parsing, validation and expressions.
 
+mod args;
 mod changed_gates;
 mod common;
 mod diagnostics;
@@ -15,3 +16,6 @@ mod rules;
 mod schedules;
 mod triggers;
 mod typed_text;
+mod upgrade;
+mod version_1_warnings;
+mod version_2_keys;

@@ -13,8 +13,8 @@ fn the_top_level_needs_version_name_and_stages() {
     assert_eq!(codes(""), ["RY0106"]);
     assert_eq!(codes("[1]"), ["RY0106"]);
     assert_eq!(
-        only("version: 2\nname: t\nstages: { a: { run: x } }\n"),
-        "1:10 RY0108 unsupported `version: 2`"
+        only("version: 3\nname: t\nstages: { a: { run: x } }\n"),
+        "1:10 RY0108 unsupported `version: 3`"
     );
     assert_eq!(only("version: 1\nname: t\nstages: {}\n"), "3:1 RY0209 the pipeline has no stages");
     assert_eq!(
@@ -202,8 +202,8 @@ fn python_environments() {
     let full = python("{ requirements: r.txt, version: 3.10, index: https://host/simple }");
     assert_eq!(full.version.as_deref(), Some("3.10"), "not 3.1");
     for (text, code) in [
-        ("{ conda: env.yml }", "RY0914"),
-        ("poetry.lock", "RY0918"),
+        ("{ conda: base }", "RY0113"),
+        ("Pipfile.lock", "RY0918"),
         ("{ lock: pylock.toml }", "RY0918"),
         ("{ version: 3.11 }", "RY0107"),
         ("{ requirements: a, lock: b }", "RY0112"),

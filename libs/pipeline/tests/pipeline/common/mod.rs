@@ -14,6 +14,18 @@ pub(crate) fn with_task(lines: &str) -> String {
     with_stages(&format!("  a:\n    run: x\n{lines}"))
 }
 
+/// Returns `source`, a file made by these helpers, with `version: 2`.
+pub(crate) fn version_2(source: &str) -> String {
+    source.replacen("version: 1", "version: 2", 1)
+}
+
+/// Returns a file with the parameter `lr` and a single task that runs `script` and has these
+/// additional keys, written as in a flow map.
+pub(crate) fn with_script(script: &str, keys: &str) -> String {
+    let run = serde_json::Value::from(script);
+    with_stages(&format!("  a: {{ run: {run}, {keys} }}\nparams: {{ lr: 0.1 }}\n"))
+}
+
 pub(crate) fn name(text: &str) -> Name {
     Name::new(text).expect("a name")
 }

@@ -1,0 +1,38 @@
+//! Rejects an `args:` whose parameters might not reach the stage's program.
+
+use crate::codes::Code;
+use crate::diagnostic::shown;
+use crate::env::param_variable;
+use crate::read::{PipelineDraft, ReadContext, StagePart};
+use crate::script::{args_obstacle, interpreter_name, is_shell, shebang};
+
+pub(super) fn check(cx: &mut ReadContext<'_>, draft: &PipelineDraft) {
+    // Without parameters, nothing is appended.
+    let Some((param, _)) = draft.param_names.first().filter(|_| cx.version >= 2) else { return };
+    let variable = param_variable(param);
+    for stage in draft.stages.iter().filter(|stage| stage.stage.args.is_some()) {
+        let Some(run) = stage.stage.run.as_deref() else { continue };
+        let name = &stage.stage.name;
+        let interpreter = stage.stage.shell.as_deref().or(shebang(run)).map(interpreter_name);
+        if let Some(program) = interpreter.filter(|program| !is_shell(program)) {
+            let message = format!(
+                "`args` needs a shell command, but stage `{name}` runs with `{}`",
+                shown(program)
+            );
+            cx.error(Code::ArgsMisplaced, &stage.spot(&StagePart::Args), message);
+            cx.help(format!("set `args: none`, and read variables such as `{variable}`"));
+        } else if let Some(obstacle) = args_obstacle(run) {
+            let message = format!(
+                "`args` cannot be appended to the command of stage `{name}`, which has {}",
+                obstacle.what
+            );
+            let span = cx.inner_line(&stage.spot(&StagePart::Run), run, &obstacle.span);
+            cx.error(Code::ArgsMisplaced, &span, message);
+            cx.also(&stage.spot(&StagePart::Args), "appends the parameters to the end of `run`");
+            cx.help(format!(
+                "make `run` a single command with nothing after it, or set `args: none` and write \
+                 variables such as `\"${variable}\"` where they belong"
+            ));
+        }
+    }
+}

@@ -1,0 +1,67 @@
+//! Parses `shell:`, the interpreter of a stage's command.
+
+use crate::codes::Code;
+use crate::diagnostic::shown;
+use crate::model::Stage;
+use crate::read::context::{MapFields, ReadContext};
+
+/// Maximum length of `shell:`, in bytes.
+const SHELL_BYTES_MAX: usize = 256;
+
+/// Parses the `shell:` of a stage or of `defaults`: a program and its arguments, separated by
+/// spaces.
+pub(super) fn shell(cx: &mut ReadContext<'_>, fields: MapFields<'_>) -> Option<String> {
+    let entry = fields.entry("shell")?;
+    if cx.version < 2 {
+        cx.error(Code::NeedsNewerVersion, &entry.key_span, "`shell` requires `version: 2`");
+        cx.help("write `version: 2`; `runyard validate --upgrade` does so and lists what changes");
+        return None;
+    }
+    let text = cx.filled(&entry.node, "`shell`")?.trim();
+    let (problem, help) = if text.contains("{0}") {
+        ("has a `{0}` placeholder", "remove it; Runyard passes the command to the interpreter")
+    } else if text.len() > SHELL_BYTES_MAX
+        || text.starts_with('-')
+        || text.contains(|c: char| c.is_control() || "\"'`$\\;&|<>#".contains(c))
+    {
+        (
+            "is not a program with arguments",
+            "write words without quotes or variables, such as `python` or `zsh -e`",
+        )
+    } else {
+        return Some(text.split_whitespace().collect::<Vec<_>>().join(" "));
+    };
+    cx.error(Code::OutOfRange, &entry.node.span, format!("`shell` `{}` {problem}", shown(text)));
+    cx.help(help);
+    None
+}
+
+/// Returns the `shell:` that applies to `stage`, whose command has been read. A command with a `#!`
+/// line and an image's own command do not inherit the default, and reject a `shell:` of their own.
+pub(super) fn effective_shell(
+    cx: &mut ReadContext<'_>,
+    fields: MapFields<'_>,
+    stage: &Stage,
+    own: Option<String>,
+    default: Option<&String>,
+) -> Option<String> {
+    let command = stage.command()?;
+    let (message, help) = if command.starts_with("#!") {
+        (
+            "a stage cannot have both `shell` and a `#!` line",
+            "both choose the interpreter; remove one of them",
+        )
+    } else if command.is_empty() {
+        (
+            "`shell` has no effect, because the stage runs its image's own command",
+            "remove `shell`, or add `run` inside `deploy:`",
+        )
+    } else {
+        return own.or_else(|| default.cloned());
+    };
+    if let (Some(entry), Some(_)) = (fields.entry("shell"), own) {
+        cx.error(Code::KeyOutOfPlace, &entry.key_span, message);
+        cx.help(help);
+    }
+    None
+}

@@ -1,0 +1,118 @@
+//! Lists what behaves differently in each stage once its file has version 2.
+
+use runyard_types::StageName;
+use serde::Serialize;
+
+use super::gpu_models::matched_only_in_version_1;
+use crate::diagnostic::shown;
+use crate::model::{Args, ParamType, Pipeline, Stage};
+use crate::script::{has_pipe, ignored_failures, shebang};
+use crate::snapshot_paths::fresh_paths;
+
+/// One difference in a stage's behaviour between versions 1 and 2.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct StageChange {
+    pub stage: StageName,
+    pub topic: ChangeTopic,
+    /// The new behaviour, as a sentence without a full stop.
+    pub message: String,
+}
+
+/// The rule of version 2 that causes a [`StageChange`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ChangeTopic {
+    Shell,
+    FreshPaths,
+    Args,
+    GpuNumbers,
+    GpuModels,
+    Checkpoint,
+}
+
+/// Returns the changes of an upgraded pipeline, grouped by stage.
+pub(super) fn stage_changes(pipeline: &Pipeline) -> Vec<StageChange> {
+    let mut changes = Vec::new();
+    for stage in &pipeline.stages {
+        let Some(run) = stage.command() else { continue };
+        let mut add = |topic, message: String| {
+            changes.push(StageChange { stage: stage.name.clone(), topic, message });
+        };
+        for message in shell_changes(stage, run) {
+            add(ChangeTopic::Shell, message);
+        }
+        let paths = fresh_paths(stage);
+        if !paths.is_empty() {
+            let message = format!("it starts without the snapshot's files at {}", quoted(&paths));
+            add(ChangeTopic::FreshPaths, message);
+        }
+        let booleans = pipeline.params.iter().filter(|(_, param)| param.kind == ParamType::Bool);
+        for (name, _) in booleans.filter(|_| stage.args == Some(Args::Flags)) {
+            let message = format!("it gets `--{name}` or nothing, not `--{name} true` or `false`");
+            add(ChangeTopic::Args, message);
+        }
+        let gpu = &stage.resources.gpu;
+        if gpu.count > 0 {
+            let message = "CUDA_VISIBLE_DEVICES counts from 0 wherever other GPUs are hidden; \
+                           RUNYARD_DEVICES keeps the UUIDs";
+            add(ChangeTopic::GpuNumbers, message.to_owned());
+        }
+        if !gpu.models.is_empty() {
+            let mut message =
+                format!("{} must match whole words of a GPU's name", quoted(&gpu.models));
+            let others = matched_only_in_version_1(gpu);
+            if !others.is_empty() {
+                message += &format!(", which rules out {}", others.join(", "));
+            }
+            add(ChangeTopic::GpuModels, message);
+        }
+        if let Some(checkpoint) = &stage.checkpoint {
+            let message = format!(
+                "the next attempt gets `{}` as it was at a consistent moment, including entries \
+                 written in place",
+                shown(&checkpoint.path)
+            );
+            add(ChangeTopic::Checkpoint, message);
+        }
+    }
+    changes
+}
+
+fn shell_changes(stage: &Stage, run: &str) -> Vec<String> {
+    // An image's own command runs without a shell.
+    if run.is_empty() {
+        return Vec::new();
+    }
+    if let Some(interpreter) = stage.shell.as_deref().or(shebang(run)) {
+        return vec![format!("it runs with `{}`, not `/bin/sh -c`", shown(interpreter))];
+    }
+    let mut changes = vec!["it runs with `bash -eo pipefail`, not `/bin/sh -c`".to_owned()];
+    let mut programs = Vec::new();
+    for failure in ignored_failures(run) {
+        let program = run[failure.program].to_owned();
+        if programs.len() <= NAMES_SHOWN_MAX && !programs.contains(&program) {
+            programs.push(program);
+        }
+    }
+    if !programs.is_empty() {
+        changes.push(format!(
+            "a failure of {} now fails the stage; append `|| true` where one is expected",
+            quoted(&programs)
+        ));
+    }
+    if has_pipe(run) {
+        changes.push(
+            "a pipe also fails if its reader exits before its writer, as `head` can".to_owned(),
+        );
+    }
+    changes
+}
+
+/// Maximum number of paths, programs or models in one message.
+const NAMES_SHOWN_MAX: usize = 8;
+
+fn quoted(names: &[String]) -> String {
+    let listed = names.iter().take(NAMES_SHOWN_MAX).map(|name| format!("`{}`", shown(name)));
+    let more = if names.len() > NAMES_SHOWN_MAX { " and others" } else { "" };
+    listed.collect::<Vec<_>>().join(", ") + more
+}

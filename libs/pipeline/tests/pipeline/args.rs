@@ -1,0 +1,110 @@
+//! Tests that `args:` reaches the program in version 2, or that the file is rejected.
+
+use std::collections::BTreeMap;
+use std::process::Command;
+
+use runyard_pipeline::{Pipeline, command_line, param_variable};
+
+use crate::common::{accepted, name, only, version_2, with_script, with_stages};
+
+/// Runs the first stage's command, in which `show` prints its arguments, and returns the output.
+fn received(pipeline: &Pipeline, values: &[(&str, &str)]) -> String {
+    let params: BTreeMap<_, _> = values.iter().map(|(k, v)| (name(k), (*v).to_owned())).collect();
+    let command = command_line(pipeline, &pipeline.stages[0], &params);
+    let output = Command::new("/bin/sh")
+        .args(["-ec", &format!("show() {{ printf '[%s]' \"$@\"; }}\n{command}")])
+        .envs(params.iter().map(|(name, value)| (param_variable(name), value)))
+        .output()
+        .expect("sh starts");
+    assert!(output.status.success(), "{command}: {output:?}");
+    String::from_utf8(output.stdout).expect("UTF-8")
+}
+
+#[test]
+fn accepted_commands_receive_their_arguments_as_text() {
+    let value = "a b; $(exit 1) '\" *";
+    for script in [
+        "show",
+        "show  \n\n",
+        "# it's a comment\nshow",
+        "#!/usr/bin/env -S bash -e\nshow",
+        "show 'a && b' \"# c\" d\\;e f#g",
+        "show \"$(echo a | cat)\" ${X:-a;b}",
+        "show \\\n  --epochs 2",
+        "X=1 show 2>&1 < /dev/null",
+        "cd / && show",
+        "set -e; export A=1 # why\nshow",
+        "sh -c 'printf \"[%s]\" \"$@\"' sh",
+    ] {
+        let pipeline = accepted(&version_2(&with_script(script, "args: flags"))).pipeline;
+        let got = received(&pipeline, &[("lr", value)]);
+        assert!(got.ends_with(&format!("[--lr][{value}]")), "{script:?} got {got}");
+    }
+}
+
+#[test]
+fn commands_that_could_lose_their_arguments_are_rejected() {
+    for (script, obstacle) in [
+        ("train # small", "a trailing comment"),
+        ("train\n# small\n", "a trailing comment"),
+        ("train && echo done", "several commands"),
+        ("train || true", "several commands"),
+        ("train; plot", "several commands"),
+        ("train\nplot\n", "several commands"),
+        ("export A=$(train); echo $A", "several commands"),
+        ("source train.sh && echo done", "several commands"),
+        ("train;", "a trailing operator"),
+        ("train | tee log", "a pipe"),
+        ("train &", "a background command"),
+        ("python - <<E\nprint(1)\nE\n", "a here-document"),
+        ("train >", "a redirection without a file"),
+        ("train \\\n", "a trailing backslash"),
+        ("train 'a", "an unclosed quote"),
+        ("train $(a", "an unclosed substitution"),
+        ("(train)", "a compound command"),
+        ("for s in 1; do train; done", "a compound command"),
+        ("cd src", "no program at its end"),
+        ("uv run bash -eo pipefail -c 'train'", "does not pass on \"$@\""),
+        ("sh -c 'train \"$@\"'", "does not pass on \"$@\""),
+    ] {
+        let source = with_script(script, "args: hydra");
+        let error = only(&version_2(&source));
+        assert!(error.contains("RY0121") && error.ends_with(obstacle), "{script:?}: {error}");
+        accepted(&source);
+    }
+}
+
+#[test]
+fn args_require_a_shell_as_interpreter() {
+    for (script, keys) in
+        [("print(1)", "args: flags, shell: python -u"), ("#!/usr/bin/env python\nf", "args: flags")]
+    {
+        assert!(only(&version_2(&with_script(script, keys))).ends_with("runs with `python`"));
+    }
+    accepted(&version_2(&with_script("train", "args: flags, shell: /bin/zsh -e")));
+}
+
+#[test]
+fn args_error_points_into_a_block_and_args_none_overrides_the_default() {
+    let stages = "  a:\n    run: |\n      cd src\n      train # small\n";
+    let file =
+        version_2(&with_stages(stages)) + "KEYS\nparams: { lr: 1 }\ndefaults: { args: flags }";
+    assert!(only(&file.replace("KEYS", "")).starts_with("7:13 RY0121"));
+    assert_eq!(accepted(&file.replace("KEYS", "    args: none")).pipeline.stages[0].args, None);
+}
+
+#[test]
+fn boolean_is_a_switch_only_for_flags_in_version_2() {
+    let values = [("amp", "true"), ("debug", "false"), ("tag", "true")];
+    for (version, args, expected) in [
+        (2, "flags", "[--amp][--tag][true]"),
+        (2, "hydra", "[amp=true][debug=false][tag=true]"),
+        (1, "flags", "[--amp][true][--debug][false][--tag][true]"),
+    ] {
+        let source = format!(
+            "version: {version}\nname: t\nparams: {{ amp: false, debug: true, tag: x }}\n\
+             stages: {{ a: {{ run: show, args: {args} }} }}"
+        );
+        assert_eq!(received(&accepted(&source).pipeline, &values), expected);
+    }
+}
