@@ -5,6 +5,7 @@ mod json;
 mod offline;
 mod operator;
 mod permissions;
+mod pipeline_upgrade;
 mod prompt;
 mod queries;
 mod roles;

@@ -41,7 +41,7 @@ echo 'no shell connected for IDLE s'"#;
                   The stage ends when you exit the shell.")]
 pub(crate) struct Args {
     /// Run, stage, task, attempt or worker; must match one running worker
-    #[arg(value_name = "NAME", conflicts_with_all = ["gpus", "cpus", "memory", "python", "timeout", "idle", "keep"])]
+    #[arg(value_name = "NAME", conflicts_with_all = ["gpus", "cpus", "memory", "python", "timeout", "idle", "keep", "pipeline_version"])]
     target: Option<String>,
     /// Rank of the worker within a gang
     #[arg(long, value_name = "RANK", requires = "target")]

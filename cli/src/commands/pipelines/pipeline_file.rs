@@ -3,15 +3,16 @@
 mod clip;
 mod diagnostics;
 mod referenced_files;
+mod version_1;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use runyard_client::{CommandContext, files};
 use runyard_errors::{CliError, CliErrorKind, Result};
-use runyard_pipeline::{Diagnostic, Label, Pipeline, Severity};
+use runyard_pipeline::{Diagnostic, Label, Parsed, Pipeline, Severity};
 
-pub(crate) use diagnostics::DiagnosticFormat;
+pub(crate) use diagnostics::{DiagnosticFormat, json_list};
 
 /// Default name of the pipeline file.
 pub(crate) const DEFAULT_NAME: &str = "runyard.yaml";
@@ -28,6 +29,11 @@ pub(crate) struct PipelineFile {
 }
 
 impl PipelineFile {
+    pub(crate) fn new(path: PathBuf, text: String, parsed: Parsed) -> Self {
+        let Parsed { pipeline, warnings, files } = parsed;
+        Self { path, text, pipeline, warnings, files }
+    }
+
     /// Returns the directory that the pipeline's paths are relative to.
     pub(crate) fn folder(&self) -> PathBuf {
         match self.path.parent() {
@@ -62,9 +68,16 @@ impl PipelineFile {
         warnings.iter().filter(move |text| !is_said(text))
     }
 
-    /// Prints the file's warnings, and any missing files that the stages in `only` need (all stages
-    /// if it is empty). `data` is the severity of a missing input file. Returns the number of
-    /// warnings.
+    /// Returns the file's warnings, and a diagnostic for each missing file that the stages in `only`
+    /// need (all stages if it is empty). `data` is the severity of a missing input file.
+    pub(crate) fn findings(&self, only: &[String], data: Severity) -> Vec<Diagnostic> {
+        let mut found = self.warnings.clone();
+        found.extend(referenced_files::missing(self, only, data));
+        found.sort_by_key(|finding| finding.labels.first().map(|label| label.span.start));
+        found
+    }
+
+    /// Prints `found`, which are the file's [findings](Self::findings) and any further warnings.
     ///
     /// # Errors
     /// Fails if any missing file has error severity.
@@ -72,16 +85,12 @@ impl PipelineFile {
         &self,
         env: &CommandContext,
         format: DiagnosticFormat,
-        only: &[String],
-        data: Severity,
-    ) -> Result<usize> {
-        let mut found = self.warnings.clone();
-        found.extend(referenced_files::missing(self, only, data));
-        found.sort_by_key(|finding| finding.labels.first().map(|label| label.span.start));
-        diagnostics::print(env, format, &self.name(), &self.text, &found)?;
+        found: &[Diagnostic],
+    ) -> Result<()> {
+        diagnostics::print(env, format, &self.name(), &self.text, found)?;
         let missing = found.iter().filter(|finding| finding.severity == Severity::Error).count();
         match missing {
-            0 => Ok(found.len()),
+            0 => Ok(()),
             _ => Err(CliError::not_found(format!(
                 "`{}` references {} that {} missing",
                 self.name(),
@@ -98,14 +107,20 @@ fn shown(path: &Path) -> String {
 
 /// Reads and parses a pipeline file. Errors are printed and fail the command; warnings are deferred
 /// to [`PipelineFile::report`].
-///
-/// Without a `path`, uses `runyard.yaml` in the current directory, or else the nearest one in a
-/// parent directory of the same Git repository.
 pub(crate) fn load(
     env: &CommandContext,
     path: Option<&Path>,
     format: DiagnosticFormat,
 ) -> Result<PipelineFile> {
+    let (path, text) = read(env, path)?;
+    parse(env, path, text, format)
+}
+
+/// Returns the path and text of a pipeline file.
+///
+/// Without a `path`, uses `runyard.yaml` in the current directory, or else the nearest one in a
+/// parent directory of the same Git repository.
+pub(crate) fn read(env: &CommandContext, path: Option<&Path>) -> Result<(PathBuf, String)> {
     let here = Path::new(DEFAULT_NAME);
     let above = match path.is_none() && !here.exists() {
         true => std::env::current_dir().ok().and_then(|folder| above(&folder)),
@@ -127,7 +142,7 @@ pub(crate) fn load(
         (CliErrorKind::NotFound, None) => error.help("create one with `runyard init`, or specify another file with -f"),
         _ => error,
     })?;
-    parse(env, path.to_owned(), text, format)
+    Ok((path.to_owned(), text))
 }
 
 /// A pipeline file found in an ancestor of a directory.
@@ -169,15 +184,10 @@ pub(crate) fn parse(
 ) -> Result<PipelineFile> {
     let name = shown(&path);
     match runyard_pipeline::parse(&name, &text) {
-        Ok(parsed) => {
-            let runyard_pipeline::Parsed { pipeline, warnings, files } = parsed;
-            Ok(PipelineFile { path, text, pipeline, warnings, files })
-        }
+        Ok(parsed) => Ok(PipelineFile::new(path, text, parsed)),
         Err(found) => {
-            diagnostics::print(env, format, &name, &text, &found)?;
-            let errors = found.iter().filter(|d| d.severity == Severity::Error).count();
-            let what = if errors == 1 { "an error".to_owned() } else { format!("{errors} errors") };
-            let error = CliError::usage(format!("`{name}` has {what}"));
+            let errors = print_errors(env, format, &name, &text, &found)?;
+            let error = CliError::usage(format!("`{name}` has {errors}"));
             let first = found.iter().find(|d| d.severity == Severity::Error);
             Err(match first {
                 Some(first) => {
@@ -187,6 +197,19 @@ pub(crate) fn parse(
             })
         }
     }
+}
+
+/// Prints the diagnostics of an invalid file, and returns the number of errors as a phrase.
+pub(crate) fn print_errors(
+    env: &CommandContext,
+    format: DiagnosticFormat,
+    name: &str,
+    text: &str,
+    found: &[Diagnostic],
+) -> Result<String> {
+    diagnostics::print(env, format, name, text, found)?;
+    let errors = found.iter().filter(|d| d.severity == Severity::Error).count();
+    Ok(if errors == 1 { "an error".to_owned() } else { format!("{errors} errors") })
 }
 
 #[cfg(test)]

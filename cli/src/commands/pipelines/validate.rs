@@ -1,13 +1,15 @@
 //! `runyard validate`: checks a pipeline file without contacting a cluster.
 
+mod upgrade;
+
 use std::path::PathBuf;
 
 use runyard_client::CommandContext;
 use runyard_errors::{CliError, ExitOutcome, Result};
 use runyard_output::{OutputFormat, count};
-use runyard_pipeline::Severity;
+use runyard_pipeline::{Diagnostic, Severity};
 
-use super::pipeline_file::{self, DiagnosticFormat};
+use super::pipeline_file::{self, DiagnosticFormat, PipelineFile};
 
 /// Arguments of `runyard validate`.
 #[derive(Debug, clap::Args)]
@@ -15,9 +17,12 @@ pub(crate) struct Args {
     /// Pipeline file; `-` reads from stdin
     #[arg(short, long, value_name = "FILE")]
     file: Option<PathBuf>,
-    /// Treat warnings as errors
+    /// Treat warnings as errors, except those that version 2 of the file would fix
     #[arg(long)]
     strict: bool,
+    /// Rewrite a version 1 file as version 2, and list what changes in each stage
+    #[arg(long)]
+    upgrade: bool,
     /// Output format for errors and warnings
     #[arg(long, value_name = "FORMAT", value_enum)]
     format: Option<DiagnosticFormat>,
@@ -30,21 +35,58 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         true => DiagnosticFormat::Json,
         false => DiagnosticFormat::Human,
     });
-    let file = pipeline_file::load(env, args.file.as_deref(), format)?;
-    let warnings = file.report(env, format, &[], Severity::Warning)?;
-    if args.strict && warnings > 0 {
-        let warnings = count(warnings as u64, "warning");
+    let (file, upgrade) = match args.upgrade {
+        true => upgrade::load(env, args.file.as_deref(), format).map(|(f, u)| (f, Some(u)))?,
+        false => (pipeline_file::load(env, args.file.as_deref(), format)?, None),
+    };
+    let mut found = file.findings(&[], Severity::Warning);
+    // Only these count, so that `--strict` keeps accepting the version 1 files that it accepted
+    // before there was a version 2.
+    let strict_warnings = if args.strict { found.len() } else { 0 };
+    let version_1_warnings = file.version_1_warnings();
+    let next = if version_1_warnings.is_empty() { "plan" } else { "validate --upgrade" };
+    found.extend(version_1_warnings);
+    found.sort_by_key(|finding| finding.labels.first().map(|label| label.span.start));
+
+    let passes = strict_warnings == 0 && found.iter().all(|d| d.severity != Severity::Error);
+    match upgrade.filter(|_| passes) {
+        Some(upgrade) => write_and_report(env, format, &file, &found, &upgrade)?,
+        None => file.report(env, format, &found)?,
+    }
+    if strict_warnings > 0 {
+        let warnings = count(strict_warnings as u64, "warning");
         return Err(CliError::usage(format!("`{}` has {warnings}", file.name()))
             .help("--strict treats warnings as errors"));
     }
-    let stages = file.pipeline.stages.len();
-    let plural = |n: usize| if n == 1 { "" } else { "s" };
-    env.printer.note(&format!(
-        "✓ {} is valid: {stages} stage{}, {warnings} warning{}",
-        file.name(),
-        plural(stages),
-        plural(warnings)
-    ));
-    env.printer.next(&file.next("plan"));
+    let stages = count(file.pipeline.stages.len() as u64, "stage");
+    let warnings = count(found.len() as u64, "warning");
+    env.printer.note(&format!("✓ {} is valid: {stages}, {warnings}", file.name()));
+    env.printer.next(&file.next(next));
     Ok(ExitOutcome::OK)
+}
+
+/// Writes the upgraded file, and prints its warnings and changes. Stdout holds only one format.
+fn write_and_report(
+    env: &CommandContext,
+    format: DiagnosticFormat,
+    file: &PipelineFile,
+    warnings: &[Diagnostic],
+    upgrade: &upgrade::PendingUpgrade,
+) -> Result<()> {
+    upgrade.write(file)?;
+    match format {
+        DiagnosticFormat::Json => {
+            let mut document = pipeline_file::json_list(warnings);
+            document["upgrade"] = upgrade.json(file);
+            env.printer.data(format!("{document:#}\n").as_bytes())
+        }
+        DiagnosticFormat::Human => {
+            file.report(env, format, warnings)?;
+            env.printer.data(upgrade.text(file).as_bytes())
+        }
+        DiagnosticFormat::Github | DiagnosticFormat::Sarif => {
+            env.printer.note(upgrade.text(file).trim_end());
+            file.report(env, format, warnings)
+        }
+    }
 }

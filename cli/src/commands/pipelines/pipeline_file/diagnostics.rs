@@ -40,11 +40,7 @@ pub(super) fn print(
             }
             Ok(())
         }
-        DiagnosticFormat::Json => {
-            let items: Vec<Value> = found.iter().map(|d| json!(d)).collect();
-            let list = json!({ "api_version": "runyard.v1", "index": 0, "items": items });
-            env.printer.data(format!("{list:#}\n").as_bytes())
-        }
+        DiagnosticFormat::Json => env.printer.data(format!("{:#}\n", json_list(found)).as_bytes()),
         DiagnosticFormat::Github => {
             let lines: String =
                 found.iter().map(|diagnostic| format_github_annotation(name, diagnostic)).collect();
@@ -54,6 +50,11 @@ pub(super) fn print(
             env.printer.data(format!("{:#}\n", build_sarif_report(name, found)).as_bytes())
         }
     }
+}
+
+/// Returns the JSON document that lists diagnostics.
+pub(crate) fn json_list(found: &[Diagnostic]) -> Value {
+    json!({ "api_version": "runyard.v1", "index": 0, "items": found })
 }
 
 /// Report width in columns when stderr is not a terminal. `WIDTH_MIN` is the minimum width.

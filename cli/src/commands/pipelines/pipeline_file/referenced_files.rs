@@ -49,7 +49,8 @@ fn named(stage: &Stage, data: Severity) -> Vec<(&str, String, Severity)> {
     if let Some(python) = &stage.python
         && let PythonSource::Requirements(path)
         | PythonSource::Project(path)
-        | PythonSource::Lock(path) = &python.source
+        | PythonSource::Lock(path)
+        | PythonSource::Conda(path) = &python.source
     {
         named.push((path, "for its Python environment".into(), Severity::Error));
     }

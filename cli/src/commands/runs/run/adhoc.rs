@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use runyard_errors::{CliError, Result};
+use runyard_pipeline::Pipeline;
 use serde_json::{Value, json};
 
 use super::RunSourceArgs;
@@ -46,8 +47,20 @@ pub(super) fn pipeline(source: &RunSourceArgs, folder: &Path) -> Result<String> 
     }
     // An ad hoc command should always run, so disable the cache.
     stage.insert("cache".into(), json!(false));
-    let file = json!({ "version": 1, "name": name, "stages": { "main": stage } });
+    let version = source.pipeline_version.unwrap_or(1);
+    // The CLI's own scripts are written for `sh`, whose pipes may end early.
+    if source.is_own_script && version >= 2 {
+        stage.insert("shell".into(), json!("sh"));
+    }
+    let file = json!({ "version": version, "name": name, "stages": { "main": stage } });
     Ok(format!("{file:#}\n"))
+}
+
+/// Parses the value of `--pipeline-version`.
+pub(super) fn parse_pipeline_version(text: &str) -> Result<u32, String> {
+    let known = 1..=Pipeline::LATEST_VERSION;
+    let version = text.parse().ok().filter(|version| known.contains(version));
+    version.ok_or_else(|| "this release supports versions 1 and 2".to_owned())
 }
 
 /// Returns `text` as a number if it is an unsigned integer, because `2` and `"2"` differ in YAML.
@@ -128,6 +141,21 @@ mod tests {
         assert_eq!(stage.run.as_deref(), Some(r"python3 train.py --note 'it'\''s 5 > 4; $HOME'"));
         assert_eq!((stage.resources.gpu.count, stage.nodes, stage.cache), (2, 2, false));
         assert_eq!(stage.resources.cpu.get(), 8_000);
+    }
+
+    #[test]
+    fn pipeline_version_defaults_to_1_and_needs_a_command() {
+        let version = |arguments: &[&str]| {
+            runyard_pipeline::parse("(command)", &written(arguments))
+                .expect("parses")
+                .pipeline
+                .version
+        };
+        assert_eq!(version(&["--", "true"]), 1);
+        assert_eq!(version(&["--pipeline-version", "2", "--", "true"]), 2);
+        for bad in [&["--pipeline-version=3", "--", "true"][..], &["--pipeline-version=2"]] {
+            assert!(SourceParser::try_parse_from([&["run"], bad].concat()).is_err(), "{bad:?}");
+        }
     }
 
     #[test]

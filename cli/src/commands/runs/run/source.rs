@@ -28,6 +28,9 @@ pub(crate) struct AdhocResourceArgs {
     /// as a Slurm allocation
     #[arg(long, value_name = "DURATION")]
     timeout: Option<String>,
+    /// Version of the pipeline file format whose rules the stage follows: 1 or 2 [default: 1]
+    #[arg(long, value_name = "N", value_parser = adhoc::parse_pipeline_version)]
+    pipeline_version: Option<u32>,
 }
 
 /// Arguments that select what to run, and which of its stages.
@@ -91,6 +94,13 @@ pub(crate) struct RunSourceArgs {
     /// Keep a file or directory that the command writes, as an output named NAME
     #[arg(long = "out", value_name = "NAME=PATH", requires = "command")]
     pub(super) outputs: Vec<String>,
+    /// Version of the pipeline file format whose rules the command follows: 1 or 2 [default: 1]
+    #[arg(long, value_name = "N", requires = "command", conflicts_with = "file",
+          value_parser = adhoc::parse_pipeline_version)]
+    pub(super) pipeline_version: Option<u32>,
+    /// Whether `command` is a script of the CLI, not the user's command.
+    #[arg(skip)]
+    pub(super) is_own_script: bool,
     /// Command to run instead of a pipeline file
     #[arg(last = true, value_name = "COMMAND")]
     pub(super) command: Vec<String>,
@@ -100,9 +110,21 @@ impl RunSourceArgs {
     /// Creates a source that runs `script` in its own stage with the given resources and the
     /// current directory's code.
     pub(crate) fn for_adhoc_script(name: &str, room: AdhocResourceArgs, script: String) -> Self {
-        let AdhocResourceArgs { gpus, cpus, memory, python, timeout: limit } = room;
+        let AdhocResourceArgs { gpus, cpus, memory, python, timeout: limit, pipeline_version } =
+            room;
         let (name, command) = (Some(name.to_owned()), vec![script]);
-        Self { name, gpus, cpus, memory, python, limit, command, ..Self::default() }
+        Self {
+            name,
+            gpus,
+            cpus,
+            memory,
+            python,
+            limit,
+            command,
+            pipeline_version,
+            is_own_script: true,
+            ..Self::default()
+        }
     }
 
     /// Reads and parses the pipeline file, or generates one for the command, and checks that the
@@ -114,7 +136,13 @@ impl RunSourceArgs {
             false => self.of_command(env)?,
         };
         let only = submission::select(&file.pipeline, self)?;
-        file.report(env, human, &only, Severity::Error)?;
+        file.report(env, human, &file.findings(&only, Severity::Error))?;
+        if self.command.is_empty() {
+            let upgrade = file.next("validate --upgrade");
+            file.print_version_1_warnings(env, &format!("switch to version 2 with `{upgrade}`"));
+        } else if !self.is_own_script {
+            file.print_version_1_warnings(env, "switch to version 2 with `--pipeline-version 2`");
+        }
         Ok(file)
     }
 

@@ -1,0 +1,98 @@
+//! `runyard validate --upgrade`: rewrites a pipeline file in the latest version and lists what
+//! changes.
+
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::path::Path;
+
+use runyard_client::{CommandContext, files};
+use runyard_errors::{CliError, CliErrorKind, ErrorContext, Result};
+use runyard_output::plain;
+use runyard_pipeline::{StageChange, UpgradedFile};
+use serde_json::{Value, json};
+
+use crate::commands::pipelines::pipeline_file::{self, DiagnosticFormat, PipelineFile};
+
+/// The difference between the file on disk and its upgraded text.
+#[derive(Debug)]
+pub(super) struct PendingUpgrade {
+    from_version: u32,
+    changes: Vec<StageChange>,
+}
+
+/// Reads a pipeline file and upgrades it in memory. Prints the errors if the result is invalid.
+pub(super) fn load(
+    env: &CommandContext,
+    path: Option<&Path>,
+    format: DiagnosticFormat,
+) -> Result<(PipelineFile, PendingUpgrade)> {
+    if path.is_some_and(|path| path == Path::new("-") || path.exists() && !path.is_file()) {
+        return Err(CliError::usage("--upgrade can only rewrite a regular file")
+            .help("save the pipeline to a file, and pass its path with -f"));
+    }
+    let (path, text) = pipeline_file::read(env, path)?;
+    let name = path.display().to_string();
+    match runyard_pipeline::upgrade(&name, &text) {
+        Ok(UpgradedFile { from_version, text, parsed, changes }) => {
+            Ok((PipelineFile::new(path, text, parsed), PendingUpgrade { from_version, changes }))
+        }
+        Err(found) => {
+            let errors = pipeline_file::print_errors(env, format, &name, &text, &found)?;
+            Err(CliError::usage(format!("`{name}` was not changed: as version 2, it has {errors}"))
+                .help("correct the file, then upgrade it again"))
+        }
+    }
+}
+
+impl PendingUpgrade {
+    fn rewrites(&self, file: &PipelineFile) -> bool {
+        self.from_version != file.pipeline.version
+    }
+
+    /// Replaces the file atomically, unless it already has the latest version. A symlink is
+    /// followed, and the file keeps its mode.
+    pub(super) fn write(&self, file: &PipelineFile) -> Result<()> {
+        if !self.rewrites(file) {
+            return Ok(());
+        }
+        let failed = || format!("failed to rewrite `{}`", file.name());
+        let target = fs_err::canonicalize(&file.path).context(CliErrorKind::Failed, failed)?;
+        let before = fs_err::metadata(&target).context(CliErrorKind::Failed, failed)?;
+        if before.permissions().readonly() {
+            return Err(CliError::failed(format!("`{}` is read-only", file.name()))
+                .help("make it writable, then upgrade it again"));
+        }
+        files::write_file_atomically(&target, &file.text, before.permissions().mode() & 0o777)?;
+        // Only root may give a file away. Other users become its owner, as they do with an editor.
+        let _ = std::os::unix::fs::chown(&target, Some(before.uid()), Some(before.gid()));
+        // The umask applied when the new file was created.
+        fs_err::set_permissions(&target, before.permissions()).context(CliErrorKind::Failed, failed)
+    }
+
+    pub(super) fn json(&self, file: &PipelineFile) -> Value {
+        json!({
+            "file": file.name(),
+            "from_version": self.from_version,
+            "to_version": file.pipeline.version,
+            "rewritten": self.rewrites(file),
+            "changes": self.changes,
+        })
+    }
+
+    /// Returns what was done, followed by the changes under their stages' names.
+    pub(super) fn text(&self, file: &PipelineFile) -> String {
+        let (name, version) = (plain(&file.name()), file.pipeline.version);
+        if !self.rewrites(file) {
+            return format!("{name} already has version {version}\n");
+        }
+        let mut text = format!(
+            "{name} now has version {version}. Results that were cached under version {} are not \
+             reused.\n",
+            self.from_version
+        );
+        for changes in self.changes.chunk_by(|a, b| a.stage == b.stage) {
+            text.extend(changes.first().map(|change| format!("\n{}\n", change.stage)));
+            text.extend(changes.iter().map(|change| format!("  - {}\n", plain(&change.message))));
+        }
+        text
+    }
+}

@@ -1,0 +1,62 @@
+//! Tests of `validate --upgrade` and of the warnings about version 1 files.
+
+use std::os::unix::fs::PermissionsExt;
+
+use serde_json::{Value, json};
+
+use crate::offline::{Home, code, err, out};
+
+const PIPED: &str =
+    "# ours\r\nversion: 1\r\nname: d\r\nstages:\r\n  train: { run: python t.py | tee log }\r\n";
+
+#[test]
+fn version_1_warnings_are_printed_and_change_no_exit_code() {
+    let home = Home::new();
+    home.write("runyard.yaml", PIPED);
+    let validated = home.run(&["validate", "--strict"]);
+    assert_eq!(code(&validated), 0, "{}", err(&validated));
+    for (output, remedy) in [
+        (validated, "runyard validate --upgrade"),
+        (home.run(&["run"]), "runyard validate --upgrade"),
+        (home.run(&["run", "--", "python t.py | tee log"]), "--pipeline-version 2"),
+    ] {
+        assert!(
+            err(&output).contains("RY0601") && err(&output).contains(remedy),
+            "{}",
+            err(&output)
+        );
+    }
+    assert!(!err(&home.run(&["shell"])).contains("RY0601"));
+}
+
+#[test]
+fn upgrade_rewrites_the_target_of_a_link_once_and_keeps_its_mode() {
+    let home = Home::new();
+    home.write("real.yaml", PIPED);
+    let real = home.path().join("real.yaml");
+    fs_err::set_permissions(&real, std::fs::Permissions::from_mode(0o666)).expect("chmod");
+    std::os::unix::fs::symlink("real.yaml", home.path().join("runyard.yaml")).expect("symlink");
+    let first = home.run(&["validate", "--upgrade", "--json"]);
+    let document: Value = serde_json::from_slice(&first.stdout).expect("one JSON document");
+    assert_eq!((&document["items"], &document["upgrade"]["rewritten"]), (&json!([]), &json!(true)));
+    assert_eq!(document["upgrade"]["changes"][0]["stage"], "train");
+    let second = home.run(&["validate", "--upgrade"]);
+    assert_eq!((code(&second), out(&second).as_str()), (0, "runyard.yaml already has version 2\n"));
+    assert_eq!(fs_err::read_to_string(&real).expect("reads"), PIPED.replace('1', "2"));
+    assert_eq!(fs_err::metadata(&real).expect("exists").permissions().mode() & 0o777, 0o666);
+}
+
+#[test]
+fn failed_upgrade_leaves_the_file_alone() {
+    let home = Home::new();
+    for (text, exit) in [
+        (PIPED.replace(" }", ", args: flags }\nparams: { lr: 0.5 }"), 3),
+        (PIPED.replace(" }", ", conda: missing.yml }"), 5),
+    ] {
+        home.write("runyard.yaml", &text);
+        let refused = home.run(&["validate", "--upgrade"]);
+        assert_eq!(code(&refused), exit, "{}", err(&refused));
+        assert_eq!(fs_err::read_to_string(home.path().join("runyard.yaml")).expect("reads"), text);
+    }
+    assert_eq!(code(&home.run(&["validate", "--upgrade", "-f", "-"])), 3);
+}
