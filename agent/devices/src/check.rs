@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use runyard_types::{ByteSize, TimestampMs};
 
 use crate::health::Symptom;
-use crate::self_test::{SelfTestResult, VERB};
+use crate::self_test::SelfTestResult;
 
 /// Timeout for a self-test. A test normally takes a second or two, but an idle driver has to wake
 /// up first.
@@ -42,13 +42,15 @@ pub struct DeviceCheck {
 pub(crate) struct DeviceChecker {
     exe: PathBuf,
     library: Option<PathBuf>,
+    /// The argument that selects the test: a full self-test or a CUDA probe.
+    verb: &'static str,
     /// Killed test processes that have not exited because they are stuck in the driver.
     stuck: Mutex<Vec<Child>>,
 }
 
 impl DeviceChecker {
-    pub(crate) fn new(exe: PathBuf, library: Option<PathBuf>) -> Self {
-        Self { exe, library, stuck: Mutex::default() }
+    pub(crate) fn new(exe: PathBuf, library: Option<PathBuf>, verb: &'static str) -> Self {
+        Self { exe, library, verb, stuck: Mutex::default() }
     }
 
     /// Runs a self-test on a device. Blocks until the test finishes, `unwanted` returns `true`, or
@@ -112,7 +114,7 @@ impl DeviceChecker {
 
     fn start(&self, uuid: &str) -> std::io::Result<Child> {
         let mut command = Command::new(&self.exe);
-        command.arg(VERB).args(&self.library).env("CUDA_VISIBLE_DEVICES", uuid);
+        command.arg(self.verb).args(&self.library).env("CUDA_VISIBLE_DEVICES", uuid);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).process_group(0).spawn()
     }
 }
@@ -161,6 +163,8 @@ impl From<SelfTestResult> for CheckOutcome {
             SelfTestResult::Wrong { what } => Self::bad(Symptom::WrongResults, what),
             SelfTestResult::Failed { why } => Self::bad(Symptom::CheckFails, why),
             SelfTestResult::NoCuda { why } => Self::bad(Symptom::NoCuda, why),
+            SelfTestResult::CudaNotReady { why } => Self::bad(Symptom::CudaNotReady, why),
+            SelfTestResult::CudaStarted => Self::Done { copied: None, sign: None },
             SelfTestResult::Unchecked { why } => Self::Unknown(why),
         }
     }

@@ -108,8 +108,8 @@ pub struct DeviceSample {
     pub memory_clock_mhz: Option<u32>,
     /// Why the clocks are throttled, as text. Empty if they are not.
     pub slowed: Option<String>,
-    /// Bytes sent to the host since the driver was loaded. `pcie_received` counts the other
-    /// direction.
+    /// A running total of the bytes sent to the host, which is too low if more than 4 GiB pass
+    /// between two samples. `pcie_received` counts the other direction.
     pub pcie_sent: Option<ByteSize>,
     pub pcie_received: Option<ByteSize>,
     /// Number of PCIe retransmissions.
@@ -136,6 +136,11 @@ pub struct DeviceSample {
     pub remap_pending: Option<bool>,
     /// Whether a row remapping has failed.
     pub remap_failed: Option<bool>,
+    /// What the driver says that the device needs, as an `nvmlDeviceGpuRecoveryAction_t`. 0 means
+    /// nothing.
+    pub recovery_action: Option<u64>,
+    /// Whether the driver keeps the device initialized while no process has it open.
+    pub persistence_mode: Option<bool>,
     /// The most recent XID error that is still active, or 0 if there is none. `None` if the driver
     /// does not report XIDs.
     pub last_xid: Option<u64>,

@@ -1,5 +1,7 @@
 //! `DeviceManager`, the agent's interface to the devices that it offers.
 
+mod cuda_probe;
+
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::mpsc::{self, Sender};
@@ -9,7 +11,6 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use runyard_types::{ByteSize, TimestampMs, WorkerKey};
 
 use crate::check::DeviceChecker;
-use crate::device_files;
 use crate::driver::DriverClient;
 use crate::health::WorkloadImpact;
 use crate::kernel_log::{self, DeviceErrorCount, KernelLog};
@@ -17,7 +18,7 @@ use crate::monitor::{self, DeviceSource, MonitorEvent};
 use crate::registry::{DeviceHolder, DeviceRegistry};
 use crate::simulated::SimulatedDevices;
 use crate::usage::{UsageAccumulator, WorkerDeviceUsage};
-use crate::{DeviceCheck, DeviceInfo, DeviceProcess, DeviceSample};
+use crate::{DeviceCheck, DeviceInfo, DeviceProcess, DeviceSample, device_files, self_test};
 
 /// Environment variable that overrides the path of the NVML library, for example on NixOS or in
 /// tests.
@@ -110,6 +111,7 @@ pub struct DeviceManager {
     inner: Arc<MonitorShared>,
     inbox: Sender<MonitorEvent>,
     checker: DeviceChecker,
+    cuda_prober: Arc<DeviceChecker>,
     /// The path of the NVML library, if configured explicitly.
     library: Option<PathBuf>,
     kernel_log: PathBuf,
@@ -176,7 +178,9 @@ impl DeviceManager {
             }
         };
         let records = config.records.clone().filter(|_| is_real);
-        let known = DeviceRegistry::load(records, logged, now());
+        let mut known = DeviceRegistry::load(records, logged, now());
+        let probes_cuda = is_real && !config.beside_agent;
+        known.cuda_probes = probes_cuda.then(BTreeMap::new);
         let state = MonitorState {
             known: if config.beside_agent { known.without_persistence() } else { known },
             begun: 0,
@@ -194,23 +198,32 @@ impl DeviceManager {
                 watched.change(|state| state.closed = true);
             })
             .map_err(DevicesError::Thread)?;
-        let checker = DeviceChecker::new(config.exe.clone(), config.cuda_library.clone());
-        Ok(Self {
+        let checker =
+            |verb| DeviceChecker::new(config.exe.clone(), config.cuda_library.clone(), verb);
+        let devices = Self {
             inner,
             inbox,
-            checker,
+            checker: checker(self_test::VERB),
+            cuda_prober: Arc::new(checker(self_test::PROBE_VERB)),
             library: config.nvml_library.clone(),
             kernel_log: config.kernel_log.clone(),
             beside_agent: config.beside_agent,
-        })
+        };
+        if probes_cuda {
+            devices.start_cuda_probes().map_err(DevicesError::Thread)?;
+        }
+        Ok(devices)
     }
 
-    /// Blocks until all devices have been polled once or the timeout `within` expires.
+    /// Blocks until all devices have been polled once and real ones have had their CUDA probe, or
+    /// until the timeout `within` expires.
     ///
     /// # Errors
     /// Fails if an explicitly configured library is unusable.
     pub fn wait_for_first_poll(&self, within: Duration) -> Result<(), DevicesError> {
-        let first = self.inner.until(within, |state| state.done > 0);
+        let first = self
+            .inner
+            .until(within, |state| state.done > 0 && state.known.due_cuda_probes().is_empty());
         match (&self.library, &first.library) {
             (Some(path), Some(why)) => {
                 Err(DevicesError::Library { path: path.clone(), why: why.clone() })

@@ -86,12 +86,22 @@ impl HealthRecord {
                     || (is_withheld && sample.at.since(noted.seen).0 < STEADY_MS)
             }
             ClearCondition::Hour => sample.at.since(noted.seen).0 < REMEMBERED_MS,
-            ClearCondition::Checked | ClearCondition::Reset => true,
+            ClearCondition::Checked | ClearCondition::CudaStarts | ClearCondition::Reset => true,
         };
         self.signs.retain(stays);
+        if sample.recovery_action == Some(0) {
+            self.clear(&[Symptom::ResetRequired, Symptom::RebootRequired]);
+        }
         if let Some(joules) = sample.energy_joules {
             if self.energy_joules.is_some_and(|before| joules < before) {
-                self.signs.retain(|noted| !noted.stays_until_reset());
+                // Without persistence mode, the counter also restarts whenever the last process
+                // closes the device. That repairs nothing, and wrong results are the one symptom
+                // that would return unnoticed.
+                let is_uncertain = sample.persistence_mode == Some(false);
+                self.signs.retain(|noted| {
+                    !noted.stays_until_reset()
+                        || (is_uncertain && noted.sign == Symptom::WrongResults)
+                });
             }
             self.energy_joules = Some(joules);
         }
@@ -102,7 +112,14 @@ impl HealthRecord {
 
     /// Records a passed self-test, clearing the symptoms that were waiting for one.
     pub(crate) fn passed(&mut self) {
-        self.signs.retain(|noted| noted.sign.rule().until != ClearCondition::Checked);
+        self.signs.retain(|noted| {
+            !matches!(noted.sign.rule().until, ClearCondition::Checked | ClearCondition::CudaStarts)
+        });
+    }
+
+    /// Forgets the given symptoms.
+    pub(crate) fn clear(&mut self, signs: &[Symptom]) {
+        self.signs.retain(|noted| !signs.contains(&noted.sign));
     }
 
     /// Returns whether a passing self-test would make the device available again.
@@ -196,6 +213,9 @@ fn signs(sample: &DeviceSample) -> Vec<(Symptom, String)> {
     if let Some(fault) = &sample.fault {
         note(Symptom::Fault, fault);
     }
+    if let Some((sign, detail)) = sample.recovery_action.and_then(Symptom::of_recovery_action) {
+        note(sign, &detail);
+    }
     if sample.remap_pending == Some(true) {
         note(Symptom::RemapPending, "");
     }
@@ -249,7 +269,7 @@ mod tests {
                 rule.sign
             );
             record.read(&at(2_000 + REMEMBERED_MS));
-            let stays = matches!(rule.until, ClearCondition::Checked | ClearCondition::Reset);
+            let stays = !matches!(rule.until, ClearCondition::Gone | ClearCondition::Hour);
             assert_eq!(record.signs().is_empty(), !stays, "{}", rule.sign);
             let mut checked = record.clone();
             checked.passed();
@@ -261,7 +281,8 @@ mod tests {
             );
             let reset = DeviceSample { energy_joules: Some(1.0), ..at(3_000 + REMEMBERED_MS) };
             record.read(&reset);
-            assert!(record.signs().is_empty(), "{}", rule.sign);
+            let stays = rule.until == ClearCondition::CudaStarts;
+            assert_eq!(record.signs().is_empty(), !stays, "{}", rule.sign);
         }
     }
 

@@ -34,6 +34,21 @@ pub enum Symptom {
     NoCuda,
     /// Host-to-device copies are slower than any PCIe slot should allow.
     SlowCopies,
+    /// CUDA fails to initialize because of the host: the NVSwitch fabric is not up, or the library
+    /// does not match the kernel driver.
+    CudaNotReady,
+    /// The driver's recovery action for the device is anything but a reboot.
+    ResetRequired,
+    /// The driver's recovery action for the device is a reboot of the host.
+    RebootRequired,
+    /// The kernel log marks an NVLink error (XID 144 to 149) as fatal.
+    NvlinkFailed,
+    /// An NVSwitch reported a non-fatal error (SXid).
+    SwitchError,
+    /// An NVSwitch reported an error that is fatal to one port.
+    SwitchPortFailed,
+    /// An NVSwitch reported an error that is fatal to the whole fabric.
+    SwitchFailed,
 }
 
 /// How a symptom affects which devices are offered. Variants are in order of increasing severity.
@@ -75,6 +90,8 @@ pub enum ClearCondition {
     Hour,
     /// A self-test passed, or the condition of [`Self::Reset`] is met.
     Checked,
+    /// CUDA initializes. A reset alone does not show that.
+    CudaStarts,
     /// The device was reset or its driver reloaded, as detected by a restart of its energy counter,
     /// or the host was rebooted.
     Reset,
@@ -108,6 +125,8 @@ pub enum RuleSource {
     Dcgm,
     /// The NVML documentation.
     Nvml,
+    /// NVIDIA's Fabric Manager user guide.
+    FabricManager,
     /// Runyard's own rule, with no external source.
     Own,
 }
@@ -136,6 +155,12 @@ const BROKEN: (HealthAction, WorkloadImpact, ClearCondition) =
 /// Policy for errors that make the device unusable and require maintenance of the whole host.
 const FATAL: (HealthAction, WorkloadImpact, ClearCondition) =
     (HealthAction::Drain, WorkloadImpact::Stopped, ClearCondition::Reset);
+/// Policy for errors that need a reset, but that running work may survive.
+const DEGRADED: (HealthAction, WorkloadImpact, ClearCondition) =
+    (HealthAction::Cordon, WorkloadImpact::Excused, ClearCondition::Reset);
+/// Policy for errors whose number alone does not show a fault. Another symptom does if there is one.
+const NOTICE: (HealthAction, WorkloadImpact, ClearCondition) =
+    (HealthAction::Warn, WorkloadImpact::Untouched, ClearCondition::Hour);
 
 /// All health rules. An XID without a rule causes a warning for one hour.
 ///
@@ -202,6 +227,7 @@ pub const RULES: &[HealthRule] = &[
         RuleSource::Catalogue,
     ),
     xid(109, "context switch timeout", PROGRAMS, "", RuleSource::Plugin),
+    xid(110, "security fault", BROKEN, RESET, RuleSource::Catalogue),
     xid(
         119,
         "the GPU system processor (GSP) is not responding",
@@ -210,7 +236,74 @@ pub const RULES: &[HealthRule] = &[
         RuleSource::Catalogue,
     ),
     xid(120, "the GPU system processor (GSP) failed", BROKEN, RESET, RuleSource::Catalogue),
+    xid(136, "NVLink training failed", DEGRADED, RESET, RuleSource::Catalogue),
     xid(140, "unrecovered memory error", BROKEN, RESET, RuleSource::Catalogue),
+    xid(143, "the GPU failed to initialize", BROKEN, RESET, RuleSource::Catalogue),
+    xid(144, "NVLink error in the SAW unit", NOTICE, "", RuleSource::Catalogue),
+    xid(145, "NVLink error in the RLW unit", NOTICE, "", RuleSource::Catalogue),
+    xid(146, "NVLink error in the TLW unit", NOTICE, "", RuleSource::Catalogue),
+    xid(147, "NVLink error in the TREX unit", NOTICE, "", RuleSource::Catalogue),
+    xid(148, "NVLink error in the NVLPW_CTRL unit", NOTICE, "", RuleSource::Catalogue),
+    xid(149, "NVLink error in the NETIR unit", NOTICE, "", RuleSource::Catalogue),
+    xid(150, "NVLink error in the MSE unit", DEGRADED, RESET, RuleSource::Catalogue),
+    xid(154, "the driver's recovery action changed", NOTICE, "", RuleSource::Catalogue),
+    xid(155, "software-defined NVLink error", DEGRADED, RESET, RuleSource::Catalogue),
+    xid(156, "a hardware resource was retired", DEGRADED, RESET, RuleSource::Catalogue),
+    xid(158, "fatal timeout in the GPU", BROKEN, RESET, RuleSource::Catalogue),
+    HealthRule {
+        sign: Symptom::ResetRequired,
+        means: "the driver asks for a reset of the device",
+        action: HealthAction::Cordon,
+        work: WorkloadImpact::Excused,
+        until: ClearCondition::Reset,
+        remedy: RESET,
+        source: RuleSource::Nvml,
+    },
+    HealthRule {
+        sign: Symptom::RebootRequired,
+        means: "the driver asks for a reboot of the host",
+        action: HealthAction::Drain,
+        work: WorkloadImpact::Excused,
+        until: ClearCondition::Reset,
+        remedy: REBOOT,
+        source: RuleSource::Nvml,
+    },
+    HealthRule {
+        sign: Symptom::NvlinkFailed,
+        means: "fatal NVLink error",
+        action: HealthAction::Cordon,
+        work: WorkloadImpact::Excused,
+        until: ClearCondition::Reset,
+        remedy: RESET,
+        source: RuleSource::Catalogue,
+    },
+    HealthRule {
+        sign: Symptom::SwitchError,
+        means: "non-fatal NVSwitch error",
+        action: HealthAction::Warn,
+        work: WorkloadImpact::Untouched,
+        until: ClearCondition::Hour,
+        remedy: "",
+        source: RuleSource::FabricManager,
+    },
+    HealthRule {
+        sign: Symptom::SwitchPortFailed,
+        means: "an NVSwitch port failed",
+        action: HealthAction::Warn,
+        work: WorkloadImpact::Untouched,
+        until: ClearCondition::Reset,
+        remedy: "reboot the host when it is idle; a GPU on that port is withheld for its own XID",
+        source: RuleSource::FabricManager,
+    },
+    HealthRule {
+        sign: Symptom::SwitchFailed,
+        means: "the NVSwitch fabric failed",
+        action: HealthAction::Drain,
+        work: WorkloadImpact::Excused,
+        until: ClearCondition::Reset,
+        remedy: "reboot the host; if the error recurs, have its GPU board serviced",
+        source: RuleSource::FabricManager,
+    },
     HealthRule {
         sign: Symptom::Missing,
         means: "the driver has lost the device",
@@ -281,7 +374,7 @@ pub const RULES: &[HealthRule] = &[
         action: HealthAction::Cordon,
         work: WorkloadImpact::Excused,
         until: ClearCondition::Reset,
-        remedy: "verify its recent results; reset the device, and replace it if the error recurs",
+        remedy: "verify its recent results; reset the device (reboot if persistence mode is off), and replace it if the error recurs",
         source: RuleSource::Own,
     },
     HealthRule {
@@ -308,7 +401,16 @@ pub const RULES: &[HealthRule] = &[
         action: HealthAction::Warn,
         work: WorkloadImpact::Untouched,
         until: ClearCondition::Checked,
-        remedy: "reboot the host after a driver upgrade; NVSwitch systems need `nvidia-fabricmanager`",
+        remedy: "reboot the host after a driver upgrade; check that the agent may open `/dev/nvidia*`",
+        source: RuleSource::Own,
+    },
+    HealthRule {
+        sign: Symptom::CudaNotReady,
+        means: "the host is not ready for CUDA",
+        action: HealthAction::Cordon,
+        work: WorkloadImpact::Excused,
+        until: ClearCondition::CudaStarts,
+        remedy: "start `nvidia-fabricmanager` on an NVSwitch system; reboot the host after a driver upgrade",
         source: RuleSource::Own,
     },
     HealthRule {
@@ -339,6 +441,24 @@ impl HealthRule {
 }
 
 impl Symptom {
+    /// Returns whether the symptom comes from an NVSwitch, and so concerns every GPU of the host.
+    pub(crate) fn is_of_switch(self) -> bool {
+        matches!(self, Self::SwitchError | Self::SwitchPortFailed | Self::SwitchFailed)
+    }
+
+    /// Returns the symptom for a recovery action of the driver (`nvmlDeviceGpuRecoveryAction_t`),
+    /// with its details. Returns `None` if no action is needed.
+    pub(crate) fn of_recovery_action(action: u64) -> Option<(Self, String)> {
+        Some(match action {
+            0 => return None,
+            1 => (Self::ResetRequired, String::new()),
+            2 => (Self::RebootRequired, String::new()),
+            3 => (Self::ResetRequired, "peer-to-peer traffic must end first".into()),
+            4 => (Self::ResetRequired, "it runs at reduced capacity".into()),
+            other => (Self::ResetRequired, format!("recovery action {other}; see `nvidia-smi -q`")),
+        })
+    }
+
     /// Returns the rule for this symptom.
     pub fn rule(self) -> &'static HealthRule {
         RULES.iter().find(|rule| rule.sign == self).unwrap_or(&UNLISTED)
@@ -361,6 +481,13 @@ impl fmt::Display for Symptom {
             Self::CheckHangs => f.write_str("check: timeout"),
             Self::NoCuda => f.write_str("check: no CUDA"),
             Self::SlowCopies => f.write_str("check: slow copies"),
+            Self::CudaNotReady => f.write_str("CUDA not ready"),
+            Self::ResetRequired => f.write_str("reset required"),
+            Self::RebootRequired => f.write_str("reboot required"),
+            Self::NvlinkFailed => f.write_str("XID 144 to 149, fatal"),
+            Self::SwitchError => f.write_str("SXid, non-fatal"),
+            Self::SwitchPortFailed => f.write_str("SXid, fatal"),
+            Self::SwitchFailed => f.write_str("SXid, always fatal"),
         }
     }
 }

@@ -52,7 +52,8 @@ pub fn dispatch() {
     let mut library = || args.next().map(PathBuf::from);
     match verb.as_deref().and_then(OsStr::to_str) {
         Some(VERB) => serve(library()),
-        Some(self_test::VERB) => self_test::serve(library().as_deref()),
+        Some(self_test::VERB) => self_test::serve(library().as_deref(), false),
+        Some(self_test::PROBE_VERB) => self_test::serve(library().as_deref(), true),
         _ => return,
     }
     std::process::exit(0);

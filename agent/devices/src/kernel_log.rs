@@ -1,5 +1,5 @@
-//! Reads XID errors from the kernel log, where the driver records them even while no agent is
-//! listening.
+//! Reads XID errors and NVSwitch errors (SXids) from the kernel log, where the driver records them
+//! even while no agent is listening.
 //!
 //! Driver events report errors immediately, but they may report only the last of a burst, and a new
 //! listener receives no earlier errors.
@@ -29,17 +29,19 @@ pub(crate) struct LoggedXid {
     /// error.
     pub(crate) line: u64,
     pub(crate) address: PciAddress,
-    pub(crate) xid: u64,
+    pub(crate) sign: Symptom,
+    pub(crate) detail: String,
     /// The time of the previous read of the log. The error occurred after it.
     pub(crate) after: TimestampMs,
 }
 
 impl LoggedXid {
     /// Returns whether the error belongs to the device `info`. Errors of MIG instances belong to
-    /// the parent device.
+    /// the parent device, and errors of an NVSwitch to every device.
     pub(crate) fn is_of(&self, info: &DeviceInfo) -> bool {
         info.slice_of.is_none()
-            && info.pci.as_deref().and_then(PciAddress::parse) == Some(self.address)
+            && (self.sign.is_of_switch()
+                || info.pci.as_deref().and_then(PciAddress::parse) == Some(self.address))
     }
 }
 
@@ -74,12 +76,7 @@ impl KernelLog {
             match self.lines.read_until(b'\n', &mut self.line) {
                 Ok(_) if self.line.ends_with(b"\n") => {
                     let line = String::from_utf8_lossy(&self.line);
-                    found.extend(error(&line).map(|(line, address, xid)| LoggedXid {
-                        line,
-                        address,
-                        xid,
-                        after,
-                    }));
+                    found.extend(errors(&line, after).into_iter().flatten());
                     self.line.clear();
                 }
                 // Unread lines were overwritten. Reading continues with the oldest remaining line.
@@ -91,15 +88,58 @@ impl KernelLog {
     }
 }
 
-/// Parses an XID line into its sequence number, PCI address and XID. Example:
+/// Parses an XID or SXid line into the errors that it shows. Examples:
 /// `4,1234,5678901,-;NVRM: Xid (PCI:0000:3b:00): 79, pid=7, name=python, GPU has fallen off the bus.`
-fn error(line: &str) -> Option<(u64, PciAddress, u64)> {
+/// `3,1235,5678902,-;nvidia-nvswitch0: SXid (PCI:0000:a9:00.0): 20034, Fatal, Link 30 LTSSM Fault Up`
+fn errors(line: &str, after: TimestampMs) -> Option<Vec<LoggedXid>> {
     let (head, text) = line.split_once(';')?;
-    let (place, rest) = text.strip_prefix("NVRM: Xid (")?.split_once("): ")?;
+    let of_switch = || Some(text.strip_prefix("nvidia-")?.split_once(": SXid (")?.1);
+    let of_gpu = text.strip_prefix("NVRM: Xid (");
+    let (place, rest) = of_gpu.or_else(of_switch)?.split_once("): ")?;
     // A MIG instance may follow the address. Old drivers omit `PCI:`.
-    let address = place.strip_prefix("PCI:").unwrap_or(place).split(' ').next()?;
-    let xid = rest.split(|after: char| !after.is_ascii_digit()).next()?;
-    Some((head.split(',').nth(1)?.parse().ok()?, PciAddress::parse(address)?, xid.parse().ok()?))
+    let address =
+        PciAddress::parse(place.strip_prefix("PCI:").unwrap_or(place).split(' ').next()?)?;
+    let (number, message) = rest.split_at(rest.find(|after: char| !after.is_ascii_digit())?);
+    let (number, message) = (number.parse().ok()?, message.trim_start_matches(',').trim());
+    let signs = match of_gpu {
+        Some(_) => [Some((Symptom::Xid(number), String::new())), implied_by_xid(number, message)],
+        None => {
+            [switch_symptom(number, message).map(|sign| (sign, format!("SXid {number}"))), None]
+        }
+    };
+    let line = head.split(',').nth(1)?.parse().ok()?;
+    let error = |(sign, detail)| LoggedXid { line, address, sign, detail, after };
+    Some(signs.into_iter().flatten().map(error).collect())
+}
+
+/// Returns the symptom that an XID's message shows beyond its number, which is all that a driver
+/// event has.
+fn implied_by_xid(number: u64, message: &str) -> Option<(Symptom, String)> {
+    match number {
+        // `NETIR_LINK_EVT Fatal XC0 i0 Link 00 (0x025001c6 …)`, or the same with `Nonfatal`.
+        144..=149 => message
+            .split(' ')
+            .any(|word| word == "Fatal")
+            .then(|| (Symptom::NvlinkFailed, format!("XID {number}"))),
+        // `GPU recovery action changed from 0x0 (None) to 0x2 (Node Reboot Required)`
+        154 => {
+            let action = message.rsplit_once(" to 0x")?.1.split(' ').next()?;
+            Symptom::of_recovery_action(u64::from_str_radix(action, 16).ok()?)
+        }
+        _ => None,
+    }
+}
+
+/// Classifies an SXid as the Fabric Manager user guide does. Returns `None` for the lines of
+/// register data that follow an error.
+fn switch_symptom(number: u64, message: &str) -> Option<Symptom> {
+    let is_always_fatal = matches!(number, 10_003 | 12_020 | 22_003 | 22_011 | 23_001..=23_017);
+    match message.split([',', ' ']).next()? {
+        "Fatal" if is_always_fatal => Some(Symptom::SwitchFailed),
+        "Fatal" => Some(Symptom::SwitchPortFailed),
+        "Non-fatal" => Some(Symptom::SwitchError),
+        _ => None,
+    }
 }
 
 /// The number of errors of one kind on one device since boot.
@@ -115,10 +155,12 @@ pub struct DeviceErrorCount {
 pub(crate) fn past(log: &mut KernelLog, devices: &[DeviceInfo]) -> Vec<DeviceErrorCount> {
     let mut all: Vec<DeviceErrorCount> = Vec::new();
     for error in log.news() {
-        let named = devices.iter().find(|info| error.is_of(info));
-        let device =
-            named.map_or_else(|| error.address.to_string(), |info| format!("GPU {}", info.index));
-        let sign = Symptom::Xid(error.xid);
+        let sign = error.sign;
+        let device = match devices.iter().find(|info| error.is_of(info)) {
+            _ if sign.is_of_switch() => format!("NVSwitch {}", error.address),
+            Some(info) => format!("GPU {}", info.index),
+            None => error.address.to_string(),
+        };
         match all.iter_mut().find(|past| past.device == device && past.sign == sign) {
             Some(past) => past.times += 1,
             None => all.push(DeviceErrorCount { device, sign, times: 1 }),
@@ -147,10 +189,10 @@ mod tests {
              4,1237,9,-;NVRM: Xid (PCI:[7]): segfault\n4,1238,9,-;NVRM: Xi",
         );
         let mut log = KernelLog::open(&path).expect("opened");
-        let mut news = || -> Vec<(u64, String, u64)> {
-            log.news().iter().map(|one| (one.line, one.address.to_string(), one.xid)).collect()
+        let mut news = || -> Vec<(u64, String, Symptom)> {
+            log.news().iter().map(|one| (one.line, one.address.to_string(), one.sign)).collect()
         };
-        let error = |line, address: &str, xid| (line, address.to_owned(), xid);
+        let error = |line, address: &str, xid| (line, address.to_owned(), Symptom::Xid(xid));
         let first = [
             error(1_234, "0000:3b:00", 79),
             error(1_235, "0000:af:00", 94),

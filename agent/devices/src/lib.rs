@@ -28,6 +28,7 @@ mod self_test;
 mod simulated;
 mod usage;
 mod utilization;
+mod wrapping_counter;
 
 pub use check::DeviceCheck;
 pub use device::{DeviceInfo, DeviceProcess, DeviceSample, HealthStatus};

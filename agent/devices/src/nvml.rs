@@ -15,14 +15,27 @@ use nvml_wrapper::{Device, Nvml, cuda_driver_version_major, cuda_driver_version_
 use runyard_types::{ByteSize, TimestampMs};
 
 use crate::legacy_nvml::{self, MemoryInfo};
-use crate::nvml_fields::NvmlFields;
+use crate::nvml_fields::{self, NvmlFields};
 use crate::pci::{self, PciAddress};
+use crate::wrapping_counter::WrappingCounter;
 use crate::{DeviceInfo, DeviceProcess, DeviceSample, device_files};
 
 /// Number of polls between refreshes of properties that rarely change.
 const POLLS_PER_REFRESH: u32 = 30;
 /// An upper bound on the number of NVLinks of any device.
 const NVLINKS_MAX: u32 = 36;
+/// A process that both draws and computes is taken for part of a desktop, such as a browser or a
+/// screen sharing service, if it uses less memory than this.
+const DESKTOP_PROCESS_MAX: ByteSize = ByteSize(512 << 20);
+
+/// The state of a device's NVLinks, which takes several driver calls per link to read.
+#[derive(Debug, Clone, Copy)]
+struct NvlinkState {
+    /// Number of active links.
+    up: Option<u32>,
+    /// The sum of the links' own error counters, for devices that report no totals.
+    errors: Option<u64>,
+}
 
 /// Reads device properties and telemetry from NVML.
 #[derive(Debug)]
@@ -30,8 +43,10 @@ pub(crate) struct NvmlReader {
     nvml: &'static Nvml,
     driver: Option<String>,
     cuda: Option<String>,
-    /// Cached static properties and the number of active NVLinks, by UUID.
-    facts: BTreeMap<String, (DeviceInfo, Option<u32>)>,
+    /// Cached static properties and NVLink state, by UUID.
+    facts: BTreeMap<String, (DeviceInfo, NvlinkState)>,
+    /// The totals of PCIe bytes sent and received, by UUID.
+    pcie: BTreeMap<String, [WrappingCounter; 2]>,
     looks: u32,
 }
 
@@ -55,6 +70,7 @@ impl NvmlReader {
             driver: nvml.sys_driver_version().ok(),
             cuda,
             facts: BTreeMap::new(),
+            pcie: BTreeMap::new(),
             looks: 0,
         }
     }
@@ -99,13 +115,23 @@ impl NvmlReader {
             // 1 means that MIG mode is enabled.
             info.divided = device.mig_mode().is_ok_and(|mode| mode.current == 1);
             let slices = if info.divided { self.slices(&device, &info, at) } else { Vec::new() };
-            found.push((info, DeviceSample { nvlinks, ..sample }));
+            let [sent, received] = self.pcie.entry(info.uuid.clone()).or_default();
+            let sample = DeviceSample {
+                nvlinks: nvlinks.up,
+                nvlink_errors: sample.nvlink_errors.or(nvlinks.errors),
+                pcie_sent: sample.pcie_sent.map(|bytes| ByteSize(sent.advance(bytes.get()))),
+                pcie_received: sample
+                    .pcie_received
+                    .map(|bytes| ByteSize(received.advance(bytes.get()))),
+                ..sample
+            };
+            found.push((info, sample));
             found.extend(slices);
         }
         Ok(found)
     }
 
-    fn facts(&self, device: &Device<'_>, uuid: &str) -> (DeviceInfo, Option<u32>) {
+    fn facts(&self, device: &Device<'_>, uuid: &str) -> (DeviceInfo, NvlinkState) {
         let (nvlinks, peers) = nvlinks(device);
         let pci = device.pci_info().ok().map(|pci| pci.bus_id);
         let address = pci.as_deref().and_then(PciAddress::parse);
@@ -165,18 +191,20 @@ impl NvmlReader {
     }
 }
 
-/// Returns the number of active NVLinks and the PCI addresses of their peers.
-fn nvlinks(device: &Device<'_>) -> (Option<u32>, Vec<String>) {
-    let (mut up, mut peers) = (None, BTreeSet::new());
+/// Returns the state of a device's NVLinks and the PCI addresses of their peers.
+fn nvlinks(device: &Device<'_>) -> (NvlinkState, Vec<String>) {
+    let (mut links, mut up, mut peers) = (0, None, BTreeSet::new());
     for link in 0..NVLINKS_MAX {
         let link = device.link_wrapper_for(link);
         let Ok(active) = link.is_active() else { break };
+        links += 1;
         *up.get_or_insert(0) += u32::from(active);
         if active && let Ok(pci) = link.remote_pci_info() {
             peers.insert(pci.bus_id);
         }
     }
-    (up, peers.into_iter().collect())
+    let errors = up.and_then(|_| nvml_fields::link_errors(device, links));
+    (NvlinkState { up, errors }, peers.into_iter().collect())
 }
 
 /// Returns how `device` is connected to each of `others`, in the notation of `nvidia-smi topo`.
@@ -265,6 +293,8 @@ fn read(
         rows_remapped_uncorrected: bad_rows,
         remap_pending: told(field_id::NVML_FI_DEV_REMAPPED_PENDING).map(|value| value > 0),
         remap_failed: told(field_id::NVML_FI_DEV_REMAPPED_FAILURE).map(|value| value > 0),
+        recovery_action: told(field_id::NVML_FI_DEV_GET_GPU_RECOVERY_ACTION),
+        persistence_mode: device.is_in_persistent_mode().ok(),
         // The registry fills in the XID fields from driver events.
         last_xid: None,
         xids: BTreeMap::new(),
@@ -283,9 +313,14 @@ fn processes(
     let Ok(mut computing) = legacy_nvml::compute_processes(device) else { return (None, None) };
     // Graphics processes, such as a desktop, do not make the device busy, but their memory counts
     // as attributed.
-    let drawing = legacy_nvml::graphics_processes(device).unwrap_or_default();
-    // A process that does both compute and graphics appears in both lists.
-    computing.retain(|info| drawing.iter().all(|other| other.pid != info.pid));
+    let mut drawing = legacy_nvml::graphics_processes(device).unwrap_or_default();
+    // A process that does both, such as a training with a rendered simulation, appears in both
+    // lists. Keep it in one.
+    computing.retain(|info| {
+        drawing.iter().all(|other| other.pid != info.pid)
+            || owned(info).is_none_or(|bytes| bytes >= DESKTOP_PROCESS_MAX)
+    });
+    drawing.retain(|info| computing.iter().all(|other| other.pid != info.pid));
     let process = |info: &ProcessInfo| DeviceProcess { pid: info.pid, memory_used: owned(info) };
     let all: Vec<DeviceProcess> = computing.iter().map(process).collect();
     let sum: Option<u64> =

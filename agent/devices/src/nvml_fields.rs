@@ -11,7 +11,7 @@ use nvml_wrapper_sys::bindings::{field_id, nvmlFieldValue_t};
 use runyard_types::ByteSize;
 
 /// The fields to read, each for the whole device.
-const FIELDS: [c_uint; 13] = [
+const FIELDS: [c_uint; 14] = [
     field_id::NVML_FI_DEV_REMAPPED_COR,
     field_id::NVML_FI_DEV_REMAPPED_UNC,
     field_id::NVML_FI_DEV_REMAPPED_PENDING,
@@ -25,6 +25,7 @@ const FIELDS: [c_uint; 13] = [
     field_id::NVML_FI_DEV_NVLINK_REPLAY_ERROR_COUNT_TOTAL,
     field_id::NVML_FI_DEV_NVLINK_RECOVERY_ERROR_COUNT_TOTAL,
     field_id::NVML_FI_DEV_MEMORY_TEMP,
+    field_id::NVML_FI_DEV_GET_GPU_RECOVERY_ACTION,
 ];
 /// Fields that are reported for a single link unless `ALL_LINKS` is requested.
 const OF_LINKS: [c_uint; 2] = [
@@ -32,6 +33,12 @@ const OF_LINKS: [c_uint; 2] = [
     field_id::NVML_FI_DEV_NVLINK_THROUGHPUT_DATA_RX,
 ];
 const ALL_LINKS: c_uint = c_uint::MAX;
+/// The error counters of a single NVLink.
+const LINK_ERRORS: [c_uint; 3] = [
+    field_id::NVML_FI_DEV_NVLINK_ERROR_DL_REPLAY,
+    field_id::NVML_FI_DEV_NVLINK_ERROR_DL_RECOVERY,
+    field_id::NVML_FI_DEV_NVLINK_ERROR_DL_CRC,
+];
 
 /// The values of `FIELDS` for one device. Counters start when the driver is loaded.
 #[derive(Debug, Default)]
@@ -39,10 +46,11 @@ pub(crate) struct NvmlFields([Option<u64>; FIELDS.len()]);
 
 impl NvmlFields {
     pub(crate) fn of(device: &Device<'_>) -> Self {
-        let told = read(device).unwrap_or_default();
+        let scope = |field| (field, if OF_LINKS.contains(&field) { ALL_LINKS } else { 0 });
+        let told = read(device, &FIELDS.map(scope)).unwrap_or_default();
         let mut all = Self::default();
         for (to, from) in all.0.iter_mut().zip(told) {
-            *to = FieldValueSample::try_from(from).ok().and_then(number);
+            *to = from;
         }
         all
     }
@@ -61,20 +69,29 @@ impl NvmlFields {
     }
 }
 
-fn read(device: &Device<'_>) -> Result<Vec<nvmlFieldValue_t>, NvmlError> {
+/// Returns the sum of the error counters of a device's first `links` NVLinks, or `None` if the
+/// driver reports none of them.
+pub(crate) fn link_errors(device: &Device<'_>, links: u32) -> Option<u64> {
+    let fields: Vec<_> =
+        (0..links).flat_map(|link| LINK_ERRORS.map(|field| (field, link))).collect();
+    read(device, &fields).ok()?.into_iter().flatten().reduce(u64::saturating_add)
+}
+
+/// Reads fields, each given by its ID and its scope.
+fn read(device: &Device<'_>, fields: &[(c_uint, c_uint)]) -> Result<Vec<Option<u64>>, NvmlError> {
     let call = nvml_sym(device.nvml().lib().nvmlDeviceGetFieldValues.as_ref())?;
-    let ask = |field: &c_uint| {
+    let ask = |(field, scope): &(c_uint, c_uint)| {
         // SAFETY: the struct holds only numbers, so all zeros is a valid value.
         let mut value: nvmlFieldValue_t = unsafe { std::mem::zeroed() };
-        value.fieldId = *field;
-        value.scopeId = if OF_LINKS.contains(field) { ALL_LINKS } else { 0 };
+        (value.fieldId, value.scopeId) = (*field, *scope);
         value
     };
-    let mut values: Vec<nvmlFieldValue_t> = FIELDS.iter().map(ask).collect();
+    let mut values: Vec<nvmlFieldValue_t> = fields.iter().map(ask).collect();
     // SAFETY: the handle belongs to this library and lives as long as `device`. `values` has the
     // stated length, and every element has its field ID set.
-    unsafe { nvml_try(call(device.handle(), FIELDS.len() as c_int, values.as_mut_ptr()))? };
-    Ok(values)
+    unsafe { nvml_try(call(device.handle(), values.len() as c_int, values.as_mut_ptr()))? };
+    let told = values.into_iter().map(|value| FieldValueSample::try_from(value).ok());
+    Ok(told.map(|sample| sample.and_then(number)).collect())
 }
 
 fn number(sample: FieldValueSample) -> Option<u64> {

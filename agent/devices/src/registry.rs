@@ -1,6 +1,8 @@
 //! The current state of all devices: latest samples, health records and holders. Health records are
 //! persisted across agent restarts.
 
+mod cuda_readiness;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
@@ -54,6 +56,9 @@ pub(crate) struct DeviceRegistry {
     pub(crate) checking: BTreeSet<String>,
     /// The latest self-test result of each device, by UUID.
     pub(crate) checks: BTreeMap<String, DeviceCheck>,
+    /// The poll count at the last CUDA probe of each physical device. `None` if devices are offered
+    /// without a probe.
+    pub(crate) cuda_probes: Option<BTreeMap<String, u32>>,
     /// Physical devices that an earlier agent saw during this boot, and whether each required
     /// draining the host.
     earlier: BTreeMap<String, bool>,
@@ -115,18 +120,17 @@ impl DeviceRegistry {
         });
         let mut kept = kept.filter(|kept| kept.boot == boot()).unwrap_or_default();
         let written = RecordsVersion { signs: signs(&kept.records), logged: kept.logged, age: 0 };
-        for error in logged.iter().flatten() {
-            let mut all = kept.devices.iter().chain(&kept.offered);
-            if kept.logged.is_some_and(|last| error.line > last)
-                && let Some(info) = all.find(|info| error.is_of(info))
-            {
+        let is_new = |error: &&LoggedXid| kept.logged.is_some_and(|last| error.line > last);
+        for error in logged.iter().flatten().filter(is_new) {
+            let all = kept.devices.iter().chain(&kept.offered);
+            for info in all.filter(|info| error.is_of(info)) {
                 tracing::warn!(
                     uuid = info.uuid,
-                    xid = error.xid,
+                    error = %error.sign,
                     "GPU error occurred while the agent was down"
                 );
                 let record = kept.records.entry(info.uuid.clone()).or_default();
-                record.note(Symptom::Xid(error.xid), at, "");
+                record.note(error.sign, at, &error.detail);
             }
         }
         let newly = kept.offered.into_iter().filter(|info| is_withheld(&kept.records, info));
@@ -212,6 +216,10 @@ impl DeviceRegistry {
         self.busy.clear();
         // Restart the grace period: a reloaded driver may take a moment to list all devices.
         self.missed.clear();
+        // The driver that returns may be another version, or lack its fabric manager.
+        if let Some(probes) = &mut self.cuda_probes {
+            probes.clear();
+        }
         for (info, sample) in &mut self.devices {
             *sample = unread(sample);
             let record = self.records.entry(info.hardware().to_owned()).or_default();
@@ -229,12 +237,11 @@ impl DeviceRegistry {
     pub(crate) fn logged(&mut self, news: &[LoggedXid], at: TimestampMs) {
         for error in news {
             self.logged = Some(error.line);
-            let Some((info, _)) = self.devices.iter().find(|(info, _)| error.is_of(info)) else {
-                continue;
-            };
-            let record = self.records.entry(info.uuid.clone()).or_default();
-            if !record.is_new_since(Symptom::Xid(error.xid), error.after) {
-                record.note(Symptom::Xid(error.xid), at, "");
+            for (info, _) in self.devices.iter().filter(|(info, _)| error.is_of(info)) {
+                let record = self.records.entry(info.uuid.clone()).or_default();
+                if !record.is_new_since(error.sign, error.after) {
+                    record.note(error.sign, at, &error.detail);
+                }
             }
         }
     }
@@ -305,6 +312,9 @@ impl DeviceRegistry {
                 HealthStatus::Busy("partitioned: its MIG instances are offered instead".into())
             }
             (_, Some(user)) => HealthStatus::Busy(user),
+            _ if !held && self.lacks_cuda_probe(info) => {
+                HealthStatus::Busy("checking that CUDA starts".into())
+            }
             (Some(verdict), None) => HealthStatus::Warned(verdict.reason),
             (None, None) if info.memory.is_none() => {
                 HealthStatus::Warned("the driver does not report the memory size".into())

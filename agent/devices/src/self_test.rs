@@ -12,6 +12,12 @@ use crate::helper;
 
 /// The first command-line argument, which selects self-test mode.
 pub(crate) const VERB: &str = "__devices-check";
+/// The first command-line argument that selects a CUDA probe: a self-test that ends once CUDA has
+/// initialized.
+pub(crate) const PROBE_VERB: &str = "__devices-probe";
+/// `CUDA_ERROR_SYSTEM_NOT_READY` and `CUDA_ERROR_SYSTEM_DRIVER_MISMATCH`. Unlike other
+/// initialization errors, they hit every program on the host, whatever its user or environment.
+const HOST_ERRORS: [i32; 2] = [802, 803];
 
 /// Size of the buffer that is filled, copied and compared. Large enough that copy speed reflects
 /// the link's bandwidth.
@@ -36,18 +42,22 @@ pub(crate) enum SelfTestResult {
     Failed { why: String },
     /// CUDA failed to initialize, before reaching the device.
     NoCuda { why: String },
+    /// CUDA failed to initialize with one of the [`HOST_ERRORS`].
+    CudaNotReady { why: String },
+    /// CUDA initialized, which is all that a probe tests.
+    CudaStarted,
     /// The test could not run, which implies nothing about the device.
     Unchecked { why: String },
 }
 
 /// Tests the visible device and writes the result to stdout.
-pub(crate) fn serve(library: Option<&Path>) {
+pub(crate) fn serve(library: Option<&Path>, is_probe: bool) {
     std::thread::spawn(|| {
         let _ = std::io::copy(&mut std::io::stdin().lock(), &mut std::io::sink());
         helper::die();
     });
     let found = match Cuda::open(library) {
-        Ok(cuda) => check(&cuda),
+        Ok(cuda) => check(&cuda, is_probe),
         Err(error) => SelfTestResult::Unchecked { why: format!("CUDA is unavailable ({error})") },
     };
     if let Ok(line) = serde_json::to_vec(&found) {
@@ -55,9 +65,14 @@ pub(crate) fn serve(library: Option<&Path>) {
     }
 }
 
-fn check(cuda: &Cuda) -> SelfTestResult {
-    if let Err(refused) = cuda.start() {
-        return SelfTestResult::NoCuda { why: refused.to_string() };
+fn check(cuda: &Cuda, is_probe: bool) -> SelfTestResult {
+    match cuda.start() {
+        Err(refused) if HOST_ERRORS.contains(&refused.code) => {
+            return SelfTestResult::CudaNotReady { why: refused.to_string() };
+        }
+        Err(refused) => return SelfTestResult::NoCuda { why: refused.to_string() },
+        Ok(()) if is_probe => return SelfTestResult::CudaStarted,
+        Ok(()) => {}
     }
     run_device_self_test(cuda).unwrap_or_else(|refused| match is_cuda_device_fault(refused.code) {
         true => SelfTestResult::Failed { why: refused.to_string() },

@@ -105,7 +105,7 @@ const FAMILIES: [(&str, &str, &[LabelledGpuValue]); 14] = [
     ),
     (
         "runyard_gpu_pcie_bytes_total",
-        "Bytes transferred over PCIe since the driver was loaded.",
+        "Bytes transferred over PCIe. Too low for traffic above 4 GiB/s, because the driver's counter wraps.",
         &[
             (&[("direction", "sent")], |own| count(own.sample.pcie_sent_bytes)),
             (&[("direction", "received")], |own| count(own.sample.pcie_received_bytes)),

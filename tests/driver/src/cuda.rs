@@ -41,7 +41,7 @@ fn memory(bytes: usize) -> *mut c_void {
 
 #[unsafe(no_mangle)]
 extern "C" fn cuInit(_: c_uint) -> c_int {
-    if device() == Some(ComputeBehavior::NoCuda) { SYSTEM_NOT_READY } else { SUCCESS }
+    if let Some(ComputeBehavior::NoCuda(code)) = device() { code } else { SUCCESS }
 }
 
 #[unsafe(no_mangle)]

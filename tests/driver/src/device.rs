@@ -15,8 +15,8 @@ use nvml_wrapper_sys::bindings::{
     nvmlValueType_enum_NVML_VALUE_TYPE_UNSIGNED_LONG_LONG as UNSIGNED_LONG_LONG,
 };
 
-use crate::FakeGpu;
 use crate::response::{NvmlFailure, code, device, handle, newer, put, put_text, supported};
+use crate::{FakeGpu, GpuProcess};
 
 /// NVML's clock type for memory; the other types are clocks of the chip.
 const MEMORY_CLOCK: nvmlClockType_t = 2;
@@ -242,28 +242,36 @@ extern "C" fn nvmlDeviceGetComputeRunningProcesses_v2(
 ) -> nvmlReturn_t {
     code(device(handle).and_then(|(gpu, slice)| {
         let processes = if slice.is_none() { gpu.processes } else { Vec::new() };
-        if count.is_null() {
-            return Err(NvmlFailure(INVALID_ARGUMENT));
-        }
-        // SAFETY: the C API requires the caller to store the buffer's capacity in `count`.
-        let room = unsafe { count.read() } as usize;
-        put(count, processes.len() as c_uint)?;
-        if processes.len() > room {
-            return Err(NvmlFailure(INSUFFICIENT_SIZE));
-        }
-        for (at, process) in processes.iter().enumerate() {
-            // SAFETY: the buffer's capacity is greater than `at`.
-            let to = unsafe { infos.add(at) };
-            let info = nvmlProcessInfo_t {
-                pid: process.pid,
-                usedGpuMemory: process.memory_bytes.unwrap_or(u64::MAX),
-                gpuInstanceId: c_uint::MAX,
-                computeInstanceId: c_uint::MAX,
-            };
-            put(to, info)?;
-        }
-        Ok(())
+        put_processes(&processes, count, infos)
     }))
+}
+
+fn put_processes(
+    processes: &[GpuProcess],
+    count: *mut c_uint,
+    infos: *mut nvmlProcessInfo_t,
+) -> Result<(), NvmlFailure> {
+    if count.is_null() {
+        return Err(NvmlFailure(INVALID_ARGUMENT));
+    }
+    // SAFETY: the C API requires the caller to store the buffer's capacity in `count`.
+    let room = unsafe { count.read() } as usize;
+    put(count, processes.len() as c_uint)?;
+    if processes.len() > room {
+        return Err(NvmlFailure(INSUFFICIENT_SIZE));
+    }
+    for (at, process) in processes.iter().enumerate() {
+        // SAFETY: the buffer's capacity is greater than `at`.
+        let to = unsafe { infos.add(at) };
+        let info = nvmlProcessInfo_t {
+            pid: process.pid,
+            usedGpuMemory: process.memory_bytes.unwrap_or(u64::MAX),
+            gpuInstanceId: c_uint::MAX,
+            computeInstanceId: c_uint::MAX,
+        };
+        put(to, info)?;
+    }
+    Ok(())
 }
 
 #[unsafe(no_mangle)]
@@ -278,14 +286,21 @@ extern "C" fn nvmlDeviceGetGraphicsRunningProcesses_v3(
     }
 }
 
-/// Reports no graphics processes.
 #[unsafe(no_mangle)]
 extern "C" fn nvmlDeviceGetGraphicsRunningProcesses_v2(
     handle: nvmlDevice_t,
     count: *mut c_uint,
-    _: *mut nvmlProcessInfo_t,
+    infos: *mut nvmlProcessInfo_t,
 ) -> nvmlReturn_t {
-    code(device(handle).and_then(|_| put(count, 0)))
+    code(device(handle).and_then(|(gpu, _)| put_processes(&gpu.graphics_processes, count, infos)))
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn nvmlDeviceGetPersistenceMode(
+    handle: nvmlDevice_t,
+    mode: *mut nvmlEnableState_t,
+) -> nvmlReturn_t {
+    tell(handle, mode, |gpu| gpu.persistence_mode.map(nvmlEnableState_t::from))
 }
 
 #[unsafe(no_mangle)]
@@ -315,6 +330,10 @@ extern "C" fn nvmlDeviceGetFieldValues(
                 field_id::NVML_FI_DEV_NVLINK_THROUGHPUT_DATA_TX => linked.map(|[sent, _]| sent),
                 field_id::NVML_FI_DEV_NVLINK_THROUGHPUT_DATA_RX => linked.map(|[_, got]| got),
                 field_id::NVML_FI_DEV_NVLINK_REPLAY_ERROR_COUNT_TOTAL => gpu.nvlink_replays,
+                field_id::NVML_FI_DEV_NVLINK_ERROR_DL_REPLAY => {
+                    gpu.replays_by_link.get(value.scopeId as usize).copied()
+                }
+                field_id::NVML_FI_DEV_GET_GPU_RECOVERY_ACTION => gpu.recovery_action,
                 field_id::NVML_FI_DEV_MEMORY_TEMP => gpu.memory_celsius.map(u64::from),
                 _ => found.map(u64::from),
             };

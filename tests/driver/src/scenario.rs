@@ -75,9 +75,15 @@ pub struct FakeGpu {
     pub nvlink_kib: Option<[u64; 2]>,
     /// Total NVLink replays (retransmissions).
     pub nvlink_replays: Option<u64>,
+    /// Replays of each NVLink, for a GPU that reports no total.
+    pub replays_by_link: Vec<u64>,
+    /// An `nvmlDeviceGpuRecoveryAction_t`.
+    pub recovery_action: Option<u64>,
+    pub persistence_mode: Option<bool>,
     /// MIG instances, if the GPU is in MIG mode.
     pub slices: Option<Vec<MigInstance>>,
     pub processes: Vec<GpuProcess>,
+    pub graphics_processes: Vec<GpuProcess>,
     /// Also report each process that has a file named after `uuid` open as a compute process using
     /// 1 GiB.
     pub by_file: bool,
@@ -97,8 +103,8 @@ pub enum ComputeBehavior {
     Hangs,
     /// Context creation fails with this CUDA error.
     Fails(i32),
-    /// CUDA fails to initialize.
-    NoCuda,
+    /// CUDA fails to initialize with this error.
+    NoCuda(i32),
 }
 
 impl Default for FakeGpu {
@@ -134,8 +140,12 @@ impl FakeGpu {
             nvlinks: Vec::new(),
             nvlink_kib: None,
             nvlink_replays: None,
+            replays_by_link: Vec::new(),
+            recovery_action: None,
+            persistence_mode: Some(true),
             slices: None,
             processes: Vec::new(),
+            graphics_processes: Vec::new(),
             by_file: false,
             compute: ComputeBehavior::Rightly,
         }
@@ -163,7 +173,7 @@ pub struct MigInstance {
     pub memory_used_bytes: u64,
 }
 
-/// A compute process on a device.
+/// A compute or graphics process on a device.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GpuProcess {
     pub pid: u32,

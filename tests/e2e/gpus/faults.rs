@@ -156,7 +156,8 @@ fn f38_hung_gpu_driver_blocks_neither_agent_nor_worker_and_helper_dies_with_agen
     let callers = |dir: &Path| {
         processes_of(dir).into_iter().filter(|line| line.contains("__devices")).collect::<Vec<_>>()
     };
-    assert_eq!(callers(&host.dir).len(), 1);
+    // A CUDA probe may still be running beside the helper.
+    host.until(&cluster, "one caller", |_| callers(&host.dir).len() == 1);
     host.play(|scene| scene.trouble = Some(DriverFault::Hangs));
     host.kill();
     wait_for("the caller's end", OVER, || match callers(&host.dir) {

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use runyard_agent_core::CoreInput;
 use runyard_devices::DeviceManager;
 use runyard_devices::health::WorkloadImpact;
-use runyard_runtime::kill_marked;
+use runyard_runtime::{ExitReason, kill_marked};
 
 use super::{WorkerContext, WorkerHandle};
 use crate::fault::{WorkerFailure, blocking};
@@ -37,10 +37,21 @@ pub(super) async fn wait_until_devices_free(ctx: &Arc<WorkerContext>, job: &Arc<
     }
     let begun = Instant::now();
     refresh(&ctx.devices).await;
-    if job.status(&ctx.paths).ok().flatten().is_none_or(|status| status.code != Some(0))
+    let status = job.status(&ctx.paths).ok().flatten();
+    if status.as_ref().is_none_or(|status| status.code != Some(0))
         && ctx.devices.work(&job.key).is_none_or(|(work, _)| work == WorkloadImpact::Untouched)
     {
-        tokio::time::sleep(ERROR_REPORT_DELAY).await;
+        let failed = status.is_some_and(|status| status.reason == ExitReason::Exit);
+        // The driver reports no error for a stage that failed because CUDA does not start.
+        let (devices, probed) = (ctx.devices.clone(), uuids.clone());
+        let probe = blocking(move || {
+            if failed {
+                devices.probe_cuda(&probed);
+            }
+            Ok(())
+        });
+        // The probe fails only by panicking, which is logged.
+        let _ = tokio::join!(probe, tokio::time::sleep(ERROR_REPORT_DELAY));
         refresh(&ctx.devices).await;
     }
     loop {

@@ -27,6 +27,7 @@ fn printed() -> String {
             ClearCondition::Gone => "the cause disappears",
             ClearCondition::Hour => "an hour without recurrence",
             ClearCondition::Checked => "a passed self-test",
+            ClearCondition::CudaStarts => "CUDA starts",
             ClearCondition::Reset => "a reset",
         };
         let source = match rule.source {
@@ -35,6 +36,7 @@ fn printed() -> String {
             RuleSource::Plugin => "plugin",
             RuleSource::Dcgm => "DCGM",
             RuleSource::Nvml => "NVML",
+            RuleSource::FabricManager => "Fabric Manager",
             RuleSource::Own => "",
         };
         let (sign, means, remedy) = (rule.sign, rule.means, rule.remedy);

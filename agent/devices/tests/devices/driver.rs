@@ -1,5 +1,9 @@
 //! Tests device monitoring through the helper process, against a scripted fake driver.
 
+mod counters;
+mod cuda_start;
+mod recovery;
+
 use std::io::Write as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
@@ -56,14 +60,16 @@ impl Host {
 
     /// Appends an XID error to the fake kernel log, whether or not an agent is running.
     fn log(&self, line: u64, gpu: &FakeGpu, xid: u64) {
+        let text = format!("NVRM: Xid (PCI:0000:{:02x}:00): {xid}, pid=7, as scripted", gpu.bus);
+        self.log_text(line, &text);
+    }
+
+    /// Appends any message to the fake kernel log.
+    fn log_text(&self, line: u64, text: &str) {
         let path = self.kernel_log();
         let mut log =
             std::fs::OpenOptions::new().create(true).append(true).open(path).expect("a log");
-        let text = format!(
-            "4,{line},7,-;NVRM: Xid (PCI:0000:{:02x}:00): {xid}, pid=7, as scripted\n",
-            gpu.bus
-        );
-        log.write_all(text.as_bytes()).expect("written");
+        log.write_all(format!("4,{line},7,-;{text}\n").as_bytes()).expect("written");
     }
 
     fn config(&self) -> DevicesConfig {
@@ -535,7 +541,7 @@ fn gpu_failing_self_test_is_withheld_until_passing_check_or_reset() {
         // Uncorrectable ECC error.
         gpu(2, ComputeBehavior::Fails(214)),
         gpu(3, ComputeBehavior::CopiesSlowly),
-        gpu(4, ComputeBehavior::NoCuda),
+        gpu(4, ComputeBehavior::NoCuda(100)),
         // The device is in use by another process.
         gpu(5, ComputeBehavior::Fails(46)),
     ]);
@@ -561,7 +567,11 @@ fn gpu_failing_self_test_is_withheld_until_passing_check_or_reset() {
     );
     assert!(said(2).starts_with("withheld: the self-test failed with an error"));
     assert!(said(3).starts_with("warned: host-to-device copies are slower"), "{}", said(3));
-    assert!(said(4).contains("CUDA_ERROR_SYSTEM_NOT_READY"), "{}", said(4));
+    assert!(
+        said(4).starts_with("warned: ") && said(4).contains("CUDA_ERROR_NO_DEVICE"),
+        "{}",
+        said(4)
+    );
     let awaits: Vec<_> = uuids.iter().map(|uuid| devices.awaits_check(uuid)).collect();
     assert_eq!(awaits, [false, false, true, false, false, false]);
 

@@ -1,0 +1,59 @@
+//! CUDA probes, which test only that CUDA initializes.
+//!
+//! NVML lists a GPU even while every CUDA program fails on it, as on an NVSwitch host without its
+//! fabric manager. A probe creates no context, so it does not disturb work on the device.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::{DeviceManager, MonitorShared, now};
+use crate::check::DeviceChecker;
+
+/// Upper bound on one wait of the probe thread. Every poll wakes it anyway.
+const IDLE_WAIT: Duration = Duration::from_secs(3_600);
+
+impl DeviceManager {
+    /// Tests that CUDA initializes on the real devices among `uuids`. Where the host prevents that,
+    /// the device is withheld and its holder is excused. Blocks for about a second, or a minute if
+    /// the driver hangs.
+    pub fn probe_cuda(&self, uuids: &[String]) {
+        let real: Vec<_> = uuids.iter().filter(|uuid| !self.is_simulated(uuid)).cloned().collect();
+        probe(&self.inner, &self.cuda_prober, &real);
+    }
+
+    /// Starts the thread that probes new devices, and those on which CUDA is not ready.
+    pub(super) fn start_cuda_probes(&self) -> std::io::Result<()> {
+        let (shared, prober) = (Arc::clone(&self.inner), Arc::clone(&self.cuda_prober));
+        let run = move || {
+            loop {
+                let state = shared.until(IDLE_WAIT, |state| {
+                    state.closed || !state.known.due_cuda_probes().is_empty()
+                });
+                if state.closed {
+                    return;
+                }
+                let due = state.known.due_cuda_probes();
+                drop(state);
+                probe(&shared, &prober, &due);
+            }
+        };
+        std::thread::Builder::new().name("devices-cuda".into()).spawn(run).map(drop)
+    }
+}
+
+/// Probes the devices in parallel and records the outcomes. The next poll persists them.
+fn probe(shared: &MonitorShared, prober: &DeviceChecker, uuids: &[String]) {
+    let probe_one = |uuid: &str| {
+        let outcome = prober.check(uuid, || shared.lock().closed);
+        tracing::debug!(uuid, ?outcome, "CUDA probe finished");
+        shared.told(|known| known.cuda_probed(uuid, outcome, now()));
+    };
+    std::thread::scope(|scope| {
+        for uuid in uuids {
+            let probe_one = &probe_one;
+            if std::thread::Builder::new().spawn_scoped(scope, move || probe_one(uuid)).is_err() {
+                probe_one(uuid);
+            }
+        }
+    });
+}
