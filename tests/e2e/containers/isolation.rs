@@ -112,26 +112,48 @@ fn a_container_gets_the_gpus_of_its_stage_by_cdi() {
     agent.args(["agent", "--node", "gpu", "--cpus", "2", "--join"]);
     agent.arg(format!("{token}@{}", cluster.address())).arg("--dir").arg(dir.join("state"));
     agent.env("RUNYARD_NVML_LIB", library()).env(SCENE_VARIABLE, cluster.root().join("scene.json"));
+    agent.env("RUNYARD_CONTAINER_ENGINE", "podman");
     let log = std::fs::File::create(dir.join("agent.log")).expect("a log");
     let mut agent = agent.stdin(Stdio::null()).stderr(log).spawn().expect("it starts");
     cluster.wait_nodes("ready", 1);
-    let doctor_misses_it = |wanted: bool| {
-        wait_for("the doctor's word on CDI", OVER, || {
+    let doctor_says = |words: &str| {
+        wait_for(&format!("the doctor to say `{words}`"), OVER, || {
             let said = cluster.cli(cluster.root(), &["doctor", "--node", "gpu", "-o", "json"]);
-            let has = |words: &str| said.stdout.contains(words);
-            let is_so = has("cgroup manager") && has("nvidia-ctk cdi generate") == wanted;
-            if is_so { Ok(()) } else { Err(said.to_string()) }
+            if said.stdout.contains(words) { Ok(()) } else { Err(said.to_string()) }
         });
+    };
+    let write_with = |change: &dyn Fn(&mut Value)| {
+        let mut spec = spec.clone();
+        change(&mut spec);
+        fs_err::write(&file, spec.to_string()).expect("written");
     };
     // The host may have its own CDI specification.
     if ["/etc/cdi", "/var/run/cdi"].into_iter().flat_map(std::fs::read_dir).flatten().count() == 0 {
-        doctor_misses_it(true);
+        doctor_says("nvidia-ctk cdi generate");
+        write_with(&|spec| {
+            spec["devices"][0]["name"] = "0".into();
+            spec["devices"][1]["name"] = "all".into();
+        });
+        doctor_says("by its UUID");
     }
-    fs_err::write(&file, spec.to_string()).expect("written");
-    doctor_misses_it(false);
+    if podman.run(&["--version"]).contains("version 4.") {
+        write_with(&|spec| {
+            spec["cdiVersion"] = "0.7.0".into();
+            spec["devices"][0]["containerEdits"]["additionalGids"] = serde_json::json!([44]);
+        });
+        doctor_says("which has CDI version 0.7.0");
+    }
+    // Only starting a container shows that a specification is outdated.
+    write_with(&|spec| {
+        spec["devices"][0]["containerEdits"]["deviceNodes"][0]["path"] = "/dev/runyard-gone".into();
+    });
+    doctor_says("a test container failed to start");
+    write_with(&|_| {});
+    doctor_says("a test container started with 2 GPU");
 
-    let script =
-        format!("env | grep CDI_; [ -c {node} ] && echo \"a node for $CUDA_VISIBLE_DEVICES\"");
+    let script = format!(
+        "echo \"memlock $(ulimit -l).\"; env | grep CDI_; [ -c {node} ] && echo \"a node for $CUDA_VISIBLE_DEVICES\""
+    );
     let run = submit(
         &cluster,
         "cdi",
@@ -144,6 +166,10 @@ fn a_container_gets_the_gpus_of_its_stage_by_cdi() {
     assert_eq!(over["state"], "succeeded", "{over}\n{log}");
     assert_eq!(log.matches("=given").count(), 1, "one of the two: {log}");
     assert!(log.contains("a node for GPU-"), "{log}");
+    // Root may be unable to raise the hard limit, and the container must start regardless.
+    let hard = Command::new("sh").args(["-c", "ulimit -l unlimited; ulimit -Hl"]).output();
+    let hard = String::from_utf8_lossy(&hard.expect("it runs").stdout).trim().to_owned();
+    assert!(log.contains(&format!("memlock {hard}.")), "{hard}: {log}");
 }
 
 #[test]

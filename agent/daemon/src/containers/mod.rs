@@ -8,10 +8,11 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError, mpsc};
 use std::time::Duration;
 
-use runyard_devices::DeviceManager;
+use runyard_devices::{DeviceManager, HealthStatus};
 use runyard_proto::v1::HostCheck;
 use runyard_runtime::container::{
-    ContainerEngine, EngineUnavailable, ImagePullError, LocalImageCache, VulnerableRuntime, cdi,
+    ContainerEngine, ContainerStartCheck, EngineUnavailable, ImagePullError, LocalImageCache,
+    VulnerableRuntime,
 };
 use runyard_types::ImageRef;
 use tokio::sync::watch;
@@ -143,8 +144,14 @@ impl ContainerManager {
         });
         match now {
             Ok(engine) => {
-                let mut all = devices.into_iter().flat_map(DeviceManager::inventory);
-                check_engine(&engine, all.any(|device| !device.simulated), &cdi::FOLDERS)
+                let all = devices.into_iter().flat_map(DeviceManager::inventory);
+                let usable = all.filter(|device| {
+                    !device.simulated
+                        && !device.divided
+                        && !matches!(device.health, HealthStatus::Faulty(_))
+                });
+                let gpus: Vec<String> = usable.map(|device| device.uuid).collect();
+                summarize_check(&engine, engine.check_start(&gpus), gpus.len())
             }
             Err(error @ EngineUnavailable::Absent) => {
                 HostCheck::ok(NAME, format!("none: {error}; only stages with `image:` need one"))
@@ -158,17 +165,24 @@ impl ContainerManager {
     }
 }
 
-/// Checks what a working engine still lacks. It can pass real GPUs to containers only with a CDI
-/// specification in one of `cdi_folders`.
-fn check_engine(engine: &ContainerEngine, has_gpus: bool, cdi_folders: &[&str]) -> HostCheck {
+/// Reports what a working engine still lacks, given the attempt to start a container with `gpus`
+/// GPUs.
+fn summarize_check(engine: &ContainerEngine, start: ContainerStartCheck, gpus: usize) -> HostCheck {
     let mut found = engine.describe();
     let mut remedies: Vec<String> =
         engine.vulnerable_runtimes().iter().map(VulnerableRuntime::remedy).collect();
-    if has_gpus && !cdi::has_gpu_cdi_spec(cdi_folders) {
-        let (kind, folders) = (cdi::GPU_KIND, cdi_folders.join(" or "));
-        found.push_str(&format!("; no GPU support: no CDI specification for {kind} in {folders}"));
-        let generate = "nvidia-ctk cdi generate --output=/etc/cdi/nvidia.yaml";
-        remedies.push(format!("if stages with `image:` use GPUs, run `{generate}` as root"));
+    match (start.started, gpus) {
+        (true, 0) => found.push_str("; a test container started"),
+        (true, _) => found.push_str(&format!("; a test container started with {gpus} GPU(s)")),
+        (false, _) if start.problems.is_empty() => found.push_str("; no image to test it with"),
+        (false, _) => {}
+    }
+    for one in start.problems {
+        // The engine's description already has the problems that need no container to find.
+        if !found.contains(&one.problem) {
+            found.push_str(&format!("; {}", one.problem));
+        }
+        remedies.push(one.remedy);
     }
     match remedies.is_empty() {
         true => HostCheck::ok(NAME, found),
@@ -204,25 +218,6 @@ pub(crate) async fn poll_for_engine(containers: Arc<ContainerManager>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn missing_cdi_spec_warns_with_nvidia_ctk_remedy() {
-        let engine =
-            ContainerEngine::of_command(&["/usr/bin/podman".into()]).expect("it is named so");
-        let dir = tempfile::tempdir().expect("a folder");
-        let folder = dir.path().to_str().expect("text");
-        let check = |has_gpus| check_engine(&engine, has_gpus, &[folder]);
-        assert_eq!(check(false).state, "ok");
-        let HostCheck { state, found, remedy, .. } = check(true);
-        assert_eq!(state, "warn");
-        assert!(found.contains("no CDI specification") && found.contains(folder), "{found}");
-        assert!(
-            remedy.contains("`nvidia-ctk cdi generate --output=/etc/cdi/nvidia.yaml`"),
-            "{remedy}"
-        );
-        fs_err::write(dir.path().join("nvidia.yaml"), "kind: nvidia.com/gpu\n").expect("written");
-        assert_eq!(check(true).state, "ok");
-    }
 
     #[test]
     fn container_stage_waits_only_for_first_engine_probe() {

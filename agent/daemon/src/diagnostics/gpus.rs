@@ -52,7 +52,21 @@ pub(super) fn check(devices: &DeviceManager, beside_agent: bool) -> HostCheck {
     }
     let simulated = all.iter().filter(|device| device.simulated).count();
     let whole = all.iter().filter(|device| device.slice_of.is_none()).count();
-    compare(whole, simulated, listed())
+    let in_kernel = std::fs::read_dir("/proc/driver/nvidia/gpus").map_or(0, Iterator::count);
+    unreachable_gpus(whole, in_kernel).unwrap_or_else(|| compare(whole, simulated, listed()))
+}
+
+/// Warns if the kernel driver has GPUs but the agent sees none, as in a container that was started
+/// without NVIDIA's runtime.
+fn unreachable_gpus(offered: usize, in_kernel: usize) -> Option<HostCheck> {
+    (offered == 0 && in_kernel > 0).then(|| {
+        HostCheck::warn(
+            NAME,
+            format!("none offered, but the kernel driver has {in_kernel}"),
+            "check that `nvidia-smi` works; an agent in a container needs `--gpus all`, or \
+             `runtimeClassName: nvidia` in Kubernetes",
+        )
+    })
 }
 
 /// Runs a short self-test on every idle GPU. Tests that exceed the timeout continue in the
@@ -213,6 +227,8 @@ mod tests {
     fn gpu_visible_only_to_nvidia_smi_is_a_warning() {
         assert_eq!(compare(2, 0, Some(2)).state, "ok");
         assert_eq!(compare(0, 0, None).state, "ok");
+        assert_eq!(unreachable_gpus(0, 8).expect("a warning").state, "warn");
+        assert_eq!((unreachable_gpus(0, 0), unreachable_gpus(4, 8)), (None, None));
         assert_eq!(compare(2, 2, None).found, "2, simulated");
         let fewer = compare(0, 0, Some(8));
         assert!(fewer.state == "warn" && fewer.found.contains("lists 8"), "{fewer:?}");

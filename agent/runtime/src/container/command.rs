@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 
 use runyard_types::ImageRef;
 
-use super::cdi::GPU_KIND;
 use super::engine::{ContainerEngine, EngineKind, LABEL};
+use super::host_devices::{HostDevices, HostProblem};
 use crate::processes::MARK;
 use crate::spec::UnixUser;
 
@@ -87,7 +87,7 @@ pub struct ContainerSpec<'a> {
     pub tmp: &'a Path,
     /// The container's network mode.
     pub network: NetworkMode,
-    /// The UUIDs of the GPUs to expose, as named in the CDI specification.
+    /// The UUIDs of the GPUs to expose.
     pub gpus: Vec<String>,
     /// The host user to run as. Defaults to the agent's user.
     pub user: Option<&'a UnixUser>,
@@ -115,6 +115,9 @@ pub enum ContainerError {
         /// The rejected path.
         path: PathBuf,
     },
+    /// The engine cannot pass GPUs on this host.
+    #[error("cannot give GPUs to a container on this node: {0}")]
+    Gpus(HostProblem),
     /// A file system operation failed.
     #[error("failed to prepare the container")]
     Io(#[from] io::Error),
@@ -126,6 +129,14 @@ impl ContainerEngine {
     /// After a normal exit, podman has already removed the container. Docker keeps it so that
     /// [`Self::ran_out_of_memory`] can be queried, and it must then be [removed](Self::remove).
     pub fn command(&self, container: &ContainerSpec<'_>) -> Result<Vec<OsString>, ContainerError> {
+        self.command_on(&HostDevices::inspect(self), container)
+    }
+
+    fn command_on(
+        &self,
+        host: &HostDevices,
+        container: &ContainerSpec<'_>,
+    ) -> Result<Vec<OsString>, ContainerError> {
         let mut line = ArgvBuilder(vec![self.program.clone().into()]);
         if self.kind == EngineKind::Podman {
             line.add("--log-level=error");
@@ -191,9 +202,10 @@ impl ContainerEngine {
                 line.mount(&inside, &inside, true)?;
             }
         }
-        for gpu in &container.gpus {
-            line.add(format!("--device={GPU_KIND}={gpu}"));
-        }
+        let gpus = self.gpu_options(host, &container.gpus).map_err(ContainerError::Gpus)?;
+        let has_host_network = container.network == NetworkMode::Host;
+        let rdma = self.rdma_options(host, has_host_network, !container.gpus.is_empty());
+        line.0.extend(gpus.into_iter().chain(rdma).map(OsString::from));
         line.path("--workdir=", container.cwd);
         line.add(format!("{ENTRYPOINT}/bin/sh")).add(container.image.to_string());
         line.add("-c").add(BEGIN).add(container.begun);
@@ -377,7 +389,8 @@ mod tests {
             cgroups: (&[], Path::new("/nowhere")),
         };
         change(&mut container);
-        let line = engine(kind).command(&container).map_err(|error| error.to_string())?;
+        let line = engine(kind).command_on(&HostDevices::default(), &container);
+        let line = line.map_err(|error| error.to_string())?;
         Ok(line.iter().map(|word| word.to_string_lossy().into_owned()).collect())
     }
 

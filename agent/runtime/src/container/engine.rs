@@ -8,6 +8,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use super::cdi;
+use super::host_devices::HostDevices;
 use super::vulnerabilities::{self, VulnerableRuntime};
 use crate::step::{self, StepError, StepOutcome};
 
@@ -21,6 +23,8 @@ pub(super) const MARK: &str = "runyard:";
 const NAME: &str = "runyard-";
 /// The label on an agent's containers. Its value is the agent's name.
 pub(super) const LABEL: &str = "runyard.agent";
+/// The environment variable that restricts the agent to one engine, `podman` or `docker`.
+const ENGINE_VARIABLE: &str = "RUNYARD_CONTAINER_ENGINE";
 /// Standard locations of podman's init binary, tried before searching `PATH`.
 const INITS: [&str; 3] = [
     "/usr/libexec/podman/catatonit",
@@ -43,7 +47,10 @@ const NAMES: [(EngineKind, &str); 2] =
 pub struct ContainerEngine {
     pub(super) kind: EngineKind,
     pub(super) program: PathBuf,
-    version: String,
+    pub(super) version: String,
+    /// The directories from which the engine reads CDI specifications. Empty for a Docker without
+    /// CDI.
+    pub(super) cdi_folders: Vec<PathBuf>,
     /// Whether root in a container maps to the invoking user rather than the host's root.
     pub(super) rootless: bool,
     /// The engine's cgroup manager: `cgroupfs` or `systemd`.
@@ -100,20 +107,33 @@ pub enum EngineError {
 }
 
 impl ContainerEngine {
-    /// Looks for podman, then docker, and returns the first that works. Querying an engine takes a
-    /// few tenths of a second.
+    /// Looks for podman, then docker, and returns the first that works. Docker wins if only it can
+    /// pass GPUs. Querying an engine takes a few tenths of a second.
     pub fn find() -> Result<Self, EngineUnavailable> {
+        let pinned = std::env::var(ENGINE_VARIABLE).unwrap_or_default();
+        let allowed = NAMES.into_iter().filter(|(_, name)| pinned.is_empty() || pinned == *name);
+        let mut answers = allowed.filter_map(|(kind, name)| {
+            Some((name, Self::query_engine_info(kind, find_on_path(name)?)))
+        });
         let mut missing = EngineUnavailable::Absent;
-        for (kind, name) in NAMES {
-            let Some(program) = find_on_path(name) else { continue };
-            match Self::query_engine_info(kind, program) {
-                Ok(engine) => return Ok(engine.refresh_vulnerabilities()),
+        while let Some((name, answer)) = answers.next() {
+            match answer {
+                Ok(engine) => {
+                    let engine =
+                        engine.or_gpu_engine(|| answers.next()?.1.ok(), HostDevices::inspect);
+                    return Ok(engine.refresh_vulnerabilities());
+                }
                 // Keep podman's error: if both are installed, podman is the intended engine.
                 Err(why) if missing == EngineUnavailable::Absent => {
                     missing = EngineUnavailable::Broken { program: name.to_owned(), why };
                 }
                 Err(_) => {}
             }
+        }
+        if missing == EngineUnavailable::Absent && !pinned.is_empty() {
+            let why =
+                format!("{ENGINE_VARIABLE} must be `podman` or `docker`, and on the agent's PATH");
+            missing = EngineUnavailable::Broken { program: format!("`{pinned}`"), why };
         }
         Err(missing)
     }
@@ -153,6 +173,7 @@ impl ContainerEngine {
             kind,
             program,
             version: String::new(),
+            cdi_folders: Vec::new(),
             rootless: false,
             cgroups: String::new(),
             limits: true,
@@ -202,10 +223,28 @@ impl ContainerEngine {
             let told = |what| lines.iter().find_map(|line| line.strip_prefix(what));
             engine.images = told("images:").map(PathBuf::from);
             engine.runtime = told("runtime:").map(PathBuf::from);
+            engine.cdi_folders = cdi::FOLDERS.map(PathBuf::from).into();
         } else {
             engine.runtime = find_on_path("runc");
+            engine.cdi_folders = engine.docker_cdi_folders();
         }
         Ok(engine)
+    }
+
+    /// Returns Docker's CDI directories, which it lists only if CDI is enabled. This is a separate
+    /// query because a client before version 25 rejects the field.
+    fn docker_cdi_folders(&self) -> Vec<PathBuf> {
+        if !self.is_at_least((25, 0)) {
+            return Vec::new();
+        }
+        let format = format!("{{{{range .CDISpecDirs}}}}{MARK}{{{{println .}}}}{{{{end}}}}");
+        let lines = self.ask(["info", "--format", &format]).unwrap_or_default();
+        lines.iter().filter_map(|line| line.strip_prefix(MARK)).map(PathBuf::from).collect()
+    }
+
+    /// Returns whether the engine has at least this major and minor version.
+    pub(super) fn is_at_least(&self, version: (u32, u32)) -> bool {
+        major_minor(&self.version) >= version
     }
 
     /// Returns the engine's name and version, such as `podman 4.3.1`.
@@ -246,6 +285,9 @@ impl ContainerEngine {
         }
         for leak in &self.vulnerable_runtimes {
             text.push_str(&format!("; {leak}"));
+        }
+        if let Some(found) = self.rdma_problem(&HostDevices::inspect(self)) {
+            text.push_str(&format!("; {}", found.problem));
         }
         text
     }
@@ -377,7 +419,8 @@ impl ContainerEngine {
         Self {
             kind,
             program: "/usr/bin/engine".into(),
-            version: "1".into(),
+            version: "28.3.0".into(),
+            cdi_folders: vec!["/etc/cdi".into()],
             rootless: false,
             cgroups: "cgroupfs".into(),
             limits: true,
@@ -388,6 +431,13 @@ impl ContainerEngine {
             vulnerable_runtimes: Vec::new(),
         }
     }
+}
+
+/// Returns the first two numbers of a version such as `20.10.24+dfsg1`. A version without them,
+/// such as `dev`, counts as the newest.
+pub(super) fn major_minor(version: &str) -> (u32, u32) {
+    let mut numbers = version.split(|c: char| !c.is_ascii_digit()).map(|part| part.parse().ok());
+    numbers.next().flatten().zip(numbers.next().flatten()).unwrap_or((u32::MAX, 0))
 }
 
 /// Returns the last non-empty line of a command's output, which is usually the most informative.

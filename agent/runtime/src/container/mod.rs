@@ -4,12 +4,16 @@
 //! forwards signals and exits with the container's exit status. If the client is killed, its
 //! leftovers are found by the worker's name.
 
-pub mod cdi;
+mod cdi;
 mod command;
 mod engine;
 mod exec;
+mod gpus;
+mod host_devices;
 mod image;
 mod local_images;
+mod rdma;
+mod start_check;
 mod vulnerabilities;
 
 pub use command::{
@@ -17,6 +21,8 @@ pub use command::{
 };
 pub use engine::{ContainerEngine, EngineError, EngineUnavailable};
 pub use exec::{ContainerExec, ExecProcesses};
+pub use host_devices::HostProblem;
 pub use image::{IMAGE_SIZE_TIMEOUT, ImageEntrypoint, ImagePullError};
 pub use local_images::LocalImageCache;
+pub use start_check::ContainerStartCheck;
 pub use vulnerabilities::VulnerableRuntime;

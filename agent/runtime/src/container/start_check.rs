@@ -1,0 +1,154 @@
+//! Checks an engine by starting a container with the host's devices. Versions and files alone
+//! cannot show that this works.
+
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::{Duration, Instant};
+
+use super::engine::{ContainerEngine, EngineError, EngineKind, MARK, last_line};
+use super::host_devices::{HostDevices, HostProblem};
+
+/// Time allowed for the check. `runyard doctor` waits ten seconds, of which cleanup needs some.
+const TIMEOUT: Duration = Duration::from_secs(7);
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(2);
+/// Number of images to try, since some have no shell.
+const IMAGES_MAX: usize = 3;
+
+/// The outcome of [`ContainerEngine::check_start`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ContainerStartCheck {
+    /// Whether a container ran. Otherwise it failed, or there was no image to try.
+    pub started: bool,
+    /// What an operator should fix.
+    pub problems: Vec<HostProblem>,
+}
+
+impl ContainerEngine {
+    /// Starts a container with `gpus` from an image that is already on this host. The container
+    /// has no network and only runs `/bin/sh -c :`. Blocks for up to nine seconds.
+    pub fn check_start(&self, gpus: &[String]) -> ContainerStartCheck {
+        self.check_start_on(&HostDevices::inspect(self), gpus)
+    }
+
+    fn check_start_on(&self, host: &HostDevices, gpus: &[String]) -> ContainerStartCheck {
+        let tried = self.try_start(host, gpus);
+        let started = tried == Ok(true);
+        let problems = tried.err().into_iter().chain(self.rdma_problem(host)).collect();
+        ContainerStartCheck { started, problems }
+    }
+
+    /// Returns whether a container ran. Having no image is a problem only with GPUs.
+    fn try_start(&self, host: &HostDevices, gpus: &[String]) -> Result<bool, HostProblem> {
+        let without_gpus = |found: HostProblem| HostProblem {
+            problem: format!("no GPU support: {}", found.problem),
+            remedy: format!("if stages with `image:` use GPUs, {}", found.remedy),
+        };
+        let mut options = self.gpu_options(host, gpus).map_err(without_gpus)?;
+        options.extend(self.rdma_options(host, true, !gpus.is_empty()));
+        let engine = self.word();
+        match self.start_any_image(&options) {
+            Ok(false) if !gpus.is_empty() => Err(match self.gpu_problem(host, gpus) {
+                Some(found) => without_gpus(found),
+                None => HostProblem {
+                    problem: "GPUs in containers are untested: this host has no image with a shell"
+                        .into(),
+                    remedy: format!(
+                        "run `{engine} pull docker.io/library/debian` as the agent's user, and check again"
+                    ),
+                },
+            }),
+            Ok(started) => Ok(started),
+            Err(error) => {
+                let why = match &error {
+                    EngineError::Refused { said, .. } => error_line(said).to_owned(),
+                    other => other.to_string(),
+                };
+                let remedy = match gpus {
+                    [] => format!("check that `{engine} run` works as the agent's user"),
+                    _ => self.gpu_remedy(host, gpus),
+                };
+                Err(HostProblem {
+                    problem: format!("a test container failed to start: {why}"),
+                    remedy,
+                })
+            }
+        }
+    }
+
+    /// Runs a container from the newest local image with a shell. Returns `false` if there is none.
+    fn start_any_image(&self, options: &[String]) -> Result<bool, EngineError> {
+        static CHECKS: AtomicU32 = AtomicU32::new(0);
+        let begun = Instant::now();
+        let format = format!("{MARK}{{{{.ID}}}}");
+        let listed = self.run_engine_command(TIMEOUT, ["images", "--format", &format])?;
+        let mut images: Vec<&str> =
+            listed.iter().filter_map(|line| line.strip_prefix(MARK)).collect();
+        images.dedup();
+        for image in images.into_iter().take(IMAGES_MAX) {
+            let number = CHECKS.fetch_add(1, Ordering::Relaxed);
+            let name = Self::container(&format!("doctor-{}-{number}", std::process::id()));
+            let mut line = vec!["run", "--rm", "--pull=never", "--name", &name, "--network=none"];
+            line.extend(["--user=0:0", "--cap-drop=all", "--no-healthcheck"]);
+            line.extend(["--security-opt=no-new-privileges", "--security-opt=label=disable"]);
+            // As for stages, so that a podman without this driver fails here too.
+            line.extend((self.kind == EngineKind::Podman).then_some("--log-driver=passthrough"));
+            line.extend(options.iter().map(String::as_str));
+            line.extend(["--entrypoint=/bin/sh", image, "-c", ":"]);
+            match self.run_engine_command(TIMEOUT.saturating_sub(begun.elapsed()), line) {
+                Ok(_) => return Ok(true),
+                Err(EngineError::Refused { said, .. }) if said.contains("/bin/sh") => {}
+                Err(error @ EngineError::Slow { .. }) => {
+                    // Only the client was killed. The timeout is reported either way.
+                    let _ = self.run_engine_command(CLEANUP_TIMEOUT, ["rm", "--force", &name]);
+                    return Err(error);
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(false)
+    }
+}
+
+/// Returns the line of an engine's output that states its error. Docker adds a hint after it.
+fn error_line(said: &str) -> &str {
+    said.lines().find(|line| line.contains("Error")).map_or_else(|| last_line(said), str::trim)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt as _;
+
+    use super::*;
+
+    /// A fake Docker with the images listed in a file next to it.
+    const DOCKER: &str = r#"#!/bin/sh
+case "$*" in
+  images*) sed 's/^/runyard:/' "$0.images" ;;
+  *' distroless '*) echo 'exec: "/bin/sh": no such file or directory'; exit 127 ;;
+  *--gpus*GPU-bad*) echo 'docker: Error response from daemon: no device driver'; echo 'See --help'; exit 125 ;;
+esac
+"#;
+
+    #[test]
+    fn gpus_count_as_working_only_after_a_container_has_started_with_them() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let mut engine = ContainerEngine::fake_engine(EngineKind::Docker);
+        engine.program = dir.path().join("docker");
+        std::fs::write(&engine.program, DOCKER).expect("written");
+        std::fs::set_permissions(&engine.program, std::fs::Permissions::from_mode(0o755))
+            .expect("set");
+        let host = HostDevices { has_gpu_hook: true, ..HostDevices::default() };
+        let check = |images: &str, gpu: Option<&str>| {
+            std::fs::write(dir.path().join("docker.images"), images).expect("written");
+            let found = engine.check_start_on(&host, &Vec::from_iter(gpu.map(str::to_owned)));
+            (found.started, found.problems.iter().map(ToString::to_string).collect::<String>())
+        };
+        assert_eq!(check("", None), (false, String::new()));
+        assert_eq!(check("distroless\ndebian\n", Some("GPU-a")), (true, String::new()));
+        for images in ["", "distroless\n"] {
+            let (started, said) = check(images, Some("GPU-a"));
+            assert!(!started && said.contains("untested"), "{said}");
+        }
+        let (started, said) = check("debian\n", Some("GPU-bad"));
+        assert!(!started && said.contains("no device driver; restart Docker"), "{said}");
+    }
+}
