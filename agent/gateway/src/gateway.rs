@@ -31,9 +31,9 @@ use crate::traffic_split::AtomicRng;
 use crate::{headers, response, server};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Shorter than the five seconds after which common servers close an idle connection. A request
-/// sent just as the server closes would be lost.
-const IDLE_CONNECTION_TIMEOUT: Duration = Duration::from_secs(3);
+/// Shorter than the time after which common servers close an idle connection: two seconds for
+/// gunicorn, five for uvicorn. A request sent just as the server closes would be lost.
+const IDLE_CONNECTION_TIMEOUT: Duration = Duration::from_secs(1);
 /// Delay before retrying a failed write of the rollback latches.
 const LATCH_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -20,6 +20,7 @@ mod headers;
 mod latch;
 mod proxy;
 mod readiness;
+mod redirect;
 mod replica;
 mod response;
 mod revision;

@@ -23,7 +23,7 @@ use crate::readiness::error_chain;
 use crate::replica::ReplicaState;
 use crate::revision::Revision;
 use crate::traffic_split::TrafficSplit;
-use crate::{feedback, headers, response, upgrade};
+use crate::{feedback, headers, redirect, response, upgrade};
 
 /// Maximum number of attempts per request, including the first.
 const TRIES_MAX: usize = 3;
@@ -96,6 +96,11 @@ impl Proxy {
         let outgoing =
             UpstreamRequest { parts, body: ReplayableBody::new(body), is_upgrade, is_grpc };
         let mut answer = self.answer(deployment, &outgoing, on_upgrade, &id).await;
+        redirect::keep_in_deployment(
+            answer.headers_mut(),
+            &outgoing.parts,
+            deployment.name.as_str(),
+        );
         answer.headers_mut().insert(headers::REQUEST_ID, id);
         answer
     }
