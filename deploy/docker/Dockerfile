@@ -2,8 +2,9 @@
 #
 #   deploy/release.sh target/release/runyard release && docker build -f deploy/docker/Dockerfile -t runyard release
 FROM debian:12-slim
+# torch.compile and Triton build code at run time, with a compiler and the Python headers.
 RUN apt-get update && \
-    apt-get install -y --no-install-recommends ca-certificates git git-lfs openssh-client python3 python3-venv && \
+    apt-get install -y --no-install-recommends ca-certificates g++ git git-lfs openssh-client python3 python3-dev python3-venv && \
     rm -rf /var/lib/apt/lists/*
 ADD runyard-*-linux.tar.gz /opt
 RUN ln -s /opt/runyard/bin/runyard /usr/local/bin/runyard && \

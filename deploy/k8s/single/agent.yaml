@@ -20,8 +20,8 @@ spec:
         - { key: nvidia.com/gpu, operator: Exists }
       # Protects stages from eviction under disk pressure, and from being killed first when memory runs out.
       priorityClassName: system-node-critical
-      # Uncomment if NVIDIA's runtime is not containerd's default:
-      # runtimeClassName: nvidia
+      # Only NVIDIA's runtime gives the pod its GPUs. If that is the default runtime and has no RuntimeClass, remove this line.
+      runtimeClassName: nvidia
       # Stages must not have access to the Kubernetes API.
       automountServiceAccountToken: false
       # Service links would set environment variables that start with RUNYARD_.

@@ -41,6 +41,10 @@ fn containerized_agent_joins_runs_work_and_requeues_it_on_shutdown() {
     if build(&podman).is_none() {
         return;
     }
+    // Triton compiles a Python extension on first use.
+    let compile =
+        "echo '#include <Python.h>' | gcc $(python3-config --includes) -shared -xc - -o /tmp/a.so";
+    podman.run(&["run", "--rm", "--network=none", "--entrypoint=sh", IMAGE, "-c", compile]);
     let cluster = podman.cluster(0);
     let said = cluster.cli(cluster.root(), &["token", "create", "agent", "-o", "json"]).exits(0);
     let token = said.json()["token"].as_str().expect("a token").to_owned();

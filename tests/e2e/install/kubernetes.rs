@@ -208,6 +208,12 @@ impl Plane {
         items[0]["metadata"]["labels"]["nvidia.com/gpu.present"] = "true".into();
         let taint = json!({ "key": "nvidia.com/gpu", "value": "present", "effect": "NoSchedule" });
         items[0]["spec"] = json!({ "taints": [taint] });
+        items.push(json!({
+            "apiVersion": "node.k8s.io/v1",
+            "kind": "RuntimeClass",
+            "metadata": { "name": "nvidia" },
+            "handler": "nvidia",
+        }));
         let all = json!({ "apiVersion": "v1", "kind": "List", "items": items });
         self.write("object", &all.to_string());
         self.does(&["create", "-f", &self.path("object")]);

@@ -75,6 +75,8 @@ fn kubernetes_manifests_are_complete_and_use_valid_cli_arguments() {
     // Otherwise the keys become group-readable from the second start on, and are refused.
     let server = &pods["StatefulSet"]["securityContext"];
     assert_eq!(server["fsGroupChangePolicy"], "OnRootMismatch", "{server}");
+    // Otherwise the agent has no GPUs where NVIDIA's runtime is not the default.
+    assert_eq!(pods["DaemonSet"]["runtimeClassName"], "nvidia");
     understands(&["server", "--host", "runyard.runyard.svc"]);
     let agent = text(&pods["DaemonSet"]["containers"][0]["command"][2]);
     let call = agent.lines().find_map(|line| line.split_once("bin/runyard ")).expect("a call").1;
