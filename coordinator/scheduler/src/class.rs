@@ -5,7 +5,7 @@ use std::path::Path;
 
 use runyard_types::{ByteSize, Constraints, NodeName};
 
-use crate::constraints::{DeviceFilter, HostMismatch};
+use crate::constraints::{DeviceFilter, HostMismatch, accepts_mig};
 use crate::view::{ClusterView, DeviceState, NodeState};
 use crate::{Demand, reserve};
 
@@ -20,10 +20,12 @@ pub(crate) struct DemandShape<'a> {
     device_memory_min: Option<u64>,
     device_memory_max: Option<u64>,
     models: &'a [String],
+    whole_words: bool,
     network: Option<&'a str>,
     mounts: &'a [String],
     container: bool,
     fork: bool,
+    needs_new_agent: bool,
     avoid: &'a BTreeSet<(NodeName, Option<String>)>,
     preferred: &'a BTreeMap<NodeName, ByteSize>,
     lasts_ms: Option<u64>,
@@ -42,10 +44,12 @@ impl<'a> DemandShape<'a> {
             device_memory_min: gpu.memory.min.map(ByteSize::get),
             device_memory_max: gpu.memory.max.map(ByteSize::get),
             models: &gpu.models,
+            whole_words: gpu.whole_words,
             network: demand.network.as_deref(),
             mounts: &demand.mounts,
             container: demand.container,
             fork: demand.fork,
+            needs_new_agent: demand.needs_new_agent,
             avoid: &demand.avoid,
             preferred: &demand.preferred,
             lasts_ms: demand.lasts_ms,
@@ -80,6 +84,8 @@ pub(crate) struct DemandClass {
     pub(crate) container: bool,
     /// Whether the node must accept code from forks.
     pub(crate) fork: bool,
+    /// Whether the node's agent must be newer than release 0.1.0.
+    pub(crate) needs_new_agent: bool,
     /// Nodes whose end time comes before the task is certain to have finished.
     pub(crate) outlasts: BTreeSet<usize>,
     /// Nodes whose maintenance window starts before the task is expected to finish.
@@ -141,6 +147,7 @@ impl DemandClass {
             },
             container: demand.container,
             fork: demand.fork,
+            needs_new_agent: demand.needs_new_agent,
             outlasts: view
                 .leaving
                 .iter()
@@ -169,6 +176,7 @@ impl DemandClass {
         self.models[device.kind]
             && self.versions[device.kind]
             && self.device_memory.contains(&device.memory)
+            && (!device.is_mig_instance || accepts_mig(self.devices))
     }
 
     /// Clears the nodes to avoid, and then the devices, if the task could not run anywhere else.

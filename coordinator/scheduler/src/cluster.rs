@@ -68,6 +68,8 @@ pub struct Node {
     pub containers: bool,
     /// Whether the node's agent is too old to keep a fork's run out of the shared caches.
     pub refuses_forks: bool,
+    /// Whether the node's agent knows only the pipeline files of release 0.1.0.
+    pub has_old_agent: bool,
     /// The CPU architecture, or `None` if unknown.
     pub arch: Option<Arch>,
     /// Taints, each of which excludes the tasks that do not tolerate it.
@@ -122,6 +124,11 @@ pub struct Device {
 }
 
 impl Device {
+    /// Returns whether the device is a MIG instance, which is a part of a GPU.
+    pub(crate) fn is_mig_instance(&self) -> bool {
+        self.uuid.starts_with("MIG-")
+    }
+
     /// Returns whether the device can be allocated now.
     pub fn is_free(&self) -> bool {
         self.holder.is_none() && self.withheld.is_none()

@@ -10,19 +10,15 @@ use crate::{Device, Node};
 /// Selects the devices that satisfy a resource request.
 pub(crate) struct DeviceFilter<'a> {
     resources: &'a Resources,
-    /// Lowercase substrings of acceptable model names. If empty, any model is accepted.
-    models: Vec<String>,
 }
 
 impl<'a> DeviceFilter<'a> {
     pub(crate) fn new(resources: &'a Resources) -> Self {
-        let models = resources.gpu.models.iter().map(|model| model.to_lowercase()).collect();
-        Self { resources, models }
+        Self { resources }
     }
 
     pub(crate) fn model(&self, model: &str) -> bool {
-        let model = model.to_lowercase();
-        self.models.is_empty() || self.models.iter().any(|wanted| model.contains(wanted.as_str()))
+        self.resources.gpu.accepts_model(model)
     }
 
     pub(crate) fn versions(&self, versions: &DeviceVersions) -> bool {
@@ -36,8 +32,17 @@ impl<'a> DeviceFilter<'a> {
 
     /// Returns whether `device` satisfies the request, regardless of whether it is free.
     pub(crate) fn suits(&self, device: &Device) -> bool {
-        self.model(&device.model) && self.memory(device.memory) && self.versions(&device.versions)
+        self.model(&device.model)
+            && self.memory(device.memory)
+            && self.versions(&device.versions)
+            && (!device.is_mig_instance() || accepts_mig(self.resources.gpu.count as usize))
     }
+}
+
+/// Returns whether a worker that requests `count` devices can use MIG instances. NCCL does not
+/// support them, and with most drivers a process sees only one.
+pub(crate) fn accepts_mig(count: usize) -> bool {
+    count <= 1
 }
 
 /// The properties of a host other than its capacity. A request excluded from one host is excluded

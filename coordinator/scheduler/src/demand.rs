@@ -24,6 +24,8 @@ pub struct Demand {
     pub container: bool,
     /// Whether the task runs code from a fork.
     pub fork: bool,
+    /// Whether the task uses pipeline features that an agent of release 0.1.0 would ignore.
+    pub needs_new_agent: bool,
     /// Nodes (`None`) and devices (`Some(uuid)`) on which the task has just failed. They are reused
     /// only if no other open node could run the task, even when empty. The nodes are allowed again
     /// first, and the devices only as a last resort.
@@ -57,6 +59,7 @@ impl Demand {
             mounts: Vec::new(),
             container: false,
             fork: false,
+            needs_new_agent: false,
             avoid: BTreeSet::new(),
             preferred: BTreeMap::new(),
             lasts_ms: None,

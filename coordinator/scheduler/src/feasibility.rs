@@ -5,10 +5,10 @@ use std::fmt;
 
 use runyard_types::{NodeName, Resources};
 
-use crate::constraints::{DeviceFilter, HostAttributes, HostMismatch, versions};
+use crate::constraints::{DeviceFilter, HostAttributes, HostMismatch, accepts_mig, versions};
 use crate::explain::{NodeSummary, largest, suitable};
 use crate::format::{cpus, label, list};
-use crate::{ClusterSnapshot, Node};
+use crate::{ClusterSnapshot, Device, Node};
 
 /// Maximum number of nodes listed by name, with their exclusion reasons, in an error.
 const NAMED_MAX: usize = 3;
@@ -79,12 +79,24 @@ pub fn check_ever_schedulable(
     if any == 0 {
         Err(match kept(cluster, resources) {
             Some(kept) => Unschedulable::Kept(kept),
-            None => Unschedulable::NoNode { wanted: words(resources), largest },
+            None => Unschedulable::NoNode {
+                wanted: words(resources) + mig_note(cluster, resources),
+                largest,
+            },
         })
     } else if wanted > 1 && have < wanted {
         Err(Unschedulable::TooFewNodes { wanted, have, each: words(resources) })
     } else {
         Ok(())
+    }
+}
+
+/// Returns a remark on the request if the cluster has MIG instances that it cannot use.
+fn mig_note(cluster: &ClusterSnapshot, resources: &Resources) -> &'static str {
+    let mut devices = cluster.nodes.values().flat_map(|node| &node.devices);
+    match !accepts_mig(resources.gpu.count as usize) && devices.any(Device::is_mig_instance) {
+        true => " (MIG instances cannot be combined)",
+        false => "",
     }
 }
 

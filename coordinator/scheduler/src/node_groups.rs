@@ -24,9 +24,11 @@ struct NodeShape {
     networks: Vec<usize>,
     containers: bool,
     refuses_forks: bool,
+    has_old_agent: bool,
     terms: usize,
-    /// Kind, memory and allocation state of each device, in the order in which devices are chosen.
-    devices: Vec<(usize, u64, u8)>,
+    /// Each device's kind, memory, whether it is a MIG instance, and allocation state, in the order
+    /// in which devices are chosen.
+    devices: Vec<(usize, u64, bool, u8)>,
 }
 
 impl NodeShape {
@@ -43,15 +45,18 @@ impl NodeShape {
         let devices: Vec<_> = node
             .devices
             .iter()
-            .map(|device| (device.kind, device.memory, state(device.holder)))
+            .map(|device| {
+                (device.kind, device.memory, device.is_mig_instance, state(device.holder))
+            })
             .collect();
         Some(Self {
-            free: devices.iter().filter(|(_, _, state)| *state == 0).count(),
+            free: devices.iter().filter(|(.., state)| *state == 0).count(),
             cpu: (node.cpu, node.cpu_free),
             memory: (node.memory, node.memory_free),
             networks: node.networks.clone(),
             containers: node.containers,
             refuses_forks: node.refuses_forks,
+            has_old_agent: node.has_old_agent,
             terms: node.terms,
             devices,
         })
@@ -98,6 +103,7 @@ impl NodeGroups {
             networks: Vec::new(),
             containers: false,
             refuses_forks: false,
+            has_old_agent: false,
             terms: 0,
             devices: Vec::new(),
         };

@@ -3,7 +3,7 @@
 
 use crate::Availability;
 use crate::class::DemandClass;
-use crate::constraints::HostMismatch;
+use crate::constraints::{HostMismatch, accepts_mig};
 use crate::view::{ClusterView, DeviceOccupant, NodeState};
 
 /// One reason why a worker cannot run on a node. The number is the amount that the node has, or has
@@ -16,6 +16,8 @@ pub(crate) enum Blocker {
     /// capability.
     Versions(usize),
     DeviceMemory(usize),
+    /// Too few of the suitable devices are whole GPUs.
+    MigInstances(usize),
     Cpu(u64),
     Memory(u64),
     Network,
@@ -24,6 +26,7 @@ pub(crate) enum Blocker {
     Mount,
     Container,
     Fork,
+    OldAgent,
     Arch,
     Unlabelled,
     Tainted,
@@ -121,6 +124,7 @@ fn visit(
         class.lack_mounts.contains(&number).then_some(Blocker::Mount),
         (class.container && !node.containers).then_some(Blocker::Container),
         (class.fork && node.refuses_forks).then_some(Blocker::Fork),
+        (class.needs_new_agent && node.has_old_agent).then_some(Blocker::OldAgent),
         class.bars[node.terms].map(|bar| match bar {
             HostMismatch::Arch => Blocker::Arch,
             HostMismatch::Label => Blocker::Unlabelled,
@@ -154,7 +158,9 @@ struct DeviceFilterCounts {
     model: usize,
     /// Devices of an accepted model that also meet the version requirements.
     versions: usize,
-    /// Devices that meet the model, version and memory requirements.
+    /// Devices that also meet the memory requirement.
+    memory: usize,
+    /// Devices that meet all requirements.
     fit: usize,
     avoided: usize,
     /// Devices that fit, are not avoided and are free.
@@ -181,6 +187,10 @@ impl DeviceFilterCounts {
             if !class.device_memory.contains(&device.memory) {
                 continue;
             }
+            counts.memory += 1;
+            if device.is_mig_instance && !accepts_mig(class.devices) {
+                continue;
+            }
             counts.fit += 1;
             if !class.avoid_devices.is_empty() && class.avoid_devices.contains(&(number, place)) {
                 counts.avoided += 1;
@@ -204,8 +214,10 @@ impl DeviceFilterCounts {
             Some(Blocker::WrongModel(self.model))
         } else if self.versions < class.devices {
             Some(Blocker::Versions(self.versions))
+        } else if self.memory < class.devices {
+            Some(Blocker::DeviceMemory(self.memory))
         } else {
-            Some(Blocker::DeviceMemory(self.fit))
+            Some(Blocker::MigInstances(self.fit))
         }
     }
 

@@ -45,6 +45,11 @@ pub enum WaitReason {
         count: usize,
         most: usize,
     },
+    /// A worker with several GPUs cannot use MIG instances, and the nodes have too few whole GPUs.
+    MigInstances {
+        wanted: usize,
+        most: usize,
+    },
     Cpu {
         wanted: CpuMilli,
         most: CpuMilli,
@@ -71,6 +76,8 @@ pub enum WaitReason {
     Container,
     /// The nodes' agents are too old to run code from a fork.
     Fork,
+    /// The nodes' agents are too old for the pipeline file's version or for one of its keys.
+    OldAgent,
     /// The nodes have a different CPU architecture.
     Arch {
         wanted: Option<Arch>,
@@ -201,6 +208,11 @@ impl fmt::Display for WaitReason {
                 f.write_str(" of memory")?;
                 if *most > 0 { write!(f, ", {count} wanted") } else { Ok(()) }
             }
+            Self::MigInstances { wanted, most } => write!(
+                f,
+                "at most {} besides MIG instances, which cannot be combined, {wanted} wanted",
+                gpus(*most)
+            ),
             Self::Cpu { wanted, most } => write!(f, "at most {}, {wanted} wanted", cpus(*most)),
             Self::Memory { wanted, most } => write!(f, "at most {most} of memory, {wanted} wanted"),
             Self::Network { wanted } => write!(f, "not on network {wanted}"),
@@ -215,6 +227,9 @@ impl fmt::Display for WaitReason {
             Self::Mount { wanted } => write!(f, "no mount of {}", wanted.join(", ")),
             Self::Container => f.write_str("no podman or docker to run the image"),
             Self::Fork => f.write_str("agent too old for a fork's run (`runyard nodes upgrade`)"),
+            Self::OldAgent => {
+                f.write_str("agent too old for this pipeline file (`runyard nodes upgrade`)")
+            }
             Self::Arch { wanted } => match wanted {
                 Some(arch) => write!(f, "not {arch}"),
                 None => f.write_str("wrong architecture"),
@@ -425,6 +440,8 @@ fn rank(blocker: Option<Blocker>, availability: &Availability) -> (u8, u64) {
         Some(Blocker::BehindNat) => (27, 0),
         Some(Blocker::Apart) => (28, 0),
         Some(Blocker::Fork) => (29, 0),
+        Some(Blocker::OldAgent) => (30, 0),
+        Some(Blocker::MigInstances(fit)) => (31, fit as u64),
     }
 }
 
@@ -469,6 +486,8 @@ fn reason(
         Blocker::Mount => WaitReason::Mount { wanted: demand.mounts.clone() },
         Blocker::Container => WaitReason::Container,
         Blocker::Fork => WaitReason::Fork,
+        Blocker::OldAgent => WaitReason::OldAgent,
+        Blocker::MigInstances(_) => WaitReason::MigInstances { wanted: count, most },
         Blocker::Arch => WaitReason::Arch {
             wanted: resources.constraints.as_ref().and_then(|constraints| constraints.arch),
         },

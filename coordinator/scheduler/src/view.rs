@@ -43,6 +43,7 @@ pub(crate) struct NodeState<'a> {
     pub(crate) mounts: &'a [String],
     pub(crate) containers: bool,
     pub(crate) refuses_forks: bool,
+    pub(crate) has_old_agent: bool,
     pub(crate) terms: usize,
     pub(crate) tenants: &'a [WorkerAllocation],
     /// Whether the node is being or has been freed for a waiting demand by preemption.
@@ -60,6 +61,7 @@ pub(crate) struct DeviceState<'a> {
     pub(crate) uuid: &'a str,
     pub(crate) kind: usize,
     pub(crate) memory: u64,
+    pub(crate) is_mig_instance: bool,
     pub(crate) holder: DeviceOccupant<'a>,
 }
 
@@ -90,6 +92,7 @@ impl<'a> ClusterView<'a> {
                     uuid: &device.uuid,
                     kind: kinds.place((device.model.as_str(), &device.versions)),
                     memory: device.memory.get(),
+                    is_mig_instance: device.is_mig_instance(),
                     holder: match (&device.withheld, &device.holder) {
                         (_, Some(holder)) => DeviceOccupant::Worker(holder),
                         (Some(reason), None) => DeviceOccupant::Withheld(reason),
@@ -116,6 +119,7 @@ impl<'a> ClusterView<'a> {
                     mounts: &node.mounts,
                     containers: node.containers,
                     refuses_forks: node.refuses_forks,
+                    has_old_agent: node.has_old_agent,
                     terms: terms.place(HostAttributes::of(node)),
                     tenants: &node.tenants,
                     promised: false,

@@ -5,6 +5,7 @@
 mod codec;
 mod constraints;
 mod digest;
+mod gpu_model;
 mod ids;
 mod image;
 mod keys;

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{ByteSize, Constraints, CpuMilli, Taint};
+use crate::{ByteSize, Constraints, CpuMilli, Taint, gpu_model};
 
 /// Bounds on a device's memory.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -16,12 +16,25 @@ pub struct DeviceMemory {
 pub struct GpuRequest {
     /// Number of devices per node, or zero if none are needed.
     pub count: u32,
-    /// Acceptable models, matched case-insensitively as substrings of the device's model name.
-    /// Empty accepts any model.
+    /// Acceptable models; see [`Self::accepts_model`]. Empty accepts any model.
     #[serde(default)]
     pub models: Vec<String>,
+    /// Whether `models` match whole words, as in version 2 of the pipeline file, and not substrings.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub whole_words: bool,
     #[serde(default)]
     pub memory: DeviceMemory,
+}
+
+impl GpuRequest {
+    /// Returns whether a device with this model name is of an acceptable model. Case is ignored.
+    pub fn accepts_model(&self, name: &str) -> bool {
+        let matches = |wanted: &String| match self.whole_words {
+            true => gpu_model::matches_words(wanted, name),
+            false => name.to_lowercase().contains(&wanted.to_lowercase()),
+        };
+        self.models.is_empty() || self.models.iter().any(matches)
+    }
 }
 
 /// The resources allocated to each worker of a task.

@@ -48,6 +48,7 @@ fn node() -> impl Strategy<Value = Node> {
             mounts: if cpu % 2 == 0 { vec!["/data".into()] } else { Vec::new() },
             containers: cpu % 3 == 0,
             refuses_forks: cpu % 5 == 0,
+            has_old_agent: cpu == 6,
             arch: Some(if cpu % 4 == 1 { Arch::Aarch64 } else { Arch::X86_64 }),
             taints: if cpu == 7 { vec!["team=a".parse().expect("a taint")] } else { Vec::new() },
             labels: (cpu % 2 == 1).then(|| ("disk".into(), "nvme".into())).into_iter().collect(),
@@ -88,6 +89,7 @@ fn queue() -> impl Strategy<Value = Vec<Demand>> {
                     [gpu.1 as usize]
                     .clone(),
                 memory: DeviceMemory { min: (gpu.2 == 1).then_some(ByteSize(40)), max: None },
+                whole_words: false,
             },
             cpu: CpuMilli(cpu.0 * 500),
             memory: ByteSize(cpu.1 * 10),
@@ -113,6 +115,7 @@ fn queue() -> impl Strategy<Value = Vec<Demand>> {
             mounts: if gang.1 == 1 { vec!["/data/rows".into()] } else { Vec::new() },
             container: gang.1 == 2,
             fork: gang.1 == 2,
+            needs_new_agent: gang.1 == 3,
             avoid: avoid
                 .map(|(n, d)| (name(n), d.map(|d| format!("GPU-{n}-{d}"))))
                 .into_iter()
@@ -214,6 +217,7 @@ fn could_start(cluster: &ClusterSnapshot, demand: &Demand, kept: &[NodeName]) ->
             && (demand.mounts.is_empty() || !node.mounts.is_empty())
             && (!demand.container || node.containers)
             && !(demand.fork && node.refuses_forks)
+            && !(demand.needs_new_agent && node.has_old_agent)
             && (demand.nodes < 2
                 || !node.apart.contains_key(demand.network.as_deref().unwrap_or("")))
             && node.left_ms.is_none_or(|left| demand.lasts_ms.is_some_and(|lasts| lasts <= left))
@@ -383,7 +387,7 @@ proptest! {
                 (name.clone(), Node { cpu_used, memory_used, devices,
                     availability: Availability::Open, apart: BTreeMap::new(), left_ms: None, closes_ms: None, ..node.clone() })
             }).collect(), ..ClusterSnapshot::default() };
-            let alone = Demand { network: None, avoid: BTreeSet::new(), mounts: Vec::new(), container: false, fork: false, ..demand.clone() };
+            let alone = Demand { network: None, avoid: BTreeSet::new(), mounts: Vec::new(), container: false, fork: false, needs_new_agent: false, ..demand.clone() };
             let fits = runyard_scheduler::check_ever_schedulable(&cluster, &alone.resources, alone.nodes);
             let placed = schedule(&empty, std::slice::from_ref(&alone), &LIMITS).placements;
             prop_assert_eq!(fits.is_ok(), !placed.is_empty());

@@ -1,0 +1,57 @@
+//! Matches GPU model names by whole words.
+
+/// Returns whether the words of `wanted` occur in the device name `name`, in order. Others may lie
+/// between them, so that `A100-80GB` matches `NVIDIA A100-SXM4-80GB`.
+///
+/// A MIG instance is named after its GPU but is only a part of it, so it matches only if `wanted`
+/// has a word of its own part of the name, such as `MIG` or `3g.40gb`.
+pub(crate) fn matches_words(wanted: &str, name: &str) -> bool {
+    let (wanted, name) = (words(wanted), words(name));
+    let mut rest = name.iter();
+    let has_all = wanted.iter().all(|word| rest.any(|own| own == word));
+    let instance = name.iter().position(|word| word == "mig").map(|at| name.split_at(at));
+    let names_instance =
+        instance.is_none_or(|(gpu, _)| wanted.iter().any(|word| !gpu.contains(word)));
+    !wanted.is_empty() && has_all && names_instance
+}
+
+fn words(text: &str) -> Vec<String> {
+    let words = text.split(|c: char| !c.is_alphanumeric()).filter(|word| !word.is_empty());
+    words.map(str::to_lowercase).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::GpuRequest;
+
+    #[test]
+    fn version_2_matches_whole_words_and_version_1_substrings() {
+        const INSTANCE: &str = "NVIDIA H100 80GB HBM3 MIG 3g.40gb";
+        for (wanted, name, by_words, by_substring) in [
+            ("A10", "NVIDIA A100-SXM4-80GB", false, true),
+            ("A10", "NVIDIA A10", true, true),
+            ("L4", "NVIDIA L40S", false, true),
+            ("H20", "NVIDIA H200", false, true),
+            ("a100", "NVIDIA A100-SXM4-80GB", true, true),
+            ("A100-80GB", "NVIDIA A100-SXM4-80GB", true, false),
+            ("A100-40GB", "NVIDIA A100-SXM4-80GB", false, false),
+            ("RTX 4090", "NVIDIA GeForce RTX 4090", true, true),
+            ("4090", "NVIDIA GeForce RTX 4090", true, true),
+            ("H100", INSTANCE, false, true),
+            ("H100 MIG", INSTANCE, true, false),
+            ("3g.40gb", INSTANCE, true, true),
+            (INSTANCE, INSTANCE, true, true),
+            ("H100 MIG", "NVIDIA H100 80GB HBM3", false, false),
+        ] {
+            let accepts = |whole_words| {
+                let models = vec![wanted.to_owned()];
+                GpuRequest { models, whole_words, ..GpuRequest::default() }.accepts_model(name)
+            };
+            assert_eq!(
+                (accepts(true), accepts(false)),
+                (by_words, by_substring),
+                "{wanted} {name}"
+            );
+        }
+    }
+}
