@@ -13,6 +13,7 @@ pub mod clock;
 pub mod container;
 pub mod environment;
 mod exec_helper;
+pub mod git_refs;
 mod isolation;
 mod launcher;
 pub mod notify;

@@ -7,6 +7,7 @@ use globset::{Glob, GlobSetBuilder};
 use runyard_blobs::tree::TreeFile;
 use runyard_blobs::{LocalStore, StoreError};
 use runyard_pipeline::Stage;
+use runyard_pipeline::git_requirements::without_credentials;
 use runyard_proto::v1::CodeFile;
 use runyard_state::entity::{ResolvedInput, ResolvedSource, Run, Task};
 use runyard_types::{Digest, ImageRef, ProjectName};
@@ -183,6 +184,16 @@ pub fn image(components: &CacheKeyInputs) -> Option<ImageRef> {
     ImageRef::parse(components.0.get(IMAGE)?).ok()
 }
 
+/// Returns the name of the component that holds the commit of the git requirement `URL@REF`.
+fn git_component(requirement: &str) -> String {
+    format!("the commit of {}", without_credentials(requirement))
+}
+
+/// Returns the commit of a git requirement that a task's cache key components record.
+pub fn git_commit<'a>(components: &'a CacheKeyInputs, requirement: &str) -> Option<&'a String> {
+    components.0.get(&git_component(requirement))
+}
+
 /// Placeholder for a mount's fingerprint when it could not be determined.
 const UNKNOWN: &str = "something unknown";
 
@@ -204,6 +215,13 @@ pub fn components(
 ) -> CacheKeyInputs {
     let mut all = BTreeMap::new();
     all.insert("the command".to_owned(), stage_spec::command(run, stage));
+    // What release 0.1.0 lacks is a component only where it is used, so that its keys stay valid.
+    if run.pipeline.version > 1 {
+        all.insert("the pipeline file's version".to_owned(), run.pipeline.version.to_string());
+    }
+    if let Some(shell) = &stage.shell {
+        all.insert("the shell".to_owned(), shell.clone());
+    }
     for (name, value) in stage_spec::visible_params(run, stage) {
         all.insert(format!("parameter {name}"), value);
     }
@@ -222,6 +240,10 @@ pub fn components(
         let content = match &input.source {
             ResolvedSource::Image(image) => {
                 all.insert(IMAGE.to_owned(), image.to_string());
+                continue;
+            }
+            ResolvedSource::Git { requirement, commit } => {
+                all.insert(git_component(requirement), commit.clone());
                 continue;
             }
             ResolvedSource::Tree(root) => format!("{root} at {:?}", input.at),
@@ -246,15 +268,25 @@ pub fn components(
             python.requirements_path, python.version, python.index, python.venv
         );
         all.insert("the Python environment".to_owned(), text);
+        if !python.no_build_isolation.is_empty() {
+            all.insert("`no-build-isolation`".to_owned(), python.no_build_isolation.join(" "));
+        }
     }
     for (name, output) in &stage.outputs {
         all.insert(
             format!("output {name}"),
             format!("{} {} {:?}", output.path, output.kind, output.from),
         );
+        if !output.exclude.is_empty() {
+            all.insert(format!("`exclude` of output {name}"), format!("{:?}", output.exclude));
+        }
     }
     if let Some(results) = &stage.results {
         all.insert("the results' files".to_owned(), format!("{:?}", results.files));
+    }
+    // In version 2 the stage starts without the snapshot's files at this path.
+    if let Some(checkpoint) = stage.checkpoint.as_ref().filter(|_| run.pipeline.version > 1) {
+        all.insert("the checkpoint path".to_owned(), checkpoint.path.clone());
     }
     all.insert("the number of nodes".to_owned(), format!("{} {:?}", stage.nodes, stage.launch));
     // Only the count matters: results are assumed to be the same on any kind of device.

@@ -14,7 +14,7 @@ use runyard_support::shortened;
 use runyard_types::{Cause, DurationMs, Launch, NodeName, Parent, STAGE_GRACE, WorkerKey};
 
 use crate::reports::convert;
-use crate::{forks, stage_spec};
+use crate::{forks, old_agents, stage_spec};
 
 /// Maximum length of the stop reason sent to an agent.
 const REASON_BYTES_MAX: usize = 512;
@@ -55,6 +55,7 @@ pub(crate) fn desired_set(
         }
         set.workers.extend(desired_worker(state, task, attempt, key));
     }
+    old_agents::allow_links(state, &mut set);
     for (key, stop) in &node.orphans {
         let Some(stop) = stop else { continue };
         set.tombstones.push(wire::Tombstone {
@@ -202,11 +203,17 @@ fn stage_spec(
     spec.cache_scope = forks::cache_scope(run);
     spec.per_gpu = stage.launch == Launch::PerGpu;
     spec.command = stage_spec::command(run, stage);
+    spec.pipeline_version = stage_spec::pipeline_version(run, stage);
+    spec.shell = stage.shell.clone().unwrap_or_default();
+    if spec.pipeline_version >= 2 {
+        // Every rank starts without these files, whether or not its outputs are collected.
+        spec.fresh_paths = runyard_pipeline::fresh_paths(stage);
+    }
     if stage.launch == Launch::Torchrun {
-        spec.argv = stage_spec::torchrun_argv(&spec.command);
+        spec.argv = stage_spec::torchrun_argv(spec.pipeline_version, &spec.command);
     }
     spec.code_root = run.code_root.map(|root| root.to_string()).unwrap_or_default();
-    spec.python = stage_spec::python(stage);
+    spec.python = stage_spec::pinned_python_environment(stage, task).as_ref().map(wire_python);
     spec.inputs = task
         .inputs
         .iter()
@@ -228,6 +235,7 @@ fn stage_spec(
                     spec.image = image.to_string();
                     return None;
                 }
+                ResolvedSource::Git { .. } => return None,
             }
             Some(wired)
         })
@@ -241,6 +249,7 @@ fn stage_spec(
             name: name.to_string(),
             path: output.path.clone(),
             kind: output.kind.clone(),
+            exclude: output.exclude.clone(),
         })
         .collect();
     if let Some(results) = &stage.results {
@@ -315,6 +324,8 @@ fn replica_spec(
     let mut spec = common(task, attempt, key);
     spec.stage = deployment.name.to_string();
     spec.command.clone_from(command);
+    spec.pipeline_version = revision.spec.pipeline_version;
+    spec.shell.clone_from(&revision.spec.shell);
     spec.code_root = code_root.map(|root| root.to_string()).unwrap_or_default();
     spec.python = python.as_ref().map(wire_python);
     spec.image = image.as_ref().map(ToString::to_string).unwrap_or_default();
@@ -339,6 +350,8 @@ pub(crate) fn wire_python(python: &PythonEnvironment) -> wire::Python {
         index: python.index.clone(),
         requirements_path: python.requirements_path.clone(),
         venv: python.venv.clone(),
+        no_build_isolation: python.no_build_isolation.clone(),
+        git_commits: python.git_commits.clone(),
     }
 }
 

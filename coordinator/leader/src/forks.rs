@@ -1,16 +1,8 @@
 //! Keeps a fork's run away from the caches that trusted runs read on a node.
 
-use runyard_proto::agent as wire;
-use runyard_scheduler::ClusterSnapshot;
 use runyard_state::State;
 use runyard_state::entity::Run;
 use runyard_types::TaskKey;
-
-use crate::soft_state::LeaderSoftState;
-
-/// Runs in place of a fork's stage on an agent that would ignore its cache scope.
-const REFUSAL: &str = "echo 'cannot run code from a fork: the agent on this node is too old to keep it out \
-    of the shared caches; run `runyard nodes upgrade`, then retry the run' >&2; exit 1";
 
 /// Returns whether the task runs code from a fork.
 pub fn is_fork_task(state: &State, key: &TaskKey) -> bool {
@@ -24,44 +16,20 @@ pub(crate) fn cache_scope(run: &Run) -> String {
     trigger.map_or_else(String::new, |one| format!("{}/{}@{}", run.project, run.name, one.commit))
 }
 
-/// Marks the nodes whose agents do not support cache scopes.
-pub fn mark_old_agents(live: &LeaderSoftState, fleet: &mut ClusterSnapshot) {
-    for name in live.without_cache_scopes() {
-        if let Some(node) = fleet.nodes.get_mut(&name) {
-            node.refuses_forks = true;
-        }
-    }
-}
-
-/// Makes the forks' workers in `set` fail without running any of their code. An agent that lacks
-/// cache scopes has such workers only if it was downgraded after they were placed.
-pub fn refuse_unstarted_workers(set: &mut wire::DesiredSet) {
-    let unstarted = set.workers.iter_mut().filter(|worker| !worker.started);
-    for spec in unstarted.filter_map(|worker| worker.spec.as_mut()) {
-        if spec.cache_scope.is_empty() {
-            continue;
-        }
-        let wire::WorkerSpec { run, stage, task, attempt, rank, nnodes, devices, .. } =
-            std::mem::take(spec);
-        let (command, rest) = (REFUSAL.to_owned(), Default::default());
-        *spec =
-            wire::WorkerSpec { run, stage, task, attempt, rank, nnodes, devices, command, ..rest };
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use runyard_proto::agent as wire;
     use runyard_scheduler::{PassOptions, schedule};
     use runyard_state::Command;
     use runyard_test_state::StateFixture;
     use runyard_types::NodeName;
     use tokio::sync::mpsc;
 
-    use super::*;
-    use crate::AgentCapabilities;
     use crate::desired_set::desired_set;
+    use crate::old_agents::{FORK_REFUSAL, mark_old_agents, refuse_unstarted_workers};
     use crate::scheduling::demands::demands;
     use crate::scheduling::placement::{cluster, place};
+    use crate::{AgentCapabilities, LeaderSoftState};
 
     const FILE: &str =
         "version: 1\nname: p\nstages:\n  a: { run: train, python: requirements.txt }\n";
@@ -95,9 +63,9 @@ mod tests {
         assert_eq!(scopes, ["default/p-1@c0ffee", "default/p-2@c0ffee", ""]);
 
         set.workers[1].started = true;
-        refuse_unstarted_workers(&mut set);
+        refuse_unstarted_workers(&mut set, AgentCapabilities::default());
         let after = specs(&set);
-        assert_eq!((after[0].command.as_str(), &after[0].python), (REFUSAL, &None));
+        assert_eq!((after[0].command.as_str(), &after[0].python), (FORK_REFUSAL, &None));
         assert_eq!(after[1..], before[1..]);
     }
 

@@ -9,11 +9,13 @@ pub mod deploy;
 mod desired_set;
 pub mod expressions;
 pub mod forks;
+pub mod git_requirements;
 mod gpu_samples;
 pub mod liveness;
 pub mod logs;
 pub mod membership;
 pub mod node_timeouts;
+pub mod old_agents;
 pub mod permissions;
 pub mod promotion;
 pub mod push;
@@ -29,6 +31,8 @@ pub mod soft_state;
 pub mod stage_spec;
 pub mod triggers;
 pub mod upgrade;
+#[cfg(test)]
+mod version_2_tests;
 
 pub use context::LeaderContext;
 pub use deploy::{ReadText, deploy};

@@ -11,7 +11,7 @@ use runyard_state::{Resolution, State};
 use runyard_types::{Cause, Digest, ProjectName};
 
 use crate::expressions::TaskEnv;
-use crate::stage_spec;
+use crate::{git_requirements, stage_spec};
 
 pub type ResolveFailure = (Cause, String);
 
@@ -50,8 +50,9 @@ pub fn task_readiness(
         return Ok(TaskReadiness::Is(Resolution::Skip { reason }));
     }
     let inputs = inputs(state, run, stage, task)?;
-    // A stage with an image still needs its tag resolved, which the state cannot do.
-    Ok(match stage_spec::runs_on_coordinator(stage) && stage.image.is_none() {
+    // The state cannot resolve an image's tag or a git branch.
+    let needs_lookup = stage.image.is_some() || git_requirements::are_pinned(run, stage);
+    Ok(match stage_spec::runs_on_coordinator(stage) && !needs_lookup {
         true => TaskReadiness::Is(Resolution::Begin { inputs }),
         false => TaskReadiness::Runs(inputs),
     })

@@ -45,6 +45,9 @@ pub struct AgentCapabilities {
     pub meet: bool,
     /// The agent can keep a fork's workers out of the caches that other runs read.
     pub cache_scopes: bool,
+    /// The agent supports version 2 of the pipeline file, the keys that were added with it, and git
+    /// lookups.
+    pub new_pipelines: bool,
 }
 
 /// The state of a node's connection. Times are on the [`LeaderSoftState::age_ms`] clock.
@@ -233,13 +236,14 @@ impl LeaderSoftState {
         })
     }
 
-    /// Returns the nodes with an open session whose agent does not support cache scopes.
-    pub(crate) fn without_cache_scopes(&self) -> Vec<NodeName> {
+    /// Returns the nodes with an open session whose agent cannot run all kinds of workers.
+    pub(crate) fn old_agents(&self) -> Vec<(NodeName, AgentCapabilities)> {
         self.with(|inner| {
-            let old = inner.contacts.iter().filter(|(_, contact)| {
-                contact.session.as_ref().is_some_and(|session| !session.capabilities.cache_scopes)
+            let old = inner.contacts.iter().filter_map(|(node, contact)| {
+                let can = contact.session.as_ref()?.capabilities;
+                (!can.cache_scopes || !can.new_pipelines).then(|| (node.clone(), can))
             });
-            old.map(|(node, _)| node.clone()).collect()
+            old.collect()
         })
     }
 

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use runyard_pipeline::{PythonSource, Stage, StageKind, command_with_args, param_variable};
-use runyard_proto::agent as wire;
-use runyard_state::entity::{PythonEnvironment, Run};
+use runyard_pipeline::{PythonSource, Stage, StageKind, command_line, param_variable};
+use runyard_state::entity::{PythonEnvironment, Run, Task};
+use runyard_state::stage_uses_new_features;
 use runyard_types::Name;
 
 /// Returns the parameters that a stage receives and that are part of its cache key.
@@ -50,12 +50,11 @@ pub fn names(text: &str, word: &str) -> bool {
 
 /// Returns the stage's command, with the parameters appended if the stage sets `args`.
 pub(crate) fn command(run: &Run, stage: &Stage) -> String {
-    let params: Vec<Name> = visible_params(run, stage).into_keys().collect();
-    command_with_args(stage.command().unwrap_or_default(), stage.args, &params)
+    command_line(&run.pipeline, stage, &visible_params(run, stage))
 }
 
 /// A shell script that passes the worker's position in its gang to torchrun. torchrun needs IPv6
-/// addresses in brackets.
+/// addresses in brackets. The program to run must be appended.
 const TORCHRUN: &str = r#"
 command -v torchrun > /dev/null || {
   echo '`launch: torchrun` requires torchrun, but it was not found in the stage environment:' >&2
@@ -64,13 +63,18 @@ command -v torchrun > /dev/null || {
 }
 case $MASTER_ADDR in *:*) at="[$MASTER_ADDR]" ;; *) at=$MASTER_ADDR ;; esac
 exec torchrun --nnodes="$NNODES" --node_rank="$NODE_RANK" --nproc_per_node="$NPROC_PER_NODE" \
-  --master_addr="$at" --master_port="$MASTER_PORT" --no_python /bin/sh -c "$1"
-"#;
+  --master_addr="$at" --master_port="$MASTER_PORT" --no_python"#;
 
 /// Returns the argv that runs `command` once per device, using the torchrun in the stage's
-/// environment.
-pub(crate) fn torchrun_argv(command: &str) -> Vec<String> {
-    ["/bin/sh", "-c", TORCHRUN, "torchrun", command].map(str::to_owned).into()
+/// environment. From version 2 of the pipeline file on, the agent appends the command together with
+/// its interpreter.
+pub(crate) fn torchrun_argv(pipeline_version: u32, command: &str) -> Vec<String> {
+    let (program, command) = match pipeline_version {
+        0 | 1 => (r#"/bin/sh -c "$1""#, Some(command)),
+        _ => (r#""$@""#, None),
+    };
+    let script = format!("{TORCHRUN} {program}\n");
+    ["/bin/sh", "-c", &script, "torchrun"].into_iter().chain(command).map(str::to_owned).collect()
 }
 
 /// Returns the specification from which the agent builds the stage's Python environment. Its paths
@@ -80,10 +84,11 @@ pub(crate) fn python_environment(stage: &Stage) -> Option<PythonEnvironment> {
     let mut environment = PythonEnvironment {
         version: python.version.clone().unwrap_or_default(),
         index: python.index.clone().unwrap_or_default(),
+        no_build_isolation: python.no_build_isolation.clone(),
         ..PythonEnvironment::default()
     };
     match &python.source {
-        PythonSource::Requirements(path) | PythonSource::Lock(path) => {
+        PythonSource::Requirements(path) | PythonSource::Lock(path) | PythonSource::Conda(path) => {
             environment.requirements_path.clone_from(path)
         }
         PythonSource::Project(path) if path.ends_with(".toml") => {
@@ -98,16 +103,16 @@ pub(crate) fn python_environment(stage: &Stage) -> Option<PythonEnvironment> {
     Some(environment)
 }
 
-/// Returns the stage's Python environment as a wire message.
-pub(crate) fn python(stage: &Stage) -> Option<wire::Python> {
-    let python = python_environment(stage)?;
-    Some(wire::Python {
-        requirements: python.requirements,
-        version: python.version,
-        index: python.index,
-        requirements_path: python.requirements_path,
-        venv: python.venv,
-    })
+/// Like [`python_environment`], with the commits that the task resolved for its git requirements.
+pub(crate) fn pinned_python_environment(stage: &Stage, task: &Task) -> Option<PythonEnvironment> {
+    let git_commits = task.git_commits().map(|(key, commit)| (key.clone(), commit.clone()));
+    Some(PythonEnvironment { git_commits: git_commits.collect(), ..python_environment(stage)? })
+}
+
+/// Returns the `pipeline_version` of the stage's workers: 0 if an agent of release 0.1.0 can run
+/// them, and otherwise the file's version.
+pub(crate) fn pipeline_version(run: &Run, stage: &Stage) -> u32 {
+    if stage_uses_new_features(&run.pipeline, stage) { run.pipeline.version } else { 0 }
 }
 
 /// Returns whether the leader runs the stage itself, as it does gates and deploy stages.
@@ -123,7 +128,7 @@ mod tests {
 
     #[test]
     fn missing_torchrun_logs_a_remedy() {
-        let words = torchrun_argv("true");
+        let words = torchrun_argv(1, "true");
         let said = Command::new(&words[0]).args(&words[1..]).env("PATH", "/nowhere").output();
         let said = said.expect("a shell");
         let text = String::from_utf8_lossy(&said.stderr);

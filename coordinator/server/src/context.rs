@@ -160,6 +160,7 @@ impl ServerContext {
             connectivity: Arc::clone(&self.connectivity),
             read_model: Arc::clone(&self.read_model),
             group: Arc::clone(&self.group),
+            audit: Arc::clone(&self.audit),
             counters: Arc::clone(&self.counters),
         }
     }

@@ -24,6 +24,7 @@ use runyard_types::{DurationMs, Launch};
 use crate::command::{Command, WorkerStep};
 use crate::entity::RunPolicy;
 use crate::error::CommandError;
+use crate::new_features::stage_uses_new_features;
 use crate::state::State;
 
 /// The initial state version. Every new state starts with it, whichever binary creates it, because
@@ -63,6 +64,10 @@ pub(crate) const V3: u32 = 3;
 /// * Results can map columns and limit error rows. Gates can have an anchor, name the columns to
 ///   show, and compare matrix evaluations, for which `AddReferenceTask` adds the whole matrix.
 /// * A model that was rolled back needs a user's reason or a changed server to go out again.
+/// * Pipeline files can have version 2, conda and Poetry environments, `no-build-isolation` and
+///   output `exclude`. Tasks and revisions record the commits of git requirements, and revisions
+///   their file's version and shell. Stored trees can have symbolic links.
+/// * When a checkpoint is lost, the work that only it held counts as lost.
 pub(crate) const V4: u32 = 4;
 const NEWEST: u32 = V4;
 /// The newest state version that this binary supports. With the `next-version` feature, the binary
@@ -99,6 +104,7 @@ impl Command {
                     || !run.pipeline.triggers.is_empty()
                     || run.pipeline.concurrency.is_some()
                     || has_v4_evaluation(&run.pipeline)
+                    || has_v4_stage(&run.pipeline)
                     || !run.pipeline.notify.is_empty() =>
             {
                 V4
@@ -130,7 +136,11 @@ impl Command {
             {
                 V4
             }
-            Self::Deploy(deploy) if !deploy.changed_servers.is_empty() => V4,
+            Self::Deploy(deploy)
+                if !deploy.changed_servers.is_empty() || deploy.spec.uses_new_features() =>
+            {
+                V4
+            }
             Self::Deploy(deploy)
                 if !deploy.spec.secrets.is_empty()
                     || deploy.spec.image.is_some()
@@ -162,6 +172,10 @@ fn has_v4_evaluation(pipeline: &Pipeline) -> bool {
         })
 }
 
+fn has_v4_stage(pipeline: &Pipeline) -> bool {
+    pipeline.stages.iter().any(|stage| stage_uses_new_features(pipeline, stage))
+}
+
 fn is_idle(step: &WorkerStep) -> bool {
     matches!(step, WorkerStep::Idle { .. })
 }
@@ -176,8 +190,15 @@ impl State {
         if command.since() <= self.version {
             return Ok(());
         }
+        let what = match command {
+            Command::SubmitRun(run) if run.pipeline.version > 1 => "a version 2 pipeline file",
+            Command::SubmitRun(run) if has_v4_stage(&run.pipeline) => {
+                "a stage with `conda`, poetry.lock, `no-build-isolation` or `exclude`"
+            }
+            _ => "this",
+        };
         Err(CommandError::precondition(format!(
-            "this needs state version {}, and the group still goes by {}; when all coordinators are upgraded, `runyard cluster finalize` raises it",
+            "{what} needs state version {}, and the group still goes by {}; when all coordinators are upgraded, `runyard cluster finalize` raises it",
             command.since(),
             self.version
         )))
@@ -307,6 +328,11 @@ impl State {
 
     /// Returns whether a gate can run a matrix evaluation on another model.
     pub fn supports_matrix_references(&self) -> bool {
+        self.version >= V4
+    }
+
+    /// Returns whether all coordinators can read trees that have symbolic links.
+    pub fn supports_links(&self) -> bool {
         self.version >= V4
     }
 

@@ -301,6 +301,7 @@ impl FakeAgentContext {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             protocol: SESSION_PROTOCOL,
             chains: true,
+            pipeline_version: 2,
             ..Hello::default()
         }
     }

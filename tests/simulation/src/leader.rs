@@ -191,8 +191,10 @@ impl SimServer {
         if leader.sessions.get(&node).is_some_and(|session| session.number > number) {
             return Ok(());
         }
+        let new_pipelines = hello.pipeline_version >= 2;
+        let can = AgentCapabilities { new_pipelines, ..AgentCapabilities::default() };
         // The channel is unused: messages go over the simulated network.
-        let id = leader.live.open_session(&node, mpsc::channel(1).0, AgentCapabilities::default());
+        let id = leader.live.open_session(&node, mpsc::channel(1).0, can);
         let known = |report: &WorkerReport| {
             WorkerKey::parse(&ProjectName::default_project(), &report.key).ok()
         };

@@ -45,6 +45,7 @@ impl SimAgent {
             protocol: 1,
             // One agent is a version behind.
             chains: self.name.as_str() != "n4",
+            pipeline_version: 2,
             ..Hello::default()
         }
     }

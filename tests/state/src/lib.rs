@@ -85,6 +85,7 @@ impl StateFixture {
             event: TriggerEvent::PullRequest(pull),
             context: "runyard/test".into(),
             withheld_secrets: Default::default(),
+            warnings: Vec::new(),
         }));
         self.state.runs.insert_mut(key, Arc::new(run));
     }
@@ -337,6 +338,8 @@ impl StateFixture {
             // Make the spec unique, since one identical to the serving revision is not deployed
             // again.
             command: format!("serve {}", self.index),
+            pipeline_version: 0,
+            shell: String::new(),
             env: BTreeMap::new(),
             secrets: BTreeMap::new(),
             resources,

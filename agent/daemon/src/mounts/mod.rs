@@ -160,7 +160,15 @@ pub(crate) async fn handle_scan_request(
             Some(Err(why)) => (String::new(), why, false),
         };
         let ticket = request.ticket.clone();
-        let report = SurveyReport { ticket, digest, refused, files, bytes, shared, passing: false };
+        let report = SurveyReport {
+            ticket,
+            digest,
+            refused,
+            files,
+            bytes,
+            shared,
+            ..SurveyReport::default()
+        };
         match client.surveyed(report).await {
             Ok(done) if !is_over && !done.get_ref().unwanted => {}
             Ok(_) => return,

@@ -155,6 +155,7 @@ impl Components {
             containers: self.stores.containers.clone(),
             mount_scanner: self.mount_scanner.clone(),
             stage_users: self.config.stage_users.clone(),
+            paths: self.paths.clone(),
         }
     }
 

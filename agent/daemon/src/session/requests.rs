@@ -8,6 +8,7 @@ use runyard_proto::agent::{
 };
 use runyard_transport::ClusterTarget;
 
+use super::git_lookup;
 use super::renewal::{self, RenewalContext};
 use crate::cache::{self, CacheContext};
 use crate::client::CoordinatorClient;
@@ -17,6 +18,7 @@ use crate::exec::{self, ExecContext};
 use crate::logs::{self, TailContext};
 use crate::mounts::{self, MountScanner};
 use crate::stage_users::StageUsers;
+use crate::state_dir::AgentPaths;
 use crate::tasks::TaskSpawner;
 use crate::upgrade::{self, UpgradeContext};
 
@@ -33,8 +35,9 @@ pub(crate) struct RequestHandlers {
     pub(crate) renewal: Arc<RenewalContext>,
     pub(crate) containers: Arc<ContainerManager>,
     pub(crate) mount_scanner: Arc<MountScanner>,
-    /// The accounts that mounts are scanned as.
+    /// The accounts that mounts are scanned and git requirements are resolved as.
     pub(crate) stage_users: StageUsers,
+    pub(crate) paths: AgentPaths,
 }
 
 impl RequestHandlers {
@@ -64,10 +67,17 @@ impl RequestHandlers {
         });
     }
 
-    /// Finds the digest of a mount or of an image.
-    pub(super) fn survey(&self, request: SurveyRequest) {
+    /// Finds the digest of a mount or of an image, or the commit of a git requirement.
+    pub(super) fn survey(&self, mut request: SurveyRequest) {
         let client = self.client.clone();
-        if request.image.is_empty() {
+        if let Some(lookup) = request.git.take() {
+            let users = &self.stage_users;
+            let user = users.of(&request.project);
+            let user = user.map(|user| (user.clone(), self.paths.home(user, users)));
+            self.tasks.spawn("survey", async move {
+                git_lookup::handle(&client.channels, request.ticket, lookup, user).await;
+            });
+        } else if request.image.is_empty() {
             let (scanner, users) = (self.mount_scanner.clone(), self.stage_users.clone());
             self.tasks.spawn("survey", async move {
                 mounts::handle_scan_request(&scanner, &users, &client.channels, request).await;

@@ -167,6 +167,7 @@ impl CoordinatorSession {
             authorities: self.target.trusted().iter().map(ToString::to_string).collect(),
             meets: true,
             cache_scopes: true,
+            pipeline_version: 2,
         }
     }
 

@@ -13,6 +13,7 @@ use runyard_state::{AdvanceRevision, Command, EventKind, RevisionStep, State};
 use runyard_types::{DeploymentName, DurationMs, Parent, ProjectName, Resources, TaskKey};
 
 use super::can_retire_warm_revision;
+use crate::old_agents::mark_old_agents;
 use crate::scheduling::demands::{demand, demands};
 use crate::scheduling::placement::{cluster, emptied, without};
 use crate::soft_state::LeaderSoftState;
@@ -36,8 +37,9 @@ pub(super) fn make(live: &LeaderSoftState, state: &State, now: DurationMs) -> Op
     }
     // Count stopping attempts as already freed, so that nothing else is evicted for the same
     // demand.
-    let fleet = without(state, cluster(state), |_, attempt| attempt.stop.is_some());
-    retire(live, state, now, &fleet, &queue).or_else(|| replace(state, now, &fleet, &queue))
+    let mut fleet = without(state, cluster(state), |_, attempt| attempt.stop.is_some());
+    mark_old_agents(live, &mut fleet);
+    retire(live, state, now, &fleet, &queue).or_else(|| replace(live, state, now, &fleet, &queue))
 }
 
 /// Retires the oldest warm revision whose removal would let a queued task be placed.
@@ -81,6 +83,7 @@ fn retire(
 /// Stops the serving revision for a new one that is waiting for capacity, if both would not fit
 /// even on an otherwise empty fleet.
 fn replace(
+    live: &LeaderSoftState,
     state: &State,
     now: DurationMs,
     fleet: &ClusterSnapshot,
@@ -94,13 +97,14 @@ fn replace(
         }
         let copies = |revision: &Revision| replica_demands(deployment, revision);
         let is_early = now.0.saturating_sub(rolling.since.0) < TIMEOUT.0;
-        let all = if is_early { whole(state, now) } else { emptied(cluster(state)) };
+        let mut all = if is_early { whole(state, now) } else { emptied(cluster(state)) };
+        mark_old_agents(live, &mut all);
         if fit(&all, &[copies(serving), copies(rolling)].concat()) {
             return None;
         }
         let replicas = state.replicas(&deployment.project, &deployment.name, rolling.number);
         let waiting = replicas.filter(|task| state.queued.contains(&task.key));
-        let waiting: Vec<Demand> = waiting.map(|task| demand(task)).collect();
+        let waiting: Vec<Demand> = waiting.map(|task| demand(state, task)).collect();
         let then = without(state, fleet.clone(), |task, _| is_of(task, deployment, serving.number));
         // Stopping the serving revision is useless if other work also holds the capacity.
         fit(&then, &waiting)
@@ -183,7 +187,10 @@ fn last_startup_duration(
 /// Returns a scheduler demand for each of a revision's replicas, whether or not they exist.
 fn replica_demands(deployment: &Deployment, revision: &Revision) -> Vec<Demand> {
     let spec = &revision.spec;
-    copies(deployment, revision.number, &spec.resources, spec.image.is_some(), spec.replicas)
+    let all =
+        copies(deployment, revision.number, &spec.resources, spec.image.is_some(), spec.replicas);
+    let needs_new_agent = spec.uses_new_features();
+    all.into_iter().map(|demand| Demand { needs_new_agent, ..demand }).collect()
 }
 
 fn copies(

@@ -13,9 +13,8 @@ use runyard_state::entity::{ModelRollback, RevisionRef, RevisionSpec, Run, TaskS
 use runyard_types::{Digest, ProjectName};
 
 use super::serving_code::{self, ServingCode};
-use crate::content_key;
 use crate::expressions::TaskEnv;
-use crate::stage_spec;
+use crate::{content_key, git_requirements, stage_spec};
 
 /// Maximum size of a file whose text is searched for references to other files.
 const SOURCE_BYTES_MAX: u64 = 256 << 10;
@@ -125,10 +124,20 @@ fn settings_differ(new: &TaskEnv<'_>, deploy: &Deploy, old: &RevisionSpec) -> bo
             _ => image.clone(),
         }
     });
+    // The same holds for a git branch that no stage of the run has resolved yet.
+    let python = stage_spec::python_environment(stage).map(|mut python| {
+        for (key, before) in old.python.iter().flat_map(|old| &old.git_commits) {
+            let commit = git_requirements::commit_in_run(state, run, key).unwrap_or(before);
+            python.git_commits.insert(key.clone(), commit.clone());
+        }
+        python
+    });
     let secrets = super::current_secret_revisions(state, &run.project, stage.secrets.iter());
     deploy.run != old.command
         || image != old.image
-        || stage_spec::python_environment(stage) != old.python
+        || stage_spec::pipeline_version(run, stage) != old.pipeline_version
+        || stage.shell.as_deref().unwrap_or_default() != old.shell
+        || python != old.python
         || secrets.is_ok_and(|secrets| secrets != old.secrets)
         || stage.resources != old.resources
         || (deploy.port, deploy.replicas) != (old.port, old.replicas)

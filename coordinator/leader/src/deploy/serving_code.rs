@@ -5,6 +5,8 @@
 
 use std::collections::BTreeSet;
 
+use crate::git_requirements::joined;
+
 /// Maximum number of files whose text is searched for further references.
 const READS_MAX: usize = 500;
 
@@ -69,6 +71,13 @@ fn references(path: &str, text: &str) -> impl Iterator<Item = String> {
         }
     } else if path.ends_with("pyproject.toml") {
         named("uv.lock");
+    } else if path.ends_with("poetry.lock") {
+        // The project selects which of the locked packages are installed.
+        found.push(joined(folder, "pyproject.toml"));
+    } else if path.ends_with(".yml") || path.ends_with(".yaml") {
+        // A conda environment may include requirements files.
+        let included = lines().filter_map(|line| line.strip_prefix("- -r"));
+        included.flat_map(words).for_each(named);
     } else if [".sh", ".txt", ".in"].iter().any(|suffix| path.ends_with(suffix)) {
         lines().flat_map(words).for_each(named);
     }
@@ -111,17 +120,4 @@ fn module_files(base: &str, module: &str) -> Vec<String> {
 
 fn words(text: &str) -> impl Iterator<Item = &str> {
     text.split(|c: char| !c.is_alphanumeric() && !"_-./".contains(c)).filter(|w| !w.is_empty())
-}
-
-/// Resolves `path` against `folder`.
-fn joined(folder: &str, path: &str) -> String {
-    let mut parts = Vec::new();
-    for part in folder.split('/').chain(path.split('/')) {
-        match part {
-            "" | "." => {}
-            ".." => drop(parts.pop()),
-            part => parts.push(part),
-        }
-    }
-    parts.join("/")
 }

@@ -30,6 +30,8 @@ fn revision(number: u32, state: RevisionState, requests: u64, errors: u64) -> Re
         image: None,
         port: None,
         command: "serve".into(),
+        pipeline_version: 0,
+        shell: String::new(),
         env: BTreeMap::new(),
         secrets: BTreeMap::new(),
         resources: Resources::default(),

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use runyard_pipeline::Stage;
 use runyard_scheduler::Demand;
-use runyard_state::State;
 use runyard_state::entity::{ResolvedSource, Task};
+use runyard_state::{State, needs_new_agent};
 use runyard_types::{DurationMs, Parent, STAGE_GRACE, TaskKey};
 
 use super::failed_placements::failed_placements;
@@ -107,8 +107,7 @@ fn gather(
         found.cut = true;
         ready = share(ready, DEMANDS_MAX, now, wanted);
     }
-    let queued = |task: &Task| Demand { fork: is_fork_task(state, &task.key), ..demand(task) };
-    found.list = ready.into_iter().map(|(_, task)| queued(task)).collect();
+    found.list = ready.into_iter().map(|(_, task)| demand(state, task)).collect();
     // Set durations only when they matter, because the scheduler cannot treat tasks with different
     // durations as identical.
     if state.nodes.values().any(|node| node.until.is_some()) {
@@ -187,10 +186,11 @@ fn active_stage_task_count(state: &State, key: &TaskKey) -> u32 {
     progress.map_or(0, |progress| progress.active)
 }
 
-pub fn demand(task: &Task) -> Demand {
+/// Returns what the task needs from a node.
+pub fn demand(state: &State, task: &Task) -> Demand {
     let mounts = task.inputs.iter().filter_map(|input| match &input.source {
         ResolvedSource::Mount { path, .. } => Some(path.clone()),
-        ResolvedSource::Tree(_) | ResolvedSource::Image(_) => None,
+        ResolvedSource::Tree(_) | ResolvedSource::Image(_) | ResolvedSource::Git { .. } => None,
     });
     let mut resources = task.resources.clone();
     // An image that was resolved for one architecture restricts the task to that architecture.
@@ -204,6 +204,8 @@ pub fn demand(task: &Task) -> Demand {
         network: task.network.clone(),
         mounts: mounts.collect(),
         container: task.image().is_some(),
+        fork: is_fork_task(state, &task.key),
+        needs_new_agent: needs_new_agent(state, task),
         avoid: failed_placements(task),
         ..Demand::new(task.key.clone(), resources)
     }

@@ -26,7 +26,7 @@ pub(crate) fn stop_gang_survivors(state: &State, now: DurationMs) -> Option<Comm
         PassOptions { now_ms: state.clock.wall.0, reasons: false, ..PassOptions::default() };
     std::iter::once(first).chain(lost).find_map(|(task, rest, reason)| {
         // Tasks ahead of the gang in the queue are placed first.
-        let queue: Vec<_> = queue.iter().cloned().chain([demand(task)]).collect();
+        let queue: Vec<_> = queue.iter().cloned().chain([demand(state, task)]).collect();
         let plan = schedule(&without(&nodes, task, rest), &queue, &limits);
         let placed = plan.placements.iter().any(|placement| placement.task == task.key);
         placed.then(|| {

@@ -13,7 +13,7 @@ use runyard_types::{Arch, DurationMs, NodeName, ProjectName, TaskKey, WorkerKey}
 use super::demands::demands;
 use super::preempt::{self, INTERVAL};
 use super::prefetch::{self, TIMEOUT};
-use crate::forks::mark_old_agents;
+use crate::old_agents::mark_old_agents;
 use crate::requeue::Requeue;
 use crate::soft_state::LeaderSoftState;
 
@@ -234,6 +234,7 @@ pub fn cluster(state: &State) -> ClusterSnapshot {
                 mounts: node.mounts.clone(),
                 containers: !node.containers.is_empty(),
                 refuses_forks: false,
+                has_old_agent: false,
                 arch: Arch::of_platform(&node.platform),
                 taints: node.all_taints().into_iter().cloned().collect(),
                 labels: node.all_labels(),

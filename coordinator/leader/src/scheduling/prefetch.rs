@@ -109,7 +109,9 @@ fn recent_tasks_shorter_than(state: &State, task: &Task, ms: u64) -> bool {
 /// Returns whether a task is eligible to be prefetched behind another task of its stage.
 fn may_wait(state: &State, task: &Task) -> bool {
     // Only the scheduler knows which nodes provide a mount or run containers.
-    let is_picky = |input: &ResolvedInput| !matches!(input.source, ResolvedSource::Tree(_));
+    let is_picky = |input: &ResolvedInput| {
+        !matches!(input.source, ResolvedSource::Tree(_) | ResolvedSource::Git { .. })
+    };
     let picky = task.inputs.iter().any(is_picky);
     // An attempt on a lost node may keep running until its replacement has an actual allocation,
     // not just a prefetch.

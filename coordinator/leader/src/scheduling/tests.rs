@@ -211,7 +211,7 @@ fn retry_after_infrastructure_error_avoids_faulty_device_or_node() {
     assert!(third.starts_with("n1:") && third != first && third != second, "{third}");
     // A failure is caused by the task's own code, so no placement is avoided.
     fail(&mut env, Cause::Failure);
-    assert_eq!(demands::demand(&env.state.tasks[&task("one-1/a")]).avoid.len(), 0);
+    assert_eq!(demands::demand(&env.state, &env.state.tasks[&task("one-1/a")]).avoid.len(), 0);
 }
 
 /// A gang avoids only the placement of the worker that failed, because it may need the others.

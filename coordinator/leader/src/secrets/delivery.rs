@@ -1,14 +1,15 @@
 //! Selects and decrypts the secrets that a worker may receive.
 
 use std::collections::BTreeSet;
+use std::fmt::Display;
 use std::sync::Arc;
 
 use runyard_encryption::{EncryptionKey, decrypt_secret};
 use runyard_pipeline::SecretName;
 use runyard_proto::agent::Secret;
 use runyard_state::State;
-use runyard_state::entity::WorkerPhase;
-use runyard_types::{NodeName, Parent, WorkerKey};
+use runyard_state::entity::{Run, WorkerPhase};
+use runyard_types::{NodeName, Parent, ProjectName, WorkerKey};
 use tonic::Status;
 
 use crate::permissions::check_owner_may_submit;
@@ -30,7 +31,26 @@ pub fn secrets_for(
 ) -> Result<Vec<Secret>, Status> {
     let names = authorized_secret_names(state, node, worker)?;
     let key = key()?;
-    open(&key, state, worker, &names)
+    open(&key, state, &worker.attempt.task.project, worker, &names)
+}
+
+/// Returns the secrets with which an agent resolves a git requirement of `run`. `names` must be
+/// secrets of the stage that has the requirement.
+///
+/// # Errors
+/// Fails for a fork's run, and if the stage itself would not get one of the secrets.
+pub fn secrets_for_git_lookup(
+    state: &State,
+    run: &Run,
+    names: &BTreeSet<SecretName>,
+    key: impl FnOnce() -> Result<Arc<EncryptionKey>, Status>,
+) -> Result<Vec<Secret>, Status> {
+    if run.policy.is_fork() {
+        return Err(Status::failed_precondition("a fork's run gets no secrets"));
+    }
+    check_owner_may_submit(state, run).map_err(Status::failed_precondition)?;
+    check_still_allowed(state, &run.project, Some(run), names)?;
+    open(&*key()?, state, &run.project, &run.name, names)
 }
 
 /// Returns the names of the secrets that a node may receive for a worker. The node must be about to
@@ -73,9 +93,19 @@ fn authorized_secret_names(
         }
     };
     let names = names.unwrap_or_default();
-    // Both were checked at submission, but an admin may have changed the repository since.
     let run = key.attempt.task.run().and_then(|run| state.run(project, run));
-    for name in &names {
+    check_still_allowed(state, project, run.map(|run| &**run), &names)?;
+    Ok(names)
+}
+
+/// Repeats the checks made at submission, because an admin may have changed the repository since.
+fn check_still_allowed(
+    state: &State,
+    project: &ProjectName,
+    run: Option<&Run>,
+    names: &BTreeSet<SecretName>,
+) -> Result<(), Status> {
+    for name in names {
         check_not_reserved(state, project, name).map_err(Status::failed_precondition)?;
         if run.is_some_and(|run| !may_get_secret(state, project, &run.policy, name)) {
             return Err(Status::failed_precondition(format!(
@@ -84,16 +114,16 @@ fn authorized_secret_names(
             )));
         }
     }
-    Ok(names)
+    Ok(())
 }
 
 fn open(
     key: &EncryptionKey,
     state: &State,
-    worker: &WorkerKey,
+    project: &ProjectName,
+    recipient: &dyn Display,
     names: &BTreeSet<SecretName>,
 ) -> Result<Vec<Secret>, Status> {
-    let project = &worker.attempt.task.project;
     let mut secrets = Vec::new();
     for name in names {
         let remedy = format!("an admin can set it with `runyard secrets set {name}`");
@@ -113,7 +143,7 @@ fn open(
     let bytes: usize = secrets.iter().map(|one| one.name.len() + one.value.len() + 2).sum();
     if bytes > BYTES_MAX {
         return Err(Status::failed_precondition(format!(
-            "the secrets of {worker} total {bytes} bytes, over the limit of {BYTES_MAX} per stage; use \
+            "the secrets of {recipient} total {bytes} bytes, over the limit of {BYTES_MAX} per stage; use \
              fewer secrets"
         )));
     }

@@ -47,13 +47,16 @@ impl LeaderContext for ReportContext {
     }
 }
 
-/// The handles that mount and image lookups use.
+/// The handles that mount, image and git lookups use.
 #[derive(Debug, Clone)]
 pub(crate) struct InputLookupContext {
     pub(crate) replicated: ReplicatedState,
     pub(crate) live: Arc<LeaderSoftState>,
     /// Lookups of mount fingerprints and image digests.
     pub(crate) surveys: Arc<FingerprintLookups>,
+    pub(crate) group: Arc<ClusterIdentity>,
+    /// This coordinator's audit log.
+    pub(crate) audit: Arc<AuditLog>,
 }
 
 /// The handles that connectivity probes use.

@@ -1,10 +1,11 @@
-//! Asks agents for mount fingerprints and image digests, so that stages that use a mount or an
-//! image tag can be cached like any other.
+//! Asks agents for mount fingerprints, image digests and git commits, so that stages that use a
+//! mount, an image tag or a git branch can be cached like any other.
 //!
 //! Each stage of a run gets a lookup that starts after its tasks became resolvable, because an
 //! earlier result may be stale. Stages with the same query share a lookup; stages that arrive while
 //! it is in progress share the next one. An image tag is resolved once for all stages of a run.
 
+mod git;
 mod nodes;
 #[cfg(test)]
 mod tests;
@@ -15,6 +16,7 @@ use std::sync::{Mutex, PoisonError};
 
 use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt as _};
+use runyard_pipeline::git_requirements::without_credentials;
 use runyard_proto::agent::SurveyReport;
 use runyard_scheduler::Demand;
 use runyard_state::{StageRef, State};
@@ -22,6 +24,7 @@ use runyard_types::{Arch, Digest, ImageRef, ProjectName};
 use tokio::sync::Notify;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+pub(crate) use self::git::GitSubject;
 use super::callbacks::PendingCallbacks;
 use super::context::InputLookupContext;
 
@@ -30,9 +33,14 @@ use super::context::InputLookupContext;
 pub(crate) enum FingerprintSubject {
     /// A host path. `content` selects fingerprinting by file contents. The project is included
     /// because each project's stages may read the path as a different user.
-    Mount { project: ProjectName, path: String, content: bool },
+    Mount {
+        project: ProjectName,
+        path: String,
+        content: bool,
+    },
     /// A container image referenced by tag.
     Image(ImageRef),
+    Git(GitSubject),
 }
 
 impl fmt::Display for FingerprintSubject {
@@ -40,6 +48,7 @@ impl fmt::Display for FingerprintSubject {
         match self {
             Self::Mount { path, .. } => write!(f, "mount:{path}"),
             Self::Image(image) => write!(f, "the image {image}"),
+            Self::Git(git) => write!(f, "git+{}", without_credentials(&git.requirement)),
         }
     }
 }
@@ -55,9 +64,11 @@ pub(crate) enum LookupStatus {
 }
 
 /// The result of a successful lookup.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct InputFingerprint {
     pub(crate) digest: Digest,
+    /// The commit ID, if the subject is a git requirement, and otherwise empty.
+    pub(crate) commit: String,
     /// The architecture of the node that responded, if known. A tag may resolve to a different
     /// image on another architecture.
     pub(crate) arch: Option<Arch>,
@@ -133,6 +144,17 @@ impl FingerprintLookups {
             asked.insert((stage.clone(), subject.clone()), new);
             self.more.notify_one();
             LookupStatus::Underway
+        })
+    }
+
+    /// Returns whether one of the stage's git requirements is still being resolved.
+    pub(crate) fn awaits_commit(&self, stage: &StageRef) -> bool {
+        self.with(|asked| {
+            asked.iter().any(|((own, subject), lookup)| {
+                lookup.survey == LookupStatus::Underway
+                    && matches!(subject, FingerprintSubject::Git(_))
+                    && own == stage
+            })
         })
     }
 

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use runyard_leader::old_agents::refuse_unstarted_workers;
 use runyard_leader::push::PushState;
 use runyard_leader::soft_state::SessionSender;
 use runyard_proto::agent::{ToAgent, to_agent};
@@ -15,7 +16,7 @@ pub(super) async fn push_desired(ctx: SessionContext, node: NodeName, send: Sess
     let mut changes = ctx.replicated.watch();
     let mut pushed = PushState::default();
     let session = ctx.live.session(&node).filter(|session| session.send.same_channel(&send));
-    let runs_forks = session.is_some_and(|session| session.capabilities.cache_scopes);
+    let capabilities = session.map(|session| session.capabilities).unwrap_or_default();
     loop {
         let Ok(place) = send.reserve().await else { return };
         changes.mark_unchanged();
@@ -23,9 +24,7 @@ pub(super) async fn push_desired(ctx: SessionContext, node: NodeName, send: Sess
         if let Some(mut set) =
             pushed.next(&ctx.replicated.local_view(), ctx.group.generation, &node, now_ms)
         {
-            if !runs_forks {
-                runyard_leader::forks::refuse_unstarted_workers(&mut set);
-            }
+            refuse_unstarted_workers(&mut set, capabilities);
             place.send(Box::new(ToAgent { message: Some(to_agent::Message::Desired(set)) }));
         }
         let wait = pushed.held_ms.map(|until| Duration::from_millis(until.saturating_sub(now_ms)));

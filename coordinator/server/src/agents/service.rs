@@ -152,6 +152,7 @@ impl Agent for AgentService {
             upgrade: hello.upgrades,
             meet: hello.meets,
             cache_scopes: hello.cache_scopes,
+            new_pipelines: hello.pipeline_version >= 2,
         };
         let session = self.ctx.live.open_session(&node, send.clone(), can);
         self.ctx.live.set_health(&node, hello.health.unwrap_or_default());

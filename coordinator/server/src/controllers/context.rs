@@ -14,6 +14,7 @@ use crate::agents::callbacks::PendingCallbacks;
 use crate::agents::connectivity::ConnectivityMonitor;
 use crate::agents::context::{ConnectivityContext, InputLookupContext, ReportContext};
 use crate::agents::input_lookup::FingerprintLookups;
+use crate::audit::AuditLog;
 use crate::metrics::counters::EventCounters;
 
 /// The handles that the leader's controllers use.
@@ -30,6 +31,8 @@ pub(crate) struct ControllerContext {
     pub(crate) connectivity: Arc<ConnectivityMonitor>,
     pub(crate) read_model: Arc<ReadModel>,
     pub(crate) group: Arc<ClusterIdentity>,
+    /// This coordinator's audit log.
+    pub(crate) audit: Arc<AuditLog>,
     /// Event counts since startup.
     pub(crate) counters: Arc<EventCounters>,
 }
@@ -60,6 +63,8 @@ impl ControllerContext {
             replicated: self.replicated.clone(),
             live: Arc::clone(&self.live),
             surveys: Arc::clone(&self.surveys),
+            group: Arc::clone(&self.group),
+            audit: Arc::clone(&self.audit),
         }
     }
 

@@ -1,6 +1,7 @@
 //! The resolve controller. For each waiting task whose dependencies have finished, it evaluates
 //! conditions, resolves inputs and looks up the stage cache.
 
+mod git;
 mod images;
 mod mounts;
 mod previous_inputs;
@@ -19,6 +20,7 @@ use runyard_state::{Command, Resolution, ResolveTasks, State};
 use runyard_types::{Cause, TaskKey, encode};
 use tonic::Status;
 
+use self::git::GitResolver;
 use self::mounts::{FingerprintStatus, MountPolicy};
 use self::previous_inputs::CacheKeyHistory;
 use super::context::ControllerContext;
@@ -94,6 +96,7 @@ pub(crate) fn dry_run(
         .iter()
         .filter(|(project, name, _)| *project == run.project && *name == run.name);
     let mut latest = CacheKeyHistory::default();
+    let mut git = GitResolver::for_plan(files);
     for (project, name, stage_name) in stages {
         let Some(stage) = run.pipeline.stage(stage_name.as_str()) else { continue };
         let mut code = Some(content_key::code_files_in_listing(files, stage));
@@ -102,6 +105,7 @@ pub(crate) fn dry_run(
             let known = ResolveContext {
                 code: &mut code,
                 latest: &mut latest,
+                git: &mut git,
                 mounts: MountPolicy::AsBefore,
             };
             let decided = decide(ctx, state, run, stage, task, known);
@@ -132,6 +136,7 @@ fn resolutions(
     latest: &mut CacheKeyHistory,
 ) -> Vec<(TaskKey, Resolution)> {
     let mut items = Vec::new();
+    let mut git = GitResolver::default();
     for (project, name, stage_name) in state.resolvable.iter() {
         let Some(run) = state.run(project, name) else { continue };
         if state.hold_on(run).is_some() {
@@ -147,7 +152,12 @@ fn resolutions(
             else {
                 continue;
             };
-            let known = ResolveContext { code: &mut code, latest, mounts: MountPolicy::Surveyed };
+            let known = ResolveContext {
+                code: &mut code,
+                latest,
+                git: &mut git,
+                mounts: MountPolicy::Surveyed,
+            };
             let resolution = match decide(ctx, state, run, stage, task, known) {
                 Ok(ResolveDecision::Is(resolution)) => resolution,
                 Ok(ResolveDecision::Runs(resolution, components)) => {
@@ -157,7 +167,7 @@ fn resolutions(
                     }
                     resolution
                 }
-                // All tasks of a stage share their mounts and image, so the rest must wait too.
+                // All tasks of a stage share their mounts, image and requirements, so the rest must wait too.
                 Ok(ResolveDecision::Later) => break,
                 Err((cause, reason)) => Resolution::Fail { cause, reason },
             };
@@ -173,9 +183,10 @@ fn resolutions(
 type CodeDigests = Option<BTreeMap<String, String>>;
 
 /// The inputs to a resolution that are not in the replicated state.
-struct ResolveContext<'a> {
+struct ResolveContext<'a, 'f> {
     code: &'a mut CodeDigests,
     latest: &'a mut CacheKeyHistory,
+    git: &'a mut GitResolver<'f>,
     mounts: MountPolicy,
 }
 
@@ -184,7 +195,7 @@ enum ResolveDecision {
     Is(Resolution),
     /// The task has to run, with these cache key inputs.
     Runs(Resolution, CacheKeyInputs),
-    /// A mount fingerprint or image digest is still being looked up.
+    /// A mount fingerprint, an image digest or a commit is still being looked up.
     Later,
 }
 
@@ -194,7 +205,7 @@ fn decide(
     run: &Run,
     stage: &Stage,
     task: &Task,
-    ResolveContext { code, latest, mounts }: ResolveContext<'_>,
+    ResolveContext { code, latest, git, mounts }: ResolveContext<'_, '_>,
 ) -> Result<ResolveDecision, ResolveFailure> {
     let done = |resolution| Ok(ResolveDecision::Is(resolution));
     let mut inputs = match task_readiness(state, run, stage, task)? {
@@ -204,7 +215,7 @@ fn decide(
     // Fingerprint mounts even if this run bypasses the cache, because later runs may reuse its
     // result.
     let mut held = match stage.cache {
-        true => mounts.fill(ctx, latest, task, &mut inputs),
+        true => mounts.fill(ctx, latest, (state, task), &mut inputs),
         false => FingerprintStatus::Unknown(String::new()),
     };
     if let Some(image) = &stage.image {
@@ -216,6 +227,12 @@ fn decide(
         inputs.push(input);
         held = held.and(known);
     }
+    let (commits, known) = git.resolve(ctx, latest, (state, run, stage, task))?;
+    inputs.extend(commits);
+    if known == FingerprintStatus::Underway {
+        return Ok(ResolveDecision::Later);
+    }
+    held = held.and(known);
     if held == FingerprintStatus::Underway {
         return Ok(ResolveDecision::Later);
     }

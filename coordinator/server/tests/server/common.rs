@@ -225,6 +225,7 @@ pub(crate) fn hello(node: &str, nonce: u64, counter: u64) -> Hello {
         }),
         version: "test".into(),
         protocol: 1,
+        pipeline_version: 2,
         ..Hello::default()
     }
 }

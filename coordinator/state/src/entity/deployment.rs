@@ -9,6 +9,8 @@ use runyard_types::{
 };
 use serde::{Deserialize, Serialize};
 
+use crate::compact_serde::is_default;
+
 /// A service that serves a model, with the history of its revisions.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Deployment {
@@ -125,6 +127,13 @@ pub struct RevisionSpec {
     pub port: Option<u16>,
     /// The server command. If empty, the image's command is used.
     pub command: String,
+    /// The version of the pipeline file, which selects the rules for running `command`. It is 0,
+    /// which means 1, if release 0.1.0 can run the revision.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub pipeline_version: u32,
+    /// The stage's `shell:`, or empty if it has none.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub shell: String,
     pub env: BTreeMap<String, String>,
     /// The secrets passed to replicas, each with its revision when this spec was created, so that a
     /// changed secret yields a new deployment revision. A replica always receives the value that is
@@ -160,6 +169,11 @@ pub struct PythonEnvironment {
     pub version: String,
     pub index: String,
     pub venv: String,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub no_build_isolation: Vec<String>,
+    /// The commit of each git requirement that follows a branch or tag, by `URL@REF`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub git_commits: BTreeMap<String, String>,
 }
 
 /// One version of a deployment.

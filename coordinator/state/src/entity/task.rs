@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use runyard_pipeline::git_requirements::without_credentials;
 use runyard_types::{
     Arch, AttemptKey, ByteSize, Cause, Digest, DurationMs, ExitReport, ImageRef, NodeName, Outcome,
     Resources, StageName, TaskKey, TimestampMs,
@@ -115,7 +116,19 @@ impl Task {
     pub fn image(&self) -> Option<&ImageRef> {
         self.inputs.iter().find_map(|input| match &input.source {
             ResolvedSource::Image(image) => Some(image),
-            ResolvedSource::Tree(_) | ResolvedSource::Mount { .. } => None,
+            ResolvedSource::Tree(_) | ResolvedSource::Mount { .. } | ResolvedSource::Git { .. } => {
+                None
+            }
+        })
+    }
+
+    /// Returns the task's git requirements, each as its `URL@REF` and its commit.
+    pub fn git_commits(&self) -> impl Iterator<Item = (&String, &String)> {
+        self.inputs.iter().filter_map(|input| match &input.source {
+            ResolvedSource::Git { requirement, commit } => Some((requirement, commit)),
+            ResolvedSource::Tree(_) | ResolvedSource::Mount { .. } | ResolvedSource::Image(_) => {
+                None
+            }
         })
     }
 
@@ -206,6 +219,18 @@ impl ResolvedInput {
             arch: None,
         }
     }
+
+    /// Creates the input for the git requirement `URL@REF` of a task's Python environment.
+    pub fn git(requirement: String, commit: String) -> Self {
+        Self {
+            name: "git requirement".to_owned(),
+            from: without_credentials(&requirement),
+            source: ResolvedSource::Git { requirement, commit },
+            at: None,
+            folder: None,
+            arch: None,
+        }
+    }
 }
 
 /// Where the content of an input comes from.
@@ -224,6 +249,12 @@ pub enum ResolvedSource {
     },
     /// The stage's container image, pinned to the digest that its tag had when the run resolved it.
     Image(ImageRef),
+    /// A Python requirement on a git branch or tag, given as `URL@REF`, and the commit that the run
+    /// resolved it to.
+    Git {
+        requirement: String,
+        commit: String,
+    },
 }
 
 /// The lifecycle state of a task. The progress of an active attempt is tracked by its workers'

@@ -32,6 +32,8 @@ pub(crate) fn spec(version: u64) -> RevisionSpec {
         image: None,
         port: None,
         command: "python serve.py".into(),
+        pipeline_version: 0,
+        shell: String::new(),
         env: BTreeMap::new(),
         secrets: BTreeMap::new(),
         resources: Resources::default(),

@@ -114,10 +114,13 @@ impl Printable for DeploymentView {
             Column::wide("E-VALUE"),
             Column::wide("RUN"),
             Column::wide("IMAGE"),
+            Column::wide("GIT"),
         ];
         let mut table = Table::new(columns, format!("`{}` has no revisions.", self.0.name));
         for revision in &self.0.revisions {
             let ready = revision.replicas.iter().filter(|replica| replica.ready).count();
+            let commits = revision.git_commits.iter();
+            let commits: Vec<_> = commits.map(|(key, commit)| format!("{key}={commit}")).collect();
             table.row([
                 Cell::new(revision.number),
                 Cell::state(&revision.state),
@@ -134,6 +137,7 @@ impl Printable for DeploymentView {
                 Cell::new(runyard_output::number(revision.e_value)),
                 Cell::new(&revision.run),
                 Cell::new(&revision.image),
+                Cell::new(commits.join(", ")),
             ]);
         }
         table

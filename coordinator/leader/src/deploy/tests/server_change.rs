@@ -99,6 +99,7 @@ fn only_settings_that_affect_a_replica_change_the_server() {
     for (from, to, expected) in [
         ("MODE: fast", "MODE: safe", true),
         ("MODE: fast, ", "", true),
+        ("version: 1", "version: 2", true),
         ("serve.py", "serve.py --threads 2", true),
         ("drain: 5s", "drain: 5s, replicas: 2", true),
         ("    env:", "    resources: { memory: 9GiB }\n    env:", true),

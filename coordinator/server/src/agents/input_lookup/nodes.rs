@@ -8,13 +8,15 @@ use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use runyard_leader::scheduling::placement::{cluster, emptied};
+use runyard_leader::soft_state::AgentCapabilities;
+use runyard_pipeline::git_requirements::is_commit;
 use runyard_proto::agent::{SurveyReport, SurveyRequest, to_agent};
 use runyard_scheduler::{ClusterSnapshot, Demand, PassOptions, schedule};
 use runyard_state::State;
 use runyard_types::{Arch, Digest, NodeName};
 use tokio::time::Instant;
 
-use super::{FingerprintSubject, InputFingerprint, LookupQuery};
+use super::{FingerprintSubject, InputFingerprint, LookupQuery, git};
 use crate::agents::context::InputLookupContext;
 
 /// Timeout between an agent's progress reports, which it sends every two seconds.
@@ -22,15 +24,15 @@ const SILENCE_MAX: Duration = Duration::from_secs(15);
 /// After a node fails a mount lookup, another node is tried only within this time from the start.
 /// If the file server is down, every node would block on it.
 const OTHER_NODES_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long to retry an unreachable or rate-limiting registry, on each node in turn. A transient
-/// registry error should not fail a run after hours of work.
+/// How long to retry an unreachable or rate-limiting registry or git server, on each node in turn.
+/// A transient error should not fail a run after hours of work.
 const REGISTRY_TIMEOUT: Duration = Duration::from_secs(300);
 /// Delay between rounds of registry retries.
 const ROUND_AFTER: Duration = Duration::from_secs(10);
 /// Polling interval while waiting for an agent to connect.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// Polling interval while waiting for a node that can run containers, without which a stage with an
-/// image cannot start.
+/// Polling interval while waiting for a node, without which a stage with an image or a git
+/// requirement cannot start.
 const NODE_AWAITED: Duration = Duration::from_secs(2);
 /// Maximum number of nodes asked about one subject.
 const NODES_MAX: usize = 64;
@@ -46,9 +48,11 @@ enum AgentAvailability {
 }
 
 /// One node's lookup result.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 struct NodeFingerprint {
     digest: Digest,
+    /// The commit ID of a git requirement.
+    commit: String,
     /// Whether the data is on a file server or in a registry, so that other nodes would get the
     /// same digest.
     shared: bool,
@@ -70,12 +74,12 @@ pub(super) async fn look_up_input_fingerprint(
     question: &LookupQuery,
 ) -> Result<InputFingerprint, String> {
     let begun = Instant::now();
-    let is_image = matches!(question.subject, FingerprintSubject::Image(_));
-    let others_within = if is_image { REGISTRY_TIMEOUT } else { OTHER_NODES_TIMEOUT };
+    let is_remote = !matches!(question.subject, FingerprintSubject::Mount { .. });
+    let others_within = if is_remote { REGISTRY_TIMEOUT } else { OTHER_NODES_TIMEOUT };
     let mut asked = BTreeSet::new();
     let mut refused: Option<LookupFailure> = None;
     let (first, found) = loop {
-        let nodes = candidates(ctx, &question.demand);
+        let nodes = candidates(ctx, question);
         let mut open = nodes.iter().filter(|(_, link)| **link == AgentAvailability::Open);
         let next = open.find(|(node, _)| asked.len() < NODES_MAX && !asked.contains(*node));
         let is_time_left = begun.elapsed() < others_within;
@@ -93,7 +97,10 @@ pub(super) async fn look_up_input_fingerprint(
                 }
                 asked.insert(node.clone());
             }
-            None if is_image && is_time_left && refused.as_ref().is_some_and(|one| one.passing) => {
+            None if is_remote
+                && is_time_left
+                && refused.as_ref().is_some_and(|one| one.passing) =>
+            {
                 tokio::time::sleep(ROUND_AFTER).await;
                 asked.clear();
             }
@@ -102,7 +109,7 @@ pub(super) async fn look_up_input_fingerprint(
             {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
-            None if nodes.is_empty() && is_image => {
+            None if nodes.is_empty() && is_remote => {
                 tokio::time::sleep(NODE_AWAITED).await;
             }
             Some(_) | None => {
@@ -118,7 +125,7 @@ pub(super) async fn look_up_input_fingerprint(
     };
     let view = ctx.replicated.local_view();
     let arch = view.state.nodes.get(&first).and_then(|node| Arch::of_platform(&node.platform));
-    Ok(InputFingerprint { digest, arch })
+    Ok(InputFingerprint { digest, commit: found.commit, arch })
 }
 
 /// Returns `digest` if all other candidate nodes find the same digest on their local disks.
@@ -129,7 +136,7 @@ async fn verify_digest_on_all_nodes(
     digest: Digest,
 ) -> Result<Digest, String> {
     let nodes = loop {
-        let nodes = candidates(ctx, &question.demand);
+        let nodes = candidates(ctx, question);
         if nodes.len() > NODES_MAX {
             let count = nodes.len();
             return Err(format!("it is on the local disks of {count} nodes, too many to query"));
@@ -154,6 +161,7 @@ async fn verify_digest_on_all_nodes(
         let is = match question.subject {
             FingerprintSubject::Mount { .. } => "its contents differ",
             FingerprintSubject::Image(_) => "the image differs",
+            FingerprintSubject::Git(_) => "the commit differs",
         };
         let mut why = format!("{is} between node {node} and node {first}");
         if matches!(question.subject, FingerprintSubject::Mount { content: false, .. }) {
@@ -176,16 +184,23 @@ fn no_node_reason(nodes: &BTreeMap<NodeName, AgentAvailability>) -> String {
 }
 
 /// Returns the nodes that could run the stage, with the availability of their agents.
-fn candidates(ctx: &InputLookupContext, demand: &Demand) -> BTreeMap<NodeName, AgentAvailability> {
+fn candidates(
+    ctx: &InputLookupContext,
+    question: &LookupQuery,
+) -> BTreeMap<NodeName, AgentAvailability> {
+    let supports = |can: AgentCapabilities| match question.subject {
+        FingerprintSubject::Git(_) => can.new_pipelines,
+        FingerprintSubject::Mount { .. } | FingerprintSubject::Image(_) => can.survey,
+    };
     let link = |node: &NodeName| {
         let session = ctx.live.session(node).filter(|session| !session.send.is_closed());
         match session {
-            Some(session) if session.capabilities.survey => AgentAvailability::Open,
+            Some(session) if supports(session.capabilities) => AgentAvailability::Open,
             Some(_) => AgentAvailability::Earlier,
             None => AgentAvailability::Awaited,
         }
     };
-    let nodes = feasible_nodes(&ctx.replicated.local_view().state, demand);
+    let nodes = feasible_nodes(&ctx.replicated.local_view().state, &question.demand);
     let linked = nodes.into_iter().map(|node| {
         let link = link(&node);
         (node, link)
@@ -223,6 +238,12 @@ async fn ask(
             (wanted.path, wanted.content) = (path.clone(), *content);
         }
         FingerprintSubject::Image(image) => wanted.image = image.to_string(),
+        FingerprintSubject::Git(subject) => {
+            let lookup = git::request(ctx, subject, node).await.map_err(|status| {
+                refusal(status.message().to_owned(), status.code() == tonic::Code::Unavailable)
+            })?;
+            (wanted.project, wanted.git) = (subject.run.0.to_string(), Some(lookup));
+        }
     }
     let request = |ticket| to_agent::Message::Survey(SurveyRequest { ticket, ..wanted });
     let mut ticket = ctx.surveys.tickets.ask(&ctx.live, node, request).await.ok_or_else(away)?;
@@ -231,14 +252,22 @@ async fn ask(
             Ok(Some(report)) => report,
             Ok(None) | Err(_) => return Err(away()),
         };
-        let SurveyReport { digest, refused, files, bytes, shared, passing, .. } = report;
+        let SurveyReport { digest, refused, files, bytes, shared, passing, commit, .. } = report;
         if !refused.is_empty() {
             return Err(refusal(format!("on node {node}: {refused}"), passing));
+        }
+        if !commit.is_empty() {
+            // The agent echoes an abbreviated commit ID, which no ref lists.
+            if !is_commit(&format!("{commit:0<40}")) {
+                return Err(refusal(format!("node {node} returned an invalid commit ID"), false));
+            }
+            let digest = Digest::of(commit.as_bytes());
+            return Ok(NodeFingerprint { digest, commit, shared: true });
         }
         if !digest.is_empty() {
             let digest = Digest::parse(&digest);
             let digest = digest.map_err(|error| refusal(format!("on node {node}: {error}"), false));
-            return digest.map(|digest| NodeFingerprint { digest, shared });
+            return digest.map(|digest| NodeFingerprint { digest, commit, shared });
         }
         tracing::debug!(%node, %subject, files, bytes, "input lookup still in progress");
     }

@@ -185,9 +185,10 @@ fn fill_run(
 fn data(task: &Task, input: &ResolvedInput) -> DataInput {
     let unsure = task.result.mounts_unsure.contains(&input.name);
     let root = match &input.source {
-        ResolvedSource::Tree(root) => Some(*root),
-        ResolvedSource::Mount { found, .. } => found.filter(|_| !unsure),
-        ResolvedSource::Image(image) => image.digest(),
+        ResolvedSource::Tree(root) => Some(root.to_string()),
+        ResolvedSource::Mount { found, .. } => found.filter(|_| !unsure).map(|it| it.to_string()),
+        ResolvedSource::Image(image) => image.digest().map(|digest| digest.to_string()),
+        ResolvedSource::Git { commit, .. } => Some(commit.clone()),
     };
     let source = match unsure {
         true => format!("{} (may have changed, or differ on its node)", input.from),
@@ -197,7 +198,7 @@ fn data(task: &Task, input: &ResolvedInput) -> DataInput {
         stage: task.stage.as_ref().map(ToString::to_string).unwrap_or_default(),
         name: input.name.clone(),
         source,
-        root: root.map(|root| root.to_string()).unwrap_or_default(),
+        root: root.unwrap_or_default(),
     }
 }
 

@@ -1,6 +1,7 @@
 //! Converts models, gates and deployments to response messages.
 
 use runyard_evaluation::gate::DecisionRecord;
+use runyard_pipeline::git_requirements::without_credentials;
 use runyard_proto::v1;
 use runyard_state::State;
 use runyard_state::entity::{Deployment, GateDecision, Model, RevisionState, Task, WorkerPhase};
@@ -164,6 +165,9 @@ fn revision(
             .map(ToString::to_string)
             .unwrap_or_default(),
         image: revision.spec.image.as_ref().map(ToString::to_string).unwrap_or_default(),
+        git_commits: (revision.spec.python.iter().flat_map(|python| &python.git_commits))
+            .map(|(key, commit)| (without_credentials(key), commit.clone()))
+            .collect(),
     }
 }
 

@@ -2,12 +2,14 @@
 
 pub(super) mod predict;
 
+use runyard_leader::old_agents::mark_old_agents;
 use runyard_leader::scheduling::demands::lasts_ms;
 use runyard_leader::scheduling::placement::{cluster, emptied};
 use runyard_leader::stage_spec;
 use runyard_pipeline::{Input, Source};
 use runyard_proto::v1::{PlanResponse, PlannedStage, SubmitRequest};
 use runyard_scheduler::{Demand, PassOptions, schedule};
+use runyard_state::stage_uses_new_features;
 use tonic::Status;
 
 use self::predict::predict;
@@ -33,7 +35,8 @@ fn answer(ctx: &ServerContext, request: &SubmitRequest) -> Result<PlanResponse, 
     checked.warnings.extend(foreseen.warnings);
     checked.warnings.extend(submit::missing(ctx, &checked, request)?);
     // Compute placements on the current nodes as if they were empty.
-    let nodes = emptied(cluster(&view.state));
+    let mut nodes = emptied(cluster(&view.state));
+    mark_old_agents(&ctx.live, &mut nodes);
     let number = u64::MAX;
     let name = runyard_types::RunName { pipeline: checked.pipeline.name.clone(), number };
     let stages = checked
@@ -73,6 +76,7 @@ fn answer(ctx: &ServerContext, request: &SubmitRequest) -> Result<PlanResponse, 
                 network: stage.network.clone(),
                 mounts: stage.inputs.values().filter_map(mount).collect(),
                 container: stage.image.is_some(),
+                needs_new_agent: stage_uses_new_features(&checked.pipeline, stage),
                 lasts_ms: lasts_ms(stage),
                 ..Demand::new(key, stage.resources.clone())
             };

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use runyard_leader::deploy::capacity::rollout_capacity_warning;
 use runyard_leader::run_policy::concurrency_groups;
 use runyard_leader::scheduling::placement::cluster;
-use runyard_leader::{content_key, stage_spec};
+use runyard_leader::{content_key, git_requirements, stage_spec};
 use runyard_pipeline::{Diagnostic, Parsed, Pipeline, Selection, Source, Stage, StageKind, parse};
 use runyard_proto::v1::{CodeFile, SubmitRequest, SubmitResponse};
 use runyard_scheduler::{ClusterSnapshot, check_ever_schedulable};
@@ -239,6 +239,7 @@ pub(crate) fn validate(
         })?,
         None => request.code_files.clone(),
     };
+    warnings.extend(git_requirements::version_1_warning(&ctx.store, &project, &listed, &pipeline));
     let readers = param_usage(&ctx.store, &project, &listed, &whole);
     // Drop parameters used only by deselected stages. Otherwise they would count as unreferenced,
     // be passed to every remaining stage, and change its cache key.

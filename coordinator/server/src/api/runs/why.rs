@@ -9,7 +9,8 @@ use std::sync::Arc;
 
 use runyard_history::run_trigger::waiting_for;
 use runyard_leader::LeaderSoftState;
-use runyard_leader::forks::mark_old_agents;
+use runyard_leader::git_requirements;
+use runyard_leader::old_agents::mark_old_agents;
 use runyard_leader::permissions::check_owner_may_submit;
 use runyard_leader::scheduling::demands::queue_including_task;
 use runyard_leader::scheduling::placement::{cluster, devices};
@@ -286,6 +287,9 @@ fn waiting(state: &State, task: &Task) -> String {
         .map(ToString::to_string)
         .collect();
     match mounts.is_empty() || !stage.cache {
+        true if git_requirements::are_pinned(run, stage) => {
+            format!("{resolved}; a git requirement needs a node that could run the stage")
+        }
         true => resolved,
         false => format!(
             "an agent is checking whether {} has changed; if not, the task need not run again",

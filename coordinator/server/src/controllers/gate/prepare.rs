@@ -124,7 +124,9 @@ fn uses(state: &State, run: &Run, task: &Task) -> u32 {
 fn input_root(task: &Task, input: &str) -> Option<String> {
     task.inputs.iter().find(|own| own.name == input).and_then(|own| match &own.source {
         ResolvedSource::Tree(root) => Some(root.to_string()),
-        ResolvedSource::Mount { .. } | ResolvedSource::Image(_) => None,
+        ResolvedSource::Mount { .. } | ResolvedSource::Image(_) | ResolvedSource::Git { .. } => {
+            None
+        }
     })
 }
 

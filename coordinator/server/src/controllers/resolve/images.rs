@@ -48,7 +48,7 @@ pub(super) fn resolve(
     };
     let stage = (run.project.clone(), run.name.clone(), stage.clone());
     let demand = || match image.registry() {
-        "localhost" => local_image_demand(run, task),
+        "localhost" => local_image_demand(state, run, task),
         _ => anywhere(task),
     };
     match ctx.surveys.look(&stage, &FingerprintSubject::Image(image.clone()), demand) {
@@ -85,7 +85,7 @@ fn of_run<'a>(
 
 /// Returns the lookup demand for a locally built image, which must be identical on every node that
 /// could run the task.
-fn local_image_demand(run: &Run, task: &Task) -> Demand {
+fn local_image_demand(state: &State, run: &Run, task: &Task) -> Demand {
     let stage = task.stage.as_ref().and_then(|name| run.pipeline.stage(name.as_str()));
     let inputs = stage.iter().flat_map(|stage| stage.inputs.values());
     // The task's inputs are not in the state yet, so take the mounts from the stage.
@@ -93,7 +93,7 @@ fn local_image_demand(run: &Run, task: &Task) -> Demand {
         Source::Mount { path, .. } => Some(path.clone()),
         Source::Output { .. } | Source::File(_) | Source::Model(_) => None,
     });
-    Demand { mounts: mounts.collect(), container: true, ..demand(task) }
+    Demand { mounts: mounts.collect(), container: true, ..demand(state, task) }
 }
 
 /// Returns the lookup demand for a registry image. Any node with podman or docker can query the

@@ -2,6 +2,7 @@
 
 use runyard_leader::scheduling::demands::demand;
 use runyard_scheduler::Demand;
+use runyard_state::State;
 use runyard_state::entity::{ResolvedInput, ResolvedSource, Task};
 use runyard_types::{Digest, Parent};
 
@@ -19,7 +20,7 @@ pub(super) enum MountPolicy {
     AsBefore,
 }
 
-/// The combined fingerprint status of a task's mounts, or that of its image.
+/// The combined fingerprint status of a task's mounts, its image or its git requirements.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum FingerprintStatus {
     /// All fingerprints are known, or there are none to find.
@@ -50,13 +51,13 @@ impl MountPolicy {
         self,
         ctx: &ControllerContext,
         latest: &mut CacheKeyHistory,
-        task: &Task,
+        (state, task): (&State, &Task),
         inputs: &mut [ResolvedInput],
     ) -> FingerprintStatus {
         let mut held = FingerprintStatus::Known;
         let path = |input: &ResolvedInput| match &input.source {
             ResolvedSource::Mount { path, .. } => Some(path.clone()),
-            ResolvedSource::Tree(_) | ResolvedSource::Image(_) => None,
+            ResolvedSource::Tree(_) | ResolvedSource::Image(_) | ResolvedSource::Git { .. } => None,
         };
         let paths: Vec<String> = inputs.iter().filter_map(path).collect();
         for input in inputs {
@@ -64,7 +65,7 @@ impl MountPolicy {
             let project = task.key.project.clone();
             let mount = FingerprintSubject::Mount { project, path: path.clone(), content: *digest };
             let one = match self {
-                Self::Surveyed => surveyed(ctx, task, &mount, &paths),
+                Self::Surveyed => surveyed(ctx, state, task, &mount, &paths),
                 Self::AsBefore => before(ctx, latest, task, input),
             };
             let found = match one {
@@ -99,6 +100,7 @@ impl MountPolicy {
 /// Looks up the current fingerprint of `mount`. `paths` lists all host paths that the task reads.
 fn surveyed(
     ctx: &ControllerContext,
+    state: &State,
     task: &Task,
     mount: &FingerprintSubject,
     paths: &[String],
@@ -108,7 +110,7 @@ fn surveyed(
     };
     let stage = (task.key.project.clone(), run.clone(), stage.clone());
     // The task's inputs are not in the state yet, so pass the mounts explicitly.
-    let demand = || Demand { mounts: paths.to_vec(), ..demand(task) };
+    let demand = || Demand { mounts: paths.to_vec(), ..demand(state, task) };
     match ctx.surveys.look(&stage, mount, demand) {
         LookupStatus::Found(found) => Ok(found.digest),
         LookupStatus::Underway => Err(FingerprintStatus::Underway),

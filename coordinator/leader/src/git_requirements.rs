@@ -1,0 +1,165 @@
+//! Finds the git branches and tags that a stage's Python environment follows, and the commits that
+//! its run has resolved them to.
+//!
+//! The search covers what the agent installs and no more, because a repository that cannot be
+//! reached fails the stage. Files that are missing or invalid are left for the agent to report.
+
+mod pyproject;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
+
+use runyard_blobs::LocalStore;
+use runyard_blobs::tree::ChunkSource as _;
+use runyard_pipeline::git_requirements::{find, without_credentials};
+use runyard_pipeline::{Pipeline, PythonSource, Stage, StageKind};
+use runyard_proto::v1::CodeFile;
+use runyard_state::State;
+use runyard_state::entity::Run;
+use runyard_types::{Digest, ProjectName};
+
+use crate::stage_spec;
+
+/// Maximum number of files read for one stage.
+const FILES_MAX: usize = 1_000;
+/// Maximum total size of those files. The agent rejects larger requirements.
+const BYTES_MAX: usize = 16 << 20;
+
+/// Returns whether the stage's git requirements are resolved to commits. Those of a version 1 file
+/// are not, because that would change its cache keys.
+pub fn are_pinned(run: &Run, stage: &Stage) -> bool {
+    run.pipeline.version >= 2 && requirements_file(stage).is_some()
+}
+
+/// Returns the commit that a task of the run has already resolved for `requirement`.
+pub fn commit_in_run<'a>(state: &'a State, run: &Run, requirement: &str) -> Option<&'a String> {
+    // The tasks of a stage share their environment, but some may have been skipped.
+    let resolved = run.stages.keys().filter_map(|stage| {
+        state.stage_tasks(&run.project, &run.name, stage).find(|task| !task.inputs.is_empty())
+    });
+    let mut commits = resolved.flat_map(|task| task.git_commits());
+    commits.find(|(key, _)| *key == requirement).map(|(_, commit)| commit)
+}
+
+/// Returns the `URL@REF` keys of the stage's unpinned git requirements in the snapshot `files`.
+///
+/// # Errors
+/// Fails if a requirements file is not in the store, as may be the case for a plan.
+pub fn in_snapshot(
+    store: &LocalStore,
+    project: &ProjectName,
+    files: &[CodeFile],
+    stage: &Stage,
+) -> Result<BTreeSet<String>, String> {
+    let source = store.source(project);
+    let (mut unreadable, mut bytes_left) = (None, BYTES_MAX);
+    let keys = of_stage(stage, &mut |path| {
+        let mut bytes = Vec::new();
+        for id in &files.iter().find(|file| file.path == path)?.chunks {
+            let Some(chunk) = Digest::parse(id).ok().and_then(|id| source.chunk(&id).ok()) else {
+                unreadable = Some(format!("failed to read `{path}` from the code snapshot"));
+                return None;
+            };
+            bytes_left = bytes_left.checked_sub(chunk.len())?;
+            bytes.extend_from_slice(&chunk);
+        }
+        String::from_utf8(bytes).ok()
+    });
+    unreadable.map_or(Ok(keys), Err)
+}
+
+/// Returns a warning if a version 1 file has a requirement that follows a git branch or tag.
+pub fn version_1_warning(
+    store: &LocalStore,
+    project: &ProjectName,
+    files: &[CodeFile],
+    pipeline: &Pipeline,
+) -> Option<String> {
+    let mut seen = BTreeSet::new();
+    let stages = pipeline.stages.iter().filter(|_| pipeline.version == 1);
+    stages.filter(|stage| seen.insert(requirements_file(stage))).find_map(|stage| {
+        let key = in_snapshot(store, project, files, stage).ok()?.pop_first()?;
+        Some(format!(
+            "stage {}: cached results and environments are reused even if git+{} has moved; name a full \
+             commit ID, or use `version: 2`, which resolves it in every run",
+            stage.name,
+            without_credentials(&key)
+        ))
+    })
+}
+
+/// Like [`in_snapshot`]. `read` returns the text of a file in the snapshot.
+fn of_stage(stage: &Stage, read: &mut dyn FnMut(&str) -> Option<String>) -> BTreeSet<String> {
+    let Some(path) = requirements_file(stage) else { return BTreeSet::new() };
+    let is_conda = path.ends_with(".yml") || path.ends_with(".yaml");
+    // pip resolves project paths against its working directory, which conda sets to the file's.
+    let base = if is_conda { folder_of(&path) } else { "" };
+    let mut open = vec![(joined("", &path), BTreeSet::new())];
+    let (mut seen, mut keys) = (BTreeSet::new(), BTreeSet::new());
+    while let Some(file) = open.pop().filter(|_| seen.len() < FILES_MAX) {
+        if !seen.insert(file.clone()) {
+            continue;
+        }
+        let (path, extras) = file;
+        let Some(mut text) = read(&path) else { continue };
+        let (folder, mut base) = (folder_of(&path), base);
+        if path.rsplit('/').next() == Some("pyproject.toml") {
+            (text, base) = (pyproject::requirements(&text, extras), folder);
+        }
+        let text = text.replace("\\\r\n", "").replace("\\\n", "");
+        keys.extend(find(&text));
+        open.extend(text.lines().filter_map(|line| referenced_file(line, folder, base)));
+    }
+    keys
+}
+
+/// Returns the file that lists the stage's requirements, unless they are locked or it has none.
+fn requirements_file(stage: &Stage) -> Option<String> {
+    let is_fixed =
+        matches!(stage.python.as_ref()?.source, PythonSource::Lock(_) | PythonSource::Venv(_));
+    if is_fixed || matches!(stage.kind, StageKind::Gate(_)) {
+        return None;
+    }
+    Some(stage_spec::python_environment(stage)?.requirements_path)
+}
+
+/// Returns the file that a line refers to, with the requested extras: an included file, which is
+/// relative to `folder`, or the `pyproject.toml` of a local project, which is relative to `base`.
+fn referenced_file(line: &str, folder: &str, base: &str) -> Option<(String, BTreeSet<String>)> {
+    let unquoted = |text: &str| text.trim().trim_matches(['"', '\'']).to_owned();
+    let line = line.split(" #").next()?.split(';').next()?.trim();
+    // A conda file has its requirements as the items of a list.
+    let line = unquoted(line.strip_prefix("- ").unwrap_or(line));
+    let value = |options: &[&str]| {
+        let value = options.iter().find_map(|option| line.strip_prefix(option))?;
+        Some(unquoted(value.trim_start_matches('=')))
+    };
+    if let Some(file) = value(&["--requirement", "--constraint", "-r", "-c"]) {
+        return Some((joined(folder, file.trim_start_matches("file:")), BTreeSet::new()));
+    }
+    let is_path = !line.starts_with(['-', '#']) && (line.starts_with('.') || line.contains('/'));
+    let project = value(&["--editable", "-e"]).or_else(|| is_path.then(|| line.clone()))?;
+    if project.contains("://") {
+        return None;
+    }
+    let path = project.split('[').next()?;
+    Some((joined(base, &format!("{path}/pyproject.toml")), pyproject::extras(&project).collect()))
+}
+
+fn folder_of(path: &str) -> &str {
+    path.rsplit_once('/').map_or("", |(folder, _)| folder)
+}
+
+/// Resolves `path` against the snapshot's directory `folder`.
+pub(crate) fn joined(folder: &str, path: &str) -> String {
+    let mut parts = Vec::new();
+    for part in folder.split('/').chain(path.split('/')) {
+        match part {
+            "" | "." => {}
+            ".." => drop(parts.pop()),
+            part => parts.push(part),
+        }
+    }
+    parts.join("/")
+}

@@ -1,0 +1,58 @@
+//! Keeps work away from agents that are too old to run it as specified.
+
+use runyard_proto::agent as wire;
+use runyard_scheduler::ClusterSnapshot;
+use runyard_state::State;
+
+use crate::soft_state::{AgentCapabilities, LeaderSoftState};
+
+/// Runs in place of a fork's stage on an agent that would ignore its cache scope.
+pub(crate) const FORK_REFUSAL: &str = "echo 'cannot run code from a fork: the agent on this node is too old to keep it out \
+    of the shared caches; run `runyard nodes upgrade`, then retry the run' >&2; exit 1";
+/// Runs in place of a stage or replica on an agent that would ignore parts of its specification.
+pub(crate) const PIPELINE_REFUSAL: &str = "echo 'the agent on this node is too old for this pipeline file; run \
+    `runyard nodes upgrade`, then retry the run' >&2; exit 1";
+
+/// Marks the nodes whose agents cannot run forks or the newer pipeline features.
+pub fn mark_old_agents(live: &LeaderSoftState, fleet: &mut ClusterSnapshot) {
+    for (name, capabilities) in live.old_agents() {
+        if let Some(node) = fleet.nodes.get_mut(&name) {
+            node.refuses_forks = !capabilities.cache_scopes;
+            node.has_old_agent = !capabilities.new_pipelines;
+        }
+    }
+}
+
+/// Makes the workers in `set` that the agent is too old for fail without running any of their code.
+/// An agent has such workers only if it was downgraded after they were placed.
+pub fn refuse_unstarted_workers(set: &mut wire::DesiredSet, capabilities: AgentCapabilities) {
+    let unstarted = set.workers.iter_mut().filter(|worker| !worker.started);
+    for spec in unstarted.filter_map(|worker| worker.spec.as_mut()) {
+        let refusal = if !spec.cache_scope.is_empty() && !capabilities.cache_scopes {
+            FORK_REFUSAL
+        } else if spec.pipeline_version != 0 && !capabilities.new_pipelines {
+            PIPELINE_REFUSAL
+        } else {
+            continue;
+        };
+        let wire::WorkerSpec { run, stage, task, attempt, rank, nnodes, devices, .. } =
+            std::mem::take(spec);
+        let (command, rest) = (refusal.to_owned(), Default::default());
+        *spec =
+            wire::WorkerSpec { run, stage, task, attempt, rank, nnodes, devices, command, ..rest };
+    }
+}
+
+/// Lets the workers in `set` store symbolic links, if whatever reads their trees can read links.
+/// Release 0.1.0 rejects such a tree as invalid.
+///
+/// No stage of a version 2 file runs on such an agent, so these stages always store links.
+pub(crate) fn allow_links(state: &State, set: &mut wire::DesiredSet) {
+    if set.workers.is_empty() || !state.supports_links() {
+        return;
+    }
+    let has_old_agent = state.nodes.values().any(|node| node.version.starts_with("0.1."));
+    for spec in set.workers.iter_mut().filter_map(|worker| worker.spec.as_mut()) {
+        spec.keep_links = spec.pipeline_version >= 2 || !has_old_agent;
+    }
+}

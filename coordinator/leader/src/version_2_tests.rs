@@ -1,0 +1,195 @@
+//! Tests what version 2 of the pipeline file, and the keys that came with it, mean to the leader.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use runyard_proto::agent as wire;
+use runyard_proto::v1::CodeFile;
+use runyard_scheduler::{PassOptions, schedule};
+use runyard_state::entity::ResolvedInput;
+use runyard_state::{Command, STATE_VERSION};
+use runyard_test_state::{StateFixture, submission, task};
+use runyard_types::{Digest, NodeName, Uid, encode};
+use tokio::sync::mpsc;
+
+use crate::content_key::{CacheKeyInputs, code_files_in_listing, components};
+use crate::deploy::{NoSnapshots, deploy};
+use crate::desired_set::desired_set;
+use crate::old_agents::{PIPELINE_REFUSAL, mark_old_agents, refuse_unstarted_workers};
+use crate::scheduling::demands::demands;
+use crate::scheduling::placement::cluster;
+use crate::{AgentCapabilities, LeaderSoftState};
+
+/// The keys that a version 1 stage can have, but release 0.1.0 lacks.
+const NEW_KEYS: [&str; 4] = [
+    "conda: environment.yml",
+    "python: poetry.lock",
+    "python: { requirements: r.txt, no-build-isolation: [x] }",
+    "outputs: { out: { path: out, exclude: ['*.tmp'] } }",
+];
+
+fn file(version: u32, keys: &str) -> String {
+    format!("version: {version}\nname: p\nstages:\n  a: {{ run: train, {keys} }}\n")
+}
+
+/// Returns a finalized cluster with the nodes `n1` and `n2` and the run `p-1` of `text`.
+fn submitted(text: &str) -> StateFixture {
+    let mut env = StateFixture::new();
+    env.state.version = STATE_VERSION;
+    env.node("n1", &[]);
+    env.node("n2", &[]);
+    env.submit(text);
+    env
+}
+
+fn node(name: &str) -> NodeName {
+    name.parse().expect("a name")
+}
+
+fn first_spec(set: &wire::DesiredSet) -> wire::WorkerSpec {
+    set.workers[0].spec.clone().expect("a spec")
+}
+
+fn git_input(commit: &str) -> ResolvedInput {
+    ResolvedInput::git("https://h/x@main".into(), commit.into())
+}
+
+fn key_inputs(text: &str, inputs: &[ResolvedInput]) -> CacheKeyInputs {
+    let env = submitted(text);
+    let run = env.state.runs.values().next().expect("a run");
+    let (task, none) = (&env.state.tasks[&task("p-1/a")], BTreeMap::new());
+    components(run, &run.pipeline.stages[0], task, inputs, &none, &none)
+}
+
+#[test]
+fn version_1_cache_key_is_that_of_release_0_1_0() {
+    let keys = "python: r.txt, outputs: { out: out }, checkpoint: saved";
+    let released = [
+        ("output out", "out files First"),
+        ("the Python environment", "r.txt   "),
+        ("the command", "train"),
+        ("the number of devices", "0"),
+        ("the number of nodes", "1 None"),
+    ];
+    let released = Digest::of(&encode(&(1_u32, BTreeMap::from(released))));
+    assert_eq!(key_inputs(&file(1, keys), &[]).key(), released);
+}
+
+#[test]
+fn version_shell_excludes_build_options_and_commits_change_the_cache_key() {
+    let changes = |before: String, now: String| {
+        key_inputs(&now, &[]).describe_changes_since(&key_inputs(&before, &[]))
+    };
+    assert_eq!(changes(file(1, ""), file(2, "")), ["the pipeline file's version (new)"]);
+    assert_eq!(changes(file(2, "shell: sh"), file(2, "shell: zsh")), ["the shell"]);
+    let plain = [file(1, "python: r.txt"), file(1, "outputs: { out: out }")];
+    for (before, keys) in plain.into_iter().zip(&NEW_KEYS[2..]) {
+        assert_eq!(changes(before, file(1, keys)).len(), 1, "{keys}");
+    }
+    let at = |commit| key_inputs(&file(2, "python: r.txt"), &[git_input(commit)]);
+    assert_eq!(at("b").describe_changes_since(&at("a")), ["the commit of https://h/x@main"]);
+}
+
+#[test]
+fn conda_and_poetry_files_count_as_code_despite_code_patterns() {
+    let paths = ["environment.yml", "poetry.lock", "pyproject.toml", "other.py"];
+    let listing = paths.map(|path| CodeFile { path: path.into(), ..CodeFile::default() });
+    for (keys, path) in NEW_KEYS.iter().zip(&paths[..2]) {
+        let text = file(2, &format!("code: [train.py], {keys}"));
+        let pipeline = runyard_pipeline::parse("runyard.yaml", &text).expect("valid").pipeline;
+        let files = code_files_in_listing(&listing, &pipeline.stages[0]);
+        assert_eq!(files.keys().collect::<Vec<_>>(), [*path, "pyproject.toml"]);
+    }
+}
+
+#[test]
+fn new_features_need_a_finalized_state_and_a_new_agent() {
+    for text in NEW_KEYS.map(|keys| file(1, keys)).into_iter().chain([file(2, "")]) {
+        let mut env = submitted(&text);
+        let mut old = env.state.clone();
+        old.version = 3;
+        let uid = Uid::parse("01ARZ3NDEKTSV4RRFFQ69G5FAV").expect("a ULID");
+        let refusal = old.admits(&submission(&text, uid)).expect_err(&text).to_string();
+        assert!(refusal.contains("runyard cluster finalize"), "{refusal}");
+
+        env.queue("p-1/a", Vec::new());
+        let plan = |new_pipelines| {
+            let (live, mut fleet) = (LeaderSoftState::new(), cluster(&env.state));
+            for name in ["n1", "n2"] {
+                let can = AgentCapabilities { new_pipelines, ..AgentCapabilities::default() };
+                live.open_session(&node(name), mpsc::channel(1).0, can);
+            }
+            mark_old_agents(&live, &mut fleet);
+            let queue = demands(&env.state, env.state.clock.elapsed, usize::MAX).list;
+            schedule(&fleet, &queue, &PassOptions::default())
+        };
+        let reason = plan(false).waiting[0].reasons[0].reason.to_string();
+        assert!(reason.contains("agent too old for this pipeline file"), "{reason}");
+        assert_eq!(plan(true).placements.len(), 1);
+
+        // The agent is downgraded after the placement.
+        env.place("p-1/a", &["n1"]);
+        let mut set = desired_set(&env.state, 1, 1, &node("n1"));
+        refuse_unstarted_workers(&mut set, AgentCapabilities::default());
+        assert_eq!(first_spec(&set).command, PIPELINE_REFUSAL);
+    }
+}
+
+#[test]
+fn every_rank_gets_the_version_shell_fresh_paths_and_commits() {
+    let keys = "nodes: 2, launch: torchrun, python: r.txt, outputs: { out: out }";
+    let second_rank = |text: String, inputs| {
+        let mut env = submitted(&text);
+        env.queue("p-1/a", inputs);
+        env.place("p-1/a", &["n1", "n2"]);
+        first_spec(&desired_set(&env.state, 1, 1, &node("n2")))
+    };
+    let new = second_rank(file(2, &format!("{keys}, shell: zsh")), vec![git_input("c0ffee")]);
+    assert_eq!((new.pipeline_version, &*new.shell, &*new.command), (2, "zsh", "train"));
+    assert_eq!((&new.fresh_paths[..], new.inputs.len()), (&["out".to_owned()][..], 0));
+    assert_eq!(new.python.expect("Python").git_commits["https://h/x@main"], "c0ffee");
+    assert!(new.argv.len() == 4 && new.argv[2].ends_with("--no_python \"$@\"\n"), "{:?}", new.argv);
+
+    let old = second_rank(file(1, keys), Vec::new());
+    assert_eq!((old.pipeline_version, old.fresh_paths.len(), &*old.argv[4]), (0, 0, "train"));
+    assert!(old.argv[2].ends_with("--no_python /bin/sh -c \"$1\"\n"), "{:?}", old.argv);
+}
+
+#[test]
+fn links_are_kept_only_if_no_reader_of_release_0_1_0_can_get_them() {
+    for (version, state_version, agent, expected) in [
+        (1, 4, "0.2.0", true),
+        (1, 3, "0.2.0", false),
+        (1, 4, "0.1.0", false),
+        (2, 4, "0.1.0", true),
+    ] {
+        let mut env = submitted(&file(version, ""));
+        env.queue("p-1/a", Vec::new());
+        env.place("p-1/a", &["n1"]);
+        env.state.version = state_version;
+        let other = env.state.nodes.get_mut(&node("n2")).expect("a node");
+        Arc::make_mut(other).version = agent.into();
+        let spec = first_spec(&desired_set(&env.state, 1, 1, &node("n1")));
+        assert_eq!(spec.keep_links, expected, "{version} {state_version} {agent}");
+    }
+}
+
+#[test]
+fn replicas_get_the_version_shell_and_commits_of_their_deploy_stage() {
+    let mut env = submitted(
+        "version: 2\nname: p\nstages:\n  a:\n    shell: zsh\n    python: r.txt\n    deploy: { name: digits, model: digits@1, run: serve }\n",
+    );
+    env.model();
+    let begin = runyard_state::Resolution::Begin { inputs: vec![git_input("c0ffee")] };
+    let items = vec![(task("p-1/a"), begin)];
+    env.ok(Command::ResolveTasks(runyard_state::ResolveTasks { items }));
+    let (live, now) = (LeaderSoftState::new(), env.state.clock.elapsed);
+    let (mut commands, _) =
+        deploy(&live, &env.state, now, &|_, _, _| Ok(String::new()), &NoSnapshots);
+    env.ok(commands.remove(0));
+    assert!(demands(&env.state, now, usize::MAX).list[0].needs_new_agent);
+    env.place("digits@1/replica[0]", &["n1"]);
+    let spec = first_spec(&desired_set(&env.state, 1, 1, &node("n1")));
+    assert_eq!((spec.pipeline_version, &*spec.shell), (2, "zsh"));
+    assert_eq!(spec.python.expect("Python").git_commits["https://h/x@main"], "c0ffee");
+}

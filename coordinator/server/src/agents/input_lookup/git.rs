@@ -1,0 +1,70 @@
+//! Builds the request with which an agent resolves a git requirement. The coordinator itself never
+//! contacts a URL that a submitter wrote.
+
+use std::collections::BTreeSet;
+
+use runyard_leader::secrets::delivery::secrets_for_git_lookup;
+use runyard_pipeline::SecretName;
+use runyard_proto::agent::{GitLookup, Secret};
+use runyard_state::RunRef;
+use runyard_support::{error_chain, wall_ms};
+use runyard_types::NodeName;
+use tonic::Status;
+
+use crate::agents::context::InputLookupContext;
+use crate::audit::AuditRecord;
+use crate::grpc_status::status;
+
+/// A git requirement of a run. Runs share no lookups, because their access may differ.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct GitSubject {
+    pub(crate) run: RunRef,
+    /// The requirement as `URL@REF`.
+    pub(crate) requirement: String,
+    /// The stage's secrets that the requirement references.
+    pub(crate) secrets: BTreeSet<SecretName>,
+    pub(crate) is_fork: bool,
+}
+
+/// Returns the request for `node`.
+pub(super) async fn request(
+    ctx: &InputLookupContext,
+    subject: &GitSubject,
+    node: &NodeName,
+) -> Result<GitLookup, Status> {
+    let secrets = match subject.secrets.is_empty() {
+        true => Vec::new(),
+        false => secrets(ctx, subject, node).await?,
+    };
+    Ok(GitLookup { requirement: subject.requirement.clone(), secrets, fork: subject.is_fork })
+}
+
+/// Decrypts the subject's secrets, and records in the audit log that `node` gets them.
+async fn secrets(
+    ctx: &InputLookupContext,
+    subject: &GitSubject,
+    node: &NodeName,
+) -> Result<Vec<Secret>, Status> {
+    // A deposed leader may not know of a revoked role, so use a linearizable read.
+    let view = ctx.replicated.linearizable_view().await.map_err(status)?;
+    let (project, name) = &subject.run;
+    let run = view.state.run(project, name).ok_or_else(|| Status::not_found("run not found"))?;
+    let secrets = secrets_for_git_lookup(&view.state, run, &subject.secrets, || {
+        let key = ctx.group.encryption_key_for_state(&view.state);
+        key.map_err(|error| Status::internal(error_chain(&error)))
+    })?;
+    let names: Vec<&str> = secrets.iter().map(|secret| secret.name.as_str()).collect();
+    ctx.audit.note(AuditRecord {
+        at_ms: wall_ms(),
+        user: format!("node {node}"),
+        call: "Agent/Secrets".to_owned(),
+        project: project.to_string(),
+        subject: name.to_string(),
+        result: "ok".to_owned(),
+        message: format!("{}, to resolve a git requirement", names.join(", ")),
+        request: ulid::Ulid::generate().to_string(),
+        times: 1,
+        ..AuditRecord::default()
+    });
+    Ok(secrets)
+}

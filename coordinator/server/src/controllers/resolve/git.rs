@@ -1,0 +1,190 @@
+//! Resolves the git branches and tags in a stage's Python requirements to commits. Each is resolved
+//! once per run, so all stages and the deployment install the same commit, which is part of the
+//! content key.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use runyard_leader::content_key;
+use runyard_leader::git_requirements::{are_pinned, commit_in_run, in_snapshot};
+use runyard_leader::resolve::ResolveFailure;
+use runyard_leader::scheduling::demands::demand;
+use runyard_pipeline::git_requirements::{variables, without_credentials};
+use runyard_pipeline::{SecretName, Stage};
+use runyard_proto::v1::CodeFile;
+use runyard_scheduler::Demand;
+use runyard_state::entity::{ResolvedInput, Run, Task};
+use runyard_state::{RunRef, StageRef, State};
+use runyard_types::{Cause, CpuMilli, Parent, Resources};
+
+use super::mounts::FingerprintStatus;
+use super::previous_inputs::CacheKeyHistory;
+use crate::agents::input_lookup::{FingerprintSubject, GitSubject, LookupStatus};
+use crate::controllers::context::ControllerContext;
+
+/// Maximum number of git requirements per stage, which are all looked up at once.
+const REQUIREMENTS_MAX: usize = 64;
+
+/// A task's git requirements as inputs, and how certain their commits are.
+type GitInputs = (Vec<ResolvedInput>, FingerprintStatus);
+type WaitingTask<'a> = (&'a State, &'a Run, &'a Stage, &'a Task);
+
+/// Resolves the git requirements of the tasks in one pass.
+#[derive(Debug, Default)]
+pub(super) struct GitResolver<'f> {
+    /// The code snapshot of a plan. A plan asks no agent, and assumes that no branch has moved.
+    planned: Option<&'f [CodeFile]>,
+    stages: BTreeMap<StageRef, Result<GitInputs, ResolveFailure>>,
+    /// The commits chosen in this pass, which are not in the state yet. The lookups of two stages
+    /// may have different results.
+    commits: BTreeMap<(RunRef, String), String>,
+}
+
+impl<'f> GitResolver<'f> {
+    pub(super) fn for_plan(files: &'f [CodeFile]) -> Self {
+        Self { planned: Some(files), ..Self::default() }
+    }
+
+    /// Returns the task's git requirements. Fails if one cannot be resolved, because the task would
+    /// otherwise use a cached result or environment of an unknown commit.
+    pub(super) fn resolve(
+        &mut self,
+        ctx: &ControllerContext,
+        latest: &mut CacheKeyHistory,
+        waiting @ (_, run, stage, task): WaitingTask<'_>,
+    ) -> Result<GitInputs, ResolveFailure> {
+        // A reference task waits under its own stage name.
+        let (Parent::Stage { stage: name, .. }, true) = (&task.key.parent, are_pinned(run, stage))
+        else {
+            return Ok((Vec::new(), FingerprintStatus::Known));
+        };
+        let key = (run.project.clone(), run.name.clone(), name.clone());
+        if let Some(known) = self.stages.get(&key) {
+            return known.clone();
+        }
+        let found = match self.planned {
+            Some(files) => Ok(as_before(ctx, latest, files, waiting)),
+            None => self.look_up(ctx, &key, waiting),
+        };
+        self.stages.insert(key, found.clone());
+        found
+    }
+
+    fn look_up(
+        &mut self,
+        ctx: &ControllerContext,
+        key: &StageRef,
+        (state, run, stage, task): WaitingTask<'_>,
+    ) -> Result<GitInputs, ResolveFailure> {
+        // Do not read the snapshot again in every pass while an agent is working.
+        if ctx.surveys.awaits_commit(key) {
+            return Ok((Vec::new(), FingerprintStatus::Underway));
+        }
+        let (mut inputs, mut status) = (Vec::new(), FingerprintStatus::Known);
+        let run_key = (run.project.clone(), run.name.clone());
+        for requirement in requirements(ctx, run, stage)? {
+            let secrets = referenced_secrets(run, stage, &requirement)?;
+            let chosen = (run_key.clone(), requirement.clone());
+            let known = commit_in_run(state, run, &requirement).or(self.commits.get(&chosen));
+            if let Some(commit) = known {
+                inputs.push(ResolvedInput::git(requirement, commit.clone()));
+                continue;
+            }
+            let has_secrets = !secrets.is_empty();
+            let subject = FingerprintSubject::Git(GitSubject {
+                run: run_key.clone(),
+                requirement: requirement.clone(),
+                secrets,
+                is_fork: run.policy.is_fork(),
+            });
+            // Secrets go only to a node that could run the stage, and would get them then.
+            let nodes = || if has_secrets { demand(state, task) } else { anywhere(task) };
+            match ctx.surveys.look(key, &subject, nodes) {
+                LookupStatus::Found(found) => {
+                    self.commits.insert(chosen, found.commit.clone());
+                    inputs.push(ResolvedInput::git(requirement, found.commit));
+                }
+                LookupStatus::Underway => status = FingerprintStatus::Underway,
+                LookupStatus::Unknown(why) => {
+                    return Err((Cause::Error, format!("failed to resolve {subject}: {why}")));
+                }
+            }
+        }
+        Ok((inputs, status))
+    }
+}
+
+/// Reads the stage's git requirements from the run's code snapshot.
+fn requirements(
+    ctx: &ControllerContext,
+    run: &Run,
+    stage: &Stage,
+) -> Result<BTreeSet<String>, ResolveFailure> {
+    let Some(root) = run.code_root else { return Ok(BTreeSet::new()) };
+    let files = content_key::listing(&ctx.store, &run.project, root)
+        .map_err(|error| (Cause::Error, format!("failed to read the code snapshot: {error}")))?;
+    let found = in_snapshot(&ctx.store, &run.project, &files, stage);
+    let found = found.map_err(|why| (Cause::Error, why))?;
+    if found.len() > REQUIREMENTS_MAX {
+        let reason = format!(
+            "{} requirements follow a git branch or tag, over the limit of {REQUIREMENTS_MAX}; name \
+             full commit IDs, or use a lock file",
+            found.len()
+        );
+        return Err((Cause::Failure, reason));
+    }
+    Ok(found)
+}
+
+/// Returns the stage's secrets that a requirement references as `${NAME}`.
+fn referenced_secrets(
+    run: &Run,
+    stage: &Stage,
+    requirement: &str,
+) -> Result<BTreeSet<SecretName>, ResolveFailure> {
+    let secret = |name: &str| {
+        let found = stage.secrets.iter().find(|secret| secret.as_str() == name);
+        found.filter(|_| !run.policy.is_fork()).cloned().ok_or_else(|| {
+            let why = match run.policy.is_fork() {
+                true => "a fork's run gets no secrets",
+                false => "the stage has no such secret; add it to the stage's `secrets:`",
+            };
+            let shown = without_credentials(requirement);
+            (Cause::Failure, format!("the requirement git+{shown} references {name}, but {why}"))
+        })
+    };
+    variables(requirement).map(secret).collect()
+}
+
+/// Returns the demand for a lookup that needs none of the stage's resources. Labels and taints
+/// still apply, because they may select the nodes that can reach the repository.
+fn anywhere(task: &Task) -> Demand {
+    let constraints = task.resources.constraints.clone();
+    let resources = Resources { cpu: CpuMilli(0), constraints, ..Resources::default() };
+    Demand { lasts_ms: Some(0), ..Demand::new(task.key.clone(), resources) }
+}
+
+/// Returns the commits with which the task last ran.
+fn as_before(
+    ctx: &ControllerContext,
+    latest: &mut CacheKeyHistory,
+    files: &[CodeFile],
+    (_, run, stage, task): WaitingTask<'_>,
+) -> GitInputs {
+    // A file that is not in the store has changed, so the stage runs in any case.
+    let requirements = in_snapshot(&ctx.store, &run.project, files, stage).unwrap_or_default();
+    let before = latest.get(ctx, &task.key).unwrap_or_default();
+    let (mut inputs, mut status) = (Vec::new(), FingerprintStatus::Known);
+    for requirement in requirements {
+        let shown = format!("git+{}", without_credentials(&requirement));
+        status = status.and(match content_key::git_commit(&before, &requirement) {
+            Some(commit) => {
+                inputs.push(ResolvedInput::git(requirement, commit.clone()));
+                FingerprintStatus::Assumed(shown)
+            }
+            None => {
+                FingerprintStatus::Unknown(format!("{shown} is resolved to a commit at run time"))
+            }
+        });
+    }
+    (inputs, status)
+}

@@ -1,0 +1,47 @@
+//! Detects the pipeline features that release 0.1.0 would ignore or misread. Work that uses them
+//! needs state version 4 and a newer agent.
+
+use runyard_pipeline::{Pipeline, PythonSource, Stage};
+use runyard_types::Parent;
+
+use crate::entity::{RevisionSpec, Task};
+use crate::state::State;
+
+/// Returns whether a stage is in a version 2 file or has a key that release 0.1.0 lacks.
+pub fn stage_uses_new_features(pipeline: &Pipeline, stage: &Stage) -> bool {
+    let has_new_python = stage.python.as_ref().is_some_and(|python| {
+        !python.no_build_isolation.is_empty()
+            || match &python.source {
+                PythonSource::Conda(_) => true,
+                PythonSource::Lock(path) => path.rsplit('/').next() == Some("poetry.lock"),
+                PythonSource::Requirements(_)
+                | PythonSource::Project(_)
+                | PythonSource::Venv(_) => false,
+            }
+    });
+    pipeline.version > 1
+        || has_new_python
+        || stage.outputs.values().any(|output| !output.exclude.is_empty())
+}
+
+/// Returns whether a task, of a stage or of a revision, uses features that release 0.1.0 lacks.
+pub fn needs_new_agent(state: &State, task: &Task) -> bool {
+    let project = &task.key.project;
+    match &task.key.parent {
+        Parent::Stage { run, .. } => state.run(project, run).is_some_and(|run| {
+            let uses = |stage| stage_uses_new_features(&run.pipeline, stage);
+            task.stage.as_ref().and_then(|name| run.pipeline.stage(name.as_str())).is_some_and(uses)
+        }),
+        Parent::Revision { deployment, revision } => state
+            .deployment(project, deployment)
+            .and_then(|deployment| deployment.revision(*revision))
+            .is_some_and(|revision| revision.spec.uses_new_features()),
+    }
+}
+
+impl RevisionSpec {
+    /// Returns whether the revision comes from a stage for which [`stage_uses_new_features`] holds.
+    pub fn uses_new_features(&self) -> bool {
+        self.pipeline_version != 0
+    }
+}
