@@ -10,6 +10,7 @@ use crate::command::{LoseCheckpoint, SaveCheckpoint};
 use crate::entity::{Attempt, Checkpoint, CheckpointPart, CheckpointRef, Task};
 use crate::error::CommandError;
 use crate::state::{ApplyContext, CommandReply, State};
+use crate::version::V4;
 
 /// Maximum length of a checkpoint's name, which is the limit for a file name.
 const STEP_BYTES_MAX: usize = 255;
@@ -104,11 +105,20 @@ impl State {
                 "attempt {key} does not resume from a checkpoint"
             )));
         };
+        let counts_loss = self.version >= V4;
         let task = self.task_mut(&key.task)?;
-        if let Some(progress) =
-            task.attempt_mut(point.attempt).and_then(|one| one.progress.as_mut())
+        if let Some(saver) = task.attempt_mut(point.attempt)
+            && let Some(progress) = &mut saver.progress
         {
             progress.saved.retain(|one| !is_at(one, &point));
+            // The work that only this checkpoint held is lost too.
+            let previous = progress.saved.iter().rfind(|one| one.whole).map(|one| one.saved_at);
+            if counts_loss
+                && let (Some(lost), Some(since)) =
+                    (&mut progress.lost, previous.or(saver.started_at))
+            {
+                lost.0 = lost.0.saturating_add(point.saved_at.0.saturating_sub(since.0));
+            }
         }
         self.record_stop_request(ctx, key, Cause::Error, reason, true);
         Ok(CommandReply::Done)

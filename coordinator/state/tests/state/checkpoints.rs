@@ -157,6 +157,23 @@ fn lost_checkpoint_falls_back_to_previous_without_using_a_retry() {
 }
 
 #[test]
+fn work_in_a_lost_checkpoint_counts_as_lost() {
+    let mut env = running();
+    saves(&mut env, "long-1/train.1:0", "a");
+    env.pass(5_000);
+    saves(&mut env, "long-1/train.1:0", "b");
+    env.finish("long-1/train.1", error());
+    env.release("long-1/train.1");
+    env.pass(10_000);
+    env.place("long-1/train", &["n1"]);
+    let lost = |env: &TestEnv| progress(env, "long-1/train.1").lost.expect("it failed").0;
+    assert!(lost(&env) < 1_000);
+    let lose = LoseCheckpoint { attempt: attempt("long-1/train.2"), reason: "corrupt".into() };
+    env.ok(Command::LoseCheckpoint(lose));
+    assert!((5_000..6_000).contains(&lost(&env)), "{}", lost(&env));
+}
+
+#[test]
 fn evicted_task_resumes_immediately_without_using_a_retry() {
     let mut env = running();
     for number in 1..=5 {
