@@ -1,6 +1,6 @@
 //! Shows progress on stderr: redrawn in place on a terminal, otherwise one line per change.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
@@ -93,6 +93,7 @@ impl Progress {
             drawn: Instant::now(),
             waits: None,
             hold: String::new(),
+            warned: BTreeSet::new(),
         }
     }
 
@@ -140,6 +141,8 @@ pub struct StageProgressBars {
     waits: Option<(String, String)>,
     /// What the whole run was last shown to be waiting for.
     hold: String,
+    /// The stages and task warnings that have been shown.
+    warned: BTreeSet<(String, String)>,
 }
 
 impl StageProgressBars {
@@ -185,6 +188,7 @@ impl StageProgressBars {
                 self.progress.line(&format!("{} {name} is waiting for {hold}", glyph("waiting")));
             }
         }
+        self.warn_of_running_tasks(run);
         match self.progress.choice {
             ProgressChoice::Tty => {
                 self.run = run.clone();
@@ -192,6 +196,21 @@ impl StageProgressBars {
             }
             ProgressChoice::Plain => self.changes(run),
             ProgressChoice::Auto | ProgressChoice::None => {}
+        }
+    }
+
+    /// Prints each warning of a running task once per stage, even if progress is not shown: the
+    /// user can still act on it, for example before work without checkpoints is lost.
+    fn warn_of_running_tasks(&mut self, run: &v1::Run) {
+        for stage in &run.stages {
+            for task in stage.tasks.iter().filter(|task| task.state == "running") {
+                if !task.warning.is_empty()
+                    && self.warned.insert((stage.name.clone(), task.warning.clone()))
+                {
+                    let line = format!("warning: {}: {}", plain(&task.key), plain(&task.warning));
+                    self.progress.bars.suspend(|| self.progress.printer.warn(&line));
+                }
+            }
         }
     }
 

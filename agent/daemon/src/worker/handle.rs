@@ -14,7 +14,7 @@ use runyard_types::{Digest, WorkerKey};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::checkpoints::CheckpointDir;
+use super::checkpoints::CheckpointWatcher;
 use super::prepare::PreparedWorker;
 use super::watcher::WorkerEvents;
 use crate::state_dir::AgentPaths;
@@ -36,7 +36,7 @@ pub(crate) struct WorkerHandle {
     /// granted.
     until_ms: watch::Sender<u64>,
     /// The checkpoint state. The lock is held while checkpoints are saved.
-    pub(crate) checkpoint_dir: tokio::sync::Mutex<Option<CheckpointDir>>,
+    pub(crate) checkpoint_dir: tokio::sync::Mutex<Option<CheckpointWatcher>>,
     inner: Mutex<WorkerHandleState>,
 }
 

@@ -22,6 +22,7 @@ pub(crate) async fn stop(paths: &AgentPaths, job: &Arc<WorkerHandle>, grace_ms: 
     if save_ms > 0 {
         checkpoints::save_and_exit(paths, job, Duration::from_millis(save_ms)).await;
     }
+    checkpoints::note_termination(paths, job);
     let (grace, mut silence) =
         (Duration::from_millis(grace_ms - save_ms), UnansweredCalls::default());
     loop {

@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use runyard_blobs::StoreError;
 use runyard_blobs::tree::check_name;
-use runyard_proto::agent::{SavedCheckpoint, WorkerReport};
+use runyard_proto::agent::{Phase, SavedCheckpoint, WorkerReport};
 use runyard_state::entity::{Attempt, Checkpoint};
 use runyard_state::{Command, LoseCheckpoint, SaveCheckpoint, State, StopAttempt};
 use runyard_types::{AttemptKey, Cause, Digest, TimestampMs, WorkerKey};
 
-use super::size_limits;
+use super::{gang_parts, size_limits};
 use crate::context::LeaderContext;
 
 /// Appends the checkpoint commands that follow from a report on a worker of an active attempt.
@@ -48,16 +48,53 @@ pub(super) fn told(
             }
         });
     }
-    for saved in report.checkpoints.iter().filter(|saved| is_news(state, key, attempt, saved)) {
+    if !pairs_parts(state, &key.attempt, attempt) {
+        return record(ctx, state, key, attempt, &report.checkpoints, commands);
+    }
+    let worker = |rank| WorkerKey { attempt: key.attempt.clone(), rank };
+    let reports = (0..attempt.workers.len() as u32).map(|rank| match rank == key.rank {
+        true => report.clone(),
+        false => ctx.live().worker(&worker(rank)).unwrap_or_default(),
+    });
+    let parts = gang_parts::newest_checkpoint(&reports.collect::<Vec<_>>()).unwrap_or_default();
+    parts.iter().zip(0..).all(|(part, rank)| {
+        record(ctx, state, &worker(rank), attempt, std::slice::from_ref(part), commands)
+    })
+}
+
+/// Returns whether the leader must pair the parts of the attempt's checkpoints. Under version 1 of
+/// the pipeline file, the state does so by name.
+fn pairs_parts(state: &State, key: &AttemptKey, attempt: &Attempt) -> bool {
+    let run = key.task.run().and_then(|run| state.run(&key.task.project, run));
+    state.checkpoint_parts(&key.task, attempt) > 1
+        && run.is_some_and(|run| run.pipeline.version >= 2)
+}
+
+/// Appends a command for each of a worker's `checkpoints` that is new and complete in the store.
+/// Returns `false` after a transient store error.
+fn record(
+    ctx: &impl LeaderContext,
+    state: &State,
+    key: &WorkerKey,
+    attempt: &Attempt,
+    checkpoints: &[SavedCheckpoint],
+    commands: &mut Vec<Command>,
+) -> bool {
+    for saved in checkpoints.iter().filter(|saved| is_news(state, key, attempt, saved)) {
         let Ok(root) = Digest::parse(&saved.root) else { continue };
+        let command = Command::SaveCheckpoint(SaveCheckpoint {
+            worker: key.clone(),
+            step: saved.step.clone(),
+            saved_at: TimestampMs(saved.saved_ms),
+            root,
+            bytes: saved.bytes,
+        });
+        // The reports of several workers of a gang can complete the same checkpoint.
+        if commands.contains(&command) {
+            continue;
+        }
         match ctx.has_tree(&key.attempt.task.project, root) {
-            Ok(true) => commands.push(Command::SaveCheckpoint(SaveCheckpoint {
-                worker: key.clone(),
-                step: saved.step.clone(),
-                saved_at: TimestampMs(saved.saved_ms),
-                root,
-                bytes: saved.bytes,
-            })),
+            Ok(true) => commands.push(command),
             // The agent reported a checkpoint that it did not fully upload.
             Ok(false) => {
                 tracing::debug!(worker = %key, step = saved.step, "checkpoint is incomplete in the blob store")
@@ -98,7 +135,16 @@ pub(crate) fn has_new_checkpoint_info(
     attempt: &Attempt,
     report: &WorkerReport,
 ) -> bool {
-    let has_new = || report.checkpoints.iter().any(|saved| is_news(state, key, attempt, saved));
+    let is_new = |saved: &SavedCheckpoint| is_news(state, key, attempt, saved);
+    let has_new = || match pairs_parts(state, &key.attempt, attempt) {
+        // Paired checkpoints are named and timed by the first worker.
+        true => {
+            let last = attempt.progress.as_ref().and_then(|progress| progress.last.as_ref());
+            let newest_ms = report.checkpoints.last().map(|saved| saved.saved_ms);
+            key.rank == 0 && newest_ms > last.map(|last| last.saved_at.0)
+        }
+        false => report.checkpoints.iter().any(is_new),
+    };
     attempt.outcome.is_none() && (is_lost(attempt, report) || has_new())
 }
 
@@ -159,17 +205,24 @@ fn has_part(checkpoint: &Checkpoint, rank: u32, saved: &SavedCheckpoint) -> bool
     checkpoint.parts.get(&rank).is_some_and(|part| part.root.to_string() == saved.root)
 }
 
-/// Returns a warning if a gang's checkpoints do not work as its user expects. `reports` has the
-/// reports of all its workers. Problems with a single worker's checkpoints are reported by its
-/// agent.
+/// Returns a warning if an attempt's checkpoints do not work as its user expects. `reports` has the
+/// reports of all its workers. The warning of a finished worker is in its result instead.
 pub fn complaint(
     state: &State,
     key: &AttemptKey,
     attempt: &Attempt,
     reports: &[WorkerReport],
 ) -> Option<String> {
+    let running = reports.iter().filter(|report| report.phase < Phase::Finished as i32);
+    let mut statuses = running.filter_map(|report| report.checkpoint_status.as_ref());
+    if let Some(status) = statuses.find(|status| !status.warning.is_empty()) {
+        return Some(size_limits::reason(&status.warning));
+    }
     if state.checkpoint_parts(&key.task, attempt) < 2 {
         return None;
+    }
+    if pairs_parts(state, key, attempt) {
+        return gang_parts::unpaired_warning(reports).map(|warning| size_limits::reason(&warning));
     }
     let progress = attempt.progress.as_ref()?;
     let is_other = |rank: u32, saved: &SavedCheckpoint| {

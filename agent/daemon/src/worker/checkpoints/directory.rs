@@ -9,7 +9,7 @@ use std::fs::Metadata;
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::time::UNIX_EPOCH;
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use nix::errno::Errno;
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
@@ -29,6 +29,10 @@ const MEMORY: &str = "checkpoints";
 /// Maximum number of entries inspected when checking whether a directory was written to after its
 /// rename.
 const ENTRIES_MAX: usize = 10_000;
+/// How long an entry may stay unmarked before the user is warned, if nothing has been saved yet.
+const UNMARKED_FIRST: Duration = Duration::from_secs(5);
+/// How long an entry may stay unmarked in a stage that has already saved a checkpoint.
+const UNMARKED_LATER: Duration = Duration::from_secs(300);
 
 /// The state of a worker's checkpoint directory.
 #[derive(Debug)]
@@ -46,6 +50,9 @@ pub(crate) struct CheckpointDir {
     unheard: bool,
     /// Entries that the last scan considered partly written.
     unfinished: BTreeSet<String>,
+    /// The first entry since the last save that looks like a checkpoint but is not marked as
+    /// complete, and since when there has been such an entry.
+    unmarked: Option<(String, Instant)>,
     /// The reason for the latest rejection of a checkpoint.
     refused: Option<String>,
     memory: CheckpointIndex,
@@ -122,6 +129,7 @@ impl CheckpointDir {
             moved: BTreeSet::new(),
             unheard: true,
             unfinished: BTreeSet::new(),
+            unmarked: None,
             refused: None,
             memory,
         }
@@ -174,6 +182,14 @@ impl CheckpointDir {
         self.moved.retain(|step| entries.contains_key(step));
         self.memory.known.retain(|step, _| entries.contains_key(step));
         self.unheard = self.renames.is_none();
+        let saved_s = self.memory.saved.last().map_or(0, |last| last.saved_ms / 1_000);
+        let is_unmarked = |step: &&String| {
+            let is_new = |meta: &Metadata| u64::try_from(meta.mtime()).is_ok_and(|s| s > saved_s);
+            super::folder::may_be_checkpoint(step) && entries.get(*step).is_some_and(is_new)
+        };
+        let step = self.unfinished.iter().find(is_unmarked);
+        self.unmarked =
+            step.map(|step| self.unmarked.take().unwrap_or((step.clone(), Instant::now())));
         ripe.sort_by_key(|one| one.saved_ms);
         // The clock may step backwards. Keep the times increasing so that later checkpoints still
         // count as newer.
@@ -202,6 +218,7 @@ impl CheckpointDir {
         keep: usize,
     ) {
         self.skip_checkpoint(one);
+        self.unmarked = None;
         let SavedCheckpoint { step, root, bytes, saved_ms } = saved;
         self.memory.saved.push(UploadedCheckpoint { step, root, bytes, saved_ms });
         let old = self.memory.saved.len().saturating_sub(keep);
@@ -232,12 +249,17 @@ impl CheckpointDir {
     /// expect.
     pub(super) fn complaint(&self) -> Option<String> {
         let none = self.memory.saved.is_empty().then(|| self.unfinished.last()).flatten();
-        let unfinished = none.map(|step| {
-            format!(
-                "no checkpoint was saved: `{step}` was not renamed into place and contains no `{DONE}` file"
-            )
-        });
+        let unfinished = none.map(|step| format!("no checkpoint was saved: {}", unmarked(step)));
         self.refused.clone().or(unfinished)
+    }
+
+    /// Returns the warning to show while the stage runs, if checkpoints are not being saved.
+    pub(super) fn warning(&self) -> Option<String> {
+        let limit = if self.memory.saved.is_empty() { UNMARKED_FIRST } else { UNMARKED_LATER };
+        let overdue = self.unmarked.as_ref().filter(|(_, since)| since.elapsed() >= limit);
+        let overdue =
+            overdue.map(|(step, _)| format!("checkpoints are not being saved: {}", unmarked(step)));
+        self.refused.clone().or(overdue)
     }
 
     /// Returns the most recently saved checkpoints, oldest first.
@@ -309,6 +331,14 @@ impl CheckpointIdentity {
     }
 }
 
+/// Explains why the entry `step` is not a checkpoint, with the remedy.
+fn unmarked(step: &str) -> String {
+    format!(
+        "`{step}` was not renamed into place and contains no `{DONE}` file; with `version: 2` in the \
+         pipeline file, neither is needed"
+    )
+}
+
 /// Lists the checkpoint candidates by name. Skips dot-prefixed names, which mark unfinished
 /// checkpoints, and symlinks, which only point to other checkpoints.
 fn entries(folder: &Path) -> io::Result<BTreeMap<String, Metadata>> {
@@ -325,7 +355,8 @@ fn entries(folder: &Path) -> io::Result<BTreeMap<String, Metadata>> {
     Ok(found)
 }
 
-fn watch(folder: &Path) -> nix::Result<Inotify> {
+/// Watches for renames into `folder`.
+pub(super) fn watch(folder: &Path) -> nix::Result<Inotify> {
     let inotify = Inotify::init(InitFlags::IN_NONBLOCK | InitFlags::IN_CLOEXEC)?;
     let flags =
         AddWatchFlags::IN_MOVED_TO | AddWatchFlags::IN_ONLYDIR | AddWatchFlags::IN_DONT_FOLLOW;

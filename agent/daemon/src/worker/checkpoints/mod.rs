@@ -1,24 +1,29 @@
 //! Checkpoint and resume. A checkpoint that a running stage writes is uploaded as soon as it is
 //! complete, and restored before the next attempt starts so that the attempt can resume from it.
+//!
+//! Under version 1 of the pipeline file, a checkpoint is one entry of the checkpoint directory
+//! ([`directory`]). From version 2 on, it is a snapshot of the whole directory ([`folder`]).
 
 mod directory;
+mod folder;
 mod pin;
 mod restore;
 mod save_request;
+mod status;
 
-pub(crate) use directory::CheckpointDir;
 pub(crate) use save_request::checkpoint_before_time_limit;
 
 pub(super) use restore::restore;
-pub(super) use save_request::{SaveReason, asked, save_and_exit};
+pub(super) use save_request::{SaveReason, asked, note_termination, save_and_exit};
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use directory::CompletedCheckpoint;
+use directory::{CheckpointDir, CompletedCheckpoint};
+use folder::FolderWatcher;
 use pin::PinnedCheckpoint;
 use runyard_blobs::{RelPath, Uploader};
-use runyard_proto::agent::SavedCheckpoint;
+use runyard_proto::agent::{CheckpointStatus, SavedCheckpoint, WorkerSpec};
 
 use super::publish::retry_until_stored;
 use crate::fault::{WorkerFailure, blocking, chain};
@@ -28,12 +33,28 @@ use crate::worker::{WorkerContext, WorkerHandle};
 /// checkpoint size.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
+/// What the agent knows about a worker's checkpoint directory.
+#[derive(Debug)]
+pub(crate) enum CheckpointWatcher {
+    Entries(Box<CheckpointDir>),
+    Folder(Box<FolderWatcher>),
+}
+
+/// Returns whether a worker's checkpoints are snapshots of the whole directory.
+fn saves_folder(spec: &WorkerSpec) -> bool {
+    spec.pipeline_version >= 2
+}
+
 /// Saves each of a worker's checkpoints as soon as it is complete, until the worker ends.
 pub(crate) async fn watch_checkpoints(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>) {
     loop {
+        let pause = match &*job.checkpoint_dir.lock().await {
+            Some(CheckpointWatcher::Folder(folder)) => folder.pause(),
+            _ => POLL_INTERVAL,
+        };
         // Cancel-safe: a timer and a watched value.
         tokio::select! {
-            () = tokio::time::sleep(POLL_INTERVAL) => {}
+            () = tokio::time::sleep(pause) => {}
             () = job.ended() => return,
         }
         save_checkpoints(ctx, job).await;
@@ -48,13 +69,32 @@ pub(super) async fn save_checkpoints(ctx: &Arc<WorkerContext>, job: &Arc<WorkerH
         return;
     }
     let mut place = job.checkpoint_dir.lock().await;
-    let mut shelf = match place.take() {
-        Some(shelf) => shelf,
-        None => match adopt(ctx, job) {
-            Some(shelf) => shelf,
-            None => return,
-        },
+    *place = match place.take().or_else(|| adopt(ctx, job)) {
+        Some(CheckpointWatcher::Entries(shelf)) => {
+            let shelf = Box::pin(save_entries(ctx, job, shelf, keep)).await;
+            if let Some(shelf) = &shelf {
+                let empty =
+                    || status::nothing_written(ctx, job).filter(|_| shelf.told().is_empty());
+                let warning = shelf.warning().or_else(empty).unwrap_or_default();
+                status::report(ctx, job, CheckpointStatus { warning, ..Default::default() });
+            }
+            shelf.map(CheckpointWatcher::Entries)
+        }
+        Some(CheckpointWatcher::Folder(mut folder)) => {
+            Box::pin(folder.save(ctx, job)).await;
+            Some(CheckpointWatcher::Folder(folder))
+        }
+        None => None,
     };
+}
+
+/// Saves the complete entries of a checkpoint directory. Returns its state, unless a scan panicked.
+async fn save_entries(
+    ctx: &Arc<WorkerContext>,
+    job: &Arc<WorkerHandle>,
+    mut shelf: Box<CheckpointDir>,
+    keep: usize,
+) -> Option<Box<CheckpointDir>> {
     let looked = blocking(move || {
         let ripe = shelf.look();
         Ok((shelf, ripe))
@@ -66,12 +106,11 @@ pub(super) async fn save_checkpoints(ctx: &Arc<WorkerContext>, job: &Arc<WorkerH
             if shelf.record_scan_error(&error) {
                 tracing::warn!(worker = %job.key, %error, "failed to scan checkpoints");
             }
-            *place = Some(shelf);
-            return;
+            return Some(shelf);
         }
         Err(fault) => {
             tracing::warn!(worker = %job.key, reason = fault.reason, "failed to scan checkpoints");
-            return;
+            return None;
         }
     };
     // If the stage writes checkpoints faster than they can be uploaded, skip all but the newest
@@ -96,26 +135,32 @@ pub(super) async fn save_checkpoints(ctx: &Arc<WorkerContext>, job: &Arc<WorkerH
             }
         }
     }
-    *place = Some(shelf);
+    Some(shelf)
 }
 
 /// Returns a warning for the user about the checkpoints of a worker that has ended, if any.
 pub(super) async fn complaint(job: &WorkerHandle) -> Option<String> {
-    job.checkpoint_dir.lock().await.as_ref()?.complaint()
+    match job.checkpoint_dir.lock().await.as_ref()? {
+        CheckpointWatcher::Entries(shelf) => shelf.complaint(),
+        CheckpointWatcher::Folder(folder) => folder.complaint(),
+    }
 }
 
 /// Loads the checkpoint state that an earlier agent process saved. Checkpoints completed since then
 /// are found by their timestamps.
-fn adopt(ctx: &WorkerContext, job: &WorkerHandle) -> Option<CheckpointDir> {
+fn adopt(ctx: &WorkerContext, job: &WorkerHandle) -> Option<CheckpointWatcher> {
     let rule = job.spec().checkpoints.clone()?;
     let path = RelPath::parse(&rule.path).ok()?;
+    if saves_folder(&job.spec()) {
+        return Some(CheckpointWatcher::Folder(Box::new(FolderWatcher::adopt(ctx, job, path))));
+    }
     let work = job.workspace(&ctx.paths).work();
     let shelf = CheckpointDir::adopt(&work, path, &job.folder(&ctx.paths));
     let told = shelf.told();
     if !told.is_empty() {
         ctx.outbox.update_later(&job.key, |report| report.checkpoints = told);
     }
-    Some(shelf)
+    Some(CheckpointWatcher::Entries(Box::new(shelf)))
 }
 
 async fn publish(
@@ -133,14 +178,18 @@ async fn publish(
     if !shelf.is_unchanged(one) {
         return Err(changed());
     }
-    let place = pinned.as_ref().map(|pinned| pinned.path().to_owned());
+    let listing = pinned.as_ref().map(|(_, listing)| listing.clone());
+    let warning = status::UploadWarning::new(ctx, job, &one.step);
     let what = format!("checkpoint {}", one.step);
     let names = [name];
     let publish = async move |to: Uploader| {
         // A checkpoint that cannot be pinned is read in place. Its directory stays open during the
         // upload, so the path cannot be redirected.
-        let folder = place.unwrap_or_else(|| root.proc_fd_path());
-        to.publish_paths(&folder, &names).await
+        let published = match listing {
+            Some(listing) => to.publish(listing).await,
+            None => to.publish_paths(&root.proc_fd_path(), &names).await,
+        };
+        published.inspect_err(|error| warning.report(error))
     };
     let tree = retry_until_stored(ctx, job, &what, publish).await?;
     if pinned.is_none() && !shelf.is_unchanged(one) {

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use fs_err as fs;
 use runyard_blobs::RelPath;
-use runyard_blobs::files::{RootDir, ScanLimits, scan_paths};
+use runyard_blobs::files::{FileListing, RootDir, ScanLimits, scan_paths};
 
 use crate::fault::{WorkerFailure, chain};
 
@@ -19,26 +19,31 @@ const PINNED: &str = "pinned";
 pub(super) struct PinnedCheckpoint(PathBuf);
 
 impl PinnedCheckpoint {
-    /// Pins `step` under `root`. Returns `None` if hard links cannot be created, in which case the
-    /// checkpoint must be read in place.
+    /// Creates the empty directory within the worker's directory `own`.
+    pub(super) fn empty(own: &Path) -> std::io::Result<Self> {
+        let place = own.join(PINNED);
+        // Remove the leftovers of a crashed agent.
+        let _ = std::fs::remove_dir_all(&place);
+        fs::create_dir(&place)?;
+        // The parent directory is not closed to stages of other users, so restrict this one.
+        fs::set_permissions(&place, Permissions::from_mode(0o700))?;
+        Ok(Self(place))
+    }
+
+    /// Pins `step` under `root`, and lists the pinned files. Returns `None` if hard links cannot be
+    /// created, in which case the checkpoint must be read in place.
     pub(super) fn new(
         root: &RootDir,
         step: &RelPath,
         own: &Path,
-    ) -> Result<Option<Self>, WorkerFailure> {
+    ) -> Result<Option<(Self, FileListing)>, WorkerFailure> {
         let listing = root
             .below(&RelPath::default())
             .and_then(|root| scan_paths(root, std::slice::from_ref(step), ScanLimits::default()));
-        let listing = listing.map_err(|error| WorkerFailure::failure(chain(&error)))?;
+        let mut listing = listing.map_err(|error| WorkerFailure::failure(chain(&error)))?;
         let folder = root.proc_fd_path();
-        let place = own.join(PINNED);
         let ours = |error: std::io::Error| WorkerFailure::error(error.to_string());
-        // Remove the leftovers of a crashed agent.
-        let _ = std::fs::remove_dir_all(&place);
-        fs::create_dir(&place).map_err(ours)?;
-        // The parent directory is not closed to stages of other users, so restrict this one.
-        fs::set_permissions(&place, Permissions::from_mode(0o700)).map_err(ours)?;
-        let pinned = Self(place);
+        let pinned = Self::empty(own).map_err(ours)?;
         for dir in &listing.dirs {
             fs::create_dir_all(pinned.0.join(dir.as_str())).map_err(ours)?;
         }
@@ -54,7 +59,10 @@ impl PinnedCheckpoint {
                 return Err(WorkerFailure::failure(format!("`{}` was replaced", file.path)));
             }
         }
-        Ok(Some(pinned))
+        // A new scan would refuse the links if the stage runs as another user than the agent.
+        let root = RootDir::open(&pinned.0);
+        listing.root = root.map_err(|error| WorkerFailure::with_cause_chain(&error))?.into();
+        Ok(Some((pinned, listing)))
     }
 
     pub(super) fn path(&self) -> &Path {
@@ -83,10 +91,12 @@ mod tests {
         fs::write(folder.join("step-1/deep/state"), "1").expect("written");
         let step = RelPath::parse("step-1").expect("a path");
         let root = RootDir::open(&folder).expect("opened");
-        let pinned = PinnedCheckpoint::new(&root, &step, &own).expect("pinned").expect("it can");
+        let (pinned, listing) =
+            PinnedCheckpoint::new(&root, &step, &own).expect("pinned").expect("it can");
         fs::remove_dir_all(folder.join("step-1")).expect("removed");
         let read = fs::read_to_string(pinned.path().join("step-1/deep/state"));
         assert_eq!(read.expect("it is there"), "1");
+        assert!(listing.root.read(&listing.files[0].path).is_ok());
         assert!(pinned.path().join("step-1/deep/empty").is_dir());
         let place = pinned.path().to_owned();
         drop(pinned);

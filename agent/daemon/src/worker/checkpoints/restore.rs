@@ -8,7 +8,8 @@ use runyard_blobs::{RelPath, TransferError};
 use runyard_proto::agent::Checkpoints;
 use runyard_runtime::workspace::Workspace;
 
-use super::CheckpointDir;
+use super::folder::{self, FolderWatcher, RestoredSnapshot};
+use super::{CheckpointDir, CheckpointWatcher, saves_folder};
 use crate::fault::{WorkerFailure, blocking};
 use crate::worker::inputs::reject_symlink_in_path;
 use crate::worker::prepare::{digest, downloader, refused};
@@ -31,6 +32,7 @@ pub(in crate::worker) async fn restore(
         return Err(bad(&words));
     }
     let folder = space.work().join(path.as_str());
+    let mut restored = RestoredSnapshot::default();
     if !rule.step.is_empty() {
         let what = format!("checkpoint {}", rule.step);
         let laid = restore_checkpoint_files(ctx, job, &what, rule, &folder).await;
@@ -38,16 +40,20 @@ pub(in crate::worker) async fn restore(
             let why = fault.reason.clone();
             ctx.outbox.update_later(&job.key, |report| report.lost_checkpoint = why);
         }
-        laid.map_err(|failed| failed.fault)?;
+        restored = laid.map_err(|failed| failed.fault)?;
     }
-    let work = space.work();
-    let shelf = blocking(move || {
-        let made = fs_err::create_dir_all(&folder).and_then(|()| CheckpointDir::begin(&work, path));
-        made.map_err(|error| {
-            WorkerFailure::error(format!("failed to prepare the checkpoint directory: {error}"))
-        })
-    });
-    *job.checkpoint_dir.lock().await = Some(shelf.await?);
+    let unprepared = |error: std::io::Error| {
+        WorkerFailure::error(format!("failed to prepare the checkpoint directory: {error}"))
+    };
+    blocking(move || fs_err::create_dir_all(&folder).map_err(unprepared)).await?;
+    let watcher = if saves_folder(&job.spec()) {
+        CheckpointWatcher::Folder(Box::new(FolderWatcher::begin(ctx, job, path, restored)))
+    } else {
+        let work = space.work();
+        let shelf = blocking(move || CheckpointDir::begin(&work, path).map_err(unprepared));
+        CheckpointWatcher::Entries(Box::new(shelf.await?))
+    };
+    *job.checkpoint_dir.lock().await = Some(watcher);
     Ok(())
 }
 
@@ -63,23 +69,29 @@ async fn restore_checkpoint_files(
     what: &str,
     rule: &Checkpoints,
     folder: &Path,
-) -> Result<(), RestoreFailure> {
+) -> Result<RestoredSnapshot, RestoreFailure> {
     let failed = |error: &TransferError| RestoreFailure {
         fault: refused(what, error),
         is_lost: is_lost(error),
     };
     let ours = |fault| RestoreFailure { fault, is_lost: false };
     let downloader = downloader(ctx, job, what);
+    let roots: Result<Vec<_>, _> = rule.roots.iter().map(|root| digest(what, root)).collect();
+    let roots = roots.map_err(ours)?;
+    if saves_folder(&job.spec()) {
+        let own = job.folder(&ctx.paths);
+        let restored = Box::pin(folder::restore(&downloader, roots, folder, &own)).await;
+        return restored.map_err(|error| failed(&error));
+    }
     let mut trees = Vec::new();
-    for root in &rule.roots {
-        let root = digest(what, root).map_err(ours)?;
+    for root in roots {
         trees.push(downloader.tree(root).await.map_err(|error| failed(&error))?);
     }
-    let Some(tree) = together(trees) else { return Ok(()) };
+    let Some(tree) = together(trees) else { return Ok(RestoredSnapshot::default()) };
     let (place, step) = (folder.to_owned(), rule.step.clone());
     blocking(move || clear(&place, &step)).await.map_err(ours)?;
     let fetched = downloader.fetch_tree(&tree, &RelPath::default(), folder).await;
-    fetched.map(drop).map_err(|error| failed(&error))
+    fetched.map(|_| RestoredSnapshot::default()).map_err(|error| failed(&error))
 }
 
 /// Removes anything that the code snapshot placed under the checkpoint's name. The name comes from
@@ -117,7 +129,7 @@ fn together(trees: Vec<Tree>) -> Option<Tree> {
 
 /// Returns whether the checkpoint is missing or corrupt in the store. Any other error may be
 /// transient.
-fn is_lost(error: &TransferError) -> bool {
+pub(super) fn is_lost(error: &TransferError) -> bool {
     match error {
         TransferError::Corrupt { .. } | TransferError::Tree(_) => true,
         TransferError::Remote { source, .. } => {

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::CheckpointWatcher;
 use crate::fault::{WorkerFailure, blocking};
 use crate::outbox::ReportOutbox;
 use crate::state_dir::AgentPaths;
@@ -12,6 +13,10 @@ use crate::worker::WorkerHandle;
 /// The file in the worker's directory that records why the stage was asked. It is on disk because
 /// the stage may exit while no agent is running.
 const ASKED: &str = "asked";
+/// The file in the worker's directory that records that the stage is being terminated.
+const TERMINATING: &str = "terminating";
+/// Interval between checks whether a save in progress has completed.
+const SETTLE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The reason why a stage was asked to save a checkpoint and exit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,8 +36,22 @@ pub(in crate::worker) fn asked(own: &Path) -> Option<SaveReason> {
     }
 }
 
+/// Records that a stage with checkpoints is about to get SIGTERM. From then on, a file that it has
+/// closed is not necessarily complete.
+pub(in crate::worker) fn note_termination(paths: &AgentPaths, job: &WorkerHandle) {
+    if job.spec().checkpoints.is_some() {
+        // If this fails, the stage's exit status tells the same a moment later.
+        let _ = std::fs::write(job.folder(paths).join(TERMINATING), "");
+    }
+}
+
+/// Returns whether the stage has been told to terminate. `own` is the worker's directory.
+pub(super) fn is_terminating(own: &Path) -> bool {
+    own.join(TERMINATING).exists()
+}
+
 /// Asks a stage that is being preempted or evicted to save a checkpoint, and waits up to `timeout`
-/// for it to exit. Does not wait for a stage that does not handle the signal.
+/// for it to exit. A stage that does not handle the signal may only complete a save in progress.
 pub(in crate::worker) async fn save_and_exit(
     paths: &AgentPaths,
     job: &Arc<WorkerHandle>,
@@ -41,6 +60,20 @@ pub(in crate::worker) async fn save_and_exit(
     if ask(paths, job, SaveReason::ForItsPlace).await > 0 {
         // Cancel-safe: a watched value and a timer.
         let _ = tokio::time::timeout(timeout, job.ended()).await;
+    } else if job.spec().checkpoints.as_ref().is_some_and(|rule| rule.keep > 0) {
+        // Cancel-safe: it only reads.
+        let _ = tokio::time::timeout(timeout, wait_for_save_in_progress(job)).await;
+    }
+}
+
+async fn wait_for_save_in_progress(job: &WorkerHandle) {
+    let since_ms = runyard_runtime::clock::utc_ms();
+    while !job.is_finished() {
+        match &*job.checkpoint_dir.lock().await {
+            Some(CheckpointWatcher::Folder(folder)) if !folder.is_settled(since_ms) => {}
+            _ => return,
+        }
+        tokio::time::sleep(SETTLE_POLL_INTERVAL).await;
     }
 }
 
@@ -85,10 +118,14 @@ async fn ask(paths: &AgentPaths, job: &Arc<WorkerHandle>, why: SaveReason) -> us
         // Write the file before signalling, since the stage may exit immediately.
         let note = own.join(ASKED);
         fs_err::write(&note, word).map_err(|error| WorkerFailure::error(error.to_string()))?;
+        // Fails if the directory is missing, which means that the worker has no ranks that read it.
+        let for_ranks = own.join(crate::worker::directory::SAVE_REQUESTED);
+        let _ = std::fs::write(&for_ranks, "");
         let told =
             shim.notify(&rule.signal).map_err(|error| WorkerFailure::with_cause_chain(&error))?;
         if told == 0 {
             let _ = std::fs::remove_file(&note);
+            let _ = std::fs::remove_file(&for_ranks);
         }
         Ok(told)
     });

@@ -100,7 +100,7 @@ fn task(state: &State, live: &LeaderSoftState, task: &Task) -> v1::Task {
     }
 }
 
-/// Returns a warning about a running gang's checkpoints, so that the user learns of the problem
+/// Returns a warning about a running attempt's checkpoints, so that the user learns of the problem
 /// before work is lost.
 fn complaint(
     state: &State,
@@ -108,7 +108,7 @@ fn complaint(
     task: &Task,
     attempt: &Attempt,
 ) -> Option<String> {
-    if attempt.outcome.is_some() || state.checkpoint_parts(&task.key, attempt) < 2 {
+    if attempt.outcome.is_some() || state.checkpoint_parts(&task.key, attempt) == 0 {
         return None;
     }
     let key = AttemptKey { task: task.key.clone(), number: attempt.number };

@@ -1,0 +1,163 @@
+//! Captures the changed files of a snapshot, so that the stage can go on writing during the upload.
+
+use std::io::{self, Read as _};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+use std::path::Path;
+
+use fs_err as fs;
+use runyard_blobs::RelPath;
+use runyard_blobs::files::{FileError, FileListing, FileStat, RootDir, ScanLimits, ScannedFile};
+
+use super::manifest::{FileVersion, FolderManifest, MANIFEST};
+use super::names::FileRole;
+use super::tracker::FolderSnapshot;
+use crate::fault::chain;
+use crate::worker::checkpoints::pin::PinnedCheckpoint;
+
+/// Files up to this size are always copied. Larger ones are hard-linked, which costs no space but
+/// does not protect them from being overwritten in place.
+const COPY_BYTES_MAX: u64 = 64 << 20;
+
+/// The changed files of a snapshot and its manifest, in a directory that is removed on drop.
+#[derive(Debug)]
+pub(super) struct CapturedSnapshot {
+    pinned: PinnedCheckpoint,
+    pub(super) listing: FileListing,
+    pub(super) manifest: FolderManifest,
+    linked: Vec<(String, FileVersion)>,
+}
+
+impl CapturedSnapshot {
+    /// Captures a snapshot from `root` into the worker's directory `own`. Returns `None` if training
+    /// state has changed since the scan. `previous` supplies the other files that have.
+    pub(super) fn new(
+        root: &RootDir,
+        snapshot: &FolderSnapshot,
+        previous: &FolderManifest,
+        own: &Path,
+        copy_all: bool,
+    ) -> io::Result<Option<Self>> {
+        let other = |error: FileError| io::Error::other(chain(&error));
+        let pinned = PinnedCheckpoint::empty(own)?;
+        let listing = RootDir::open(pinned.path())
+            .and_then(|dir| runyard_blobs::files::scan_paths(dir, &[], ScanLimits::default()))
+            .map_err(other)?;
+        let manifest = snapshot.manifest.clone();
+        let mut captured = Self { pinned, listing, manifest, linked: Vec::new() };
+        let owner = root.stat(&RelPath::default()).map_err(other)?.st_uid;
+        for (path, role) in &snapshot.changed {
+            let source = match root.read(&RelPath::parse(path).map_err(io::Error::other)?) {
+                Ok(file) => Some(file),
+                Err(FileError::Missing(..)) => None,
+                Err(error) => return Err(other(error)),
+            };
+            if let Some(source) = source {
+                // A stage could hard-link a file that it cannot read into its directory.
+                let meta = source.metadata()?;
+                if meta.nlink() > 1 && meta.uid() != owner {
+                    return Err(other(FileError::HardLink(path.clone())));
+                }
+                if meta.is_file() && captured.add(root, path, *role, &source, copy_all)? {
+                    continue;
+                }
+            }
+            if matches!(role, FileRole::Weights | FileRole::Data) {
+                return Ok(None);
+            }
+            captured.manifest.files.remove(path);
+            captured
+                .manifest
+                .files
+                .extend(previous.files.get(path).map(|old| (path.clone(), *old)));
+        }
+        captured.manifest.normalize();
+        fs::write(captured.pinned.path().join(MANIFEST), serde_json::to_vec(&captured.manifest)?)?;
+        captured.list(MANIFEST, false)?;
+        Ok(Some(captured))
+    }
+
+    /// Links or copies one file. Returns `false` if it is no longer the scanned version.
+    fn add(
+        &mut self,
+        root: &RootDir,
+        path: &str,
+        role: FileRole,
+        source: &std::fs::File,
+        copy_all: bool,
+    ) -> io::Result<bool> {
+        let Some(version) = self.manifest.files.get(path).copied() else { return Ok(false) };
+        let (place, meta) = (self.pinned.path().join(path), source.metadata()?);
+        place.parent().map(fs::create_dir_all).transpose()?;
+        let is_linked = !copy_all
+            && role != FileRole::Log
+            && version.size > COPY_BYTES_MAX
+            && std::fs::hard_link(root.proc_fd_path().join(path), &place).is_ok();
+        let is_intact = if is_linked {
+            // The path may have been replaced since it was opened, even by a symlink.
+            let link = fs::symlink_metadata(&place)?;
+            (link.dev(), link.ino()) == (meta.dev(), meta.ino())
+                && FileVersion::of(&link) == version
+        } else {
+            // On file systems with reflinks, this shares the data.
+            let mut copy = std::fs::File::create_new(&place)?;
+            io::copy(&mut source.take(version.size), &mut copy)? == version.size
+                && (role == FileRole::Log || FileVersion::of(&source.metadata()?) == version)
+        };
+        if is_intact {
+            self.linked.extend(is_linked.then(|| (path.to_owned(), version)));
+            self.list(path, meta.permissions().mode() & 0o100 != 0)?;
+        }
+        Ok(is_intact)
+    }
+
+    fn list(&mut self, path: &str, executable: bool) -> io::Result<()> {
+        let meta = fs::symlink_metadata(self.pinned.path().join(path))?;
+        let FileVersion { size, modified_ns } = FileVersion::of(&meta);
+        let stat = FileStat { dev: meta.dev(), ino: meta.ino(), size, modified_ns, changed_ns: 0 };
+        let path = RelPath::parse(path).map_err(io::Error::other)?;
+        self.listing.files.push(ScannedFile { path, executable, stat });
+        Ok(())
+    }
+
+    /// Returns whether no hard-linked file has been overwritten since it was captured.
+    pub(super) fn is_intact(&self) -> bool {
+        self.linked.iter().all(|(path, version)| {
+            let meta = self.pinned.path().join(path).symlink_metadata();
+            meta.is_ok_and(|meta| FileVersion::of(&meta) == *version)
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::FileExt as _;
+
+    use super::*;
+
+    #[test]
+    fn overwriting_a_file_during_its_upload_is_detected_or_harmless() {
+        for copy_all in [false, true] {
+            let dir = tempfile::tempdir().expect("a folder");
+            let file = std::fs::File::create(dir.path().join("last.pt")).expect("made");
+            file.set_len(if copy_all { 8 } else { COPY_BYTES_MAX + 1 }).expect("resized");
+            file.set_modified(std::time::UNIX_EPOCH).expect("dated");
+            let version = FileVersion::of(&file.metadata().expect("metadata"));
+            let files = [("last.pt".to_owned(), version)].into();
+            let snapshot = FolderSnapshot {
+                step: "last.pt".into(),
+                saved_ms: 1,
+                manifest: FolderManifest { files, ..Default::default() },
+                changed: [("last.pt".to_owned(), FileRole::Weights)].into(),
+            };
+            let root = RootDir::open(dir.path()).expect("opened");
+            let none = FolderManifest::default();
+            let capture = || CapturedSnapshot::new(&root, &snapshot, &none, dir.path(), copy_all);
+            let captured = capture().expect("no error").expect("unchanged");
+            assert!(captured.is_intact());
+            file.write_all_at(b"new", 0).expect("written");
+            assert_eq!(captured.is_intact(), copy_all);
+            drop(captured);
+            assert!(capture().expect("no error").is_none(), "it changed since the scan");
+        }
+    }
+}

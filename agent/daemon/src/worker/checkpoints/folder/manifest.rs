@@ -1,0 +1,140 @@
+//! The manifest of a saved checkpoint directory: what its tree cannot express, and how the parts of
+//! a gang are merged.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::Metadata;
+use std::os::unix::fs::MetadataExt as _;
+
+use serde::{Deserialize, Serialize};
+
+use super::names::parent;
+
+/// The manifest's name in the tree. Scans skip hidden names, so no stage's file collides with it.
+pub(super) const MANIFEST: &str = ".runyard-checkpoint";
+
+/// Identifies the content of a file. A restored file keeps its version.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct FileVersion {
+    pub(super) size: u64,
+    /// The mtime, in ns since the Unix epoch.
+    pub(super) modified_ns: i64,
+}
+
+impl FileVersion {
+    pub(super) fn of(meta: &Metadata) -> Self {
+        let modified_ns = meta.mtime().saturating_mul(1_000_000_000);
+        Self { size: meta.len(), modified_ns: modified_ns.saturating_add(meta.mtime_nsec()) }
+    }
+}
+
+/// A symlink to another entry of the checkpoint directory.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct SavedLink {
+    /// The final target, relative to the checkpoint directory.
+    pub(super) target: String,
+    pub(super) modified_ns: i64,
+}
+
+/// The files that one save writes, in order: the [shape](super::names::shape) and size of each.
+pub(super) type SavePattern = Vec<(String, u64)>;
+
+/// Describes a saved checkpoint directory. Paths are relative to it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct FolderManifest {
+    pub(super) files: BTreeMap<String, FileVersion>,
+    pub(super) dirs: BTreeSet<String>,
+    pub(super) links: BTreeMap<String, SavedLink>,
+    /// In a gang, the entries that this worker removed, with the time in Unix ms. Other workers may
+    /// still have their own copies or parts of them.
+    pub(super) removed: BTreeMap<String, u64>,
+    /// What the last save wrote, by the shape of its step directory; under `""` for other files.
+    pub(super) patterns: BTreeMap<String, SavePattern>,
+}
+
+impl FolderManifest {
+    /// Merges the parts of a gang as if its workers had shared a directory: the newest version of
+    /// each entry wins, unless a worker removed it later. Also returns the index of the part that
+    /// supplies each file. The last part is the worker's own.
+    pub(super) fn merge(parts: &[(String, Self)]) -> (Self, BTreeMap<String, usize>) {
+        let is_removed = |path: &str, modified_ns: i64| {
+            let modified_ms = u64::try_from(modified_ns / 1_000_000).unwrap_or(0);
+            let removal =
+                |path: &str| parts.iter().filter_map(|(_, it)| it.removed.get(path)).max();
+            ancestors(path).filter_map(removal).any(|at| *at > modified_ms)
+        };
+        // Order by root digest, so that all workers break ties in the same way.
+        let mut order: Vec<_> = parts.iter().enumerate().collect();
+        order.sort_by(|(_, a), (_, b)| a.0.cmp(&b.0));
+        let (mut all, mut sources) = (Self::default(), BTreeMap::new());
+        for (index, (_, part)) in order {
+            for (path, version) in &part.files {
+                let known = all.files.get(path);
+                if known.is_none_or(|known| known.modified_ns < version.modified_ns)
+                    && !is_removed(path, version.modified_ns)
+                {
+                    all.files.insert(path.clone(), *version);
+                    sources.insert(path.clone(), index);
+                }
+            }
+            for (path, link) in &part.links {
+                let known = all.links.get(path);
+                if known.is_none_or(|known| known.modified_ns < link.modified_ns)
+                    && !is_removed(path, link.modified_ns)
+                {
+                    all.links.insert(path.clone(), link.clone());
+                }
+            }
+            all.dirs.extend(part.dirs.iter().filter(|dir| !is_removed(dir, 0)).cloned());
+        }
+        all.patterns = parts.last().map(|(_, own)| own.patterns.clone()).unwrap_or_default();
+        all.normalize();
+        (all, sources)
+    }
+
+    /// Adds the directories above all entries, and drops the links that have no target or whose
+    /// path is taken.
+    pub(super) fn normalize(&mut self) {
+        let entries = self.files.keys().chain(self.links.keys()).chain(&self.dirs);
+        let above: BTreeSet<&str> = entries.flat_map(|path| ancestors(parent(path))).collect();
+        let above: Vec<String> = above.into_iter().map(str::to_owned).collect();
+        self.dirs.extend(above);
+        let exists = |path: &str| self.files.contains_key(path) || self.dirs.contains(path);
+        self.links.retain(|path, link| exists(&link.target) && !exists(path));
+    }
+}
+
+/// Iterates over `path` and the directories above it, without the top.
+pub(super) fn ancestors(path: &str) -> impl Iterator<Item = &str> {
+    std::iter::successors(Some(path), |path| Some(parent(path))).take_while(|path| !path.is_empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn part(root: &str, files: &[(&str, i64)]) -> (String, FolderManifest) {
+        let file = |(path, ms): &(&str, i64)| {
+            ((*path).to_owned(), FileVersion { size: 1, modified_ns: ms * 1_000_000 })
+        };
+        let files = files.iter().map(file).collect();
+        let mut manifest = FolderManifest { files, ..Default::default() };
+        manifest.normalize();
+        (root.to_owned(), manifest)
+    }
+
+    #[test]
+    fn gang_parts_merge_to_the_newest_files_without_rotated_directories() {
+        let mut first = part("a", &[("checkpoint-2/model", 20), ("last.pt", 20)]);
+        first.1.removed.insert("checkpoint-1".into(), 21);
+        // The second worker still has what it restored, and never rotates.
+        let stale = [("checkpoint-1/rng_1", 10), ("last.pt", 10), ("checkpoint-2/rng_1", 19)];
+        let second = part("b", &stale);
+        let (merged, sources) = FolderManifest::merge(&[first.clone(), second.clone()]);
+        let paths: Vec<&String> = merged.files.keys().collect();
+        assert_eq!(paths, ["checkpoint-2/model", "checkpoint-2/rng_1", "last.pt"]);
+        assert_eq!(sources["last.pt"], 0);
+        assert_eq!(merged.dirs, BTreeSet::from(["checkpoint-2".to_owned()]));
+        assert_eq!(FolderManifest::merge(&[second, first]).0, merged);
+    }
+}

@@ -1,0 +1,61 @@
+//! Checkpoints under version 2 of the pipeline file: snapshots of the whole checkpoint directory,
+//! taken whenever the stage has completed a save.
+
+mod capture;
+mod contents;
+mod cycle;
+mod integrity;
+mod manifest;
+mod names;
+mod open_files;
+mod scan;
+mod state_rules;
+mod store;
+mod tracker;
+mod upload;
+mod verdict;
+mod watcher;
+
+pub(crate) use watcher::FolderWatcher;
+
+use std::path::Path;
+
+use runyard_blobs::{Downloader, RelPath, TransferError};
+use runyard_types::Digest;
+
+use manifest::FolderManifest;
+
+/// Returns whether an entry at the top of a checkpoint directory may be meant as a checkpoint.
+pub(super) fn may_be_checkpoint(name: &str) -> bool {
+    let role = names::role(&format!("{name}/state"), false);
+    let is_state = |role| matches!(role, names::FileRole::Weights | names::FileRole::Data);
+    !names::is_temporary(name)
+        && is_state(names::role(name, false))
+        && (is_state(role) || name == "lightning_logs")
+}
+
+/// The snapshot that an attempt starts from.
+#[derive(Debug, Default)]
+pub(super) struct RestoredSnapshot {
+    roots: Vec<Digest>,
+    manifest: FolderManifest,
+}
+
+/// Writes the snapshot whose parts are `roots` into the empty directory `folder`. `own` is the
+/// worker's directory.
+pub(super) async fn restore(
+    downloader: &Downloader,
+    roots: Vec<Digest>,
+    folder: &Path,
+    own: &Path,
+) -> Result<RestoredSnapshot, TransferError> {
+    let Some(stored) = store::load(downloader, &roots, own).await? else {
+        return Ok(RestoredSnapshot::default());
+    };
+    downloader.fetch_tree(&stored.tree, &RelPath::default(), folder).await?;
+    let (folder, manifest) = (folder.to_owned(), stored.manifest);
+    let finish = move || store::restore_metadata(&folder, &manifest).map(|()| manifest);
+    let manifest =
+        tokio::task::spawn_blocking(finish).await.map_err(|_| TransferError::Stopped)??;
+    Ok(RestoredSnapshot { roots, manifest })
+}

@@ -1,0 +1,40 @@
+//! Tells training state from the other files in a checkpoint directory.
+
+use super::names::{self, FileRole, group_of};
+use super::scan::{FolderScan, ScannedEntry};
+
+/// Decides which files of a scan hold training state. Only those make a checkpoint.
+pub(super) struct StateRules {
+    has_weights: bool,
+    /// Whether a model outside step directories is a result, because checkpoints look different.
+    ignores_exports: bool,
+}
+
+impl StateRules {
+    pub(super) fn of(scan: &FolderScan) -> Self {
+        let weights = || scan.files.iter().filter(|(_, entry)| entry.role == FileRole::Weights);
+        let is_checkpoint = |path: &str| {
+            !group_of(path).is_empty()
+                || names::is_self_contained(path)
+                || names::file_name(path) == "training_args.bin"
+        };
+        // Accelerate's `save_state` uses the name of an export for a part of its checkpoint.
+        let is_accelerate = |path: &str| {
+            group_of(path).is_empty() && names::file_name(path).starts_with("random_states_")
+        };
+        Self {
+            has_weights: weights().any(|(path, _)| !names::is_export(path) || is_checkpoint(path)),
+            ignores_exports: weights().any(|(path, _)| is_checkpoint(path))
+                && !weights().any(|(path, _)| is_accelerate(path)),
+        }
+    }
+
+    pub(super) fn is_state(&self, path: &str, entry: &ScannedEntry) -> bool {
+        let is_loose = group_of(path).is_empty();
+        match entry.role {
+            FileRole::Weights => !(is_loose && self.ignores_exports && names::is_export(path)),
+            FileRole::Data => !self.has_weights || (!is_loose && entry.is_renamed),
+            FileRole::Note | FileRole::Log => false,
+        }
+    }
+}

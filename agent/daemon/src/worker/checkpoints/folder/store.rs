@@ -1,0 +1,132 @@
+//! Moves snapshots of a checkpoint directory to and from the blob store.
+//!
+//! Only changed files are read. The snapshot's tree takes the others from the previous snapshot.
+
+use std::collections::BTreeMap;
+use std::fs::{File, FileTimes};
+use std::path::Path;
+use std::time::{Duration, UNIX_EPOCH};
+
+use runyard_blobs::files::{FileListing, RootDir};
+use runyard_blobs::tree::{TreeBuilder, TreeError};
+use runyard_blobs::{
+    Downloader, PublishedTree, RelPath, RemoteStore, TransferError, Tree, Uploader,
+};
+use runyard_types::Digest;
+
+use super::manifest::{FolderManifest, MANIFEST, ancestors};
+
+/// The directory into which manifests are downloaded, within the worker's directory.
+const SCRATCH: &str = "checkpoint-manifest";
+
+/// A snapshot in the store, merged from the parts of all workers.
+#[derive(Debug)]
+pub(super) struct StoredSnapshot {
+    pub(super) tree: Tree,
+    pub(super) manifest: FolderManifest,
+}
+
+/// Fetches the structure of the snapshot whose parts are `roots`. Returns `None` if there are none.
+/// `own` is the worker's directory.
+pub(super) async fn load(
+    downloader: &Downloader,
+    roots: &[Digest],
+    own: &Path,
+) -> Result<Option<StoredSnapshot>, TransferError> {
+    let (mut trees, mut parts) = (Vec::new(), Vec::new());
+    let (scratch, name) = (own.join(SCRATCH), relative(MANIFEST)?);
+    for root in roots {
+        let tree = downloader.tree(*root).await?;
+        // It exists from the second part on.
+        let _ = std::fs::remove_file(scratch.join(MANIFEST));
+        downloader.fetch_tree(&tree, &name, &scratch).await?;
+        let bytes = fs_err::read(scratch.join(MANIFEST)).map_err(|source| TransferError::Io {
+            what: "read the checkpoint's manifest",
+            source,
+        })?;
+        let manifest = serde_json::from_slice(&bytes).map_err(|_| malformed(*root))?;
+        parts.push((root.to_string(), manifest));
+        trees.push(tree);
+    }
+    let (manifest, sources) = FolderManifest::merge(&parts);
+    let mut files = Vec::new();
+    for (path, index) in sources {
+        let file = trees[index].file(&relative(&path)?);
+        files.push(file.ok_or_else(|| malformed(roots[index]))?.clone());
+    }
+    let Some(mut tree) = trees.pop() else { return Ok(None) };
+    tree.files = files;
+    tree.dirs = manifest.dirs.iter().map(|dir| relative(dir)).collect::<Result<_, _>>()?;
+    Ok(Some(StoredSnapshot { tree, manifest }))
+}
+
+/// Uploads the files in `listing`, and stores a tree that has them and the other files of
+/// `manifest`, which are taken from `previous`.
+pub(super) async fn store(
+    remote: &RemoteStore,
+    downloader: &Downloader,
+    listing: FileListing,
+    manifest: &FolderManifest,
+    previous: Option<&Tree>,
+) -> Result<PublishedTree, TransferError> {
+    let mut published = Uploader::new(remote.clone()).publish(listing).await?;
+    let new = downloader.tree(published.root).await?;
+    let (mut builder, mut reused) = (TreeBuilder::new(), Vec::new());
+    published.bytes = 0;
+    for path in manifest.files.keys().map(String::as_str).chain([MANIFEST]) {
+        let path = relative(path)?;
+        let old = previous.and_then(|tree| tree.file(&path)).filter(|_| new.file(&path).is_none());
+        reused.extend(old.iter().flat_map(|file| &file.chunks).map(|chunk| chunk.id));
+        let file = old.or(new.file(&path)).ok_or_else(|| malformed(new.root))?;
+        builder.file(&path, file.executable, &file.chunks)?;
+        published.bytes += file.size;
+    }
+    if let Some(chunk) = remote.find_missing(&reused).await?.pop() {
+        return Err(TransferError::Corrupt { chunk, path: "the previous checkpoint".into() });
+    }
+    let built = builder.finish()?;
+    let ids: Vec<Digest> = built.chunks.iter().map(|chunk| chunk.id).collect();
+    let missing = remote.find_missing(&ids).await?;
+    for chunk in &built.chunks {
+        if missing.contains(&chunk.id) {
+            remote.put_blob(chunk.data.clone()).await?;
+        }
+    }
+    published.root = built.root;
+    Ok(published)
+}
+
+/// Creates the links of a downloaded snapshot and sets its modification times. Frameworks use them
+/// to find the newest checkpoint and to delete the oldest.
+pub(super) fn restore_metadata(
+    folder: &Path,
+    manifest: &FolderManifest,
+) -> Result<(), TransferError> {
+    let root = RootDir::open(folder)?;
+    for (path, link) in &manifest.links {
+        root.create_link(&relative(path)?, &relative(&link.target)?)?;
+    }
+    let set = |file: File, modified_ns: i64| {
+        let time = UNIX_EPOCH + Duration::from_nanos(u64::try_from(modified_ns).unwrap_or(0));
+        file.set_times(FileTimes::new().set_modified(time))
+            .map_err(|source| TransferError::Io { what: "set a modification time", source })
+    };
+    let mut dirs = BTreeMap::new();
+    for (path, version) in &manifest.files {
+        set(root.read(&relative(path)?)?, version.modified_ns)?;
+        for dir in ancestors(path).skip(1) {
+            let newest = dirs.entry(dir).or_insert(0);
+            *newest = version.modified_ns.max(*newest);
+        }
+    }
+    dirs.into_iter().try_for_each(|(dir, ns)| set(root.dir(&relative(dir)?)?.into(), ns))
+}
+
+/// Validates a path from a manifest, which another node may have written.
+fn relative(path: &str) -> Result<RelPath, TransferError> {
+    Ok(RelPath::parse(path).map_err(TreeError::from)?)
+}
+
+fn malformed(node: Digest) -> TransferError {
+    TreeError::Malformed { node, why: "the checkpoint does not match its manifest" }.into()
+}

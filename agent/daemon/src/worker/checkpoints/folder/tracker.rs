@@ -1,0 +1,296 @@
+//! Follows a checkpoint directory from scan to scan, and plans its snapshots. No I/O and no clock.
+//!
+//! A snapshot has the newest complete version of each step directory, and of the remaining files as
+//! a group. Where a save is in progress, it keeps what the previous snapshot had.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::contents::snapshot_contents;
+use super::cycle::{FileWrite, SaveCycle};
+use super::manifest::{FileVersion, FolderManifest, SavePattern};
+use super::names::{self, FileRole, group_of, is_within, parent};
+use super::scan::{FolderScan, ScannedEntry};
+use super::state_rules::StateRules;
+use super::verdict::{PendingSave, WriterState};
+
+/// How long after a save a link may be without its target before it counts as removed.
+const RELINK_MS: u64 = 5_000;
+
+/// A worker's position in its gang.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum GangPosition {
+    Alone,
+    First,
+    Secondary,
+}
+
+/// A consistent state of the directory that has a new checkpoint.
+#[derive(Debug, Clone)]
+pub(super) struct FolderSnapshot {
+    /// The name of the newest checkpoint.
+    pub(super) step: String,
+    /// When that checkpoint was written, in Unix ms.
+    pub(super) saved_ms: u64,
+    pub(super) manifest: FolderManifest,
+    /// The files that differ from the previous snapshot.
+    pub(super) changed: BTreeMap<String, FileRole>,
+}
+
+/// A save that is not complete yet.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct IncompleteSave {
+    pub(super) name: String,
+    pub(super) why: String,
+    /// When it was last written to, in Unix ms.
+    pub(super) written_ms: u64,
+}
+
+/// What to do after a scan.
+#[derive(Debug, Default)]
+pub(super) struct SnapshotPlan {
+    pub(super) snapshot: Option<FolderSnapshot>,
+    /// The newest save that is not complete.
+    pub(super) incomplete: Option<IncompleteSave>,
+}
+
+type ChangedFiles<'a> = Vec<(&'a str, &'a ScannedEntry)>;
+
+/// The history of one worker's checkpoint directory.
+#[derive(Debug)]
+pub(super) struct FolderTracker {
+    position: GangPosition,
+    /// The last snapshot that was saved or restored.
+    saved: FolderManifest,
+    cycle: SaveCycle,
+    /// The last complete version seen of each file.
+    seen: BTreeMap<String, FileVersion>,
+    /// Files that were written more than once.
+    rewritten: BTreeSet<String>,
+    /// For each open file that does not hold weights, how many saves began while it was open.
+    open_for_saves: BTreeMap<String, u32>,
+    /// The entries of the last scan, and those removed since the start. Only kept in a gang.
+    present: BTreeSet<String>,
+    removed: BTreeMap<String, u64>,
+    has_written: bool,
+}
+
+impl FolderTracker {
+    pub(super) fn new(saved: FolderManifest, position: GangPosition) -> Self {
+        Self {
+            position,
+            cycle: SaveCycle::after(saved.patterns.get("").cloned().unwrap_or_default()),
+            seen: saved.files.clone(),
+            rewritten: BTreeSet::new(),
+            open_for_saves: BTreeMap::new(),
+            present: saved.files.keys().chain(&saved.dirs).cloned().collect(),
+            removed: saved.removed.clone(),
+            has_written: false,
+            saved,
+        }
+    }
+
+    pub(super) fn saved(&self) -> &FolderManifest {
+        &self.saved
+    }
+
+    /// Records that a snapshot is in the store.
+    pub(super) fn commit(&mut self, manifest: FolderManifest) {
+        self.saved = manifest;
+    }
+
+    /// Returns whether the stage has begun to write any training state.
+    pub(super) fn has_written(&self) -> bool {
+        self.has_written
+    }
+
+    /// Returns the shortest recent time between saves outside step directories; 0 if unknown.
+    pub(super) fn interval_ms(&self, now_ms: u64) -> u64 {
+        self.cycle.interval_ms(now_ms)
+    }
+
+    /// Learns from a scan. It must see every scan, also those made during an upload.
+    pub(super) fn observe(&mut self, scan: &FolderScan) {
+        let rules = StateRules::of(scan);
+        let mut new: ChangedFiles<'_> = differing(scan, &self.seen).collect();
+        new.sort_by_key(|(_, entry)| (entry.written_ms, entry.version.modified_ns));
+        self.open_for_saves.retain(|path, _| scan.files.get(path).is_some_and(|it| it.is_open));
+        for (path, entry) in new {
+            let is_state = rules.is_state(path, entry);
+            self.has_written |= is_state;
+            if entry.is_partial() {
+                if entry.is_open && entry.role == FileRole::Data && !self.seen.contains_key(path) {
+                    self.open_for_saves.entry(path.to_owned()).or_default();
+                }
+                continue;
+            }
+            if self.seen.insert(path.to_owned(), entry.version).is_some() {
+                self.rewritten.insert(path.to_owned());
+            }
+            let is_regular = is_state || entry.role == FileRole::Data;
+            if is_regular && group_of(path).is_empty() && !names::is_best(path) {
+                let (shape, size, at_ms) =
+                    (names::shape(path), entry.version.size, entry.written_ms);
+                if self.cycle.record(FileWrite { shape, size, at_ms, is_state }) {
+                    self.open_for_saves.values_mut().for_each(|saves| *saves += 1);
+                }
+            }
+        }
+        self.seen.retain(|path, _| scan.files.contains_key(path));
+        self.rewritten.retain(|path| scan.files.contains_key(path));
+        if self.position != GangPosition::Alone {
+            let entries = scan.files.keys().chain(scan.dirs.keys()).chain(scan.links.keys());
+            let now: BTreeSet<String> = entries.cloned().collect();
+            let is_top = |path: &&String| parent(path).is_empty() || now.contains(parent(path));
+            let gone = self.present.difference(&now).filter(is_top);
+            self.removed.extend(gone.map(|path| (path.clone(), scan.at_ms)));
+            self.removed.retain(|path, _| !now.contains(path));
+            self.present = now;
+        }
+    }
+
+    /// Plans a snapshot if a scan shows a new complete checkpoint.
+    pub(super) fn plan(&self, scan: &FolderScan, writer: WriterState) -> SnapshotPlan {
+        let (rules, mut plan) = (StateRules::of(scan), SnapshotPlan::default());
+        let mut patterns = self.saved.patterns.clone();
+        // The groups that stay as they were saved, and the newest checkpoint with its time.
+        let mut held = BTreeSet::new();
+        let mut newest: Option<(&str, u64)> = None;
+        for (dir, changed) in self.changed_groups(scan) {
+            let state = changed.iter().filter(|(path, entry)| rules.is_state(path, entry));
+            let Some((file, last)) = state.max_by_key(|(_, entry)| entry.written_ms).copied()
+            else {
+                continue;
+            };
+            let name = if dir.is_empty() { file } else { dir };
+            let save = self.pending(scan, dir, changed, last.written_ms, &patterns);
+            let is_in_step_dir = newest.is_some_and(|(name, _)| scan.dirs.contains_key(name));
+            let checked = match save.check(scan, writer) {
+                // The leader pairs a gang's parts by name, so each step needs its own snapshot.
+                Ok(()) if self.position == GangPosition::Secondary && is_in_step_dir => {
+                    Err("an earlier checkpoint is being uploaded".to_owned())
+                }
+                Ok(()) if dir.is_empty() => self.check_links(scan, writer, last.written_ms),
+                checked => checked,
+            };
+            if let Err(why) = checked {
+                held.insert(dir);
+                if plan.incomplete.as_ref().is_none_or(|other| other.written_ms <= last.written_ms)
+                {
+                    let (name, written_ms) = (name.to_owned(), last.written_ms);
+                    plan.incomplete = Some(IncompleteSave { name, why, written_ms });
+                }
+                continue;
+            }
+            patterns.insert(names::shape(dir), save.written);
+            newest = Some((name, newest.map_or(0, |(_, ms)| ms).max(last.written_ms)));
+        }
+        plan.snapshot = newest.map(|(name, saved_ms)| {
+            let mut manifest = snapshot_contents(
+                &self.saved,
+                &self.removed,
+                scan,
+                writer,
+                &held,
+                (name, saved_ms),
+            );
+            manifest.patterns = patterns;
+            let changed = manifest.files.iter().filter_map(|(path, version)| {
+                let entry = scan.files.get(path)?;
+                (self.saved.files.get(path) != Some(version)).then(|| (path.clone(), entry.role))
+            });
+            let changed = changed.collect();
+            FolderSnapshot { step: self.step_name(name, saved_ms), saved_ms, manifest, changed }
+        });
+        plan
+    }
+
+    /// Groups the changed files by step directory, in order. Files outside any come first.
+    fn changed_groups<'a>(&self, scan: &'a FolderScan) -> Vec<(&'a str, ChangedFiles<'a>)> {
+        let mut groups: BTreeMap<&str, ChangedFiles<'_>> = BTreeMap::new();
+        for (path, entry) in differing(scan, &self.saved.files) {
+            let dir = group_of(path);
+            // A file that stays open from one save to the next is not a part of either.
+            let is_stream = self.open_for_saves.get(path).is_some_and(|saves| *saves > 0);
+            if !dir.is_empty() || !(is_stream || entry.role == FileRole::Note) {
+                groups.entry(dir).or_default().push((path, entry));
+            }
+        }
+        let mut groups: Vec<_> = groups.into_iter().collect();
+        groups.sort_by_cached_key(|(dir, _)| names::numbers(dir));
+        groups
+    }
+
+    fn pending<'a>(
+        &self,
+        scan: &FolderScan,
+        dir: &'a str,
+        changed: ChangedFiles<'a>,
+        written_ms: u64,
+        patterns: &BTreeMap<String, SavePattern>,
+    ) -> PendingSave<'a> {
+        let shape = names::shape(dir);
+        let (written, expected) = if dir.is_empty() {
+            (self.cycle.current(), self.cycle.previous().clone())
+        } else {
+            // Files that are added to a saved directory complete it. If any is overwritten, the
+            // directory is being saved anew.
+            let is_anew = changed.iter().any(|(path, _)| self.saved.files.contains_key(*path));
+            let files = scan.files.iter().filter(|(path, entry)| {
+                is_within(path, dir)
+                    && matches!(entry.role, FileRole::Weights | FileRole::Data)
+                    && !(is_anew && self.saved.files.get(*path) == Some(&entry.version))
+            });
+            let written = files.map(|(path, entry)| (names::shape(path), entry.version.size));
+            (written.collect(), patterns.get(&shape).cloned().unwrap_or_default())
+        };
+        let is_later = |(other, modified_ms): (&String, &u64)| {
+            *modified_ms >= written_ms
+                && names::shape(other) == shape
+                && names::numbers(other) > names::numbers(dir)
+        };
+        let is_superseded = !dir.is_empty() && scan.dirs.iter().any(is_later);
+        let is_secondary = self.position == GangPosition::Secondary;
+        PendingSave { dir, changed, written, expected, written_ms, is_superseded, is_secondary }
+    }
+
+    /// Fails if a link such as `last.ckpt` has lost its target and is about to be replaced.
+    fn check_links(&self, scan: &FolderScan, writer: WriterState, ms: u64) -> Result<(), String> {
+        let is_recent = match writer {
+            WriterState::Running => scan.at_ms.saturating_sub(ms) < RELINK_MS,
+            WriterState::Finished => false,
+            WriterState::Interrupted => true,
+        };
+        let is_broken = |path: &&String| !matches!(scan.links.get(*path), Some(Some(_)));
+        match self.saved.links.keys().find(is_broken).filter(|_| is_recent) {
+            Some(path) => Err(format!("the link `{path}` has no target")),
+            None => Ok(()),
+        }
+    }
+
+    /// Names a checkpoint after its newest entry. In a gang, equal names mean the same step, so a
+    /// name that does not identify one gets the time appended.
+    fn step_name(&self, path: &str, saved_ms: u64) -> String {
+        let name = names::file_name(path);
+        let is_reused = self.saved.dirs.contains(path)
+            || self.rewritten.contains(path)
+            || !names::shape(name).contains('#');
+        match self.position != GangPosition::Alone && is_reused {
+            true => format!("{}@{saved_ms}", name.chars().take(50).collect::<String>()),
+            false => name.to_owned(),
+        }
+    }
+}
+
+/// Iterates over the scanned files, other than logs, whose versions differ from `known`.
+fn differing<'a, 'k>(
+    scan: &'a FolderScan,
+    known: &'k BTreeMap<String, FileVersion>,
+) -> impl Iterator<Item = (&'a str, &'a ScannedEntry)> + use<'a, 'k> {
+    let files = scan.files.iter().map(|(path, entry)| (path.as_str(), entry));
+    files
+        .filter(move |(path, it)| it.role != FileRole::Log && known.get(*path) != Some(&it.version))
+}
+
+#[cfg(test)]
+#[path = "tracker_tests.rs"]
+mod tests;

@@ -1,0 +1,50 @@
+//! Uploads a captured snapshot, and retries while the store is unavailable.
+
+use std::sync::{Arc, OnceLock};
+
+use runyard_blobs::{PublishedTree, TransferError, Uploader};
+use runyard_types::Digest;
+
+use super::capture::CapturedSnapshot;
+use super::store;
+use crate::fault::WorkerFailure;
+use crate::worker::checkpoints::restore::is_lost;
+use crate::worker::checkpoints::status::UploadWarning;
+use crate::worker::prepare::downloader;
+use crate::worker::publish::retry_until_stored;
+use crate::worker::{WorkerContext, WorkerHandle};
+
+/// Stores a captured snapshot. Returns `None` if the store has lost the previous one, `roots`.
+pub(super) async fn publish(
+    ctx: &Arc<WorkerContext>,
+    job: &Arc<WorkerHandle>,
+    step: &str,
+    captured: &CapturedSnapshot,
+    roots: Vec<Digest>,
+) -> Result<Option<PublishedTree>, WorkerFailure> {
+    let what = format!("checkpoint {step}");
+    let remote = ctx.client.remote(&job.key.attempt.task.project);
+    let (downloader, own) = (downloader(ctx, job, &what), job.folder(&ctx.paths));
+    let (listing, manifest) = (captured.listing.clone(), captured.manifest.clone());
+    let (warning, lost) = (UploadWarning::new(ctx, job, step), Arc::new(OnceLock::new()));
+    let found_lost = lost.clone();
+    let publish = async move |_: Uploader| {
+        let stored = match store::load(&downloader, &roots, &own).await {
+            Ok(previous) => {
+                let previous = previous.map(|previous| previous.tree);
+                store::store(&remote, &downloader, listing, &manifest, previous.as_ref()).await
+            }
+            Err(error) => Err(error),
+        };
+        if !roots.is_empty() && stored.as_ref().is_err_and(is_lost) {
+            found_lost.get_or_init(|| ());
+            // Unlike an error of the store, this one is not retried.
+            return Err(TransferError::Stopped);
+        }
+        stored.inspect_err(|error| warning.report(error))
+    };
+    match retry_until_stored(ctx, job, &what, publish).await {
+        Err(_) if lost.get().is_some() => Ok(None),
+        published => published.map(Some),
+    }
+}

@@ -1,0 +1,329 @@
+//! Drives the snapshots of one worker: scans its checkpoint directory, uploads what the tracker
+//! plans, and reports the results.
+
+use std::path::Path;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use runyard_blobs::RelPath;
+use runyard_proto::agent::{CheckpointStatus, SavedCheckpoint};
+use runyard_runtime::ExitReason;
+use runyard_runtime::clock::utc_ms;
+use runyard_types::Digest;
+use serde::{Deserialize, Serialize};
+
+use super::RestoredSnapshot;
+use super::capture::CapturedSnapshot;
+use super::manifest::FolderManifest;
+use super::scan::{FolderScan, FolderScanner};
+use super::tracker::{FolderSnapshot, FolderTracker, GangPosition, IncompleteSave};
+use super::upload::publish;
+use super::verdict::WriterState;
+use crate::fault::{WorkerFailure, blocking, chain};
+use crate::state_dir::replace;
+use crate::worker::checkpoints::save_request::{asked, is_terminating};
+use crate::worker::checkpoints::status;
+use crate::worker::{WorkerContext, WorkerHandle};
+
+/// The shortest interval between scans. It must resolve saves that are a second apart.
+const SCAN_INTERVAL: Duration = Duration::from_millis(250);
+/// The pause after a snapshot has failed, in ms.
+const RETRY_MS: u64 = 10_000;
+/// How long saves may stay incomplete before the user is warned, in ms.
+const INCOMPLETE_WARNING_MS: u64 = 120_000;
+/// Number of snapshots in a gang worker's report. The leader pairs them with those of workers that
+/// may be far behind.
+const GANG_REPORT_LEN: usize = 200;
+/// The file in the worker's directory that persists the `SnapshotIndex` for the next agent process.
+const INDEX: &str = "snapshots";
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct SnapshotIndex {
+    /// The parts of the last snapshot that was saved or restored.
+    roots: Vec<Digest>,
+    /// The step, root, size and time of the latest snapshots, oldest first.
+    saved: Vec<(String, Digest, u64, u64)>,
+}
+
+/// Saves snapshots of one worker's checkpoint directory.
+#[derive(Debug)]
+pub(crate) struct FolderWatcher {
+    scanner: Arc<Mutex<FolderScanner>>,
+    tracker: FolderTracker,
+    index: SnapshotIndex,
+    /// The time that the last scan took.
+    scan_time: Duration,
+    /// When the last scan that led to a plan began, in Unix ms.
+    planned_ms: u64,
+    /// When the last snapshot was planned, in Unix ms.
+    snapshot_ms: u64,
+    /// The save in progress, and since when some save has been incomplete.
+    incomplete: Option<(IncompleteSave, u64)>,
+    /// Why the last scan or snapshot failed, and when to try again.
+    failure: Option<(String, u64)>,
+    /// Set once the stage has overwritten a hard-linked file during its upload.
+    copy_all: bool,
+}
+
+impl FolderWatcher {
+    /// Starts watching before the stage starts.
+    pub(in crate::worker::checkpoints) fn begin(
+        ctx: &WorkerContext,
+        job: &WorkerHandle,
+        path: RelPath,
+        restored: RestoredSnapshot,
+    ) -> Self {
+        let index = SnapshotIndex { roots: restored.roots, saved: Vec::new() };
+        let watcher = Self::new(ctx, job, path, index, restored.manifest);
+        watcher.persist(&job.folder(&ctx.paths));
+        watcher
+    }
+
+    /// Resumes watching a stage that an earlier agent process started.
+    pub(in crate::worker::checkpoints) fn adopt(
+        ctx: &WorkerContext,
+        job: &WorkerHandle,
+        path: RelPath,
+    ) -> Self {
+        let bytes = std::fs::read(job.folder(&ctx.paths).join(INDEX)).unwrap_or_default();
+        let (index, manifest) = serde_json::from_slice(&bytes).unwrap_or_default();
+        let watcher = Self::new(ctx, job, path, index, manifest);
+        watcher.report_saved(ctx, job);
+        watcher
+    }
+
+    fn new(
+        ctx: &WorkerContext,
+        job: &WorkerHandle,
+        path: RelPath,
+        index: SnapshotIndex,
+        manifest: FolderManifest,
+    ) -> Self {
+        let scanner = FolderScanner::new(&job.workspace(&ctx.paths).work(), path);
+        Self {
+            scanner: Arc::new(Mutex::new(scanner)),
+            tracker: FolderTracker::new(manifest, position(job)),
+            index,
+            scan_time: Duration::ZERO,
+            planned_ms: 0,
+            snapshot_ms: 0,
+            incomplete: None,
+            failure: None,
+            copy_all: false,
+        }
+    }
+
+    /// Returns the pause before the next scan. Scans of a large directory use a tenth of the time.
+    pub(in crate::worker::checkpoints) fn pause(&self) -> Duration {
+        (self.scan_time * 10).clamp(SCAN_INTERVAL, Duration::from_secs(10))
+    }
+
+    /// Returns whether there is no save worth waiting for, for a stop that began at `since_ms`.
+    pub(in crate::worker::checkpoints) fn is_settled(&self, since_ms: u64) -> bool {
+        let is_active = |(save, _): &(IncompleteSave, u64)| {
+            self.planned_ms.saturating_sub(save.written_ms) < 15_000
+        };
+        let is_saving = self.incomplete.as_ref().is_some_and(is_active);
+        let is_done = self.planned_ms >= since_ms && (!is_saving || self.snapshot_ms >= since_ms);
+        is_done || self.failure.is_some()
+    }
+
+    /// Saves the checkpoints that are complete, and updates the worker's report.
+    pub(in crate::worker::checkpoints) async fn save(
+        &mut self,
+        ctx: &Arc<WorkerContext>,
+        job: &Arc<WorkerHandle>,
+    ) {
+        // After the stage has ended there is no next call, so save all that remains.
+        let mut rounds = if job.is_finished() { GANG_REPORT_LEN } else { 1 };
+        while rounds > 0 && self.save_once(ctx, job).await {
+            rounds -= 1;
+        }
+        self.report_status(ctx, job);
+    }
+
+    /// Takes at most one snapshot. Returns whether another call might take one more.
+    async fn save_once(&mut self, ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>) -> bool {
+        let Some(scan) = self.scan(ctx, job).await else { return false };
+        let plan = self.tracker.plan(&scan, writer_state(ctx, job));
+        let since_ms = self.incomplete.as_ref().map_or(scan.at_ms, |(_, since_ms)| *since_ms);
+        self.incomplete = plan.incomplete.map(|save| (save, since_ms));
+        let is_due = self.failure.as_ref().is_none_or(|(_, retry_ms)| *retry_ms <= scan.at_ms);
+        let Some(snapshot) = plan.snapshot.filter(|_| is_due || job.is_finished()) else {
+            self.planned_ms = scan.at_ms;
+            self.failure.take_if(|(_, retry_ms)| *retry_ms == 0);
+            return false;
+        };
+        let step = snapshot.step.clone();
+        match Box::pin(self.upload(ctx, job, snapshot)).await {
+            Ok(true) => {
+                (self.planned_ms, self.snapshot_ms, self.failure) = (scan.at_ms, scan.at_ms, None);
+                self.incomplete.iter_mut().for_each(|(_, since_ms)| *since_ms = scan.at_ms);
+                true
+            }
+            Ok(false) => true,
+            Err(fault) => {
+                tracing::warn!(worker = %job.key, step, reason = fault.reason, "failed to save checkpoint");
+                let why = format!("checkpoint `{step}` was not saved: {}", fault.reason);
+                self.failure = Some((why, utc_ms() + RETRY_MS));
+                false
+            }
+        }
+    }
+
+    async fn scan(
+        &mut self,
+        ctx: &Arc<WorkerContext>,
+        job: &Arc<WorkerHandle>,
+    ) -> Option<FolderScan> {
+        let (scanner, agent, worker) = (self.scanner.clone(), ctx.clone(), job.clone());
+        let scanned = blocking(move || {
+            let began = Instant::now();
+            let is_running = || writer_state(&agent, &worker) == WriterState::Running;
+            let scan = scanner.lock().unwrap_or_else(PoisonError::into_inner).scan(is_running);
+            Ok((scan.map_err(|error| WorkerFailure::failure(error.to_string()))?, began.elapsed()))
+        });
+        match scanned.await {
+            Ok((scan, time)) => {
+                self.scan_time = time;
+                self.tracker.observe(&scan);
+                Some(scan)
+            }
+            Err(fault) => {
+                let why = format!("checkpoints are not being saved: {}", fault.reason);
+                self.failure = Some((why, 0));
+                None
+            }
+        }
+    }
+
+    /// Uploads a snapshot. Returns `false` if it must be planned again.
+    async fn upload(
+        &mut self,
+        ctx: &Arc<WorkerContext>,
+        job: &Arc<WorkerHandle>,
+        snapshot: FolderSnapshot,
+    ) -> Result<bool, WorkerFailure> {
+        let (step, saved_ms) = (snapshot.step.clone(), snapshot.saved_ms);
+        let (scanner, own) = (self.scanner.clone(), job.folder(&ctx.paths));
+        let (previous, copy_all) = (self.tracker.saved().clone(), self.copy_all);
+        let captured = blocking(move || {
+            let root = scanner.lock().unwrap_or_else(PoisonError::into_inner).open();
+            let root = root.map_err(|error| WorkerFailure::failure(chain(&error)))?;
+            CapturedSnapshot::new(&root, &snapshot, &previous, &own, copy_all)
+                .map_err(|error| WorkerFailure::with_cause_chain(&error))
+        });
+        let Some(captured) = captured.await? else { return Ok(false) };
+        let mut upload = Box::pin(publish(ctx, job, &step, &captured, self.index.roots.clone()));
+        // Keep scanning, since the tracker learns from every save. Cancel-safe: the upload is only
+        // borrowed.
+        let published = loop {
+            match tokio::time::timeout(self.pause(), &mut upload).await {
+                Ok(published) => break published,
+                Err(_) => drop(self.scan(ctx, job).await),
+            }
+        };
+        drop(upload);
+        if !captured.is_intact() {
+            self.copy_all = true;
+            return Ok(false);
+        }
+        let Some(tree) = published? else {
+            tracing::warn!(worker = %job.key, "previous checkpoint is lost; uploading all files again");
+            let patterns = self.tracker.saved().patterns.clone();
+            self.tracker.commit(FolderManifest { patterns, ..FolderManifest::default() });
+            self.index.roots.clear();
+            return Ok(false);
+        };
+        let (bytes, sent) = (tree.bytes, tree.uploaded_bytes);
+        tracing::info!(worker = %job.key, step, bytes, sent, "checkpoint saved");
+        self.tracker.commit(captured.manifest.clone());
+        // The clock may step backwards, but later checkpoints must count as newer.
+        let saved_ms = saved_ms.max(self.index.saved.last().map_or(0, |last| last.3 + 1));
+        self.index.saved.push((step, tree.root, bytes, saved_ms));
+        let keep = match position(job) {
+            GangPosition::Alone => job.spec().checkpoints.as_ref().map_or(1, |it| it.keep as usize),
+            _ => GANG_REPORT_LEN,
+        };
+        self.index.saved.drain(..self.index.saved.len().saturating_sub(keep));
+        self.index.roots = vec![tree.root];
+        self.persist(&job.folder(&ctx.paths));
+        self.report_saved(ctx, job);
+        Ok(true)
+    }
+
+    /// Persists the index. If this fails, the next agent process only uploads more.
+    fn persist(&self, own: &Path) {
+        let written = serde_json::to_vec(&(&self.index, self.tracker.saved()))
+            .map_err(std::io::Error::from)
+            .and_then(|bytes| replace(&own.join(INDEX), &bytes));
+        if let Err(error) = written {
+            tracing::warn!(folder = %own.display(), %error, "failed to save checkpoint index");
+        }
+    }
+
+    fn report_saved(&self, ctx: &WorkerContext, job: &WorkerHandle) {
+        let saved = self.index.saved.iter().cloned().map(|(step, root, bytes, saved_ms)| {
+            SavedCheckpoint { step, root: root.to_string(), bytes, saved_ms }
+        });
+        ctx.outbox.update_soon(&job.key, |report| report.checkpoints = saved.collect());
+    }
+
+    fn report_status(&self, ctx: &WorkerContext, job: &WorkerHandle) {
+        let now_ms = utc_ms();
+        let is_unwritten = !self.tracker.has_written() && self.index.saved.is_empty();
+        let is_overdue = |(_, since_ms): &&(IncompleteSave, u64)| {
+            now_ms.saturating_sub(*since_ms) >= INCOMPLETE_WARNING_MS
+        };
+        let overdue = self.incomplete.as_ref().filter(is_overdue).map(|(save, _)| {
+            format!("checkpoint `{}` has not been saved: {}", save.name, save.why)
+        });
+        let empty = || status::nothing_written(ctx, job).filter(|_| is_unwritten);
+        let warning = self.complaint().or(overdue).or_else(empty).unwrap_or_default();
+        let mut status = CheckpointStatus { warning, ..CheckpointStatus::default() };
+        if position(job) != GangPosition::Alone {
+            // Rounded down, so that the report does not change with every scan.
+            let rounded = |ms: u64| if ms < 2_000 { ms - ms % 250 } else { ms - ms % 2_000 };
+            status.interval_ms = rounded(self.tracker.interval_ms(now_ms).min(900_000));
+            status.unwritten_until_ms = match writer_state(ctx, job) {
+                _ if !is_unwritten => 0,
+                WriterState::Finished => u64::MAX,
+                _ => rounded(self.planned_ms),
+            };
+        }
+        status::report(ctx, job, status);
+    }
+
+    /// Returns why the last snapshot failed, if it did.
+    pub(in crate::worker::checkpoints) fn complaint(&self) -> Option<String> {
+        self.failure.as_ref().map(|(why, _)| why.clone())
+    }
+}
+
+fn position(job: &WorkerHandle) -> GangPosition {
+    let spec = job.spec();
+    match (spec.nnodes, spec.rank) {
+        (0 | 1, _) => GangPosition::Alone,
+        (_, 0) => GangPosition::First,
+        _ => GangPosition::Secondary,
+    }
+}
+
+fn writer_state(ctx: &WorkerContext, job: &WorkerHandle) -> WriterState {
+    let own = job.folder(&ctx.paths);
+    match job.status(&ctx.paths) {
+        Ok(Some(status)) if status.reason == ExitReason::Exit && !status.oom() => match status.code
+        {
+            Some(0) => WriterState::Finished,
+            // A stage that saves on request may exit with any status. An uncaught exception gives
+            // 1, and a shell reports a killed child with 128 or more.
+            Some(2..128) if asked(&own).is_some() => WriterState::Finished,
+            _ => WriterState::Interrupted,
+        },
+        Ok(Some(_)) => WriterState::Interrupted,
+        _ if job.is_finished() || job.lost().is_some() || is_terminating(&own) => {
+            WriterState::Interrupted
+        }
+        _ => WriterState::Running,
+    }
+}

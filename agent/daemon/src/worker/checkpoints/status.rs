@@ -1,0 +1,62 @@
+//! Tells the leader, while a stage runs, why its checkpoints are not being saved.
+
+use std::sync::Arc;
+
+use runyard_blobs::TransferError;
+use runyard_proto::agent::CheckpointStatus;
+use runyard_types::WorkerKey;
+
+use crate::fault::chain;
+use crate::outbox::ReportOutbox;
+use crate::worker::{WorkerContext, WorkerHandle, duration};
+
+/// How long a stage may run without writing a checkpoint before the user is warned, in ms.
+const NOTHING_WRITTEN_MS: u64 = 15 * 60_000;
+
+/// Puts `status` into the worker's report, if it has changed.
+pub(super) fn report(ctx: &WorkerContext, job: &WorkerHandle, status: CheckpointStatus) {
+    let known = ctx.outbox.get(&job.key).and_then(|report| report.checkpoint_status);
+    if known.unwrap_or_default() != status {
+        ctx.outbox.update_soon(&job.key, |report| report.checkpoint_status = Some(status));
+    }
+}
+
+/// Returns the warning for a stage that has written no checkpoint, once it has run for long enough.
+/// In a gang, only the first worker is expected to write.
+pub(super) fn nothing_written(ctx: &WorkerContext, job: &WorkerHandle) -> Option<String> {
+    let spec = job.spec();
+    let started_ms = ctx.outbox.get(&job.key)?.started_ms;
+    let ran_ms = runyard_runtime::clock::utc_ms().saturating_sub(started_ms);
+    let path = &spec.checkpoints.as_ref()?.path;
+    (spec.rank == 0 && started_ms > 0 && ran_ms >= NOTHING_WRITTEN_MS).then(|| {
+        format!(
+            "no checkpoint has been saved: the stage wrote none to `{path}` in its first {}; check \
+             that it saves to $RUNYARD_CHECKPOINT_DIR",
+            duration(NOTHING_WRITTEN_MS)
+        )
+    })
+}
+
+/// Reports the failures of an upload that is being retried.
+#[derive(Debug, Clone)]
+pub(super) struct UploadWarning {
+    outbox: Arc<ReportOutbox>,
+    key: WorkerKey,
+    step: String,
+}
+
+impl UploadWarning {
+    pub(super) fn new(ctx: &WorkerContext, job: &WorkerHandle, step: &str) -> Self {
+        Self { outbox: ctx.outbox.clone(), key: job.key.clone(), step: step.to_owned() }
+    }
+
+    pub(super) fn report(&self, error: &TransferError) {
+        if matches!(error, TransferError::Remote { .. }) {
+            let warning =
+                format!("checkpoint `{}` cannot be uploaded: {}", self.step, chain(error));
+            self.outbox.update_soon(&self.key, |report| {
+                report.checkpoint_status.get_or_insert_default().warning = warning;
+            });
+        }
+    }
+}

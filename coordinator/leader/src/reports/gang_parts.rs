@@ -1,0 +1,121 @@
+//! Pairs the snapshots of a gang's workers into one checkpoint, under version 2 of the pipeline
+//! file. Each agent sees only its own worker's directory, and some workers write nothing.
+
+use runyard_proto::agent::{SavedCheckpoint, WorkerReport};
+
+/// A worker that has written nothing this long after the first worker's first save takes no part
+/// in checkpoints, in ms.
+const UNWRITTEN_MS: u64 = 10_000;
+/// How long the first worker may go on saving without the others before the user is warned, in ms.
+const UNPAIRED_WARNING_MS: u64 = 60_000;
+
+/// Returns the parts, by rank, of the newest checkpoint that all workers have saved. All parts have
+/// the name and time of the first worker's.
+pub(super) fn newest_checkpoint(reports: &[WorkerReport]) -> Option<Vec<SavedCheckpoint>> {
+    let first = reports.first()?;
+    first.checkpoints.iter().rev().find_map(|lead| {
+        let renamed = |part: &SavedCheckpoint| SavedCheckpoint {
+            root: part.root.clone(),
+            bytes: part.bytes,
+            ..lead.clone()
+        };
+        let others = reports[1..].iter().map(|other| part(first, lead, other).map(renamed));
+        [Some(lead.clone())].into_iter().chain(others).collect()
+    })
+}
+
+/// Returns the snapshot of worker `other` that belongs to the snapshot `lead` of the first worker.
+fn part<'a>(
+    first: &WorkerReport,
+    lead: &'a SavedCheckpoint,
+    other: &'a WorkerReport,
+) -> Option<&'a SavedCheckpoint> {
+    if let Some(same) = other.checkpoints.iter().rfind(|part| part.step == lead.step) {
+        return Some(same);
+    }
+    let status = other.checkpoint_status.as_ref()?;
+    if status.unwritten_until_ms >= first.checkpoints.first()?.saved_ms.saturating_add(UNWRITTEN_MS)
+    {
+        return Some(lead);
+    }
+    // Saves that reuse a name are paired by time, if they cannot belong to neighbouring saves.
+    let interval_ms = status.interval_ms.min(first.checkpoint_status.as_ref()?.interval_ms);
+    other.checkpoints.iter().rfind(|part| part.saved_ms.abs_diff(lead.saved_ms) < interval_ms / 3)
+}
+
+/// Returns a warning if the first worker keeps saving checkpoints that another worker does not.
+pub(super) fn unpaired_warning(reports: &[WorkerReport]) -> Option<String> {
+    let first = reports.first()?;
+    reports.iter().enumerate().skip(1).find_map(|(rank, other)| {
+        let unpaired = first.checkpoints.iter().rev();
+        let oldest = unpaired.take_while(|lead| part(first, lead, other).is_none()).last()?;
+        let behind_ms = first.checkpoints.last()?.saved_ms.saturating_sub(oldest.saved_ms);
+        (behind_ms >= UNPAIRED_WARNING_MS).then(|| {
+            format!(
+                "checkpoints since `{}` cannot be resumed from: worker {rank} has saved no part of \
+                 them. Save under the same name on all workers, or set `from: first` if the first \
+                 worker's files are enough",
+                oldest.step
+            )
+        })
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use runyard_proto::agent::CheckpointStatus;
+
+    use super::*;
+
+    fn report(saved: &[(&str, u64)], unwritten_until_ms: u64, interval_ms: u64) -> WorkerReport {
+        let checkpoint = |(step, saved_ms): &(&str, u64)| SavedCheckpoint {
+            step: (*step).into(),
+            root: format!("tree {saved_ms}"),
+            bytes: 1,
+            saved_ms: *saved_ms,
+        };
+        let status = CheckpointStatus { unwritten_until_ms, interval_ms, ..Default::default() };
+        WorkerReport {
+            checkpoints: saved.iter().map(checkpoint).collect(),
+            checkpoint_status: Some(status),
+            ..Default::default()
+        }
+    }
+
+    fn roots(first: &WorkerReport, second: WorkerReport) -> Vec<String> {
+        let parts = newest_checkpoint(&[first.clone(), second]).unwrap_or_default();
+        parts.into_iter().map(|part| part.root).collect()
+    }
+
+    #[test]
+    fn step_directories_pair_by_name_only() {
+        let first = report(&[("checkpoint-1", 100), ("checkpoint-2", 200)], 0, 0);
+        let second = report(&[("checkpoint-1", 199), ("checkpoint-3", 201)], 0, 0);
+        assert_eq!(roots(&first, second), ["tree 100", "tree 199"]);
+    }
+
+    #[test]
+    fn worker_that_writes_nothing_is_not_waited_for_long() {
+        let first = report(&[("a", 1_000), ("b", 12_000)], 0, 0);
+        assert_eq!(roots(&first, report(&[], 5_000, 0)), [""; 0], "it may be about to write");
+        assert_eq!(roots(&first, report(&[], 11_000, 0)), ["tree 12000", "tree 12000"]);
+    }
+
+    #[test]
+    fn reused_names_pair_by_time_unless_ambiguous() {
+        let first = report(&[("a@10000", 10_000), ("a@20000", 20_000)], 0, 10_000);
+        let second = |interval_ms| report(&[("b@9000", 9_000)], 0, interval_ms);
+        assert_eq!(roots(&first, second(10_000)), ["tree 10000", "tree 9000"]);
+        assert_eq!(roots(&first, second(2_000)), [""; 0]);
+    }
+
+    #[test]
+    fn worker_that_stopped_saving_is_named_in_a_warning() {
+        let second = report(&[("a", 1)], 0, 0);
+        let slow = report(&[("a", 1), ("b", 100_000)], 0, 0);
+        assert_eq!(unpaired_warning(&[slow, second.clone()]), None);
+        let first = report(&[("a", 1), ("b", 100_000), ("c", 200_000)], 0, 0);
+        let warning = unpaired_warning(&[first, second]).expect("a warning");
+        assert!(warning.contains("`b`") && warning.contains("worker 1"), "{warning}");
+    }
+}

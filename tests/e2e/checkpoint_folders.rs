@@ -1,0 +1,176 @@
+//! Tests resuming from checkpoints that are written in place, with a stand-in for the write
+//! patterns of Hugging Face Trainer, Lightning, Accelerate and `torch.save`.
+
+use std::time::Duration;
+
+use runyard_harness::{Cluster, StageBarrier, wait_for, write_files};
+use serde_json::Value;
+
+const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
+const OVER: Duration = Duration::from_secs(120);
+
+/// The first attempt saves steps 1 and 2, waits for the test, and dies while it saves step 3. The
+/// second prints what it finds and completes step 3. The third prints what it finds.
+const TRAIN: &str = r#"import os, shutil, sys, time
+kind, rank = sys.argv[1], int(os.environ.get("NODE_RANK", 0))
+attempt = int(os.environ["RUNYARD_ATTEMPT"].rsplit(".", 1)[1])
+hold = os.path.abspath("hold/go")
+os.chdir(os.environ["RUNYARD_CHECKPOINT_DIR"])
+
+def write(path, step, dies=False):
+    os.makedirs(os.path.dirname(path) or ".", exist_ok=True)
+    with open(path, "w") as file:
+        file.write(str(step))
+        file.flush()
+        time.sleep(0.3)
+        if dies:
+            os._exit(1)
+        file.write(" ")
+
+def save(step, dies=False):
+    if kind == "trainer" and rank > 0:
+        write(f"checkpoint-{step}/rng_state_1.pth", step)
+    elif kind == "trainer":
+        write(f"checkpoint-{step}/model.safetensors", step)
+        write(f"checkpoint-{step}/training_args.bin", step, dies)
+        write(f"checkpoint-{step}/trainer_state.json", step)
+        shutil.rmtree(f"checkpoint-{step - 1}", ignore_errors=True)
+    elif kind == "lightning" and rank == 0:
+        write(f"version_0/epoch={step}.ckpt", step, dies)
+        for old in [f"version_0/epoch={step - 1}.ckpt", "version_0/last.ckpt"]:
+            if os.path.lexists(old):
+                os.remove(old)
+        os.symlink(f"epoch={step}.ckpt", "version_0/last.ckpt")
+    elif kind == "accelerate":
+        write("state/model.safetensors", step)
+        write("state/optimizer.bin", step, dies)
+        write("state/random_states_0.pkl", step)
+    elif kind == "torch":
+        write("last.pt", step, dies)
+
+if attempt == 1:
+    os.makedirs("runs")
+    log = open("runs/events.out.tfevents.1", "w")
+    for step in (1, 2):
+        save(step)
+        print("loss", file=log, flush=True)
+        time.sleep(2)
+    while not os.path.exists(hold):
+        time.sleep(0.1)
+    if rank > 0:
+        time.sleep(600)
+    save(3, dies=True)
+paths = [os.path.join(at, name)[2:] for at, _, names in os.walk(".") for name in names]
+show = lambda path: f"{path}->{os.readlink(path)}" if os.path.islink(path) else f"{path}={open(path).read().strip()}"
+assert all(os.path.getmtime(path) < time.time() - 1 for path in paths if attempt == 2)
+print("finds", *[show(path) for path in sorted(paths) if not path.startswith("runs/")], flush=True)
+if attempt == 2 and os.environ.get("AGAIN"):
+    save(3)
+    time.sleep(3)
+    sys.exit(1)
+"#;
+
+/// Writes a project with one stage for each of `stages`: its name, pattern and further keys.
+fn submit(
+    cluster: &Cluster,
+    version: u32,
+    stages: &[(&str, &str, &str)],
+) -> (String, StageBarrier) {
+    let (folder, hold) = (cluster.folder(&format!("train{version}")), cluster.hold());
+    let mut pipeline = format!("version: {version}\nname: train{version}\nstages:\n");
+    for (name, kind, more) in stages {
+        pipeline += &format!(
+            "  {name}:\n    run: python3 train.py {kind}\n    checkpoint: out/\n    \
+             resources: {{ cpu: 0.1 }}\n    outputs: {{ model: out }}\n    \
+             retry: {{ max: 2, on: failure, backoff: 100ms }}\n    \
+             inputs: {{ hold: {{ from: \"mount:HOLD\", at: hold }} }}\n    {more}\n"
+        );
+    }
+    write_files(&folder, &[("runyard.yaml", &hold.named_in(&pipeline)), ("train.py", TRAIN)]);
+    (cluster.cli(&folder, &["run", "-d"]).exits(0).stdout.trim().to_owned(), hold)
+}
+
+fn task<'a>(run: &'a Value, name: &str) -> &'a Value {
+    let stages = run["stages"].as_array().expect("stages");
+    &stages.iter().find(|stage| stage["name"] == name).expect("a stage")["tasks"][0]
+}
+
+#[test]
+fn stages_resume_from_checkpoints_written_in_place() {
+    let cluster = Cluster::builder(BINARY).start();
+    let stages = [
+        ("trainer", "trainer", "env: { AGAIN: 1 }"),
+        ("lightning", "lightning", ""),
+        ("accelerate", "accelerate", ""),
+        ("torch", "torch", ""),
+        ("shared", "trainer", "nodes: 2"),
+        ("unshared", "lightning", "nodes: 2"),
+    ];
+    let (run, hold) = submit(&cluster, 2, &stages);
+    let (old_run, _old_hold) = submit(&cluster, 1, &stages[..1]);
+    wait_for("every stage to save step 2", OVER, || {
+        let now = cluster.run(&run)?;
+        let has_saved = |name: &str| {
+            let attempt = &task(&now, name)["attempts"][0];
+            let step = attempt["saved"]["step"].as_str().unwrap_or_default();
+            match name {
+                // These reuse their names, and their second save is over long before the others'.
+                "accelerate" | "torch" => !step.is_empty(),
+                _ => step == "checkpoint-2" || step == "epoch=2.ckpt",
+            }
+        };
+        stages.iter().all(|(name, ..)| has_saved(name)).then_some(()).ok_or(now.to_string())
+    });
+    hold.release();
+
+    // Version 1 saves none of this, and says so while the stage runs.
+    wait_for("a warning", OVER, || {
+        let said = cluster.cli(cluster.root(), &["watch", &old_run, "--timeout", "1s"]).stderr;
+        let is_warned = said.contains("not being saved") && said.contains("`version: 2`");
+        is_warned.then_some(()).ok_or(said)
+    });
+
+    let over = cluster.wait_over(&run, OVER);
+    assert_eq!(over["state"], "succeeded", "{over}");
+    let trainer = |step: u32, more: &str| {
+        let file = |name: &str| format!("checkpoint-{step}/{name}={step}");
+        let (state, args) = (file("trainer_state.json"), file("training_args.bin"));
+        format!("{}{more} {state} {args}", file("model.safetensors"))
+    };
+    let lightning = "version_0/epoch=2.ckpt=2 version_0/last.ckpt->epoch=2.ckpt";
+    let accelerate = "state/model.safetensors=2 state/optimizer.bin=2 state/random_states_0.pkl=2";
+    for (stage, found, workers) in [
+        ("trainer", trainer(3, "").as_str(), 1),
+        ("lightning", lightning, 1),
+        ("accelerate", accelerate, 1),
+        ("torch", "last.pt=2", 1),
+        ("shared", trainer(2, " checkpoint-2/rng_state_1.pth=2").as_str(), 2),
+        ("unshared", lightning, 2),
+    ] {
+        let target = format!("{run}/{stage}");
+        let log = cluster.cli(cluster.root(), &["logs", &target, "--no-follow"]).exits(0).stdout;
+        assert_eq!(log.matches(&format!("finds {found}\n")).count(), workers, "{stage}: {log}");
+    }
+}
+
+#[test]
+fn drain_lets_a_stage_without_a_handler_complete_its_save() {
+    let cluster = Cluster::builder(BINARY).start();
+    let folder = cluster.folder("slow");
+    let script = "if [ -e out/last.pt ]; then cat out/last.pt; exit; fi\n\
+                  { echo first; echo begun >&2; sleep 4; echo second; } > out/last.pt\n\
+                  sleep 600\n";
+    let pipeline =
+        "version: 2\nname: slow\nstages:\n  train: { run: sh train.sh, checkpoint: out }\n";
+    write_files(&folder, &[("runyard.yaml", pipeline), ("train.sh", script)]);
+    let run = cluster.cli(&folder, &["run", "-d"]).exits(0).stdout.trim().to_owned();
+    let log = || cluster.cli(cluster.root(), &["logs", &run, "--no-follow"]).stdout;
+    wait_for("the save to begin", OVER, || log().contains("begun").then_some(()).ok_or_else(log));
+    let now = cluster.run(&run).expect("it runs");
+    let node = task(&now, "train")["attempts"][0]["workers"][0]["node"].as_str().expect("a node");
+    cluster.cli(cluster.root(), &["nodes", "drain", node]).exits(0);
+    // The grace period is five minutes.
+    let over = cluster.wait_over(&run, OVER);
+    assert_eq!(over["state"], "succeeded", "{over}");
+    assert_eq!(log(), "first\nsecond\n");
+}
