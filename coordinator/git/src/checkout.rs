@@ -32,10 +32,6 @@ impl Checkout {
     }
 
     /// Creates an empty checkout in `parent`, and removes abandoned ones.
-    ///
-    /// A code snapshot applies the ignore files of all parent directories. A `.gitignore` that
-    /// re-includes everything hides those above it. The same trick for `.runyardignore` would
-    /// override the commit's own `.gitignore`, so the checkout is then made elsewhere.
     pub(crate) fn create(parent: &Path) -> io::Result<Self> {
         fs_err::create_dir_all(parent)?;
         for path in children(parent) {
@@ -43,19 +39,12 @@ impl Checkout {
                 remove(&path)?;
             }
         }
-        let is_clear =
-            |dir: &PathBuf| !dir.ancestors().any(|up| up.join(".runyardignore").exists());
-        let candidates = [parent.to_owned(), std::env::temp_dir()];
-        let mut candidates = candidates.iter().filter_map(|dir| dir.canonicalize().ok());
-        let parent = candidates.find(is_clear).ok_or_else(|| {
-            io::Error::other(format!("a .runyardignore above {parent:?} would apply to checkouts"))
-        })?;
+        let parent = parent.canonicalize()?;
         let private = std::os::unix::fs::PermissionsExt::from_mode(0o700);
         let container =
             tempfile::Builder::new().prefix("runyard-").permissions(private).tempdir_in(parent)?;
         let lock = File::open(container.path())?;
         lock.lock()?;
-        fs_err::write(container.path().join(".gitignore"), "!*\n")?;
         let path = container.path().join("tree");
         fs_err::create_dir(&path)?;
         Ok(Self { container, _lock: lock, path, lfs_pointers: Vec::new() })

@@ -25,4 +25,4 @@ pub use client::{
 };
 pub use service::{BlobAccess, BlobAuthorizer, BlobService, BlobTraffic};
 pub use store::{LocalStore, StoreError};
-pub use tree::{RelPath, Tree, TreeFile};
+pub use tree::{RelPath, Tree, TreeFile, TreeLink};

@@ -439,6 +439,7 @@ fn status(error: &StoreError) -> Status {
         }
         StoreError::Io { .. }
         | StoreError::InUse(_)
+        | StoreError::Lock(..)
         | StoreError::Format(..)
         | StoreError::Unreadable { .. }
         | StoreError::Newer { .. } => {

@@ -27,7 +27,7 @@ async fn checkout_equals_clone() {
     let checkout = check_out(&dir.mirror(&repo.url(), None), &commit).await.expect("checks out");
     assert_eq!(read(&checkout, "deep/er/a.bat"), "1\r\n2\r\n");
     dir.assert_equals_clone(&checkout, &repo, &[]);
-    assert_eq!(snapshot(&checkout.path().join("deep")), ["er/a.bat"]);
+    assert_eq!(snapshot(&checkout.path().join("deep")), ["a.log", "er/a.bat"]);
 }
 
 #[tokio::test]
@@ -39,7 +39,7 @@ async fn ignore_files_above_mirror_do_not_apply() {
         fs_err::write(dir.path(name), "*\n").expect("writes");
         let checkout =
             check_out(&dir.mirror(&repo.url(), None), &commit).await.expect("checks out");
-        assert_eq!(snapshot(checkout.path()), [".gitignore", "src/a.py"]);
+        assert_eq!(snapshot(checkout.path()), [".gitignore", "a.log", "src/a.py"]);
         assert_eq!(snapshot(&checkout.path().join("src")), ["a.py"]);
     }
 }

@@ -7,7 +7,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use runyard_blobs::files::{ScanLimits, scan_code};
+use runyard_blobs::files::{ScanLimits, scan_checkout};
 use runyard_git::{Checkout, GitError, Limits, Mirror, Remote};
 
 pub(crate) const MAIN: &str = "refs/heads/main";
@@ -176,6 +176,6 @@ pub(crate) fn contents(root: &Path) -> BTreeMap<PathBuf, String> {
 }
 
 pub(crate) fn snapshot(dir: &Path) -> Vec<String> {
-    let listing = scan_code(dir, ScanLimits::default()).expect("scans");
+    let listing = scan_checkout(dir, ScanLimits::default()).expect("scans");
     listing.files.iter().map(|file| file.path.to_string()).collect()
 }

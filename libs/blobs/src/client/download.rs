@@ -13,7 +13,7 @@ use super::{ProgressCallback, ProgressMeter, RemoteStore, TransferError, blockin
 use crate::cache::{BlobCache, object_id};
 use crate::chunk::Chunk;
 use crate::files::{RootDir, clone_file};
-use crate::tree::{RelPath, Tree, TreeLimits, TreeWalk};
+use crate::tree::{RelPath, Tree, TreeLimits, TreeLink, TreeWalk};
 
 /// Number of files written concurrently.
 const LANES: usize = 2;
@@ -103,7 +103,7 @@ impl Downloader {
     }
 
     /// Writes the entries of `tree` at or below `path` into `dest`, keeping their full paths within
-    /// the tree.
+    /// the tree. Fails if the target of a link is neither among them nor in `dest` already.
     pub async fn fetch_tree(
         &self,
         tree: &Tree,
@@ -141,6 +141,13 @@ impl Downloader {
         {
             let path = job.places[0].0.to_string();
             return Err(TransferError::Corrupt { chunk, path });
+        }
+        // Links come last, so that nothing is written while one exists.
+        let is_wanted = |link: &&TreeLink| Path::new(link.path.as_str()).starts_with(path.as_str());
+        let links: Vec<TreeLink> = tree.links.iter().filter(is_wanted).cloned().collect();
+        if !links.is_empty() {
+            let create = move |link: &TreeLink| site.dest.create_link(&link.path, &link.target);
+            blocking(move || Ok(links.iter().try_for_each(create)?)).await?;
         }
         Ok(FetchedTree { files, bytes, fetched_bytes: meter.now().wire_bytes })
     }

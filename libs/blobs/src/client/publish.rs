@@ -21,8 +21,8 @@ use super::reader::{ChunkedFile, ReadQueue};
 use super::{ProgressCallback, ProgressMeter, RemoteStore, TransferError, blocking};
 use crate::chunk::Chunk;
 use crate::files::{
-    FileError, FileListing, RootDir, ScanLimits, ScannedFile, SkippedEntry, StatCache, scan_code,
-    scan_dir, scan_paths, scan_user_path,
+    FileError, FileListing, RootDir, ScanLimits, ScanOptions, ScannedFile, SkippedEntry, StatCache,
+    scan_code, scan_dir_with, scan_paths_with, scan_user_path,
 };
 use crate::tree::{BuiltTree, RelPath, TreeBuilder};
 
@@ -56,6 +56,7 @@ pub struct PublishedTree {
 pub struct Uploader {
     remote: RemoteStore,
     limits: ScanLimits,
+    options: ScanOptions,
     stat_cache: Option<PathBuf>,
     told: Option<ProgressCallback>,
 }
@@ -69,13 +70,21 @@ impl std::fmt::Debug for Uploader {
 impl Uploader {
     /// Creates an uploader that publishes to `remote`.
     pub fn new(remote: RemoteStore) -> Self {
-        Self { remote, limits: ScanLimits::default(), stat_cache: None, told: None }
+        let (limits, options) = (ScanLimits::default(), ScanOptions::default());
+        Self { remote, limits, options, stat_cache: None, told: None }
     }
 
     /// Rejects input that exceeds `limits`.
     #[must_use]
     pub fn with_limits(mut self, limits: ScanLimits) -> Self {
         self.limits = limits;
+        self
+    }
+
+    /// Sets the options of [`Self::publish_dir`] and [`Self::publish_paths`].
+    #[must_use]
+    pub fn with_scan_options(mut self, options: ScanOptions) -> Self {
+        self.options = options;
         self
     }
 
@@ -96,15 +105,16 @@ impl Uploader {
 
     /// Publishes `path` below `root`: a directory's contents, or a single file under its name.
     ///
-    /// Nothing outside `root` is read. Symlinks, pipes, sockets and devices are rejected with an
-    /// error that names them.
+    /// Nothing outside `root` is read. Pipes, sockets, devices and, by default, symlinks are
+    /// rejected with an error that names them.
     pub async fn publish_dir(
         &self,
         root: &Path,
         path: &RelPath,
     ) -> Result<PublishedTree, TransferError> {
         let (root, path, limits) = (root.to_owned(), path.clone(), self.limits);
-        let scan = move || Ok(scan_dir(RootDir::open(&root)?, &path, limits)?);
+        let options = self.options.clone();
+        let scan = move || Ok(scan_dir_with(RootDir::open(&root)?, &path, limits, &options)?);
         self.publish(blocking(scan).await?).await
     }
 
@@ -125,11 +135,12 @@ impl Uploader {
         paths: &[RelPath],
     ) -> Result<PublishedTree, TransferError> {
         let (root, paths, limits) = (root.to_owned(), paths.to_owned(), self.limits);
-        let scan = move || Ok(scan_paths(RootDir::open(&root)?, &paths, limits)?);
+        let options = self.options.clone();
+        let scan = move || Ok(scan_paths_with(RootDir::open(&root)?, &paths, limits, &options)?);
         self.publish(blocking(scan).await?).await
     }
 
-    /// Publishes the code in `dir`: all files not excluded by `.gitignore` or `.runyardignore`.
+    /// Publishes the code in `dir`, as [`scan_code`] lists it.
     pub async fn snapshot_code(&self, dir: &Path) -> Result<PublishedTree, TransferError> {
         let (dir, limits) = (dir.to_owned(), self.limits);
         let scan = move || Ok(scan_code(&dir, limits)?);
@@ -220,6 +231,9 @@ impl Uploader {
         for (path, file) in in_tree(listing, &read)? {
             builder.file(&path, file.found.executable, &file.chunks)?;
         }
+        for link in &listing.links {
+            builder.link(&listing.in_tree(&link.path)?, &listing.in_tree(&link.target)?)?;
+        }
         let tree = blocking(move || Ok(builder.finish()?)).await?;
         for batch in tree.chunks.chunks(64) {
             chunks.send(batch.to_vec()).await.map_err(|_| TransferError::Stopped)?;
@@ -298,7 +312,7 @@ fn in_tree<'r>(
     read: &'r [ChunkedFile],
 ) -> Result<Vec<(RelPath, &'r ChunkedFile)>, FileError> {
     let mut files = Vec::with_capacity(read.len() + listing.copies.len());
-    for file in read {
+    for file in read.iter().filter(|file| !listing.copy_sources.contains(&file.found.path)) {
         files.push((listing.in_tree(&file.found.path)?, file));
     }
     if !listing.copies.is_empty() {

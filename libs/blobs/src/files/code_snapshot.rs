@@ -1,78 +1,91 @@
-//! Lists the files of a code snapshot: all files not excluded by `.gitignore` or `.runyardignore`.
+//! Lists the files of a code snapshot: what git tracks or does not ignore, without what
+//! `.runyardignore` names.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
-use ignore::WalkBuilder;
 use nix::sys::stat::SFlag;
 
+use super::ignore_rules::IgnoreRules;
 use super::scan::{kind, non_regular_file_kind, utf8};
 use super::{FileError, FileListing, RootDir, ScanLimits, ScannedFile, links};
 use crate::tree::RelPath;
 
-/// Runyard's own ignore file. A `!pattern` in it re-includes files that git ignores.
-const IGNORE_FILE: &str = ".runyardignore";
 /// Names that are always excluded from a snapshot, regardless of ignore rules.
 const ALWAYS_IGNORED: [&str; 2] = [".git", ".runyard"];
 
 /// Lists the code in `dir`, omitting empty directories.
 ///
-/// Ignore rules in parent directories apply only inside a git work tree. The user's global rules
-/// never apply, so that a snapshot is the same for everyone.
+/// Ignore rules in parent directories apply only up to the root of a git work tree. The user's
+/// global rules never apply, so that a snapshot is the same for everyone. If git cannot list the
+/// tracked files, the ignore rules alone decide, and [`FileListing::git_errors`] says why.
 ///
 /// A symlink to something in the snapshot becomes a copy of its target. Other symlinks and special
 /// files are omitted and reported in [`FileListing::skipped`].
 pub fn scan_code(dir: &Path, limits: ScanLimits) -> Result<FileListing, FileError> {
+    scan(dir, limits, false)
+}
+
+/// Lists the code in a directory of a fresh checkout, as [`scan_code`] would in a clone. Every file
+/// there is tracked, so git is not run.
+pub fn scan_checkout(dir: &Path, limits: ScanLimits) -> Result<FileListing, FileError> {
+    scan(dir, limits, true)
+}
+
+fn scan(dir: &Path, limits: ScanLimits, all_tracked: bool) -> Result<FileListing, FileError> {
     let mut listing = FileListing::new(RootDir::open(dir)?);
-    let in_git = dir
-        .canonicalize()
-        .is_ok_and(|full| full.ancestors().any(|parent| parent.join(".git").exists()));
-    let walk = WalkBuilder::new(dir)
-        .standard_filters(false)
-        .git_ignore(true)
-        .git_exclude(in_git)
-        .parents(in_git)
-        .require_git(false)
-        .add_custom_ignore_filename(IGNORE_FILE)
-        .follow_links(false)
-        .filter_entry(|entry| !ALWAYS_IGNORED.iter().any(|never| entry.file_name() == *never))
-        .build();
+    let failed = |path: &Path, source| FileError::Io { what: "list", path: path.into(), source };
+    let top = dir.canonicalize().map_err(|error| failed(dir, error))?;
+    let relative = |path: &Path| rel_path(path.strip_prefix(&top).unwrap_or(path).as_os_str());
     let (mut bytes, mut found_links) = (0_u64, Vec::new());
-    for entry in walk {
-        let entry = entry.map_err(|error| FileError::Ignore(dir.to_owned(), error.to_string()))?;
-        if let Some(error) = entry.error() {
-            return Err(FileError::Ignore(dir.to_owned(), error.to_string()));
+    let mut todo =
+        vec![(top.clone(), IgnoreRules::above(&top, all_tracked, &mut listing.git_errors)?)];
+    while let Some((folder, mut rules)) = todo.pop() {
+        let entries = std::fs::read_dir(&folder).and_then(Iterator::collect);
+        let entries: Vec<std::fs::DirEntry> = entries.map_err(|error| failed(&folder, error))?;
+        if entries.is_empty() && folder != top && rules.is_submodule(&folder) {
+            listing.missing_submodules.push(relative(&folder)?);
         }
-        let is_dir = entry.file_type().is_some_and(|kind| kind.is_dir());
-        let Ok(below) = entry.path().strip_prefix(dir) else { continue };
-        if is_dir || below.as_os_str().is_empty() {
-            continue;
+        rules.enter(&folder, &mut listing.git_errors)?;
+        for entry in entries {
+            let full = entry.path();
+            if ALWAYS_IGNORED.iter().any(|never| entry.file_name() == *never) {
+                continue;
+            }
+            if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+                todo.extend(rules.for_subdirectory(&full).map(|inner| (full, inner)));
+                continue;
+            }
+            if !rules.includes_file(&full) {
+                continue;
+            }
+            let path = relative(&full)?;
+            let stat = match listing.root.stat(&path) {
+                Ok(stat) => stat,
+                // An editor's temporary file may have been deleted since it was listed.
+                Err(FileError::Missing(..)) => continue,
+                Err(other) => return Err(other),
+            };
+            if kind(&stat) == SFlag::S_IFLNK {
+                found_links.push(path);
+                continue;
+            }
+            if let Some(why) = non_regular_file_kind(&stat) {
+                listing.skip(&path, why);
+                continue;
+            }
+            bytes = bytes.saturating_add(u64::try_from(stat.st_size).unwrap_or(0));
+            if bytes > limits.bytes {
+                let (path, limit) = (dir.to_owned(), limits.bytes);
+                return Err(FileError::TooLarge { path, what: "bytes of code", limit });
+            }
+            listing.files.push(ScannedFile::new(path, &stat));
+            listing.check(&limits, 0)?;
         }
-        let path = rel_path(below.as_os_str())?;
-        let stat = match listing.root.stat(&path) {
-            Ok(stat) => stat,
-            // An editor's temporary file may have been deleted since it was listed.
-            Err(FileError::Missing(..)) => continue,
-            Err(other) => return Err(other),
-        };
-        if kind(&stat) == SFlag::S_IFLNK {
-            found_links.push(path);
-            continue;
-        }
-        if let Some(why) = non_regular_file_kind(&stat).filter(|_| kind(&stat) != SFlag::S_IFDIR) {
-            listing.skip(&path, why);
-            continue;
-        }
-        bytes = bytes.saturating_add(u64::try_from(stat.st_size).unwrap_or(0));
-        if bytes > limits.bytes {
-            let path = dir.to_owned();
-            return Err(FileError::TooLarge { path, what: "bytes of code", limit: limits.bytes });
-        }
-        listing.files.push(ScannedFile::new(path, &stat));
-        listing.check(&limits, 0)?;
     }
     listing.files.sort_by(|a, b| a.path.cmp(&b.path));
+    listing.missing_submodules.sort();
     links::resolve(&mut listing, dir, &found_links, &limits)?;
     listing.skipped.sort_by(|a, b| a.path.cmp(&b.path));
     Ok(listing)
@@ -122,7 +135,6 @@ mod tests {
                 ("data/keep.csv", ""),
                 (".hidden", ""),
                 (".git/config", ""),
-                ("sub/.git", "gitdir: elsewhere"),
                 (".runyard/cache", ""),
             ],
         );
@@ -145,5 +157,77 @@ mod tests {
         assert_eq!(code(&dir.path().join("project")), ["a.log", "b"]);
         fs_err::create_dir(dir.path().join(".git")).expect("creates");
         assert_eq!(code(&dir.path().join("project")), ["b"]);
+    }
+
+    fn git(dir: &Path, arguments: &[&str]) {
+        let mut git = std::process::Command::new("git");
+        git.arg("-C").arg(dir).args(["-c", "user.name=a", "-c", "user.email=a@example.org"]);
+        let output = git.args(["-c", "commit.gpgsign=false"]).args(arguments).output();
+        let output = output.expect("git is installed");
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    }
+
+    /// Makes `dir` a repository that tracks all the files that it has now.
+    fn commit_all(dir: &Path) {
+        git(dir, &["init", "-q"]);
+        git(dir, &["add", "-f", "."]);
+        git(dir, &["commit", "-qm", "all"]);
+    }
+
+    #[test]
+    fn tracked_files_are_included_unless_runyardignore_names_them() {
+        let dir = tempfile::tempdir().expect("a directory");
+        write(
+            dir.path(),
+            &[
+                (".gitignore", "*.json\ndata/\n"),
+                (".runyardignore", "/ml/data/big/\nsecret.json\n"),
+                ("ml/ds_config.json", ""),
+                ("ml/secret.json", ""),
+                ("ml/data/__init__.py", ""),
+                ("ml/data/big/rows", ""),
+            ],
+        );
+        commit_all(dir.path());
+        write(dir.path(), &[(".git/info/exclude", "mine\n"), ("ml/mine", ""), ("ml/new.py", "")]);
+        write(dir.path(), &[("ml/new.json", ""), ("ml/data/new.py", ""), ("ml/data-2/x.json", "")]);
+        assert_eq!(code(&dir.path().join("ml")), ["data/__init__.py", "ds_config.json", "new.py"]);
+        assert_eq!(
+            code(dir.path())[2..],
+            ["ml/data/__init__.py", "ml/ds_config.json", "ml/new.py"]
+        );
+    }
+
+    #[test]
+    fn git_rules_stop_at_repositories_and_missing_submodules_are_reported() {
+        let home = tempfile::tempdir().expect("a directory");
+        let (top, sub) = (home.path().join("top"), home.path().join("top/vendor"));
+        write(home.path(), &[(".gitignore", "*\n"), (".runyardignore", "*\n")]);
+        write(&sub, &[(".gitignore", "*.tmp\n"), ("data/loader.py", ""), ("docs/a", "")]);
+        commit_all(&sub);
+        write(&top, &[(".gitignore", "data/\nvendor\n"), (".runyardignore", "docs/\n")]);
+        commit_all(&top);
+        write(&top, &[("new.py", ""), ("vendor/data/new.py", ""), ("vendor/junk.tmp", "")]);
+        let expected =
+            ["new.py", "vendor/.gitignore", "vendor/data/loader.py", "vendor/data/new.py"];
+        assert_eq!(code(&top)[2..], expected);
+
+        fs_err::remove_dir_all(&sub).expect("removes");
+        fs_err::create_dir(&sub).expect("creates");
+        fs_err::create_dir(top.join("empty")).expect("creates");
+        let listing = scan_code(&top, ScanLimits::default()).expect("lists");
+        assert_eq!(listing.missing_submodules, [RelPath::parse("vendor").expect("a path")]);
+        assert_eq!(listing.git_errors, [""; 0]);
+    }
+
+    #[test]
+    fn git_refusal_is_reported_in_its_own_words() {
+        let dir = tempfile::tempdir().expect("a directory");
+        write(dir.path(), &[("a.py", "")]);
+        commit_all(dir.path());
+        write(dir.path(), &[(".git/config", "[core]\nrepositoryformatversion = 99\n")]);
+        let listing = scan_code(dir.path(), ScanLimits::default()).expect("lists");
+        assert_eq!(listing.files.len(), 1);
+        assert!(listing.git_errors.concat().contains("99"), "{:?}", listing.git_errors);
     }
 }

@@ -2,19 +2,27 @@
 //! open directory, never through a symlink.
 
 mod code_snapshot;
+mod gaps;
+mod git_index;
+mod ignore_rules;
+mod link_target;
 mod links;
 mod root_dir;
 mod scan;
+mod scan_options;
 mod stat_cache;
 mod syscalls;
 mod vectored_write;
 
-pub use code_snapshot::scan_code;
+pub use code_snapshot::{scan_checkout, scan_code};
+pub use gaps::FileOrigin;
+pub use link_target::resolve_link;
 pub use root_dir::RootDir;
 pub use scan::{
-    FileListing, ScanLimits, ScannedFile, SkippedEntry, SymlinkCopy, scan_dir, scan_paths,
-    scan_user_path,
+    FileListing, ScanLimits, ScannedFile, SkippedEntry, SymlinkCopy, scan_dir, scan_dir_with,
+    scan_paths, scan_paths_with, scan_user_path,
 };
+pub use scan_options::{LinkPolicy, ScanOptions};
 pub use stat_cache::{FileStat, StatCache};
 
 pub(crate) use syscalls::{clone_file, start_writeback};
@@ -44,6 +52,12 @@ pub enum FileError {
          its content to a file"
     )]
     Kind { path: String, kind: &'static str },
+    /// A symlink can be neither kept nor replaced by a copy.
+    #[error("`{path}` is a symbolic link to `{target}`, {why}")]
+    BadLink { path: String, target: String, why: &'static str },
+    /// An `exclude` pattern is not valid.
+    #[error("the `exclude` pattern `{0}` is not valid: {1}")]
+    Exclude(String, String),
     /// An entry is a hard link to another user's file.
     #[error("`{0}` is a hard link to another user's file; copy the file instead")]
     HardLink(String),

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat, openat2};
-use nix::sys::stat::{Mode, mkdirat};
+use nix::sys::stat::{Mode, SFlag, mkdirat};
 
 use super::FileError;
 use crate::tree::RelPath;
@@ -95,6 +95,30 @@ impl RootDir {
             Err(Errno::EEXIST) => self.dir(path).map(drop),
             Err(errno) => Err(io("create", &self.path.join(path.as_str()), errno)),
         }
+    }
+
+    /// Creates a relative symlink at `path` to `target`, a path from this root. Fails if `path`
+    /// exists, or unless `target` is a file or directory that is reached without any symlink.
+    pub fn create_link(&self, path: &RelPath, target: &RelPath) -> Result<(), FileError> {
+        let failed = |errno| io("create", &self.path.join(path.as_str()), errno);
+        let (parent, name) = path.split().ok_or_else(|| failed(Errno::EEXIST))?;
+        if self.stat(target)?.st_mode & SFlag::S_IFMT.bits() == SFlag::S_IFLNK.bits() {
+            return Err(FileError::Link(target.to_string(), self.path.clone()));
+        }
+        let text = target.relative_to(&parent);
+        self.within(&parent, |dir| nix::unistd::symlinkat(text.as_str(), dir, name))?
+            .map_err(failed)
+    }
+
+    /// Returns the text of the symlink at `path`.
+    pub fn read_link(&self, path: &RelPath) -> Result<PathBuf, FileError> {
+        let failed = |errno| match errno {
+            Errno::ENOENT => FileError::Missing(path.to_string(), self.path.clone()),
+            _ => io("read", &self.path.join(path.as_str()), errno),
+        };
+        let (parent, name) = path.split().ok_or_else(|| failed(Errno::EINVAL))?;
+        let text = self.within(&parent, |dir| nix::fcntl::readlinkat(dir, name))?;
+        text.map(PathBuf::from).map_err(failed)
     }
 
     /// Removes a file.

@@ -1,14 +1,16 @@
 //! Lists the files to publish, without following symlinks.
 
+use std::collections::BTreeSet;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 use std::sync::Arc;
 
+use ignore::gitignore::Gitignore;
 use nix::sys::stat::{FileStat as RawStat, SFlag};
 
 use super::root_dir::io;
-use super::{FileError, FileStat, RootDir, links};
-use crate::tree::{RelPath, check_name};
+use super::{FileError, FileStat, LinkPolicy, RootDir, ScanOptions, links, resolve_link};
+use crate::tree::{RelPath, TreeLink, check_name};
 
 /// Limits on the size of a listing.
 #[derive(Debug, Clone, Copy)]
@@ -62,6 +64,14 @@ pub struct FileListing {
     pub copies: Vec<SymlinkCopy>,
     /// Entries omitted because they are not regular files. Only code snapshots omit entries.
     pub skipped: Vec<SkippedEntry>,
+    /// Symlinks that are kept. Their paths and targets are relative to the listing's root.
+    pub links: Vec<TreeLink>,
+    /// Submodules that a code snapshot lacks because they are not checked out.
+    pub missing_submodules: Vec<RelPath>,
+    /// Why git could not list the tracked files of a code snapshot, for each such repository.
+    pub git_errors: Vec<String>,
+    /// The files that are read only for their copies, and are not in the tree themselves.
+    pub(crate) copy_sources: BTreeSet<RelPath>,
     /// The prefix removed from each path in the tree.
     pub(crate) strip: RelPath,
     /// Overrides the name of a single file in the tree.
@@ -77,6 +87,10 @@ impl FileListing {
             files: Vec::new(),
             copies: Vec::new(),
             skipped: Vec::new(),
+            links: Vec::new(),
+            missing_submodules: Vec::new(),
+            git_errors: Vec::new(),
+            copy_sources: BTreeSet::new(),
             strip: RelPath::default(),
             name: None,
         }
@@ -96,6 +110,17 @@ impl FileListing {
         Ok(RelPath::parse(rest.trim_start_matches('/'))?)
     }
 
+    /// Returns the paths that the files, copies and links have in the tree, sorted.
+    pub fn tree_paths(&self) -> Vec<RelPath> {
+        let files = self.files.iter().map(|file| &file.path);
+        let files = files.filter(|path| !self.copy_sources.contains(path));
+        let copies = self.copies.iter().map(|copy| &copy.at);
+        let all = files.chain(copies).chain(self.links.iter().map(|link| &link.path));
+        let mut paths: Vec<RelPath> = all.filter_map(|path| self.in_tree(path).ok()).collect();
+        paths.sort();
+        paths
+    }
+
     pub(super) fn skip(&mut self, path: &(impl ToString + ?Sized), why: &'static str) {
         self.skipped.push(SkippedEntry { path: path.to_string(), why });
     }
@@ -105,7 +130,7 @@ impl FileListing {
         let too_large = |what, limit| {
             Err(FileError::TooLarge { path: self.root.path().to_owned(), what, limit })
         };
-        let entries = self.files.len() + self.copies.len() + self.dirs.len();
+        let entries = self.files.len() + self.copies.len() + self.links.len() + self.dirs.len();
         if entries as u64 + more > limits.entries {
             return too_large("files and directories", limits.entries);
         }
@@ -122,24 +147,39 @@ pub fn scan_dir(
     path: &RelPath,
     limits: ScanLimits,
 ) -> Result<FileListing, FileError> {
-    let mut scan = FileScanner::new(root, limits)?;
-    let stat = scan.listing.root.stat(path)?;
+    scan_dir_with(root, path, limits, &ScanOptions::default())
+}
+
+/// Like [`scan_dir`], but with `options`. If they allow symlinks, `path` may be or contain one.
+pub fn scan_dir_with(
+    root: RootDir,
+    path: &RelPath,
+    limits: ScanLimits,
+    options: &ScanOptions,
+) -> Result<FileListing, FileError> {
+    let real = match options.links {
+        LinkPolicy::Reject => path.clone(),
+        _ => resolve_link(&root, path, &options.root_aliases)?,
+    };
+    let mut scan = FileScanner::new(root, limits, options)?;
+    let stat = scan.listing.root.stat(&real)?;
     if kind(&stat) == SFlag::S_IFDIR {
-        scan.listing.strip = path.clone();
-        scan.directory(path.clone())?;
+        scan.listing.strip = real.clone();
+        scan.directory(real)?;
     } else {
-        if let Some((parent, _)) = path.split() {
-            scan.listing.strip = parent;
-        }
-        scan.file(path.clone(), &stat)?;
+        scan.listing.name = path.split().map(|(_, name)| RelPath::parse(name)).transpose()?;
+        scan.links = None;
+        scan.file(real, &stat)?;
     }
-    Ok(scan.finish())
+    options.add_links(&mut scan)?;
+    scan.finish()
 }
 
 /// Lists a local path given by the user: a directory's contents or a single file.
 ///
 /// If `path` is a symlink, it is followed. Symlinks in a directory become copies of their targets
-/// if those are also inside it; others are rejected with an error that names them.
+/// if those are also inside it, or are the blobs of the Hugging Face snapshot that it is. Others are
+/// rejected with an error that names them.
 pub fn scan_user_path(path: &Path, limits: ScanLimits) -> Result<FileListing, FileError> {
     let real = path.canonicalize().map_err(|source| FileError::Io {
         what: "open",
@@ -154,16 +194,31 @@ pub fn scan_user_path(path: &Path, limits: ScanLimits) -> Result<FileListing, Fi
         listing.name = Some(RelPath::parse(&name(path)?)?);
         return Ok(listing);
     }
-    let mut scan = FileScanner::new(RootDir::open(&real)?, limits)?;
+    let mut scan = FileScanner::new(RootDir::open(&real)?, limits, &ScanOptions::default())?;
     scan.links = Some(Vec::new());
     scan.directory(RelPath::default())?;
     let links = scan.links.take().unwrap_or_default();
-    let mut listing = scan.finish();
+    let mut listing = scan.finish()?;
     links::resolve(&mut listing, &real, &links, &limits)?;
     match listing.skipped.pop() {
-        Some(SkippedEntry { path, why }) => Err(FileError::Kind { path, kind: why }),
+        Some(SkippedEntry { path, why }) => {
+            scan_hub_snapshot(&real, limits).ok_or(FileError::Kind { path, kind: why })
+        }
         None => Ok(listing),
     }
+}
+
+/// Lists `dir` if it is in `REPOSITORY/snapshots` of a Hugging Face cache, and all links that leave
+/// it lead to `REPOSITORY/blobs`. The search for that layout stops at the root of a git work tree,
+/// so a committed link never reaches files outside its repository.
+fn scan_hub_snapshot(dir: &Path, limits: ScanLimits) -> Option<FileListing> {
+    let mut above = dir.ancestors().take_while(|above| !above.join(".git").exists());
+    let repository = above.find(|above| above.ends_with("snapshots"))?.parent()?;
+    let path = RelPath::parse(dir.strip_prefix(repository).ok()?.to_str()?).ok()?;
+    let options = ScanOptions { links: LinkPolicy::Copy, ..ScanOptions::default() };
+    let listing = scan_dir_with(RootDir::open(repository).ok()?, &path, limits, &options).ok()?;
+    let is_hub = listing.copy_sources.iter().all(|source| source.as_str().starts_with("blobs/"));
+    is_hub.then_some(listing)
 }
 
 /// Lists the given files and directories below `root`. Each keeps its path in the tree.
@@ -172,7 +227,17 @@ pub fn scan_paths(
     paths: &[RelPath],
     limits: ScanLimits,
 ) -> Result<FileListing, FileError> {
-    let mut scan = FileScanner::new(root, limits)?;
+    scan_paths_with(root, paths, limits, &ScanOptions::default())
+}
+
+/// Like [`scan_paths`], but with `options`.
+pub fn scan_paths_with(
+    root: RootDir,
+    paths: &[RelPath],
+    limits: ScanLimits,
+    options: &ScanOptions,
+) -> Result<FileListing, FileError> {
+    let mut scan = FileScanner::new(root, limits, options)?;
     for path in paths {
         let stat = scan.listing.root.stat(path)?;
         if kind(&stat) == SFlag::S_IFDIR {
@@ -184,22 +249,26 @@ pub fn scan_paths(
             scan.file(path.clone(), &stat)?;
         }
     }
-    Ok(scan.finish())
+    options.add_links(&mut scan)?;
+    scan.finish()
 }
 
-struct FileScanner {
-    listing: FileListing,
+pub(super) struct FileScanner {
+    pub(super) listing: FileListing,
     limits: ScanLimits,
     bytes: u64,
     owner: u32,
     /// The symlinks found so far, or `None` if symlinks are rejected.
-    links: Option<Vec<RelPath>>,
+    pub(super) links: Option<Vec<RelPath>>,
+    exclude: Gitignore,
 }
 
 impl FileScanner {
-    fn new(root: RootDir, limits: ScanLimits) -> Result<Self, FileError> {
+    fn new(root: RootDir, limits: ScanLimits, options: &ScanOptions) -> Result<Self, FileError> {
         let owner = root.stat(&RelPath::default())?.st_uid;
-        Ok(Self { listing: FileListing::new(root), limits, bytes: 0, owner, links: None })
+        let links = (options.links != LinkPolicy::Reject).then(Vec::new);
+        let exclude = options.exclude_matcher()?;
+        Ok(Self { listing: FileListing::new(root), limits, bytes: 0, owner, links, exclude })
     }
 
     /// Lists a directory and its descendants, using an explicit stack instead of recursion.
@@ -228,19 +297,28 @@ impl FileScanner {
                 let flag = nix::fcntl::AtFlags::AT_SYMLINK_NOFOLLOW;
                 let stat = nix::sys::stat::fstatat(&dir, name.as_str(), flag);
                 let stat = stat.map_err(|errno| io("read", &at.join(&name), errno))?;
-                if kind(&stat) == SFlag::S_IFDIR {
+                let is_dir = kind(&stat) == SFlag::S_IFDIR;
+                if self.is_excluded(&path, is_dir)? {
+                    continue;
+                }
+                if is_dir {
                     self.listing.dirs.push(path.clone());
                     todo.push((path, depth + 1));
                 } else {
                     self.file(path, &stat)?;
                 }
             }
-            self.listing.check(&self.limits, 0)?;
+            self.listing.check(&self.limits, self.links.as_ref().map_or(0, Vec::len) as u64)?;
         }
         Ok(())
     }
 
-    fn file(&mut self, path: RelPath, stat: &RawStat) -> Result<(), FileError> {
+    fn is_excluded(&self, path: &RelPath, is_dir: bool) -> Result<bool, FileError> {
+        Ok(!self.exclude.is_empty()
+            && self.exclude.matched(self.listing.in_tree(path)?.as_str(), is_dir).is_ignore())
+    }
+
+    pub(super) fn file(&mut self, path: RelPath, stat: &RawStat) -> Result<(), FileError> {
         if let (SFlag::S_IFLNK, Some(links)) = (kind(stat), &mut self.links) {
             links.push(path);
             return Ok(());
@@ -263,12 +341,13 @@ impl FileScanner {
         Ok(())
     }
 
-    fn finish(mut self) -> FileListing {
+    fn finish(mut self) -> Result<FileListing, FileError> {
         self.listing.files.sort_by(|a, b| a.path.cmp(&b.path));
         self.listing.files.dedup_by(|a, b| a.path == b.path);
         self.listing.dirs.sort();
         self.listing.dirs.dedup();
-        self.listing
+        self.listing.check(&self.limits, 0)?;
+        Ok(self.listing)
     }
 }
 

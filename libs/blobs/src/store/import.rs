@@ -49,13 +49,18 @@ impl LocalStore {
                 chunks.push(chunk.reference());
                 batch.push(chunk)?;
             }
-            builder.file(&listing.in_tree(&found.path)?, found.executable, &chunks)?;
+            if !listing.copy_sources.contains(&found.path) {
+                builder.file(&listing.in_tree(&found.path)?, found.executable, &chunks)?;
+            }
             read.insert(&found.path, (found.executable, chunks));
         }
         for copy in &listing.copies {
             if let Some((executable, chunks)) = read.get(&copy.of) {
                 builder.file(&listing.in_tree(&copy.at)?, *executable, chunks)?;
             }
+        }
+        for link in &listing.links {
+            builder.link(&listing.in_tree(&link.path)?, &listing.in_tree(&link.target)?)?;
         }
         let tree = builder.finish()?;
         tree.chunks.into_iter().try_for_each(|chunk| batch.push(chunk))?;

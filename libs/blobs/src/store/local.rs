@@ -506,7 +506,7 @@ fn lock(dir: &Path, is_shared: bool) -> Result<Option<Flock<std::fs::File>>, Sto
             tracing::warn!(%error, "failed to lock shared blob store; a standalone coordinator could also open it");
             Ok(None)
         }
-        Err(_) => Err(StoreError::InUse(dir.to_owned())),
+        Err((_, error)) => Err(StoreError::of_failed_lock(dir, error)),
     }
 }
 

@@ -64,6 +64,12 @@ pub enum StoreError {
     /// Another process has the store open.
     #[error("the blob store {0} is in use by another process; stop that process first")]
     InUse(PathBuf),
+    /// The file system could not lock the store, as NFS without a lock service.
+    #[error(
+        "cannot lock the blob store {0}: {1}; use a file system that supports flock, or enable \
+         locking on the NFS server and mount"
+    )]
+    Lock(PathBuf, nix::errno::Errno),
     /// Another coordinator is, or is about to become, the writer. The write was not acknowledged.
     #[error(
         "this coordinator cannot write to the blob store {}: {}; try again",
@@ -132,6 +138,13 @@ fn whose(term: u64) -> String {
 }
 
 impl StoreError {
+    fn of_failed_lock(dir: &std::path::Path, error: nix::errno::Errno) -> Self {
+        match error {
+            nix::errno::Errno::EWOULDBLOCK => Self::InUse(dir.to_owned()),
+            _ => Self::Lock(dir.to_owned(), error),
+        }
+    }
+
     pub(crate) fn io(
         what: &'static str,
         path: impl Into<PathBuf>,

@@ -202,3 +202,12 @@ fn concurrent_takeovers_do_not_share_temporary_files() {
         assert!(seen.is_empty(), "{seen:?} at step {step}");
     }
 }
+
+#[test]
+fn only_a_held_lock_is_reported_as_in_use() {
+    use nix::errno::Errno;
+    let text = |errno| super::StoreError::of_failed_lock("store".as_ref(), errno).to_string();
+    assert!(text(Errno::EWOULDBLOCK).contains("in use"));
+    let error = text(Errno::ENOLCK);
+    assert!(error.contains("ENOLCK") && !error.contains("in use"), "{error}");
+}

@@ -19,6 +19,7 @@ pub struct BuiltTree {
 pub struct TreeBuilder {
     root: PendingDir,
     lists: Vec<Chunk>,
+    link_targets: Vec<RelPath>,
 }
 
 #[derive(Debug, Default)]
@@ -28,6 +29,7 @@ struct PendingDir(BTreeMap<String, PendingDirEntry>);
 enum PendingDirEntry {
     File { executable: bool, content: ContentRef },
     Dir(PendingDir),
+    Link(RelPath),
 }
 
 impl TreeBuilder {
@@ -57,8 +59,24 @@ impl TreeBuilder {
         self.root.at(path).map(|_| ())
     }
 
-    /// Encodes the tree's nodes.
+    /// Adds a link to `target`, a path from the root, creating the link's parent directories. The
+    /// same link may be added twice.
+    pub fn link(&mut self, path: &RelPath, target: &RelPath) -> Result<(), TreeError> {
+        let (dir, name) = path.split().ok_or_else(|| TreeError::Duplicate(path.to_string()))?;
+        let slots = &mut self.root.at(&dir)?.0;
+        self.link_targets.push(target.clone());
+        match slots.insert(name.to_owned(), PendingDirEntry::Link(target.clone())) {
+            None => Ok(()),
+            Some(PendingDirEntry::Link(earlier)) if earlier == *target => Ok(()),
+            Some(_) => Err(TreeError::Duplicate(path.to_string())),
+        }
+    }
+
+    /// Encodes the tree's nodes. Fails if a link's target is not one of its files or directories.
     pub fn finish(mut self) -> Result<BuiltTree, TreeError> {
+        if let Some(target) = self.link_targets.iter().find(|target| !self.root.has(target)) {
+            return Err(TreeError::DanglingLink(target.to_string()));
+        }
         let mut chunks = std::mem::take(&mut self.lists);
         let root = self.root.encode(&mut chunks)?;
         Ok(BuiltTree { root, chunks })
@@ -74,9 +92,24 @@ impl PendingDir {
                 .or_insert_with(|| PendingDirEntry::Dir(Self::default()));
             match slot {
                 PendingDirEntry::Dir(inner) => Ok(inner),
-                PendingDirEntry::File { .. } => Err(TreeError::Duplicate(path.to_string())),
+                PendingDirEntry::File { .. } | PendingDirEntry::Link(_) => {
+                    Err(TreeError::Duplicate(path.to_string()))
+                }
             }
         })
+    }
+
+    /// Returns whether `path` names a file or directory, without passing through a link.
+    fn has(&self, path: &RelPath) -> bool {
+        let (mut dir, mut names) = (self, path.names());
+        while let Some(name) = names.next() {
+            match dir.0.get(name) {
+                Some(PendingDirEntry::Dir(inner)) => dir = inner,
+                Some(PendingDirEntry::File { .. }) => return names.next().is_none(),
+                Some(PendingDirEntry::Link(_)) | None => return false,
+            }
+        }
+        true
     }
 
     /// Encodes this directory recursively. The limit on path length bounds the recursion depth.
@@ -88,6 +121,7 @@ impl PendingDir {
                     DirEntryKind::File { executable, content }
                 }
                 PendingDirEntry::Dir(inner) => DirEntryKind::Dir(inner.encode(chunks)?),
+                PendingDirEntry::Link(target) => DirEntryKind::Link(target),
             };
             entries.push(DirEntry { name, kind });
         }

@@ -5,7 +5,8 @@
 //! any path. Its cost is therefore proportional to what was uploaded, and it rejects the same
 //! oversized trees as a walk.
 
-use std::collections::HashMap;
+use std::collections::hash_map::Entry;
+use std::collections::{BTreeSet, HashMap};
 
 use bytes::Bytes;
 use runyard_types::Digest;
@@ -14,21 +15,21 @@ use super::content::decode_list;
 use super::name::PATH_BYTES_MAX;
 use super::node::{TreeNode, decode_node, decode_plain};
 use super::walk::{DIR_BYTES_MAX, malformed};
-use super::{ChunkSource, ContentRef, DirEntry, DirEntryKind, TreeError, TreeLimits};
+use super::{ChunkSource, ContentRef, DirEntry, DirEntryKind, RelPath, TreeError, TreeLimits};
 use crate::chunk::ChunkRef;
 
 /// Returns whether all data of the tree at `root` is present. Reads nodes and lists from `source`,
 /// and looks up file chunks with `has`.
 ///
-/// Like [`super::read_tree`], fails if the expanded tree exceeds `limits`.
+/// Like [`super::read_tree`], fails if the expanded tree exceeds `limits` or a link dangles.
 pub fn is_tree_complete<S: ChunkSource>(
     source: &S,
     root: Digest,
     limits: TreeLimits,
     has: impl Fn(&Digest) -> bool,
 ) -> Result<bool, S::Error> {
-    let (lists, missing) = (HashMap::new(), false);
-    CompletenessCheck { source, limits, has, lists, read: 0, missing }.run(root)
+    let (lists, link_targets, missing) = (HashMap::new(), BTreeSet::new(), false);
+    CompletenessCheck { source, limits, has, lists, link_targets, read: 0, missing }.run(root)
 }
 
 /// The totals of a fully expanded directory. Sums saturate at a value beyond any practical limit.
@@ -108,6 +109,7 @@ struct CompletenessCheck<'a, S, H> {
     limits: TreeLimits,
     has: H,
     lists: HashMap<(Digest, u8), ListTotals>,
+    link_targets: BTreeSet<RelPath>,
     /// Number of directory and list entries read so far.
     read: u64,
     /// Whether a file chunk was found to be missing.
@@ -146,20 +148,48 @@ impl<S: ChunkSource, H: Fn(&Digest) -> bool> CompletenessCheck<'_, S, H> {
                 known.insert(done.node, done.sums);
             }
         }
+        self.check_links(root)?;
         Ok(!self.missing)
+    }
+
+    /// Checks that every link's target is a file or directory. Reads the nodes on the way to the
+    /// targets once more.
+    fn check_links(&mut self, root: Digest) -> Result<(), S::Error> {
+        let mut dirs: HashMap<Digest, Vec<DirEntry>> = HashMap::new();
+        self.read = 0;
+        for target in std::mem::take(&mut self.link_targets) {
+            let dangling = || TreeError::DanglingLink(target.to_string());
+            let mut dir = Some(root);
+            for name in target.names() {
+                let node = dir.ok_or_else(dangling)?;
+                let entries = match dirs.entry(node) {
+                    Entry::Occupied(known) => known.into_mut(),
+                    Entry::Vacant(slot) => slot.insert(self.entries(node)?.0),
+                };
+                let found = entries.binary_search_by(|entry| entry.name.as_str().cmp(name));
+                dir = match found.map(|at| &entries[at].kind) {
+                    Ok(DirEntryKind::Dir(below)) => Some(*below),
+                    Ok(DirEntryKind::File { .. }) => None,
+                    Ok(DirEntryKind::Link(_)) | Err(_) => return Err(dangling().into()),
+                };
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads a directory's entries. Also returns the number of entries in its chunk lists.
+    fn entries(&mut self, node: Digest) -> Result<(Vec<DirEntry>, u64), S::Error> {
+        match decode_node(self.source.chunk(&node)?).map_err(malformed(node))? {
+            TreeNode::Entries(entries) => Ok((entries, 0)),
+            TreeNode::Indirect(content) => self.indirect(&content),
+        }
     }
 
     /// Reads a directory node and sums its files.
     fn open(&mut self, node: Digest, step: u64) -> Result<DirFrame, S::Error> {
         let mut frame = DirFrame { node, step, sums: SubtreeTotals::default(), todo: Vec::new() };
-        let entries = match decode_node(self.source.chunk(&node)?).map_err(malformed(node))? {
-            TreeNode::Entries(entries) => entries,
-            TreeNode::Indirect(content) => {
-                let (entries, parts) = self.indirect(&content)?;
-                frame.sums.parts = parts;
-                entries
-            }
-        };
+        let (entries, parts) = self.entries(node)?;
+        frame.sums.parts = parts;
         self.count(entries.len() as u64)?;
         for DirEntry { name, kind } in entries {
             match kind {
@@ -168,6 +198,11 @@ impl<S: ChunkSource, H: Fn(&Digest) -> bool> CompletenessCheck<'_, S, H> {
                     frame
                         .todo
                         .push((below, len.expect("checked names are at most 255 bytes long")));
+                }
+                DirEntryKind::Link(target) => {
+                    let step = name.len() as u64 + 1;
+                    frame.sums.add_path(step, step + target.as_str().len() as u64);
+                    self.link_targets.insert(target);
                 }
                 DirEntryKind::File { content, .. } => {
                     let step = name.len() as u64 + 1;
@@ -309,7 +344,7 @@ mod tests {
             let mut chunks = Vec::new();
             let entry = |(name, kind): &(&str, DirEntryKind)| DirEntry {
                 name: (*name).into(),
-                kind: *kind,
+                kind: kind.clone(),
             };
             let entries: Vec<DirEntry> = entries.iter().map(entry).collect();
             let id = encode_dir(&entries, &mut chunks).expect("encodes");
@@ -416,7 +451,7 @@ mod tests {
             .map(|n| ChunkRef { id: Digest::of(&n.to_le_bytes()), len: n + 1 })
             .collect();
         let file = memory.file(&parts);
-        let root = memory.dir(&[("a", file), ("b", file), ("c", file)]);
+        let root = memory.dir(&["a", "b", "c"].map(|name| (name, file.clone())));
         assert!(is_tree_complete(&memory, root, BOUNDLESS, |_| true).expect("it is whole"));
         assert_eq!(memory.reads.get(), 1 + 4, "a node, a list of three lists");
         let lost = parts[FAN_OUT + 7].id;
@@ -445,7 +480,7 @@ mod tests {
             content: ContentRef { size: 0, depth: 0, id: Digest::of(&[]) },
         };
         let entries: Vec<(&str, DirEntryKind)> =
-            names.iter().map(|name| (name.as_str(), empty)).collect();
+            names.iter().map(|name| (name.as_str(), empty.clone())).collect();
         let root = memory.dir(&entries);
         assert!(memory.chunks.len() > 3, "it is indirect");
         assert!(
@@ -480,7 +515,7 @@ mod tests {
                     };
                     (format!("{n}{}", "x".repeat(*len)), kind)
                 }).collect();
-                let entries: Vec<(&str, DirEntryKind)> = named.iter().map(|(name, kind)| (name.as_str(), *kind)).collect();
+                let entries: Vec<(&str, DirEntryKind)> = named.iter().map(|(name, kind)| (name.as_str(), kind.clone())).collect();
                 made.push(memory.dir(&entries));
             }
             let root = *made.last().expect("there is one");

@@ -2,8 +2,8 @@
 
 use super::{BuiltTree, RelPath, Tree, TreeBuilder, TreeError};
 
-/// Merges trees. Directories with the same path are combined; a file's path must not exist in any
-/// other tree.
+/// Merges trees. Directories with the same path are combined, and so are identical links. Any other
+/// path must not exist in another tree.
 ///
 /// # Errors
 /// Returns [`TreeError::Clash`] with a path at which two trees conflict.
@@ -24,15 +24,19 @@ pub fn merge(trees: &[Tree]) -> Result<BuiltTree, TreeError> {
             let added = builder.file(&file.path, file.executable, &file.chunks);
             added.map_err(|error| told(error, &file.path))?;
         }
+        for link in &tree.links {
+            builder.link(&link.path, &link.target).map_err(|error| told(error, &link.path))?;
+        }
     }
     builder.finish()
 }
 
-/// Returns whether `tree` has an entry at `path`, or a file at one of its ancestors.
+/// Returns whether `tree` has an entry at `path`, or a file or link at one of its ancestors.
 fn is_taken(tree: &Tree, path: &RelPath) -> bool {
     let is_above = |file: &RelPath| {
         path.as_str().strip_prefix(file.as_str()).is_some_and(|rest| rest.starts_with('/'))
     };
     tree.dirs.contains(path)
         || tree.files.iter().any(|file| file.path == *path || is_above(&file.path))
+        || tree.links.iter().any(|link| link.path == *path || is_above(&link.path))
 }

@@ -1,12 +1,13 @@
 //! Directory trees as Merkle trees of content only, so that equal content has equal digests.
 //!
-//! A tree holds names, the executable bit, sizes and data, but no timestamps, owners or links.
+//! A tree holds names, the executable bit, sizes, data and links, but no timestamps or owners.
 //! Every part of a tree is a chunk: directory nodes, the chunk lists of large files, and the file
 //! data.
 
 mod build;
 mod completeness;
 mod content;
+mod link;
 mod merge;
 mod name;
 mod node;
@@ -17,6 +18,7 @@ pub use build::{BuiltTree, TreeBuilder};
 pub use completeness::is_tree_complete;
 pub use content::{ContentRef, FAN_OUT};
 pub(crate) use content::{decode_refs, encode_refs};
+pub use link::TreeLink;
 pub use merge::merge;
 pub use name::{NameError, RelPath, check_name};
 pub use node::{DirEntry, DirEntryKind, decode_dir, encode_dir};
@@ -40,6 +42,9 @@ pub enum TreeError {
     /// Two entries have the same path.
     #[error("`{0}` appears twice, or is both a file and a directory")]
     Duplicate(String),
+    /// A link's target is not a file or directory of the same tree.
+    #[error("a link points to `{0}`, which is not a file or directory of the same tree")]
+    DanglingLink(String),
     /// Two trees being merged conflict at `path`. `first` and `second` are their positions in the
     /// input.
     #[error("trees {first} and {second} both contain `{path}`")]

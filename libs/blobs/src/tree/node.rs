@@ -3,22 +3,26 @@
 //! ```text
 //! node  = 1 entry*    (strictly sorted by name)
 //!       | 2 content   (refers to a node of form 1 that is too large for one chunk)
-//! entry = kind:u8 name_len:u16 name digest:32 [size:u64 depth:u8, for files]
-//! kind  = 0 file, 1 executable file, 2 directory
+//! entry = kind:u8 name_len:u16 name body
+//! kind  = 0 file, 1 executable file   body = digest:32 size:u64 depth:u8
+//!       | 2 directory                 body = digest:32
+//!       | 3 link                      body = target_len:u16 target
 //! ```
+//!
+//! Release 0.1 has no links, and rejects a node that contains one.
 
 use bytes::{Buf as _, Bytes};
 use runyard_types::Digest;
 
 use super::content::DEPTH_MAX;
-use super::{ContentRef, check_name};
+use super::{ContentRef, RelPath, check_name};
 use crate::chunk::{Chunk, WHOLE_BYTES_MAX, cut_bytes};
 
 const PLAIN: u8 = 1;
 const INDIRECT: u8 = 2;
 
 /// The type and content of a directory entry.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub enum DirEntryKind {
     File {
         executable: bool,
@@ -26,6 +30,8 @@ pub enum DirEntryKind {
     },
     /// A subdirectory, given by the digest of its node.
     Dir(Digest),
+    /// A symbolic link, given by its target's path from the root of the tree.
+    Link(RelPath),
 }
 
 /// A named entry of a directory.
@@ -69,6 +75,7 @@ fn write_entry(entry: &DirEntry, out: &mut Vec<u8>) {
     out.push(match entry.kind {
         DirEntryKind::File { executable, .. } => u8::from(executable),
         DirEntryKind::Dir(_) => 2,
+        DirEntryKind::Link(_) => 3,
     });
     let len = u16::try_from(entry.name.len()).expect("checked names are at most 255 bytes long");
     out.extend_from_slice(&len.to_le_bytes());
@@ -76,6 +83,11 @@ fn write_entry(entry: &DirEntry, out: &mut Vec<u8>) {
     match &entry.kind {
         DirEntryKind::File { content, .. } => write_content(content, out),
         DirEntryKind::Dir(id) => out.extend_from_slice(id.as_bytes()),
+        DirEntryKind::Link(target) => {
+            let len = u16::try_from(target.as_str().len()).expect("paths are at most 3,000 bytes");
+            out.extend_from_slice(&len.to_le_bytes());
+            out.extend_from_slice(target.as_str().as_bytes());
+        }
     }
 }
 
@@ -137,7 +149,8 @@ fn decode_entries(mut bytes: Bytes) -> Result<Vec<DirEntry>, &'static str> {
                 DirEntryKind::File { executable: kind == 1, content: read_content(&mut bytes)? }
             }
             2 => DirEntryKind::Dir(read_digest(&mut bytes)?),
-            _ => return Err("an entry is neither a file nor a directory"),
+            3 => DirEntryKind::Link(read_link_target(&mut bytes)?),
+            _ => return Err("an entry is not a file, directory or link"),
         };
         entries.push(DirEntry { name, kind });
     }
@@ -145,6 +158,17 @@ fn decode_entries(mut bytes: Bytes) -> Result<Vec<DirEntry>, &'static str> {
 }
 
 const SHORT: &str = "node is truncated";
+
+fn read_link_target(bytes: &mut Bytes) -> Result<RelPath, &'static str> {
+    let len = usize::from(bytes.try_get_u16_le().map_err(|_| SHORT)?);
+    if bytes.len() < len {
+        return Err(SHORT);
+    }
+    let text = bytes.split_to(len);
+    let text = std::str::from_utf8(&text).map_err(|_| "a link's target is not UTF-8")?;
+    let target = RelPath::parse(text).ok().filter(|target| target.as_str() == text);
+    target.ok_or("a link's target is not a plain path inside the tree")
+}
 
 fn read_digest(bytes: &mut Bytes) -> Result<Digest, &'static str> {
     if bytes.len() < 32 {
@@ -189,8 +213,8 @@ mod tests {
         }
         assert!(decode_dir(&raw(&[file("b", 1), file("a", 1)])).is_err(), "unsorted");
         assert!(decode_dir(&raw(&[file("a", 1), file("a", 1)])).is_err(), "twice");
-        // No kind exists for links, pipes, devices or setuid files.
-        for kind in 3..=u8::MAX {
+        // No kind exists for pipes, devices or setuid files.
+        for kind in 4..=u8::MAX {
             let mut odd = raw(&[file("a", 1)]).to_vec();
             odd[1] = kind;
             assert!(decode_dir(&odd.into()).is_err(), "kind {kind}");
@@ -201,6 +225,21 @@ mod tests {
             let cut = decode_dir(&good.slice(..len));
             assert!(cut.is_err() || cut.is_ok_and(|entries| entries.len() < 2), "cut at {len}");
         }
+    }
+
+    #[test]
+    fn a11_link_target_must_be_a_plain_path_inside_the_tree() {
+        let raw = |target: &str| {
+            let len = (target.len() as u16).to_le_bytes();
+            Bytes::from([&[PLAIN, 3, 1, 0, b'l'][..], &len, target.as_bytes()].concat())
+        };
+        for bad in ["/etc", "..", "../x", "a/../../x", "a/..", "./a", "a/", "a//b", ".", "a\0"] {
+            assert!(decode_dir(&raw(bad)).is_err(), "{bad:?} was accepted");
+        }
+        let good = raw("a/b");
+        let kind = DirEntryKind::Link(RelPath::parse("a/b").expect("a path"));
+        assert_eq!(decode_dir(&good), Ok(vec![DirEntry { name: "l".into(), kind }]));
+        assert!((2..good.len()).all(|len| decode_dir(&good.slice(..len)).is_err()));
     }
 
     proptest! {

@@ -8,7 +8,7 @@ use runyard_types::Digest;
 
 use super::content::decode_list;
 use super::node::{TreeNode, decode_node, decode_plain};
-use super::{ContentRef, DirEntryKind, RelPath, TreeError};
+use super::{ContentRef, DirEntryKind, RelPath, TreeError, TreeLink};
 use crate::chunk::ChunkRef;
 
 /// Limits on a tree's expanded size, so that a small malicious tree cannot expand without bound.
@@ -18,8 +18,8 @@ pub struct TreeLimits {
     pub entries: u64,
     /// Maximum total size of all files in bytes.
     pub bytes: u64,
-    /// Maximum total length of all paths in bytes. A small node that is referenced often can
-    /// produce many paths.
+    /// Maximum total length of all paths and link targets in bytes. A small node that is referenced
+    /// often can produce many paths.
     pub path_bytes: u64,
     /// Maximum directory nesting depth.
     pub depth: usize,
@@ -53,6 +53,8 @@ pub struct Tree {
     pub dirs: Vec<RelPath>,
     /// All files, sorted by path.
     pub files: Vec<TreeFile>,
+    /// All symbolic links, sorted by path.
+    pub links: Vec<TreeLink>,
     /// The digests of all directory nodes and chunk lists.
     pub nodes: BTreeSet<Digest>,
 }
@@ -136,7 +138,8 @@ pub struct TreeWalk {
 impl TreeWalk {
     /// Starts a walk at `root`.
     pub fn new(root: Digest, limits: TreeLimits) -> Self {
-        let tree = Tree { root, dirs: Vec::new(), files: Vec::new(), nodes: BTreeSet::new() };
+        let (dirs, files, links) = (Vec::new(), Vec::new(), Vec::new());
+        let tree = Tree { root, dirs, files, links, nodes: BTreeSet::new() };
         let wanted = vec![PendingFetch::Dir { path: RelPath::default(), depth: 0, node: root }];
         Self { limits, tree, wanted, entries: 0, bytes: 0, path_bytes: 0 }
     }
@@ -189,14 +192,18 @@ impl TreeWalk {
                 }
             }
         }
+        if self.wanted.is_empty() {
+            self.tree.files.sort_by(|a, b| a.path.cmp(&b.path));
+            self.tree.links.sort_by(|a, b| a.path.cmp(&b.path));
+            self.tree.dirs.sort();
+            self.tree.check_links()?;
+        }
         Ok(())
     }
 
     /// Returns the tree. Call only once no more chunks are needed.
-    pub fn finish(mut self) -> Tree {
+    pub fn finish(self) -> Tree {
         debug_assert!(self.wanted.is_empty(), "the walk is not finished");
-        self.tree.files.sort_by(|a, b| a.path.cmp(&b.path));
-        self.tree.dirs.sort();
         self.tree
     }
 
@@ -214,6 +221,9 @@ impl TreeWalk {
         for entry in entries {
             let path = path.join(&entry.name)?;
             self.path_bytes = self.path_bytes.saturating_add(path.as_str().len() as u64);
+            if let DirEntryKind::Link(target) = &entry.kind {
+                self.path_bytes = self.path_bytes.saturating_add(target.as_str().len() as u64);
+            }
             if self.path_bytes > self.limits.path_bytes {
                 let limit = self.limits.path_bytes;
                 return Err(TreeError::TooLarge { what: "bytes of total path length", limit });
@@ -223,6 +233,7 @@ impl TreeWalk {
                     self.tree.dirs.push(path.clone());
                     self.wanted.push(PendingFetch::Dir { path, depth: depth + 1, node });
                 }
+                DirEntryKind::Link(target) => self.tree.links.push(TreeLink { path, target }),
                 DirEntryKind::File { executable, content } => {
                     self.bytes = self.bytes.saturating_add(content.size);
                     if self.bytes > self.limits.bytes {

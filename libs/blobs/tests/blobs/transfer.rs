@@ -242,7 +242,8 @@ async fn a11_malicious_trees_cannot_write_outside_the_destination() {
     let download = Downloader::new(served.remote.clone());
     for (n, name) in ["../outside/x", "..", "/etc/x", "a/../../outside/x"].iter().enumerate() {
         let mut chunks = vec![data.clone()];
-        let root = encode_dir(&[DirEntry { name: (*name).into(), kind: file }], &mut chunks);
+        let root =
+            encode_dir(&[DirEntry { name: (*name).into(), kind: file.clone() }], &mut chunks);
         let root = root.expect("encodes");
         served.store.put_chunks(&project(), chunks).expect("stores");
         let to = served.dir.path().join(format!("to{n}"));

@@ -1,0 +1,100 @@
+//! Describes what a listing of the user's files lacks although the user would expect it.
+
+use std::io::Read as _;
+use std::ops::RangeInclusive;
+
+use super::FileListing;
+use crate::tree::RelPath;
+
+const LFS_FIRST_LINE: &[u8] = b"version https://git-lfs.github.com/spec/v1";
+/// The sizes of LFS pointers without extensions. Only such files are opened.
+const LFS_POINTER_BYTES: RangeInclusive<u64> = 126..=150;
+/// The number of paths that one warning names.
+const PATHS_SHOWN: usize = 3;
+
+/// Where the files of a listing come from, which decides the remedies.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum FileOrigin {
+    /// A directory on the user's host.
+    WorkTree,
+    /// The coordinator's checkout of a commit.
+    Commit,
+}
+
+impl FileListing {
+    /// Returns warnings about LFS pointers, missing submodules and git's refusals. `what` names the
+    /// listing, such as "the code snapshot".
+    pub fn gap_warnings(&self, what: &str, origin: FileOrigin) -> Vec<String> {
+        let (lfs_remedy, submodule_remedy) = match origin {
+            FileOrigin::WorkTree => {
+                ("run `git lfs pull`", "run `git submodule update --init --recursive`")
+            }
+            FileOrigin::Commit => (
+                "give them `filter=lfs` in .gitattributes, and do not exclude them in .lfsconfig",
+                "give them a URL in .gitmodules, without `update = none`",
+            ),
+        };
+        let refusal = |error| {
+            format!(
+                "{what} lacks any tracked files that an ignore rule matches, because git failed: {error}"
+            )
+        };
+        let mut warnings: Vec<String> = self.git_errors.iter().map(refusal).collect();
+        warnings.dedup();
+        if !self.missing_submodules.is_empty() {
+            warnings.push(format!(
+                "{what} lacks submodules that are not checked out: {}; {submodule_remedy}, or list \
+                 them in .runyardignore",
+                some_of(&self.missing_submodules)
+            ));
+        }
+        let pointers = self.lfs_pointers();
+        if !pointers.is_empty() {
+            warnings.push(format!(
+                "{what} has Git LFS pointers in place of the content of {}; {lfs_remedy}",
+                some_of(&pointers)
+            ));
+        }
+        warnings
+    }
+
+    fn lfs_pointers(&self) -> Vec<RelPath> {
+        let is_pointer = |path: &&RelPath| {
+            let mut start = [0; LFS_FIRST_LINE.len()];
+            let is_read = self.root.read(path).is_ok_and(|mut f| f.read_exact(&mut start).is_ok());
+            is_read && start == LFS_FIRST_LINE
+        };
+        let small = self.files.iter().filter(|file| LFS_POINTER_BYTES.contains(&file.stat.size));
+        let pointers = small.map(|file| &file.path).filter(is_pointer);
+        pointers.filter_map(|path| self.in_tree(path).ok()).collect()
+    }
+}
+
+fn some_of(paths: &[RelPath]) -> String {
+    let shown: Vec<String> = paths.iter().take(PATHS_SHOWN).map(|one| format!("`{one}`")).collect();
+    match paths.len() - shown.len() {
+        0 => shown.join(", "),
+        more => format!("{} and {more} more", shown.join(", ")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::{ScanLimits, scan_checkout};
+    use super::*;
+
+    #[test]
+    fn lfs_pointers_and_empty_submodules_of_a_checkout_are_named() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let oid = "0".repeat(64);
+        let pointer = [LFS_FIRST_LINE, format!("\noid sha256:{oid}\nsize 1\n").as_bytes()].concat();
+        fs_err::write(dir.path().join("model.bin"), &pointer).expect("writes");
+        fs_err::write(dir.path().join("plain"), "x".repeat(pointer.len())).expect("writes");
+        fs_err::create_dir(dir.path().join("vendor")).expect("creates");
+        let listing = scan_checkout(dir.path(), ScanLimits::default()).expect("lists");
+        let warnings = listing.gap_warnings("the code", FileOrigin::Commit);
+        let [submodule, lfs] = warnings.as_slice() else { panic!("{warnings:?}") };
+        assert!(submodule.contains("not checked out: `vendor`;"), "{submodule}");
+        assert!(lfs.contains("content of `model.bin`;"), "{lfs}");
+    }
+}

@@ -1,0 +1,60 @@
+//! Asks the system's git which files a repository tracks.
+
+use std::collections::BTreeMap;
+use std::ffi::OsStr;
+use std::ops::Bound;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+/// The entries of one repository's index, by absolute path, and whether each is a submodule.
+#[derive(Debug, Default)]
+pub(super) struct TrackedPaths(BTreeMap<PathBuf, bool>);
+
+impl TrackedPaths {
+    /// Lists the entries below `dir` in the work tree at `top`. The error has git's own words.
+    pub(super) fn read(top: &Path, dir: &Path) -> Result<Self, String> {
+        let output = git(top, dir, &["ls-files", "-z", "--stage"])?;
+        let entries = output.split(|&byte| byte == 0).filter_map(|record| {
+            let path = &record[record.iter().position(|&byte| byte == b'\t')? + 1..];
+            Some((dir.join(OsStr::from_bytes(path)), record.starts_with(b"160000 ")))
+        });
+        Ok(Self(entries.collect()))
+    }
+
+    /// Returns whether `path` is tracked, or is a directory with a tracked entry.
+    pub(super) fn covers(&self, path: &Path) -> bool {
+        let mut from = self.0.range::<Path, _>((Bound::Included(path), Bound::Unbounded));
+        from.next().is_some_and(|(next, _)| next.starts_with(path))
+    }
+
+    pub(super) fn is_submodule(&self, path: &Path) -> bool {
+        self.0.get(path) == Some(&true)
+    }
+}
+
+/// Returns the path of the `info/exclude` file of the work tree at `top`.
+pub(super) fn exclude_file(top: &Path) -> Option<PathBuf> {
+    if top.join(".git").is_dir() {
+        return Some(top.join(".git/info/exclude"));
+    }
+    // A submodule or a linked work tree has its git directory elsewhere.
+    let output = git(top, top, &["rev-parse", "--git-path", "info/exclude"]).ok()?;
+    Some(top.join(OsStr::from_bytes(output.strip_suffix(b"\n")?)))
+}
+
+fn git(top: &Path, dir: &Path, arguments: &[&str]) -> Result<Vec<u8>, String> {
+    let mut command = Command::new("git");
+    // A repository's fsmonitor hook must not run.
+    command.arg("-C").arg(dir).args(["-c", "core.fsmonitor=false"]).args(arguments);
+    // A git hook inherits these, and they would select its repository for every submodule too.
+    for name in ["GIT_DIR", "GIT_WORK_TREE", "GIT_INDEX_FILE", "GIT_COMMON_DIR"] {
+        command.env_remove(name);
+    }
+    command.env("GIT_CEILING_DIRECTORIES", top.parent().unwrap_or(top)).stdin(Stdio::null());
+    let output = command.output().map_err(|error| format!("cannot run git: {error}"))?;
+    if output.status.success() {
+        return Ok(output.stdout);
+    }
+    Err(String::from_utf8_lossy(&output.stderr).split_whitespace().collect::<Vec<_>>().join(" "))
+}

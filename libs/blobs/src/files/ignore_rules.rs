@@ -1,0 +1,138 @@
+//! Decides which entries of a directory belong to a code snapshot.
+
+use std::path::Path;
+use std::rc::Rc;
+
+use ignore::gitignore::{Gitignore, GitignoreBuilder};
+
+use super::FileError;
+use super::git_index::{TrackedPaths, exclude_file};
+
+/// Runyard's own ignore file. A `!pattern` in it re-includes files that git ignores.
+const IGNORE_FILE: &str = ".runyardignore";
+
+/// The rules in force in one directory. All paths are absolute and canonical.
+#[derive(Debug, Clone, Default)]
+pub(super) struct IgnoreRules {
+    /// The `.runyardignore` files, outermost first. They also apply inside submodules.
+    own: Vec<Rc<Gitignore>>,
+    /// The ignore files of the innermost repository, outermost first.
+    git: Vec<Rc<Gitignore>>,
+    /// The innermost repository's index, or `None` if every file is tracked.
+    tracked: Option<Rc<TrackedPaths>>,
+    /// Whether git ignores this directory, which is entered only for its tracked files.
+    is_git_ignored: bool,
+}
+
+impl IgnoreRules {
+    /// Returns the rules that `dir` inherits from the directories up to its repository's root.
+    /// With `all_tracked`, git and its ignore files are not consulted.
+    pub(super) fn above(
+        dir: &Path,
+        all_tracked: bool,
+        git_errors: &mut Vec<String>,
+    ) -> Result<Self, FileError> {
+        let mut rules = Self { tracked: (!all_tracked).then(Rc::default), ..Self::default() };
+        let top = dir.ancestors().find(|above| is_repository(above));
+        let Some(top) = top.filter(|top| *top != dir) else { return Ok(rules) };
+        rules.enter_repository(top, dir, git_errors)?;
+        let parents: Vec<&Path> = dir.ancestors().skip(1).filter(|p| p.starts_with(top)).collect();
+        for parent in parents.into_iter().rev() {
+            rules.read_ignore_files(parent)?;
+        }
+        Ok(rules)
+    }
+
+    /// Adds the rules of `dir` itself. Git's rules start afresh if it is a repository.
+    pub(super) fn enter(
+        &mut self,
+        dir: &Path,
+        git_errors: &mut Vec<String>,
+    ) -> Result<(), FileError> {
+        if is_repository(dir) {
+            self.enter_repository(dir, dir, git_errors)?;
+        }
+        self.read_ignore_files(dir)
+    }
+
+    /// Returns whether the file at `path` belongs to the snapshot.
+    pub(super) fn includes_file(&self, path: &Path) -> bool {
+        self.check(path, false).is_some()
+    }
+
+    /// Returns the rules that the subdirectory at `path` inherits, or `None` to leave it out.
+    pub(super) fn for_subdirectory(&self, path: &Path) -> Option<Self> {
+        self.check(path, true).map(|is_git_ignored| Self { is_git_ignored, ..self.clone() })
+    }
+
+    /// Returns whether an empty directory at `path` stands for a submodule. A commit has no other
+    /// empty directories.
+    pub(super) fn is_submodule(&self, path: &Path) -> bool {
+        self.tracked.as_ref().is_none_or(|tracked| tracked.is_submodule(path))
+    }
+
+    /// Returns `None` to leave `path` out, and otherwise whether it is in only for being tracked.
+    fn check(&self, path: &Path, is_dir: bool) -> Option<bool> {
+        if let Some(is_ignored) = innermost_match(&self.own, path, is_dir) {
+            return (!is_ignored).then_some(false);
+        }
+        let is_ignored =
+            self.is_git_ignored || innermost_match(&self.git, path, is_dir) == Some(true);
+        let is_tracked = || self.tracked.as_ref().is_none_or(|tracked| tracked.covers(path));
+        (!is_ignored || is_tracked()).then_some(is_ignored)
+    }
+
+    fn enter_repository(
+        &mut self,
+        top: &Path,
+        dir: &Path,
+        git_errors: &mut Vec<String>,
+    ) -> Result<(), FileError> {
+        let Some(tracked) = &mut self.tracked else { return Ok(()) };
+        *tracked = Rc::new(TrackedPaths::read(top, dir).unwrap_or_else(|error| {
+            git_errors.push(error);
+            TrackedPaths::default()
+        }));
+        self.is_git_ignored = false;
+        self.git.clear();
+        if let Some(file) = exclude_file(top) {
+            self.git.extend(read_patterns(top, &file)?);
+        }
+        Ok(())
+    }
+
+    fn read_ignore_files(&mut self, dir: &Path) -> Result<(), FileError> {
+        self.own.extend(read_patterns(dir, &dir.join(IGNORE_FILE))?);
+        if self.tracked.is_some() && !self.is_git_ignored {
+            self.git.extend(read_patterns(dir, &dir.join(".gitignore"))?);
+        }
+        Ok(())
+    }
+}
+
+fn is_repository(dir: &Path) -> bool {
+    dir.join(".git").exists()
+}
+
+/// Returns whether the innermost file with a matching pattern ignores `path`.
+fn innermost_match(files: &[Rc<Gitignore>], path: &Path, is_dir: bool) -> Option<bool> {
+    let mut matches = files.iter().rev().map(|file| file.matched(path, is_dir));
+    matches.find(|found| !found.is_none()).map(|found| found.is_ignore())
+}
+
+/// Reads the patterns in `file`, which are relative to `dir`, if it exists.
+fn read_patterns(dir: &Path, file: &Path) -> Result<Option<Rc<Gitignore>>, FileError> {
+    if !file.is_file() {
+        return Ok(None);
+    }
+    let failed = |why: String| FileError::Ignore(file.to_owned(), why);
+    let bytes = fs_err::read(file).map_err(|error| failed(error.to_string()))?;
+    // A comment in another encoding must not hide the patterns after it.
+    let text = String::from_utf8_lossy(&bytes);
+    let mut builder = GitignoreBuilder::new(dir);
+    for (index, line) in text.trim_start_matches('\u{feff}').lines().enumerate() {
+        let added = builder.add_line(None, line);
+        added.map_err(|error| failed(format!("line {}: {error}", index + 1)))?;
+    }
+    builder.build().map(|rules| Some(Rc::new(rules))).map_err(|error| failed(error.to_string()))
+}

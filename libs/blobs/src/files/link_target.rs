@@ -1,0 +1,85 @@
+//! Finds where a symlink leads, one component at a time, without looking outside a root.
+
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Path, PathBuf};
+
+use nix::sys::stat::SFlag;
+
+use super::scan::{kind, utf8};
+use super::{FileError, RootDir};
+use crate::tree::RelPath;
+
+/// The most links that one path may pass through, as on Linux.
+const HOPS_MAX: u32 = 40;
+
+const OUTSIDE: &str = "which is outside the directory that can be stored; write a copy instead, \
+                       for example with `cp -L`";
+const DANGLING: &str = "which does not exist; remove the link";
+const LOOP: &str = "which leads to a loop of links; remove the link";
+
+/// Returns the path from `root` of the entry that `path` finally names. The result contains no
+/// symlink. An absolute link may begin with the root's path or with one of `root_aliases`.
+///
+/// # Errors
+/// [`FileError::BadLink`] if a link dangles, loops or leaves `root`.
+pub fn resolve_link(
+    root: &RootDir,
+    path: &RelPath,
+    root_aliases: &[PathBuf],
+) -> Result<RelPath, FileError> {
+    // The components that are left, last first.
+    let mut todo: Vec<OsString> = path.names().map(OsString::from).collect();
+    todo.reverse();
+    let (mut at, mut hops) = (RelPath::default(), 0);
+    let mut first_link: Option<(RelPath, PathBuf)> = None;
+    let refuse = |first_link: &Option<(RelPath, PathBuf)>, why| match first_link {
+        Some((link, text)) => bad_link(link, text, why),
+        None => FileError::Missing(path.to_string(), root.path().to_owned()),
+    };
+    while let Some(name) = todo.pop() {
+        if name == ".." {
+            at = at.split().ok_or_else(|| refuse(&first_link, OUTSIDE))?.0;
+            continue;
+        }
+        let next = at.join(&utf8(&at, name.as_bytes())?)?;
+        let found = match root.stat(&next) {
+            Err(FileError::Missing(..)) => return Err(refuse(&first_link, DANGLING)),
+            other => kind(&other?),
+        };
+        if found != SFlag::S_IFLNK {
+            if found != SFlag::S_IFDIR && !todo.is_empty() {
+                return Err(refuse(&first_link, DANGLING));
+            }
+            at = next;
+            continue;
+        }
+        let text = root.read_link(&next)?;
+        first_link.get_or_insert_with(|| (next, text.clone()));
+        hops += 1;
+        if hops > HOPS_MAX {
+            return Err(refuse(&first_link, LOOP));
+        }
+        let mut rest = text.as_path();
+        if rest.is_absolute() {
+            let inside = below_root(root, root_aliases, rest);
+            rest = inside.ok_or_else(|| refuse(&first_link, OUTSIDE))?;
+            at = RelPath::default();
+        }
+        todo.extend(rest.iter().rev().filter(|name| *name != ".").map(OsString::from));
+    }
+    Ok(at)
+}
+
+/// Returns the rest of the absolute path `text` after one of the root's names.
+fn below_root<'t>(root: &RootDir, aliases: &[PathBuf], text: &'t Path) -> Option<&'t Path> {
+    let mut names = aliases.iter().map(PathBuf::as_path).chain([root.path()]);
+    let as_written = names.find_map(|name| text.strip_prefix(name).ok());
+    // A program that asks for its working directory gets the canonical path.
+    as_written.or_else(|| text.strip_prefix(root.proc_fd_path().canonicalize().ok()?).ok())
+}
+
+pub(super) fn bad_link(link: &RelPath, text: &Path, why: &'static str) -> FileError {
+    let target = text.to_string_lossy().chars().take(300).collect();
+    FileError::BadLink { path: link.to_string(), target, why }
+}

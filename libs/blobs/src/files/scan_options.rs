@@ -1,0 +1,105 @@
+//! What a scan of a stage's files does with symlinks, and which entries it leaves out.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+use ignore::gitignore::{Gitignore, GitignoreBuilder};
+use nix::sys::stat::SFlag;
+
+use super::link_target::{bad_link, resolve_link};
+use super::scan::{FileScanner, kind};
+use super::{FileError, SymlinkCopy};
+use crate::tree::{RelPath, TreeLink};
+
+/// What becomes of symlinks. Every policy rejects a link that dangles or leaves the scan's root.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum LinkPolicy {
+    /// Every link is an error.
+    #[default]
+    Reject,
+    /// A link to a listed entry stays a link. A link to any other file becomes a copy.
+    Keep,
+    /// A link to a file becomes a copy, and a link to a directory is an error. Release 0.1 can read
+    /// the tree.
+    Copy,
+    /// Every file is listed once: a link to a listed entry is omitted, and the first link to any
+    /// other file becomes a copy.
+    Deduplicate,
+}
+
+impl LinkPolicy {
+    /// Returns `Keep` if all readers of the tree support links, and otherwise `Copy`.
+    pub fn keep_if(is_supported: bool) -> Self {
+        if is_supported { Self::Keep } else { Self::Copy }
+    }
+}
+
+/// Options for listing a stage's files.
+#[derive(Debug, Clone, Default)]
+pub struct ScanOptions {
+    pub links: LinkPolicy,
+    /// Gitignore patterns of entries to leave out of directories, relative to the tree's root.
+    pub exclude: Vec<String>,
+    /// Other absolute paths at which the writer of the links saw the scan's root.
+    pub root_aliases: Vec<PathBuf>,
+}
+
+const UNLISTED_DIRECTORY: &str = "a directory that is not stored with it; write a copy instead, \
+                                  for example with `cp -rL`";
+const UNSUPPORTED_DIRECTORY: &str = "a directory, and such links are stored only once the whole \
+                                     cluster is upgraded; remove the link or write a copy";
+const SPECIAL_FILE: &str = "which is not a regular file; remove the link";
+
+impl ScanOptions {
+    pub(super) fn exclude_matcher(&self) -> Result<Gitignore, FileError> {
+        let mut builder = GitignoreBuilder::new(".");
+        for pattern in &self.exclude {
+            let added = builder.add_line(None, pattern);
+            added.map_err(|error| FileError::Exclude(pattern.clone(), error.to_string()))?;
+        }
+        builder
+            .build()
+            .map_err(|error| FileError::Exclude(self.exclude.join(", "), error.to_string()))
+    }
+
+    /// Applies the link policy to the symlinks that `scan` has found.
+    pub(super) fn add_links(&self, scan: &mut FileScanner) -> Result<(), FileError> {
+        let mut links = scan.links.take().unwrap_or_default();
+        if links.is_empty() {
+            return Ok(());
+        }
+        links.sort();
+        links.dedup();
+        let root = scan.listing.root.clone();
+        let files = scan.listing.files.iter().map(|file| &file.path);
+        let listed: BTreeSet<RelPath> =
+            files.chain(&scan.listing.dirs).chain([&scan.listing.strip]).cloned().collect();
+        for path in links {
+            let target = resolve_link(&root, &path, &self.root_aliases)?;
+            let is_listed = listed.contains(&target);
+            let is_read = is_listed || scan.listing.copy_sources.contains(&target);
+            if self.links == LinkPolicy::Keep && is_listed {
+                scan.listing.links.push(TreeLink { path, target });
+                continue;
+            }
+            if self.links == LinkPolicy::Deduplicate && is_read {
+                continue;
+            }
+            let stat = root.stat(&target)?;
+            if kind(&stat) != SFlag::S_IFREG {
+                let why = match kind(&stat) {
+                    SFlag::S_IFDIR if is_listed => UNSUPPORTED_DIRECTORY,
+                    SFlag::S_IFDIR => UNLISTED_DIRECTORY,
+                    _ => SPECIAL_FILE,
+                };
+                return Err(bad_link(&path, &root.read_link(&path)?, why));
+            }
+            if !is_read {
+                scan.file(target.clone(), &stat)?;
+                scan.listing.copy_sources.insert(target.clone());
+            }
+            scan.listing.copies.push(SymlinkCopy { at: path, of: target });
+        }
+        Ok(())
+    }
+}
