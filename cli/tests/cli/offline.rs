@@ -91,7 +91,7 @@ fn validate_checks_referenced_files_exist() {
     // be valid.
     home.write("runyard.yaml", &format!("{stage}    inputs: {{ x: \"file:data\" }}\n"));
     let fresh = home.run(&["validate"]);
-    assert!(code(&fresh) == 0 && err(&fresh).contains("1 warning"), "{}", err(&fresh));
+    assert!(code(&fresh) == 0 && err(&fresh).contains("RY0116"), "{}", err(&fresh));
     assert_eq!(code(&home.run(&["validate", "--strict"])), 3);
     let run = home.run(&["run"]);
     assert!(code(&run) == 5 && err(&run).contains("runyard.yaml:6:"), "{}", err(&run));

@@ -30,6 +30,20 @@ fn version_1_warnings_are_printed_and_change_no_exit_code() {
 }
 
 #[test]
+fn validate_warns_about_the_snapshot() {
+    let home = Home::new();
+    let stage = "{ run: x, code: [scr], outputs: { rows: rows.csv } }";
+    home.write("runyard.yaml", &format!("version: 1\nname: d\nstages: {{ a: {stage} }}\n"));
+    home.write("rows.csv", "old");
+    let validated = home.run(&["validate", "--strict"]);
+    let text = err(&validated);
+    assert!(
+        code(&validated) == 0 && text.contains("`scr`") && text.contains("`rows.csv`"),
+        "{text}"
+    );
+}
+
+#[test]
 fn upgrade_rewrites_the_target_of_a_link_once_and_keeps_its_mode() {
     let home = Home::new();
     home.write("real.yaml", PIPED);

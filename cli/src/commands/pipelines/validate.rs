@@ -6,10 +6,11 @@ use std::path::PathBuf;
 
 use runyard_client::CommandContext;
 use runyard_errors::{CliError, ExitOutcome, Result};
-use runyard_output::{OutputFormat, count};
+use runyard_output::{OutputFormat, count, plain};
 use runyard_pipeline::{Diagnostic, Severity};
 
 use super::pipeline_file::{self, DiagnosticFormat, PipelineFile};
+use crate::commands::runs::run::snapshot_warnings;
 
 /// Arguments of `runyard validate`.
 #[derive(Debug, clap::Args)]
@@ -17,7 +18,7 @@ pub(crate) struct Args {
     /// Pipeline file; `-` reads from stdin
     #[arg(short, long, value_name = "FILE")]
     file: Option<PathBuf>,
-    /// Treat warnings as errors, except those that version 2 of the file would fix
+    /// Treat warnings as errors, except those about version 1 and about the code snapshot
     #[arg(long)]
     strict: bool,
     /// Rewrite a version 1 file as version 2, and list what changes in each stage
@@ -53,13 +54,19 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         Some(upgrade) => write_and_report(env, format, &file, &found, &upgrade)?,
         None => file.report(env, format, &found)?,
     }
+    // These concern the files next to the pipeline, which differ between checkouts, so they go to
+    // stderr in every format.
+    let about_snapshot = snapshot_warnings(&file, &[], &file.next("validate --upgrade"));
+    for warning in &about_snapshot {
+        env.printer.warn(&format!("warning: {}", plain(warning)));
+    }
     if strict_warnings > 0 {
         let warnings = count(strict_warnings as u64, "warning");
         return Err(CliError::usage(format!("`{}` has {warnings}", file.name()))
             .help("--strict treats warnings as errors"));
     }
     let stages = count(file.pipeline.stages.len() as u64, "stage");
-    let warnings = count(found.len() as u64, "warning");
+    let warnings = count((found.len() + about_snapshot.len()) as u64, "warning");
     env.printer.note(&format!("✓ {} is valid: {stages}, {warnings}", file.name()));
     env.printer.next(&file.next(next));
     Ok(ExitOutcome::OK)
