@@ -30,7 +30,9 @@ pub use look::RenderOptions;
 pub use printer::{Printer, PrinterOptions, now_ms};
 pub use progress::{ByteProgress, Progress};
 pub use progress_choice::ProgressChoice;
-pub use runyard_text::{Sanitiser, code_block, escape_markdown, join_lines, plain, shorten};
+pub use runyard_text::{
+    Sanitiser, TailScreen, code_block, escape_markdown, join_lines, plain, shorten,
+};
 pub use screen::Screen;
 pub use stage_summary::{remains, waits};
 pub use table::{Cell, Column, Table};

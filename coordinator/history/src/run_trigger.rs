@@ -23,6 +23,7 @@ pub(crate) fn trigger(run: &Run) -> Option<v1::Trigger> {
         },
         changed_gates: pull.changed_gates.iter().map(ToString::to_string).collect(),
         awaits_gate_approval: false,
+        warnings: trigger.warnings.clone(),
         withheld_secrets: trigger.withheld_secrets.iter().map(ToString::to_string).collect(),
     })
 }

@@ -27,6 +27,7 @@ mod schema;
 mod script;
 mod select;
 mod snapshot_paths;
+mod snapshot_warnings;
 mod upgrade;
 mod yaml;
 
@@ -52,4 +53,5 @@ pub use read::METHODS;
 pub use schema::schema;
 pub use select::{SelectError, Selection};
 pub use snapshot_paths::{fresh_paths, unmatched_code_patterns};
+pub use snapshot_warnings::snapshot_warnings;
 pub use upgrade::{ChangeTopic, StageChange, UpgradedFile, upgrade, version_1_warnings};

@@ -79,6 +79,9 @@ fn clean_clone_has_the_same_code_digest_and_shares_the_cache() {
     fs_err::set_permissions(repo.work.join("ml/go.sh"), Permissions::from_mode(0o755))
         .expect("a mode");
     symlink("library/words.txt", repo.work.join("ml/link")).expect("a link");
+    // A tracked file is part of the code even if an ignore rule matches it.
+    write_files(&repo.work, &[(".gitignore", "out\n*.txt\n"), ("ml/out", "old\n")]);
+    repo.git(&["add", "-f", "ml/out"]);
     repo.commit("first", &[("ml/runyard.yaml", &pipeline("{}", stage))]);
     repo.push("main");
     let run = repo.add(&cluster, &["--file", "ml/runyard.yaml"]).run();
@@ -88,6 +91,7 @@ fn clean_clone_has_the_same_code_digest_and_shares_the_cache() {
     let run = cluster.cli(&cluster.root().join("laptop/ml"), &["run", "-d"]).exits(0).stdout;
     let manual = ended(&cluster, run.trim(), "succeeded");
     assert!(pushed["code_root"].is_string(), "{pushed}");
+    assert!(pushed["trigger"]["warnings"].to_string().contains("has `out` where"), "{pushed}");
     assert_eq!(manual["code_root"], pushed["code_root"]);
     assert_eq!(task(&manual, "work")["cached"], true, "{manual}");
 }
@@ -217,14 +221,14 @@ fn commits_that_cannot_run_are_explained() {
     let outside = cluster.root().join("outside");
     symlink(&outside, repo.work.join("data")).expect("a link");
     repo.publish(&cluster, "main", &[]).assert_no_run(missing);
-    fs_err::rename(repo.work.join("data"), repo.work.join(".gitignore")).expect("renamed");
-    repo.publish(&cluster, "main", &[("data", "1")]).assert_no_run(".gitignore is a symlink");
+    fs_err::rename(repo.work.join("data"), repo.work.join(".runyardignore")).expect("renamed");
+    repo.publish(&cluster, "main", &[("data", "1")]).assert_no_run(".runyardignore is a symlink");
 
     let shown = repo.repos(&cluster, "get", &[]).exits(0).stdout;
     for words in ["does not exist", "colour", missing, "is a symlink"] {
         assert!(shown.contains(words), "{words}: {shown}");
     }
     assert!(runs(&cluster).is_empty());
-    fs_err::remove_file(repo.work.join(".gitignore")).expect("removed");
+    fs_err::remove_file(repo.work.join(".runyardignore")).expect("removed");
     ended(&cluster, &repo.publish(&cluster, "main", &[]).run(), "succeeded");
 }

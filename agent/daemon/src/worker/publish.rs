@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use runyard_agent_core::CoreInput;
 use runyard_blobs::client::TransferError;
-use runyard_blobs::files::FileError;
+use runyard_blobs::files::{FileError, LinkPolicy, ScanOptions};
 use runyard_blobs::{PublishedTree, RelPath, Uploader};
 use runyard_devices::health::WorkloadImpact;
 use runyard_proto::agent::{WorkerReport, WorkerSpec};
@@ -152,7 +152,7 @@ async fn take(
         warn(report, held.why);
     }
     if has_outputs(&ctx.paths, job, &spec) {
-        report.outputs = outputs(ctx, job, &spec).await?;
+        report.outputs = outputs(ctx, job, &spec, report).await?;
     }
     Ok(())
 }
@@ -320,6 +320,7 @@ async fn outputs(
     ctx: &WorkerContext,
     job: &WorkerHandle,
     spec: &WorkerSpec,
+    report: &mut WorkerReport,
 ) -> Result<Vec<Output>, WorkerFailure> {
     let mut published = Vec::new();
     let space = job.workspace(&ctx.paths);
@@ -328,14 +329,27 @@ async fn outputs(
         let path = RelPath::parse(&output.path)
             .map_err(|error| WorkerFailure::failure(format!("{what}: `path`: {error}")))?;
         let work = space.work();
-        let publish = async move |to: Uploader| to.publish_dir(&work, &path).await;
+        let (links, exclude) = (LinkPolicy::keep_if(spec.keep_links), output.exclude.clone());
+        let options = ScanOptions { links, exclude, ..ScanOptions::default() };
+        let publish =
+            async move |to: Uploader| to.with_scan_options(options).publish_dir(&work, &path).await;
         let tree = retry_until_stored(ctx, job, &what, publish).await?;
+        if tree.files == 0 && !output.exclude.is_empty() && spec.rank == 0 {
+            warn(report, format!("{what} has no files; check its `exclude` patterns"));
+        }
         published.push(wire(&output.name, &output.kind, &tree));
     }
     if let Some(tree) = results_of(ctx, job, spec, &space).await? {
         published.push(wire(RESULTS, RESULTS, &tree));
     }
     Ok(published)
+}
+
+/// Makes `uploader` store each results file once, so that a link such as `latest.csv` does not
+/// double its rows.
+fn for_results(uploader: Uploader) -> Uploader {
+    let links = LinkPolicy::Deduplicate;
+    uploader.with_scan_options(ScanOptions { links, ..ScanOptions::default() })
 }
 
 async fn results_of(
@@ -349,7 +363,9 @@ async fn results_of(
             return Ok(None);
         }
         let folder = space.results();
-        let publish = async move |to: Uploader| to.publish_dir(&folder, &RelPath::default()).await;
+        let publish = async move |to: Uploader| {
+            for_results(to).publish_dir(&folder, &RelPath::default()).await
+        };
         return retry_until_stored(ctx, job, "the files in $RUNYARD_RESULTS", publish)
             .await
             .map(Some);
@@ -372,7 +388,7 @@ async fn results_of(
         )));
     }
     let work = space.work();
-    let publish = async move |to: Uploader| to.publish_paths(&work, &found).await;
+    let publish = async move |to: Uploader| for_results(to).publish_paths(&work, &found).await;
     retry_until_stored(ctx, job, "the results files", publish).await.map(Some)
 }
 

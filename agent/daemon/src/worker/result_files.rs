@@ -9,7 +9,7 @@ use runyard_blobs::RelPath;
 const ENTRIES_MAX: u64 = 1_000_000;
 
 /// Returns the files under `work` that match any pattern, sorted. Symlinks are not followed; a
-/// matching one is returned so that it can be rejected by name.
+/// matching one is returned for the upload to resolve.
 pub(super) fn matching(work: &Path, patterns: &[String]) -> Result<Vec<RelPath>, String> {
     let matchers = patterns.iter().map(|text| matcher(text)).collect::<Result<Vec<_>, _>>()?;
     let mut found = Vec::new();

@@ -4,6 +4,7 @@
 mod adhoc;
 mod attach;
 mod failure_logs;
+mod file_warnings;
 mod git;
 mod quota_check;
 mod report;
@@ -20,6 +21,7 @@ use ulid::Ulid;
 
 pub(crate) use adhoc::{pipeline_name_for_dir, shell_line};
 pub(crate) use attach::{AttachOutcome, attached};
+pub(crate) use file_warnings::snapshot_warnings;
 pub(crate) use source::{AdhocResourceArgs, RunSourceArgs};
 pub(crate) use submission::{UploadEstimate, planned, submission};
 

@@ -78,6 +78,9 @@ pub struct RunTrigger {
     pub context: String,
     /// Secrets that the file's stages name but that this run does not get.
     pub withheld_secrets: BTreeSet<SecretName>,
+    /// Warnings about the commit's files, such as LFS pointers without content.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 impl RunTrigger {

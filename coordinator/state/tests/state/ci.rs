@@ -60,6 +60,7 @@ fn triggered(git_ref: &str, commit: &str, event: TriggerEvent) -> RunPolicy {
         event,
         context: "runyard/one".into(),
         withheld_secrets: Default::default(),
+        warnings: Vec::new(),
     };
     let no_promote = (git_ref != "refs/heads/main").then(|| "not a release ref".to_owned());
     RunPolicy { trigger: Some(Box::new(trigger)), no_promote, groups: Vec::new() }

@@ -24,6 +24,7 @@ pub(crate) fn trigger_facts(run: &v1::Run) -> Vec<(&'static str, String)> {
     }
     if let Some(trigger) = &run.trigger {
         facts.push(("trigger", event(trigger)));
+        facts.extend(trigger.warnings.iter().map(|warning| ("warning", warning.clone())));
         if !trigger.changed_gates.is_empty() {
             let mut gates = trigger.changed_gates.join(", ");
             if trigger.awaits_gate_approval {

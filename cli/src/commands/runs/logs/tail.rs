@@ -1,8 +1,9 @@
 //! Implements `--tail`. The coordinator sends at least the requested number of lines per worker,
-//! and the client trims the excess.
+//! and the client trims the excess. A progress bar counts as one line, in its last state.
 
 use std::collections::{BTreeMap, VecDeque};
 
+use runyard_output::TailScreen;
 use runyard_proto::v1::LogRecord;
 
 /// Buffers the log's backlog and keeps only the last lines of each worker.
@@ -13,11 +14,16 @@ pub(crate) struct TailFilter {
 }
 
 /// The buffered tail of one worker's log.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct WorkerTail {
+    /// The last records as they arrived. Once the log has redraws, only the last one.
     records: VecDeque<LogRecord>,
     /// Number of newlines in `records`.
     ends: usize,
+    /// The last lines after all redraws, each with the offset, time and stream of its record.
+    screen: TailScreen<(u64, u64, bool)>,
+    /// The offset and size of the last gap in the log.
+    gap: Option<(u64, u64)>,
 }
 
 impl TailFilter {
@@ -33,7 +39,20 @@ impl TailFilter {
 
     /// Buffers a backlog record.
     pub(crate) fn push(&mut self, record: LogRecord) {
-        let kept = self.kept.entry(record.worker.clone()).or_default();
+        let kept = self.kept.entry(record.worker.clone()).or_insert_with(|| WorkerTail {
+            records: VecDeque::new(),
+            ends: 0,
+            screen: TailScreen::new(self.lines, usize::MAX),
+            gap: None,
+        });
+        kept.screen.push(&record.data, &(record.offset, record.at_ms, record.stderr));
+        if record.cut_bytes > 0 {
+            kept.gap = Some((record.offset, record.cut_bytes));
+        }
+        if kept.screen.has_redraws() {
+            kept.records.clear();
+            kept.ends = 0;
+        }
         kept.ends += ends(&record);
         kept.records.push_back(record);
         // Drop the oldest record once the later ones hold enough lines, not counting a partial
@@ -55,7 +74,36 @@ impl TailFilter {
 }
 
 impl WorkerTail {
+    /// Returns one record for each line of the screen.
+    fn redrawn(mut self) -> VecDeque<LogRecord> {
+        let last = self.records.pop_back().unwrap_or_default();
+        let blank = LogRecord { data: Default::default(), cut_bytes: 0, ..last };
+        let record = |data: Vec<u8>, (offset, at_ms, stderr): (u64, u64, bool)| LogRecord {
+            data: data.into(),
+            offset,
+            at_ms,
+            stderr,
+            end: false,
+            ..blank.clone()
+        };
+        let lines = self.screen.finish().into_iter();
+        let mut records: VecDeque<_> = lines.map(|line| record(line.bytes, line.tag)).collect();
+        if let Some((offset, bytes)) = self.gap
+            && let Some(after @ 1..) = records.iter().position(|line| line.offset >= offset)
+        {
+            records[after].cut_bytes = bytes;
+        }
+        match records.back_mut() {
+            Some(line) => line.end = blank.end,
+            None => records.push_back(blank),
+        }
+        records
+    }
+
     fn cut(mut self, lines: usize) -> VecDeque<LogRecord> {
+        if self.screen.has_redraws() {
+            return self.redrawn();
+        }
         // A final line without a newline counts as a line.
         let last = self.records.iter().rev().find_map(|record| record.data.last());
         let unfinished = usize::from(last.is_some_and(|last| *last != b'\n'));
@@ -111,6 +159,14 @@ mod tests {
         }
         assert_eq!(last(9, &["a\nb\n"]), "a\nb\n");
         assert_eq!(last(1, &["a\n", "b\n"]), "b\n");
+    }
+
+    #[test]
+    fn progress_bar_is_one_line_and_crlf_is_kept() {
+        let bars = "\router\n\rinner\x1b[A".repeat(100);
+        let parts = ["old\nstart\n", bars.as_str(), "\rdone\n", "\r1%\r2%\nError\n"];
+        assert_eq!(last(4, &parts), "start\ndone\n2%\nError\n");
+        assert_eq!(last(2, &["a\r\nb\r", "\nc\r\n"]), "b\r\nc\r\n");
     }
 
     #[test]

@@ -1,5 +1,6 @@
-//! Collects Git metadata for a directory. All fields are empty outside a repository or if Git is
-//! not installed.
+//! Collects Git metadata for a directory.
+
+mod ci_job;
 
 use std::path::Path;
 use std::process::Stdio;
@@ -8,49 +9,66 @@ use std::time::Duration;
 use runyard_proto::v1;
 use tokio::process::Command;
 
+use ci_job::CiJob;
+
 /// Timeout for each Git command. Allows for a huge working tree on a slow disk.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(20);
 
+/// Why a directory has no Git metadata.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum NoGitState {
+    /// It is outside a repository, or the repository has no commit yet.
+    NoCommit,
+    /// Git failed with these words, as it does in a repository of another owner.
+    Refused(String),
+}
+
 /// Returns the commit, branch, tag, remote and dirty flag of the repository that contains `folder`.
-pub(super) async fn state(folder: &Path) -> v1::Git {
-    let Some(log) = git(folder, &["log", "-1", "--format=%H%x00%an <%ae>%x00%s"]).await else {
-        return v1::Git::default();
+pub(super) async fn state(folder: &Path) -> Result<v1::Git, NoGitState> {
+    let commit = match git(folder, &["rev-parse", "-q", "--verify", "HEAD"]).await {
+        Ok(commit) if !commit.is_empty() => commit,
+        Err(refusal) if is_in_repository(folder) => return Err(refusal),
+        _ => return Err(NoGitState::NoCommit),
     };
-    let mut parts = log.splitn(3, '\0').map(str::to_owned);
-    let mut part = || parts.next().unwrap_or_default();
-    let (commit, author, subject) = (part(), part(), part());
-    let branch = match git(folder, &["symbolic-ref", "--short", "-q", "HEAD"]).await {
-        Some(branch) => branch,
-        // CI runners check out a detached HEAD and provide the branch in the environment.
-        None => ["GITHUB_HEAD_REF", "GITHUB_REF_NAME", "CI_COMMIT_REF_NAME"]
-            .iter()
-            .find_map(|name| std::env::var(name).ok().filter(|value| !value.is_empty()))
-            .unwrap_or_default(),
-    };
-    let dirty = git(folder, &["status", "--porcelain", "--untracked-files=normal", "--", "."])
-        .await
-        .is_some_and(|changes| !changes.is_empty());
+    let log = ["log", "-1", "--no-show-signature", "--format=%an <%ae>%x00%s"];
+    let log = git(folder, &log).await?;
+    let (author, subject) = log.split_once('\0').unwrap_or_default();
+    let (author, subject) = (author.to_owned(), subject.to_owned());
+    let job = CiJob::read(|name| std::env::var(name).ok());
+    // With `--short`, git answers `heads/main` if there is also a tag `main`.
+    let head = git(folder, &["symbolic-ref", "-q", "HEAD"]).await?;
+    let branch = job.branch(head.strip_prefix("refs/heads/").map(str::to_owned), &commit);
+    // A work tree that could not be compared is not known to be clean.
+    let changes = ["status", "--porcelain", "--untracked-files=normal", "--", "."];
+    let dirty = !git(folder, &changes).await.is_ok_and(|changes| changes.is_empty());
     let remote = git(folder, &["remote", "get-url", "origin"]).await.unwrap_or_default();
-    let tag = tag(folder).await;
-    v1::Git { commit, branch, author, subject, dirty, remote: without_credentials(&remote), tag }
+    let tag = tag(folder).await?.unwrap_or(job.tag);
+    Ok(v1::Git {
+        commit,
+        branch,
+        author,
+        subject,
+        dirty,
+        remote: without_credentials(&remote),
+        tag,
+    })
+}
+
+fn is_in_repository(folder: &Path) -> bool {
+    let folder = fs_err::canonicalize(folder).unwrap_or_default();
+    folder.ancestors().any(|above| above.join(".git").exists())
 }
 
 /// Returns the tag of the checked-out commit. If there are several, returns the newest, with ties
 /// broken by version order.
-async fn tag(folder: &Path) -> String {
-    let sorted = ["tag", "--points-at", "HEAD", "--sort=-version:refname", "--sort=-creatordate"];
-    let found = git(folder, &sorted).await.unwrap_or_default();
-    match found.lines().next() {
-        Some(tag) => tag.to_owned(),
-        // A CI runner's shallow clone has the commit but not its tags.
-        None => match std::env::var("GITHUB_REF_TYPE").as_deref() {
-            Ok("tag") => std::env::var("GITHUB_REF_NAME").unwrap_or_default(),
-            _ => std::env::var("CI_COMMIT_TAG").unwrap_or_default(),
-        },
-    }
+async fn tag(folder: &Path) -> Result<Option<String>, NoGitState> {
+    let list = ["tag", "--no-column", "--points-at", "HEAD"];
+    let sorted = [&list[..], &["--sort=-version:refname", "--sort=-creatordate"]].concat();
+    Ok(git(folder, &sorted).await?.lines().next().map(str::to_owned))
 }
 
-async fn git(folder: &Path, arguments: &[&str]) -> Option<String> {
+/// Returns git's output. It is empty if a query with `-q` finds nothing.
+async fn git(folder: &Path, arguments: &[&str]) -> Result<String, NoGitState> {
     let child = Command::new("git")
         .arg("-C")
         .arg(folder)
@@ -61,12 +79,17 @@ async fn git(folder: &Path, arguments: &[&str]) -> Option<String> {
         .env("GIT_OPTIONAL_LOCKS", "0")
         .env("GIT_TERMINAL_PROMPT", "0")
         .stdin(Stdio::null())
-        .stderr(Stdio::null())
         .kill_on_drop(true)
         .output();
-    let output = tokio::time::timeout(COMMAND_TIMEOUT, child).await.ok()?.ok()?;
-    let text = String::from_utf8_lossy(&output.stdout);
-    output.status.success().then(|| text.trim_end_matches('\n').to_owned())
+    let output = tokio::time::timeout(COMMAND_TIMEOUT, child)
+        .await
+        .map_err(|_| NoGitState::Refused(format!("timed out after {COMMAND_TIMEOUT:?}")))?
+        .map_err(|error| NoGitState::Refused(format!("cannot run git: {error}")))?;
+    if output.status.success() || output.status.code() == Some(1) && arguments.contains(&"-q") {
+        return Ok(String::from_utf8_lossy(&output.stdout).trim_end_matches('\n').to_owned());
+    }
+    let words = String::from_utf8_lossy(&output.stderr);
+    Err(NoGitState::Refused(words.split_whitespace().collect::<Vec<_>>().join(" ")))
 }
 
 /// Strips the user name, password and query from a remote's URL.
@@ -112,7 +135,7 @@ mod tests {
     #[tokio::test]
     async fn git_state_is_read_in_repository_and_empty_outside() {
         let dir = tempfile::tempdir().expect("tempdir");
-        assert_eq!(state(dir.path()).await, v1::Git::default());
+        assert_eq!(state(dir.path()).await, Err(NoGitState::NoCommit));
         let run = |arguments: &[&str]| {
             let status = std::process::Command::new("git")
                 .arg("-C")
@@ -129,10 +152,12 @@ mod tests {
             runyard_testkit::skip("there is no git here");
             return;
         }
+        assert_eq!(state(dir.path()).await, Err(NoGitState::NoCommit));
+        let read = async || state(dir.path()).await.expect("has a commit");
         fs_err::write(dir.path().join("train.py"), "print(1)\n").expect("write");
         assert!(run(&["add", "."]) && run(&["commit", "-q", "-m", "first: a start"]));
         assert!(run(&["remote", "add", "origin", "https://u:p@host/a.git"]));
-        let git = state(dir.path()).await;
+        let git = read().await;
         assert_eq!(git.commit.len(), 40);
         assert_eq!(
             (git.branch.as_str(), git.author.as_str(), git.subject.as_str(), git.dirty),
@@ -141,8 +166,15 @@ mod tests {
         assert_eq!(git.remote, "https://host/a.git");
         assert_eq!(git.tag, "", "no tag yet");
         assert!(run(&["tag", "v1.9"]) && run(&["tag", "v1.10"]));
-        assert_eq!(state(dir.path()).await.tag, "v1.10");
+        assert_eq!(read().await.tag, "v1.10");
+        assert!(run(&["tag", "main"]));
+        assert_eq!(read().await.branch, "main");
         fs_err::write(dir.path().join("train.py"), "print(2)\n").expect("write");
-        assert!(state(dir.path()).await.dirty);
+        assert!(read().await.dirty);
+        // Only root can give the repository to another owner.
+        if std::os::unix::fs::chown(dir.path(), Some(65_534), None).is_ok() && !run(&["status"]) {
+            let refusal = format!("{:?}", state(dir.path()).await);
+            assert!(refusal.contains("safe.directory"), "{refusal}");
+        }
     }
 }

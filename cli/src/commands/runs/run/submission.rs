@@ -6,11 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use prost_reflect::prost::Message as _;
 use runyard_client::{Client, CommandContext, new_key, retry};
 use runyard_errors::{CliError, CliErrorKind, Result};
-use runyard_output::{Progress, bytes, count};
+use runyard_output::{Progress, bytes, count, plain};
 use runyard_pipeline::{ParamError, Pipeline, Selection};
 use runyard_proto::{MESSAGE_BYTES_MAX, v1};
 
-use super::{RunSourceArgs, git, quota_check};
+use super::{RunSourceArgs, file_warnings, git, quota_check, snapshot_warnings};
 use crate::commands::pipelines::pipeline_file::PipelineFile;
 
 /// The first state version in which every coordinator honours `no_promote`.
@@ -24,7 +24,7 @@ pub(crate) async fn submission(
     file: &PipelineFile,
     source: &RunSourceArgs,
 ) -> Result<v1::SubmitRequest> {
-    let (mut request, wanted) = build_request_without_files(client, file, source).await?;
+    let (mut request, wanted) = build_request_without_files(client, env, file, source).await?;
     let folder = file.folder();
     quota_check::check(client, env, progress, &folder, &wanted).await?;
     let snapshot = client.upload_code_snapshot(&folder, &env.paths, progress).await?;
@@ -60,7 +60,7 @@ pub(crate) async fn planned(
     file: &PipelineFile,
     source: &RunSourceArgs,
 ) -> Result<(v1::SubmitRequest, UploadEstimate)> {
-    let (mut request, wanted) = build_request_without_files(client, file, source).await?;
+    let (mut request, wanted) = build_request_without_files(client, env, file, source).await?;
     let folder = file.folder();
     let code = client.measure_code(&folder, &env.paths, progress).await?;
     let mut estimate = UploadEstimate::default();
@@ -94,9 +94,10 @@ pub(crate) async fn planned(
 }
 
 /// Builds the parts of the request that need no code or input files, and returns them with the
-/// paths of the required `file:` inputs.
+/// paths of the required `file:` inputs. Prints the warnings about those files.
 async fn build_request_without_files(
     client: &Client,
+    env: &CommandContext,
     file: &PipelineFile,
     source: &RunSourceArgs,
 ) -> Result<(v1::SubmitRequest, BTreeSet<String>)> {
@@ -108,13 +109,29 @@ async fn build_request_without_files(
     }
     let folder = file.folder();
     let wanted = inputs(&file.pipeline, &with_cached_upstream_stages(&file.pipeline, &only_stages));
+    let upgrade = match source.command.is_empty() {
+        true => file.next("validate --upgrade"),
+        false => "--pipeline-version 2".to_owned(),
+    };
+    let mut warnings = snapshot_warnings(file, &only_stages, &upgrade);
+    warnings.extend(file_warnings::input_warnings(file, &wanted));
+    let git = match git::state(&folder).await {
+        Ok(git) => git,
+        Err(why) => {
+            warnings.extend(missing_git_warning(&file.pipeline, &why)?);
+            v1::Git::default()
+        }
+    };
+    for warning in warnings {
+        env.printer.warn(&format!("warning: {}", plain(&warning)));
+    }
     let request = v1::SubmitRequest {
         project: client.project.clone(),
         idempotency_key: new_key(),
         pipeline: file.text.clone(),
         file_name: file.name(),
         params,
-        git: Some(git::state(&folder).await),
+        git: Some(git),
         no_cache: source.no_cache,
         no_promote: source.no_promote,
         strict: source.strict,
@@ -123,6 +140,37 @@ async fn build_request_without_files(
         ..Default::default()
     };
     Ok((request, wanted))
+}
+
+/// Returns the warning for a run without Git metadata, if it needs one.
+///
+/// # Errors
+/// From version 2, fails if git refused and the pipeline's expressions depend on its answer.
+fn missing_git_warning(pipeline: &Pipeline, why: &git::NoGitState) -> Result<Option<String>> {
+    match (why, uses_git(pipeline)) {
+        (git::NoGitState::NoCommit, false) => Ok(None),
+        (git::NoGitState::NoCommit, true) => Ok(Some(
+            "`git.*` is empty in the pipeline's expressions, because its directory has no git commit"
+                .to_owned(),
+        )),
+        (git::NoGitState::Refused(words), true) if pipeline.version >= 2 => {
+            Err(CliError::failed(format!("the pipeline uses `git.*`, but git failed: {words}"))
+                .help("make `git status` work in the pipeline's directory; nothing was submitted"))
+        }
+        (git::NoGitState::Refused(words), _) => Ok(Some(format!(
+            "the run records no commit and `git.*` is empty, because git failed: {words}"
+        ))),
+    }
+}
+
+/// Returns whether a condition or template of the pipeline names a `git` field.
+fn uses_git(pipeline: &Pipeline) -> bool {
+    let conditions = pipeline.stages.iter().filter_map(|stage| stage.condition.as_ref());
+    let variables = pipeline.stages.iter().flat_map(|stage| stage.env.values());
+    let group = pipeline.concurrency.iter().map(|concurrency| &concurrency.group);
+    let mut texts = conditions.chain(variables.chain(group).filter(|text| text.contains("${{")));
+    let fields = ["git.branch", "git.tag", "git.commit", "git.message", "git.author"];
+    texts.any(|text| fields.iter().any(|field| text.contains(field)))
 }
 
 /// Refuses `--no-promote` on an older cluster, whose coordinators would ignore it and promote.
@@ -206,6 +254,22 @@ mod tests {
         let text = "version: 1\nname: d\nparams:\n  lr: { type: float, default: 0.1, min: 0 }\nstages:\n  \
                     a: { run: \"echo $RUNYARD_PARAM_LR\" }\n  b: { run: \"true\", needs: a }\n";
         runyard_pipeline::parse("runyard.yaml", text).expect("parses").pipeline
+    }
+
+    #[test]
+    fn git_refusal_is_a_warning_unless_a_version_2_file_depends_on_git() {
+        let refused = git::NoGitState::Refused("dubious ownership".into());
+        let warning = missing_git_warning(&pipeline(), &refused).expect("only warns");
+        assert!(warning.is_some_and(|text| text.contains("dubious ownership")));
+        let mut pipeline = pipeline();
+        let outside = |pipeline: &Pipeline| {
+            missing_git_warning(pipeline, &git::NoGitState::NoCommit).expect("only warns")
+        };
+        assert_eq!(outside(&pipeline), None);
+        pipeline.stages[0].condition = Some("git.branch == \"main\"".into());
+        assert!(outside(&pipeline).is_some() && missing_git_warning(&pipeline, &refused).is_ok());
+        pipeline.version = 2;
+        assert!(missing_git_warning(&pipeline, &refused).is_err());
     }
 
     #[test]

@@ -204,6 +204,7 @@ async fn fork_that_changes_a_gate_is_explained_and_needs_two_approvals() {
         }),
         context: "runyard/digits".into(),
         withheld_secrets: Default::default(),
+        warnings: Vec::new(),
     }));
     server.propose(submit).await;
 

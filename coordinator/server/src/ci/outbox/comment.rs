@@ -171,6 +171,9 @@ fn run_paragraphs(run: &RunSummary, commit: &str, detail: Detail) -> Vec<String>
             format!("Skipped because {}: {}.", text(reason), list(releases))
         }));
     }
+    if detail > Detail::Verdict {
+        paragraphs.extend(run.warnings.iter().map(|one| format!("Warning: {}", text(one))));
+    }
     if !run.withheld_secrets.is_empty() {
         paragraphs.push(format!("Secrets withheld from this run: {}", list(&run.withheld_secrets)));
     }

@@ -89,6 +89,7 @@ async fn status_and_one_comment_follow_the_run_once_the_token_is_right() {
         event: TriggerEvent::PullRequest(PullRequestOrigin { number, ..Default::default() }),
         context: "runyard/digits".into(),
         withheld_secrets: Default::default(),
+        warnings: Vec::new(),
     }));
     let (server, _stop) = start(env).await;
     set_secret(&server, "TOKEN", "wrong").await;

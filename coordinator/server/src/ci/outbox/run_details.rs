@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use runyard_proto::v1::{LogRecord, LogsRequest};
-use runyard_text::Sanitiser;
+use runyard_text::{Sanitiser, TailScreen};
 use tokio::sync::mpsc;
 
 use super::run_summary::{CheckReport, FailedTask, GateSummary};
@@ -47,19 +47,18 @@ async fn add_log(ctx: &ServerContext, task: &mut FailedTask) {
         ..LogsRequest::default()
     };
     let (sink, mut records) = mpsc::channel(16);
-    let (mut sanitiser, mut text) = (Sanitiser::default(), String::new());
+    let mut screen = TailScreen::new(LOG_LINES, 2 * LOG_BYTES_MAX);
     let collect = async {
         while let Some(record) = records.recv().await {
             let Ok(LogRecord { data, .. }) = record else { continue };
-            text.push_str(&sanitiser.push(&data));
-            if text.len() > 4 * LOG_BYTES_MAX {
-                text = last_bytes(&text, 2 * LOG_BYTES_MAX).to_owned();
-            }
+            screen.push(&data, &());
         }
     };
     let read = futures::future::join(runs::logs::serve(ctx.clone(), request, sink), collect);
     // After a timeout, the lines so far are the last ones that can be had.
     let _ = tokio::time::timeout(LOG_TIMEOUT, read).await;
+    let mut sanitiser = Sanitiser::default();
+    let text: String = screen.finish().iter().map(|line| sanitiser.push(&line.bytes)).collect();
     task.log = last_lines(&text).to_owned();
 }
 

@@ -41,6 +41,7 @@ pub(super) struct RunSummary {
     pub(super) cancelled: Option<String>,
     pub(super) changed_gates: Vec<StageName>,
     pub(super) withheld_secrets: Vec<String>,
+    pub(super) warnings: Vec<String>,
     /// The promotions and deployments that the run may not make, and the reason.
     pub(super) skipped_releases: Option<(Vec<String>, String)>,
     /// The stages of the file, in its order.
@@ -108,6 +109,7 @@ impl RunSummary {
             cancelled: run.cancelled.clone(),
             changed_gates: pull.map(|pull| pull.changed_gates.clone()).unwrap_or_default(),
             withheld_secrets: withheld.map(ToString::to_string).collect(),
+            warnings: run.policy.trigger.iter().flat_map(|one| &one.warnings).cloned().collect(),
             skipped_releases: no_promote.map(|reason| (releases, reason)),
             stages: Vec::new(),
             gates: Vec::new(),

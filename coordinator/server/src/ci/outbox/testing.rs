@@ -31,6 +31,7 @@ pub(super) fn with_run(state: RunState, change: impl FnOnce(&mut RunSummary)) ->
         cancelled: None,
         changed_gates: Vec::new(),
         withheld_secrets: Vec::new(),
+        warnings: Vec::new(),
         skipped_releases: None,
         stages: Vec::new(),
         gates: Vec::new(),

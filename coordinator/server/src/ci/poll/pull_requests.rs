@@ -262,6 +262,7 @@ impl Poll<'_> {
             event: TriggerEvent::PullRequest(origin),
             context: context.to_owned(),
             withheld_secrets: BTreeSet::new(),
+            warnings: Vec::new(),
         };
         // No branch of the repository can have a colon in its name.
         let branch = match &pull.fork {

@@ -164,6 +164,7 @@ impl Poll<'_> {
                 event: TriggerEvent::Push,
                 context: context.clone(),
                 withheld_secrets: BTreeSet::new(),
+                warnings: Vec::new(),
             };
             let file = files.get(&path).unwrap_or(&PipelineFile::Missing);
             let no_run = match self.start_push(push, trigger, file, defaults.get(&path)).await {

@@ -67,6 +67,7 @@ impl Poll<'_> {
             event: TriggerEvent::Schedule { schedule: schedule_name(schedule), firing: at },
             context: context.to_owned(),
             withheld_secrets: BTreeSet::new(),
+            warnings: Vec::new(),
         };
         let branch = self.repository.default_branch.clone().unwrap_or_default();
         let params = &schedule.params;

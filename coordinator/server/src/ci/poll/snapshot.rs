@@ -3,16 +3,22 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use runyard_blobs::LocalStore;
-use runyard_blobs::files::{FileError, FileListing, ScanLimits, scan_code, scan_user_path};
+use runyard_blobs::files::{
+    FileError, FileListing, FileOrigin, ScanLimits, scan_checkout, scan_user_path,
+};
 use runyard_blobs::store::ImportError;
-use runyard_pipeline::{Code, Diagnostic, Severity, Source};
-use runyard_support::error_chain;
+use runyard_blobs::{LocalStore, RelPath};
+use runyard_pipeline::{Code, Diagnostic, Severity, Source, snapshot_warnings};
+use runyard_support::{error_chain, shortened};
 use runyard_types::{Digest, ProjectName};
 
 use super::files::ValidFile;
 use super::pass::Failure;
 use crate::repositories::problem::Problem;
+
+/// Limits on a run's warnings, which are kept in the replicated state.
+const WARNINGS_MAX: usize = 8;
+const WARNING_BYTES_MAX: usize = 500;
 
 /// The stored trees of a commit.
 #[derive(Debug)]
@@ -20,6 +26,8 @@ pub(super) struct Snapshot {
     pub(super) code_root: Digest,
     /// The trees of the `file:` inputs, by path.
     pub(super) files: BTreeMap<String, Digest>,
+    /// What `runyard run` would warn about these files.
+    pub(super) warnings: Vec<String>,
 }
 
 /// Stores what the pipeline file at `path` in `checkout` needs. Blocks.
@@ -33,7 +41,9 @@ pub(super) fn store(
     let folder = root.join(Path::new(path).parent().unwrap_or(Path::new("")));
     check_ignore_files(&root)?;
     let import = |listing: Result<FileListing, FileError>| {
-        let stored = listing.map_err(ImportError::from).and_then(|one| store.import(project, &one));
+        let stored = listing
+            .map_err(ImportError::from)
+            .and_then(|one| Ok((store.import(project, &one)?, one)));
         stored.map_err(|error| {
             let text = error_chain(&error).replace(&*root.to_string_lossy(), ".");
             let text = format!("failed to store the commit's files: {text}");
@@ -46,7 +56,7 @@ pub(super) fn store(
         })
     };
     let inputs = file.parsed.pipeline.stages.iter().flat_map(|stage| stage.inputs.values());
-    let mut files = BTreeMap::new();
+    let (mut files, mut warnings) = (BTreeMap::new(), Vec::new());
     for input in inputs {
         let Source::File(name) = &input.source else { continue };
         if files.contains_key(name) {
@@ -56,9 +66,27 @@ pub(super) fn store(
         if resolve_inside(&root, &place).is_none() {
             return Err(Failure::invalid(missing_input(path, file, name)));
         }
-        files.insert(name.clone(), import(scan_user_path(&place, ScanLimits::default()))?);
+        let (tree, listing) = import(scan_user_path(&place, ScanLimits::default()))?;
+        warnings.extend(listing.gap_warnings(&format!("`file:{name}`"), FileOrigin::Commit));
+        files.insert(name.clone(), tree);
     }
-    Ok(Snapshot { code_root: import(scan_code(&folder, ScanLimits::default()))?, files })
+    let (code_root, code) = import(scan_checkout(&folder, ScanLimits::default()))?;
+    warnings.extend(code.gap_warnings("the code snapshot", FileOrigin::Commit));
+    let paths = code.tree_paths();
+    let paths: Vec<&str> = paths.iter().map(RelPath::as_str).collect();
+    let upgrade = "runyard validate --upgrade";
+    warnings.extend(snapshot_warnings(&file.parsed.pipeline, &[], &paths, upgrade));
+    Ok(Snapshot { code_root, files, warnings: bounded(&warnings) })
+}
+
+fn bounded(warnings: &[String]) -> Vec<String> {
+    let first = warnings.iter().take(WARNINGS_MAX);
+    let mut kept: Vec<String> = first.map(|text| shortened(text, WARNING_BYTES_MAX)).collect();
+    if warnings.len() > WARNINGS_MAX {
+        let more = warnings.len() - WARNINGS_MAX;
+        kept.push(format!("{more} more; `runyard plan` in a clone shows all"));
+    }
+    kept
 }
 
 /// Follows symlinks, and returns the result if it is one of the commit's files or directories.
@@ -68,8 +96,8 @@ fn resolve_inside(root: &Path, path: &Path) -> Option<PathBuf> {
     names.all(|name| name.as_os_str() != ".git").then(|| real.clone())
 }
 
-/// Refuses ignore files that link out of the checkout, because the scan would read their targets
-/// on the coordinator's disk.
+/// Refuses a `.runyardignore` that links out of the checkout, because the scan would read its
+/// target on the coordinator's disk.
 fn check_ignore_files(root: &Path) -> Result<(), Failure> {
     let mut dirs = vec![root.to_owned()];
     while let Some(dir) = dirs.pop() {
@@ -80,7 +108,7 @@ fn check_ignore_files(root: &Path) -> Result<(), Failure> {
             if kind.is_dir() && name != ".git" {
                 dirs.push(path);
             } else if kind.is_symlink()
-                && (name == ".gitignore" || name == ".runyardignore")
+                && name == ".runyardignore"
                 && resolve_inside(root, &path).is_none()
             {
                 return Err(Failure::invalid(format!(

@@ -47,7 +47,7 @@ impl Poll<'_> {
         if no_promote.is_none() {
             self.check_not_older(trigger).await?;
         }
-        let mut command = self.build(&request).await?;
+        let (mut command, warnings) = self.build(&request).await?;
         // A branch must not choose which secrets are sent requests, or which runs it holds up.
         if no_promote.is_some() {
             let files = self.default_files().await?;
@@ -55,7 +55,7 @@ impl Poll<'_> {
             command.pipeline.notify = trusted.map(|one| one.notify.clone()).unwrap_or_default();
             command.pipeline.concurrency = trusted.and_then(|one| one.concurrency.clone());
         }
-        let trigger = Some(Box::new(request.trigger));
+        let trigger = Some(Box::new(RunTrigger { warnings, ..request.trigger }));
         command.policy = RunPolicy { trigger, no_promote, groups: Vec::new() };
         limit_secrets(&self.ctx.replicated.local_view().state, &mut command)?;
         command.policy.groups = concurrency_groups(&command).map_err(Failure::invalid)?;
@@ -97,8 +97,8 @@ impl Poll<'_> {
         )))
     }
 
-    /// Stores the commit's files and validates the submission.
-    async fn build(&self, request: &RunRequest<'_>) -> Result<SubmitRun, Failure> {
+    /// Stores the commit's files and validates the submission. Also returns the files' warnings.
+    async fn build(&self, request: &RunRequest<'_>) -> Result<(SubmitRun, Vec<String>), Failure> {
         let RunRequest { trigger, commit, .. } = request;
         let project = self.key.0.clone();
         storage_quota::check_stored(&self.ctx.replicated, &self.ctx.store, &project)
@@ -134,7 +134,7 @@ impl Poll<'_> {
                 ..Default::default()
             };
             match validate(&ctx, &submission, BlobRequirement::Stored) {
-                Ok(valid) => Ok(valid.into_command(idempotency, git, false, 0)),
+                Ok(valid) => Ok((valid.into_command(idempotency, git, false, 0), stored.warnings)),
                 Err(status) if status.code() == Code::InvalidArgument => {
                     Err(Failure::invalid(shortened(status.message(), 8 << 10)))
                 }

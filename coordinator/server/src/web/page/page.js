@@ -227,6 +227,7 @@ function triggerFacts({ name, trigger }) {
     ["Trigger", event], ["Repository", trigger.repository + ", " + trigger.file], ["Approved by", trigger.approver],
     ["Changed gates", trigger.changed_gates.join(", ") + (trigger.awaits_gate_approval ? pending : "")],
     ["Withheld secrets", trigger.withheld_secrets.join(", ")],
+    ...(trigger.warnings || []).map((warning) => ["Warning", warning]),
   ];
 }
 

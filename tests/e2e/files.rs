@@ -1,0 +1,69 @@
+//! Tests what reaches a stage and what it leaves: tracked files, links, `exclude:` and log tails.
+
+use std::process::Command;
+
+use runyard_harness::{Cluster, write_files};
+
+const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
+
+const PIPELINE: &str = r#"version: 2
+name: files
+stages:
+  fetch:
+    run: sh layout.sh
+    code: [layout.sh, scr]
+    outputs:
+      hub: { path: hub, exclude: ["*.lock"] }
+      snapshot: hub/snapshots/r1
+  use:
+    inputs: { hub: { from: fetch.hub, at: a }, snapshot: { from: fetch.snapshot, at: b } }
+    retry: 0
+    run: |
+      test -L a/snapshots/r1/model.bin
+      test ! -e a/x.lock
+      echo "got" $(cat a/latest/model.bin b/model.bin tuned.json)
+      for i in $(seq 3000); do printf '\router %d\n\rinner %d\033[A' "$i" "$i"; done
+      echo "the real reason"
+      exit 1
+"#;
+
+const LAYOUT: &str = "mkdir -p hub/blobs hub/snapshots/r1; echo weights > hub/blobs/aa
+ln -s ../../blobs/aa hub/snapshots/r1/model.bin; ln -s \"$PWD/hub/snapshots/r1\" hub/latest
+mkfifo hub/x.lock
+";
+
+#[test]
+fn tracked_files_and_links_reach_stages_and_tails_show_a_bar_once() {
+    if runyard_testkit::skip_without(&["git"]) {
+        return;
+    }
+    let cluster = Cluster::builder(BINARY).agents(1).start();
+    let folder = cluster.folder("files");
+    let files = [("runyard.yaml", PIPELINE), ("layout.sh", LAYOUT), ("tuned.json", "tracked\n")];
+    write_files(&folder, &files);
+    write_files(&folder, &[(".gitignore", "*.json\n")]);
+    for arguments in [&["init", "-q"][..], &["add", "-f", "."]] {
+        let git = Command::new("git").arg("-C").arg(&folder).args(arguments).status();
+        assert!(git.expect("git runs").success());
+    }
+    let unmatched = "the `code:` pattern `scr` matches no file";
+    let validated = cluster.cli(&folder, &["validate"]).exits(0);
+    assert!(validated.stderr.contains(unmatched), "{validated}");
+    let ran = cluster.cli(&folder, &["run", "--wait", "-o", "markdown"]).exits(1);
+    assert!(ran.stderr.contains(unmatched), "{ran}");
+
+    let why = cluster.cli(&folder, &["why", "files-1/use"]).exits(0);
+    let tail = cluster.cli(&folder, &["logs", "--tail", "4", "files-1/use"]).exits(0);
+    let last = "got weights weights tracked\nouter 3000\ninner 3000\nthe real reason\n";
+    assert_eq!(tail.stdout, last);
+    for shown in [&ran, &why] {
+        assert!(last.lines().all(|line| shown.stdout.contains(line)), "{shown}");
+        assert_eq!(shown.stdout.matches("inner").count(), 1, "{shown}");
+    }
+    let all = cluster.cli(&folder, &["logs", "files-1/use"]).exits(0);
+    assert_eq!(all.stdout.matches("\rinner").count(), 3000);
+
+    cluster.cli(&folder, &["artifacts", "get", "files-1/fetch:hub", "--into", "got"]).exits(0);
+    let link = fs_err::read_link(folder.join("got/fetch/hub/latest")).expect("is a link");
+    assert_eq!(link.to_str(), Some("snapshots/r1"));
+}
