@@ -3,7 +3,7 @@
 #   runyard run -p model=search        # a better model
 #   runyard run -p model=starved       # a worse model: the gate rejects it
 #   runyard run -p model=svc -p fault=true   # passes the gate, fails in production, is rolled back
-version: 1
+version: 2
 name: digits
 
 triggers:                         # these apply once `runyard repos add` has connected the repository
