@@ -139,7 +139,9 @@ fn user_repository_is_onboarded_then_gated_retried_and_cancelled() {
     // Three lines for the evaluation, `init` for the rest, one line for the mount.
     change(&folder.join("eval.py"), LAST_LINE, &format!("{THREE_LINES}{LAST_LINE}"));
     let said = home.cli(&["init"]).exits(0);
-    assert!(said.stderr.contains("found data data"), "{said}");
+    for part in ["found data data", "1 gap to fill in", "gate: the bounds on `correct`"] {
+        assert!(said.stderr.contains(part), "`{part}` is missing in {said}");
+    }
     let mount = format!(
         "stages:\n  sites: {{ run: \"cat there/sites.txt\", inputs: {{ there: {{ from: \"mount:{}\", at: there }} }} }}",
         share.display()
@@ -244,4 +246,26 @@ fn user_repository_is_onboarded_then_gated_retried_and_cancelled() {
 
     assert!(dev.stop().success());
     wait_none_left(&root);
+}
+
+#[test]
+fn init_reports_gaps_in_its_output_and_fails_only_if_strict() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let stages =
+        "stages: { count: { cmd: wc posts.csv > n.txt, deps: [posts.csv], outs: [n.txt] } }";
+    write_files(dir.path(), &[("dvc.yaml", stages), ("posts.csv.dvc", "outs: [path: posts.csv]")]);
+    let home = UserHome::new(BINARY, dir.path(), crate::target_tmpdir().join("cache"));
+    let init =
+        |flags: &[&str]| home.cli(&[&["init", "--name", "posts", "--force"], flags].concat());
+
+    let said = init(&[]).exits(0);
+    assert!(said.stderr.contains("dvc pull") && !said.stderr.contains('✓'), "{said}");
+    let answer = init(&["--strict", "-o", "json"]).exits(3).json();
+    assert_eq!(answer["complete"], false, "{answer}");
+    assert_eq!(answer["gaps"][0]["stage"], "count", "{answer}");
+    home.cli(&["validate"]).exits(0);
+
+    write_files(dir.path(), &[("posts.csv", "1\n")]);
+    assert_eq!(init(&["--strict", "-o", "json"]).exits(0).json()["complete"], true);
+    home.cli(&["validate", "--strict"]).exits(0);
 }

@@ -2,21 +2,28 @@
 //!
 //! `repository` finds the scripts, the Python environment and the data. `python`, `options`,
 //! `argv` and `subcommands` extract each script's command-line options, and `role` classifies
-//! them. `compose` turns the result into YAML.
+//! them. `saving` finds its checkpoints, and `dvc` reads DVC's files. `compose` turns the result
+//! into YAML.
 //!
-//! Invariant: this crate never executes the repository's code and writes no file.
+//! Invariant: this crate never executes the repository's code and writes no file. What it cannot
+//! determine is a [`PipelineGap`].
 
 mod argv;
 mod compose;
+mod dvc;
+mod gap;
 mod ignore;
 mod options;
+mod paths;
 mod python;
 mod repository;
 mod role;
+mod saving;
 mod subcommands;
 
 use std::path::Path;
 
+pub use gap::PipelineGap;
 pub use ignore::NAME as IGNORE_FILE_NAME;
 pub use repository::DataPath;
 
@@ -25,8 +32,12 @@ pub use repository::DataPath;
 pub struct GeneratedPipeline {
     /// The contents of the pipeline file.
     pub text: String,
-    /// Guesses and next steps to show to the user.
+    /// What the user must fill in or check. The pipeline is complete only if this is empty.
+    pub gaps: Vec<PipelineGap>,
+    /// Remarks that need no action.
     pub notes: Vec<String>,
+    /// The names of the stages that were imported from `dvc.yaml`.
+    pub imported: Vec<String>,
     /// The contents of the ignore file; `None` if the repository already has one.
     pub ignore_text: Option<String>,
     /// The detected scripts, in the order in which they run.
@@ -46,10 +57,17 @@ pub struct DetectedScript {
 
 /// Generates a pipeline called `name` for the repository at the absolute path `root`.
 ///
-/// Files that cannot be read are skipped.
+/// The stages come from `dvc.yaml` if it has any, and otherwise from the repository's scripts.
 pub fn generate(root: &Path, name: &str) -> GeneratedPipeline {
-    let repository = repository::read(root);
-    let composed = compose::compose(&repository, name, root);
+    let mut repository = repository::list(root);
+    let composed = match dvc::read(root, &repository.files) {
+        Some(project) => compose::from_dvc(&project, &repository, name, root),
+        None => {
+            repository.find_scripts(root);
+            compose::compose(&repository, name, root)
+        }
+    };
+    let ignore_text = ignore::text(root, &repository, &composed.text);
     let scripts = repository
         .scripts()
         .map(|script| DetectedScript {
@@ -60,12 +78,18 @@ pub fn generate(root: &Path, name: &str) -> GeneratedPipeline {
     GeneratedPipeline {
         text: composed.text,
         notes: composed.notes,
-        ignore_text: ignore::text(root, &repository),
+        gaps: composed.gaps,
+        imported: composed.imported,
+        ignore_text,
         scripts,
         data: repository.data,
     }
 }
 
+#[cfg(test)]
+mod dvc_tests;
+#[cfg(test)]
+mod gap_tests;
 #[cfg(test)]
 mod tests;
 #[cfg(test)]

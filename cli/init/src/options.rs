@@ -65,7 +65,9 @@ pub(super) fn parse_argparse_option(call: &PyCall) -> Option<ScriptOption> {
         return None;
     }
     // A parameter holds a single value, so multi-valued options are skipped.
-    if call.keyword("nargs").is_some() {
+    let is_optional_place =
+        flag.is_none() && call.keyword("nargs") == Some(&PyValue::Text("?".into()));
+    if call.keyword("nargs").is_some() && !is_optional_place {
         return None;
     }
     let action = match call.keyword("action") {
@@ -77,7 +79,15 @@ pub(super) fn parse_argparse_option(call: &PyCall) -> Option<ScriptOption> {
         return None;
     }
     let switch = action != "store";
-    build(call, flag.cloned(), bare.cloned(), switch, flag.is_none())
+    let mut option = build(call, flag.cloned(), bare.cloned(), switch, flag.is_none())?;
+    option.required &= !is_optional_place;
+    // Without `type`, a value from the command line stays a string, and `type=bool` makes "false"
+    // true. Passing such an option its own default would change the script's behaviour.
+    let is_unconverted = call.keyword("type").is_none() && option.kind != OptionType::Text;
+    if !switch && (is_unconverted || option.kind == OptionType::Bool) {
+        option.default = None;
+    }
+    Some(option)
 }
 
 fn click(call: &PyCall, positional: bool) -> Option<ScriptOption> {
@@ -120,6 +130,9 @@ fn build(
         (_, Some(PyValue::Code(code))) if code.contains("Choice") => quoted(code),
         _ => Vec::new(),
     };
+    // argparse does not check the default against the choices, but a parameter does.
+    let choices =
+        if default.as_ref().is_none_or(|d| choices.contains(d)) { choices } else { Vec::new() };
     let kind = if switch { OptionType::Bool } else { kind(call.keyword("type"), default.as_ref()) };
     let help = match call.keyword("help") {
         Some(PyValue::Text(help)) => help.split_whitespace().collect::<Vec<_>>().join(" "),

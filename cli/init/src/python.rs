@@ -75,8 +75,15 @@ fn receiver(before: &[PyToken]) -> Option<PyValue> {
 /// Returns the variables that are assigned a path, as in `MODEL = Path("models") / "net.pt"`, each
 /// with its first value.
 pub(super) fn constants(text: &str) -> BTreeMap<String, String> {
+    constants_with(text, BTreeMap::new())
+}
+
+/// Like [`constants`], starting from variables whose values are already known.
+pub(super) fn constants_with(
+    text: &str,
+    mut constants: BTreeMap<String, String>,
+) -> BTreeMap<String, String> {
     let tokens = tokens(text);
-    let mut constants = BTreeMap::new();
     for (at, pair) in tokens.windows(2).enumerate() {
         let [PyToken::Name(name), PyToken::Mark('=')] = pair else { continue };
         let argument = at > 0 && matches!(tokens[at - 1], PyToken::Mark('(' | ','));
@@ -184,6 +191,15 @@ pub(super) fn strings(text: &str) -> Vec<String> {
             _ => None,
         })
         .collect()
+}
+
+/// Returns the names in `text`, with dotted names split into their parts.
+pub(super) fn identifiers(text: &str) -> Vec<String> {
+    let names = tokens(text).into_iter().filter_map(|token| match token {
+        PyToken::Name(name) => Some(name),
+        _ => None,
+    });
+    names.flat_map(|name| name.split('.').map(str::to_owned).collect::<Vec<_>>()).collect()
 }
 
 /// A variable that is assigned an element of `sys.argv`.

@@ -1,5 +1,6 @@
 //! Analyses a repository: its scripts, its Python requirements and the data that git ignores.
 
+mod code;
 mod config;
 mod data;
 mod environment;
@@ -12,12 +13,15 @@ mod script;
 
 use std::path::Path;
 
+pub(super) use code::CodeIndex;
 pub(super) use config::MODEL_ENDINGS;
 pub(super) use data::within;
 pub(super) use environment::Environment;
-pub(super) use script::{Script, is_relative};
+pub(super) use files::{RepositoryFiles, folder_of};
+pub(super) use find::is_auxiliary_file;
+pub(super) use launch::quote_path_for_shell;
+pub(super) use script::{Script, read_text};
 
-use files::RepositoryFiles;
 use find::{ScriptFinder, ScriptPurpose};
 
 /// A data file or directory.
@@ -57,35 +61,54 @@ pub(super) struct Repository {
     pub(super) default_branch: Option<String>,
     /// Whether the repository has notebooks, which are not analysed.
     pub(super) notebooks: bool,
-    files: RepositoryFiles,
+    /// Why a script was not chosen although there were candidates, with the remedy.
+    pub(super) undecided: Vec<String>,
+    /// The paths that git ignores; directories end in `/`.
+    pub(super) ignored: Vec<String>,
+    pub(super) files: RepositoryFiles,
 }
 
-/// Analyses the repository at `root`, skipping unreadable files.
-pub(super) fn read(root: &Path) -> Repository {
+/// Lists the files of the repository at `root`, and detects its environment.
+pub(super) fn list(root: &Path) -> Repository {
     let files = RepositoryFiles::read(root);
-    let environment = Environment::read(root, &files);
-    let search = ScriptFinder::new(root, &files, &environment);
     let ignored = git::ignored(root);
-    let mut repository = Repository {
-        prepare: search.find(ScriptPurpose::Prepare),
-        train: search.find(ScriptPurpose::Train),
-        eval: search.find(ScriptPurpose::Eval),
-        serve: search.find(ScriptPurpose::Serve),
+    Repository {
         in_git: ignored.is_some(),
+        ignored: ignored.unwrap_or_default(),
         default_branch: git::default_branch(root),
         notebooks: files.has_notebooks(),
-        environment: environment.clone(),
+        environment: Environment::read(root, &files),
+        files,
         ..Repository::default()
-    };
-    repository.data = data::find(root, ignored.as_deref(), &files.links, &repository);
-    repository.scattered = data::scattered(&mut repository.data);
-    repository.untracked_data = data::untracked(root, &git::untracked(root), &repository);
-    repository.absent = data::absent(root, &repository);
-    repository.files = files;
-    repository
+    }
 }
 
 impl Repository {
+    /// Finds and analyses the scripts and their data, skipping unreadable files.
+    pub(super) fn find_scripts(&mut self, root: &Path) {
+        if let projects @ [first, _, _, ..] = environment::separate_projects(&self.files).as_slice()
+        {
+            self.undecided.push(format!(
+                "this directory holds {} projects with their own dependencies: run `runyard init` in one of \
+                 them, such as `{first}`",
+                projects.len()
+            ));
+            return;
+        }
+        let search = ScriptFinder::new(root, &self.files, &self.environment);
+        let mut undecided = Vec::new();
+        let mut find = |job| search.find(job).map_err(|why| undecided.push(why)).ok().flatten();
+        let (prepare, train) = (find(ScriptPurpose::Prepare), find(ScriptPurpose::Train));
+        let (eval, serve) = (find(ScriptPurpose::Eval), find(ScriptPurpose::Serve));
+        (self.prepare, self.train, self.eval, self.serve) = (prepare, train, eval, serve);
+        self.undecided = undecided;
+        let ignored = self.in_git.then_some(self.ignored.as_slice());
+        self.data = data::find(root, ignored, &self.files.links, self);
+        self.scattered = data::scattered(&mut self.data);
+        self.untracked_data = data::untracked(root, &git::untracked(root), self);
+        self.absent = data::absent(root, self);
+    }
+
     /// Returns whether the code snapshot contains `path` or anything under it.
     pub(super) fn snapshot_contains(&self, path: &str) -> bool {
         self.files.has(path) || self.files.has_folder(path)

@@ -52,6 +52,14 @@ pub(super) fn role(option: &ScriptOption, writes_model: bool) -> OptionRole {
     if path_like { OptionRole::Path } else { OptionRole::Value }
 }
 
+/// Returns whether an option's name or help says that its value is a path.
+pub(super) fn is_path_option(option: &ScriptOption) -> bool {
+    let text = format!("{} {}", option.name, option.help).to_ascii_lowercase();
+    text.split(|c: char| !c.is_ascii_alphabetic()).any(|word| {
+        matches!(word, "path" | "dir" | "directory" | "folder" | "datadir" | "dataroot")
+    })
+}
+
 /// Returns whether an option's name suggests an output path.
 pub(super) fn is_output_option_name(name: &str) -> bool {
     name.split(['-', '_']).any(|part| OUT.contains(&part))

@@ -21,9 +21,10 @@ parser = argparse.ArgumentParser()
 parser.add_argument("--model", required=True)
 parser.add_argument("--data", default="data/wine.csv")
 rows = csv.writer(open("rows.csv", "w"))
+rows.writerow(["id", "y_true", "y_pred"])
 "#;
 
-fn repository_with(files: &[(&str, &str)]) -> tempfile::TempDir {
+pub(crate) fn repository_with(files: &[(&str, &str)]) -> tempfile::TempDir {
     let dir = tempfile::tempdir().expect("tempdir");
     for (name, text) in files {
         let path = dir.path().join(name);
@@ -33,7 +34,7 @@ fn repository_with(files: &[(&str, &str)]) -> tempfile::TempDir {
     dir
 }
 
-fn git_init(dir: &Path) {
+pub(crate) fn git_init(dir: &Path) {
     let quiet = |arguments: &[&str]| {
         let status = Command::new("git")
             .arg("-C")
@@ -48,9 +49,9 @@ fn git_init(dir: &Path) {
 }
 
 /// Generates the pipeline for `dir` and asserts that it parses without warnings.
-fn written(dir: &Path) -> compose::GeneratedPipeline {
-    let repository = repository::read(dir);
-    let mut composed = compose::compose(&repository, "wine", Path::new("/repo"));
+/// The notes and gaps are appended to its text.
+pub(crate) fn written(dir: &Path) -> GeneratedPipeline {
+    let mut composed = generate(dir, "wine");
     match runyard_pipeline::parse("runyard.yaml", &composed.text) {
         Ok(parsed) => {
             let warnings: Vec<String> =
@@ -62,7 +63,15 @@ fn written(dir: &Path) -> compose::GeneratedPipeline {
             panic!("{}\n{}", composed.text, shown.join("\n"));
         }
     }
-    composed.text.push_str(&format!("\n--- notes\n{}\n", composed.notes.join("\n")));
+    assert_eq!(composed.text.matches("# TODO:").count(), composed.gaps.len(), "{}", composed.text);
+    composed.text.push_str(&format!("\n--- notes\n{}\n--- gaps\n", composed.notes.join("\n")));
+    for gap in &composed.gaps {
+        composed.text.push_str(&format!(
+            "{}: {}\n",
+            gap.stage.as_deref().unwrap_or("-"),
+            gap.message
+        ));
+    }
     composed
 }
 
@@ -108,11 +117,14 @@ fn init_handles_scripts_without_options_outside_git() {
 fn a_repository_without_scripts_gets_a_stage_to_edit() {
     let dir = repository_with(&[("README.md", "hello")]);
     let text = written(dir.path()).text;
-    assert!(text.contains("hello:") && text.contains("there is no train.py"), "{text}");
+    assert!(
+        text.contains("todo:") && text.contains("exit 1") && text.contains("there is no train.py"),
+        "{text}"
+    );
 }
 
 /// Generates the pipeline for a repository with these files. Returns it parsed and as text.
-fn pipeline(files: &[(&str, &str)]) -> (runyard_pipeline::Pipeline, String) {
+pub(crate) fn pipeline(files: &[(&str, &str)]) -> (runyard_pipeline::Pipeline, String) {
     let dir = repository_with(files);
     git_init(dir.path());
     let text = written(dir.path()).text;
@@ -121,11 +133,10 @@ fn pipeline(files: &[(&str, &str)]) -> (runyard_pipeline::Pipeline, String) {
     (parsed.pipeline, text)
 }
 
-/// Returns the `eval` stage's command and result files. Asserts that the pipeline has a gate.
+/// Returns the `eval` stage's command and result files.
 fn evaluation(files: &[(&str, &str)]) -> (String, Vec<String>) {
     let (pipeline, text) = pipeline(files);
     let stage = pipeline.stage("eval").unwrap_or_else(|| panic!("no evaluation in\n{text}"));
-    assert!(pipeline.stage("gate").is_some(), "the rows are good for a gate:\n{text}");
     let results = stage.results.as_ref().map(|results| results.files.clone()).unwrap_or_default();
     (stage.command().unwrap_or_default().to_owned(), results)
 }
@@ -207,7 +218,7 @@ fn predictions_of_a_plain_sys_argv_script_are_results() {
 
 #[test]
 fn script_writing_to_runyard_results_needs_no_results_pattern() {
-    let eval = "import os\nout = os.environ['RUNYARD_RESULTS']\n";
+    let eval = "import os\nout = os.environ['RUNYARD_RESULTS']\nwrite(out, ['id', 'correct'])\n";
     let dir = repository_with(&[("train.py", "open('out/m', 'w')"), ("eval.py", eval)]);
     let text = written(dir.path()).text;
     assert!(!text.contains("results: \"") && text.contains("\n  gate:"), "{text}");
@@ -220,7 +231,11 @@ fn huge_data_is_a_mount() {
     // A sparse file has the length without using disk space.
     huge.set_len(compose::MOUNT_BYTES + 1).expect("a long file");
     let text = written(dir.path()).text;
-    assert!(text.contains("mount:/repo/data") && text.contains("file:data"), "{text}");
+    assert!(
+        text.contains(&format!("mount:{}/data", dir.path().display()))
+            && text.contains("file:data"),
+        "{text}"
+    );
 }
 
 #[test]
@@ -232,11 +247,11 @@ fn hostile_scripts_and_names_still_give_a_file_that_parses() {
                  p.add_argument('--out', default='/abs/dir')\n";
     let dir = repository_with(&[("train.py", train)]);
     let text = written(dir.path()).text;
-    assert!(!text.contains("/abs/dir") && !text.contains("etc/x"), "{text}");
+    assert!(!text.contains("/abs/dir") && text.contains("path: out,"), "{text}");
 }
 
 /// Returns the commands of the named stages, and the generated text.
-fn commands(files: &[(&str, &str)], stages: &[&str]) -> (Vec<String>, String) {
+pub(crate) fn commands(files: &[(&str, &str)], stages: &[&str]) -> (Vec<String>, String) {
     let (pipeline, text) = pipeline(files);
     let command = |name: &&str| {
         let stage = pipeline.stage(name).unwrap_or_else(|| panic!("no stage {name} in\n{text}"));
@@ -345,8 +360,7 @@ fn regression_model_is_gated_on_absolute_error() {
         "m = joblib.load('out/model.joblib')\njson.dump(scores, open('metrics.json', 'w'))\n";
     let (parsed, text) = pipeline(&[("train.py", SAVE), ("eval.py", eval)]);
     assert!(
-        parsed.stage("gate").is_none()
-            && text.contains("set it to check one of the evaluation's metrics"),
+        parsed.stage("gate").is_none() && text.contains("set the check to one of them"),
         "{text}"
     );
 }
@@ -366,8 +380,9 @@ fn gate_checks_a_metric_that_the_results_can_supply() {
         ("'auc'", "", "metric: correct, min: 0.5"),
         ("'rmse'", "", "metric: rmse, goal: min"),
         ("'score'", rows, "metric: score, goal: max"),
-        ("'error'", rows, "metric: correct,"),
-        ("'auc'", rows, "`auc` needs the columns `y_true`"),
+        ("'y_true', 'y_score'", rows, "metric: roc_auc,"),
+        ("'error'", rows, "# gate:"),
+        ("'auc', 'label'", rows, "# gate:"),
         ("'roc_auc'", flat, "metric: roc_auc, min: 0.5 }"),
         ("'log_loss'", flat, "metric: log_loss, goal: min"),
     ] {
@@ -413,26 +428,21 @@ fn model_path_is_found_in_config_file() {
 fn eval_stage_without_model_path_is_commented_out_and_restorable() {
     let train = "import yaml\ncfg = yaml.safe_load(open('config.yaml'))\nrun(cfg)\n";
     let eval = "import argparse\np.add_argument('--model', required=True)\np.add_argument('--batch', default=8)\n\
-                frame.to_csv('rows.csv')\n";
+                frame[['id', 'correct']].to_csv('rows.csv')\n";
     let files = [("train.py", train), ("eval.py", eval), ("config.yaml", "lr: 1\n")];
     let (parsed, text) = pipeline(&files);
     assert!(parsed.stage("eval").is_none() && parsed.stage("train").is_some(), "{text}");
-    assert!(text.contains("eval.py needs the model. Declare its path"), "{text}");
+    assert!(text.contains("eval.py needs the model: declare its path"), "{text}");
     // Uncomment the stages as the user would.
     let file = text.split("\n--- notes").next().unwrap_or_default();
-    let finished: String = file
-        .replace("    # outputs: {", "    outputs: {")
-        .lines()
-        .map(|line| {
-            format!(
-                    "{}\n",
-                    line.strip_prefix("  # ")
-                        .filter(|l| !l.starts_with(char::is_uppercase)
-                            && !l.contains("needs the model"))
-                        .map_or(line.to_owned(), |l| format!("  {l}"))
-                )
-        })
-        .collect();
+    let mut in_gap = false;
+    let mut finished = String::new();
+    for line in file.replace("    # outputs: {", "    outputs: {").lines() {
+        in_gap = line.contains("# TODO:") || in_gap && line.contains("#       ");
+        let code =
+            line.strip_prefix("  # ").filter(|l| !in_gap && !l.starts_with(char::is_uppercase));
+        finished.push_str(&code.map_or(format!("{line}\n"), |code| format!("  {code}\n")));
+    }
     let parsed = runyard_pipeline::parse("runyard.yaml", &finished);
     let parsed = parsed.unwrap_or_else(|found| panic!("{finished}\n{found:?}")).pipeline;
     assert!(parsed.stage("eval").is_some() && parsed.stage("gate").is_some(), "{finished}");
@@ -498,7 +508,7 @@ fn a_web_application_is_served_as_it_is() {
     let serve = "from fastapi import FastAPI\napp = FastAPI()\nmodel = joblib.load('out/m.joblib')\n\
                  @app.get('/health')\ndef health(): ...\n";
     let train = "joblib.dump(m, 'out/m.joblib')\n";
-    let eval = "m = joblib.load('out/m.joblib')\nframe.to_csv('rows.csv')\n";
+    let eval = "m = joblib.load('out/m.joblib')\nframe[['id', 'correct']].to_csv('rows.csv')\n";
     for (path, application) in [("app.py", "app:app"), ("my work/app.py", "'my work.app:app'")] {
         let files = [
             ("train.py", train),

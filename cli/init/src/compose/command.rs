@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use crate::options::ScriptOption;
+use crate::paths::is_relative;
 use crate::python::PyValue;
-use crate::repository::{Script, is_relative};
+use crate::repository::Script;
 
 /// A command line under construction. Flags appear in the order added, and positional arguments in
 /// the script's order.
@@ -27,6 +28,11 @@ impl ScriptCommandLine {
         }
         let place = script.options.iter().position(|known| known.name == option.name);
         self.by_place.insert(place.unwrap_or(usize::MAX), value.to_owned());
+    }
+
+    /// Sets a switch.
+    pub(super) fn switch(&mut self, option: &ScriptOption) {
+        self.parts.push(option.flag.clone());
     }
 
     /// Renders the command. Unset positional arguments that precede a set one are filled in with

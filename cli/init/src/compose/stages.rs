@@ -6,14 +6,17 @@ mod metric;
 mod model_dir;
 mod release;
 mod results;
+mod train;
 
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use super::yaml;
+use super::yaml::command as quoted;
+use super::{PLACEHOLDER_STAGE, yaml};
+use crate::gap::PipelineGap;
 use crate::options::ScriptOption;
 use crate::python::PyValue;
-use crate::repository::{Repository, Script, within};
+use crate::repository::{CodeIndex, Repository, Script, within};
 use crate::role::{OptionRole, role};
 
 /// Accumulates the generated stages, parameters and notes.
@@ -26,6 +29,14 @@ pub(super) struct PipelineComposer<'a> {
     uploads: BTreeSet<String>,
     text: String,
     notes: Vec<String>,
+    /// The gaps that belong to no stage.
+    pub(super) pipeline_gaps: Vec<PipelineGap>,
+    pub(super) stage_gaps: Vec<PipelineGap>,
+    /// The name of the stage that is being written.
+    stage: &'static str,
+    code: CodeIndex,
+    /// Whether the gate was written, and not commented out.
+    has_gate: bool,
     /// The directory that training writes the model to, if known.
     model: Option<String>,
     /// The model's file name in that directory, if the model is a single file with a known name.
@@ -55,7 +66,14 @@ impl<'a> PipelineComposer<'a> {
     pub(super) fn new(repository: &'a Repository, name: &'a str, root: &'a Path) -> Self {
         let (params, text, notes) = (Vec::new(), String::new(), Vec::new());
         let (model, file, made, rows) = (None, None, Vec::new(), ResultsFormat::Nothing);
+        let scripts = repository.scripts().map(|script| script.path.clone()).collect();
+        let data: Vec<&str> = repository.data.iter().map(|data| data.path.as_str()).collect();
         Self {
+            pipeline_gaps: Vec::new(),
+            stage_gaps: Vec::new(),
+            stage: "",
+            code: CodeIndex::new(root, &repository.files, &scripts, &data),
+            has_gate: false,
             repository,
             name,
             root,
@@ -86,7 +104,8 @@ impl<'a> PipelineComposer<'a> {
     /// Writes all stages.
     pub(super) fn all(&mut self) {
         let repository = self.repository;
-        let Some(train) = &repository.train else { return self.hello() };
+        repository.undecided.iter().for_each(|message| self.pipeline_gap(message));
+        let Some(train) = &repository.train else { return self.placeholder() };
         if let Some(prepare) = &repository.prepare {
             self.prepare(prepare);
         }
@@ -97,30 +116,24 @@ impl<'a> PipelineComposer<'a> {
                     self.eval(eval);
                     self.gate();
                 }
-                None => self.unfinished(train, eval),
+                None => self.unfinished(eval),
             }
         }
         match (&repository.serve, &self.model) {
             (Some(serve), Some(_)) => self.serve(serve),
             (Some(serve), None) => {
-                self.notes
-                    .push(format!("no stage was generated for {}: it needs the model", serve.path));
+                self.pipeline_gap(&format!(
+                    "no stage was generated for {}: it needs the model",
+                    serve.path
+                ));
             }
             (None, _) => {}
         }
         for (folder, files) in &repository.scattered {
-            self.notes.push(format!(
+            self.pipeline_gap(&format!(
                 "{files} files in {folder} are not used as inputs because git tracks other files there: \
                  move them to their own directory"
             ));
-        }
-        for absent in &repository.absent {
-            if !self.made.iter().any(|(_, path)| *path == absent.path) {
-                self.notes.push(format!(
-                    "`{}` does not exist, but {} reads it",
-                    absent.path, absent.script
-                ));
-            }
         }
     }
 
@@ -129,14 +142,34 @@ impl<'a> PipelineComposer<'a> {
         self.text.push('\n');
     }
 
-    fn hello(&mut self) {
-        self.line("  # No training script was found: there is no train.py, and no command or make target named");
-        self.line("  # `train`. Put your training command here and declare its outputs:");
-        self.line("  #   run: python fit.py");
-        self.line("  #   outputs: { model: { path: out, type: model } }");
-        self.line("  hello:");
-        self.line("    run: echo \"put your command here\"");
-        self.notes.push("no training script found; edit the stage `hello`".into());
+    /// Records a gap of the current stage, and writes it as a comment indented by `indent` spaces.
+    fn gap(&mut self, indent: usize, message: &str) {
+        let gap = PipelineGap::new(Some(self.stage), message);
+        self.text.push_str(&gap.comment(indent));
+        self.stage_gaps.push(gap);
+    }
+
+    fn pipeline_gap(&mut self, message: &str) {
+        self.pipeline_gaps.push(PipelineGap::new(None, message));
+    }
+
+    /// Writes `code:` for a stage that runs `script`, if that saves any reruns.
+    fn write_code(&mut self, script: &Script, command: &str) {
+        if let Some(patterns) = self.code.patterns(&BTreeSet::from([script.path.clone()]), command)
+        {
+            self.line(&format!("    {}", yaml::code(&patterns)));
+        }
+    }
+
+    fn placeholder(&mut self) {
+        if self.repository.undecided.is_empty() {
+            self.pipeline_gap(
+                "no training script was found: there is no train.py, and no command or make target named \
+                 `train`; put your command in the stage `todo` and declare its outputs",
+            );
+        }
+        self.text.push_str(PLACEHOLDER_STAGE);
+        self.line("    # outputs: { model: { path: out, type: model } }");
         if self.repository.notebooks {
             self.notes.push(
                 "notebooks are ignored; convert them with `jupyter nbconvert --to script`".into(),
@@ -146,6 +179,7 @@ impl<'a> PipelineComposer<'a> {
 
     /// Writes a `prepare` stage for missing data that `script` generates.
     fn prepare(&mut self, script: &Script) {
+        self.stage = "prepare";
         let written = self.written(script);
         let mut names = BTreeSet::new();
         for absent in &self.repository.absent {
@@ -192,49 +226,23 @@ impl<'a> PipelineComposer<'a> {
         let made = std::mem::take(&mut self.made);
         self.inputs(script);
         self.made = made;
+        self.write_code(script, &command);
         self.line(&format!("    outputs: {{ {} }}\n", outputs.join(", ")));
-    }
-
-    fn train(&mut self, script: &Script) {
-        let place = self.place(script);
-        let mut line = self.command(script, true);
-        if let Some((option, value)) = &place.give {
-            line.give(script, option, value);
-        }
-        let command = format!("{}{}{}", place.before, line.text(script), place.after);
-        self.line("  train:");
-        self.line(&format!("    run: {}", quoted(&command)));
-        self.inputs(script);
-        let gpu = if self.repository.environment.gpu { "gpu: 1, " } else { "" };
-        // One CPU is what each `dev` agent offers on a two-core host. Memory is left unset, because
-        // a low guess would kill the stage.
-        self.line(&format!("    resources: {{ {gpu}cpu: 1 }}"));
-        match &place.folder {
-            Some(folder) => {
-                self.line(&format!(
-                    "    outputs: {{ model: {{ path: {}, type: model }} }}",
-                    yaml::text(folder)
-                ));
-            }
-            None => {
-                self.line("    # Declare the outputs so that other stages can use them:");
-                self.line("    # outputs: { model: { path: out, type: model } }");
-                self.notes.push(format!(
-                    "cannot determine where {} writes its model; declare it under `outputs:`",
-                    script.path
-                ));
-            }
-        }
-        (self.model, self.file) = (place.folder, place.file);
     }
 
     /// Writes the evaluation and the gate commented out, because they would fail while the model's
     /// location is unknown.
-    fn unfinished(&mut self, train: &Script, script: &Script) {
-        self.line(&format!(
-            "\n  # {} needs the model. Declare its path under `outputs:` above, then uncomment this.",
-            script.path
-        ));
+    fn unfinished(&mut self, script: &Script) {
+        self.stage = "eval";
+        self.line("");
+        self.gap(
+            2,
+            &format!(
+                "{} needs the model: declare its path under `outputs:` of `train`, check how the command \
+                 receives it, then uncomment the stage `eval`",
+                script.path
+            ),
+        );
         let before = self.text.len();
         self.commented = true;
         self.eval(script);
@@ -242,10 +250,6 @@ impl<'a> PipelineComposer<'a> {
         self.commented = false;
         let block = self.text.split_off(before);
         self.text.push_str(&commented(block.trim_start_matches('\n')));
-        self.notes.push(format!(
-            "the stage `eval` is commented out: cannot determine where {} writes the model",
-            train.path
-        ));
     }
 }
 
@@ -271,14 +275,4 @@ fn commented(block: &str) -> String {
         false => format!("  # {}\n", line.strip_prefix("  ").unwrap_or(line)),
     };
     block.lines().map(line).collect()
-}
-
-/// Formats a command as a YAML string: plain if possible, otherwise double-quoted.
-fn quoted(command: &str) -> String {
-    let plain =
-        !command.contains(": ") && !command.contains(" #") && !command.contains(['\'', '{', '}']);
-    match plain && !command.starts_with(['"', '&', '*', '!', '|', '>', '%', '@', '`']) {
-        true => command.to_owned(),
-        false => serde_json::Value::from(command).to_string(),
-    }
 }

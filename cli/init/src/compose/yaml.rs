@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use runyard_types::Name;
+use runyard_pipeline::variable_suffix;
 
 use crate::options::{OptionType, ScriptOption};
 use crate::python::PyValue;
@@ -64,7 +64,7 @@ pub(super) fn params(options: &[ScriptOption]) -> String {
             None => format!("   # required: runyard run -p {}=…", option.name),
             Some(_) => String::new(),
         };
-        out.push_str(&format!("  {}: {{ {} }}{must}\n", option.name, fields.join(", ")));
+        out.push_str(&format!("  {}: {{ {} }}{must}\n", text(&option.name), fields.join(", ")));
     }
     out
 }
@@ -92,21 +92,55 @@ pub(super) fn fits(option: &ScriptOption) -> bool {
 /// Derives a valid name from a path's last component.
 pub(super) fn name(path: &str) -> String {
     let last = path.trim_end_matches('/').rsplit('/').next().unwrap_or_default();
-    let stem = last.split('.').next().unwrap_or_default().to_ascii_lowercase();
-    let tame: String =
-        stem.chars().map(|c| if c.is_ascii_alphanumeric() || c == '_' { c } else { '-' }).collect();
-    let tame = tame.trim_matches(['-', '_']).to_owned();
-    if Name::new(&tame).is_ok() { tame } else { "data".into() }
+    identifier(last.split('.').next().unwrap_or_default(), "data")
 }
 
-/// Like `name`, but appends a number if the name is in `taken`, and adds the result to `taken`.
-pub(super) fn allocate_unique_name(path: &str, taken: &mut BTreeSet<String>) -> String {
-    let name = name(path);
+/// Maximum length of a derived name, which leaves room for a number.
+const NAME_CHARS_MAX: usize = 56;
+
+/// Derives a valid name from `text`, or returns `fallback` if it has no letter or digit.
+pub(super) fn identifier(text: &str, fallback: &str) -> String {
+    let tame = |c: char| match c {
+        '_' | '.' => c,
+        c if c.is_ascii_alphanumeric() => c.to_ascii_lowercase(),
+        _ => '-',
+    };
+    let name: String = text.chars().map(tame).take(NAME_CHARS_MAX).collect();
+    let name = name.trim_matches(['-', '_', '.']);
+    if name.is_empty() { fallback } else { name }.to_owned()
+}
+
+/// Returns `name`, with a number if `taken` has a name with the same environment variable, and
+/// records the result in `taken`.
+pub(super) fn unique(name: &str, taken: &mut BTreeSet<String>) -> String {
     let numbered = (2..).map(|number| format!("{name}-{number}"));
-    let free = std::iter::once(name.clone()).chain(numbered).find(|name| !taken.contains(name));
-    let free = free.unwrap_or(name);
-    taken.insert(free.clone());
-    free
+    let mut names = std::iter::once(name.to_owned()).chain(numbered);
+    names.find(|name| taken.insert(variable_suffix(name))).unwrap_or_default()
+}
+
+/// Derives a `unique` name from a path.
+pub(super) fn allocate_unique_name(path: &str, taken: &mut BTreeSet<String>) -> String {
+    unique(&name(path), taken)
+}
+
+/// Formats a command as a YAML string: plain if possible, otherwise double-quoted.
+pub(super) fn command(command: &str) -> String {
+    let plain = command.starts_with(|c: char| c.is_ascii_alphabetic())
+        && command.contains(' ')
+        && !command.ends_with([' ', ':'])
+        && !command.contains(": ")
+        && !command.contains(" #")
+        && !command.contains(|c: char| c.is_control() || "'{}".contains(c));
+    match plain {
+        true => command.to_owned(),
+        false => serde_json::Value::from(command).to_string(),
+    }
+}
+
+/// Formats `code:`, with a reminder that the list must stay complete.
+pub(super) fn code(patterns: &[String]) -> String {
+    let patterns: Vec<String> = patterns.iter().map(|pattern| text(pattern)).collect();
+    format!("code: [{}]   # add new files that the stage uses", patterns.join(", "))
 }
 
 /// Replaces control characters so that `text` fits in a one-line comment.

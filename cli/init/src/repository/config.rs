@@ -3,7 +3,8 @@
 use std::path::Path;
 
 use super::files::{RepositoryFiles, folder_of, joined};
-use super::script::{Script, is_relative, read_text};
+use super::script::{Script, read_text};
+use crate::paths::is_relative;
 use crate::python::{PyValue, calls};
 
 /// The paths found in configuration files.
@@ -114,7 +115,9 @@ fn read(text: &str, files: &RepositoryFiles, configured: &mut ConfiguredPaths) {
         let Some((key, value)) = line.split_once(':') else { continue };
         let value = value.split(" #").next().unwrap_or_default().trim().trim_matches(['"', '\'']);
         let value = value.trim_start_matches("./").trim_end_matches('/');
-        if !is_relative(value) {
+        let is_keyword =
+            ["null", "none", "true", "false", "."].contains(&&*value.to_ascii_lowercase());
+        if !is_relative(value) || is_keyword || value.parse::<f64>().is_ok() {
             continue;
         }
         let key = key.trim().trim_start_matches("- ").to_ascii_lowercase();

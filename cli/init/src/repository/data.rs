@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 
 use super::config::MODEL_ENDINGS;
 use super::files::folder_of;
-use super::script::is_relative;
 use super::{DataPath, MissingData, Repository};
+use crate::paths::is_relative;
 use crate::python::PyValue;
-use crate::role::{OptionRole, role};
+use crate::role::{OptionRole, is_path_option, role};
 
 /// Directory names that never count as data, whether or not git ignores them.
 const NO_DATA: &[&str] = &[
@@ -104,9 +104,10 @@ fn data(root: &Path, path: String, repository: &Repository) -> Option<DataPath> 
     let is_link = full.symlink_metadata().ok()?.is_symlink();
     let real = full.canonicalize().ok()?;
     let metadata = real.metadata().ok()?;
+    let is_read = repository.scripts().any(|script| script.reads.contains(&path));
     let (bytes, like_data) = match metadata.is_dir() {
         true => measure_data_dir(&real),
-        false => (metadata.len(), has_data_extension(&full)),
+        false => (metadata.len(), has_data_extension(&full) || is_in_data_dir(&path) && is_read),
     };
     let named = repository.scripts().any(|script| script.references_data_path(&path));
     if path.matches('/').count() > 1 && !named {
@@ -137,17 +138,19 @@ pub(super) fn absent(root: &Path, repository: &Repository) -> Vec<MissingData> {
     };
     for script in [&repository.train, &repository.eval].into_iter().flatten() {
         let defaults = script.options.iter().filter_map(|option| match &option.default {
-            Some(PyValue::Text(path)) if role(option, false) == OptionRole::Data => Some(path),
+            Some(PyValue::Text(path)) if role(option, false) == OptionRole::Data => {
+                Some((path, is_path_option(option)))
+            }
             _ => None,
         });
-        for path in defaults.chain(&script.reads) {
+        for (path, is_path) in defaults.chain(script.reads.iter().map(|path| (path, false))) {
             let path = path.trim_start_matches("./").trim_end_matches('/');
-            let is_data = path.contains('/') || has_data_extension(Path::new(path));
+            let is_data = is_path || path.contains('/') || has_data_extension(Path::new(path));
             let of_a_model =
                 path.rsplit_once('.').is_some_and(|(_, end)| MODEL_ENDINGS.contains(&end));
             if is_relative(path)
                 && is_data
-                && !of_a_model
+                && (!of_a_model || is_in_data_dir(path))
                 && !root.join(path).exists()
                 && !written(path)
                 && !found.iter().any(|known| known.path == path)
@@ -162,6 +165,10 @@ pub(super) fn absent(root: &Path, repository: &Repository) -> Vec<MissingData> {
 /// Returns whether `path` is `folder` or is inside it.
 pub(crate) fn within(path: &str, folder: &str) -> bool {
     path.strip_prefix(folder).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+}
+
+fn is_in_data_dir(path: &str) -> bool {
+    path.split_once('/').is_some_and(|(first, _)| DATA_NAMES.contains(&first))
 }
 
 fn has_data_extension(path: &Path) -> bool {

@@ -2,18 +2,18 @@
 
 use std::path::Path;
 
-use super::files::RepositoryFiles;
+use super::files::{RepositoryFiles, folder_of};
 
 /// The value for `python:`, and what that environment provides.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Environment {
-    /// The requirements file or `pyproject.toml`. If `None`, stages use the host's Python.
+    /// The file that lists the dependencies. If `None`, stages use the host's Python.
     pub(crate) file: Option<String>,
     /// Repository directories on the stages' module search path. `""` is the root.
     sources: Vec<String>,
     /// Whether the dependencies include a GPU library.
     pub(crate) gpu: bool,
-    /// A note for the user about an unsupported dependency file and how to convert it.
+    /// How to convert a dependency file that is not supported.
     pub(crate) note: Option<String>,
 }
 
@@ -23,9 +23,11 @@ const LISTS: &[&str] = &[
     "requirements/main.txt",
     "requirements/prod.txt",
     "requirements/requirements.txt",
+    "src/requirements.txt",
 ];
 const GPU: &[&str] = &[
     "torch",
+    "pytorch",
     "tensorflow",
     "jax",
     "cupy",
@@ -55,30 +57,37 @@ impl Environment {
             let sources = if with_project { vec![own.to_owned()] } else { Vec::new() };
             return Self { file: Some((*list).into()), sources, gpu: has_gpu(&text), note: None };
         }
+        let has_project = |name: &&str| files.has(name) && files.has("pyproject.toml");
+        if let Some(lock) = ["uv.lock", "poetry.lock"].into_iter().find(has_project) {
+            // Without a source directory, commands set `PYTHONPATH` themselves where they need it.
+            return Self { file: Some(lock.into()), gpu: has_gpu(&project), ..Self::default() };
+        }
+        if let Some(conda) =
+            ["environment.yml", "environment.yaml"].into_iter().find(|n| files.has(n))
+        {
+            return Self {
+                file: Some(conda.into()),
+                gpu: has_gpu(&text(conda)),
+                ..Self::default()
+            };
+        }
         if is_project {
             let file = Some("pyproject.toml".into());
             return Self { file, sources: vec![own.into()], gpu: has_gpu(&project), note: None };
         }
-        let others = [
-            ("pyproject.toml", "run `poetry export -o requirements.txt`"),
+        let (name, note) = if project.contains("[tool.poetry") {
+            ("pyproject.toml", "run `poetry lock`, then set `defaults: { python: poetry.lock }`")
+        } else if files.has("Pipfile") {
             (
-                "environment.yml",
-                "run `pip list --format freeze > requirements.txt` in that environment",
-            ),
-            (
-                "environment.yaml",
-                "run `pip list --format freeze > requirements.txt` in that environment",
-            ),
-            ("Pipfile", "run `pipenv requirements > requirements.txt`"),
-        ];
-        let other = others.iter().find(|(name, _)| files.has(name));
-        let other =
-            other.filter(|(name, _)| *name != "pyproject.toml" || project.contains("[tool.poetry"));
-        let note = other.map(|(name, remedy)| {
-            format!("{name} is not supported: stages need a requirements file; {remedy}, then reference it in \
-                 `defaults: {{ python: … }}`")
-        });
-        Self { gpu: other.is_some_and(|(name, _)| has_gpu(&text(name))), note, ..Self::default() }
+                "Pipfile",
+                "run `pipenv requirements > requirements.txt`, then set `defaults: { python: \
+                 requirements.txt }`",
+            )
+        } else {
+            return Self::default();
+        };
+        let note = Some(format!("the dependencies in {name} cannot be installed from it: {note}"));
+        Self { gpu: has_gpu(&text(name)), note, ..Self::default() }
     }
 
     /// Returns the interpreter's name. An environment has `python`, but a host may have only
@@ -96,6 +105,25 @@ impl Environment {
     pub(super) fn python_path_suffix(&self) -> &'static str {
         if self.sources.is_empty() { "" } else { ":\"$PYTHONPATH\"" }
     }
+}
+
+/// Returns the top-level directories that have their own dependencies, if the root has neither
+/// dependencies nor Python files.
+pub(super) fn separate_projects(files: &RepositoryFiles) -> Vec<&str> {
+    let is_list = |path: &&str| {
+        let name = path.rsplit('/').next().unwrap_or_default();
+        ["requirements.txt", "pyproject.toml", "environment.yml", "environment.yaml"]
+            .contains(&name)
+    };
+    let is_project_file =
+        |path: &str| path.ends_with(".py") || path != "pyproject.toml" && is_list(&path);
+    if files.paths().any(|path| !path.contains('/') && is_project_file(path)) {
+        return Vec::new();
+    }
+    let folders = files.paths().filter(is_list).map(folder_of);
+    let mut folders: Vec<&str> = folders.filter(|f| !f.is_empty() && !f.contains('/')).collect();
+    folders.dedup();
+    folders
 }
 
 fn has_gpu(text: &str) -> bool {
@@ -130,7 +158,11 @@ mod tests {
         assert!(tools.file.is_none() && tools.note.is_none());
         let poetry = read(&[("pyproject.toml", "[tool.poetry]\nname='x'\n")]);
         assert!(
-            poetry.file.is_none() && poetry.note.is_some_and(|note| note.contains("poetry export"))
+            poetry.file.is_none() && poetry.note.is_some_and(|note| note.contains("poetry lock"))
         );
+        for file in ["poetry.lock", "uv.lock", "environment.yml", "environment.yaml"] {
+            assert_eq!(read(&[project, (file, "")]).file.as_deref(), Some(file));
+        }
+        assert!(read(&[("environment.yml", "dependencies:\n  - pytorch=2.*\n")]).gpu);
     }
 }

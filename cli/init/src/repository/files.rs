@@ -7,10 +7,10 @@ use runyard_blobs::files::{ScanLimits, scan_code};
 
 /// The files in the code snapshot, relative to the repository root.
 #[derive(Debug, Clone, Default)]
-pub(super) struct RepositoryFiles {
+pub(crate) struct RepositoryFiles {
     paths: BTreeSet<String>,
     /// Symlinks that the code snapshot skips.
-    pub(super) links: Vec<String>,
+    pub(crate) links: Vec<String>,
 }
 
 /// Directories that may contain the repository's top-level modules.
@@ -18,7 +18,7 @@ const SOURCES: [&str; 2] = ["", "src"];
 
 impl RepositoryFiles {
     /// Lists the files under `root`. The result is empty if the directory cannot be read.
-    pub(super) fn read(root: &Path) -> Self {
+    pub(crate) fn read(root: &Path) -> Self {
         let Ok(listing) = scan_code(root, ScanLimits::default()) else { return Self::default() };
         let skipped = listing.skipped.iter().filter(|skipped| skipped.why.contains("link"));
         Self {
@@ -28,40 +28,45 @@ impl RepositoryFiles {
     }
 
     #[cfg(test)]
-    pub(super) fn of<'a>(paths: impl IntoIterator<Item = &'a str>) -> Self {
+    pub(crate) fn of<'a>(paths: impl IntoIterator<Item = &'a str>) -> Self {
         Self { paths: paths.into_iter().map(str::to_owned).collect(), links: Vec::new() }
     }
 
-    pub(super) fn has(&self, path: &str) -> bool {
+    /// Returns all paths, sorted.
+    pub(crate) fn paths(&self) -> impl Iterator<Item = &str> {
+        self.paths.iter().map(String::as_str)
+    }
+
+    pub(crate) fn has(&self, path: &str) -> bool {
         self.paths.contains(path)
     }
 
     /// Returns whether `folder` contains any file.
-    pub(super) fn has_folder(&self, folder: &str) -> bool {
+    pub(crate) fn has_folder(&self, folder: &str) -> bool {
         let begin = format!("{folder}/");
         self.paths.range(begin.clone()..).next().is_some_and(|path| path.starts_with(&begin))
     }
 
     /// Returns the Python files, shallowest first.
-    pub(super) fn python(&self) -> Vec<&str> {
+    pub(crate) fn python(&self) -> Vec<&str> {
         let mut found: Vec<&str> =
             self.paths.iter().filter(|path| path.ends_with(".py")).map(String::as_str).collect();
         found.sort_by_key(|path| path.matches('/').count());
         found
     }
 
-    pub(super) fn has_notebooks(&self) -> bool {
+    pub(crate) fn has_notebooks(&self) -> bool {
         self.paths.iter().any(|path| path.ends_with(".ipynb"))
     }
 
     /// Resolves a script path as written in a command.
-    pub(super) fn script(&self, path: &str) -> Option<String> {
+    pub(crate) fn script(&self, path: &str) -> Option<String> {
         let path = path.trim_start_matches("./");
         (path.ends_with(".py") && self.has(path)).then(|| path.to_owned())
     }
 
     /// Returns the file that defines a dotted module name such as `a.b.c`.
-    pub(super) fn module(&self, module: &str) -> Option<String> {
+    pub(crate) fn module(&self, module: &str) -> Option<String> {
         let path = module.trim().replace('.', "/");
         let candidates = SOURCES.iter().flat_map(|source| {
             [".py", "/__main__.py", "/__init__.py"]
@@ -73,7 +78,7 @@ impl RepositoryFiles {
     /// Returns the directory that provides a top-level `module` imported by a script in `folder`.
     /// Like Python, checks `folder` first, then the repository's source directories. Returns `None`
     /// for an installed module.
-    pub(super) fn module_source_dir(&self, module: &str, folder: &str) -> Option<String> {
+    pub(crate) fn module_source_dir(&self, module: &str, folder: &str) -> Option<String> {
         let mut candidates = vec![folder.to_owned()];
         candidates.extend(SOURCES.map(str::to_owned));
         candidates.into_iter().find(|source| {
@@ -84,11 +89,11 @@ impl RepositoryFiles {
 }
 
 /// Joins `path` to `folder`, which is empty for the repository root.
-pub(super) fn joined(folder: &str, path: &str) -> String {
+pub(crate) fn joined(folder: &str, path: &str) -> String {
     if folder.is_empty() { path.to_owned() } else { format!("{folder}/{path}") }
 }
 
 /// Returns a path's directory, which is empty for the repository root.
-pub(super) fn folder_of(path: &str) -> &str {
+pub(crate) fn folder_of(path: &str) -> &str {
     path.rsplit_once('/').map_or("", |(folder, _)| folder)
 }

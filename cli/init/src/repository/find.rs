@@ -42,6 +42,15 @@ impl ScriptPurpose {
         }
     }
 
+    fn activity(self) -> &'static str {
+        match self {
+            Self::Prepare => "prepare the data",
+            Self::Train => "train the model",
+            Self::Eval => "evaluate the model",
+            Self::Serve => "serve the model",
+        }
+    }
+
     fn is_named(self, name: &str) -> bool {
         name.split(['-', '_', '.']).any(|part| self.words().contains(&part))
     }
@@ -60,6 +69,9 @@ const ASIDE: &[&str] = &[
     "third_party",
     "external",
     "build",
+    "conf",
+    "config",
+    "configs",
 ];
 /// Names of all-in-one scripts, tried when no script is named for training.
 const MAINS: &[&str] = &["main", "run", "model", "experiment", "pipeline", "__main__"];
@@ -67,6 +79,8 @@ const MAINS: &[&str] = &["main", "run", "model", "experiment", "pipeline", "__ma
 const TRAINS: &[&str] = &[".fit(", ".backward(", ".train(", "train("];
 /// Maximum number of scripts read when searching for subcommands.
 const READ_MAX: usize = 300;
+/// Maximum number of equally likely scripts that are named to the user.
+const CANDIDATES_MAX: usize = 5;
 
 /// The context needed to find and analyse scripts.
 #[derive(Debug)]
@@ -87,14 +101,18 @@ impl<'a> ScriptFinder<'a> {
     }
 
     /// Finds the script for `job`. Prefers a matching make target or project script, then the
-    /// shallowest and best-named file, then a subcommand of a script.
-    pub(super) fn find(&self, job: ScriptPurpose) -> Option<Script> {
+    /// shallowest and best-named file, then a subcommand of a script. Fails if several files
+    /// are equally likely.
+    pub(super) fn find(&self, job: ScriptPurpose) -> Result<Option<Script>, String> {
         let called = self.invocations.iter().filter(|invocations| job.is_named(&invocations.name));
         let by_call = called.filter_map(|invocations| self.called(job, invocations)).next();
-        by_call
-            .or_else(|| self.named(job))
+        if by_call.is_some() {
+            return Ok(by_call);
+        }
+        Ok(self
+            .named(job)?
             .or_else(|| self.find_script_by_subcommand(job))
-            .or_else(|| (job == ScriptPurpose::Train).then(|| self.main()).flatten())
+            .or_else(|| (job == ScriptPurpose::Train).then(|| self.main()).flatten()))
     }
 
     fn called(&self, job: ScriptPurpose, invocations: &DocumentedCommand) -> Option<Script> {
@@ -114,7 +132,7 @@ impl<'a> ScriptFinder<'a> {
         Some(self.understood(&invocations.script, text, launch, command, &invocations.arguments))
     }
 
-    fn named(&self, job: ScriptPurpose) -> Option<Script> {
+    fn named(&self, job: ScriptPurpose) -> Result<Option<Script>, String> {
         let mut found: Vec<(usize, usize, &str)> = Vec::new();
         for path in self.files.python().into_iter().filter(|path| !is_auxiliary_file(path)) {
             let stem = stem(path);
@@ -131,8 +149,11 @@ impl<'a> ScriptFinder<'a> {
         }
         // On a tie, prefer `src/`, where most repositories keep their sources.
         found.sort_by_key(|(depth, rank, path)| (*depth, *rank, !path.starts_with("src/"), *path));
-        found.into_iter().find_map(|(_, _, path)| {
+        let read = |rank: usize, path: &str| {
             let text = read_text(self.root, path)?;
+            if is_settings(&text, rank < job.names().len()) {
+                return None;
+            }
             if !subcommands(&text).is_empty() {
                 return self.script_for_subcommand(job, path, text);
             }
@@ -140,7 +161,25 @@ impl<'a> ScriptFinder<'a> {
                 || (job == ScriptPurpose::Serve).then(|| self.application(path, &text)).flatten();
             let launch = self.launch(path, &text, None).or_else(application)?;
             Some(self.understood(path, text, launch, None, &[]))
-        })
+        };
+        let tier =
+            |(depth, rank, path): &(usize, usize, &str)| (*depth, *rank, path.starts_with("src/"));
+        for equals in found.chunk_by(|one, other| tier(one) == tier(other)) {
+            let scripts = equals.iter().filter_map(|(_, rank, path)| read(*rank, path));
+            let mut scripts: Vec<Script> = scripts.take(CANDIDATES_MAX).collect();
+            if scripts.len() > 1 {
+                let paths: Vec<&str> = scripts.iter().map(|script| script.path.as_str()).collect();
+                return Err(format!(
+                    "several scripts may {} ({}): add a stage for the one that you use",
+                    job.activity(),
+                    paths.join(", ")
+                ));
+            }
+            if let Some(script) = scripts.pop() {
+                return Ok(Some(script));
+            }
+        }
+        Ok(None)
     }
 
     /// Returns the command that serves a web application which does not start its own server.
@@ -208,7 +247,7 @@ impl<'a> ScriptFinder<'a> {
     }
 
     /// Analyses a script with the given `arguments`. If there are none, uses those of its shortest
-    /// documented invocation.
+    /// documented invocation as an example.
     fn understood(
         &self,
         path: &str,
@@ -232,6 +271,7 @@ impl<'a> ScriptFinder<'a> {
             .iter()
             .filter(fits)
             .map(|invocations| invocations.arguments.as_slice());
+        let is_example = arguments.is_empty();
         let mut arguments = match arguments {
             [] => invocations.min_by_key(|arguments| arguments.len()).unwrap_or_default(),
             given => given,
@@ -240,7 +280,7 @@ impl<'a> ScriptFinder<'a> {
             launch = format!("{launch} {name}");
             arguments = arguments.get(1..).unwrap_or_default();
         }
-        Script::read(self, path, text, launch, command, arguments)
+        Script::read(self, path, text, launch, command, arguments, is_example)
     }
 }
 
@@ -248,7 +288,8 @@ fn stem(path: &str) -> &str {
     path.rsplit('/').next().unwrap_or_default().trim_end_matches(".py")
 }
 
-fn is_auxiliary_file(path: &str) -> bool {
+/// Returns whether a file is a test, an example or configuration rather than part of the workflow.
+pub(crate) fn is_auxiliary_file(path: &str) -> bool {
     let stem = stem(path);
     folder_of(path).split('/').any(|folder| ASIDE.contains(&folder) || folder.starts_with('.'))
         || stem.starts_with("test_")
@@ -257,8 +298,20 @@ fn is_auxiliary_file(path: &str) -> bool {
 
 /// Returns whether a file contains only definitions, so that running it would do nothing.
 fn is_library(text: &str) -> bool {
+    let (defines, does) = top_level_statements(text);
+    defines && !does
+}
+
+/// Returns whether a file only assigns values, as a configuration in Python does. A file with the
+/// exact name of a script, such as `train.py`, may do its work in assignments such as `x = f()`.
+fn is_settings(text: &str, has_script_name: bool) -> bool {
+    top_level_statements(text) == (false, false) && (!has_script_name || calls(text).is_empty())
+}
+
+/// Returns whether a file has top-level definitions, and whether it has statements that act.
+fn top_level_statements(text: &str) -> (bool, bool) {
     if text.contains("__name__ ==") || text.contains("__name__==") {
-        return false;
+        return (false, true);
     }
     let (mut defines, mut does, mut quoted) = (false, false, false);
     for line in text.lines() {
@@ -279,7 +332,7 @@ fn is_library(text: &str) -> bool {
             _ => does |= line[word.len()..].starts_with('('),
         }
     }
-    defines && !does
+    (defines, does)
 }
 
 #[cfg(test)]

@@ -75,7 +75,7 @@ pub(super) fn launch(
 }
 
 /// Quotes a path as a single shell word, if necessary.
-pub(super) fn quote_path_for_shell(path: &str) -> Cow<'_, str> {
+pub(crate) fn quote_path_for_shell(path: &str) -> Cow<'_, str> {
     let plain = |c: char| c.is_alphanumeric() || "/._-+@,=:".contains(c);
     match path.chars().all(plain) {
         true => path.into(),

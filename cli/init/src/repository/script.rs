@@ -9,8 +9,10 @@ use super::files::{RepositoryFiles, folder_of, joined};
 use super::find::ScriptFinder;
 use crate::argv::arguments;
 use crate::options::{OptionType, ScriptOption};
+use crate::paths::is_relative;
 use crate::python::{PyCall, PyValue, calls, constants, path, strings};
 use crate::role::is_output_option_name;
+use crate::saving::trainer_output_dir;
 use crate::subcommands::{ScriptSubcommand, body, top_level_options};
 
 /// The result of analysing a script.
@@ -39,7 +41,7 @@ const SCRIPT_BYTES_MAX: u64 = 1 << 20;
 const MODULES_MAX: usize = 40;
 
 /// Reads a repository file. Returns `None` if it is unreadable or too large.
-pub(super) fn read_text(root: &Path, path: &str) -> Option<String> {
+pub(crate) fn read_text(root: &Path, path: &str) -> Option<String> {
     let full = root.join(path);
     let small = full.metadata().is_ok_and(|m| m.is_file() && m.len() <= SCRIPT_BYTES_MAX);
     let bytes = small.then(|| fs_err::read(&full).ok()).flatten()?;
@@ -48,7 +50,7 @@ pub(super) fn read_text(root: &Path, path: &str) -> Option<String> {
 
 impl Script {
     /// Analyses a script, or one of its subcommands. `given` holds the arguments of a documented
-    /// invocation.
+    /// invocation. If that is only an example, they just fill in the required options.
     pub(super) fn read(
         search: &ScriptFinder<'_>,
         path: &str,
@@ -56,6 +58,7 @@ impl Script {
         launch: String,
         command: Option<ScriptSubcommand>,
         given: &[String],
+        is_example: bool,
     ) -> Self {
         let own = command.as_ref().map_or(text.as_str(), |command| body(&text, &command.function));
         let modules = modules(search.root, search.files, path, &text);
@@ -72,7 +75,16 @@ impl Script {
         if options.is_empty() && command.is_none() {
             options = arguments(&text);
         }
-        let rest = tell(&mut options, given);
+        let declared = options.clone();
+        let mut rest = tell(&mut options, given);
+        if is_example {
+            rest.clear();
+            for (option, declared) in options.iter_mut().zip(declared).filter(|(_, d)| !d.required)
+            {
+                *option = declared;
+            }
+        }
+        let given = if is_example { &[] } else { given };
         let places = rest.windows(2).filter(|pair| {
             pair[0].strip_prefix("--").is_some_and(is_output_option_name) && is_relative(&pair[1])
         });
@@ -97,6 +109,9 @@ impl Script {
             script.lent.extend(writes(module, &known));
             script.reads.extend(reads(module, &known));
         }
+        // A path that is joined from several literals counts as mentioned too.
+        script.literals.extend(script.reads.iter().cloned());
+        script.lent.extend(trainer_output_dir(own));
         let configured = config::of(search.root, search.files, &script, &text, given);
         script.lent.extend(configured.written);
         script.literals.extend(configured.paths);
@@ -228,6 +243,7 @@ fn reads(text: &str, known: &BTreeMap<String, String>) -> Vec<String> {
             "open" => !opens_to_write(call),
             "load"
             | "loadtxt"
+            | "memmap"
             | "genfromtxt"
             | "load_dataset"
             | "load_model"
@@ -291,15 +307,6 @@ fn opens_to_write(call: &PyCall) -> bool {
         },
     );
     matches!(mode, Some(PyValue::Text(mode)) if mode.len() <= 3 && mode.contains(['w', 'a', 'x']))
-}
-
-/// Returns whether `path` could be a path inside the repository.
-pub(crate) fn is_relative(path: &str) -> bool {
-    let tame = |c: char| c.is_ascii_alphanumeric() || "_-./".contains(c);
-    !path.is_empty()
-        && !path.starts_with('/')
-        && path.chars().all(tame)
-        && !path.split('/').any(|part| part == "..")
 }
 
 #[cfg(test)]

@@ -1,9 +1,10 @@
-//! `runyard init`: scans a repository and generates a working pipeline file.
+//! `runyard init`: scans a repository and generates a pipeline file, with its gaps marked.
 
 use std::path::{Path, PathBuf};
 
 use runyard_client::{CommandContext, files};
 use runyard_errors::{CliError, CliErrorKind, ErrorContext as _, ExitOutcome, Result};
+use runyard_init::PipelineGap;
 use runyard_output::{count, plain};
 
 use super::pipeline_file::DEFAULT_NAME;
@@ -24,6 +25,9 @@ pub(crate) struct Args {
     /// Print the file instead of writing it
     #[arg(long)]
     dry_run: bool,
+    /// Exit with status 3 if the file has gaps to fill in; it is still written
+    #[arg(long)]
+    strict: bool,
 }
 
 /// Runs `runyard init`.
@@ -46,24 +50,35 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     }
     let generated = runyard_init::generate(&root, &name);
     check(&generated.text)?;
+    let is_complete = generated.gaps.is_empty();
     if args.dry_run && !env.printer.is_structured_format() {
         env.printer.data(generated.text.as_bytes())?;
     }
     if !args.dry_run {
         files::write_file_atomically(&file, &generated.text, 0o644)?;
-        env.printer.note(&format!("✓ wrote {}", shown(&file)));
+        env.printer.note(&match is_complete {
+            true => format!("✓ wrote {}", shown(&file)),
+            false => format!("! wrote {}, which is incomplete", shown(&file)),
+        });
         if let Some(ignore) = &generated.ignore_text {
             let path = root.join(runyard_init::IGNORE_FILE_NAME);
             files::write_file_atomically(&path, ignore, 0o644)?;
-            env.printer.note(&format!("✓ wrote {}", shown(&path)));
+            env.printer.note(&format!("  wrote {}", shown(&path)));
         }
     }
+    let gap = |gap: &PipelineGap| serde_json::json!({ "stage": gap.stage, "message": gap.message });
     env.printer.answer(&serde_json::json!({
         "file": file.display().to_string(),
         "text": generated.text,
         "notes": generated.notes,
+        "complete": is_complete,
+        "gaps": generated.gaps.iter().map(gap).collect::<Vec<_>>(),
         "written": !args.dry_run,
     }))?;
+    if !generated.imported.is_empty() {
+        let stages = count(generated.imported.len() as u64, "stage");
+        env.printer.note(&format!("  imported {stages} from DVC"));
+    }
     for script in &generated.scripts {
         let options = count(script.option_count as u64, "option");
         env.printer.note(&format!("  found {} ({options})", script.path));
@@ -75,10 +90,20 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         env.printer.note(&plain(&format!("  found data {} ({size}{link})", data.path)));
     }
     for note in &generated.notes {
-        env.printer.note(&format!("  note: {note}"));
+        env.printer.note(&plain(&format!("  note: {note}")));
     }
-    env.printer.next("runyard validate && runyard run");
-    Ok(ExitOutcome::OK)
+    if is_complete {
+        env.printer.next("runyard validate && runyard run");
+        return Ok(ExitOutcome::OK);
+    }
+    let gaps = count(generated.gaps.len() as u64, "gap");
+    env.printer.warn(&format!("warning: {gaps} to fill in, marked `TODO` in {DEFAULT_NAME}:"));
+    for gap in &generated.gaps {
+        let stage = gap.stage.as_ref().map(|stage| format!("{stage}: ")).unwrap_or_default();
+        env.printer.warn(&plain(&format!("  - {stage}{}", gap.message)));
+    }
+    env.printer.next("fill in the gaps, then: runyard validate && runyard run");
+    Ok(if args.strict { ExitOutcome::of(CliErrorKind::Usage) } else { ExitOutcome::OK })
 }
 
 /// Validates the generated file. A failure is a bug in Runyard, and is reported as an internal

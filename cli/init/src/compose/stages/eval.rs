@@ -9,6 +9,7 @@ use crate::role::{OptionRole, role};
 
 impl PipelineComposer<'_> {
     pub(super) fn eval(&mut self, script: &Script) {
+        self.stage = "eval";
         let takes = script.options.iter().find(|option| role(option, false) == OptionRole::Model);
         let folder = self.model.clone().unwrap_or_else(|| OUT.into());
         let mut line = self.command(script, false);
@@ -36,14 +37,15 @@ impl PipelineComposer<'_> {
         self.line(&format!("    evaluates: {{ model: {input} }}"));
         self.line(&format!("    run: {}", quoted(&command)));
         self.inputs(script);
+        self.write_code(script, &command);
         let columns = metric::column_mapping(script).filter(|_| rows == ResultsFormat::Examples);
         if let Some(columns) = columns {
+            self.gap(4, &format!("check the guessed columns of the results: {columns}"));
             self.line("    results:");
             if let Some(results) = &results {
                 self.line(&format!("      files: {}", yaml::text(results)));
             }
             self.line(&format!("      columns: {{ {columns} }}"));
-            self.notes.push(format!("check the guessed columns of the results: {columns}"));
             return;
         }
         match results {
@@ -52,18 +54,14 @@ impl PipelineComposer<'_> {
             // `results:` key for that.
             None if rows == ResultsFormat::Examples => {}
             None => {
-                self.line("    # A gate needs one row per example to compute confidence intervals. Add these \
-                     three lines:");
+                self.gap(4, &format!(
+                    "{} does not write per-example results, which a gate needs: add the three lines shown in \
+                     runyard.yaml, then uncomment the gate",
+                    script.path
+                ));
                 for line in THREE_LINES {
                     self.line(&format!("    #   {line}"));
                 }
-                self.line("    # Then uncomment the gate.");
-                let lines: String =
-                    THREE_LINES.iter().map(|line| format!("      {line}\n")).collect();
-                self.notes.push(format!(
-                    "{} does not write per-example results; add these three lines:\n{lines}",
-                    script.path
-                ));
             }
         }
     }

@@ -2,13 +2,16 @@
 
 use std::collections::BTreeSet;
 
+use runyard_pipeline::variable_suffix;
+
 use super::super::command::ScriptCommandLine;
 use super::super::{MOUNT_BYTES, yaml};
 use super::{PipelineComposer, is_around, is_file, last};
-use crate::options::ScriptOption;
+use crate::options::{OptionType, ScriptOption};
+use crate::paths::is_relative;
 use crate::python::PyValue;
-use crate::repository::{DataPath, MODEL_ENDINGS, Script, is_relative, within};
-use crate::role::{OptionRole, role};
+use crate::repository::{DataPath, MODEL_ENDINGS, MissingData, Script, within};
+use crate::role::{OptionRole, is_path_option, role};
 
 impl PipelineComposer<'_> {
     /// Returns the value for a model option: the model directory, or the file in it that the script
@@ -58,6 +61,9 @@ impl PipelineComposer<'_> {
         let mut switches = Vec::new();
         for option in &script.options {
             match role(option, writes_model) {
+                OptionRole::Value if writes_model && enables_saving(option) => {
+                    line.switch(option);
+                }
                 OptionRole::Value if option.switch => switches.push(option.flag.clone()),
                 OptionRole::Value => self.parameter(script, option, &mut line),
                 OptionRole::Data => self.pass_data_option(script, option, &mut line),
@@ -87,6 +93,10 @@ impl PipelineComposer<'_> {
         if !option.required && !yaml::fits(option) {
             return;
         }
+        // Only click converts "false" to a boolean.
+        if option.kind == OptionType::Bool && !option.required && !script.has("click") {
+            return;
+        }
         // A parameter used only by a commented-out stage would count as unused.
         if self.commented {
             if option.required || option.told {
@@ -95,18 +105,25 @@ impl PipelineComposer<'_> {
             }
             return;
         }
-        match self.params.iter().find(|known| known.name == option.name) {
-            Some(known) if (&known.default, known.kind) != (&option.default, option.kind) => return,
+        let variable = variable_suffix(&option.name);
+        match self.params.iter().find(|known| variable_suffix(&known.name) == variable) {
+            Some(known) if (&known.default, known.kind) != (&option.default, option.kind) => {
+                // An optional one keeps the script's own default.
+                if !option.required {
+                    return;
+                }
+            }
             Some(_) => {}
             None => {
                 if option.required && option.default.is_none() {
-                    self.notes
-                        .push(format!("`-p {}=…` is required: it has no default", option.name));
+                    let name = &option.name;
+                    self.pipeline_gap(&format!(
+                        "the parameter `{name}` has no default: add one, or pass `-p {name}=…` to each run"
+                    ));
                 }
                 self.params.push(option.clone());
             }
         }
-        let variable = runyard_pipeline::variable_suffix(&option.name);
         line.give(script, option, &format!("\"$RUNYARD_PARAM_{variable}\""));
     }
 
@@ -130,7 +147,9 @@ impl PipelineComposer<'_> {
                 line.give(script, option, path);
             }
             (Some(PyValue::Text(path)), _)
-                if inside(path) || !option.required && path.contains(['/', '.']) => {}
+                if inside(path)
+                    || !option.required
+                        && (path.contains(['/', '.']) || is_path_option(option)) => {}
             (None, Some(data)) => line.give(script, option, &self.data_path(data, option)),
             (None, None) if option.required => self.parameter(script, option, line),
             (Some(_), _) => self.parameter(script, option, line),
@@ -177,6 +196,7 @@ impl PipelineComposer<'_> {
                 && !written.iter().any(|path| is_around(path, &absent.path))
         });
         let absent: Vec<_> = absent.collect();
+        self.report_missing_data(script, &absent);
         let alone = inputs.is_empty() && made.is_empty();
         if alone && absent.is_empty() {
             return;
@@ -191,14 +211,37 @@ impl PipelineComposer<'_> {
         for absent in absent {
             let file = serde_json::Value::from(format!("file:{}", absent.path));
             let (name, at) = (yaml::name(&absent.path), yaml::text(&absent.path));
-            self.line(&format!(
-                "    #   {name}: {{ from: {file}, at: {at} }}   # does not exist yet"
-            ));
+            self.line(&format!("    #   {name}: {{ from: {file}, at: {at} }}"));
         }
-        let mut names: BTreeSet<String> = made.into_iter().map(|(name, _)| name).collect();
+        let mut names: BTreeSet<String> =
+            made.iter().map(|(name, _)| variable_suffix(name)).collect();
         for data in inputs {
             let name = yaml::allocate_unique_name(&data.path, &mut names);
             self.data(&name, &data);
+        }
+    }
+
+    /// Records gaps for the data that a stage would not find.
+    fn report_missing_data(&mut self, script: &Script, absent: &[&MissingData]) {
+        let name = &script.path;
+        for MissingData { path, .. } in absent {
+            if !self.commented {
+                self.uploads.insert(path.clone());
+            }
+            self.gap(4, &format!(
+                "`{path}` does not exist, but {name} reads it: unless the script downloads it, create it and \
+                 uncomment its input"
+            ));
+        }
+        let is_outside =
+            |path: &&String| path.starts_with("../") && is_relative(path.trim_start_matches("../"));
+        // A script in a subdirectory may resolve such a path against its own location.
+        let outside = script.literals.iter().filter(is_outside).find(|_| !name.contains('/'));
+        if let Some(path) = outside {
+            self.gap(4, &format!(
+                "{name} uses `{path}`, which is outside the working directory of a stage: use a path inside \
+                 it, with an input if the data must exist"
+            ));
         }
     }
 
@@ -228,10 +271,17 @@ impl PipelineComposer<'_> {
         ));
         self.line(&format!("      # To upload it instead: {{ from: {file}, at: {at} }}"));
         self.line(&format!("      {name}: {{ from: {mount}, at: {at} }}"));
-        self.notes.push(format!(
+        self.gap(6, &format!(
             "`{}` ({size}) is mounted: make it available at the same path on the nodes, or upload it with \
              `file:`",
             data.path
         ));
     }
+}
+
+/// Returns whether an option is a switch such as `--save-model`, without which there is no output.
+fn enables_saving(option: &ScriptOption) -> bool {
+    option.switch
+        && option.default != Some(PyValue::Bool(true))
+        && matches!(option.name.replace('_', "-").as_str(), "save" | "save-model")
 }

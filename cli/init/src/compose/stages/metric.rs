@@ -1,8 +1,9 @@
 //! Chooses the gate's metric, and finds the result columns that it is computed from.
 
-use runyard_types::KnownMetric;
+use runyard_types::{KnownMetric, SetMetric};
 
 use super::ResultsFormat;
+use crate::python::strings;
 use crate::repository::{Repository, Script};
 
 /// Common names of metrics, in order of preference. Higher is better unless [`KnownMetric`] says
@@ -85,21 +86,29 @@ pub(super) fn column_mapping(script: &Script) -> Option<String> {
 }
 
 /// Chooses a metric that the results can supply: one derived from the predictions, or else a known
-/// name among the evaluation script's string literals.
+/// name among the evaluation script's string literals. Returns `None` if there is no sign of either.
 pub(super) fn choose(repository: &Repository, rows: ResultsFormat) -> Option<&'static str> {
     let eval = repository.eval.as_ref()?;
     let has = |word: &&str| eval.literals.contains(*word);
-    let mut named = METRICS.iter().copied().filter(has);
+    // The literals of imported modules often name the metrics of training.
+    let own = strings(&eval.text);
+    let mut named = METRICS.iter().copied().filter(|name| own.iter().any(|text| text == name));
     let scripts = || [&repository.train, &repository.eval].into_iter().flatten();
     let of_numbers = OF_NUMBERS.iter().any(|sign| scripts().any(|script| script.has(sign)));
     let derived = if of_numbers { "absolute_error" } else { "correct" };
-    let has_predictions =
-        TRUTH.standard.iter().any(has) || has(&"correct") || column_mapping(eval).is_some();
+    let has_predictions = TRUTH.column(eval).is_some() && PREDICTION.column(eval).is_some();
+    let has_scores = TRUTH.column(eval).is_some() && SCORE.column(eval).is_some();
     match rows {
         ResultsFormat::Flat => named.next(),
         ResultsFormat::Examples if has_predictions => Some(derived),
-        // In rows, `error` marks an example without a prediction.
-        ResultsFormat::Examples => named.find(|name| *name != "error").or(Some(derived)),
+        ResultsFormat::Examples if has(&"correct") => Some("correct"),
+        ResultsFormat::Examples if has_scores => Some("roc_auc"),
+        // In rows, `error` marks an example without a prediction, and a metric of the whole data set
+        // is printed rather than written to each row.
+        ResultsFormat::Examples => named.find(|name| {
+            !["error", "accuracy", "macro_f1", "auc"].contains(name)
+                && SetMetric::parse(name).is_none()
+        }),
         // The lines that the user is asked to add write only `y_true` and `y_pred`.
         ResultsFormat::Nothing => Some(match (named.next(), of_numbers) {
             (Some(name @ ("r2" | "rmse" | "mae" | "mse")), _)

@@ -3,8 +3,9 @@
 
 use super::{OUT, PipelineComposer, is_file, last};
 use crate::options::ScriptOption;
+use crate::paths::is_relative;
 use crate::python::{PyValue, calls};
-use crate::repository::{MODEL_ENDINGS, Script, is_relative};
+use crate::repository::{MODEL_ENDINGS, Script};
 use crate::role::{OptionRole, role};
 
 /// Where a script writes its model.
@@ -93,10 +94,8 @@ impl PipelineComposer<'_> {
             Some(path) => path,
             None => {
                 let Some((path, eval)) = self.expected() else { return ModelLocation::default() };
-                self.notes.push(format!(
-                    "assuming that {} writes to `{path}`, which {eval} reads",
-                    script.path
-                ));
+                let name = &script.path;
+                self.gap(4, &format!("check that {name} writes to `{path}`, which {eval} reads"));
                 path
             }
         };
@@ -144,7 +143,9 @@ impl PipelineComposer<'_> {
             }
             // The positional arguments of a data preparation script are often an input path and an
             // output path.
-            Some(PyValue::Text(path)) if option.flag.is_empty() => Some(path.clone()),
+            Some(PyValue::Text(path)) if option.flag.is_empty() && self.stage == "prepare" => {
+                Some(path.clone())
+            }
             _ => None,
         });
         let all = options.chain(script.writes.iter().chain(&script.lent).cloned());

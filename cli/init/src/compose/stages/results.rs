@@ -4,8 +4,9 @@
 use super::super::command::ScriptCommandLine;
 use super::ResultsFormat;
 use crate::options::ScriptOption;
+use crate::paths::is_relative;
 use crate::python::PyValue;
-use crate::repository::{Script, is_relative};
+use crate::repository::Script;
 use crate::role::{OptionRole, is_per_example_name, role};
 
 /// Where an evaluation writes its results, and in what format.
@@ -67,7 +68,7 @@ fn by_option(
     line: &mut ScriptCommandLine,
 ) -> ResultsLocation {
     let is_file = |path: &str| path.rsplit('/').next().is_some_and(|name| name.contains('.'));
-    let given = default(option).filter(|path| is_relative(path)).map(str::to_owned);
+    let given = default(option).filter(|path| is_relative(path) && *path != ".").map(str::to_owned);
     // A hard-coded file name without a directory is assumed to be joined to the option's directory.
     let inner = named(script).filter(|name| !name.contains('/'));
     let folder_word = ["dir", "folder", "outdir"].iter().any(|word| option.name.contains(word));

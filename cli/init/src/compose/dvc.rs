@@ -1,0 +1,124 @@
+//! Generates a pipeline file from DVC's stages, one stage for each.
+
+mod command;
+mod inputs;
+mod stage;
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use runyard_pipeline::Severity;
+
+use super::{GeneratedPipeline, PLACEHOLDER_STAGE, PipelineHeader, yaml};
+use crate::dvc::DvcProject;
+use crate::gap::PipelineGap;
+use crate::options::ScriptOption;
+use crate::repository::Repository;
+use stage::{DvcImporter, ImportedStage};
+
+/// Generates the pipeline file. A stage that Runyard would reject is commented out with the reason,
+/// so the file is always valid.
+pub(crate) fn compose(
+    project: &DvcProject,
+    repository: &Repository,
+    name: &str,
+    root: &Path,
+) -> GeneratedPipeline {
+    let mut stages = DvcImporter::new(project, repository, root).stages();
+    // Each round disables at least one stage. Stages that take inputs from it follow in the next.
+    loop {
+        let (pipeline, starts) = render(project, repository, name, &stages);
+        let Err(found) = runyard_pipeline::parse("runyard.yaml", &pipeline.text) else {
+            return pipeline;
+        };
+        let active = stages.iter().filter(|stage| stage.enabled).count();
+        let errors = || found.iter().filter(|error| error.severity == Severity::Error);
+        for error in errors() {
+            let at = error.labels.first().map_or(0, |label| label.span.start);
+            let index = starts.iter().rposition(|start| *start <= at);
+            if let Some(stage) = index.and_then(|index| stages.get_mut(index)) {
+                stage.disable(&error.message);
+            }
+        }
+        if stages.iter().filter(|stage| stage.enabled).count() == active {
+            // The error is in no single stage; for example, the file is too large.
+            let reason = errors().next().map_or("", |error| error.message.as_str());
+            let problems = vec![format!("dvc.yaml was not imported: {reason}")];
+            return render(
+                &DvcProject { problems, ..DvcProject::default() },
+                repository,
+                name,
+                &[],
+            )
+            .0;
+        }
+    }
+}
+
+/// Returns the pipeline, and the byte offset at which each stage starts.
+fn render(
+    project: &DvcProject,
+    repository: &Repository,
+    name: &str,
+    stages: &[ImportedStage],
+) -> (GeneratedPipeline, Vec<usize>) {
+    let enabled = || stages.iter().filter(|stage| stage.enabled);
+    let mut params: Vec<ScriptOption> = Vec::new();
+    for param in enabled().flat_map(|stage| &stage.params) {
+        if !params.iter().any(|known| known.name == param.name) {
+            params.push(param.clone());
+        }
+    }
+    let mut gaps: Vec<PipelineGap> = project
+        .problems
+        .iter()
+        .take(PROBLEMS_MAX)
+        .map(|problem| PipelineGap::new(None, &problem.chars().take(500).collect::<String>()))
+        .collect();
+    if let Some(more @ 1..) = project.problems.len().checked_sub(PROBLEMS_MAX) {
+        gaps.push(PipelineGap::new(
+            None,
+            &format!("{more} more stages or files were not imported"),
+        ));
+    }
+    if repository.environment.gpu && enabled().next().is_some() {
+        let message = "DVC does not say which stages need a GPU, and a stage gets none by default: add \
+                       `resources: { gpu: 1 }` to those that do";
+        gaps.push(PipelineGap::new(None, message));
+    }
+    let uploads: BTreeSet<String> = enabled().flat_map(|stage| stage.uploads.clone()).collect();
+    let needs_python = enabled().any(|stage| stage.uses_python);
+    let header =
+        PipelineHeader { repository, name, uploads: &uploads, params: &params, needs_python };
+    let mut text = header.text(&mut gaps);
+    let mut starts = Vec::new();
+    for (index, stage) in stages.iter().enumerate() {
+        text.push_str(if index == 0 { "" } else { "\n" });
+        starts.push(text.len());
+        text.push_str(&stage.text());
+        gaps.extend(stage.gaps.iter().cloned());
+    }
+    if enabled().next().is_none() {
+        text.push_str(PLACEHOLDER_STAGE);
+    }
+    let files: BTreeSet<&String> =
+        project.stages.iter().flat_map(|stage| &stage.file_params).map(|(file, _)| file).collect();
+    let mut notes: Vec<String> = files
+        .into_iter()
+        .map(|file| {
+            format!(
+                "stages read parameters from {}, so `-p` cannot change those: edit the file, which reruns \
+                 every stage",
+                yaml::comment(file)
+            )
+        })
+        .collect();
+    if enabled().next().is_some() {
+        notes.push("DVC has no gates or deployments, so none were generated".into());
+    }
+    let imported = enabled().map(|stage| stage.name.clone()).collect();
+    (GeneratedPipeline { text, notes, gaps, imported }, starts)
+}
+
+/// Maximum number of problems that are listed one by one.
+const PROBLEMS_MAX: usize = 50;

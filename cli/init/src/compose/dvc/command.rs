@@ -1,0 +1,238 @@
+//! Translates a DVC stage's commands, turning variables into parameters where `-p` takes effect.
+
+use std::collections::BTreeSet;
+
+use runyard_pipeline::variable_suffix;
+
+use super::super::yaml;
+use super::stage::{DvcImporter, ImportedStage};
+use crate::dvc::{CommandPart, DvcStage, DvcValue, DvcVariable, resolve};
+use crate::options::{OptionType, ScriptOption};
+use crate::python::PyValue;
+use crate::repository::{folder_of, quote_path_for_shell, read_text, within};
+
+/// Programs that run no file of the repository.
+const PLAIN_PROGRAMS: &[&str] =
+    &["mkdir", "cp", "mv", "rm", "echo", "cat", "touch", "tar", "unzip", "gzip", "gunzip"];
+
+/// Returns a stage's commands as DVC would run them, one per line.
+pub(super) fn literal(stage: &DvcStage) -> String {
+    let line =
+        |parts: &Vec<CommandPart>| parts.iter().map(CommandPart::literal).collect::<String>();
+    stage.commands.iter().map(line).collect::<Vec<_>>().join("\n")
+}
+
+fn variables(stage: &DvcStage) -> impl Iterator<Item = &DvcVariable> {
+    stage.commands.iter().flatten().filter_map(|part| match part {
+        CommandPart::Variable(variable) => Some(variable),
+        CommandPart::Text(_) => None,
+    })
+}
+
+/// Returns whether the dotted key is `outer` or lies under it. An empty `outer` contains all keys.
+fn is_under(key: &str, outer: &str) -> bool {
+    outer.is_empty() || key.strip_prefix(outer).is_some_and(|r| r.is_empty() || r.starts_with('.'))
+}
+
+impl DvcImporter<'_> {
+    /// Returns the repository's Python files that a stage's commands name or that it depends on.
+    pub(super) fn scripts(&self, stage: &DvcStage) -> BTreeSet<String> {
+        let (text, files) = (literal(stage), &self.repository.files);
+        let words: Vec<&str> =
+            text.split(|c: char| c.is_whitespace() || "=;&|<>()'\"".contains(c)).collect();
+        let paths = words.iter().filter_map(|word| resolve(&stage.folder, word));
+        let modules = words.windows(2).filter(|pair| pair[0] == "-m").filter_map(|pair| {
+            let nearby = resolve(&stage.folder, &format!("{}.py", pair[1].replace('.', "/")));
+            nearby.filter(|path| files.has(path)).or_else(|| files.module(pair[1]))
+        });
+        let all = paths.chain(modules).chain(stage.dependencies.iter().cloned());
+        all.filter_map(|path| files.script(&path)).collect()
+    }
+
+    /// Returns whether a stage runs only Python scripts of the repository and plain file commands.
+    pub(super) fn is_transparent(&self, stage: &DvcStage) -> bool {
+        let (text, files) = (literal(stage), &self.repository.files);
+        let is_known = |command: &str| {
+            let words = command.split_whitespace().filter(|word| *word != "-u");
+            match words.skip_while(|word| word.contains('=')).take(3).collect::<Vec<_>>()[..] {
+                [] => true,
+                ["python" | "python3", "-m", module] => files.module(module).is_some(),
+                ["python" | "python3", script, ..] => {
+                    resolve(&stage.folder, script).is_some_and(|path| files.has(&path))
+                }
+                [program, ..] => PLAIN_PROGRAMS.contains(&program),
+            }
+        };
+        !text.contains(['$', '`', '*']) && text.split(['\n', ';', '&', '|']).all(is_known)
+    }
+
+    /// Chooses the variables that become parameters: those that reach the stages only through their
+    /// commands. For any other, `-p` would change the command but not what a script reads from the
+    /// file, or not the paths of the inputs and outputs.
+    pub(super) fn choose_params(&self) -> Vec<(DvcVariable, ScriptOption)> {
+        let stages = &self.project.stages;
+        let fixed: BTreeSet<&String> = stages.iter().flat_map(|stage| &stage.fixed_keys).collect();
+        let listed: BTreeSet<_> = stages.iter().flat_map(|stage| &stage.file_params).collect();
+        let mut candidates: Vec<(&DvcVariable, bool)> = Vec::new();
+        for stage in stages {
+            let sources = self.scripts(stage).into_iter().filter_map(|p| read_text(self.root, &p));
+            let command = literal(stage);
+            let source = sources.collect::<String>() + &command;
+            for variable in variables(stage).filter(|variable| variable.shared) {
+                let known = candidates.iter().position(|(known, _)| *known == variable);
+                if known.is_none() && candidates.len() == PARAMS_MAX {
+                    continue;
+                }
+                let is_read = variable.file.as_ref().is_some_and(|file| {
+                    let name = file.rsplit('/').next().unwrap_or_default();
+                    listed.iter().any(|(path, key)| path == file && is_under(&variable.key, key))
+                        || stages.iter().any(|stage| stage.dependencies.contains(file))
+                        || source.contains(name)
+                        || source.contains("params_show")
+                });
+                let usable = !is_read
+                    && !fixed.iter().any(|key| is_under(&variable.key, key))
+                    && !self.names_path(stage, &variable.value)
+                    // Quoting works differently in a here-document or a substitution.
+                    && !["<<", "$(", "`"].iter().any(|sign| command.contains(sign));
+                match known {
+                    Some(index) => candidates[index].1 &= usable,
+                    None => candidates.push((variable, usable)),
+                }
+            }
+        }
+        let mut taken = BTreeSet::new();
+        let usable = candidates.into_iter().filter(|(_, usable)| *usable);
+        usable.filter_map(|(one, _)| Some((one.clone(), parameter(one, &mut taken)?))).collect()
+    }
+
+    /// Returns whether a value is a word of one of the stage's paths, or the path of a file.
+    fn names_path(&self, stage: &DvcStage, value: &DvcValue) -> bool {
+        let DvcValue::Text(text) = value else { return false };
+        let mut paths = stage.dependencies.iter().chain(&stage.outputs);
+        resolve(&stage.folder, text).is_some_and(|path| {
+            self.repository.snapshot_contains(&path)
+                || paths.any(|known| {
+                    within(&path, known)
+                        || within(known, &path)
+                        || known.split(['/', '.']).any(|word| word == text)
+                })
+        })
+    }
+
+    /// Writes `run:`.
+    pub(super) fn write_command(&self, stage: &DvcStage, imported: &mut ImportedStage) {
+        let mut lines = Vec::new();
+        // Git has no empty directories, and DVC's users may have created these by hand.
+        let parents = stage.outputs.iter().map(|path| folder_of(path)).chain([&*stage.folder]);
+        let missing: BTreeSet<String> = parents
+            .filter(|path| !path.is_empty() && !self.repository.files.has_folder(path))
+            .filter(|path| !stage.outputs.iter().any(|output| within(path, output)))
+            .map(shell_path)
+            .collect();
+        if !missing.is_empty() {
+            lines.push(format!("mkdir -p {}", Vec::from_iter(missing).join(" ")));
+        }
+        if !stage.folder.is_empty() {
+            lines.push(format!("cd {}", shell_path(&stage.folder)));
+        }
+        let mut copied = BTreeSet::new();
+        for parts in &stage.commands {
+            let mut line = String::new();
+            for part in parts {
+                let CommandPart::Variable(variable) = part else {
+                    line.push_str(&part.literal());
+                    continue;
+                };
+                match self.params.iter().find(|(known, _)| known == variable) {
+                    Some((_, param)) => {
+                        line.push_str(&reference(&line, &param.name));
+                        imported.params.push(param.clone());
+                    }
+                    None => {
+                        line.push_str(&part.literal());
+                        copied.extend(variable.file.as_ref().map(|file| (file, &variable.key)));
+                    }
+                }
+            }
+            // DVC gives each command its own shell and stops at the first failure, whereas `bash -e`
+            // shares `cd` and variables, and carries on after a failure before `&&`.
+            let is_simple = !line.contains(['&', '|', ';', '\n'])
+                && !["cd ", "export ", "source ", ". ", "! "].iter().any(|w| line.starts_with(w));
+            lines.push(
+                match (is_simple || stage.commands.len() == 1, line.contains(['#', '\n'])) {
+                    (true, _) => line,
+                    (false, true) => format!("(\n{line}\n)"),
+                    (false, false) => format!("( {line} )"),
+                },
+            );
+        }
+        for (file, key) in copied {
+            let text = format!("`{key}` is copied from {file}; change it in both places.");
+            imported.line(&format!("# {}", yaml::comment(&text)));
+        }
+        let command = lines.join("\n");
+        let fits_block = !command.contains(|c: char| c.is_control() && c != '\n')
+            && !command.starts_with([' ', '\n']);
+        if command.contains('\n') && fits_block {
+            imported.line("run: |");
+            command.lines().for_each(|line| imported.line(&format!("  {line}")));
+        } else {
+            imported.line(&format!("run: {}", yaml::command(&command)));
+        }
+    }
+}
+
+/// Maximum number of variables that are considered as parameters.
+const PARAMS_MAX: usize = 200;
+
+/// Quotes a path for the shell, so that it cannot be taken for an option.
+fn shell_path(path: &str) -> String {
+    let prefix = if path.starts_with('-') { "./" } else { "" };
+    format!("{prefix}{}", quote_path_for_shell(path))
+}
+
+/// Declares the parameter for a variable. Returns `None` unless its value is one shell word, because
+/// DVC substitutes text that the shell then splits.
+fn parameter(variable: &DvcVariable, taken: &mut BTreeSet<String>) -> Option<ScriptOption> {
+    let (kind, default) = match &variable.value {
+        DvcValue::Bool(value) => (OptionType::Bool, PyValue::Bool(*value)),
+        DvcValue::Int(value) => (OptionType::Int, PyValue::Int(*value)),
+        DvcValue::Float(value) if value.is_finite() => (OptionType::Float, PyValue::Float(*value)),
+        DvcValue::Text(text) if !text.is_empty() && quote_path_for_shell(text) == text.as_str() => {
+            (OptionType::Text, PyValue::Text(text.clone()))
+        }
+        _ => return None,
+    };
+    Some(ScriptOption {
+        flag: String::new(),
+        name: yaml::unique(&yaml::identifier(&variable.key, "param"), taken),
+        kind,
+        default: Some(default),
+        required: false,
+        choices: Vec::new(),
+        help: String::new(),
+        switch: false,
+        told: false,
+    })
+}
+
+/// Returns the shell text that expands a parameter after `before`, which may end inside quotes.
+fn reference(before: &str, name: &str) -> String {
+    let (mut quote, mut escaped) = (None, false);
+    for c in before.chars() {
+        match (quote, c) {
+            _ if escaped => escaped = false,
+            (None | Some('"'), '\\') => escaped = true,
+            (None, '"' | '\'') => quote = Some(c),
+            (Some(open), _) if c == open => quote = None,
+            _ => {}
+        }
+    }
+    let variable = format!("RUNYARD_PARAM_{}", variable_suffix(name));
+    match quote {
+        None => format!("\"${variable}\""),
+        Some('"') => format!("${{{variable}}}"),
+        Some(_) => format!("'\"${variable}\"'"),
+    }
+}

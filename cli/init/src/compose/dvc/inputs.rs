@@ -1,0 +1,118 @@
+//! Translates a DVC stage's dependencies into inputs.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::super::yaml;
+use super::stage::{DvcImporter, ImportedStage};
+use crate::dvc::DvcStage;
+use crate::repository::within;
+
+/// Maximum number of `file:` inputs for the data in one directory.
+const FILES_MAX: usize = 16;
+
+/// Returns whether `path` is `folder` or inside it. An empty `folder` is the repository.
+fn is_inside(path: &str, folder: &str) -> bool {
+    folder.is_empty() || within(path, folder)
+}
+
+impl DvcImporter<'_> {
+    /// Writes `inputs:` for the stage at `index`. Dependencies that the code snapshot contains need
+    /// none.
+    pub(super) fn write_inputs(
+        &self,
+        index: usize,
+        stage: &DvcStage,
+        imported: &mut ImportedStage,
+    ) {
+        // The source of each input, by its path. `None` is a file of the user.
+        let mut inputs: BTreeMap<String, Option<String>> = BTreeMap::new();
+        let params = stage.file_params.iter().map(|(file, _)| file);
+        for dependency in stage.dependencies.iter().chain(params).collect::<BTreeSet<_>>() {
+            let (mut is_produced, mut has_outputs) = (false, false);
+            for output in self.outputs.iter().filter(|output| output.stage != index) {
+                let contains = within(dependency, &output.path);
+                if contains || is_inside(&output.path, dependency) {
+                    let source = format!("{}.{}", self.names[output.stage], output.name);
+                    inputs.insert(output.path.clone(), Some(source));
+                    (is_produced, has_outputs) = (is_produced || contains, true);
+                }
+            }
+            if is_produced {
+                continue;
+            }
+            let is_code = dependency.is_empty() || self.repository.snapshot_contains(dependency);
+            let files = match is_code || has_outputs {
+                true => self.data_inside(dependency),
+                false => BTreeSet::from([dependency.clone()]),
+            };
+            if files.len() > FILES_MAX {
+                imported.gap(&format!(
+                    "`{dependency}` holds {} paths that git does not track: move them to their own directory \
+                     and declare it as a `file:` input",
+                    files.len()
+                ));
+                continue;
+            }
+            for path in files {
+                inputs.entry(path).or_default();
+            }
+        }
+        let paths: Vec<String> = inputs.keys().cloned().collect();
+        inputs.retain(|path, _| !paths.iter().any(|outer| outer != path && within(path, outer)));
+        let (mut lines, mut names) = (Vec::new(), BTreeSet::new());
+        for (path, source) in inputs {
+            self.check_input(&path, source.is_none(), imported);
+            let source = source.unwrap_or_else(|| format!("file:{path}"));
+            let name = yaml::text(&yaml::allocate_unique_name(&path, &mut names));
+            let (source, at) = (yaml::text(&source), yaml::text(&path));
+            lines.push(format!("  {name}: {{ from: {source}, at: {at} }}"));
+        }
+        if !lines.is_empty() {
+            imported.line("inputs:");
+            lines.iter().for_each(|line| imported.line(line));
+        }
+    }
+
+    /// Returns the data in `folder` that neither the code snapshot nor a stage provides.
+    fn data_inside(&self, folder: &str) -> BTreeSet<String> {
+        let is_hidden = |path: &&str| {
+            path.ends_with(".pyc")
+                || path.split('/').any(|part| {
+                    part.starts_with('.') || part.ends_with(".egg-info") || part == "__pycache__"
+                })
+        };
+        let ignored = self.repository.ignored.iter().map(|path| path.trim_end_matches('/'));
+        let tracked = self.project.tracked.iter().map(String::as_str);
+        let overlaps_output = |path: &&str| {
+            self.outputs.iter().any(|out| within(path, &out.path) || within(&out.path, path))
+        };
+        tracked
+            .chain(ignored.filter(|path| !is_hidden(path)))
+            .filter(|path| is_inside(path, folder) && !overlaps_output(path))
+            .map(str::to_owned)
+            .collect()
+    }
+
+    /// Records the gaps of an input.
+    fn check_input(&self, path: &str, is_upload: bool, imported: &mut ImportedStage) {
+        let full = self.root.join(path);
+        let is_file = full.is_file() || self.project.file_outputs.iter().any(|file| file == path);
+        if is_file && std::path::Path::new(path).extension().is_none() {
+            imported.gap(&format!(
+                "the file `{path}` has no extension, so it arrives inside a directory of that name: give it \
+                 an extension"
+            ));
+        }
+        if !is_upload {
+            return;
+        }
+        imported.uploads.push(path.to_owned());
+        if full.exists() {
+            return;
+        }
+        imported.gap(&match self.project.tracked.iter().any(|data| within(path, data)) {
+            true => format!("DVC tracks `{path}`, but it is not here: run `dvc pull`"),
+            false => format!("`{path}` does not exist, and no imported stage writes it: create it"),
+        });
+    }
+}

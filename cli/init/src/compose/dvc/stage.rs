@@ -1,0 +1,172 @@
+//! Translates DVC's stages into Runyard's.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use super::super::yaml;
+use super::command;
+use crate::dvc::{DvcProject, DvcStage, DvcVariable};
+use crate::gap::PipelineGap;
+use crate::options::ScriptOption;
+use crate::repository::{CodeIndex, Repository, read_text, within};
+use crate::saving::{self, CheckpointAdvice};
+
+/// A translated stage.
+#[derive(Debug, Default)]
+pub(super) struct ImportedStage {
+    pub(super) name: String,
+    /// Whether the stage is written as YAML rather than commented out.
+    pub(super) enabled: bool,
+    pub(super) gaps: Vec<PipelineGap>,
+    pub(super) params: Vec<ScriptOption>,
+    /// The paths of the `file:` inputs.
+    pub(super) uploads: Vec<String>,
+    pub(super) uses_python: bool,
+    /// The lines under the stage's name, without their common indentation.
+    body: Vec<String>,
+}
+
+impl ImportedStage {
+    pub(super) fn line(&mut self, line: &str) {
+        self.body.push(line.to_owned());
+    }
+
+    pub(super) fn gap(&mut self, message: &str) {
+        self.gaps.push(PipelineGap::new(Some(&self.name), message));
+    }
+
+    /// Comments the stage out because of a validation error.
+    pub(super) fn disable(&mut self, error: &str) {
+        if std::mem::take(&mut self.enabled) {
+            self.gap(&format!("the stage is commented out: {error}"));
+        }
+    }
+
+    pub(super) fn text(&self) -> String {
+        let prefix = if self.enabled { "  " } else { "  # " };
+        let mut text: String = self.gaps.iter().map(|gap| gap.comment(2)).collect();
+        text.push_str(&format!("{prefix}{}:\n", yaml::text(&self.name)));
+        for line in &self.body {
+            text.push_str(&format!("{prefix}  {line}\n"));
+        }
+        text
+    }
+}
+
+/// An output of a translated stage.
+#[derive(Debug)]
+pub(super) struct NamedOutput {
+    /// The stage's index.
+    pub(super) stage: usize,
+    pub(super) name: String,
+    pub(super) path: String,
+}
+
+/// What the translation of one stage needs to know about all of them.
+#[derive(Debug)]
+pub(super) struct DvcImporter<'a> {
+    pub(super) project: &'a DvcProject,
+    pub(super) repository: &'a Repository,
+    pub(super) root: &'a Path,
+    /// The name of each stage in the pipeline file.
+    pub(super) names: Vec<String>,
+    pub(super) outputs: Vec<NamedOutput>,
+    pub(super) params: Vec<(DvcVariable, ScriptOption)>,
+}
+
+impl<'a> DvcImporter<'a> {
+    pub(super) fn new(project: &'a DvcProject, repository: &'a Repository, root: &'a Path) -> Self {
+        let (mut names, mut outputs, mut taken) = (Vec::new(), Vec::new(), BTreeSet::new());
+        for (index, stage) in project.stages.iter().enumerate() {
+            // A dot separates the stage from the output in a reference.
+            let name = yaml::identifier(&stage.name.replace('.', "_"), "stage");
+            names.push(yaml::unique(&name, &mut taken));
+            let mut taken = BTreeSet::new();
+            for (at, path) in stage.outputs.iter().enumerate() {
+                let is_nested = stage.outputs.iter().any(|one| one != path && within(path, one));
+                if !is_nested && !stage.outputs[..at].contains(path) {
+                    let name = yaml::allocate_unique_name(path, &mut taken);
+                    outputs.push(NamedOutput { stage: index, name, path: path.clone() });
+                }
+            }
+        }
+        let mut importer = Self { project, repository, root, names, outputs, params: Vec::new() };
+        importer.params = importer.choose_params();
+        importer
+    }
+
+    /// Translates all stages, in their order.
+    pub(super) fn stages(&self) -> Vec<ImportedStage> {
+        let stages = &self.project.stages;
+        let scripts: BTreeSet<String> =
+            stages.iter().flat_map(|stage| self.scripts(stage)).collect();
+        let code = CodeIndex::new(self.root, &self.repository.files, &scripts, &[]);
+        stages.iter().enumerate().map(|(index, stage)| self.stage(index, stage, &code)).collect()
+    }
+
+    fn stage(&self, index: usize, stage: &DvcStage, code: &CodeIndex) -> ImportedStage {
+        let (scripts, command) = (self.scripts(stage), command::literal(stage));
+        let mut imported = ImportedStage {
+            name: self.names[index].clone(),
+            enabled: true,
+            uses_python: command.contains("python") || !scripts.is_empty(),
+            ..ImportedStage::default()
+        };
+        stage.untranslated.iter().for_each(|message| imported.gap(message));
+        for line in stage.description.iter().flat_map(|text| text.lines()) {
+            imported.line(&format!("# {}", yaml::comment(line)));
+        }
+        self.write_command(stage, &mut imported);
+        self.write_inputs(index, stage, &mut imported);
+        self.write_outputs(index, &mut imported);
+        for script in &scripts {
+            let text = read_text(self.root, script).unwrap_or_default();
+            let advice = saving::checkpoint_advice(script, &text, &[]);
+            // The script's paths are relative to its working directory, and `dvc.yaml` may override
+            // them. One that is also a declared output is certain.
+            let is_declared = |folder: &String| {
+                stage.folder.is_empty() && stage.outputs.iter().any(|path| within(folder, path))
+            };
+            match advice {
+                Some(CheckpointAdvice { folder: Some(folder), gap }) if is_declared(&folder) => {
+                    imported.line(&format!("checkpoint: {}", yaml::text(&folder)));
+                    gap.iter().for_each(|message| imported.gap(message));
+                    break;
+                }
+                Some(_) => imported.gap(&format!(
+                    "{script} saves checkpoints: to resume after an interruption, declare their directory as \
+                     `checkpoint:` and load from it at the start"
+                )),
+                None => {}
+            }
+        }
+        let mut needed = scripts;
+        needed.extend(stage.dependencies.iter().cloned());
+        needed.extend(stage.file_params.iter().map(|(file, _)| file.clone()));
+        if stage.always_changed {
+            imported.line("cache: false");
+        } else if self.is_transparent(stage)
+            && let Some(patterns) = code.patterns(&needed, &command)
+        {
+            imported.line(&yaml::code(&patterns));
+        }
+        imported
+    }
+
+    fn write_outputs(&self, index: usize, imported: &mut ImportedStage) {
+        let mut outputs = self.outputs.iter().filter(|output| output.stage == index).peekable();
+        if outputs.peek().is_some() {
+            imported.line("outputs:");
+        }
+        for output in outputs {
+            let artifact = self.project.artifacts.iter().find(|(path, _)| *path == output.path);
+            let (name, path) = (yaml::text(&output.name), yaml::text(&output.path));
+            imported.line(&match artifact.map(|(_, kind)| kind.as_str()) {
+                Some(kind @ ("model" | "dataset")) => {
+                    format!("  {name}: {{ path: {path}, type: {kind} }}")
+                }
+                _ => format!("  {name}: {path}"),
+            });
+        }
+    }
+}

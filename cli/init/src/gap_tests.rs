@@ -1,0 +1,182 @@
+//! Tests that `init` reports a gap instead of guessing, and of `code:` and `checkpoint:`.
+
+use crate::saving::checkpoint_advice;
+use crate::tests::{commands, pipeline};
+
+const SAVE: &str = "import joblib\njoblib.dump(model, 'out/model.joblib')\n";
+const EVAL: &str =
+    "m = joblib.load('out/model.joblib')\nframe[['id', 'correct']].to_csv('rows.csv')\n";
+
+#[test]
+fn null_in_a_config_file_is_not_a_path() {
+    let train =
+        "@hydra.main(config_path='conf', config_name='train')\ndef main(cfg): ...\nmain()\n";
+    for value in ["null", "None", "False", "0.5", "."] {
+        let config = format!("ckpt_path: {value}\n");
+        let (parsed, text) = pipeline(&[("train.py", train), ("conf/train.yaml", &config)]);
+        assert!(parsed.stage("train").is_some_and(|stage| stage.outputs.is_empty()), "{text}");
+        assert!(text.contains("train: cannot determine where train.py writes"), "{text}");
+    }
+}
+
+#[test]
+fn python_config_file_is_not_a_script() {
+    let settings = "import time\nbatch = 8\nname = 'run-' + str(time.time())\n";
+    for (path, text) in
+        [("config/eval.py", settings), ("eval_big.py", settings), ("eval.py", "n = 1\n")]
+    {
+        let text = pipeline(&[("train.py", SAVE), (path, text)]).1;
+        assert!(!text.contains("eval:"), "{text}");
+    }
+}
+
+#[test]
+fn readme_examples_fill_in_only_required_options() {
+    let readme = ("README.md", "    python train.py small.py --epochs 1\n");
+    assert_eq!(
+        commands(&[("train.py", SAVE), readme], &["train"]).0,
+        ["mkdir -p out && python3 train.py"]
+    );
+    let train = format!(
+        "p.add_argument('config')\np.add_argument('--epochs', type=int, default=9)\n{SAVE}"
+    );
+    let text = pipeline(&[("train.py", &train), readme]).1;
+    assert!(text.contains("default: small.py") && text.contains("default: 9"), "{text}");
+}
+
+#[test]
+fn equally_likely_scripts_and_collections_of_projects_are_gaps() {
+    let (parsed, text) = pipeline(&[("a/train.py", SAVE), ("b/train.py", SAVE)]);
+    assert!(parsed.stage("train").is_none() && text.contains("(a/train.py, b/train.py)"), "{text}");
+    let lists = ["a/requirements.txt", "b/requirements.txt", "c/requirements.txt"];
+    let (parsed, text) =
+        pipeline(&[("a/train.py", SAVE), (lists[0], ""), (lists[1], ""), (lists[2], "")]);
+    assert!(parsed.stage("train").is_none() && text.contains("holds 3 projects"), "{text}");
+}
+
+#[test]
+fn options_that_a_value_cannot_set_are_not_parameters() {
+    let train = "p.add_argument('--amp', type=bool, default=False)\np.add_argument('--n', default=8)\n\
+                 p.add_argument('data', nargs='?', default='images', help='path to the data')\n\
+                 p.add_argument('--save-model', action='store_true')\ntorch.save(net, 'out/net.pt')\n";
+    let (found, text) = commands(&[("train.py", train)], &["train"]);
+    assert_eq!(found, ["mkdir -p out && python3 train.py --save-model"], "{text}");
+    assert!(text.contains("`images` does not exist"), "{text}");
+}
+
+#[test]
+fn data_at_a_joined_path_is_an_input_or_a_gap() {
+    let train =
+        ("train.py", "D = os.path.join('data', 'web')\nnp.memmap(os.path.join(D, 'a.bin'))\n");
+    let text = pipeline(&[train]).1;
+    assert!(
+        text.contains("`data/web/a.bin` does not exist") && text.contains("# triggers"),
+        "{text}"
+    );
+    let data = [(".gitignore", "*.bin\n"), ("data/web/a.bin", "1"), ("data/web/notes", "")];
+    let text = pipeline(&[&[train], &data[..]].concat()).1;
+    assert!(text.contains("from: \"file:data/web/a.bin\""), "{text}");
+}
+
+#[test]
+fn directory_with_code_is_never_an_output() {
+    let train = "from models import net\ntorch.save(net, 'models/net.pt')\n";
+    let (parsed, text) = pipeline(&[("train.py", train), ("models/net.py", "")]);
+    assert!(parsed.stage("train").is_some_and(|stage| stage.outputs.is_empty()), "{text}");
+    assert!(text.contains("`models`, which also holds code"), "{text}");
+}
+
+#[test]
+fn server_is_commented_out_with_its_gate() {
+    let serve = "p.add_argument('--workers', type=int, default=2)\nrun(env['PORT'], env['RUNYARD_MODEL'])\n";
+    let eval = "json.dump(scores, open('metrics.json', 'w'))\n";
+    let (parsed, text) = pipeline(&[("train.py", SAVE), ("eval.py", eval), ("serve.py", serve)]);
+    assert!(parsed.stage("serve").is_none() && parsed.params.is_empty(), "{text}");
+}
+
+fn code_of_train(train: &str, more: &[(&str, &str)]) -> Vec<String> {
+    let train = format!("{train}\n{SAVE}");
+    let files =
+        [&[("train.py", train.as_str()), ("eval.py", EVAL), ("README.md", "")], more].concat();
+    pipeline(&files).0.stage("train").expect("a training").code.clone()
+}
+
+#[test]
+fn code_lists_everything_except_the_scripts_of_other_stages() {
+    let more = [("conf/a.yaml", ""), ("lib/net.py", ""), ("vocab.txt", "")];
+    assert_eq!(code_of_train("", &more), ["conf/**", "lib/**", "train.py", "vocab.txt"]);
+    assert_eq!(code_of_train("open('README.md')", &[]), ["README.md", "train.py"]);
+}
+
+#[test]
+fn code_is_omitted_if_training_may_use_the_other_scripts() {
+    for train in [
+        "from eval import score",
+        "from . import (\n  a,\n  eval,\n)",
+        "import importlib",
+        "os.system(command)",
+        "run('eval.py')",
+    ] {
+        assert_eq!(code_of_train(train, &[]), [""; 0], "{train}");
+    }
+    assert_eq!(code_of_train("import lib", &[("lib.py", "import eval\n")]), [""; 0]);
+}
+
+#[test]
+fn checkpoint_directories_of_frameworks_are_found() {
+    let state = "state = {'o': optimizer.state_dict()}\n";
+    for (text, folder, resumes) in [
+        ("TrainingArguments(output_dir=args.out)\ntrainer.train()", Some("given"), false),
+        (
+            "TrainingArguments('r')\nt.train(resume_from_checkpoint=get_last_checkpoint('r'))",
+            Some("r"),
+            true,
+        ),
+        ("TrainingArguments(f'r/{name}')", None, false),
+        (
+            "import lightning\nModelCheckpoint(dirpath='c/')\nt.fit(m, ckpt_path='last')",
+            Some("c"),
+            true,
+        ),
+        ("import lightning\nt.fit(m, ckpt_path=cfg.path)", None, false),
+        ("a.save_state('s')\nif os.listdir('s'): a.load_state('s')", Some("s"), true),
+        (
+            &format!(
+                "{state}P = 'c/last.pt'\ntorch.save(state, P)\nif os.path.exists(P): torch.load(P)"
+            ),
+            Some("c"),
+            true,
+        ),
+        (
+            &format!("{state}torch.save(state, os.path.join(args.out, 'c.pt'))"),
+            Some("given"),
+            false,
+        ),
+        (
+            &format!(
+                "{state}torch.save(state, 'c/l.pt')\ntorch.load('c/l.pt')\nos.path.exists('x')"
+            ),
+            Some("c"),
+            false,
+        ),
+        (&format!("{state}torch.save(state, 'c.pt')"), None, false),
+    ] {
+        let advice =
+            checkpoint_advice("t.py", text, &[("out".into(), "given".into())]).expect(text);
+        assert_eq!((advice.folder.as_deref(), advice.gap.is_none()), (folder, resumes), "{text}");
+    }
+    for text in
+        ["torch.save(net.state_dict(), 'o/n.pt')", "TrainingArguments('r', save_strategy='no')"]
+    {
+        assert_eq!(checkpoint_advice("t.py", text, &[]), None, "{text}");
+    }
+}
+
+#[test]
+fn trainer_output_directory_is_the_checkpoint_and_the_model() {
+    let (parsed, text) =
+        pipeline(&[("train.py", "a = TrainingArguments('run')\ntrainer.train()\n")]);
+    let stage = parsed.stage("train").expect("a training");
+    assert_eq!(stage.checkpoint.as_ref().map(|checkpoint| checkpoint.path.as_str()), Some("run"));
+    assert!(text.contains("path: run,") && text.contains("get_last_checkpoint(\"run\")"), "{text}");
+}
