@@ -10,11 +10,11 @@ const PIPELINE: &str = r#"version: 2
 name: files
 stages:
   fetch:
-    run: sh layout.sh
+    run: sh layout.sh; cp -a hub other
     code: [layout.sh, scr]
     outputs:
       hub: { path: hub, exclude: ["*.lock"] }
-      snapshot: hub/snapshots/r1
+      snapshot: other/snapshots/r1
   use:
     inputs: { hub: { from: fetch.hub, at: a }, snapshot: { from: fetch.snapshot, at: b } }
     retry: 0
