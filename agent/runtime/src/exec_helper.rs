@@ -27,7 +27,7 @@ use nix::unistd::{Pid, Uid, fchown, getppid, setsid};
 
 use crate::cgroup::WorkerCgroups;
 use crate::processes::{self, MARK, ProcessHandle};
-use crate::shim::StageCommand;
+use crate::shim::{StageCommand, stage_variables};
 use crate::spec::WorkerSpec;
 use crate::sys::{self, SingleThreaded, exit_now};
 use crate::worker::WorkerDir;
@@ -218,7 +218,7 @@ fn variables(spec: &WorkerSpec, main: i32) -> Vec<CString> {
             all.insert(name.to_vec(), value.to_vec());
         }
     }
-    for (name, value) in &spec.env {
+    for (name, value) in stage_variables(spec, Path::new(&format!("/proc/{main}/root"))) {
         all.insert(name.as_bytes().to_vec(), value.as_bytes().to_vec());
     }
     for (name, value) in std::env::vars_os() {

@@ -1,6 +1,8 @@
 //! Finds and signals processes through `/proc`, by ancestry or by a marker variable in their
 //! environment.
 
+mod exit_trap;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::io;
@@ -208,7 +210,8 @@ fn notify(processes: Vec<Pid>, signal: Signal) -> usize {
 /// Returns whether a process has a handler for `signal`, or blocks it in order to wait for it.
 pub(crate) fn handles(pid: Pid, signal: Signal) -> bool {
     let status = status(pid.as_raw());
-    has_signal(&status, "SigCgt:", signal) || has_signal(&status, "SigBlk:", signal)
+    (has_signal(&status, "SigCgt:", signal) || has_signal(&status, "SigBlk:", signal))
+        && !exit_trap::dies_of(pid.as_raw(), &status, signal)
 }
 
 /// Returns whether a process is PID 1 of its PID namespace.

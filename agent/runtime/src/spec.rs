@@ -50,6 +50,11 @@ pub struct WorkerSpec {
     /// Device files that the stage must not open, enforced if a mount namespace is available.
     /// Missing files are ignored.
     pub closed: Vec<PathBuf>,
+    /// Variables that replace those in `env` if every device in `closed` really is closed. `env`
+    /// must be safe without them, because an older shim ignores this field.
+    pub env_if_closed: Vec<(OsString, OsString)>,
+    /// Lines that the shim writes to the log before the stage starts.
+    pub notices: Vec<String>,
     /// The stage's user and groups. Requires root. `None` uses those of the agent.
     pub user: Option<UnixUser>,
     /// Resource limits as (kernel resource number, soft limit, hard limit).
@@ -167,7 +172,7 @@ impl WorkerSpec {
         if let Some(a) = words().find(|a| a.as_bytes().contains(&0)) {
             return bad("argv", format!("{a:?} contains a NUL byte"));
         }
-        for (k, v) in &self.env {
+        for (k, v) in self.env.iter().chain(&self.env_if_closed) {
             if k.is_empty() || k.as_bytes().iter().any(|b| *b == b'=' || *b == 0) {
                 return bad("env", format!("{k:?} is not a valid variable name"));
             }
@@ -285,6 +290,12 @@ impl WorkerSpec {
         for device in &self.closed {
             put("closed", device.as_os_str().as_bytes());
         }
+        for (k, v) in &self.env_if_closed {
+            put("env.closed", &[k.as_bytes(), v.as_bytes()].join(&b'='));
+        }
+        for line in &self.notices {
+            put("notice", line.as_bytes());
+        }
         if let Some(u) = &self.user {
             let groups = u.groups.iter().map(|g| format!(" {g}")).collect::<String>();
             // Mandatory: a shim that skipped this field would run the stage as the agent's user.
@@ -365,6 +376,8 @@ impl WorkerSpec {
                 self.read_only.push((os(&value[..nul]).into(), os(&value[nul + 1..]).into()));
             }
             "closed" => self.closed.push(path()),
+            "env.closed" => self.env_if_closed.push(pair().ok_or(refuse("missing `=`"))?),
+            "notice" => self.notices.push(String::from_utf8_lossy(value).into_owned()),
             "!user" => {
                 let ids = numbers(name, value)?;
                 let id = |n: u64| u32::try_from(n).map_err(|_| refuse("an ID exceeds 32 bits"));
@@ -505,6 +518,8 @@ mod tests {
             keep: vec!["/tmp/x y".into()],
             read_only: vec![("/mnt/a b".into(), "/w/data".into()), ("/n".into(), "/n".into())],
             closed: vec!["/dev/nvidia1".into(), "/dev/nvidia-caps/nvidia-cap3".into()],
+            env_if_closed: vec![("A".into(), "0,1".into())],
+            notices: vec!["left out `ä`".into()],
             user: Some(UnixUser { uid: 7, gid: 8, groups: vec![8, 9] }),
             rlimits: vec![(4, 0, u64::MAX)],
             spool: SpoolLimits { segment_bytes: 4096, head_bytes: 1, tail_bytes: 2 },

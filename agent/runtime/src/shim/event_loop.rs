@@ -19,6 +19,7 @@ use nix::sys::signalfd::{SfdFlags, SignalFd};
 use nix::sys::time::TimeValLike;
 use nix::unistd::{Pid, pipe2};
 
+use super::closed_devices::stage_variables;
 use super::container_env;
 use super::container_stop::ContainerProcesses;
 use super::control::{ControlSocket, ShimCommand};
@@ -217,6 +218,10 @@ impl<'a> ShimLoop<'a> {
         let pipe = || pipe2(OFlag::O_CLOEXEC).map_err(|e| format!("cannot create a pipe: {e}"));
         let (out, stdout) = pipe()?;
         let (err, stderr) = pipe()?;
+        for line in &self.spec.notices {
+            let line = format!("runyard: {line}\n");
+            self.spool.write(OutputStream::Stderr, utc_ms(), line.as_bytes());
+        }
         let env = self.environment();
         // The engine's client stays outside the cgroups. Its container enters them through a hook.
         let entrances = if self.is_client() { Vec::new() } else { group.entrances() };
@@ -241,7 +246,7 @@ impl<'a> ShimLoop<'a> {
 
     fn environment(&self) -> Vec<CString> {
         let mut env = Vec::new();
-        for (k, v) in &self.spec.env {
+        for (k, v) in stage_variables(self.spec, Path::new("/")) {
             let mut pair = k.as_bytes().to_vec();
             pair.push(b'=');
             pair.extend_from_slice(v.as_bytes());

@@ -24,6 +24,7 @@
 //! A worker is *finished* once `status` exists. It is *released* once `lock` is also free, which
 //! means that none of its processes is left.
 
+mod closed_devices;
 mod container_env;
 mod container_stop;
 mod control;
@@ -35,6 +36,7 @@ mod read_only;
 mod stage;
 mod start;
 
+pub(crate) use closed_devices::stage_variables;
 pub(crate) use container_env::export;
 pub(crate) use keeper::{FREE, LaunchRequest, keep};
 pub use read_only::with_read_only_paths;

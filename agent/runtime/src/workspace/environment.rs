@@ -111,7 +111,10 @@ impl Workspace {
             set("RUNYARD_FENCING_TOKEN", token.to_string().into());
         }
         for (k, v) in from.gang.iter().flat_map(GangEnv::variables) {
-            set(k, v.into());
+            // The operator knows the host's networks better.
+            if k != NCCL_INTERFACE || from.host.iter().all(|(name, _)| name != k) {
+                set(k, v.into());
+            }
         }
         let own_mlflow =
             from.own.iter().any(|(k, _)| k == "MLFLOW_TRACKING_URI" || k == "MLFLOW_RUN_ID");
@@ -149,6 +152,7 @@ impl Workspace {
 }
 
 const DEFAULT_PATH: &str = "/usr/local/bin:/usr/bin:/bin";
+const NCCL_INTERFACE: &str = "NCCL_SOCKET_IFNAME";
 
 impl GangEnv {
     fn variables(&self) -> Vec<(&'static str, String)> {
@@ -160,7 +164,8 @@ impl GangEnv {
             ("NPROC_PER_NODE", self.processes_per_node.to_string()),
         ];
         if let Some(i) = &self.interface {
-            v.push(("NCCL_SOCKET_IFNAME", i.clone()));
+            // Without the `=`, NCCL takes the name as a prefix, and `eth1` also selects `eth10`.
+            v.push((NCCL_INTERFACE, format!("={i}")));
             v.push(("GLOO_SOCKET_IFNAME", i.clone()));
         }
         if let Some(local) = self.local_rank {

@@ -115,6 +115,12 @@ impl Workspace {
         self.root.join("run/begun")
     }
 
+    /// Returns the file from which an interpreter reads the stage's command. No module can have its
+    /// name.
+    pub fn script(&self) -> PathBuf {
+        self.root.join("run/stage-script")
+    }
+
     /// Recursively changes the workspace's owner to `user`, without following symlinks, and denies
     /// access to other users. Requires root.
     pub fn give_to(&self, user: &UnixUser) -> Result<(), WorkspaceError> {

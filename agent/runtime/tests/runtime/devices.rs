@@ -91,3 +91,30 @@ fn stage_without_mount_namespace_opens_all_devices_and_probe_reports_it() {
     let said = got.missing.iter().any(|one| one.starts_with("device limits: "));
     assert_eq!(said, !got.device_limits, "{:?}", got.missing);
 }
+
+#[test]
+fn device_numbers_apply_to_stage_and_exec_only_if_all_other_devices_are_closed() {
+    let yard = Yard::new();
+    let Some(files) = devices(&yard) else { return };
+    let missing = yard.path().join("nvidia9");
+    for (isolation, closed, can_close) in [
+        (IsolationMode::Auto, &files[1], true),
+        (IsolationMode::User, &files[1], true),
+        (IsolationMode::Auto, &missing, false),
+        (IsolationMode::None, &files[1], false),
+    ] {
+        let gate = Gate::new(&yard);
+        let mut spec = yard.script(&format!("echo $GPUS; echo looked; {}", gate.wait()));
+        spec.env.push(("GPUS".into(), "GPU-a".into()));
+        spec.env_if_closed = vec![("GPUS".into(), "0".into())];
+        let worker = yard.start(&WorkerSpec { isolation, closed: vec![closed.clone()], ..spec });
+        await_output(&worker, "looked\n");
+        let argv = ["sh", "-c", "echo $GPUS"].map(str::to_owned);
+        let visit = yard.launcher.enter(&worker, &argv, &BTreeMap::new(), false).output();
+        gate.open();
+        let has_limits = ended(&worker).isolation.split(' ').any(|word| word == "device-limits");
+        let expected = if can_close && has_limits { "0\n" } else { "GPU-a\n" };
+        assert_eq!(text(&worker), format!("{expected}looked\n"), "{isolation:?}");
+        assert_eq!(String::from_utf8_lossy(&visit.expect("it starts").stdout), expected);
+    }
+}
