@@ -112,7 +112,7 @@ fn torchrun_gets_gang_settings_and_each_process_its_network_interface() {
     assert_eq!(over["state"], "succeeded", "{said}");
     for rank in 0..4 {
         // All test nodes are on this host and reach each other over loopback.
-        assert!(said.contains(&format!("rank {rank} by lo lo")), "{said}");
+        assert!(said.contains(&format!("rank {rank} by lo =lo")), "{said}");
     }
 }
 

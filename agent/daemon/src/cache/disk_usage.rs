@@ -7,6 +7,7 @@ use runyard_types::ByteSize;
 
 use super::CacheContext;
 use crate::host::{file_system_device, used_bytes};
+use crate::worker::FrameworkCaches;
 
 /// Maximum number of consumers listed.
 const LISTED_MAX: usize = 5;
@@ -19,6 +20,8 @@ pub(crate) fn largest_disk_users(ctx: &CacheContext) -> String {
     let mut sizes: Vec<(String, u64)> =
         workers.map(|(worker, folders)| (worker, size(folders))).collect();
     sizes.push(("the code and input cache".into(), ctx.stores.files.bytes()));
+    let frameworks = bytes_on_disk(FrameworkCaches::of(&ctx.paths).folder());
+    sizes.push(("Hugging Face, PyTorch and Triton caches".into(), frameworks));
     let own = file_system_device(&ctx.paths.root);
     let environments = ctx.stores.environments.folder();
     if file_system_device(environments) == own {

@@ -9,7 +9,7 @@ use runyard_proto::v1::{CacheItem, CachePrune, NodeCacheResponse};
 use runyard_runtime::environment::CachedEnvironment;
 use runyard_types::{ByteSize, ImageRef};
 
-use super::CacheContext;
+use super::{CacheContext, frameworks};
 use crate::client::AgentChannels;
 use crate::containers::ImageUsage;
 use crate::fault::chain;
@@ -59,6 +59,7 @@ fn list_and_prune(ctx: &CacheContext, prune: Option<CachePrune>) -> NodeCacheRes
     let rule = PruneRule::of(prune);
     let mut items = vec![files(ctx, rule)];
     items.extend(environments(ctx, rule));
+    items.extend(pruned(frameworks::list(ctx, true), rule, |name| frameworks::remove(ctx, name)));
     items.extend(images(ctx, rule));
     items.retain(|item| item.bytes > 0);
     NodeCacheResponse { items, limit_bytes: ctx.bytes_max }

@@ -2,6 +2,7 @@
 
 mod disk_usage;
 mod eviction;
+mod frameworks;
 mod inventory;
 
 use std::sync::Arc;

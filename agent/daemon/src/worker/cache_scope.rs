@@ -11,7 +11,8 @@ use runyard_proto::agent::WorkerSpec;
 use runyard_runtime::environment::CacheScope;
 use runyard_runtime::{ExitReason, ExitStatus, with_read_only_paths};
 
-use super::{WorkerContext, WorkerHandle};
+use super::operator_settings::{is_cache_directory, operator_settings};
+use super::{FrameworkCaches, WorkerContext, WorkerHandle};
 use crate::fault::WorkerFailure;
 
 /// Returns whether the worker is a host process with a cache scope.
@@ -55,6 +56,8 @@ pub(super) fn build<T: Send>(
     // The build writes to the environment cache, whose finished entries belong to root.
     let mut paths = shared_paths(ctx, job, None);
     paths.retain(|path| !ctx.stores.environments.folder().starts_with(path));
+    let frameworks = FrameworkCaches::of(&ctx.paths);
+    paths.extend(frameworks.folder().canonicalize().ok());
     with_read_only_paths(&paths, work).map_err(|error| {
         WorkerFailure::error(format!("failed to make the shared caches read-only: {error}"))
     })
@@ -81,7 +84,9 @@ pub(super) fn shared_paths(
             paths.extend(variable("XDG_CACHE_HOME"));
         }
     }
-    paths.extend(["HF_HOME", "PIP_CACHE_DIR", "UV_CACHE_DIR"].into_iter().filter_map(variable));
+    paths.extend(["PIP_CACHE_DIR", "UV_CACHE_DIR"].into_iter().filter_map(variable));
+    let libraries = operator_settings().iter().filter(|(name, _)| is_cache_directory(name));
+    paths.extend(libraries.map(|(_, path)| PathBuf::from(path)));
     paths.extend(venv.map(Path::to_path_buf));
     // Read-only mounts are recursive, and the worker's own directory must stay writable.
     let own = job.folder(&ctx.paths);

@@ -44,18 +44,18 @@ pub(super) fn image(spec: &Wanted) -> Result<Option<ImageRef>, WorkerFailure> {
 }
 
 /// Builds the shim spec that runs the stage's command and environment in a container, through the
-/// engine's client.
+/// engine's client. `other` is the [`root_squash_user`], and `caches` are further mounts.
 pub(super) fn shim_spec(
     ctx: &WorkerContext,
     job: &WorkerHandle,
     prepared: &PreparedWorker,
     image: &ImageRef,
     (argv, mut inner): (Vec<OsString>, Vec<(OsString, OsString)>),
+    (other, caches): (Option<&Account>, Vec<BindMount>),
     limits: CgroupLimits,
 ) -> Result<WorkerSpec, WorkerFailure> {
     let engine = ctx.stores.containers.engine()?;
     let space = job.workspace(&ctx.paths);
-    let other = root_squash_user(ctx, job, prepared);
     if let Some(account) = other {
         tracing::info!(worker = %job.key, user = account.name, "file server denies root access to a mount; running the container as the stage user");
         space.give_to(&account.user).map_err(|error| WorkerFailure::with_cause_chain(&error))?;
@@ -68,6 +68,12 @@ pub(super) fn shim_spec(
     // Symlinks in the workspace point to host paths, so mount each at the same path in the
     // container.
     let mounts = mounts.map(|(host, _)| BindMount { path: host.clone(), read_only: true });
+    let mut binds: Vec<BindMount> = [own, doors].into_iter().chain(mounts).collect();
+    for cache in caches {
+        if binds.iter().all(|bind| bind.path != cache.path) {
+            binds.push(cache);
+        }
+    }
     let spec = job.spec();
     let memory_bytes = spec.resources.as_ref().map_or(0, |resources| resources.memory_bytes);
     let is_real = |uuid: &&String| !ctx.devices.is_simulated(uuid);
@@ -85,7 +91,7 @@ pub(super) fn shim_spec(
         // An image's default command expects the image's working directory.
         cwd: prepared.program.as_ref().map_or(&work, |own| &own.cwd),
         begun: &space.begun(),
-        binds: [own, doors].into_iter().chain(mounts).collect(),
+        binds,
         tmp: &space.tmp(),
         network,
         gpus: spec.devices.iter().filter(is_real).cloned().collect(),
@@ -115,7 +121,7 @@ pub(super) fn shim_spec(
 /// Returns the project's stage user if the container must run as that user. Containers normally run
 /// as root, which can install anything, but a file server may deny root access to a mount (root
 /// squash).
-fn root_squash_user<'a>(
+pub(super) fn root_squash_user<'a>(
     ctx: &'a WorkerContext,
     job: &WorkerHandle,
     prepared: &PreparedWorker,

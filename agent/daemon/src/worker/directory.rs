@@ -4,7 +4,8 @@
 //! * `report`: the collected result, if collecting it again would be costly.
 //! * `uses`: the device usage.
 //! * `space/`: the workspace.
-//! * `doors/`: environment files for exec sessions (containers only).
+//! * `doors/`: files that the stage can read but not write: the environment of exec sessions in a
+//!   container, and the marker of a checkpoint request.
 //! * `oom`: present if the container ran out of memory (containers only).
 
 use std::io::ErrorKind;
@@ -29,6 +30,9 @@ pub(super) const WORKER: &str = "worker";
 pub(super) const SPACE: &str = "space";
 /// The directory that passes environment variables to exec sessions in a container.
 pub(super) const EXEC_ENV: &str = "doors";
+/// A marker file: the stage was asked to save a checkpoint. Its directory exists only for workers
+/// that read it.
+pub(super) const SAVE_REQUESTED: &str = "doors/save-requested";
 /// A marker file: the container engine reported an OOM kill.
 pub(super) const OOM: &str = "oom";
 const REPORT: &str = "report";

@@ -1,6 +1,5 @@
-//! Builds a worker's environment variables and command line from its spec.
+//! Builds a worker's environment variables from its spec.
 
-use std::borrow::Cow;
 use std::ffi::OsString;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
@@ -11,6 +10,7 @@ use runyard_runtime::workspace::{GangEnv, StageEnv, Workspace, host_environment}
 
 use super::cache_scope::is_scoped;
 use super::prepare::PreparedWorker;
+use super::ranks::processes;
 use crate::fault::WorkerFailure;
 use crate::host;
 
@@ -33,6 +33,10 @@ pub(super) struct NodeEnvContext<'a> {
     pub(super) own_addr: &'a str,
     pub(super) master_addr: &'a str,
     pub(super) master_port: u16,
+    /// The operator's settings and the cache directories of the worker's libraries.
+    pub(super) libraries: &'a [(String, String)],
+    /// The worker's devices in the order of their numbers, if they can be numbered.
+    pub(super) numbered_devices: Option<&'a [String]>,
 }
 
 /// Returns a worker's environment, sorted by name.
@@ -47,21 +51,25 @@ pub(super) fn variables(
         spec.env.iter().map(|(k, v)| (k.clone(), v.clone())).partition(|(k, _)| is_given(k));
     let own = prepend_python_path(own, &prepared.sources)?;
     let mut of_host = match here.user {
-        _ if here.container => Cow::Owned(network_environment()),
-        Some((name, home)) => Cow::Owned(user_environment(name, home)),
-        None => Cow::Borrowed(host_environment()),
+        _ if here.container => network_environment(),
+        Some((name, home)) => user_environment(name, home),
+        None => host_environment().to_vec(),
     };
+    // `libraries` has the operator's `HF_HOME` if it applies. Later entries replace earlier ones of
+    // the same name.
+    of_host.retain(|(name, _)| name != "HF_HOME");
+    of_host.extend(here.libraries.iter().map(|(name, value)| (name.into(), value.into())));
     if is_scoped(spec) {
-        // Later entries replace earlier ones of the same name.
-        of_host.to_mut().extend(private_cache_variables(&space.home()));
+        of_host.extend(private_cache_variables(&space.home()));
     }
+    let devices = here.numbered_devices.unwrap_or(&spec.devices);
     let from = StageEnv {
         run: &spec.run,
         stage: &spec.stage,
         task: &spec.task,
         attempt: &spec.attempt,
         inputs: prepared.inputs.clone(),
-        devices: spec.devices.clone(),
+        devices: devices.to_vec(),
         venv: prepared.venv.as_deref(),
         gang: Some(gang(spec, prepared, here)),
         fencing_token: Some(spec.fencing_token).filter(|token| *token > 0),
@@ -78,9 +86,9 @@ pub(super) fn variables(
     for (name, value) in given {
         add(&name, value.into());
     }
-    if !spec.devices.is_empty() {
-        // Mirrors `CUDA_VISIBLE_DEVICES`, for code that must also run on simulated devices.
-        add("RUNYARD_DEVICES", spec.devices.join(",").into());
+    if !devices.is_empty() {
+        // Always the UUIDs, in the order of `CUDA_VISIBLE_DEVICES`.
+        add("RUNYARD_DEVICES", devices.join(",").into());
     }
     if let Some(serve) = &spec.serve {
         let ports = (fixed_container_port(spec), prepared.port);
@@ -92,6 +100,9 @@ pub(super) fn variables(
         // Use the image's `PATH`.
         env.retain(|(name, _)| name != "PATH");
     }
+    if let Some(built) = &prepared.built {
+        built.activation.apply(&mut env, |name| spec.env.contains_key(name));
+    }
     if !has(&env, "PYTHONUNBUFFERED") {
         env.push(("PYTHONUNBUFFERED".into(), "1".into()));
     }
@@ -101,7 +112,7 @@ pub(super) fn variables(
 
 /// Returns the host's environment with the user-specific variables replaced or removed.
 fn user_environment(name: &str, home: &Path) -> Vec<(OsString, OsString)> {
-    const OWN: [&str; 4] = ["HOME", "USER", "LOGNAME", "HF_HOME"];
+    const OWN: [&str; 3] = ["HOME", "USER", "LOGNAME"];
     let others = host_environment().iter().filter(|(known, _)| !OWN.iter().any(|own| known == own));
     let own = [("HOME", home.into()), ("USER", name.into()), ("LOGNAME", name.into())];
     let own = own.map(|(name, value): (_, OsString)| (name.into(), value));
@@ -152,14 +163,9 @@ fn gang(spec: &WorkerSpec, prepared: &PreparedWorker, here: &NodeEnvContext<'_>)
         master_port: if alone { prepared.port } else { here.master_port },
         processes_per_node: processes(spec),
         interface: if alone { None } else { host::interface_with_address(here.own_addr) },
-        // The `RANKS` script sets it for each process.
+        // The launcher sets it for each process.
         local_rank: None,
     }
-}
-
-/// Returns the number of processes for the worker's command: one per device, and at least one.
-pub(super) fn processes(spec: &WorkerSpec) -> u32 {
-    u32::try_from(spec.devices.len()).unwrap_or(u32::MAX).max(1)
 }
 
 /// Returns the bind address for servers on this node. A node that is reached only over loopback
@@ -198,69 +204,6 @@ fn replica(
         all.push(("RUNYARD_MODEL", model.into()));
     }
     all
-}
-
-/// A shell script that starts one process per device and exits as soon as one fails. The processes
-/// share the worker's stdout and stderr. The shim kills any that remain when the script exits.
-const RANKS: &str = r#"
-n=$NPROC_PER_NODE
-p=${TMPDIR:-/tmp}/.runyard-ranks-$$
-mkfifo "$p" || exit 1
-exec 9<>"$p"
-rm -f "$p"
-i=0
-while [ "$i" -lt "$n" ]; do
-  (
-    LOCAL_RANK=$i RANK=$((NODE_RANK * n + i)) WORLD_SIZE=$((NNODES * n)) /bin/sh -c "$1" 9>&-
-    echo "$?" >&9
-  ) &
-  i=$((i + 1))
-done
-while [ "$i" -gt 0 ]; do
-  read -r status <&9 || exit 1
-  [ "$status" = 0 ] || exit "$status"
-  i=$((i - 1))
-done
-"#;
-
-/// Returns the worker's command and arguments.
-pub(super) fn argv(spec: &WorkerSpec) -> Vec<OsString> {
-    if !spec.argv.is_empty() && !spec.per_gpu {
-        return spec.argv.iter().map(OsString::from).collect();
-    }
-    let sh = |script: &str| vec!["/bin/sh".into(), "-c".into(), OsString::from(script)];
-    if !spec.per_gpu {
-        return sh(&spec.command);
-    }
-    let mut argv = sh(RANKS);
-    argv.push("runyard-ranks".into());
-    if spec.argv.is_empty() {
-        argv.push(OsString::from(&spec.command));
-    } else {
-        argv.push(spec.argv.iter().map(|word| quoted(word)).collect::<Vec<_>>().join(" ").into());
-    }
-    argv
-}
-
-/// Splits a command that can run without a shell: its first word is a path, and it has no
-/// characters that are special to any shell. Returns an empty list if a shell is needed.
-pub(super) fn direct(spec: &WorkerSpec) -> Vec<OsString> {
-    if !spec.argv.is_empty() || spec.per_gpu {
-        return Vec::new();
-    }
-    let plain = |c: char| c.is_ascii_alphanumeric() || " /._-+:@%,=".contains(c);
-    let words: Vec<&str> = spec.command.split(' ').filter(|word| !word.is_empty()).collect();
-    // A word without `/` may be a shell builtin, and a word with `=` is an assignment.
-    let is_path = words.first().is_some_and(|word| word.contains('/') && !word.contains('='));
-    match is_path && spec.command.chars().all(plain) {
-        true => words.into_iter().map(OsString::from).collect(),
-        false => Vec::new(),
-    }
-}
-
-/// Quotes a word for the shell.
-fn quoted(word: &str) -> String {
-    format!("'{}'", word.replace('\'', r"'\''"))
 }
 
 #[cfg(test)]
@@ -346,8 +289,12 @@ mod tests {
         assert_eq!(text(&env, "NODE_RANK").as_deref(), Some("1"));
         let interface = host::interface_with_address(own_addr);
         assert!(interface.is_some());
-        assert_eq!(text(&env, "NCCL_SOCKET_IFNAME"), interface);
         assert_eq!(text(&env, "GLOO_SOCKET_IFNAME"), interface);
+        assert_eq!(text(&env, "NCCL_SOCKET_IFNAME"), interface.map(|name| format!("={name}")));
+        let libraries = [("NCCL_SOCKET_IFNAME".to_owned(), "ib".to_owned())];
+        let here = NodeEnvContext { libraries: &libraries, ..here };
+        let env = variables(&gang, &space, &PreparedWorker::default(), &here).expect("fine");
+        assert_eq!(text(&env, "NCCL_SOCKET_IFNAME").as_deref(), Some("ib"), "the operator's");
 
         let mut served = spec();
         served.serve = Some(Serve {
@@ -408,87 +355,5 @@ mod tests {
         let fault = variables(&bad, &space, &PreparedWorker::default(), &NodeEnvContext::default());
         let fault = fault.expect_err("refused");
         assert!(fault.reason.contains("RUNYARD_RUN"), "{}", fault.reason);
-    }
-
-    #[test]
-    fn worker_argv_wraps_command_in_shell_or_per_gpu_launcher() {
-        let mut one = spec();
-        assert_eq!(argv(&one), ["/bin/sh", "-c", "python train.py"]);
-        one.argv = vec!["a b".into(), "c'd".into()];
-        assert_eq!(argv(&one), ["a b", "c'd"]);
-        one.per_gpu = true;
-        assert_eq!(argv(&one).last().expect("a command"), r"'a b' 'c'\''d'");
-    }
-
-    #[test]
-    fn shell_is_skipped_only_for_commands_without_shell_semantics() {
-        let words = |command: &str| {
-            let words = direct(&WorkerSpec { command: command.into(), ..WorkerSpec::default() });
-            words.iter().map(|word| word.to_string_lossy().into_owned()).collect::<Vec<_>>()
-        };
-        assert_eq!(words("/bin/true"), ["/bin/true"]);
-        assert_eq!(words("  ./train.py  --lr=0.1 a,b "), ["./train.py", "--lr=0.1", "a,b"]);
-        for shells in [
-            "",
-            "true",
-            "python3 train.py",
-            "/bin/echo $HOME",
-            "/bin/echo *",
-            "/bin/echo a;b",
-            "/bin/a | /bin/b",
-            "/bin/echo 'a b'",
-            "/bin/echo \"a\"",
-            "/bin/echo ~/x",
-            "/bin/sleep 1 &",
-            "/bin/a > x",
-            "A=/b /bin/true",
-            "/bin/true\n/bin/false",
-            "/bin/echo \\a",
-            "/bin/echo {a,b}",
-            "/bin/echo a #b",
-            "/bin/echo `a`",
-            "/bin/echo !a",
-            "/bin/echo ä",
-            "/bin/echo\ta",
-        ] {
-            assert_eq!(words(shells), [""; 0], "{shells:?}");
-        }
-        let own = WorkerSpec { argv: vec!["/bin/true".into()], ..WorkerSpec::default() };
-        assert!(direct(&own).is_empty());
-        let ranks = WorkerSpec { command: "/bin/true".into(), per_gpu: true, ..own };
-        assert!(direct(&ranks).is_empty());
-    }
-
-    fn ranks(command: &str) -> (Option<i32>, String) {
-        let dir = tempfile::tempdir().expect("a folder");
-        let spec = WorkerSpec { per_gpu: true, command: command.into(), ..spec() };
-        let argv = argv(&spec);
-        // Write to a file, since a pipe would reach EOF only when the last rank exits.
-        let path = dir.path().join("out");
-        let file = fs_err::File::create(&path).expect("made").into_parts().0;
-        let status = std::process::Command::new(&argv[0])
-            .args(&argv[1..])
-            .env("TMPDIR", dir.path())
-            .envs([("NPROC_PER_NODE", "3"), ("NODE_RANK", "1"), ("NNODES", "2")])
-            .stdout(file)
-            .status()
-            .expect("ran");
-        let text = fs_err::read_to_string(&path).expect("read");
-        let mut lines: Vec<&str> = text.lines().collect();
-        lines.sort_unstable();
-        (status.code(), lines.join(" "))
-    }
-
-    #[test]
-    fn each_rank_runs_and_the_first_failure_ends_all() {
-        let (code, lines) = ranks("echo $LOCAL_RANK:$RANK/$WORLD_SIZE");
-        assert_eq!((code, lines.as_str()), (Some(0), "0:3/6 1:4/6 2:5/6"));
-        // The other ranks hang until the output has been read and the directory removed, or print
-        // "hung" after 30 s. In a real worker, the shim kills them as soon as the first one fails.
-        let (code, lines) = ranks(
-            "[ $LOCAL_RANK = 1 ] && exit 7; n=0; while [ $n -lt 300 ]; do \
-             [ -e $TMPDIR ] || exit; sleep 0.1; n=$((n+1)); done; echo hung",
-        );
-        assert_eq!((code, lines.as_str()), (Some(7), ""), "it waited for ranks that hang");
     }
 }

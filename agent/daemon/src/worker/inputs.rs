@@ -20,36 +20,94 @@ pub(super) struct PlacedInputs {
     pub(super) mounts: Vec<(PathBuf, PathBuf)>,
 }
 
+/// An input and its place in the working directory, before anything is written.
+#[derive(Debug)]
+pub(super) struct PlannedInput {
+    pub(super) name: String,
+    /// The input's file or directory. `None` for a mount that stays at its host path.
+    pub(super) path: Option<RelPath>,
+    /// The directory that the entries of `tree` are relative to, or the one that holds the mount.
+    pub(super) folder: RelPath,
+    /// The directory that the stage is given instead of `path`. The outputs of a matrix are placed
+    /// side by side in one.
+    pub(super) told: Option<RelPath>,
+    /// The input's listing. `None` for a mount.
+    pub(super) tree: Option<Tree>,
+    /// Whether the input is a single file that has another name in its tree.
+    is_renamed: bool,
+}
+
+impl PlannedInput {
+    /// Places a tree, or a mount if there is none. A tree of one file, requested at a path with the
+    /// same extension (`at: data/train.csv`), becomes that file. Any other becomes a directory.
+    pub(super) fn new(input: &Input, mut tree: Option<Tree>) -> Result<Self, WorkerFailure> {
+        let at = at(input)?;
+        let (parent, name) = at.split().unwrap_or_default();
+        let extension = |name: &str| Path::new(name).extension().map(|e| e.to_owned());
+        let mut folder = if tree.is_some() { at.clone() } else { parent.clone() };
+        let mut is_renamed = false;
+        if let Some(tree) = &mut tree
+            && let [file] = tree.files.as_mut_slice()
+            && tree.dirs.is_empty()
+            && tree.links.is_empty()
+            && !input.at.ends_with('/')
+            && extension(name).is_some()
+            && extension(name) == extension(file.path.as_str())
+        {
+            is_renamed = file.path.as_str() != name;
+            (folder, file.path) = (parent, relative(input, name)?);
+        }
+        let told =
+            (!input.folder.is_empty()).then(|| relative(input, &input.folder)).transpose()?;
+        let path = (tree.is_some() || !input.at.is_empty()).then_some(at);
+        let folder = if path.is_some() { folder } else { RelPath::default() };
+        Ok(Self { name: input.name.clone(), path, folder, told, tree, is_renamed })
+    }
+}
+
+/// Fetches the listings of a worker's inputs, in the order of `spec.inputs`.
+pub(super) async fn plan(
+    ctx: &WorkerContext,
+    job: &WorkerHandle,
+    spec: &WorkerSpec,
+) -> Result<Vec<PlannedInput>, WorkerFailure> {
+    let mut planned = Vec::new();
+    for input in &spec.inputs {
+        let tree = if input.mount.is_empty() {
+            let what = format!("input `{}`", input.name);
+            let listed = downloader(ctx, job, &what).tree(digest(&what, &input.root)?).await;
+            Some(listed.map_err(|error| refused(&what, &error))?)
+        } else {
+            reject_output_in_mount(input, &spec.outputs)?;
+            None
+        };
+        planned.push(PlannedInput::new(input, tree)?);
+    }
+    Ok(planned)
+}
+
 /// Places all of a worker's inputs.
 pub(super) async fn place(
     ctx: &WorkerContext,
     job: &WorkerHandle,
     spec: &WorkerSpec,
+    planned: Vec<PlannedInput>,
     space: &Workspace,
 ) -> Result<PlacedInputs, WorkerFailure> {
     let mut placed = PlacedInputs::default();
-    for input in &spec.inputs {
-        let path = if input.mount.is_empty() {
-            tree(ctx, job, input, space).await?
-        } else {
-            reject_output_in_mount(input, &spec.outputs)?;
-            let (host, path) = mount(ctx, job, input, space).await?;
-            placed.mounts.push((host, path.clone()));
-            path
+    // Place outer inputs first, so that an inner one is checked against their symlinks.
+    let mut all: Vec<_> = spec.inputs.iter().zip(planned).collect();
+    all.sort_by_key(|(_, plan)| plan.path.as_ref().map(|path| path.names().count()));
+    for (input, plan) in all {
+        let path = match (&plan.tree, &plan.path) {
+            (Some(tree), Some(at)) => fetch(ctx, job, &plan, (tree, at), &space.work()).await?,
+            _ => {
+                let (host, path) = mount(ctx, job, input, space).await?;
+                placed.mounts.push((host, path.clone()));
+                path
+            }
         };
-        // The outputs of a matrix are placed side by side in one directory, and the stage is given
-        // that directory.
-        let told = match input.folder.as_str() {
-            "" => path,
-            folder => space.work().join(
-                RelPath::parse(folder)
-                    .map_err(|error| {
-                        WorkerFailure::failure(format!("input `{}`: `at`: {error}", input.name))
-                    })?
-                    .as_str(),
-            ),
-        };
-        let one = (input.name.clone(), told);
+        let one = (plan.name, plan.told.map_or(path, |told| space.work().join(told.as_str())));
         if !placed.inputs.contains(&one) {
             placed.inputs.push(one);
         }
@@ -57,61 +115,32 @@ pub(super) async fn place(
     Ok(placed)
 }
 
-async fn tree(
+/// Downloads an input's tree and returns its absolute path.
+async fn fetch(
     ctx: &WorkerContext,
     job: &WorkerHandle,
-    input: &Input,
-    space: &Workspace,
+    plan: &PlannedInput,
+    (tree, at): (&Tree, &RelPath),
+    work: &Path,
 ) -> Result<PathBuf, WorkerFailure> {
-    let what = format!("input `{}`", input.name);
+    let what = format!("input `{}`", plan.name);
+    reject_symlink_in_path(&plan.name, at, work)?;
+    let (folder, path) = (work.join(plan.folder.as_str()), work.join(at.as_str()));
+    if plan.is_renamed {
+        // It replaces the file of an outer input. Usually there is none.
+        let _ = std::fs::remove_file(&path);
+    }
     let downloader = downloader(ctx, job, &what);
-    let tree = downloader
-        .tree(digest(&what, &input.root)?)
-        .await
-        .map_err(|error| refused(&what, &error))?;
-    let at = at(input)?;
-    reject_symlink_in_path(&input.name, &at, &space.work())?;
-    let (folder, path) = target(&tree, &at, &input.at, &space.work());
-    downloader
-        .fetch_tree(&tree, &RelPath::default(), &folder)
-        .await
-        .map_err(|error| refused(&what, &error))?;
-    // A single file requested under another name is renamed after the download.
-    if let (Some(file), true) = (tree.files.first(), path != folder) {
-        let here = folder.join(file.path.as_str());
-        if here != path {
-            let to = path.clone();
-            blocking(move || {
-                fs_err::rename(&here, &to).map_err(|error| WorkerFailure::error(error.to_string()))
-            })
-            .await?;
-        }
-    }
-    Ok(path)
-}
-
-/// Returns the directory to download into and the path to give the stage. A tree of one file,
-/// requested at a path with the same extension (`at: data/train.csv`), becomes that file. Anything
-/// else becomes a directory.
-fn target(tree: &Tree, at: &RelPath, written: &str, work: &Path) -> (PathBuf, PathBuf) {
-    let path = work.join(at.as_str());
-    let extension = |name: &str| Path::new(name).extension().map(|e| e.to_owned());
-    if let [file] = tree.files.as_slice()
-        && tree.dirs.is_empty()
-        && !file.path.as_str().contains('/')
-        && !written.ends_with('/')
-        && extension(file.path.as_str()).is_some()
-        && extension(file.path.as_str()) == extension(at.as_str())
-    {
-        let folder = path.parent().unwrap_or(work).to_path_buf();
-        return (folder, path);
-    }
-    (path.clone(), path)
+    let fetched = downloader.fetch_tree(tree, &RelPath::default(), &folder).await;
+    fetched.map(|_| path).map_err(|error| refused(&what, &error))
 }
 
 fn at(input: &Input) -> Result<RelPath, WorkerFailure> {
     let default = format!("inputs/{}", input.name);
-    let written = if input.at.is_empty() { &default } else { &input.at };
+    relative(input, if input.at.is_empty() { &default } else { &input.at })
+}
+
+fn relative(input: &Input, written: &str) -> Result<RelPath, WorkerFailure> {
     RelPath::parse(written)
         .map_err(|error| WorkerFailure::failure(format!("input `{}`: `at`: {error}", input.name)))
 }

@@ -6,13 +6,14 @@ use std::sync::Arc;
 
 use runyard_agent_core::CoreInput;
 use runyard_blobs::client::ProgressCallback;
-use runyard_blobs::{Downloader, TransferProgress};
+use runyard_blobs::{Downloader, RelPath, TransferProgress};
 use runyard_proto::agent as wire;
 use runyard_runtime::container::ImageEntrypoint;
 use runyard_runtime::environment::BuiltEnvironment;
 use runyard_runtime::workspace::Workspace;
 use runyard_types::{Digest, Outcome};
 
+use super::snapshot::{self, SnapshotChanges};
 use super::{WorkerContext, WorkerHandle, checkpoints, container, directory, inputs, python};
 use crate::containers::PullRequester;
 use crate::fault::{WorkerFailure, blocking, chain};
@@ -20,6 +21,7 @@ use crate::fault::{WorkerFailure, blocking, chain};
 /// The results of preparation that a worker is started with.
 #[derive(Debug, Default)]
 pub(crate) struct PreparedWorker {
+    pub(super) snapshot: SnapshotChanges,
     /// Each input's name and absolute path.
     pub(super) inputs: Vec<(String, PathBuf)>,
     /// Read-only host mounts, as (host path, path that the stage sees).
@@ -137,6 +139,12 @@ async fn materialise_workspace(
         prepared.venv = Some(environment.path);
         prepared.built = environment.built;
         prepared.sources = environment.sources;
+        prepared.snapshot.notices.extend(environment.notices);
+    }
+    if prepared.snapshot.has_build_files() {
+        let (changes, work) = (std::mem::take(&mut prepared.snapshot), space.work());
+        let remove = move || changes.remove_build_files(&work).map(|()| changes);
+        prepared.snapshot = blocking(remove).await?;
     }
     if let Some(image) = container::image(&spec)? {
         let (key, cancel) = (job.key.clone(), job.cancel.clone());
@@ -166,10 +174,16 @@ async fn fetch_all(
 ) -> Result<PreparedWorker, WorkerFailure> {
     let spec = job.spec();
     let mut prepared = PreparedWorker::default();
+    let planned = inputs::plan(ctx, job, &spec).await?;
     if !spec.code_root.is_empty() {
-        fetch(ctx, job, "code", &spec.code_root, &space.work()).await?;
+        let (downloader, work) = (downloader(ctx, job, "code"), space.work());
+        let listed = downloader.tree(digest("code", &spec.code_root)?).await;
+        let mut code = listed.map_err(|error| refused("code", &error))?;
+        prepared.snapshot = snapshot::select(&mut code, &spec, &planned);
+        let fetched = downloader.fetch_tree(&code, &RelPath::default(), &work).await;
+        fetched.map_err(|error| refused("code", &error))?;
     }
-    let placed = inputs::place(ctx, job, &spec, space).await?;
+    let placed = inputs::place(ctx, job, &spec, planned, space).await?;
     (prepared.inputs, prepared.mounts) = (placed.inputs, placed.mounts);
     if let Some(serve) = spec.serve.as_ref().filter(|serve| !serve.model_root.is_empty()) {
         let model = job.folder(&ctx.paths).join("space/model");

@@ -9,6 +9,7 @@ use runyard_types::WorkerKey;
 use tokio_util::sync::CancellationToken;
 
 use super::WorkerHandle;
+use super::framework_caches::uses_framework_cache;
 use super::handle::uid;
 use super::watcher::WorkerWatcher;
 use crate::error::AgentError;
@@ -101,6 +102,13 @@ impl WorkerRegistry {
             }
         }
         users
+    }
+
+    /// Returns the workers that use a project's framework cache.
+    pub(crate) fn framework_cache_users(&self, project: &str) -> Vec<String> {
+        let jobs = self.lock();
+        let own = jobs.values().filter(|job| job.key.attempt.task.project.as_str() == project);
+        own.filter(|job| uses_framework_cache(&job.spec())).map(|job| job.key.to_string()).collect()
     }
 
     /// Returns the key and uid of each released worker.

@@ -1,8 +1,9 @@
 //! Starts a worker's shim.
 
+use std::ffi::OsString;
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,14 +11,22 @@ use nix::sys::resource::{Resource, getrlimit};
 use runyard_agent_core::CoreInput;
 use runyard_proto::agent as wire;
 use runyard_runtime::{
-    CgroupLimits, Isolation, IsolationMode, LaunchError, PIDS_BY_NAMESPACE_MIN, SpoolLimits,
-    UnixUser, WorkerSpec,
+    Account, CgroupLimits, Isolation, IsolationMode, LaunchError, PIDS_BY_NAMESPACE_MIN,
+    SpoolLimits, UnixUser, WorkerSpec,
 };
 
-use super::env_vars::{NodeEnvContext, argv, direct, variables};
+use super::command_line::{CommandLine, command_line, direct};
+use super::container_defaults::with_defaults;
+use super::env_vars::{NodeEnvContext, variables};
+use super::framework_caches::uses_framework_cache;
+use super::gpu_numbers::gpu_numbers;
+use super::library_setup::{LibraryHost, LibrarySetup, library_setup};
+use super::operator_settings::operator_settings;
 use super::prepare::PreparedWorker;
 use super::secrets::{self, WorkerSecrets};
-use super::{WorkerContext, WorkerHandle, cache_scope, container};
+use super::{
+    FrameworkCaches, WorkerContext, WorkerHandle, cache_scope, container, directory, ranks,
+};
 use crate::fault::{WorkerFailure, blocking};
 use crate::state_dir::AgentPaths;
 
@@ -129,7 +138,18 @@ fn shim_spec(
     // The engine decides which user a container runs as.
     let account = ctx.stage_user(job).filter(|_| image.is_none());
     let home = account.map(|account| ctx.paths.home(account, &ctx.config.stage_users));
+    let user = match image {
+        Some(_) => container::root_squash_user(ctx, job, prepared),
+        None => account,
+    };
+    let libraries = libraries(ctx, job, user)?;
+    let gpus = match spec.devices.is_empty() {
+        true => None,
+        false => gpu_numbers(&spec, &ctx.devices.inventory(), ctx.devices.files_of_others(&[])),
+    };
     let here = NodeEnvContext {
+        libraries: &libraries.variables,
+        numbered_devices: gpus.as_ref().map(|gpus| gpus.uuids.as_slice()),
         private_tmp: ctx.host.isolation.private_tmp || image.is_some(),
         container: image.is_some(),
         address: ctx.config.advertised_address(),
@@ -141,15 +161,28 @@ fn shim_spec(
     let mut env = variables(&spec, &space, prepared, &here)?;
     // A secret overrides any variable of the same name from the host or from Runyard.
     env.retain(|(name, _)| !spec.secrets.iter().any(|secret| name == secret.as_str()));
-    let argv = prepared.program.as_ref().map_or_else(|| argv(&spec), |own| own.argv.clone());
+    let argv = match &prepared.program {
+        Some(own) => own.argv.clone(),
+        None => command(&ctx.paths, job)?,
+    };
     let (argv, direct) = match spec.secrets.is_empty() {
         true => (argv, direct(&spec)),
         false => (secrets::disable_core_dumps(argv), Vec::new()),
     };
     let limits = limits(&ctx.host.isolation, &spec);
     let shim = match &image {
-        None => WorkerSpec { argv, direct, env, ..process(ctx, job, prepared, home, limits) },
-        Some(image) => container::shim_spec(ctx, job, prepared, image, (argv, env), limits)?,
+        None => {
+            let mut shim = process(ctx, job, prepared, (home, &libraries), limits);
+            if let Some(gpus) = gpus {
+                (shim.closed, shim.env_if_closed) = (gpus.other_files, gpus.variables);
+            }
+            WorkerSpec { argv, direct, env, ..shim }
+        }
+        Some(image) => {
+            let argv = with_defaults(argv, &libraries.image_defaults, gpus.as_ref());
+            let access = (user, libraries.mounts);
+            container::shim_spec(ctx, job, prepared, image, (argv, env), access, limits)?
+        }
     };
     let half = spec.log_quota_bytes / 2;
     let spool = match half {
@@ -158,6 +191,7 @@ fn shim_spec(
     };
     let shim = WorkerSpec {
         uid: job.uid.clone(),
+        notices: [prepared.snapshot.notices.clone(), libraries.notices].concat(),
         spool,
         limits,
         grace_ms: spec.grace_ms,
@@ -171,13 +205,52 @@ fn shim_spec(
     Ok(shim)
 }
 
+/// Returns the command line of the worker's own command, and creates the files that it needs.
+fn command(paths: &AgentPaths, job: &WorkerHandle) -> Result<Vec<OsString>, WorkerFailure> {
+    let (spec, folder) = (job.spec(), job.folder(paths));
+    let failed = |error: std::io::Error| WorkerFailure::with_cause_chain(&error);
+    let save_marker = folder.join(directory::SAVE_REQUESTED);
+    if ranks::waits_for_saves(&spec) {
+        let shared = folder.join(directory::EXEC_ENV);
+        fs_err::create_dir_all(&shared).map_err(failed)?;
+        fs_err::set_permissions(shared, Permissions::from_mode(0o755)).map_err(failed)?;
+    }
+    let CommandLine { argv, script } = command_line(&spec, &job.workspace(paths), &save_marker);
+    if let Some(script) = script {
+        fs_err::write(script, &spec.command).map_err(failed)?;
+    }
+    Ok(argv)
+}
+
+/// Sets up the libraries of a worker that runs as `user`.
+fn libraries(
+    ctx: &WorkerContext,
+    job: &WorkerHandle,
+    user: Option<&Account>,
+) -> Result<LibrarySetup, WorkerFailure> {
+    let (spec, stage_user) = (job.spec(), ctx.stage_user(job));
+    let project = job.key.attempt.task.project.as_str();
+    let open = || FrameworkCaches::of(&ctx.paths).open(project, user);
+    let project_cache = uses_framework_cache(&spec).then(open).transpose().map_err(|error| {
+        WorkerFailure::error(format!("failed to open the project's framework cache: {error}"))
+    })?;
+    let host = LibraryHost {
+        settings: operator_settings(),
+        stage_user,
+        is_stage_user: user == stage_user,
+        project_cache,
+        tmp: job.workspace(&ctx.paths).tmp(),
+    };
+    Ok(library_setup(&spec, &host))
+}
+
 /// Builds the isolation settings and limits for a host process. `home` is the home of its user, if
 /// that is not the agent's own.
 fn process(
     ctx: &WorkerContext,
     job: &WorkerHandle,
     prepared: &PreparedWorker,
-    home: Option<PathBuf>,
+    (home, libraries): (Option<PathBuf>, &LibrarySetup),
     limits: CgroupLimits,
 ) -> WorkerSpec {
     let space = job.workspace(&ctx.paths);
@@ -193,13 +266,16 @@ fn process(
         let shared = cache_scope::shared_paths(ctx, job, prepared.venv.as_deref());
         read_only.extend(shared.into_iter().map(|path| (path.clone(), path)));
     }
+    let empty = Path::new("/dev/null");
+    read_only.extend(libraries.hidden.iter().map(|file| (empty.to_owned(), file.clone())));
+    let caches = libraries.mounts.iter().map(|mount| mount.path.clone());
     WorkerSpec {
         cwd: space.work(),
         isolation: IsolationMode::Auto,
         user: ctx.stage_user(job).map(|account| account.user.clone()),
         tmp: ctx.host.isolation.private_tmp.then(|| space.tmp()),
         private_shm: true,
-        keep: keep(&ctx.paths, job, prepared, home),
+        keep: keep(&ctx.paths, job, prepared, home.into_iter().chain(caches)),
         read_only,
         closed: ctx.devices.files_of_others(&job.spec().devices),
         cgroups: ctx.host.isolation.cgroups.plan(&job.uid, &in_cgroups, to_kill),
@@ -260,10 +336,13 @@ fn keep(
     paths: &AgentPaths,
     job: &WorkerHandle,
     prepared: &PreparedWorker,
-    home: Option<PathBuf>,
+    more: impl Iterator<Item = PathBuf>,
 ) -> Vec<PathBuf> {
     let mut keep = vec![job.folder(paths).join("space")];
-    keep.extend(home);
+    keep.extend(more);
+    if ranks::waits_for_saves(&job.spec()) {
+        keep.push(job.folder(paths).join(directory::EXEC_ENV));
+    }
     keep.extend(prepared.venv.clone());
     keep.extend(prepared.inputs.iter().filter_map(|(_, path)| path.canonicalize().ok()));
     keep.retain(|path| path.starts_with("/tmp") || path.starts_with("/var/tmp"));

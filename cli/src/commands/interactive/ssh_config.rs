@@ -49,7 +49,7 @@ ssh-keygen -q -t ed25519 -N '' -f "$here/host"
 printf '%s\n' "$1" > "$here/keys"
 if [ "$(id -u)" = 0 ]; then mkdir -p /run/sshd; fi
 variables=
-for name in PATH HOME PYTHONPATH VIRTUAL_ENV LD_LIBRARY_PATH CUDA_VISIBLE_DEVICES $(env | sed -n 's/^\(RUNYARD_[A-Z0-9_]*\)=.*/\1/p'); do
+for name in PATH HOME PYTHONPATH VIRTUAL_ENV LD_LIBRARY_PATH CUDA_VISIBLE_DEVICES CUDA_DEVICE_ORDER HF_HOME HF_HUB_CACHE TORCH_HOME $(env | sed -n 's/^\(RUNYARD_[A-Z0-9_]*\)=.*/\1/p'); do
   eval "value=\${$name-}"
   case "$name$value" in "$name" | *[\"\\]* | *'
 '*) ;; *) variables="$variables \"$name=$value\"" ;; esac

@@ -1,0 +1,38 @@
+//! Lists and evicts the projects' Hugging Face, PyTorch and Triton caches.
+
+use runyard_proto::v1::CacheItem;
+
+use super::CacheContext;
+use super::inventory::ms;
+use crate::fault::chain;
+use crate::worker::{FrameworkCache, FrameworkCaches};
+
+/// The kind of these entries in a cache listing.
+const KIND: &str = "frameworks";
+
+/// Lists the entries, least recently used first. Walks them only if `with_sizes`.
+pub(super) fn list(ctx: &CacheContext, with_sizes: bool) -> Vec<CacheItem> {
+    let caches = FrameworkCaches::of(&ctx.paths);
+    let item = |FrameworkCache { name, used }: FrameworkCache| {
+        let users = ctx.registry.framework_cache_users(FrameworkCaches::project(&name));
+        if !users.is_empty() {
+            caches.touch(&name);
+        }
+        CacheItem {
+            kind: KIND.to_owned(),
+            bytes: if with_sizes { caches.bytes(&name) } else { 0 },
+            name,
+            count: 1,
+            used_ms: ms(used),
+            held_by: users.join(", "),
+            ..CacheItem::default()
+        }
+    };
+    caches.list().into_iter().map(item).collect()
+}
+
+/// Removes an entry unless a worker uses it. Returns whether it was removed.
+pub(super) fn remove(ctx: &CacheContext, name: &str) -> Result<bool, String> {
+    let is_in_use = |project: &str| !ctx.registry.framework_cache_users(project).is_empty();
+    FrameworkCaches::of(&ctx.paths).remove(name, is_in_use).map_err(|error| chain(&error))
+}

@@ -1,0 +1,84 @@
+//! Starts one process per GPU, and keeps these ranks alive while they save a checkpoint.
+
+use std::ffi::OsString;
+use std::path::Path;
+
+use runyard_proto::agent::WorkerSpec;
+
+use super::shell_words::shell_script;
+
+/// A shell script that starts one process per device and exits as soon as one fails. The processes
+/// share the worker's stdout and stderr. The shim kills any that remain when the script exits.
+const PER_GPU: &str = r#"
+n=$NPROC_PER_NODE
+p=${TMPDIR:-/tmp}/.runyard-ranks-$$
+mkfifo "$p" || exit 1
+exec 9<>"$p"
+rm -f "$p"
+export LOCAL_WORLD_SIZE="$n"
+i=0
+while [ "$i" -lt "$n" ]; do
+  (
+    LOCAL_RANK=$i RANK=$((NODE_RANK * n + i)) WORLD_SIZE=$((NNODES * n)) "$@" 9>&-
+    echo "$?" >&9
+  ) &
+  i=$((i + 1))
+done
+while [ "$i" -gt 0 ]; do
+  read -r status <&9 || exit 1
+  [ "$status" = 0 ] || exit "$status"
+  i=$((i - 1))
+done
+"#;
+
+/// A shell script around one rank. Both launchers end all ranks when one fails, so after a
+/// checkpoint request (the file `$1` exists) a rank's failure is held back until all have exited.
+/// The agent ends the wait with the checkpoint's grace period.
+const WAIT_FOR_SAVES: &str = r#"
+asked=$1
+shift
+"$@"
+status=$?
+exited=${TMPDIR:-/tmp}/.runyard-exited
+true >"$exited.$LOCAL_RANK" || exit "$status"
+while [ "$status" != 0 ] && [ -e "$asked" ]; do
+  set -- "$exited".*
+  [ "$#" -lt "$NPROC_PER_NODE" ] || break
+  sleep 0.1 2>/dev/null || sleep 1 || break
+done
+exit "$status"
+"#;
+
+/// Returns the number of processes for the worker's command: one per device, and at least one.
+pub(super) fn processes(spec: &WorkerSpec) -> u32 {
+    u32::try_from(spec.devices.len()).unwrap_or(u32::MAX).max(1)
+}
+
+/// Returns whether `argv` is the wrapper that runs `command` through torchrun.
+pub(super) fn is_torchrun(spec: &WorkerSpec) -> bool {
+    !spec.command.is_empty() && spec.argv.get(3).is_some_and(|name| name == "torchrun")
+}
+
+/// Returns whether the worker has several ranks that may be asked to save a checkpoint.
+pub(super) fn waits_for_saves(spec: &WorkerSpec) -> bool {
+    (spec.per_gpu || is_torchrun(spec)) && spec.checkpoints.is_some() && processes(spec) > 1
+}
+
+/// Wraps a rank's command line so that its failure after a checkpoint request spares the others.
+pub(super) fn waiting_for_saves(rank: Vec<OsString>, save_marker: &Path) -> Vec<OsString> {
+    shell_script(WAIT_FOR_SAVES, std::iter::once(OsString::from(save_marker)).chain(rank))
+}
+
+/// Returns the command line that runs `rank` once per device.
+pub(super) fn per_gpu(spec: &WorkerSpec, rank: Vec<OsString>) -> Vec<OsString> {
+    let ranks = u64::from(processes(spec));
+    if ranks == 1 {
+        return shell_script(PER_GPU, rank);
+    }
+    // By default every rank would start a thread per core of the host. The script decides, because
+    // an image may set the variable.
+    let cpu_milli = spec.resources.as_ref().map_or(0, |resources| resources.cpu_milli);
+    let threads = (cpu_milli / 1_000 / ranks).max(1);
+    let script = format!(r#"export OMP_NUM_THREADS="${{OMP_NUM_THREADS:-{threads}}}"{PER_GPU}"#);
+    shell_script(&script, rank)
+}

@@ -1,0 +1,205 @@
+//! Selects the files of the code snapshot that a stage starts with: not those that its inputs
+//! replace, and not those at the paths that it is about to write.
+//!
+//! The selection applies to the snapshot's listing, so the other files are never downloaded.
+
+use std::collections::{HashMap, HashSet};
+use std::path::Path;
+
+use globset::{GlobBuilder, GlobMatcher};
+use runyard_blobs::{ChunkRef, RelPath, Tree, TreeFile};
+use runyard_proto::agent::WorkerSpec;
+
+use super::inputs::{PlannedInput, reject_symlink_in_path};
+use crate::fault::WorkerFailure;
+
+/// Maximum number of files that a line of the log names.
+const NAMED_MAX: usize = 5;
+/// Files whose only purpose is to make git keep their directory.
+const PLACEHOLDERS: [&str; 3] = [".gitkeep", ".keep", ".gitignore"];
+
+/// What was left out of a stage's snapshot.
+#[derive(Debug, Default)]
+pub(super) struct SnapshotChanges {
+    /// Lines for the worker's log.
+    pub(super) notices: Vec<String>,
+    /// Requirement files that are left out, but only once the Python environment is built.
+    build_files: Vec<RelPath>,
+    /// The directories that exist only for `build_files`, parents first.
+    build_dirs: Vec<RelPath>,
+}
+
+/// Removes from `snapshot` what the stage must start without.
+pub(super) fn select(
+    snapshot: &mut Tree,
+    spec: &WorkerSpec,
+    inputs: &[PlannedInput],
+) -> SnapshotChanges {
+    let mut changes = SnapshotChanges::default();
+    for input in inputs {
+        changes.notices.extend(make_room(snapshot, input, spec.pipeline_version));
+    }
+    changes.remove_fresh_paths(snapshot, spec, inputs);
+    let Tree { dirs, files, links, .. } = snapshot;
+    links.retain(|link| {
+        dirs.contains(&link.target) || files.iter().any(|file| file.path == link.target)
+    });
+    changes
+}
+
+/// Removes the entries that an input replaces. Returns a notice if the stage gets other content
+/// than the snapshot had.
+fn make_room(snapshot: &mut Tree, input: &PlannedInput, version: u32) -> Option<String> {
+    let path = input.path.as_ref()?;
+    let folder = input.folder.as_str();
+    let full = |name: &RelPath| match folder {
+        "" => name.to_string(),
+        _ => format!("{folder}/{name}"),
+    };
+    // Paths at or below which nothing stays, and paths that must be free for a directory.
+    let mut replaced = HashSet::new();
+    let mut dirs: HashSet<String> = ancestors(folder).map(str::to_owned).collect();
+    let mut content: HashMap<String, &[ChunkRef]> = HashMap::new();
+    // In version 1, a directory input is merged with the snapshot's other files there.
+    if version >= 2 || input.tree.is_none() {
+        replaced.extend([path].into_iter().chain(&input.told).map(RelPath::to_string));
+    }
+    let overlaps = folder.is_empty() || snapshot.dirs.contains(&input.folder);
+    if let Some(tree) = input.tree.as_ref().filter(|_| overlaps) {
+        content.extend(tree.files.iter().map(|file| (full(&file.path), file.chunks.as_slice())));
+        replaced.extend(tree.links.iter().map(|link| full(&link.path)));
+        dirs.extend(tree.dirs.iter().map(full));
+    }
+    let is_replaced = |path: &RelPath| {
+        ancestors(path.as_str()).any(|one| replaced.contains(one) || content.contains_key(one))
+    };
+    let is_in_the_way = |path: &RelPath| is_replaced(path) || dirs.contains(path.as_str());
+    snapshot.dirs.retain(|dir| !is_replaced(dir));
+    snapshot.links.retain(|link| !is_in_the_way(&link.path));
+    let gone = snapshot.files.extract_if(.., |file| is_in_the_way(&file.path));
+    let differs =
+        |file: &TreeFile| content.get(file.path.as_str()) != Some(&file.chunks.as_slice());
+    let gone: Vec<_> = gone.filter(differs).map(|file| file.path).collect();
+    let name = &input.name;
+    (!gone.is_empty()).then(|| format!("input `{name}` replaces the snapshot's {}", listed(&gone)))
+}
+
+impl SnapshotChanges {
+    fn remove_fresh_paths(&mut self, tree: &mut Tree, spec: &WorkerSpec, inputs: &[PlannedInput]) {
+        let (mut paths, mut globs) = (HashSet::new(), Vec::new());
+        for written in &spec.fresh_paths {
+            if spec.results.contains(written) {
+                globs.extend(glob(written));
+                continue;
+            }
+            // An invalid path is rejected when the outputs are collected.
+            match RelPath::parse(written) {
+                Ok(path) if path.is_empty() => self.notices.push(format!(
+                    "warning: `{written}` is the whole working directory, so it starts with the \
+                     snapshot's files; write to a directory of its own"
+                )),
+                Ok(path) => drop(paths.insert(path.to_string())),
+                Err(_) => {}
+            }
+        }
+        let is_below = |path: &RelPath| ancestors(path.as_str()).any(|one| paths.contains(one));
+        let is_fresh =
+            |path: &RelPath| is_below(path) || globs.iter().any(|one| one.is_match(path.as_str()));
+        let gone = tree.files.iter().map(|file| &file.path).filter(|path| is_fresh(path));
+        let (placeholders, gone): (Vec<RelPath>, Vec<RelPath>) =
+            gone.cloned().partition(|path| PLACEHOLDERS.contains(&name(path)));
+        if !gone.is_empty() {
+            self.notices.push(format!(
+                "the stage starts without the snapshot's {}, because its outputs, results or \
+                 checkpoints go there",
+                listed(&gone)
+            ));
+        }
+        self.build_files = build_files(gone, spec, inputs);
+        let (kept, lent) = (parents(&placeholders), parents(&self.build_files));
+        let goes = |dir: &RelPath| is_below(dir) && !kept.contains(dir.as_str());
+        let is_lent = |dir: &RelPath| lent.contains(dir.as_str());
+        self.build_dirs = tree.dirs.iter().filter(|d| goes(d) && is_lent(d)).cloned().collect();
+        tree.dirs.retain(|dir| !goes(dir) || is_lent(dir));
+        tree.links.retain(|link| !is_fresh(&link.path));
+        let build_files: HashSet<_> = self.build_files.iter().collect();
+        tree.files.retain(|file| !is_fresh(&file.path) || build_files.contains(&file.path));
+    }
+
+    /// Returns whether [`Self::remove_build_files`] has anything to do.
+    pub(super) fn has_build_files(&self) -> bool {
+        !self.build_files.is_empty()
+    }
+
+    /// Removes the files that only the environment build needed. Blocks.
+    pub(super) fn remove_build_files(&self, work: &Path) -> Result<(), WorkerFailure> {
+        for file in &self.build_files {
+            if reject_symlink_in_path("", file, work).is_ok() {
+                fs_err::remove_file(work.join(file.as_str()))
+                    .map_err(|error| WorkerFailure::with_cause_chain(&error))?;
+            }
+        }
+        for dir in self.build_dirs.iter().rev() {
+            // A directory that holds an input or a checkpoint is not empty, and stays.
+            if reject_symlink_in_path("", dir, work).is_ok() {
+                let _ = std::fs::remove_dir(work.join(dir.as_str()));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns those of the files `gone` that the environment build may read: the requirements file,
+/// and what it may include. Files among the inputs and checkpoints cannot be removed afterwards.
+fn build_files(gone: Vec<RelPath>, spec: &WorkerSpec, inputs: &[PlannedInput]) -> Vec<RelPath> {
+    let main = spec.python.as_ref().and_then(|one| RelPath::parse(&one.requirements_path).ok());
+    let Some(main) = main.filter(|path| !path.is_empty()) else { return Vec::new() };
+    let has_main = gone.contains(&main);
+    let may_be_read = |path: &RelPath| {
+        let is_named = ["requirements", "constraints", "pyproject.toml"]
+            .iter()
+            .any(|word| path.as_str().contains(word));
+        let is_list = [".txt", ".in", ".toml", ".lock"].iter().any(|end| name(path).ends_with(end));
+        *path == main || (is_list && (has_main || is_named))
+    };
+    let checkpoint = spec.checkpoints.as_ref().and_then(|rule| RelPath::parse(&rule.path).ok());
+    let taken: Vec<_> =
+        inputs.iter().filter_map(|one| one.path.as_ref()).chain(&checkpoint).collect();
+    let is_free = |path: &RelPath| {
+        !ancestors(path.as_str()).any(|one| taken.iter().any(|other| other.as_str() == one))
+    };
+    gone.into_iter().filter(|path| may_be_read(path) && is_free(path)).collect()
+}
+
+/// Compiles a `results` pattern as the collection of results does, which reports an invalid one.
+fn glob(pattern: &str) -> Option<GlobMatcher> {
+    let pattern = pattern.strip_prefix("./").unwrap_or(pattern);
+    Some(GlobBuilder::new(pattern).literal_separator(true).build().ok()?.compile_matcher())
+}
+
+/// Returns the directories above `path` and then `path` itself, without the root.
+fn ancestors(path: &str) -> impl Iterator<Item = &str> {
+    let above = path.match_indices('/').map(|(at, _)| &path[..at]);
+    above.chain([path]).filter(|one| !one.is_empty())
+}
+
+fn parents(files: &[RelPath]) -> HashSet<&str> {
+    let folders = files.iter().filter_map(|file| file.as_str().rsplit_once('/'));
+    folders.flat_map(|(folder, _)| ancestors(folder)).collect()
+}
+
+fn name(path: &RelPath) -> &str {
+    path.names().last().unwrap_or_default()
+}
+
+fn listed(files: &[RelPath]) -> String {
+    let shown = |file: &RelPath| format!("`{}`", file.as_str().replace(char::is_control, "?"));
+    let named = files.iter().take(NAMED_MAX).map(shown).collect::<Vec<_>>().join(", ");
+    match files.len().saturating_sub(NAMED_MAX) {
+        0 => named,
+        more => format!("{named} and {more} more"),
+    }
+}
+
+#[cfg(test)]
+mod tests;
